@@ -1,6 +1,6 @@
 //! HTTP API through which local programs place and query orders.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{fmt::Display, path::PathBuf, sync::Arc};
 
 use hyper::{Request, StatusCode, body::Incoming};
 use percent_encoding::percent_decode_str;
@@ -32,7 +32,7 @@ mod trades;
 pub(crate) use accounts::{AccountChange, AccountChangeRequest};
 use order_ids::OrderIds;
 pub(crate) use orders::{find_order_among, list_orders};
-pub(crate) use reload::{ReloadOutcome, ReloadReplySender};
+pub(crate) use reload::{ReloadError, ReloadOutcome, ReloadReplySender};
 use requests::OAuthCallbackParams;
 pub(crate) use strict::{CallerSuppliedId, deserialize_json_object};
 use strict::{parse_body, reject_unused_query_or_body};
@@ -60,8 +60,8 @@ pub(crate) type ApiError = (StatusCode, &'static str, String);
 
 pub(crate) type ApiResult = Result<(StatusCode, Value), ApiError>;
 
-pub(crate) fn bad_request_error(message: String) -> ApiError {
-    (StatusCode::BAD_REQUEST, "bad_request", message)
+pub(crate) fn bad_request_error(message: impl Display) -> ApiError {
+    (StatusCode::BAD_REQUEST, "bad_request", message.to_string())
 }
 
 pub(crate) fn not_found_error(what: &str) -> ApiError {

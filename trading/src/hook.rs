@@ -73,9 +73,7 @@ impl Api {
 
     async fn handle_hook_event(&self, event: &HookEvent) -> Result<Value, ApiError> {
         if event.args.len() > 1 {
-            return Err(bad_request_error(
-                "an event takes one argument: an object".into(),
-            ));
+            return Err(bad_request_error("an event takes one argument: an object"));
         }
         let mut argument = event.args.first().cloned().unwrap_or_default();
         match event.event_name.as_str() {
@@ -87,7 +85,7 @@ impl Api {
                     .ok_or_else(|| not_found_error("such account for this user"))?;
                 if workers.next().is_some() {
                     let message = "you have several accounts: specify one in `account`";
-                    return Err(bad_request_error(message.into()));
+                    return Err(bad_request_error(message));
                 }
                 let (_, order) = self
                     .place_order(worker, deserialize_json_object(argument)?)

@@ -40,6 +40,15 @@ pub(crate) type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 #[error("connection closed without a response")]
 pub(crate) struct ConnectionAborted;
 
+/// Error for a body or a query that cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RequestError {
+    #[error(transparent)]
+    InvalidJson(#[from] serde_json::Error),
+    #[error("invalid {name}: {value}")]
+    InvalidParameter { name: String, value: String },
+}
+
 impl HttpRequest {
     /// Reads a request. The inner error is the response for an oversized body.
     pub(crate) async fn read(
@@ -82,8 +91,8 @@ impl HttpRequest {
     }
 
     /// Parses the body as JSON.
-    pub(crate) fn parse_json_body<T: DeserializeOwned>(&self) -> Result<T, String> {
-        serde_json::from_slice(&self.body).map_err(|error| error.to_string())
+    pub(crate) fn parse_json_body<T: DeserializeOwned>(&self) -> Result<T, RequestError> {
+        Ok(serde_json::from_slice(&self.body)?)
     }
 
     /// Parses the body as a URL-encoded form.
@@ -96,14 +105,17 @@ impl HttpRequest {
     }
 
     /// Parses a query parameter, if present.
-    pub(crate) fn query<T: FromStr>(&self, name: &str) -> Result<Option<T>, String> {
+    pub(crate) fn query<T: FromStr>(&self, name: &str) -> Result<Option<T>, RequestError> {
         let mut all = form_urlencoded::parse(self.query.as_bytes());
         let Some((_, value)) = all.find(|(key, _)| key == name) else {
             return Ok(None);
         };
         match value.parse() {
             Ok(value) => Ok(Some(value)),
-            Err(_) => Err(format!("invalid {name}: {value}")),
+            Err(_) => Err(RequestError::InvalidParameter {
+                name: name.to_owned(),
+                value: value.into_owned(),
+            }),
         }
     }
 }

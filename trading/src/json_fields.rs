@@ -14,23 +14,54 @@ use crate::order_types::{
 const MAX_PRICE: u32 = 10_000_000;
 const MAX_QUANTITY: u32 = 1_000_000_000;
 
+/// Error for a missing or invalid field of an order.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FieldError {
+    #[error("not a number: {0}")]
+    NotANumber(String),
+    #[error("invalid side {0:?}: buy or sell")]
+    UnknownSide(String),
+    #[error("unknown time in force {0:?}: expected day, gtc, ioc or fok")]
+    UnknownTimeInForce(String),
+    #[error("unknown order type {0:?}: expected market, limit, stop or stop_limit")]
+    UnknownOrderType(String),
+    #[error("{0} must be above 0 and below 100, with at most two decimal places")]
+    InvalidPercentage(String),
+    #[error("either {0} or {1} is required")]
+    ExactlyOneRequired(String, String),
+    #[error("{0} is required")]
+    Missing(String),
+    #[error("{0} must be above 0")]
+    PriceNotPositive(String),
+    #[error("{0} may be at most {MAX_PRICE}")]
+    PriceTooHigh(String),
+    #[error("invalid {0} {1}. sub-penny increment does not fulfill minimum pricing criteria")]
+    SubPennyPrice(String, Decimal),
+    #[error("{0} and {1} are the wrong way round")]
+    ExitsSwapped(String, String),
+    #[error("invalid {0} {1}")]
+    InvalidQuantity(String, Decimal),
+    #[error("asset {0:?} not found")]
+    InvalidSymbol(String),
+}
+
 /// Decimal that deserializes from a JSON number or string, since clients send both.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(try_from = "Value")]
 pub(crate) struct JsonDecimal(pub(crate) Decimal);
 
 impl TryFrom<Value> for JsonDecimal {
-    type Error = String;
+    type Error = FieldError;
 
-    fn try_from(value: Value) -> Result<Self, String> {
+    fn try_from(value: Value) -> Result<Self, FieldError> {
         let text = match &value {
             Value::String(text) => text.clone(),
             Value::Number(number) => number.to_string(),
-            _ => return Err(format!("not a number: {value}")),
+            _ => return Err(FieldError::NotANumber(value.to_string())),
         };
         let number = text.parse().or_else(|_| Decimal::from_scientific(&text));
         let number = number.map(|number| Self(number.normalize()));
-        number.map_err(|_| format!("not a number: {text}"))
+        number.map_err(|_| FieldError::NotANumber(text))
     }
 }
 
@@ -52,13 +83,13 @@ pub(crate) fn decimal_to_json(number: Decimal) -> Value {
     json!(number.to_f64())
 }
 
-pub(crate) fn parse_side(name: &str) -> Result<Side, String> {
+pub(crate) fn parse_side(name: &str) -> Result<Side, FieldError> {
     let sides = [Side::Buy, Side::Sell];
     let side = sides.into_iter().find(|side| side.name() == name);
-    side.ok_or_else(|| format!("invalid side {name:?}: buy or sell"))
+    side.ok_or_else(|| FieldError::UnknownSide(name.into()))
 }
 
-pub(crate) fn parse_time_in_force(name: &str) -> Result<TimeInForce, String> {
+pub(crate) fn parse_time_in_force(name: &str) -> Result<TimeInForce, FieldError> {
     let all = [
         TimeInForce::Day,
         TimeInForce::GoodTillCanceled,
@@ -68,15 +99,14 @@ pub(crate) fn parse_time_in_force(name: &str) -> Result<TimeInForce, String> {
     let time_in_force = all
         .into_iter()
         .find(|time_in_force| time_in_force.name() == name);
-    time_in_force
-        .ok_or_else(|| format!("unknown time in force {name:?}: expected day, gtc, ioc or fok"))
+    time_in_force.ok_or_else(|| FieldError::UnknownTimeInForce(name.into()))
 }
 
 pub(crate) fn parse_order_type(
     name: &str,
     limit: PriceField<'_>,
     stop: PriceField<'_>,
-) -> Result<OrderType, String> {
+) -> Result<OrderType, FieldError> {
     match name {
         "market" => Ok(OrderType::Market),
         "limit" => Ok(limit_order_with_price(parse_price(limit)?)),
@@ -85,9 +115,7 @@ pub(crate) fn parse_order_type(
             stop_price: parse_price(stop)?,
             limit_price: parse_price(limit)?,
         }),
-        other => Err(format!(
-            "unknown order type {other:?}: expected market, limit, stop or stop_limit"
-        )),
+        other => Err(FieldError::UnknownOrderType(other.into())),
     }
 }
 
@@ -95,25 +123,20 @@ pub(crate) fn parse_order_type(
 pub(crate) fn parse_trailing_stop(
     amount: PriceField<'_>,
     percent: PriceField<'_>,
-) -> Result<OrderType, String> {
+) -> Result<OrderType, FieldError> {
     let trail = match (amount.price, percent.price) {
         (Some(_), None) => TrailingStopOffset::Amount(parse_price(amount)?),
         (None, Some(JsonDecimal(part))) => {
             let is_valid = part > Decimal::ZERO && part < Decimal::ONE_HUNDRED && part.scale() <= 2;
             match is_valid {
                 true => TrailingStopOffset::Percent(part),
-                false => {
-                    let name = percent.name;
-                    return Err(format!(
-                        "{name} must be above 0 and below 100, with at most two decimal places"
-                    ));
-                }
+                false => return Err(FieldError::InvalidPercentage(percent.name.into())),
             }
         }
         _ => {
-            return Err(format!(
-                "either {} or {} is required",
-                amount.name, percent.name
+            return Err(FieldError::ExactlyOneRequired(
+                amount.name.into(),
+                percent.name.into(),
             ));
         }
     };
@@ -121,17 +144,15 @@ pub(crate) fn parse_trailing_stop(
 }
 
 /// Validates a price: whole cents, or hundredths of a cent below one dollar.
-pub(crate) fn parse_price(field: PriceField<'_>) -> Result<Decimal, String> {
+pub(crate) fn parse_price(field: PriceField<'_>) -> Result<Decimal, FieldError> {
     let PriceField { name, price } = field;
-    let JsonDecimal(price) = price.ok_or_else(|| format!("{name} is required"))?;
+    let JsonDecimal(price) = price.ok_or_else(|| FieldError::Missing(name.into()))?;
     let digits = if price < Decimal::ONE { 4 } else { 2 };
     match price.scale() <= digits {
-        _ if price <= Decimal::ZERO => Err(format!("{name} must be above 0")),
-        _ if price > MAX_PRICE.into() => Err(format!("{name} may be at most {MAX_PRICE}")),
+        _ if price <= Decimal::ZERO => Err(FieldError::PriceNotPositive(name.into())),
+        _ if price > MAX_PRICE.into() => Err(FieldError::PriceTooHigh(name.into())),
         true => Ok(price),
-        false => Err(format!(
-            "invalid {name} {price}. sub-penny increment does not fulfill minimum pricing criteria"
-        )),
+        false => Err(FieldError::SubPennyPrice(name.into(), price)),
     }
 }
 
@@ -141,7 +162,7 @@ pub(crate) fn parse_bracket_exits(
     profit: PriceField<'_>,
     stop: PriceField<'_>,
     limit: PriceField<'_>,
-) -> Result<BracketExits, String> {
+) -> Result<BracketExits, FieldError> {
     let (names, limit) = (
         (profit.name, stop.name),
         limit.price.map(|_| parse_price(limit)).transpose()?,
@@ -152,10 +173,7 @@ pub(crate) fn parse_bracket_exits(
         Side::Sell => profit < stop_price,
     };
     if !is_valid {
-        return Err(format!(
-            "{} and {} are the wrong way round",
-            names.0, names.1
-        ));
+        return Err(FieldError::ExitsSwapped(names.0.into(), names.1.into()));
     }
     Ok(BracketExits {
         take_profit: limit_order_with_price(profit),
@@ -172,18 +190,18 @@ pub(crate) fn parse_bracket_exits(
 pub(crate) fn parse_quantity(
     name: &str,
     JsonDecimal(quantity): JsonDecimal,
-) -> Result<Decimal, String> {
+) -> Result<Decimal, FieldError> {
     let is_valid = quantity > Decimal::ZERO && quantity <= MAX_QUANTITY.into();
     match is_valid && quantity.scale() <= 9 {
         true => Ok(quantity),
-        false => Err(format!("invalid {name} {quantity}")),
+        false => Err(FieldError::InvalidQuantity(name.into(), quantity)),
     }
 }
 
-pub(crate) fn validate_symbol(symbol: &str) -> Result<(), String> {
+pub(crate) fn validate_symbol(symbol: &str) -> Result<(), FieldError> {
     let is_allowed = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '.';
     match !symbol.is_empty() && symbol.len() <= 20 && symbol.chars().all(is_allowed) {
         true => Ok(()),
-        false => Err(format!("asset {symbol:?} not found")),
+        false => Err(FieldError::InvalidSymbol(symbol.into())),
     }
 }

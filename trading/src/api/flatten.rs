@@ -126,7 +126,7 @@ impl Api {
         } = parse_body(request)?;
         if cancel_open_orders && !is_halted {
             return Err(bad_request_error(
-                "cancel is only valid with halt, not with resume".into(),
+                "cancel is only valid with halt, not with resume",
             ));
         }
         let (scope, workers) = match &account {

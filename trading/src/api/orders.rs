@@ -44,7 +44,7 @@ impl Api {
         let is_open = match state.as_deref() {
             None | Some("all") => false,
             Some("open") => true,
-            Some(_) => return Err(bad_request_error("state must be open or all".into())),
+            Some(_) => return Err(bad_request_error("state must be open or all")),
         };
         let orders = list_orders(self.find_account_worker(account)?, is_open, limit);
         Ok((StatusCode::OK, orders.collect()))
@@ -104,18 +104,18 @@ impl Api {
         let request = new_order.to_order_request().map_err(bad_request_error)?;
         let Some(id) = new_order.id.as_ref().map(|id| &*id.0) else {
             let message = "an order id is required; reuse it when you retry the request";
-            return Err(bad_request_error(message.into()));
+            return Err(bad_request_error(message));
         };
         let is_valid =
             (1..=80).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic());
         if id.ends_with(".profit") || id.ends_with(".loss") {
             return Err(bad_request_error(
-                "ids that end in .profit or .loss are reserved for exits".into(),
+                "ids that end in .profit or .loss are reserved for exits",
             ));
         }
         if !is_valid || id.contains('/') {
             return Err(bad_request_error(
-                "an id must have 1 to 80 visible ASCII characters and no /".into(),
+                "an id must have 1 to 80 visible ASCII characters and no /",
             ));
         }
         ensure_account_connected(worker)?;

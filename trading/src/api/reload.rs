@@ -5,6 +5,7 @@ use serde_json::json;
 use tokio::sync::oneshot;
 
 use super::{Api, ApiError, ApiResult};
+use crate::settings::SettingsError;
 
 /// Result of a successful reload.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -15,8 +16,21 @@ pub(crate) struct ReloadOutcome {
     pub(crate) settings_needing_restart: Vec<String>,
 }
 
+/// Error from a reload. Nothing was applied, except after `AccountsStopped`.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReloadError {
+    #[error(transparent)]
+    InvalidSettings(#[from] SettingsError),
+    #[error("{0}")]
+    RemovalRefused(String),
+    #[error("{0}; the other changes were applied")]
+    AccountsStopped(String),
+    #[error("the trader is shutting down")]
+    ShuttingDown,
+}
+
 /// Request for a reload: the channel that receives its result.
-pub(crate) type ReloadReplySender = oneshot::Sender<Result<ReloadOutcome, String>>;
+pub(crate) type ReloadReplySender = oneshot::Sender<Result<ReloadOutcome, ReloadError>>;
 
 impl Api {
     /// Requests a reload and waits for the result.
@@ -27,12 +41,13 @@ impl Api {
             let reason = "too many reloads are pending".to_owned();
             failed(StatusCode::SERVICE_UNAVAILABLE, reason)
         })?;
-        let stopping = |_| Err("the trader is shutting down".to_owned());
+        let stopping = |_| Err(ReloadError::ShuttingDown);
         let reloaded = reply_rx.await.unwrap_or_else(stopping);
         let ReloadOutcome {
             applied_settings,
             settings_needing_restart,
-        } = reloaded.map_err(|reason| failed(StatusCode::UNPROCESSABLE_ENTITY, reason))?;
+        } = reloaded
+            .map_err(|reason| failed(StatusCode::UNPROCESSABLE_ENTITY, reason.to_string()))?;
         Ok((
             StatusCode::OK,
             json!({"applied": applied_settings, "restart": settings_needing_restart}),

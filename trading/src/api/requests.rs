@@ -4,16 +4,51 @@ use rust_decimal::Decimal;
 use serde::Deserialize;
 
 use crate::{
-    json_fields::{self, JsonDecimal, PriceField},
+    json_fields::{self, FieldError, JsonDecimal, PriceField},
     order::{Order, OrderRequest, ReplaceRequest},
     order_types::{BracketExits, OrderType, Side},
     timestamp::now_ms,
 };
 
+#[cfg(test)]
+mod tests;
+
 /// Default of `validFor`, the time for which an order may wait to be sent.
 const DEFAULT_SEND_TIMEOUT_SECS: u64 = 60;
 /// Maximum of `validFor`.
 const MAX_SEND_TIMEOUT_SECS: u64 = 86_400;
+
+/// Error for an invalid order or replacement. Nothing has changed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OrderBodyError {
+    #[error(transparent)]
+    InvalidField(#[from] FieldError),
+    #[error("unknown order type {0:?}: expected market, limit, stop, stop_limit or trailing_stop")]
+    UnknownOrderType(String),
+    #[error("a {0} order has no {1}")]
+    UnusedField(&'static str, &'static str),
+    #[error("validFor may be at most {MAX_SEND_TIMEOUT_SECS}")]
+    ValidForTooLong,
+    #[error("takeProfit and stopLoss must be given together")]
+    IncompleteBracket,
+    #[error("takeProfit has no stopPrice: it is a limit order")]
+    TakeProfitWithStopPrice,
+    #[error("a {0} order has no orStop: only a limit order can have one")]
+    OrStopWithoutLimit(&'static str),
+    #[error(
+        "orStop cannot be combined with takeProfit or stopLoss: it closes an existing position, \
+         and they close a new one"
+    )]
+    OrStopWithExits,
+    #[error("orStop cannot be combined with closeOnly: false, because it only closes a position")]
+    OrStopMayOpen,
+    #[error("takeProfit.limitPrice must be {0} the order's price, {1}")]
+    MisplacedTakeProfit(&'static str, Decimal),
+    #[error("stopLoss.stopPrice must be {0} the order's price, {1}")]
+    MisplacedStop(&'static str, Decimal),
+    #[error("stopLoss.limitPrice must not be {0} its stopPrice, {1}")]
+    MisplacedStopLimit(&'static str, Decimal),
+}
 
 /// Body of a request to place an order.
 #[derive(Deserialize)]
@@ -57,7 +92,10 @@ pub(crate) struct ReplaceOrderBody {
 
 impl ReplaceOrderBody {
     /// Builds the replace request, taking omitted fields from the order.
-    pub(super) fn to_replace_request(&self, order: &Order) -> Result<ReplaceRequest, String> {
+    pub(super) fn to_replace_request(
+        &self,
+        order: &Order,
+    ) -> Result<ReplaceRequest, OrderBodyError> {
         let (kind, quantity) = match &order.pending_replacement {
             Some(replace_request) => (replace_request.order_type, replace_request.quantity),
             None => (order.request.order_type, order.request.quantity),
@@ -91,7 +129,7 @@ fn reject_unused_prices(
     kind: OrderType,
     limit: Option<JsonDecimal>,
     stop: Option<JsonDecimal>,
-) -> Result<(), String> {
+) -> Result<(), OrderBodyError> {
     let is_unused =
         |given: Option<JsonDecimal>, used: Option<Decimal>| given.is_some() && used.is_none();
     let unused = match () {
@@ -99,15 +137,13 @@ fn reject_unused_prices(
         () if is_unused(stop, kind.stop_price()) => "stopPrice",
         () => return Ok(()),
     };
-    Err(format!("a {} order has no {unused}", kind.name()))
+    Err(OrderBodyError::UnusedField(kind.name(), unused))
 }
 
 /// Converts `validFor` seconds into a send deadline, in ms since the Unix epoch.
-fn compute_send_deadline(valid_for: Option<u64>) -> Result<u64, String> {
+fn compute_send_deadline(valid_for: Option<u64>) -> Result<u64, OrderBodyError> {
     match valid_for.unwrap_or(DEFAULT_SEND_TIMEOUT_SECS) {
-        valid_for if valid_for > MAX_SEND_TIMEOUT_SECS => {
-            Err(format!("validFor may be at most {MAX_SEND_TIMEOUT_SECS}"))
-        }
+        valid_for if valid_for > MAX_SEND_TIMEOUT_SECS => Err(OrderBodyError::ValidForTooLong),
         valid_for => Ok(now_ms() + valid_for * 1_000),
     }
 }
@@ -156,15 +192,15 @@ impl NewOrderBody {
         &self,
         side: Side,
         entry: OrderType,
-    ) -> Result<Option<BracketExits>, String> {
+    ) -> Result<Option<BracketExits>, OrderBodyError> {
         let (Some(profit), Some(loss)) = (&self.take_profit, &self.stop_loss) else {
             return match (&self.take_profit, &self.stop_loss) {
                 (None, None) => Ok(None),
-                _ => Err("takeProfit and stopLoss must be given together".into()),
+                _ => Err(OrderBodyError::IncompleteBracket),
             };
         };
         if profit.stop_price.is_some() {
-            return Err("takeProfit has no stopPrice: it is a limit order".into());
+            return Err(OrderBodyError::TakeProfitWithStopPrice);
         }
         let profit = PriceField::new("takeProfit.limitPrice", profit.limit_price);
         let stop = PriceField::new("stopLoss.stopPrice", loss.stop_price);
@@ -175,29 +211,18 @@ impl NewOrderBody {
     }
 
     /// Validates `orStop`, the stop leg of an OCO pair that closes an existing position.
-    fn oco_stop(&self, side: Side, kind: OrderType) -> Result<Option<OrderType>, String> {
+    fn oco_stop(&self, side: Side, kind: OrderType) -> Result<Option<OrderType>, OrderBodyError> {
         let Some(exit) = &self.oco_stop else {
             return Ok(None);
         };
         let OrderType::Limit { limit_price } = kind else {
-            return Err(format!(
-                "a {} order has no orStop: only a limit order can have one",
-                kind.name()
-            ));
+            return Err(OrderBodyError::OrStopWithoutLimit(kind.name()));
         };
         if self.take_profit.is_some() || self.stop_loss.is_some() {
-            return Err(
-                "orStop cannot be combined with takeProfit or stopLoss: it closes an existing \
-                 position, and they close a new one"
-                    .into(),
-            );
+            return Err(OrderBodyError::OrStopWithExits);
         }
         if self.close_only == Some(false) {
-            return Err(
-                "orStop cannot be combined with closeOnly: false, because it only closes a \
-                 position"
-                    .into(),
-            );
+            return Err(OrderBodyError::OrStopMayOpen);
         }
         let profit = PriceField::new("limitPrice", Some(JsonDecimal(limit_price)));
         let stop = PriceField::new("orStop.stopPrice", exit.stop_price);
@@ -208,7 +233,7 @@ impl NewOrderBody {
         Ok(Some(exits.stop_loss))
     }
 
-    pub(super) fn to_order_request(&self) -> Result<OrderRequest, String> {
+    pub(super) fn to_order_request(&self) -> Result<OrderRequest, OrderBodyError> {
         let symbol = self.symbol.to_uppercase();
         json_fields::validate_symbol(&symbol)?;
         let prices = (
@@ -223,18 +248,19 @@ impl NewOrderBody {
         );
         let order_type = match self.order_type.as_str() {
             "trailing_stop" => json_fields::parse_trailing_stop(trail.0, trail.1)?,
-            other => {
-                json_fields::parse_order_type(other, prices.0, prices.1).map_err(|reason| {
-                    reason.replace(" or stop_limit", ", stop_limit or trailing_stop")
-                })?
-            }
+            other => json_fields::parse_order_type(other, prices.0, prices.1).map_err(|error| {
+                match error {
+                    FieldError::UnknownOrderType(name) => OrderBodyError::UnknownOrderType(name),
+                    other => other.into(),
+                }
+            })?,
         };
         reject_unused_prices(order_type, self.limit_price, self.stop_price)?;
         let trails = [trail.0, trail.1];
         if let Some(PriceField { name, .. }) = trails.iter().find(|it| it.price.is_some())
             && order_type.trail_offset().is_none()
         {
-            return Err(format!("a {} order has no {name}", order_type.name()));
+            return Err(OrderBodyError::UnusedField(order_type.name(), name));
         }
         Ok(OrderRequest {
             symbol,
@@ -255,7 +281,11 @@ impl NewOrderBody {
 /// Rejects exits that would trigger immediately or never fill: exits on the wrong side of the entry
 /// price (if the order has one), and a stop-limit whose limit has already been passed when it
 /// triggers.
-fn validate_exit_prices(side: Side, entry: OrderType, exits: &BracketExits) -> Result<(), String> {
+fn validate_exit_prices(
+    side: Side,
+    entry: OrderType,
+    exits: &BracketExits,
+) -> Result<(), OrderBodyError> {
     let is_before = |one: Decimal, other: Decimal| match side {
         Side::Buy => one < other,
         Side::Sell => one > other,
@@ -271,158 +301,18 @@ fn validate_exit_prices(side: Side, entry: OrderType, exits: &BracketExits) -> R
     if let Some(price) = entry.limit_price().or(entry.stop_price()) {
         if profit.is_some_and(|profit| !is_before(price, profit)) {
             let side = beyond.0;
-            return Err(format!(
-                "takeProfit.limitPrice must be {side} the order's price, {price}"
-            ));
+            return Err(OrderBodyError::MisplacedTakeProfit(side, price));
         }
         if stop.is_some_and(|stop| !is_before(stop, price)) {
             let side = beyond.1;
-            return Err(format!(
-                "stopLoss.stopPrice must be {side} the order's price, {price}"
-            ));
+            return Err(OrderBodyError::MisplacedStop(side, price));
         }
     }
     match exits.stop_loss.limit_price().zip(stop) {
         Some((limit, stop)) if is_before(stop, limit) => {
             let side = beyond.0;
-            Err(format!(
-                "stopLoss.limitPrice must not be {side} its stopPrice, {stop}"
-            ))
+            Err(OrderBodyError::MisplacedStopLimit(side, stop))
         }
         _ => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, from_value, json};
-
-    use super::*;
-    use crate::order_types::{TrailingStopOffset, stop_order_with_price};
-
-    /// Parses a market order for one share, with `fields` overridden.
-    fn parse_order(fields: &Value) -> Result<OrderRequest, String> {
-        let mut order = json!({"symbol": "AAPL", "side": "buy", "type": "market", "quantity": 1});
-        for (name, value) in fields.as_object().unwrap() {
-            order[name] = value.clone();
-        }
-        let body: NewOrderBody = from_value(order).map_err(|error| error.to_string())?;
-        body.to_order_request()
-    }
-
-    /// Guards against buying at any price because of a wrong order type, as a program once did
-    /// (alpacahq/Alpaca-API#80).
-    #[test]
-    fn error_for_unused_price_names_the_field() {
-        for (kind, limit, stop, name) in [
-            ("market", Some(100), None, "limitPrice"),
-            ("market", None, Some(100), "stopPrice"),
-            ("stop", Some(99), Some(100), "limitPrice"),
-            ("limit", Some(95), Some(90), "stopPrice"),
-        ] {
-            let fields = json!({"type": kind, "limitPrice": limit, "stopPrice": stop});
-            let reason = format!("a {kind} order has no {name}");
-            assert_eq!(parse_order(&fields), Err(reason));
-        }
-        for (fields, reason) in [
-            (
-                json!({"takeProfit": {"limitPrice": 170, "stopPrice": 165}, "stopLoss": {"stopPrice": 140}}),
-                "takeProfit has no stopPrice",
-            ),
-            (json!({"price": 100}), "unknown field `price`"),
-            (
-                json!({"takeProfit": {"price": 170}, "stopLoss": {"stopPrice": 140}}),
-                "unknown field `price`",
-            ),
-        ] {
-            let error = parse_order(&fields).unwrap_err();
-            assert!(error.contains(reason), "{fields}: {error}");
-        }
-        // `null` counts as omitted.
-        assert!(parse_order(&json!({"limitPrice": null, "stopPrice": null})).is_ok());
-    }
-
-    #[test]
-    fn parses_trailing_stop_and_oco_orders() {
-        let trail =
-            parse_order(&json!({"type": "trailing_stop", "side": "sell", "trailPercent": 2.5}));
-        let percent = TrailingStopOffset::Percent(Decimal::new(25, 1));
-        assert_eq!(trail.unwrap().order_type, OrderType::TrailingStop(percent));
-        let pair = |side, limit: i32, stop: i32| {
-            parse_order(
-                &json!({"type": "limit", "side": side, "limitPrice": limit, "orStop": {"stopPrice": stop}}),
-            )
-        };
-        assert_eq!(
-            pair("sell", 170, 140).unwrap().oco_stop,
-            Some(stop_order_with_price(140))
-        );
-        assert!(pair("buy", 130, 140).is_ok());
-        let close_only = json!({"side": "sell", "closeOnly": true});
-        assert_eq!(parse_order(&close_only).unwrap().close_only, Some(true));
-        for (fields, kind, name) in [
-            (json!({"orStop": {"stopPrice": 1}}), "market", "orStop"),
-            (json!({"trailAmount": 1}), "market", "trailAmount"),
-            (
-                json!({"type": "trailing_stop", "trailAmount": 1, "stopPrice": 5}),
-                "trailing_stop",
-                "stopPrice",
-            ),
-        ] {
-            let error = parse_order(&fields).unwrap_err();
-            let reason = format!("a {kind} order has no {name}");
-            assert!(error.starts_with(&reason), "{error}");
-        }
-        let of_kind = |kind: &str| parse_order(&json!({ "type": kind }));
-        for (result, reason) in [
-            (pair("sell", 140, 170), "the wrong way round"),
-            (of_kind("trailing_stop"), "trailPercent is required"),
-            (of_kind("no"), "stop, stop_limit or trailing_stop"),
-        ] {
-            let error = result.unwrap_err();
-            assert!(error.contains(reason), "{error}");
-        }
-    }
-
-    #[test]
-    fn excessive_value_is_rejected_in_every_price_field() {
-        for fields in [
-            json!({"type": "limit", "limitPrice": 1e26}),
-            json!({"type": "stop", "stopPrice": 10_000_001}),
-            json!({"type": "trailing_stop", "trailAmount": "1e20"}),
-            json!({"takeProfit": {"limitPrice": 1e26}, "stopLoss": {"stopPrice": 1}}),
-        ] {
-            assert!(
-                parse_order(&fields)
-                    .unwrap_err()
-                    .ends_with("may be at most 10000000"),
-                "{fields}"
-            );
-        }
-    }
-
-    #[test]
-    fn bracket_exits_must_straddle_entry_price() {
-        let bracket = |side, profit: i32, stop: i32, stop_limit: Option<i32>| {
-            parse_order(&json!({
-                "side": side, "type": "limit", "limitPrice": 150, "takeProfit": {"limitPrice": profit},
-                "stopLoss": {"stopPrice": stop, "limitPrice": stop_limit},
-            }))
-        };
-        let (buy, sell) = ("buy", "sell");
-        assert!(bracket(buy, 160, 140, None).is_ok());
-        assert!(bracket(buy, 160, 140, Some(140)).is_ok());
-        assert!(bracket(sell, 140, 160, Some(161)).is_ok());
-        for (side, profit, stop, stop_limit, reason) in [
-            (buy, 149, 140, None, "takeProfit.limitPrice must be above"),
-            (buy, 160, 150, None, "stopLoss.stopPrice must be below"),
-            (sell, 151, 160, None, "takeProfit.limitPrice must be below"),
-            (sell, 140, 145, None, "stopLoss.stopPrice must be above"),
-            (buy, 160, 140, Some(141), "must not be above its stopPrice"),
-            (sell, 140, 160, Some(159), "must not be below its stopPrice"),
-        ] {
-            let error = bracket(side, profit, stop, stop_limit).unwrap_err();
-            assert!(error.contains(reason), "{error}");
-        }
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn parse_body<T: DeserializeOwned>(request: &HttpRequest) -> Result<T
     match request.body().trim_ascii() {
         [] | b"null" => deserialize_json_object(Value::Null),
         [b'{', ..] => request.parse_json_body().map_err(bad_request_error),
-        _ => Err(bad_request_error(EXPECTED_OBJECT_MESSAGE.into())),
+        _ => Err(bad_request_error(EXPECTED_OBJECT_MESSAGE)),
     }
 }
 
@@ -25,9 +25,9 @@ pub(crate) fn deserialize_json_object<T: DeserializeOwned>(value: Value) -> Resu
     let object = match value {
         Value::Null => json!({}),
         Value::Object(_) => value,
-        _ => return Err(bad_request_error(EXPECTED_OBJECT_MESSAGE.into())),
+        _ => return Err(bad_request_error(EXPECTED_OBJECT_MESSAGE)),
     };
-    serde_json::from_value(object).map_err(|error| bad_request_error(error.to_string()))
+    serde_json::from_value(object).map_err(bad_request_error)
 }
 
 /// Rejects a query string on a mutating request, and body fields on a `DELETE`. No route reads
@@ -35,7 +35,7 @@ pub(crate) fn deserialize_json_object<T: DeserializeOwned>(value: Value) -> Resu
 pub(super) fn reject_unused_query_or_body(request: &HttpRequest) -> Result<(), ApiError> {
     if request.method != Method::GET && request.has_query() {
         return Err(bad_request_error(
-            "this route takes no query; send the fields as a JSON body".into(),
+            "this route takes no query; send the fields as a JSON body",
         ));
     }
     if request.method == Method::DELETE

@@ -46,7 +46,7 @@ async fn build_statement_response(
     let is_csv = match format.as_deref() {
         None | Some("json") => false,
         Some("csv") => true,
-        Some(_) => return Err(bad_request_error("format must be json or csv".into())),
+        Some(_) => return Err(bad_request_error("format must be json or csv")),
     };
     worker.refresh_positions().await;
     let statement = tokio::task::spawn_blocking(move || worker.build_statement()).await;

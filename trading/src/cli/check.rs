@@ -1,22 +1,46 @@
 //! The `check` command, which verifies that orders can be executed.
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 use futures_util::{StreamExt, stream};
-use hyper::{Method, Uri};
+use hyper::{Method, StatusCode, Uri};
 use serde_json::Value;
 
-use super::{CliError, api_client::send_api_request};
+use super::{
+    CliError,
+    api_client::{format_json_value, send_api_request},
+};
 use crate::{
     account_store::AccountStore,
-    broker::{Broker, logins::SharedLogins},
-    client::HttpClient,
+    broker::{Broker, BrokerError, logins::SharedLogins},
+    client::{HttpClient, TransportError},
     serve::build_broker,
     settings::{AccountSettings, GatewaySettings, Settings, SettingsError, TradingEnvironment},
 };
 
 /// Maximum number of accounts checked concurrently.
 const MAX_CONCURRENT_ACCOUNT_CHECKS: usize = 32;
+
+/// Reason why an account or the gateway fails the check.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+    #[error("{number} is {actual}, but its environment is {configured:?}")]
+    WrongEnvironment {
+        number: String,
+        actual: &'static str,
+        configured: &'static str,
+    },
+    #[error("{0} is restricted by the broker: {1}")]
+    Restricted(String, String),
+    #[error("{0}")]
+    NotReady(String),
+    #[error(transparent)]
+    GatewayUnreachable(#[from] TransportError),
+    #[error("{0} responded with {1}")]
+    GatewayRefused(String, StatusCode),
+}
 
 /// Checks the settings, each account's broker, and the gateway.
 pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
@@ -38,6 +62,8 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
         .map(|(name, account)| {
             let (dir, key) = (&*settings.data_dir, settings.token_encryption_key.as_ref());
             let (broker, oauth_account) = build_broker(&client, name, account, dir, key);
+            let mut listed = running.iter().filter_map(Value::as_array).flatten();
+            let listed = listed.find(|status| status["name"] == **name);
             // Joining may write login files, which a running trader owns.
             if let (Some(oauth), Err(_)) = (&oauth_account, &running) {
                 shared_logins.join(account, &oauth.login);
@@ -48,22 +74,30 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
                     Some(_) => fetch_account_status_from_trader(config, name).await,
                     None => None,
                 };
-                match running {
-                    Some(status) => (name, check_reported_account_status(&status)),
-                    None => (name, check_account_at_broker(&*broker, account).await),
-                }
+                let found = match &running {
+                    Some(status) => check_reported_account_status(status),
+                    None => check_account_at_broker(&*broker, account).await,
+                };
+                (
+                    name,
+                    found,
+                    list_unreadable_rows(&*broker, running.as_ref().or(listed)),
+                )
             }
         });
     // All accounts join before the first token is refreshed.
     let checks: Vec<_> = checks.collect();
     let mut results = stream::iter(checks).buffered(MAX_CONCURRENT_ACCOUNT_CHECKS);
-    while let Some((name, found)) = results.next().await {
+    while let Some((name, found, unreadable_rows)) = results.next().await {
         // A bad key in an account added through the API must not block a deployment.
         is_ok &= found.is_ok() || stored.contains_key(name);
         outln!(
             "account {name}: {}",
             found.unwrap_or_else(|reason| format!("NOT GOOD: {reason}"))
         );
+        for row in unreadable_rows {
+            outln!("account {name}: warning: {row}");
+        }
     }
     let gateway = check_gateway(&HttpClient::direct(), &settings.gateway).await;
     is_ok &= gateway.is_ok();
@@ -71,8 +105,7 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
         "gateway: {}",
         gateway.map_or_else(|reason| format!("NOT GOOD: {reason}"), |()| "good".into())
     );
-    let running = running.unwrap_or_default();
-    let accounts = running.as_array().into_iter().flatten();
+    let accounts = running.iter().filter_map(Value::as_array).flatten();
     let halted = accounts.filter(|it| it["state"] == "halted");
     let halted: Vec<&str> = halted.filter_map(|it| it["name"].as_str()).collect();
     if !halted.is_empty() {
@@ -86,6 +119,18 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
             "check failed: orders cannot be executed, or users cannot be notified".into(),
         )),
     }
+}
+
+/// Lists the rows that this check or, according to `status`, the running trader could not read.
+fn list_unreadable_rows(broker: &dyn Broker, status: Option<&Value>) -> BTreeSet<String> {
+    let reported = status.and_then(|status| status["unreadableRows"].as_array());
+    let reported = reported.into_iter().flatten().map(format_json_value);
+    broker
+        .unreadable_rows()
+        .iter()
+        .map(ToString::to_string)
+        .chain(reported)
+        .collect()
 }
 
 /// Returns an account's status from the running trader, or `None` if none is running.
@@ -106,11 +151,8 @@ async fn fetch_account_status_from_trader(config: &Path, name: &str) -> Option<V
 async fn check_account_at_broker(
     broker: &dyn Broker,
     account: &AccountSettings,
-) -> Result<String, String> {
-    let funds = broker
-        .fetch_account_snapshot()
-        .await
-        .map_err(|error| error.to_string())?;
+) -> Result<String, CheckError> {
+    let funds = broker.fetch_account_snapshot().await?;
     let configured = account.environment.name();
     let other = match (
         funds.is_live,
@@ -121,15 +163,16 @@ async fn check_account_at_broker(
         _ => None,
     };
     if let Some(other) = other {
-        let number = &funds.account_number;
-        return Err(format!(
-            "{number} is {other}, but its environment is {configured:?}"
-        ));
+        return Err(CheckError::WrongEnvironment {
+            number: funds.account_number,
+            actual: other,
+            configured,
+        });
     }
     // Not all brokers report restrictions.
     let restriction = broker.fetch_trading_restriction().await.ok().flatten();
     match restriction {
-        Some(reason) => Err(trading_restriction_message(&funds.account_number, &reason)),
+        Some(reason) => Err(CheckError::Restricted(funds.account_number, reason)),
         None => Ok(format!(
             "{}, {configured}, cash {}",
             funds.account_number,
@@ -140,35 +183,32 @@ async fn check_account_at_broker(
     }
 }
 
-fn trading_restriction_message(number: &str, reason: &str) -> String {
-    format!("{number} is restricted by the broker: {reason}")
-}
-
 /// Checks an account's status as reported by the running trader.
-fn check_reported_account_status(account: &Value) -> Result<String, String> {
+fn check_reported_account_status(account: &Value) -> Result<String, CheckError> {
     let text = |name: &str| account[name].as_str();
     let number = text("number").unwrap_or_default();
     match (text("state"), text("restriction")) {
-        (Some("ok" | "halted"), Some(reason)) => Err(trading_restriction_message(number, reason)),
+        (Some("ok" | "halted"), Some(reason)) => {
+            Err(CheckError::Restricted(number.into(), reason.into()))
+        }
         (Some(state @ ("ok" | "halted")), None) => Ok(format!(
             "{number}, {state} (reported by the running trader)"
         )),
         _ => {
             let reason = account["reason"].as_str();
-            Err(reason
-                .unwrap_or("the broker has not responded yet")
-                .to_owned())
+            Err(CheckError::NotReady(
+                reason.unwrap_or("the broker has not responded yet").into(),
+            ))
         }
     }
 }
 
 /// Makes an authenticated request to the gateway to check its URL and key.
-async fn check_gateway(client: &HttpClient, gateway: &GatewaySettings) -> Result<(), String> {
+async fn check_gateway(client: &HttpClient, gateway: &GatewaySettings) -> Result<(), CheckError> {
     let url = format!("{}/api/v1/rooms", gateway.url);
     let bearer = format!("Bearer {}", gateway.api_key.expose());
     let login = [("Authorization", &*bearer)];
-    let response = client.send_json(Method::GET, &url, &login, None).await;
-    let response = response.map_err(|error| error.to_string())?;
+    let response = client.send_json(Method::GET, &url, &login, None).await?;
     match response.status.as_u16() {
         // 403 is fine: a key with only the `emit` scope is sufficient.
         200..=299 | 403 => Ok(()),
@@ -176,7 +216,7 @@ async fn check_gateway(client: &HttpClient, gateway: &GatewaySettings) -> Result
             // Show only the host, since the rest of the URL may be secret.
             let uri: Option<Uri> = gateway.url.parse().ok();
             let host = uri.as_ref().and_then(Uri::host).unwrap_or("it");
-            Err(format!("{host} responded with {}", response.status))
+            Err(CheckError::GatewayRefused(host.into(), response.status))
         }
     }
 }

@@ -111,9 +111,9 @@ pub(super) async fn run_crash_recovery_drill(
             .map_err(|error| error.to_string())?;
         match held(&funds) - before {
             found if found == expected => Ok(()),
-            found => Err(format!(
+            found => Err(CliError::from(format!(
                 "✗ the position changed by {found} shares, expected {expected}"
-            )),
+            ))),
         }
     };
     let result = buy_and_sell_with_crashes(config, &dir, account, symbol, &verify_position).await;
@@ -129,7 +129,7 @@ async fn buy_and_sell_with_crashes(
     dir: &Path,
     account: &str,
     symbol: &str,
-    verify_position: &impl AsyncFn(Decimal) -> Result<(), String>,
+    verify_position: &impl AsyncFn(Decimal) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let text = tidings_common::text_file::read(config).map_err(|error| error.to_string())?;
     let mut table: toml::Table = text

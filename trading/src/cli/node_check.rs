@@ -13,6 +13,17 @@ const CHECKED_ENV_VARS: [(&str, &str, &str); 2] = [
     ("SESSION_SECRET", "sessions", "settings"),
 ];
 
+/// Error from running `tidings doctor`.
+#[derive(Debug, thiserror::Error)]
+enum DoctorError {
+    #[error("`{GATEWAY_EXECUTABLE_NAME}` is not installed here")]
+    NotInstalled,
+    #[error(transparent)]
+    NotStarted(#[from] std::io::Error),
+    #[error("`{GATEWAY_EXECUTABLE_NAME} doctor` printed no valid report")]
+    InvalidReport,
+}
+
 /// Result of checking one of the gateway's environment variables.
 pub(super) struct EnvVarCheckResult {
     pub(super) report_label: &'static str,
@@ -37,7 +48,7 @@ pub(super) async fn check_gateway_env_vars(
     let found = CHECKED_ENV_VARS.iter().map(|(name, report_label, about)| {
         let (has_passed, detail) = match &report {
             _ if !given.iter().any(|(given, _)| given == name) => (None, format!("{name} not set")),
-            Err(reason) => (None, reason.clone()),
+            Err(reason) => (None, reason.to_string()),
             Ok(report) => parse_doctor_finding(report, about),
         };
         EnvVarCheckResult {
@@ -50,13 +61,14 @@ pub(super) async fn check_gateway_env_vars(
 }
 
 /// Runs `tidings doctor` with the `given` environment variables and a nonexistent data directory.
-async fn run_doctor_command(given: &[(&str, &String)]) -> Result<Value, String> {
-    let missing = || format!("`{GATEWAY_EXECUTABLE_NAME}` is not installed here");
+async fn run_doctor_command(given: &[(&str, &String)]) -> Result<Value, DoctorError> {
     let sibling = env::current_exe().map(|path| path.with_file_name(GATEWAY_EXECUTABLE_NAME));
     let path = env::var_os("PATH").unwrap_or_default();
     let others = env::split_paths(&path).map(|dir| dir.join(GATEWAY_EXECUTABLE_NAME));
     let mut all = sibling.into_iter().chain(others);
-    let program: PathBuf = all.find(|it| it.is_file()).ok_or_else(missing)?;
+    let program: PathBuf = all
+        .find(|it| it.is_file())
+        .ok_or(DoctorError::NotInstalled)?;
     let unused_dir = env::temp_dir().join(format!("tidings-validate-{}", std::process::id()));
     let output = Command::new(program)
         .args(["doctor", "--json", "--data-dir"])
@@ -64,10 +76,8 @@ async fn run_doctor_command(given: &[(&str, &String)]) -> Result<Value, String> 
         .envs(given.iter().copied())
         .stdin(Stdio::null())
         .output()
-        .await
-        .map_err(|error| error.to_string())?;
-    serde_json::from_slice(&output.stdout)
-        .map_err(|_| format!("`{GATEWAY_EXECUTABLE_NAME} doctor` printed no valid report"))
+        .await?;
+    serde_json::from_slice(&output.stdout).map_err(|_| DoctorError::InvalidReport)
 }
 
 /// Returns whether the subject `about` passed in a `tidings doctor` report, with a detail message.

@@ -15,7 +15,12 @@ use crate::{
 };
 
 /// A broker client, or the reason why it is not configured.
-pub(super) type BrokerClientResult = Result<Box<dyn Broker>, String>;
+pub(super) type BrokerClientResult = Result<Box<dyn Broker>, MissingVariables>;
+
+/// Error that names the environment variables that a broker lacks.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} not set")]
+pub(super) struct MissingVariables(String);
 
 /// Reads a file of `NAME=value` lines in shell or dotenv syntax.
 pub(super) fn read_env_file(path: &Path) -> Result<BTreeMap<String, String>, CliError> {
@@ -87,7 +92,7 @@ pub(super) fn brokers_from_env(
             .copied()
             .filter(|name| text(name).is_none())
             .collect();
-        Err(format!("{} not set", missing.join(" and ")))
+        Err(MissingVariables(missing.join(" and ")))
     };
     let credentials = |key: &str, secret: &str| {
         let credentials = text(key).zip(text(secret));

@@ -104,7 +104,8 @@ pub(super) async fn run_stress_command(options: StressArgs) -> Result<(), CliErr
     let find = |is_limited| {
         let mut all = staging::brokers_from_env(&variables, is_limited).into_iter();
         let found = all.find(|(name, _)| *name == options.broker.name());
-        found.map_or_else(|| Err("unknown broker".to_owned()), |(_, staged)| staged)
+        let (_, staged) = found.ok_or_else(|| "unknown broker".to_owned())?;
+        staged.map_err(|error| CliError::from(error.to_string()))
     };
     let broker: Arc<dyn Broker> = find(true)?.into();
     let funds = broker

@@ -74,12 +74,13 @@ pub(super) async fn run_validate_command(options: ValidateArgs) -> Result<(), Cl
             format!("directory {} does not exist", dir.display()),
         ));
     }
-    let stop = StopSignal::install_handlers()?;
+    let stop = StopSignal::install_handlers().map_err(|error| error.to_string())?;
     let mut rows = Vec::new();
     for (name, staged) in staging::brokers_from_env(&variables, true) {
         let more = match staged {
             Ok(broker) => validate_broker(&options, name, &*broker, &stop).await,
-            Err(reason) => {
+            Err(error) => {
+                let reason = error.to_string();
                 let skip =
                     |what| build_report_row(name, what, None, CheckOutcome::Skipped, &reason);
                 trial_order_types_for_broker(name)
@@ -226,13 +227,12 @@ async fn validate_broker(
         }
         let started_at = Instant::now();
         let trial = TrialOrderRunner::new(broker, &options.symbol, stop);
-        let result = match trial.run(what, &mut price).await {
-            Err(reason) => Err(format!("{reason}; {}", trial.clean_up().await)),
-            result => result,
-        };
-        let (outcome, detail) = match result {
+        let (outcome, detail) = match trial.run(what, &mut price).await {
             Ok(detail) => (CheckOutcome::Passed, detail),
-            Err(reason) => (CheckOutcome::Failed, reason),
+            Err(error) => (
+                CheckOutcome::Failed,
+                format!("{error}; {}", trial.clean_up().await),
+            ),
         };
         rows.push(ValidationReportRow {
             duration_ms: started_at.elapsed().as_millis(),

@@ -43,7 +43,7 @@ impl AccountSupervisor {
             AccountChange::Disconnect => (self.disconnect_account(name).await, "disconnected"),
             AccountChange::Remove => (self.remove_account(name).await, "removed"),
         };
-        outcome.inspect(|_| tracing::info!("account {name}: {verb}"))
+        outcome.inspect(|_| tracing::info!(account = %name, "{verb}"))
     }
 
     async fn add_account(&mut self, name: &str, request_fields: AccountJsonFields) -> ApiResult {
@@ -90,7 +90,7 @@ impl AccountSupervisor {
         let mut stored = self.load_stored_account(name)?;
         if fields.contains_key("key") != fields.contains_key("secret") && stored.is_disconnected {
             return Err(bad_request_error(
-                "a disconnected account needs key and secret".into(),
+                "a disconnected account needs key and secret",
             ));
         }
         stored.is_disconnected &= !fields.contains_key("key");
@@ -178,7 +178,7 @@ impl AccountSupervisor {
         let open_at_broker: Vec<Value> = list_orders(&worker, true, usize::MAX).collect();
         if !open_at_broker.is_empty() {
             let count = open_at_broker.len();
-            tracing::warn!("account {name}: orders left open at the broker, unmonitored: {count}");
+            tracing::warn!(account = %name, "orders left open at the broker, unmonitored: {count}");
         }
         canceled.map(|canceled_order_ids| UnfinishedOrders {
             open_at_broker,
@@ -227,7 +227,7 @@ impl AccountSupervisor {
                        or its host and port must be listed in discord_hosts";
         match self.settings.allows_webhook_of(account) {
             true => Ok(()),
-            false => Err(bad_request_error(message.into())),
+            false => Err(bad_request_error(message)),
         }
     }
 

@@ -7,14 +7,16 @@ use sd_notify::NotifyState;
 
 use super::AccountSupervisor;
 use crate::{
-    api::ReloadOutcome,
+    api::{ReloadError, ReloadOutcome},
     broker::logins,
     settings::{AccountSettings, Settings, SettingsError},
 };
 
 impl AccountSupervisor {
     /// Reloads the settings, and reports the result to systemd and the log.
-    pub(super) async fn reload_settings_and_report(&mut self) -> Result<ReloadOutcome, String> {
+    pub(super) async fn reload_settings_and_report(
+        &mut self,
+    ) -> Result<ReloadOutcome, ReloadError> {
         // With `Type=notify-reload`, systemd matches the notification to its signal by this
         // timestamp.
         let began = NotifyState::monotonic_usec_now().ok();
@@ -44,16 +46,16 @@ impl AccountSupervisor {
     }
 
     /// Loads the settings file and applies the changes that need no restart.
-    async fn load_and_apply_settings(&mut self) -> Result<ReloadOutcome, String> {
-        let new = Settings::load(&self.settings_path).map_err(|error| error.to_string())?;
+    async fn load_and_apply_settings(&mut self) -> Result<ReloadOutcome, ReloadError> {
+        let new = Settings::load(&self.settings_path)?;
         let (reloaded, accounts) = diff_settings(&self.settings, &new);
         for name in &accounts {
             if !self.is_in_settings_file(name) && self.running_accounts.contains_key(name) {
-                return Err(SettingsError::DuplicateAccount(name.clone()).to_string());
+                return Err(SettingsError::DuplicateAccount(name.clone()).into());
             }
             if !new.accounts.contains_key(name) {
                 self.ensure_not_closing_positions(name)
-                    .map_err(|(.., reason)| reason)?;
+                    .map_err(|(.., reason)| ReloadError::RemovalRefused(reason))?;
             }
         }
         self.api
@@ -83,10 +85,7 @@ impl AccountSupervisor {
         self.publish_api_state();
         match errors.is_empty() {
             true => Ok(reloaded),
-            false => Err(format!(
-                "{}; the other changes were applied",
-                errors.join("; ")
-            )),
+            false => Err(ReloadError::AccountsStopped(errors.join("; "))),
         }
     }
 

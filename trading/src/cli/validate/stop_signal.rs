@@ -16,10 +16,9 @@ pub(super) struct StopSignal(Arc<AtomicBool>);
 
 impl StopSignal {
     /// Installs the signal handlers.
-    pub(super) fn install_handlers() -> Result<Self, String> {
-        let failed = |error: std::io::Error| error.to_string();
-        let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-        let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+    pub(super) fn install_handlers() -> std::io::Result<Self> {
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
         let stop = Self::default();
         let flag = stop.clone();
         tokio::spawn(async move {

@@ -24,6 +24,23 @@ use crate::{
 /// Time that the broker may take for each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Error that ends a trial. Orders and shares may be left until the cleanup.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TrialError {
+    #[error("stopped")]
+    Stopped,
+    #[error("no reference price, because the market order failed")]
+    NoReferencePrice,
+    #[error("expected 2 exits, found {0}")]
+    WrongExitCount(usize),
+    #[error("failed to move the stop: {0}")]
+    StopNotMoved(BrokerError),
+    #[error("after {seconds} s: {0}", seconds = STEP_TIMEOUT.as_secs())]
+    TimedOut(String),
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+}
+
 pub(super) struct TrialOrderRunner<'a> {
     broker: &'a dyn Broker,
     symbol: &'a str,
@@ -50,9 +67,9 @@ impl<'a> TrialOrderRunner<'a> {
     }
 
     /// Fails if a stop was requested. Requests in flight are still awaited.
-    fn ensure_not_stopped(&self) -> Result<(), String> {
+    fn ensure_not_stopped(&self) -> Result<(), TrialError> {
         match self.stop_signal.is_stop_requested() && !self.is_cleaning_up.load(Relaxed) {
-            true => Err("stopped".into()),
+            true => Err(TrialError::Stopped),
             false => Ok(()),
         }
     }
@@ -62,14 +79,14 @@ impl<'a> TrialOrderRunner<'a> {
         &self,
         order_type: &str,
         price: &mut Option<Decimal>,
-    ) -> Result<String, String> {
+    ) -> Result<String, TrialError> {
         if order_type == "market" {
             let bought = self.fill_market_order(Side::Buy).await?;
             *price = Some(bought);
             let sold = self.fill_market_order(Side::Sell).await?;
             return Ok(format!("bought at {bought}, sold at {sold}"));
         }
-        let price = price.ok_or("no reference price, because the market order failed")?;
+        let price = price.ok_or(TrialError::NoReferencePrice)?;
         if order_type == "pair" {
             return self.run_oco_trial(price).await;
         }
@@ -101,14 +118,10 @@ impl<'a> TrialOrderRunner<'a> {
             .poll_order_until(&order, |report| report.status == BrokerOrderStatus::Open)
             .await?;
         if bracket_exits.is_some() && report.exit_legs.len() != 2 {
-            return Err(format!(
-                "expected 2 exits, found {}",
-                report.exit_legs.len()
-            ));
+            return Err(TrialError::WrongExitCount(report.exit_legs.len()));
         }
         self.broker.wait_for_rate_limit().await;
-        let canceled = self.broker.cancel_order(&report.id).await;
-        canceled.map_err(|error| error.to_string())?;
+        self.broker.cancel_order(&report.id).await?;
         let report = self
             .poll_order_until(&order, |report| {
                 report.status == BrokerOrderStatus::Canceled
@@ -121,7 +134,7 @@ impl<'a> TrialOrderRunner<'a> {
     }
 
     /// Buys a share, places a distant OCO order for it, moves the stop, then cancels and sells.
-    async fn run_oco_trial(&self, price: Decimal) -> Result<String, String> {
+    async fn run_oco_trial(&self, price: Decimal) -> Result<String, TrialError> {
         self.fill_market_order(Side::Buy).await?;
         let at = |part: Decimal| (price * part).round_dp(2);
         let (low, high) = (at(Decimal::new(3, 1)), at(Decimal::new(5, 1)));
@@ -146,7 +159,7 @@ impl<'a> TrialOrderRunner<'a> {
         order.last_broker_report = Some(report);
         self.broker.wait_for_rate_limit().await;
         let changed = self.broker.modify_order(&stop, order_type).await;
-        changed.map_err(|error| format!("failed to move the stop: {error}"))?;
+        changed.map_err(TrialError::StopNotMoved)?;
         let is_moved = |report: &OrderReport| {
             let now = report.current_terms.as_ref();
             report.is_open() && now.and_then(|now| now.stop_price) == Some(high)
@@ -172,7 +185,7 @@ impl<'a> TrialOrderRunner<'a> {
         ))
     }
 
-    async fn fill_market_order(&self, side: Side) -> Result<Decimal, String> {
+    async fn fill_market_order(&self, side: Side) -> Result<Decimal, TrialError> {
         let order = self
             .send_order(self.build_one_share_request(side, OrderType::Market))
             .await?;
@@ -188,7 +201,7 @@ impl<'a> TrialOrderRunner<'a> {
     }
 
     /// Sends an order, and returns it with the broker's report.
-    async fn send_order(&self, request: OrderRequest) -> Result<Order, String> {
+    async fn send_order(&self, request: OrderRequest) -> Result<Order, TrialError> {
         let id = format!("validate-{}", Uuid::from_u128(fastrand::u128(..)));
         let mut order = Order::new(&id, request, now_ms());
         order.sent_at = now_ms();
@@ -206,7 +219,7 @@ impl<'a> TrialOrderRunner<'a> {
             // The order certainly was not placed.
             lock(&self.sent_orders).pop();
         }
-        let report = report.map_err(|error| error.to_string())?;
+        let report = report?;
         order.last_broker_report = Some(report);
         if let Some(last) = lock(&self.sent_orders).last_mut() {
             last.last_broker_report
@@ -262,7 +275,7 @@ impl<'a> TrialOrderRunner<'a> {
         &self,
         order: &Order,
         condition: impl Fn(&OrderReport) -> bool,
-    ) -> Result<OrderReport, String> {
+    ) -> Result<OrderReport, TrialError> {
         let started_at = Instant::now();
         loop {
             self.broker.wait_for_rate_limit().await;
@@ -275,7 +288,7 @@ impl<'a> TrialOrderRunner<'a> {
                 Err(error) => error.to_string(),
             };
             if started_at.elapsed() > STEP_TIMEOUT {
-                return Err(format!("after {} s: {last}", STEP_TIMEOUT.as_secs()));
+                return Err(TrialError::TimedOut(last));
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
