@@ -178,7 +178,7 @@ impl OAuthFlow {
             // The login has revoked the tokens of the accounts that it does cover.
             oauth_account
                 .login
-                .pass_on_new_token(&grant.token, &found, now_ms());
+                .share_new_token(&grant.token, &found, now_ms());
             return Err(LoginError::AccountMismatch(account_name));
         }
         oauth_account

@@ -3,12 +3,10 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, OnceLock},
-    time::Instant,
+    sync::{Mutex, MutexGuard, OnceLock},
 };
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::OwnedMutexGuard;
 
 use super::BrokerError;
 use crate::{cipher::Cipher, files, locks::lock, settings::Secret, timestamp::now_ms};
@@ -38,19 +36,6 @@ struct StoredLogin {
     /// Number of times that the token was rotated, which identifies the latest of several copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     rotations: Option<u64>,
-}
-
-/// An access token, and the time at which to refresh it.
-type AccessToken = (String, Instant);
-
-/// In-memory state of a login, common to all accounts that share it.
-#[derive(Default)]
-struct LoginSession {
-    access_token: Arc<tokio::sync::Mutex<Option<AccessToken>>>,
-    /// Lock held by the account that runs the login's stream.
-    stream: Arc<tokio::sync::Mutex<()>>,
-    /// Time at which the broker first rejected the token, in Unix ms.
-    revoked_at: Mutex<Option<u64>>,
 }
 
 /// Returns the broker account number bound to an account name, once confirmed.
@@ -87,8 +72,8 @@ pub(crate) struct BrokerLogin {
     /// Time from login to expiry, if logins expire.
     pub(crate) lifetime_ms: Option<u64>,
     stored_login: Mutex<Option<StoredLogin>>,
-    /// State of the current login. A new login replaces it.
-    session: Mutex<Arc<LoginSession>>,
+    /// Time at which the broker first rejected the token, in Unix ms.
+    revoked_at: Mutex<Option<u64>>,
     /// Link to the user's other Schwab accounts.
     membership: OnceLock<Membership>,
     /// Whether writes are disabled. Locked during each write.
@@ -104,7 +89,7 @@ impl BrokerLogin {
             cipher: key.map(Cipher::new),
             lifetime_ms: Some(SCHWAB_LOGIN_LIFETIME_MS),
             stored_login: Mutex::default(),
-            session: Mutex::default(),
+            revoked_at: Mutex::default(),
             membership: OnceLock::new(),
             are_writes_disabled: Mutex::default(),
         };
@@ -126,7 +111,7 @@ impl BrokerLogin {
             cipher: None,
             lifetime_ms: None,
             stored_login: Mutex::new(Some(stored)),
-            session: Mutex::default(),
+            revoked_at: Mutex::default(),
             membership: OnceLock::new(),
             are_writes_disabled: Mutex::default(),
         }
@@ -147,35 +132,9 @@ impl BrokerLogin {
         })
     }
 
-    /// Locks the cached access token, so that the accounts of a login refresh it only once.
-    pub(crate) async fn lock_access_token(&self) -> OwnedMutexGuard<Option<AccessToken>> {
-        self.lock_in_current_session(|session| &session.access_token)
-            .await
-    }
-
-    /// Waits until no other account runs the login's stream. Schwab allows one for each login.
-    pub(crate) async fn lock_stream(&self) -> OwnedMutexGuard<()> {
-        self.lock_in_current_session(|session| &session.stream)
-            .await
-    }
-
-    async fn lock_in_current_session<T>(
-        &self,
-        field: fn(&LoginSession) -> &Arc<tokio::sync::Mutex<T>>,
-    ) -> OwnedMutexGuard<T> {
-        loop {
-            let session = self.session();
-            let guard = field(&session).clone().lock_owned().await;
-            // The user may have logged in again during the wait.
-            if Arc::ptr_eq(&session, &self.session()) {
-                return guard;
-            }
-        }
-    }
-
     /// Records that the broker rejected the token, and returns the error to report.
     pub(crate) fn mark_token_revoked(&self, reason: &str) -> BrokerError {
-        lock(&self.session().revoked_at).get_or_insert_with(now_ms);
+        lock(&self.revoked_at).get_or_insert_with(now_ms);
         BrokerError::ManualActionRequired {
             problem: "the login at the broker has ended, log in again".into(),
             remedy: format!("{} ({reason})", self.login_instructions()),
@@ -193,15 +152,12 @@ impl BrokerLogin {
     pub(crate) fn expires_at(&self) -> Option<u64> {
         let logged_in_at = self.stored_login().as_ref()?.logged_in_at;
         let expiry = self.lifetime_ms.map(|lifetime| logged_in_at + lifetime);
-        expiry
-            .into_iter()
-            .chain(*lock(&self.session().revoked_at))
-            .min()
+        expiry.into_iter().chain(*lock(&self.revoked_at)).min()
     }
 
     /// Records that the broker accepted the token.
     pub(crate) fn mark_token_valid(&self) {
-        *lock(&self.session().revoked_at) = None;
+        *lock(&self.revoked_at) = None;
     }
 
     /// Stores the token of a new login that gives access to `account_numbers`, and shares it.
@@ -211,15 +167,10 @@ impl BrokerLogin {
         account_numbers: &[String],
         now: u64,
     ) -> io::Result<()> {
-        let (new, session) = (
-            self.describe_login(token, account_numbers, now),
-            Arc::default(),
-        );
-        self.share_new_login(&new, &session);
-        self.update(|_| {
-            *lock(&self.session) = session;
-            Some(new)
-        })
+        self.share_new_token(token, account_numbers, now);
+        self.update(|_| Some(self.describe_login(token, account_numbers, now)))?;
+        self.mark_token_valid();
+        Ok(())
     }
 
     /// Stores the selected broker account number.
@@ -238,7 +189,7 @@ impl BrokerLogin {
 
     /// Stores a rotated refresh token in each account whose token is still `old`.
     pub(crate) fn store_rotated_refresh_token(&self, old: &str, new: &str) {
-        for login in self.siblings().iter().map(Arc::as_ref).chain([self]) {
+        let rotate = |login: &Self| {
             let written = login.update(|stored| {
                 let stored = stored.filter(|stored| stored.token == old)?;
                 Some(StoredLogin {
@@ -250,7 +201,10 @@ impl BrokerLogin {
             if let Err(error) = written {
                 tracing::error!(account = %login.account_name, "failed to store the refreshed broker login: {error}");
             }
-        }
+        };
+        // This account comes first, so that one that starts meanwhile copies the new token.
+        rotate(self);
+        self.siblings().iter().for_each(|sibling| rotate(sibling));
     }
 
     /// Returns whether logins can be stored, which requires `token_key`.
@@ -301,10 +255,6 @@ impl BrokerLogin {
     fn read_login_file(&self) -> Option<StoredLogin> {
         let text = fs::read(&self.path).ok()?;
         self.cipher.as_ref()?.decrypt(&self.account_name, &text)
-    }
-
-    fn session(&self) -> Arc<LoginSession> {
-        lock(&self.session).clone()
     }
 
     fn stored_login(&self) -> MutexGuard<'_, Option<StoredLogin>> {

@@ -15,7 +15,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{BrokerLogin, LoginSession, StoredLogin, is_disconnected};
+use super::{BrokerLogin, StoredLogin, is_disconnected};
 use crate::{
     locks::lock,
     settings::{AccountSettings, BrokerName},
@@ -93,12 +93,13 @@ impl SharedLogins {
 }
 
 impl BrokerLogin {
-    /// Gives a new login that does not cover this account to the accounts that it does cover.
-    pub(crate) fn pass_on_new_token(&self, token: &str, account_numbers: &[String], now: u64) {
-        self.share_new_login(
-            &self.describe_login(token, account_numbers, now),
-            &Arc::default(),
-        );
+    /// Gives a new login to the user's other accounts that it covers.
+    pub(crate) fn share_new_token(&self, token: &str, account_numbers: &[String], now: u64) {
+        let new = self.describe_login(token, account_numbers, now);
+        for sibling in self.siblings() {
+            // Times are not compared, since the clock may have been set back.
+            sibling.adopt(&new, &|_| true);
+        }
     }
 
     /// Returns whether the user has other accounts that may be at the same login.
@@ -130,13 +131,6 @@ impl BrokerLogin {
         }
     }
 
-    pub(super) fn share_new_login(&self, new: &StoredLogin, session: &Arc<LoginSession>) {
-        for sibling in self.siblings() {
-            // Times are not compared, since the clock may have been set back.
-            sibling.adopt(new, session, &|_| true);
-        }
-    }
-
     /// Returns the other running accounts of the group.
     pub(super) fn siblings(&self) -> Vec<Arc<Self>> {
         let Some(member) = self.membership.get() else {
@@ -155,23 +149,15 @@ impl BrokerLogin {
     }
 
     fn catch_up_with(&self, other: &Self) {
-        let offer = other
-            .stored_login()
-            .as_ref()
-            .map(|stored| (stored.clone(), other.session()));
-        if let Some((offered, session)) = offer {
+        let offered = other.stored_login().clone();
+        if let Some(offered) = offered {
             let version = |login: &StoredLogin| (login.logged_in_at, login.rotations);
-            self.adopt(&offered, &session, &|own| version(own) <= version(&offered));
+            self.adopt(&offered, &|own| version(own) < version(&offered));
         }
     }
 
     /// Takes over a login if it covers this account.
-    fn adopt(
-        &self,
-        offered: &StoredLogin,
-        session: &Arc<LoginSession>,
-        may_replace: &dyn Fn(&StoredLogin) -> bool,
-    ) {
+    fn adopt(&self, offered: &StoredLogin, may_replace: &dyn Fn(&StoredLogin) -> bool) {
         let (Some(member), Some(scope)) = (self.membership.get(), &offered.scope) else {
             return;
         };
@@ -182,14 +168,10 @@ impl BrokerLogin {
             if !own.as_ref().is_none_or(may_replace) {
                 return None;
             }
-            *lock(&self.session) = session.clone();
-            let own = own.unwrap_or_default();
-            if own.token == offered.token && own.logged_in_at == offered.logged_in_at {
-                return None;
-            }
+            self.mark_token_valid();
             member.has_received_login.store(true, Relaxed);
             Some(StoredLogin {
-                selected_account_number: own.selected_account_number,
+                selected_account_number: own.and_then(|own| own.selected_account_number),
                 ..offered.clone()
             })
         });
@@ -214,7 +196,7 @@ impl BrokerLogin {
         {
             return is_covered(&number);
         }
-        // While the user is choosing a number, the choices must stay the same.
+        // While the user is choosing a number, the new login must cover all choices.
         let stored = self.stored_login();
         let own = stored.as_ref().and_then(|stored| stored.scope.as_ref());
         own.is_some_and(|own| {

@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use futures_util::FutureExt;
 use serde_json::json;
 
 use super::*;
@@ -78,10 +77,6 @@ fn restart_repairs_copy_that_missed_rotation() {
         fs::write(path, outdated).unwrap();
         let logins = order.map(|number| trader.start(number, "ann", "app"));
         assert!(logins.iter().all(|login| login.token().unwrap() == "new"));
-        let _refresh = logins[0].lock_access_token().now_or_never().unwrap();
-        assert!(logins[1].lock_access_token().now_or_never().is_none());
-        let _stream = logins[0].lock_stream().now_or_never().unwrap();
-        assert!(logins[1].lock_stream().now_or_never().is_none());
     }
 }
 
