@@ -186,7 +186,7 @@ impl DiscordWebhook {
                     (true, Some(response::webhook_deleted_message()));
                 drop(state);
                 tracing::warn!(
-                    account = self.owner.as_deref(),
+                    account = self.owner.as_deref().map(tracing::field::display),
                     "{}",
                     response::webhook_deleted_message()
                 );
