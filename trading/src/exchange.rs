@@ -13,6 +13,7 @@
 //! | `control` | control API for setting prices and injecting faults |
 //! | `external` | orders placed in the broker's own app, and transfers |
 //! | `consent` | the OAuth consent page |
+//! | `invalid_request` | the error for an invalid request |
 //! | `socket` | WebSocket upgrades |
 //! | `alpaca` | Alpaca's trading API |
 //! | `schwab` | Schwab's trader API |
@@ -45,6 +46,7 @@ mod fees;
 mod hours;
 mod ibkr;
 mod instrument;
+mod invalid_request;
 mod market;
 mod order;
 mod schwab;
@@ -52,6 +54,7 @@ mod socket;
 mod venue;
 
 use faults::{Fault, FaultKind};
+use invalid_request::InvalidRequest;
 use venue::SimulatedExchange;
 
 /// Configuration of the simulated exchange.
@@ -84,9 +87,9 @@ pub(crate) async fn serve(
 }
 
 /// Parses a timestamp from a query string, where an unencoded `+` has become a space.
-fn parse_query_time(text: &str) -> Result<SystemTime, String> {
+fn parse_query_time(text: &str) -> Result<SystemTime, InvalidRequest> {
     let query_time = timestamp::parse_rfc3339(&text.replace(' ', "+")).map(SystemTime::from);
-    query_time.ok_or_else(|| format!("invalid time: {text}"))
+    query_time.ok_or_else(|| InvalidRequest::Parameter("time", text.into()))
 }
 
 /// Runs `action`, subject to an injected fault. Returns `None` if the response is to be lost.

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::{
+    InvalidRequest,
     account::{OrderError, OrderRequest},
     faults::Fault,
     market::Market,
@@ -61,9 +62,15 @@ impl From<OrderError> for ApiError {
     }
 }
 
-impl From<String> for ApiError {
-    fn from(message: String) -> Self {
-        Self::InvalidRequest(message)
+impl From<InvalidRequest> for ApiError {
+    fn from(error: InvalidRequest) -> Self {
+        Self::InvalidRequest(error.to_string())
+    }
+}
+
+impl From<http::RequestError> for ApiError {
+    fn from(error: http::RequestError) -> Self {
+        Self::InvalidRequest(error.to_string())
     }
 }
 

@@ -9,7 +9,7 @@ use serde_json::json;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{
-    alpaca,
+    InvalidRequest, alpaca,
     external::{ExternalOrderRequest, Transfer},
     faults::{Fault, FaultKind, FaultQueue},
     hours::MarketHours,
@@ -43,9 +43,9 @@ pub(super) fn handle_request(venue: &SimulatedExchange, request: &HttpRequest) -
     match execute_control_request(venue, request, route) {
         Ok(true) => http::empty_response(StatusCode::NO_CONTENT),
         Ok(false) => http::empty_response(StatusCode::NOT_FOUND),
-        Err(message) => {
+        Err(error) => {
             let status = StatusCode::UNPROCESSABLE_ENTITY;
-            http::json_response(status, &json!({ "message": message }))
+            http::json_response(status, &json!({ "message": error.to_string() }))
         }
     }
 }
@@ -55,7 +55,7 @@ fn execute_control_request(
     venue: &SimulatedExchange,
     request: &HttpRequest,
     route: &str,
-) -> Result<bool, String> {
+) -> Result<bool, InvalidRequest> {
     let mut state = venue.lock();
     if let Some(symbol) = route.strip_prefix("prices/") {
         let cents = match request.method {
@@ -65,7 +65,7 @@ fn execute_control_request(
                 Some(
                     cents
                         .filter(|cents| *cents >= 2)
-                        .ok_or("price must be at least 0.02")?,
+                        .ok_or(InvalidRequest::Rule("price must be at least 0.02"))?,
                 )
             }
             Method::DELETE => None,
@@ -79,7 +79,7 @@ fn execute_control_request(
             Method::PUT => {
                 let CloseMarketUntilBody { opens } = request.parse_json_body()?;
                 let opens = OffsetDateTime::parse(&opens, &Rfc3339);
-                MarketHours(Some(opens.map_err(|error| format!("opens: {error}"))?))
+                MarketHours(Some(opens.map_err(InvalidRequest::OpeningTime)?))
             }
             Method::DELETE => MarketHours::default(),
             _ => return Ok(false),
@@ -100,7 +100,9 @@ fn execute_control_request(
         let StockSplitBody { into } = request.parse_json_body()?;
         let is_valid = into > Decimal::ZERO && into <= Decimal::ONE_THOUSAND;
         if !is_valid {
-            return Err("into must be greater than 0 and at most 1000".into());
+            return Err(InvalidRequest::Rule(
+                "into must be greater than 0 and at most 1000",
+            ));
         }
         state.apply_stock_split(symbol, into);
         return Ok(true);
@@ -112,8 +114,9 @@ fn execute_control_request(
     let login = state
         .authenticate(&key, &secret)
         .filter(|_| !key.is_empty());
-    let (market, customer) =
-        login.ok_or("cannot identify the account: the key is missing or the secret is wrong")?;
+    let (market, customer) = login.ok_or(InvalidRequest::Rule(
+        "cannot identify the account: the key is missing or the secret is wrong",
+    ))?;
     match request.method {
         Method::PUT if route == "schwab" => state
             .schwab_logins

@@ -7,6 +7,7 @@ use rust_decimal::Decimal;
 use serde::Deserialize;
 
 use super::{
+    InvalidRequest,
     account::{Account, OrderRequest},
     market::Market,
 };
@@ -44,13 +45,21 @@ pub(super) enum Transfer {
 }
 
 impl ExternalOrderRequest {
-    pub(super) fn place(self, account: &mut Account, market: &mut Market) -> Result<(), String> {
+    pub(super) fn place(
+        self,
+        account: &mut Account,
+        market: &mut Market,
+    ) -> Result<(), InvalidRequest> {
         let price = |name, number| json_fields::parse_price(PriceField::new(name, Some(number)));
         let order_type = match (self.limit, self.stop) {
             (None, None) => OrderType::Market,
             (Some(limit), None) => limit_order_with_price(price("limit", limit)?),
             (None, Some(stop)) => stop_order_with_price(price("stop", stop)?),
-            (Some(_), Some(_)) => return Err("an order cannot have both `limit` and `stop`".into()),
+            (Some(_), Some(_)) => {
+                return Err(InvalidRequest::Rule(
+                    "an order cannot have both `limit` and `stop`",
+                ));
+            }
         };
         let quote = market.current_quote(&self.symbol);
         let request = OrderRequest {
@@ -67,12 +76,16 @@ impl ExternalOrderRequest {
         let placed = account.place_order(request, quote, SystemTime::now() - age);
         placed
             .map(drop)
-            .map_err(|_| "insufficient cash or shares".into())
+            .map_err(|_| InvalidRequest::Rule("insufficient cash or shares"))
     }
 }
 
 impl Transfer {
-    pub(super) fn apply(self, account: &mut Account, market: &mut Market) -> Result<(), String> {
+    pub(super) fn apply(
+        self,
+        account: &mut Account,
+        market: &mut Market,
+    ) -> Result<(), InvalidRequest> {
         match self {
             Self::Cash {
                 cash: JsonDecimal(cash),
@@ -80,7 +93,7 @@ impl Transfer {
                 account.deposit(cash, SystemTime::now());
             }
             Self::Cash { .. } => {
-                return Err(format!("cash must be at most {MAX_CASH_TRANSFER_AMOUNT}"));
+                return Err(InvalidRequest::TooMuchCash(MAX_CASH_TRANSFER_AMOUNT));
             }
             Self::Shares { symbol, quantity } => {
                 json_fields::parse_quantity("quantity", JsonDecimal(quantity.0.abs()))?;

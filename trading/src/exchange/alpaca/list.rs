@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{
     super::{
+        InvalidRequest,
         account::Account,
         order::{Order, OrderGroupRole},
         parse_query_time,
@@ -30,7 +31,7 @@ pub(super) struct OrderQuery {
 }
 
 impl OrderQuery {
-    pub(super) fn parse(request: &http::HttpRequest) -> Result<Self, String> {
+    pub(super) fn parse(request: &http::HttpRequest) -> Result<Self, InvalidRequest> {
         let text = |name| request.query::<String>(name);
         let symbols = text("symbols")?.unwrap_or_default();
         Ok(Self {
@@ -38,7 +39,7 @@ impl OrderQuery {
                 None | Some("open") => Some(true),
                 Some("closed") => Some(false),
                 Some("all") => None,
-                Some(other) => return Err(format!("invalid status: {other}")),
+                Some(other) => return Err(InvalidRequest::Parameter("status", other.into())),
             },
             created_after: text("after")?
                 .as_deref()
@@ -57,7 +58,7 @@ impl OrderQuery {
                 None => None,
                 Some("buy") => Some(Side::Buy),
                 Some("sell") => Some(Side::Sell),
-                Some(other) => return Err(format!("invalid side: {other}")),
+                Some(other) => return Err(InvalidRequest::Parameter("side", other.into())),
             },
             limit: request.query("limit")?.unwrap_or(50).min(MAX_PAGE_SIZE),
             is_oldest_first: text("direction")?.as_deref() == Some("asc"),

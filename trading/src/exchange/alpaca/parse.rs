@@ -3,6 +3,7 @@
 use serde::Deserialize;
 
 use super::super::{
+    InvalidRequest,
     account::{OrderRequest, ReplaceRequest as OrderChanges},
     order::Quote,
 };
@@ -55,10 +56,12 @@ impl OrderBody {
     }
 
     /// Validates the order against the current quote, and converts it to an `OrderRequest`.
-    pub(super) fn into_request(self, quote: Quote) -> Result<OrderRequest, String> {
+    pub(super) fn into_request(self, quote: Quote) -> Result<OrderRequest, InvalidRequest> {
         json_fields::validate_symbol(&self.symbol)?;
         if self.extended_hours {
-            return Err("the simulated exchange does not support extended hours".into());
+            return Err(InvalidRequest::Rule(
+                "the simulated exchange does not support extended hours",
+            ));
         }
         let side = json_fields::parse_side(&self.side)?;
         let time_in_force = parse_time_in_force(&self.time_in_force)?;
@@ -82,7 +85,7 @@ impl OrderBody {
             || self.stop_price.is_some() && order_type.stop_price().is_none()
         {
             let name = order_type.name();
-            return Err(format!("{name} orders require no such limit or stop price"));
+            return Err(InvalidRequest::SuperfluousPrice(name));
         }
         if let (
             Side::Sell,
@@ -90,12 +93,14 @@ impl OrderBody {
         ) = (side, order_type)
             && stop_price >= quote.mid_price()
         {
-            return Err("stop price must be less than current price".into());
+            return Err(InvalidRequest::Rule(
+                "stop price must be less than current price",
+            ));
         }
         let brackets = match self.order_class.as_deref() {
             None | Some("" | "simple") => None,
             Some("oco") if order_type.name() != "limit" => {
-                return Err("oco orders must be limit orders".into());
+                return Err(InvalidRequest::Rule("oco orders must be limit orders"));
             }
             Some("oco") => None,
             Some("bracket") => Some(parse_bracket_exits(
@@ -104,7 +109,7 @@ impl OrderBody {
                 side,
                 time_in_force,
             )?),
-            Some(other) => return Err(format!("unsupported order class {other}")),
+            Some(other) => return Err(InvalidRequest::OrderClass(other.into())),
         };
         let loss = match is_oco {
             true => Some(
@@ -125,14 +130,20 @@ impl OrderBody {
                     .round_dp(9)
                     .normalize(),
             ),
-            _ => return Err("qty or notional is required, and not both".into()),
+            _ => {
+                return Err(InvalidRequest::Rule(
+                    "qty or notional is required, and not both",
+                ));
+            }
         };
         let quantity = json_fields::parse_quantity("qty", quantity)?;
         // docs.alpaca.markets/docs/fractional-trading
         let is_simple_day_order =
             time_in_force == TimeInForce::Day && brackets.is_none() && !is_oco;
         if !quantity.fract().is_zero() && !is_simple_day_order {
-            return Err("fractional orders must be simple DAY orders".into());
+            return Err(InvalidRequest::Rule(
+                "fractional orders must be simple DAY orders",
+            ));
         }
         check_client_order_id(self.client_order_id.as_deref())?;
         Ok(OrderRequest {
@@ -149,7 +160,7 @@ impl OrderBody {
 }
 
 impl ReplaceBody {
-    pub(super) fn into_request(self) -> Result<OrderChanges, String> {
+    pub(super) fn into_request(self) -> Result<OrderChanges, InvalidRequest> {
         let price = |name, value: Option<JsonDecimal>| {
             value
                 .map(|one| parse_price(PriceField::new(name, Some(one))))
@@ -181,15 +192,17 @@ fn parse_bracket_exits(
     loss: Option<ExitLegBody>,
     side: Side,
     time_in_force: TimeInForce,
-) -> Result<(OrderType, OrderType), String> {
+) -> Result<(OrderType, OrderType), InvalidRequest> {
     let (Some(profit), Some(loss)) = (profit, loss) else {
-        return Err("bracket orders require take_profit and stop_loss".into());
+        return Err(InvalidRequest::Rule(
+            "bracket orders require take_profit and stop_loss",
+        ));
     };
     if !matches!(
         time_in_force,
         TimeInForce::Day | TimeInForce::GoodTillCanceled
     ) {
-        return Err("bracket orders must be day or gtc".into());
+        return Err(InvalidRequest::Rule("bracket orders must be day or gtc"));
     }
     let exits = json_fields::parse_bracket_exits(
         side,
@@ -200,9 +213,11 @@ fn parse_bracket_exits(
     Ok((exits.take_profit, exits.stop_loss))
 }
 
-fn check_client_order_id(name: Option<&str>) -> Result<(), String> {
+fn check_client_order_id(name: Option<&str>) -> Result<(), InvalidRequest> {
     match name.is_some_and(|name| name.chars().count() > 128) {
-        true => Err("client_order_id must be no more than 128 characters".into()),
+        true => Err(InvalidRequest::Rule(
+            "client_order_id must be no more than 128 characters",
+        )),
         false => Ok(()),
     }
 }
@@ -222,14 +237,14 @@ mod tests {
     };
 
     /// Parses a market order for one share, with `fields` overridden.
-    fn parse_order(fields: &Value) -> Result<OrderRequest, String> {
+    fn parse_order(fields: &Value) -> Result<OrderRequest, Box<dyn std::error::Error>> {
         let mut order = json!({"symbol": "AAPL", "qty": "1", "side": "buy", "type": "market",
                                "time_in_force": "day"});
         for (name, value) in fields.as_object().unwrap() {
             order[name] = value.clone();
         }
-        let order: OrderBody = from_value(order).map_err(|error| error.to_string())?;
-        order.into_request(QUOTE)
+        let order: OrderBody = from_value(order)?;
+        Ok(order.into_request(QUOTE)?)
     }
 
     #[test]
@@ -279,7 +294,7 @@ mod tests {
             (json!({"symbol": "no such"}), "not found"),
             (json!({"client_order_id": "x".repeat(129)}), "128"),
         ] {
-            let error = parse_order(&fields).unwrap_err();
+            let error = parse_order(&fields).unwrap_err().to_string();
             assert!(error.contains(reason), "{fields}: {error}");
         }
     }
