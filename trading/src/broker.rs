@@ -337,13 +337,3 @@ fn parse_id(value: &Value) -> Option<String> {
         _ => None,
     }
 }
-
-/// Parses a decimal, defaulting to 0.
-fn parse_decimal_or_zero(value: &Value) -> Decimal {
-    parse_decimal(value).unwrap_or_default()
-}
-
-/// Parses a price. Some brokers write 0 for a missing price, which becomes `None`.
-fn parse_price(value: &Value) -> Option<Decimal> {
-    parse_decimal(value).filter(|nonzero_price| !nonzero_price.is_zero())
-}

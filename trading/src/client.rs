@@ -167,7 +167,7 @@ impl HttpClient {
     pub(crate) async fn connect_websocket(
         &self,
         url: &str,
-        cookie: Option<&str>,
+        headers: &[(&str, &str)],
     ) -> Result<WebSocket, TransportError> {
         let url = match url.strip_prefix("ws") {
             Some(rest) => format!("http{rest}"),
@@ -179,8 +179,8 @@ impl HttpClient {
             .header(header::UPGRADE, "websocket")
             .header(header::SEC_WEBSOCKET_VERSION, "13")
             .header(header::SEC_WEBSOCKET_KEY, generate_key());
-        if let Some(cookie) = cookie {
-            request = request.header(header::COOKIE, cookie);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
         }
         let request = request
             .body(Full::default())

@@ -16,7 +16,7 @@ REASONS = {
     r'.*: header authorization: "Bearer TOKEN", theirs none': OAUTH,
     r'GET /v1/api/ws: query bearer_token: "HEX", theirs none': OAUTH,
     r'GET /v1/api/ws: header cookie: "api=ann", .*': "With OAuth, the library also sends the bare session id.",
-    r'GET /v1/api/ws: header user-agent: "tidings.*", theirs none': "With OAuth, the library also sends one.",
+    r'GET /v1/api/ws: header user-agent: "ClientPortalGW/1", theirs none': "With OAuth, the library sends it.",
     r"GET /v1/api/ws: header cookie: (.*:)(.*), theirs \1 \2": "White space in JSON.",
     r'MESSAGE /v1/api/ws: body: "spl\+\{\}", theirs "spl"': "The form in IBKR's documentation.",
     r"GET /v1/api/ws: header origin: none, .*": "Only browsers have to send it (RFC 6455, 4.1).",

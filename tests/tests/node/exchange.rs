@@ -1,6 +1,11 @@
-//! Tests the mock exchange against third-party broker client libraries.
+//! Tests the mock exchange and the trader against third-party broker client libraries.
 
-use tidings_tests::{ClientScript, cases, trader::MockExchange};
+use std::time::Duration;
+
+use tidings_tests::{
+    ClientScript, cases,
+    trader::{MockExchange, trader_binary_path},
+};
 
 /// Runs a Python client script against a fresh mock exchange.
 async fn run_client_script(script: &str) {
@@ -9,7 +14,21 @@ async fn run_client_script(script: &str) {
     script.env("EXCHANGE_URL", &exchange.url()).run().await;
 }
 
+/// Runs a Python script that starts its own exchange and trader.
+async fn run_trader_script(script: &str) {
+    let script = ClientScript::python(script).run_timeout(Duration::from_secs(240));
+    script
+        .env("TRADER_BINARY", &trader_binary_path().to_string_lossy())
+        .run()
+        .await;
+}
+
 cases! {
+    requests_match_those_of_alpaca_py: run_trader_script("trading/alpaca_requests.py"),
+    requests_match_those_of_schwab_py: run_trader_script("trading/schwab_requests.py"),
+    requests_match_those_of_ibind: run_trader_script("trading/ibkr_requests.py"),
+    flatten_restores_a_held_stop: run_trader_script("trading/alpaca_flatten.py"),
+    accounts_are_separate: run_trader_script("trading/separate_accounts.py"),
     alpaca_client_trades_on_mock_exchange: run_client_script("trading/alpaca_client.py"),
     schwab_clients_trade_on_mock_exchange: run_client_script("trading/schwab_clients.py"),
     ibkr_client_trades_on_mock_exchange: run_client_script("trading/ibkr_client.py"),

@@ -45,8 +45,8 @@ impl AccountWorker {
     ) -> Result<(), JournalWriteError> {
         // Count any listing: a needless warning costs less than a missing one.
         let positions = self.fetch_positions().await.ok();
-        let positions = positions.filter(|_| {
-            self.require_readable_position(&order.request.symbol)
+        let positions = positions.filter(|positions| {
+            self.require_readable_position(positions, &order.request.symbol)
                 .is_ok()
         });
         let held = positions
@@ -85,7 +85,7 @@ impl AccountWorker {
         positions: &[Position],
         symbol: &str,
     ) -> Result<Decimal, BrokerError> {
-        self.require_readable_position(symbol)?;
+        self.require_readable_position(positions, symbol)?;
         if !positions.iter().any(|it| it.symbol == symbol) {
             return Ok(Decimal::ZERO);
         }
@@ -101,11 +101,16 @@ impl AccountWorker {
         }
     }
 
-    /// Fails if the broker's last list had a row for `symbol` that could not be read.
-    fn require_readable_position(&self, symbol: &str) -> Result<(), BrokerError> {
+    /// Fails if the broker's last list had an unreadable row that may be that of `symbol`.
+    fn require_readable_position(
+        &self,
+        readable: &[Position],
+        symbol: &str,
+    ) -> Result<(), BrokerError> {
+        let is_absent = readable.iter().all(|it| it.symbol != symbol);
         let row = self
             .unreadable_positions()
-            .find(|row| row.label.as_deref() == Some(symbol));
+            .find(|row| row.label.as_ref().map_or(is_absent, |it| it == symbol));
         row.map_or(Ok(()), |row| {
             Err(BrokerError::OutcomeUnknown(row.to_string()))
         })

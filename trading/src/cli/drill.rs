@@ -104,7 +104,6 @@ pub(super) async fn run_crash_recovery_drill(
     let dir = std::env::temp_dir().join(format!("tidings-drill-{}", std::process::id()));
     fs::create_dir(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let verify_position = async |expected: Decimal| {
-        broker.wait_for_rate_limit().await;
         let funds = broker
             .fetch_account_snapshot()
             .await

@@ -109,7 +109,7 @@ impl AlpacaBroker {
         };
         self.rate_limiter.wait_for_permit().await;
         let url = format!("{}/stream", self.base_url);
-        let mut socket = self.client.connect_websocket(&url, None).await?;
+        let mut socket = self.client.connect_websocket(&url, &[]).await?;
         let login = json!({"action": "authenticate", "data": credentials});
         socket.send(Message::text(login.to_string())).await?;
         Ok(socket)

@@ -87,9 +87,8 @@ impl Transport {
         cookie: &str,
     ) -> Result<WebSocket, BrokerError> {
         self.rate_limiter.admit(Permit::Wait).await;
-        Ok(self
-            .http_client
-            .connect_websocket(url, Some(cookie))
-            .await?)
+        // The value that ibind and ibkr-conduit send, and so the only one known to work with OAuth.
+        let headers = [("Cookie", cookie), ("User-Agent", "ClientPortalGW/1")];
+        Ok(self.http_client.connect_websocket(url, &headers).await?)
     }
 }

@@ -184,6 +184,7 @@ impl SchwabClient {
                 error
             }
         })?;
+        self.login.mark_token_valid();
         let until = Instant::now()
             + tokens
                 .access_token_lifetime

@@ -135,7 +135,7 @@ impl Connection {
         let info = required(preferences.streamer_info.first(), "streamerInfo")?;
         let url = required(info.streamer_socket_url.as_deref(), "streamerSocketUrl")?;
         let token = client.access_token(None).await?;
-        let mut socket = client.http_client.connect_websocket(url, None).await?;
+        let mut socket = client.http_client.connect_websocket(url, &[]).await?;
         socket.send(info.login(&token)).await?;
         let mut deadline = Instant::now() + STREAM_IDLE_TIMEOUT;
         while let Ok(Some(message)) = timeout_at(deadline, socket.next()).await {

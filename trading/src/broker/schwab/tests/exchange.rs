@@ -102,7 +102,7 @@ async fn accounts_of_one_login_share_one_connection() {
 
     // Another program takes the login's connection, which ends both streams.
     let mut other = HttpClient::direct()
-        .connect_websocket(&format!("{url}/ws"), None)
+        .connect_websocket(&format!("{url}/ws"), &[])
         .await
         .unwrap();
     let login =
