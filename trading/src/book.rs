@@ -317,7 +317,7 @@ impl OrderBook {
         };
         let is_repeatable = self.broker_capabilities.deduplicates_by_client_id;
         !is_repeatable
-            && order.state == OrderState::Queued
+            && (order.state == OrderState::Queued || order.needs_lookup())
             && self.active_orders().any(|it| is_unknown(&it))
     }
 
@@ -491,6 +491,14 @@ impl OrderBook {
         working.count()
     }
 
+    /// Returns whether an unfinished order will make a further request by itself.
+    pub(crate) fn has_pending_requests(&self) -> bool {
+        self.unfinished_orders().any(|order| match order.state {
+            OrderState::Queued => self.may_send_order(order) || order.needs_lookup(),
+            state => state != OrderState::NeedsReview,
+        })
+    }
+
     /// Returns whether any order has a fill.
     pub(crate) fn has_traded(&self) -> bool {
         self.orders
@@ -537,7 +545,7 @@ impl OrderBook {
 
 /// Returns whether an order is final and needs no further action.
 fn is_order_done(order: &Order, now: u64) -> bool {
-    order.state.is_final() && order.next_action(now, 0, true).is_none()
+    order.state.is_final() && !order.needs_lookup() && order.next_action(now, 0, true).is_none()
 }
 
 /// Returns the priority of an action; lower values run first. The sequence is failures and

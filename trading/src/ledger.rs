@@ -9,7 +9,7 @@
 //! | `profit` | computes realized profit and loss |
 //! | `export` | writes the statement as JSON or CSV |
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use rust_decimal::Decimal;
 use time::Date;
@@ -65,6 +65,8 @@ pub(crate) struct Trade {
 pub(crate) struct Ledger {
     pub(crate) trades: Vec<Trade>,
     pub(crate) order_ids_by_broker_id: HashMap<String, String>,
+    /// Broker ids of own orders that had external trades before they were recognized.
+    recognized_late: HashSet<String>,
 }
 
 /// A trade with its realized profit.
@@ -108,14 +110,12 @@ impl Ledger {
             let Some(order_id) = self.order_ids_by_broker_id.get(&trade.order_id) else {
                 return true;
             };
-            let own = Vec::from_iter(self.trades.iter().filter(|it| it.order_id == *order_id));
-            let Some(last) = own.last() else {
+            if self.trades.iter().all(|it| it.order_id != *order_id) {
                 // All trades of the order are external, so its fees are theirs.
                 self.order_ids_by_broker_id.remove(&trade.order_id);
                 return true;
-            };
-            // The own trades leave a gap if the order was recognized after this one was announced.
-            last.cumulative_quantity > own.iter().map(|it| it.quantity).sum()
+            }
+            self.recognized_late.contains(&trade.order_id)
         });
         self.trades.extend(external);
     }

@@ -250,6 +250,9 @@ impl Order {
         match () {
             () if self.state.is_final() => Some("the order has ended"),
             () if self.is_cancel_requested => Some("the order is being canceled"),
+            () if self.needs_lookup() => {
+                Some("the order is being looked up at the broker after a restart; try again")
+            }
             () if self.is_exit_leg && changes_quantity => {
                 Some("an exit's quantity follows its entry order")
             }

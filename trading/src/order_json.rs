@@ -124,7 +124,7 @@ pub(crate) fn render_journal_event(record: &JournalRecord) -> Value {
             ("unsent", format!("the request was not sent: {reason}"))
         }
         OrderEvent::AmbiguousMatch(ids) => {
-            let proof = format!("several broker orders match: {}", ids.join(", "));
+            let proof = format!("matching broker orders: {}", ids.join(", "));
             ("several", proof)
         }
         OrderEvent::ManuallyResolved(Some(id)) => (

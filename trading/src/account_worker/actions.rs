@@ -134,7 +134,12 @@ impl AccountWorker {
                     let apply = |book: &mut OrderBook| book.on_lookup_result(&id, finding);
                     return self.record_event_durably_if_any(&id, apply).await.map(drop);
                 }
-                Err(error) => error,
+                Err(error) => {
+                    // A lookup can be slow, so its backoff starts at its end.
+                    self.order_book()
+                        .record_action_attempt(&id, action, now_ms());
+                    error
+                }
             },
             OrderAction::Poll => {
                 match self
@@ -143,6 +148,7 @@ impl AccountWorker {
                     .await
                 {
                     Err(BrokerError::AmbiguousOrderMatch(ids)) => {
+                        self.record_broker_success();
                         return self
                             .record_event_durably(&id, self.report_ambiguous_match(&id, ids))
                             .await;

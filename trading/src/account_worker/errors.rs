@@ -105,8 +105,8 @@ impl AccountWorker {
             self.back_off_after_error(&error, backoff.next_delay())
                 .await;
             // Open orders retry their own requests.
-            let is_stale = is_failing(RequestKind::Order)
-                && self.order_book().unfinished_orders().next().is_none();
+            let is_stale =
+                is_failing(RequestKind::Order) && !self.order_book().has_pending_requests();
             if is_stale || is_failing(RequestKind::OrderList) {
                 let listed = self.broker.list_orders(true).await;
                 self.update_health(RequestKind::OrderList, &listed);

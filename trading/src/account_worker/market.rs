@@ -71,6 +71,9 @@ impl AccountWorker {
             );
             self.market_closed_reason().filter(|_| may_wait)
         };
+        if order.state == OrderState::SentUnconfirmed {
+            return self.broker_error_message().or_else(closed);
+        }
         if order.state != OrderState::Queued {
             return closed();
         }

@@ -21,7 +21,14 @@ impl AccountWorker {
     ) -> Result<Option<BrokerError>, JournalWriteError> {
         let held = match self.fetch_held_quantity(&order.request.symbol).await {
             Ok(held) => held,
-            Err(error) => return Ok(Some(error)),
+            Err(error) => {
+                self.order_book().on_position_check_failed(
+                    &order.id,
+                    error.user_message(),
+                    now_ms(),
+                );
+                return Ok(Some(error));
+            }
         };
         self.record_broker_success();
         let external = self.external_open_order_quantity(&order.request);

@@ -20,13 +20,17 @@ impl AccountWorker {
         if self.verification_status() != AccountVerification::Confirmed || self.is_closed() {
             return;
         }
-        // A position that cannot be read would look as if it were gone.
+        let stocks = positions.iter().filter(|it| it.instrument.is_tradable());
+        let stocks = stocks.map(|it| (it.symbol.clone(), Some(it.quantity)));
+        let unknown = self
+            .unreadable_positions()
+            .filter_map(|row| Some((row.label?, None)));
+        self.order_book()
+            .on_positions_reported(stocks.chain(unknown).collect(), now_ms());
+        // In the log, a position that cannot be read would look as if it were gone.
         if self.unreadable_positions().next().is_some() {
             return;
         }
-        let stocks = positions.iter().filter(|it| it.instrument.is_tradable());
-        let stocks = stocks.map(|it| (it.symbol.clone(), it.quantity)).collect();
-        self.order_book().on_positions_reported(stocks, now_ms());
         let recorded = lock(&self.holdings_log).record_positions(positions, now_ms());
         if let Err(error) = recorded {
             tracing::error!(account = %self.account_name, "failed to store positions: {error}");

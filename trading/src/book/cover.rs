@@ -32,8 +32,13 @@ impl OrderBook {
         );
     }
 
-    /// Records the quantities of stocks that the broker has just reported, by symbol.
-    pub(crate) fn on_positions_reported(&mut self, held: HashMap<String, Decimal>, now: u64) {
+    /// Records the quantities of stocks that the broker has just reported, by symbol. A quantity is
+    /// `None` if it could not be read.
+    pub(crate) fn on_positions_reported(
+        &mut self,
+        held: HashMap<String, Option<Decimal>>,
+        now: u64,
+    ) {
         let sent = self
             .unfinished_orders()
             .filter(|it| it.state != OrderState::Queued || it.needs_lookup());
@@ -90,6 +95,13 @@ impl OrderBook {
         let order = self.orders.get_mut(id)?;
         order.record_position_check((!is_covered).then(|| reason.clone()), now);
         (!is_covered && !may_be_covered).then_some(OrderEvent::RefusedByTrader(reason))
+    }
+
+    /// Delays the next check of an order whose position could not be read, so that others get a turn.
+    pub(crate) fn on_position_check_failed(&mut self, id: &str, reason: String, now: u64) {
+        if let Some(order) = self.orders.get_mut(id) {
+            order.record_position_check(Some(reason), now);
+        }
     }
 
     /// Returns the quantity that an order can certainly trade without opening a position, assuming

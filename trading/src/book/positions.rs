@@ -14,6 +14,8 @@ pub(super) struct PositionEstimates {
     /// The last position that was reported without doubt, plus the fills since. `None` if unknown. A
     /// symbol without an entry is not held.
     expected_by_symbol: HashMap<String, Option<Decimal>>,
+    /// Unexpected positions of symbols with open orders, and since when they are reported.
+    doubted_reports: HashMap<String, (Option<Decimal>, u64)>,
 }
 
 #[derive(Debug)]
@@ -59,16 +61,21 @@ impl PositionEstimates {
     /// before they are recorded here.
     pub(super) fn record_reported(
         &mut self,
-        reported: HashMap<String, Decimal>,
+        reported: HashMap<String, Option<Decimal>>,
         at_broker: &HashSet<String>,
         now: u64,
     ) {
-        let reported = reported
-            .into_iter()
-            .map(|(symbol, held)| (symbol, Some(held)));
-        let before = std::mem::replace(&mut self.expected_by_symbol, reported.collect());
+        let before = std::mem::replace(&mut self.expected_by_symbol, reported);
+        let mut doubted = std::mem::take(&mut self.doubted_reports);
         for symbol in at_broker {
-            if expected(&before, symbol) != expected(&self.expected_by_symbol, symbol) {
+            let held = expected(&self.expected_by_symbol, symbol);
+            let repeated = doubted
+                .remove(symbol)
+                .filter(|(earlier, _)| *earlier == held);
+            let since = repeated.map_or(now, |(_, since)| since);
+            // By then, a poll has found any fill that the report includes.
+            if expected(&before, symbol) != held && now < since + MAX_POSITION_UPDATE_LAG_MS {
+                self.doubted_reports.insert(symbol.clone(), (held, since));
                 self.expected_by_symbol.insert(symbol.clone(), None);
             }
         }
@@ -146,6 +153,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn position_beside_a_resting_order_is_known_once_it_is_stable() {
+        let mut estimates = PositionEstimates::default();
+        for (now, known) in [(0, None), (29_000, None), (60_000, Some(Decimal::TEN))] {
+            estimates.record_reported(
+                [("A".into(), Some(Decimal::TEN))].into(),
+                &["A".into()].into(),
+                now,
+            );
+            assert_eq!(expected(&estimates.expected_by_symbol, "A"), known);
+        }
+    }
+
+    #[test]
     fn position_bounds_account_for_fills_not_yet_reported() {
         for (before, fills, reported, sign, (min, max)) in [
             (3, &[][..], 3, 1, (3, 3)),
@@ -161,7 +181,11 @@ mod tests {
             (3, &[3], 3, 1, (3, 6)),
         ] {
             let mut estimates = PositionEstimates::default();
-            estimates.record_reported([("A".into(), before.into())].into(), &HashSet::new(), 0);
+            estimates.record_reported(
+                [("A".into(), Some(before.into()))].into(),
+                &HashSet::new(),
+                0,
+            );
             for &fill in fills {
                 estimates.record_fill("A", fill.into(), 0);
             }

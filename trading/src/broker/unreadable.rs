@@ -4,7 +4,7 @@ use std::{fmt, sync::Mutex};
 
 use tidings_common::log_line::escape_truncated;
 
-use crate::locks::lock;
+use crate::{locks::lock, timestamp::now_ms};
 
 /// Maximum number of rows of each kind that an account keeps.
 const MAX_ROWS_PER_KIND: usize = 100;
@@ -19,12 +19,14 @@ pub(crate) enum RowKind {
     Transaction,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct UnreadableRow {
     pub(crate) kind: RowKind,
     /// The symbol of a position, or else the broker's id.
     pub(crate) label: Option<String>,
     error: String,
+    /// When the broker last listed the row, in Unix ms. Not compared.
+    pub(crate) listed_at: u64,
 }
 
 /// The unreadable rows of one account: its current positions, and its latest orders and transactions.
@@ -38,7 +40,14 @@ impl UnreadableRow {
             kind,
             label: label.map(shorten),
             error: shorten(error.to_string()),
+            listed_at: now_ms(),
         }
+    }
+}
+
+impl PartialEq for UnreadableRow {
+    fn eq(&self, other: &Self) -> bool {
+        (self.kind, &self.label, &self.error) == (other.kind, &other.label, &other.error)
     }
 }
 

@@ -108,6 +108,7 @@ mod tests {
             let mut ledger = Ledger {
                 trades: vec![polled],
                 order_ids_by_broker_id: [("17".to_owned(), "own".to_owned())].into(),
+                ..Ledger::default()
             };
             let mut own = TraderFillsByOrder::default();
             for (executed_at, quantity, price) in fills.iter().copied() {

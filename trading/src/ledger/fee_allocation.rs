@@ -143,6 +143,7 @@ mod tests {
         let mut ledger = Ledger {
             trades,
             order_ids_by_broker_id: orders.into(),
+            ..Ledger::default()
         };
         let daily_fees_polled_at = None;
         assign_fees_to_trades(
@@ -234,6 +235,7 @@ mod tests {
             let mut ledger = Ledger {
                 trades,
                 order_ids_by_broker_id,
+                ..Ledger::default()
             };
             let known = RecordedAccountFees {
                 daily_fees_polled_at: Some(polled_at),

@@ -41,6 +41,16 @@ impl JournalReplay {
         let open = self.replay_state_by_order_id.remove(&entry);
         let (mut book, mut trades) =
             open.unwrap_or_else(|| (OrderBook::new(NonZeroU32::MIN), vec![]));
+        if let OrderEvent::ReportedByBroker(report) = &record.event {
+            let late = report
+                .exit_legs
+                .iter()
+                .chain([report])
+                .filter(|it| it.externally_announced.is_some());
+            self.ledger
+                .recognized_late
+                .extend(late.map(|it| it.id.clone()));
+        }
         book.apply_journal_record(&record);
         convert_notifications_to_trades(&mut book, &record, &mut trades);
         if *remaining > 0 {

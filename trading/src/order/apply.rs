@@ -90,9 +90,9 @@ impl Order {
             }
             OrderEvent::SendUnanswered(reason) => self.send_delay_reason = Some(reason.clone()),
             OrderEvent::AmbiguousMatch(ids)
-                if matches!(self.state, OrderState::SentUnconfirmed | OrderState::Queued) =>
+                if self.state == OrderState::SentUnconfirmed || self.is_unsent() =>
             {
-                self.assume_sent_if_queued();
+                self.assume_sent();
                 (self.state, self.manually_resolved_broker_id) = (OrderState::NeedsReview, None);
                 self.failure_reason = Some(match &ids[..] {
                     [] => "the broker does not have the order that was specified".into(),
@@ -227,7 +227,7 @@ impl Order {
         if let Some(index) = all.position(|predecessor| predecessor.last_report.id == report.id) {
             return self.apply_late_fill(index, report, at);
         }
-        self.assume_sent_if_queued();
+        self.assume_sent();
         let announced = report
             .externally_announced
             .map(|it| self.replaced_order_fills() + it);

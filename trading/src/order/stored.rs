@@ -7,6 +7,8 @@ use super::{MAX_REQUEST_IN_FLIGHT_MS, Order, OrderAction, OrderState, schedule::
 
 /// Time after a start for which a lookup that fails delays the refusal of an expired order.
 const LOOKUP_TIMEOUT_MS: u64 = MAX_REQUEST_IN_FLIGHT_MS;
+/// Limit on the failed attempts to look up an order that has been canceled since the start.
+const MAX_ATTEMPTS_AFTER_CANCEL: u32 = 40;
 
 impl Order {
     /// Called at a start. Requires a lookup if the order, or its replacement, is yet to be sent.
@@ -15,9 +17,16 @@ impl Order {
         self.lookup_required_since = is_unsent.then_some(now);
     }
 
-    /// Returns whether the broker may have this order although it is queued.
+    /// Returns whether the broker may have this order although the journal shows it as unsent.
     pub(crate) fn needs_lookup(&self) -> bool {
-        self.state == OrderState::Queued && self.lookup_required_since.is_some()
+        let is_given_up = self.state.is_final() && self.poll_count > MAX_ATTEMPTS_AFTER_CANCEL;
+        self.is_unsent() && self.lookup_required_since.is_some() && !is_given_up
+    }
+
+    /// Returns whether the order is queued, or was canceled while it was.
+    pub(super) fn is_unsent(&self) -> bool {
+        self.state == OrderState::Queued
+            || self.state == OrderState::Canceled && self.has_ended_unsent()
     }
 
     /// Returns when the next lookup is due, if one is needed.
@@ -42,9 +51,9 @@ impl Order {
         ))
     }
 
-    /// Treats a queued order that the broker turns out to have as sent at the earliest possible time.
-    pub(super) fn assume_sent_if_queued(&mut self) {
-        if self.state == OrderState::Queued {
+    /// Treats an unsent order that the broker turns out to have as sent at the earliest possible time.
+    pub(super) fn assume_sent(&mut self) {
+        if self.is_unsent() {
             (self.sent_quantity, self.send_count) = (Some(self.quantity()), 1);
             (self.sent_at, self.state) = (self.created_at, OrderState::SentUnconfirmed);
         }

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     account_worker::{AccountWorker, OrderError, now_ms},
+    broker::RowKind,
     instrument::Instrument,
     journal::JournalWriteError,
     order::{ListedOrder, Order, OrderRequest, OrderState},
@@ -111,7 +112,11 @@ impl AccountWorker {
             .chain(external.iter().map(|it| (&it.report.id, &it.symbol))))
         .map(|(id, symbol)| format!("order {id} for {symbol} has not ended yet"))
         .collect();
-        let mut left = Vec::new();
+        let rows = self.broker.unreadable_rows().into_iter();
+        let orders =
+            rows.filter(|row| row.kind == RowKind::Order && row.listed_at >= job.started_at);
+        let mut left =
+            Vec::from_iter(orders.map(|row| format!("an order may still be open: {row}")));
         if job.is_cancel_only {
             let describe = |it: &ListedOrder| {
                 format!(

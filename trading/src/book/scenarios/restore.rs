@@ -70,3 +70,21 @@ fn stored_order_that_cannot_be_looked_up_is_never_sent() {
     sim.tick();
     assert!(!sim.book.is_own_order("broker's 1", Some("1")));
 }
+
+#[test]
+fn cancel_before_the_lookup_reaches_the_broker_and_a_replacement_waits() {
+    let mut sim = Simulation::new(1);
+    sim.submit_order(1);
+    sim.deliver_order_to_broker("1", SHARES_PER_ORDER, sim.now_ms);
+    sim.crash_and_restart();
+    sim.request_replace("1");
+    assert_eq!(sim.journal.len(), 1);
+    sim.record_event("1", OrderEvent::CancelRequested);
+    let run = |action| NextAction::RunNow("1".into(), action);
+    assert_eq!(
+        sim.book.next_action(sim.now_ms),
+        run(OrderAction::LookUpStoredOrder)
+    );
+    sim.look_up_stored_order("1");
+    assert_eq!(sim.book.next_action(sim.now_ms), run(OrderAction::Cancel));
+}

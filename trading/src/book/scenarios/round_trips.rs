@@ -23,7 +23,7 @@ fn no_order_counts_as_closing_that_would_open_a_position() {
                 .1
                 .into();
             sim.book
-                .on_positions_reported([("AAPL".into(), reported)].into(), now);
+                .on_positions_reported([("AAPL".into(), Some(reported))].into(), now);
             let (side, sign) = [(Side::Sell, 1), (Side::Buy, -1)][sim.rng.usize(0..2)];
             let quantity = sim.rng.i64(1..=2);
             let request = OrderRequest {

@@ -170,10 +170,12 @@ impl IbkrBroker {
         // refuse a duplicate.
         let can_decide_by_sending = || {
             now_ms()
-                < order
-                    .request
-                    .send_deadline_ms
-                    .min(order.created_at + CLIENT_ID_UNIQUE_MS)
+                < order.request.send_deadline_ms.min(
+                    order
+                        .last_replaced_order_ended_at()
+                        .unwrap_or(order.created_at)
+                        + CLIENT_ID_UNIQUE_MS,
+                )
         };
         let is_sufficient = |orders: &OrderList| {
             orders.is_complete || orders.is_refetched && can_decide_by_sending()
