@@ -169,6 +169,14 @@ impl ForwardAuth {
         if confirmed.expires_at_ms.is_some_and(|at| at <= now_ms) {
             return Err(ForwardError::Rejected("the login has expired"));
         }
+        // The application cannot revoke a session that is in a cookie, and its response has no age.
+        if confirmed
+            .device_key
+            .as_ref()
+            .is_some_and(|key| self.store.user_revoked_at_ms(key).is_some())
+        {
+            return Err(ForwardError::Rejected("the device was logged out"));
+        }
         let interval_ms = self.settings.recheck.as_millis() as u64;
         // Spreads the checks of clients that have connected together.
         let jitter_ms = u64::from_ne_bytes(random::bytes()) % (interval_ms / 4 + 1);
@@ -237,12 +245,7 @@ impl ForwardAuth {
         result.as_ref().is_ok_and(|it| {
             it.received_at.elapsed() < self.settings.cache
                 && it.expires_at_ms.is_none_or(|at| at > now_ms())
-                && it
-                    .device_key
-                    .as_deref()
-                    .into_iter()
-                    .chain([&*it.user])
-                    .all(|key| self.store.user_revoked_at_ms(key) < Some(it.requested_at_ms))
+                && self.store.user_revoked_at_ms(&it.user) < Some(it.requested_at_ms)
         })
     }
 

@@ -227,12 +227,10 @@ check("a connected client is told only of rooms that were taken from it, and may
   ]);
 });
 
-check("the logout of a device also ends a cached login of the application", async (defer) => {
-  const sessions = new Set(["Bearer 1", "Bearer 2"]);
-  const url = await serveJson(defer, ({ headers: { authorization } }) => [200, sessions.has(authorization) && { id: "ann", session: { id: authorization.at(-1) } }]);
+check("the logout of a device holds although the application still accepts its login", async (defer) => {
+  const url = await serveJson(defer, ({ headers: { authorization } }) => [200, { id: "ann", session: { id: authorization.at(-1) } }]);
   const node = await startNode(defer, `[auth.forward]\nurl = "${url}"\ncache = "1m"\ndevice_claim = "session.id"`);
   const [phone, laptop] = [await node.connect({ token: "1" }), await node.connect({ token: "2" })];
-  sessions.delete("Bearer 1");
   await Promise.all([once(phone, "disconnect"), node.api("DELETE", "/users/ann/devices/1")]);
   assert.deepEqual([await node.tryLogin({ token: "1" }), await node.userOf(laptop)], ["!unauthorized", "ann"]);
 });
