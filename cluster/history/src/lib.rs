@@ -18,6 +18,7 @@
 //! | `rooms` | this node's room subscriptions |
 //! | `events` | event queue for the daemon, with backpressure |
 //! | `api` | the API that the daemon calls |
+//! | `range` | reads a range of one room's events |
 //! | `recover` | recovery of a client |
 //! | `peers` | liveness of the other nodes, and sending to them |
 //! | `links`, `gossip` | encoding for links and for gossip |
@@ -51,6 +52,7 @@ mod membership;
 mod metrics;
 mod order;
 mod peers;
+mod range;
 mod recover;
 mod rooms;
 #[cfg(test)]
@@ -84,6 +86,7 @@ use links::InboundHandler;
 use metrics::SharedStats;
 pub use metrics::{HistoryStats, OwnedSlotStatus, RosterMember, RosterStatus, SlotStatus};
 use peers::Peers;
+pub use range::RoomEvents;
 pub use recover::{RecoveredState, RecoveryOutcome, ShareEntryFn};
 pub use rooms::RoomSubscription;
 use rooms::Subscriptions;

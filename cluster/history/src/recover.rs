@@ -13,7 +13,7 @@ use super::rooms::RoomSubscription;
 use super::{History, HistoryError};
 use crate::slots::{
     ClientRecovery, DeliveryCursor, EnabledRules, Entry, Position, ReconnectOffset, RecoveryRecord,
-    RecoveryStep, Room, SlotNo, SlotResponse,
+    RecoveryStep, Room, SlotNo, SlotRequest, SlotResponse,
 };
 
 /// Maximum number of attempts. Recovery restarts if a feed is interrupted while it runs.
@@ -115,15 +115,7 @@ impl History {
                     return Ok(None);
                 };
                 let request = recovery.build_read_request(slot, up_to);
-                let mut reading = pin!(self.request_from_slot_owner(slot, request));
-                let mut response =
-                    match tokio::time::timeout(READ_PERMIT_TIMEOUT, &mut reading).await {
-                        Ok(response) => response?,
-                        Err(_) => {
-                            drop(permit);
-                            reading.await?
-                        }
-                    };
+                let mut response = self.read_with_permit(slot, request, permit).await?;
                 if let SlotResponse::Entries { entries, .. } = &mut response {
                     for entry in entries.iter_mut().filter(|it| !it.is_payload_trimmed()) {
                         match share(slot, entry) {
@@ -161,6 +153,21 @@ impl History {
             RecoveryStep::Unrecoverable => RecoveryOutcome::Unrecoverable,
             _ => RecoveryOutcome::RetryLater,
         }))
+    }
+
+    /// Sends a read to a slot's owner, and gives up `permit` if the response is slow.
+    pub(super) async fn read_with_permit(
+        &self,
+        slot: SlotNo,
+        request: SlotRequest,
+        permit: impl Sized,
+    ) -> Result<SlotResponse, HistoryError> {
+        let mut reading = pin!(self.request_from_slot_owner(slot, request));
+        if let Ok(response) = tokio::time::timeout(READ_PERMIT_TIMEOUT, &mut reading).await {
+            return response;
+        }
+        drop(permit);
+        reading.await
     }
 
     /// Returns the position up to which a room has been delivered, or `None` if its feed was

@@ -111,9 +111,8 @@ impl TomlWriter {
         let is_relevant = |key: &&ConfigKey<ChannelBuilder>| match key.name {
             "interval" => channel.class == DeliveryClass::Conflated,
             "window" | "max_entries" | "max_bytes" => draft.has_retention_setting(key.name),
-            "presence_interval" | "presence_claims" | "require" | "guests" | "client_events" => {
-                false
-            }
+            "presence_interval" | "presence_claims" | "require" | "guests" | "history"
+            | "client_events" => false,
             _ => true,
         };
         for key in CHANNEL_KEYS.iter().filter(is_relevant) {
@@ -214,6 +213,7 @@ mod tests {
             "presence_claims",
             "require",
             "guests",
+            "history",
             "client_events",
         ];
         for key in &CHANNEL_KEYS {

@@ -24,6 +24,7 @@ pub(super) struct ChannelBuilder {
     presence_claims: Vec<String>,
     require: RequiredClaims,
     guests: bool,
+    history: bool,
     client_events: Vec<String>,
     namespace: String,
     pub(super) params: BTreeMap<String, ParamRule>,
@@ -68,7 +69,7 @@ macro_rules! optional_channel_key {
 }
 
 /// Keys of a `[channels.NAME]` table. `params`, `snapshot` and `stored` are parsed separately.
-pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 13] = [
+pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 14] = [
     key!(
         value_type::ROOM_TEMPLATE_LIST_TYPE,
         rooms,
@@ -136,6 +137,11 @@ pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 13] = [
          channel. They also get the namespace's broadcasts."
     ),
     key!(
+        value_type::BOOLEAN_TYPE,
+        history,
+        "Whether a subscriber of this recoverable channel may ask for events from before it joined."
+    ),
+    key!(
         value_type::CLIENT_EVENT_LIST_TYPE,
         client_events,
         "Events that members may send to each other, such as \"typing\". They are not stored."
@@ -190,6 +196,7 @@ impl Default for ChannelBuilder {
             presence_claims: Vec::new(),
             require: RequiredClaims::default(),
             guests: false,
+            history: false,
             client_events: Vec::new(),
             namespace: MAIN_NAMESPACE.into(),
             params: BTreeMap::new(),
@@ -211,6 +218,7 @@ impl From<&Channel> for ChannelBuilder {
             presence_claims: channel.presence_claims.clone(),
             require: channel.require.clone(),
             guests: channel.guests,
+            history: channel.history,
             client_events: channel.client_events.clone(),
             namespace: channel.namespace.clone(),
             params: channel.params.clone(),
@@ -254,6 +262,7 @@ impl ChannelBuilder {
             presence_claims: self.presence_claims,
             require: self.require,
             guests: self.guests,
+            history: self.history,
             client_events: self.client_events,
             namespace: self.namespace,
             snapshot: self.snapshot,

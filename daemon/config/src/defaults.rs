@@ -96,6 +96,7 @@ fn single_room_channel(room: &str, class: DeliveryClass) -> Channel {
         presence_claims: Vec::new(),
         require: RequiredClaims::default(),
         guests: false,
+        history: false,
         client_events: Vec::new(),
         namespace: MAIN_NAMESPACE.into(),
         snapshot: None,

@@ -332,6 +332,8 @@ pub struct Channel {
     pub require: RequiredClaims,
     /// Whether clients without a login may subscribe.
     pub guests: bool,
+    /// Whether a subscriber may ask for events from before it joined.
+    pub history: bool,
     /// Events that members may send to each other.
     pub client_events: Vec<String>,
     /// The namespace in which the channel is offered.

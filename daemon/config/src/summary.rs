@@ -327,6 +327,9 @@ fn describe_channels(config: &Config) -> Vec<String> {
 /// Describes who may subscribe to a channel, and what its members may send.
 fn describe_channel_access(channel: &Channel) -> Vec<String> {
     let mut lines = Vec::new();
+    if channel.history {
+        lines.push("  subscribers may read earlier events".to_owned());
+    }
     if channel.guests {
         lines.push("  open to guests without a login".to_owned());
     }

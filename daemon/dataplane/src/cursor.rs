@@ -18,6 +18,8 @@
 //! The position after `!` is the last write of the socket's record, in its user's slot. It is
 //! omitted if that slot's entry implies it, as for a user's own rooms.
 
+pub mod progress;
+pub mod range;
 pub mod room;
 pub mod slot;
 

@@ -286,19 +286,32 @@ impl EncodedEvent {
         self.frames_for_recovery_clients.is_some()
     }
 
-    /// Returns the text frame that ends in an encoded `cursor`, and the attachments. Only the
-    /// cursor is not shared with other recipients.
-    pub(crate) fn frames_with_cursor(
+    /// Returns a copy of the frames with `rooms` added, which an outbox can drop or replace.
+    pub(crate) fn copy_frames_with_rooms(&self, rooms: &[&str]) -> Vec<Frame> {
+        self.frame_template
+            .build_frames(Some(&encode_rooms_arg(rooms)))
+    }
+
+    /// Returns the text frame that ends in `extra`, and the attachments. Only `extra` is not shared
+    /// with other recipients.
+    pub(crate) fn frames_with_extra_args(
         &self,
-        cursor: &str,
+        extra: ExtraArgs<'_>,
         deflate: Option<PerMessageDeflate>,
     ) -> (OutgoingFrame, Vec<Frame>) {
         let frames = self.frame_template.frames();
-        // A cursor never needs escaping.
-        let suffix = [b",\"", cursor.as_bytes(), b"\"]"];
+        let rooms = match extra.rooms {
+            [] => String::new(),
+            rooms => format!(",{}", encode_rooms_arg(rooms)),
+        };
+        let suffix: [&[u8]; 4] = match extra.offset {
+            // An offset never needs escaping.
+            Some(offset) => [rooms.as_bytes(), b",\"", offset.as_bytes(), b"\"]"],
+            None => [rooms.as_bytes(), b"", b"", b"]"],
+        };
         let plain = frames[0].with_suffix(self.frame_template.prefix_len(), &suffix);
         let compressed = deflate
-            .filter(|it| it.applies_to_len(plain.payload_len()))
+            .filter(|it| !self.is_uncompressed && it.applies_to_len(plain.payload_len()))
             .and_then(|_| {
                 self.compressed()
                     .compress_with_suffix(&frames[0], &suffix.concat())
@@ -346,6 +359,18 @@ impl EncodedEvent {
             )
         })
     }
+}
+
+/// The arguments that one client gets after those of an event.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ExtraArgs<'a> {
+    /// The rooms through which the event came, for a client that has asked for them.
+    pub(crate) rooms: &'a [&'a str],
+    pub(crate) offset: Option<&'a str>,
+}
+
+fn encode_rooms_arg(rooms: &[&str]) -> String {
+    serde_json::json!({ "$rooms": rooms }).to_string()
 }
 
 /// Deduplicates room names. An empty list becomes `BROADCAST_ROOM`.

@@ -14,6 +14,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     claims::Claims,
+    cursor::range::HistoryRange,
     event::{EmitRequest, Event, RoomClass},
     login::{JoinLog, Login, LossReason},
     protocol::{
@@ -282,6 +283,8 @@ pub struct SocketView<'a> {
     pub login: Option<&'a Login>,
     /// When and how the socket joined its rooms.
     pub join_log: &'a JoinLog,
+    /// Whether the client has asked for the rooms of each event.
+    pub wants_room_names: bool,
     /// Whether the socket was recovered and gets the events that it missed.
     pub was_recovered: bool,
     /// The CONNECT payload, if the handler retains it.
@@ -331,6 +334,8 @@ pub enum Effect {
     },
     /// Adds the socket to a room.
     JoinRoom(Arc<str>),
+    /// Sends the earlier events of recoverable rooms. Must come before the effects that join them.
+    CatchUp(CatchUpRequest),
     /// Removes the socket from a room.
     LeaveRoom(Arc<str>),
     /// Removes the socket from rooms that its client did not ask to leave, and tells the client.
@@ -403,4 +408,24 @@ impl SocketContext<'_> {
     pub fn push_effect(&mut self, effect: Effect) {
         self.requested_effects.push(effect);
     }
+}
+
+/// A request for the events from before a socket joined its rooms.
+pub struct CatchUpRequest {
+    /// The rooms, in the order in which they are replayed.
+    pub rooms: Vec<(Arc<str>, HistoryRange)>,
+    /// Runs once the socket is in the rooms. An error holds the effects that replace the replay.
+    pub prepare: BoxFuture<Result<CatchUpReply, Vec<Effect>>>,
+}
+
+/// Returns the effects that follow a replay, and precede the rooms' live events.
+pub type CatchUpReply = Box<dyn FnOnce(CatchUpOutcome) -> Vec<Effect> + Send>;
+
+/// The result of a [`CatchUpRequest`].
+#[derive(Clone, Copy, Debug)]
+pub struct CatchUpOutcome {
+    /// Whether the client has all events that it asked for.
+    pub is_complete: bool,
+    /// Number of events that were read.
+    pub event_count: usize,
 }

@@ -11,6 +11,8 @@
 //! | `record` | the socket state stored in a recovery record |
 //! | `copies` | PURE: deduplicates an emit that was copied to many rooms |
 //! | `replay` | missed events, shared by the clients that replay them |
+//! | `reader` | reads the events of a replay, within the memory budget |
+//! | `catch_up` | PURE: requests for the events from before a socket joined a room |
 //! | `socket_state` | a shard's recovery state for one socket |
 //! | `store_adapter` | connects the log to the store, and loads it at startup |
 //! | `service` | the recovery API for shards and emitters |
@@ -19,10 +21,12 @@
 //! | `metrics` | counts attempts to recover |
 //! | `reconnect_allowance` | exempts reconnecting clients from per-address limits |
 
+pub mod catch_up;
 mod classes;
 pub(crate) mod copies;
 pub mod event;
 pub mod metrics;
+pub(crate) mod reader;
 pub mod reconnect_allowance;
 pub mod record;
 mod removals;

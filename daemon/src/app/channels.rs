@@ -12,6 +12,7 @@
 //! | `params` | PURE: maps an event's argument to rooms |
 //! | `subscribe` | joins and leaves rooms |
 //! | `counted` | subscriptions counted against the per-user limit |
+//! | `history` | PURE: the earlier events that a subscription asks for |
 //! | `snapshot` | reads a subscription's initial data from MongoDB |
 //! | `stored` | subscribes to a user's list stored in MongoDB |
 //! | `linked` | namespaces handled by linked servers |
@@ -22,6 +23,7 @@
 mod access;
 mod client_events;
 mod counted;
+mod history;
 mod hook_calls;
 mod linked;
 mod params;

@@ -13,6 +13,10 @@ pub(super) fn check_channel_conflicts(config: &Config, problems: &mut ProblemCol
         check_claim_room_overlap(config, name, channel, problems);
         check_guests(config, name, channel, problems);
         check_member_features(name, channel, problems);
+        if channel.history && channel.class != crate::DeliveryClass::Recoverable {
+            let message = "needs class = \"recoverable\"; other channels store no events";
+            problems.add_conflict(&format!("channels.{name}.history"), "true", &[], message);
+        }
         for (earlier, other) in config.channels.iter().take(at) {
             check_consistent_delivery_class(name, channel, earlier, other, problems);
         }

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::catch_up::CatchUpLog;
 use crate::login::JoinLog;
 
 /// The state needed to restore a socket.
@@ -23,6 +24,9 @@ pub struct SavedSocket {
     /// When and how the socket joined them.
     #[serde(default, rename = "joined", skip_serializing_if = "is_default")]
     pub join_log: JoinLog,
+    /// The earlier events that the socket has asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catch_ups: Option<CatchUpLog>,
 }
 
 /// Error from decoding a `SavedSocket`.
@@ -75,7 +79,7 @@ mod tests {
         #[test]
         fn saved_socket_round_trips(strings in vec("\\PC{0,8}", 4), rooms in vec("\\PC{0,8}", 0..4)) {
             let [socket_id, user, session_id, namespace] = strings.try_into().unwrap();
-            let saved = SavedSocket { socket_id, user, session_id, namespace, rooms, join_log: JoinLog::new(1) };
+            let saved = SavedSocket { socket_id, user, session_id, namespace, rooms, join_log: JoinLog::new(1), catch_ups: None };
             prop_assert_eq!(SavedSocket::decode(&saved.encode()).unwrap(), saved);
         }
 

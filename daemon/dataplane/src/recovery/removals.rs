@@ -54,6 +54,10 @@ impl RecoveryService {
             let key = room_log_key(&returning.namespace, room);
             returning.recovery_record.room_positions.remove(&key);
             returning.join_log.record_leave(room);
+            returning
+                .catch_ups
+                .iter_mut()
+                .for_each(|log| log.remove(room));
             if handler.reports_room_loss(&returning.namespace, room) {
                 let reason = if is_removed(room) {
                     LossReason::Removed

@@ -15,9 +15,11 @@ use crate::{
     compression::PerMessageDeflate,
     cursor::{
         Cursor,
-        slot::{Position, SlotNo},
+        progress::CatchUpProgress,
+        room::split_room_log_key,
+        slot::{LogOffset, Position, SlotNo},
     },
-    event::EncodedEvent,
+    event::{BROADCAST_ROOM, EncodedEvent, ExtraArgs},
     locks::lock,
     protocol::frame::{OutgoingFrame, total_websocket_len},
 };
@@ -49,12 +51,47 @@ pub(crate) struct Replay {
     events: VecDeque<Arc<MissedEvent>>,
     /// Size of the events' frames without their cursors.
     remaining_bytes: usize,
-    /// The cursor before the first of `events`.
-    cursor: Cursor,
-    /// The slot and the last write of the client's record, which each cursor names.
-    record: (SlotNo, Option<Position>),
+    format: ReplayFormat,
     deflate: Option<PerMessageDeflate>,
     _charge: MemoryCharge,
+}
+
+/// The arguments that a replay adds to its events.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReplayFormat {
+    /// The cursor before the first event.
+    pub(crate) cursor: Cursor,
+    /// The slot and the last write of the client's record, which each cursor names. A client without
+    /// a record gets no offsets.
+    pub(crate) record: Option<(SlotNo, Option<Position>)>,
+    pub(crate) progress: CatchUpProgress,
+    /// Whether the events advance `progress` instead of `cursor`.
+    pub(crate) is_catch_up: bool,
+    pub(crate) names_rooms: bool,
+}
+
+impl ReplayFormat {
+    /// Returns the format for the events of the catch-up `number`.
+    pub(crate) fn for_catch_up(&self, number: u64) -> Self {
+        Self {
+            progress: CatchUpProgress::finished(number),
+            is_catch_up: true,
+            ..self.clone()
+        }
+    }
+
+    /// Advances to an event, and returns its offset.
+    fn advance(&mut self, event: &MissedEvent, is_last: bool) -> Option<String> {
+        let (record_slot, record_position) = self.record?;
+        let (slot, position) = (event.slot, event.entry.position);
+        match self.is_catch_up {
+            true => self.progress.event = Some((LogOffset { slot, position }, is_last)),
+            false => self.cursor.set_slot_position(slot, position),
+        }
+        self.cursor
+            .set_recovery_record_position(record_slot, record_position);
+        Some(self.progress.encode_with(&self.cursor))
+    }
 }
 
 impl ReplayCache {
@@ -111,6 +148,13 @@ impl MissedEvent {
         self.charge.bytes() + self.encoded.frame_memory_bytes()
     }
 
+    fn room(&self) -> Option<&str> {
+        match &self.entry.body {
+            EntryBody::Event { room, .. } => Some(split_room_log_key(room)?.1),
+            _ => None,
+        }
+    }
+
     fn frame_bytes(&self) -> usize {
         total_websocket_len(self.encoded.frames_without_recovery())
     }
@@ -128,8 +172,7 @@ impl Drop for MissedEvent {
 impl Replay {
     pub(crate) fn new(
         events: Vec<Arc<MissedEvent>>,
-        cursor: Cursor,
-        record: (SlotNo, Option<Position>),
+        format: ReplayFormat,
         deflate: Option<PerMessageDeflate>,
     ) -> Self {
         Self {
@@ -137,8 +180,7 @@ impl Replay {
             _charge: MemoryUse::ClientQueues
                 .charge(events.capacity() * size_of::<Arc<MissedEvent>>()),
             events: events.into(),
-            cursor,
-            record,
+            format,
             deflate,
         }
     }
@@ -153,13 +195,14 @@ impl Replay {
         let mut frames = Vec::new();
         for event in self.events.drain(..count.min(self.events.len())) {
             self.remaining_bytes -= event.frame_bytes();
-            self.cursor
-                .set_slot_position(event.slot, event.entry.position);
-            self.cursor
-                .set_recovery_record_position(self.record.0, self.record.1);
-            let (text, attachments) = event
-                .encoded
-                .frames_with_cursor(&self.cursor.encode(), self.deflate);
+            let offset = self.format.advance(&event, self.remaining_bytes == 0);
+            let room = self.format.names_rooms.then(|| event.room()).flatten();
+            let rooms = room.filter(|room| *room != BROADCAST_ROOM);
+            let extra = ExtraArgs {
+                rooms: rooms.as_slice(),
+                offset: offset.as_deref(),
+            };
+            let (text, attachments) = event.encoded.frames_with_extra_args(extra, self.deflate);
             // A client that returns while these frames are queued must still find the event.
             let all = std::iter::once(text).chain(attachments.into_iter().map(OutgoingFrame::from));
             frames.extend(all.map(|frame| frame.keeping_alive(event.clone())));
@@ -203,7 +246,15 @@ mod tests {
         let cache = ReplayCache::default();
         let events = [1, 1, 2].map(|slot| cache.event_for_test(slot, 7, 0));
         assert!(Arc::ptr_eq(&events[0], &events[1]) && !Arc::ptr_eq(&events[0], &events[2]));
-        let frames = Replay::new(events.into(), Cursor::new(), (0, None), None).take_frames(3);
+        let frames = Replay::new(
+            events.into(),
+            ReplayFormat {
+                record: Some((0, None)),
+                ..ReplayFormat::default()
+            },
+            None,
+        )
+        .take_frames(3);
         assert_eq!(lock(&cache.0).len(), 2);
         drop(frames);
         assert!(lock(&cache.0).is_empty());

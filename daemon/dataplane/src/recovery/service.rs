@@ -27,22 +27,24 @@ use tidings_storage::Store;
 use super::{
     event::LoggedEvent,
     metrics::{AttemptResult, RecoveryMetrics},
+    reader::{ReplayError, ReplayReader},
     reconnect_allowance::ReconnectLimitExemptions,
     record::SavedSocket,
     replay::{MissedEvent, ReplayCache},
     socket_state::{
-        MissedEventsOutcome, MissedEventsReplay, OwnedRecoveryRecord, RecordWriteOutcome,
-        RecoveryRecordDraft, RecoveryRecordRelease, RecoveryStartMode, ReturningClient,
-        RoomLogSubscription, recovery_record_slot,
+        CatchUpEvents, MissedEventsOutcome, MissedEventsReplay, OwnedRecoveryRecord,
+        RecordWriteOutcome, RecoveryRecordDraft, RecoveryRecordRelease, RecoveryStartMode,
+        ReturningClient, RoomLogSubscription, recovery_record_slot,
     },
 };
 use crate::{
-    cursor::{Cursor, room, slot::SlotNo},
+    cursor::progress::{CatchUpProgress, ClientOffset},
+    cursor::{room, slot::SlotNo},
     event::EmitRequest,
     handler::{AdmittedClient, ConnectError},
     ids,
     locks::lock,
-    memory_budget::{MemoryBudget, ShedAction},
+    memory_budget::MemoryBudget,
     protocol::reason::Reason,
 };
 
@@ -247,7 +249,7 @@ impl RecoveryService {
             self.new_record_owner(),
         );
         let written = client_reported_offset.as_deref().and_then(|text| {
-            let cursor = Cursor::decode(text).ok()?;
+            let cursor = ClientOffset::decode(text).ok()?.cursor;
             Some((
                 text.to_owned().into(),
                 cursor.recovery_record_position(slot)?,
@@ -304,6 +306,7 @@ impl RecoveryService {
             namespace: saved.namespace,
             rooms: saved.rooms,
             join_log: saved.join_log,
+            catch_ups: saved.catch_ups,
             is_record_outdated: false,
             recovery_record: taken.recovery_record,
             record_takeover_receipt: RecordWriteReceipt {
@@ -407,9 +410,9 @@ impl RecoveryService {
         let text = client_reported_offset
             .as_ref()
             .map(|text| Bytes::copy_from_slice(text.as_bytes()));
-        let cursor = client_reported_offset.as_deref().map(Cursor::decode);
+        let cursor = client_reported_offset.as_deref().map(ClientOffset::decode);
         let positions: SlotPositions = match &cursor {
-            Some(Ok(cursor)) => cursor.iter().collect(),
+            Some(Ok(offset)) => offset.cursor.iter().collect(),
             _ => SlotPositions::new(),
         };
         let presented = match (&text, &cursor) {
@@ -419,36 +422,31 @@ impl RecoveryService {
         };
         let has_invalid_offset =
             matches!(cursor, Some(Err(_))) && text != recovery_record.previous_session_offset;
-        let mut is_memory_short = false;
+        let progress = match &cursor {
+            Some(Ok(offset)) if text != recovery_record.previous_session_offset => offset.progress,
+            _ => CatchUpProgress::default(),
+        };
+        let mut reader = self.replay_reader(&returning.namespace, budget);
         // Keeps the events in the cache until the replay has them.
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
         let mut share = |slot, entry: &Entry| {
-            let event = self
-                .replay_cache
-                .share(&returning.namespace, slot, entry)
-                .map_err(|error| {
-                    tracing::error!(%error, "failed to recover a client; it starts as a new one");
-                    RecoveryOutcome::Unrecoverable
-                })?;
-            // An event that another client is replaying costs nothing more.
-            let is_new = Arc::strong_count(&event) == 1;
-            bytes += if is_new { event.memory_bytes() } else { 0 };
-            if is_new && budget.shed_if_required(ShedAction::RejectClient) {
-                is_memory_short = true;
-                // A replay that causes the shortage by itself would do so at every attempt.
-                return Err(match bytes > budget.limit_bytes() / 8 {
-                    true => RecoveryOutcome::Unrecoverable,
-                    false => RecoveryOutcome::RetryLater,
-                });
-            }
+            let event = reader.share(slot, entry)?;
             let entry = event.entry.clone();
             events.push(event);
             Ok(entry)
         };
-        let outcome = self
+        let mut outcome = self
             .event_log
             .recover_client(recovery_record, presented, &mut share)
             .await;
+        let mut catch_ups = Vec::new();
+        if matches!(outcome, RecoveryOutcome::Recovered(_)) {
+            match read_remaining_catch_ups(&mut reader, &returning, progress).await {
+                Ok(remaining) => catch_ups = remaining,
+                Err(error) => outcome = error.into(),
+            }
+        }
+        let is_memory_short = reader.is_memory_short;
         self.metrics.record(match outcome {
             RecoveryOutcome::Recovered(_) => AttemptResult::Recovered,
             RecoveryOutcome::Unrecoverable if has_invalid_offset => AttemptResult::InvalidOffset,
@@ -459,7 +457,12 @@ impl RecoveryService {
         });
         match outcome {
             RecoveryOutcome::Recovered(recovered) => {
-                let replay = build_missed_events_replay(&self.replay_cache, &returning, *recovered);
+                let replay = build_missed_events_replay(
+                    &self.replay_cache,
+                    &returning,
+                    *recovered,
+                    catch_ups,
+                );
                 MissedEventsOutcome::Recovered(Box::new(replay))
             }
             RecoveryOutcome::Unrecoverable => self.replace_unrecoverable_record(returning).await,
@@ -467,6 +470,14 @@ impl RecoveryService {
                 MissedEventsOutcome::TransientFailure(Reason::Unavailable)
             }
         }
+    }
+
+    pub(crate) fn replay_reader<'a>(
+        &'a self,
+        namespace: &'a str,
+        budget: &'a MemoryBudget,
+    ) -> ReplayReader<'a> {
+        ReplayReader::new(&self.event_log, &self.replay_cache, budget, namespace)
     }
 
     /// Deletes a record that cannot be recovered from, and starts a new one for the client.
@@ -583,11 +594,39 @@ fn build_recovery_record(
     }
 }
 
+/// Reads the earlier events that a returning client had asked for and not yet received.
+async fn read_remaining_catch_ups(
+    reader: &mut ReplayReader<'_>,
+    returning: &ReturningClient,
+    progress: CatchUpProgress,
+) -> Result<Vec<CatchUpEvents>, ReplayError> {
+    let remaining = returning
+        .catch_ups
+        .as_ref()
+        .map(|it| it.remaining_after(progress));
+    let mut replays = Vec::new();
+    for catch_up in remaining.unwrap_or_default() {
+        let key = room::room_log_key(&returning.namespace, &catch_up.room);
+        let Some((_, start)) = returning.recovery_record.room_positions.get(&key) else {
+            continue;
+        };
+        let read = reader
+            .read_catch_up(&catch_up, *start, &|room| returning.is_in(room))
+            .await?;
+        if !read.is_complete && !catch_up.is_incomplete {
+            return Err(ReplayError::Impossible);
+        }
+        replays.push((catch_up.number, read.events));
+    }
+    Ok(replays)
+}
+
 /// Builds the replay for a recovered socket.
 fn build_missed_events_replay(
     cache: &ReplayCache,
     returning: &ReturningClient,
     recovered: RecoveredState,
+    catch_ups: Vec<CatchUpEvents>,
 ) -> MissedEventsReplay {
     let entries = recovered
         .missed_entries
@@ -619,6 +658,7 @@ fn build_missed_events_replay(
     let seen =
         seen.filter_map(|(key, at)| Some((room::split_room_log_key(key)?.1.to_owned(), *at)));
     MissedEventsReplay {
+        catch_ups,
         cursor_before_replay: recovered.cursor_before_replay.into_iter().collect(),
         missed_events: merge_events_by_timestamp(entries),
         cursor_after_replay: recovered.cursor_after_replay.into_iter().collect(),
@@ -641,9 +681,11 @@ fn find_missed_event(
     let event = cache
         .get(*slot, entry.position)
         .expect("the reader holds every event that it has read");
-    let is_excluded =
-        |room: &String| *room == returning.socket_id || returning.rooms.contains(room);
-    (!event.excluded_rooms.iter().any(is_excluded)).then_some(event)
+    (!event
+        .excluded_rooms
+        .iter()
+        .any(|room| returning.is_in(room)))
+    .then_some(event)
 }
 
 /// Merges per-slot sequences by timestamp. Order within a slot is preserved, even if a change of

@@ -13,10 +13,11 @@ use tidings_history::{
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{copies::ReceivedEmitBitset, replay::MissedEvent};
+use super::{catch_up::CatchUpLog, copies::ReceivedEmitBitset, replay::MissedEvent};
 use crate::{
     cursor::{
         Cursor,
+        progress::CatchUpProgress,
         slot::{LogOffset, Position, SlotNo, slot_of_hash_tag},
     },
     handler::AdmittedClient,
@@ -55,6 +56,7 @@ pub(crate) struct ReturningClient {
     pub(crate) namespace: String,
     pub(crate) rooms: Vec<String>,
     pub(crate) join_log: JoinLog,
+    pub(crate) catch_ups: Option<CatchUpLog>,
     /// Whether rooms or assignments were dropped from the record, which must then be rewritten.
     pub(crate) is_record_outdated: bool,
     /// The recovery record as of the takeover.
@@ -64,6 +66,26 @@ pub(crate) struct ReturningClient {
     pub(crate) client_reported_offset: Option<String>,
     /// The admission to use if recovery fails.
     pub(crate) identity_if_recovery_fails: AdmittedClient,
+}
+
+impl ReturningClient {
+    /// Returns whether `room` is one of the client's rooms, or its socket id.
+    pub(crate) fn is_in(&self, room: &str) -> bool {
+        room == self.socket_id || self.rooms.iter().any(|it| it == room)
+    }
+}
+
+/// The number of a catch-up, and the events to replay for it.
+pub(crate) type CatchUpEvents = (u64, Vec<Arc<MissedEvent>>);
+
+/// The catch-ups of a connected socket.
+#[derive(Debug, Default)]
+pub(crate) struct CatchUpState {
+    pub(crate) log: CatchUpLog,
+    /// Number of the latest catch-up whose events are queued.
+    pub(crate) queued_number: u64,
+    /// Closes when the latest request is answered. The next one waits for that.
+    pub(crate) last_request_done: Option<oneshot::Receiver<()>>,
 }
 
 /// A socket's subscription to a recoverable room. The socket is owed all events after
@@ -137,6 +159,8 @@ pub(crate) enum MissedEventsOutcome {
 /// The events to replay to a recovered client, and the state to continue from.
 #[derive(Debug)]
 pub(crate) struct MissedEventsReplay {
+    /// The rest of interrupted catch-ups, which precedes the missed events.
+    pub(crate) catch_ups: Vec<CatchUpEvents>,
     /// The cursor before the first entry.
     pub(crate) cursor_before_replay: Cursor,
     /// Missed events in order.
@@ -182,6 +206,7 @@ pub(crate) struct RecoveryState {
     pub(crate) recovery_record: Option<OwnedRecoveryRecord>,
     /// Positions up to which all events have been queued to this socket.
     cursor: Cursor,
+    pub(crate) catch_ups: Option<Box<CatchUpState>>,
     /// Recoverable rooms whose feeds have started.
     pub(crate) room_subscriptions: BTreeMap<String, RoomLogSubscription>,
     /// Joined rooms whose feeds have not started, with the subscription request if it was already
@@ -310,6 +335,54 @@ impl RecoveryState {
     /// Returns the cursor to send with the next event.
     pub(crate) fn cursor(&self) -> &Cursor {
         &self.cursor
+    }
+
+    /// Returns the progress to send with the next event.
+    pub(crate) fn catch_up_progress(&self) -> CatchUpProgress {
+        CatchUpProgress::finished(self.catch_ups.as_ref().map_or(0, |it| it.queued_number))
+    }
+
+    /// Moves a room's start to the last event that was queued, for a client that joins it anew
+    /// before its leave has taken effect.
+    pub(crate) fn restart_room(&mut self, room: &str) {
+        if let Some(feed) = self.room_subscriptions.get_mut(room)
+            && let Some(queued) = self.cursor.slot_position(feed.subscription.slot())
+        {
+            feed.start_position = feed.start_position.max(queued);
+        }
+    }
+
+    /// Records that a catch-up is queued, so that the client has `room` up to `end`.
+    pub(crate) fn finish_catch_up(&mut self, number: u64, room: &str, end: Position) {
+        self.catch_ups.get_or_insert_default().queued_number = number;
+        self.replay_end_by_room.insert(room.to_owned(), end);
+        let Some(feed) = self.room_subscriptions.get_mut(room) else {
+            return;
+        };
+        feed.start_position = end;
+        let slot = feed.subscription.slot();
+        // Later offsets then serve as `after` in this room too. Another room of the slot may have
+        // buffered events before `end`.
+        if self
+            .room_subscriptions
+            .values()
+            .filter(|it| it.subscription.slot() == slot)
+            .count()
+            == 1
+        {
+            self.set_cursor_position(LogOffset {
+                slot,
+                position: end,
+            });
+        }
+    }
+
+    /// Forgets what was replayed in a room that the socket has left.
+    pub(crate) fn forget_replays(&mut self, room: &str) {
+        self.replay_end_by_room.remove(room);
+        if let Some(catch_ups) = &mut self.catch_ups {
+            catch_ups.log.remove(room);
+        }
     }
 
     /// Sets the state after the whole replay has been queued.

@@ -74,6 +74,8 @@ pub(super) struct Subscription {
 /// A subscription request, split into valid and rejected values.
 #[derive(Debug)]
 pub(super) struct ValidatedSubscriptions {
+    /// The earlier events to send.
+    pub(super) history: Option<super::history::HistoryOption>,
     pub(super) accepted_subscriptions: Vec<Subscription>,
     pub(super) rejected_values: Vec<RejectedParamValue>,
 }
@@ -230,6 +232,7 @@ pub(super) fn expand_subscriptions(
         }
     }
     Ok(ValidatedSubscriptions {
+        history: None,
         accepted_subscriptions: selected_subscriptions,
         rejected_values,
     })

@@ -10,7 +10,7 @@ use crate::event::Event;
 const ERROR_EVENT_NAME: &str = "error";
 
 /// Acknowledgement of `subscribe:<channel>`.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(super) struct SubscribeReply {
     pub(super) ok: bool,
     /// The values that the client is now subscribed to.
@@ -18,6 +18,12 @@ pub(super) struct SubscribeReply {
     pub(super) joined_values: Vec<String>,
     #[serde(rename = "rejected")]
     pub(super) rejected_values: Vec<RejectedParamValue>,
+    /// Whether the client has all the earlier events that it asked for.
+    #[serde(rename = "complete", skip_serializing_if = "Option::is_none")]
+    pub(super) is_complete: Option<bool>,
+    /// The subscription's rooms, for a client whose events name theirs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) rooms: Option<Vec<std::sync::Arc<str>>>,
 }
 
 /// Acknowledgement of `unsubscribe:<channel>`.

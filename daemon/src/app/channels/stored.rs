@@ -83,8 +83,8 @@ impl ChannelHandler {
         if values.is_empty() {
             let nothing = SubscribeReply {
                 ok: true,
-                joined_values: Vec::new(),
-                rejected_values: Vec::new(),
+                rooms: context.socket.wants_room_names.then(Vec::new),
+                ..SubscribeReply::default()
             };
             return Ok(EventOutcome::Reply(to_raw_json(&nothing)));
         }

@@ -1,32 +1,44 @@
 //! Joins and leaves a channel's rooms, enforcing the subscription limit and rolling back when a
 //! snapshot fails.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::{
+    collections::HashSet,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
+use futures_util::future::OptionFuture;
 use serde_json::value::RawValue;
 
 use super::{
     ChannelHandler,
     access::{check_channel_access, parse_claims},
     counted::QuotaSubscriptions,
+    history::HistoryOption,
+    hook_calls::report_error_effect,
     params::{
         EventError, RejectedParamValue, Subscription, ValidatedSubscriptions, expand_subscriptions,
         lacks_variable_values, parse_params,
     },
-    reply::{
-        SubscribeReply, UnsubscribeReply, error_reply, serialize_with_extra_field, to_raw_json,
-    },
+    reply::{SubscribeReply, UnsubscribeReply, serialize_with_extra_field, to_raw_json},
     snapshot::SnapshotReplyField,
     stored::ReplyMode,
 };
 use crate::{
     clock::now_ms,
     config::Channel,
-    handler::{ClientEvent, Effect, SocketContext},
+    handler::{
+        BoxFuture, CatchUpOutcome, CatchUpReply, CatchUpRequest, ClientEvent, Effect, SocketContext,
+    },
     ids::ANONYMOUS_USER_NAME,
     limits::RateLimiter,
     rejection_log::{Cause, log_rejection},
 };
+
+/// Number of replayed events that count as one event against the user's rate limit.
+const REPLAYED_EVENTS_PER_LIMIT_UNIT: usize = 500;
+
+/// A snapshot that is being read. An error holds the effects that roll its subscription back.
+type PendingSnapshot = BoxFuture<Result<SnapshotReplyField, Vec<Effect>>>;
 
 /// Result of handling a client's event.
 pub(super) enum EventOutcome {
@@ -60,14 +72,24 @@ impl ChannelHandler {
         match verb {
             "subscribe" => {
                 check_channel_access(&context.socket, channel)?;
+                let history = HistoryOption::parse(event.event.args.get(1).copied())?;
                 let reply_mode = event.ack_id.map_or(ReplyMode::ErrorsOnly, ReplyMode::Ack);
                 if let Some(stored) = &channel.stored
                     && lacks_variable_values(channel, &params)
                 {
+                    if history.is_some() {
+                        return Err(EventError::new(
+                            "invalid_params",
+                            "name the values whose earlier events you want",
+                        ));
+                    }
                     self.restore_saved_subscriptions(context, channel_name, stored, reply_mode);
                     return Ok(EventOutcome::Deferred);
                 }
-                let selection = expand_subscriptions(channel, &params, &user, &claims)?;
+                let selection = ValidatedSubscriptions {
+                    history,
+                    ..expand_subscriptions(channel, &params, &user, &claims)?
+                };
                 self.authorize_and_subscribe(
                     context,
                     channel_name,
@@ -81,6 +103,7 @@ impl ChannelHandler {
                 let ValidatedSubscriptions {
                     accepted_subscriptions,
                     rejected_values,
+                    ..
                 } = expand_subscriptions(channel, &params, &user, &claims)?;
                 let reply =
                     self.unsubscribe(context, &user, &accepted_subscriptions, &rejected_values);
@@ -99,6 +122,11 @@ impl ChannelHandler {
         selection: ValidatedSubscriptions,
         ack: Option<u64>,
     ) -> Result<EventOutcome, EventError> {
+        if selection.history.is_some() && !channel.history {
+            let message =
+                format!("earlier events need history = true in the channel {channel_name:?}");
+            return Err(EventError::new("forbidden", message));
+        }
         let user = &*socket_user_id(context);
         // A snapshot can only be delivered in an acknowledgement.
         let first = ack.and_then(|ack| {
@@ -113,7 +141,7 @@ impl ChannelHandler {
         let claim = first
             .is_some()
             .then(|| self.next_snapshot_request_id.fetch_add(1, Relaxed));
-        let (mut joined_values, mut claimed) = (Vec::new(), Vec::new());
+        let (mut joined_values, mut claimed, mut joins) = (Vec::new(), Vec::new(), Vec::new());
         let mut rejected_values = selection.rejected_values;
         for Subscription {
             client_facing_id,
@@ -123,8 +151,7 @@ impl ChannelHandler {
         {
             match self.reserve_subscription_quota(context, user, &rooms, claim) {
                 Ok(new) => {
-                    new.into_iter()
-                        .for_each(|room| context.push_effect(Effect::JoinRoom(room)));
+                    joins.extend(new.into_iter().map(Effect::JoinRoom));
                     joined_values.push(client_facing_id);
                     claimed.extend(rooms);
                 }
@@ -146,32 +173,76 @@ impl ChannelHandler {
                 });
             }
         }
+        let mut seen = HashSet::new();
+        claimed.retain(|room| seen.insert(room.clone()));
         let reply = SubscribeReply {
             ok: true,
             joined_values,
             rejected_values,
+            is_complete: None,
+            rooms: context.socket.wants_room_names.then(|| claimed.clone()),
         };
-        let Some(((ack, first), request_id)) = first.zip(claim) else {
+        let snapshot = first
+            .zip(claim)
+            .map(|((ack, first), request_id)| -> PendingSnapshot {
+                let result = first.fetch(context, &reply.joined_values, &claimed);
+                let request = SubscriptionAwaitingSnapshot {
+                    quota_subscriptions: self.quota_subscriptions.clone(),
+                    limits: self.limits.clone(),
+                    socket_id: context.socket.id.clone(),
+                    user: user.to_owned(),
+                    rooms: claimed.clone(),
+                    request_id,
+                };
+                Box::pin(async move { request.confirm_or_roll_back(ack, result.await) })
+            });
+        if let Some(history) = selection.history {
+            let rooms = claimed
+                .iter()
+                .map(|room| (room.clone(), history.range_in(room)))
+                .collect();
+            let prepare = self.prepare_catch_up_reply(user, ack, reply, snapshot);
+            context.push_effect(Effect::CatchUp(CatchUpRequest { rooms, prepare }));
+            context.requested_effects.extend(joins);
+            return Ok(EventOutcome::Deferred);
+        }
+        context.requested_effects.extend(joins);
+        let Some(snapshot) = snapshot else {
             return Ok(EventOutcome::Reply(to_raw_json(&reply)));
         };
-        let snapshot_result = first.fetch(context, &reply.joined_values, &claimed);
-        let request = SubscriptionAwaitingSnapshot {
-            quota_subscriptions: self.quota_subscriptions.clone(),
-            limits: self.limits.clone(),
-            socket_id: context.socket.id.clone(),
-            user: user.to_owned(),
-            rooms: claimed.clone(),
-            request_id,
-        };
         let work = async move {
-            let snapshot_result = snapshot_result.await;
-            request.confirm_or_roll_back(ack, reply, snapshot_result)
+            match snapshot.await {
+                Ok(snapshot) => acknowledge(ack, &reply, Some(snapshot)),
+                Err(rollback) => rollback,
+            }
         };
         context.push_effect(Effect::ReadAndSendSnapshot {
             buffered_rooms: claimed,
             read_snapshot: Box::pin(work),
         });
         Ok(EventOutcome::Deferred)
+    }
+
+    /// Waits for the snapshot, which may refuse the subscription, before any earlier event is sent.
+    fn prepare_catch_up_reply(
+        &self,
+        user: &str,
+        ack: Option<u64>,
+        mut reply: SubscribeReply,
+        snapshot: Option<PendingSnapshot>,
+    ) -> BoxFuture<Result<CatchUpReply, Vec<Effect>>> {
+        let (limits, user) = (self.limits.clone(), user.to_owned());
+        Box::pin(async move {
+            let snapshot = OptionFuture::from(snapshot).await.transpose()?;
+            let finish: CatchUpReply = Box::new(move |outcome: CatchUpOutcome| {
+                let mut units = 0..outcome.event_count / REPLAYED_EVENTS_PER_LIMIT_UNIT;
+                // The user's next event is the one to be refused.
+                let _ = units.try_for_each(|_| limits.try_count_event(&user, now_ms()));
+                reply.is_complete = Some(outcome.is_complete);
+                acknowledge(ack, &reply, snapshot)
+            });
+            Ok(finish)
+        })
     }
 
     /// Counts new rooms against the user's subscription limit, all or none. Returns the rooms to
@@ -278,39 +349,48 @@ struct SubscriptionAwaitingSnapshot {
 }
 
 impl SubscriptionAwaitingSnapshot {
-    /// Acknowledges the request with its snapshot, or rolls the subscription back and reports the
-    /// error.
+    /// Confirms the subscription, or returns the effects that roll it back and report the error.
     fn confirm_or_roll_back(
         self,
         ack: u64,
-        reply: SubscribeReply,
         snapshot_result: Result<SnapshotReplyField, EventError>,
-    ) -> Vec<Effect> {
+    ) -> Result<SnapshotReplyField, Vec<Effect>> {
         let (counted, socket, claim) =
             (&self.quota_subscriptions, &self.socket_id, self.request_id);
-        let mut effects = Vec::new();
-        let reply = match snapshot_result {
-            Ok((name, snapshot)) => {
+        match snapshot_result {
+            Ok(snapshot) => {
                 for room in &self.rooms {
                     counted.confirm_tentative(socket, room, claim);
                 }
-                serialize_with_extra_field(&reply, name, &snapshot)
+                Ok(snapshot)
             }
             Err(failure) => {
+                let mut effects = Vec::new();
                 for room in self.rooms {
                     if counted.cancel_tentative(socket, &room, claim) {
                         self.limits.remove_subscription(&self.user, &room);
                         effects.push(Effect::LeaveRoom(room));
                     }
                 }
-                error_reply(&failure)
+                effects.push(report_error_effect(&failure, Some(ack)));
+                Err(effects)
             }
-        };
-        effects.push(Effect::Ack {
-            id: ack,
-            args: vec![reply],
-            attachments: Vec::new(),
-        });
-        effects
+        }
     }
+}
+
+fn acknowledge(
+    ack: Option<u64>,
+    reply: &SubscribeReply,
+    snapshot: Option<SnapshotReplyField>,
+) -> Vec<Effect> {
+    let reply = match snapshot {
+        Some((name, snapshot)) => serialize_with_extra_field(reply, name, &snapshot),
+        None => to_raw_json(reply),
+    };
+    Vec::from_iter(ack.map(|id| Effect::Ack {
+        id,
+        args: vec![reply],
+        attachments: Vec::new(),
+    }))
 }

@@ -1,15 +1,18 @@
 //! API route that reads the stored events of a recoverable room.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tidings_history::{
-    HistoryError,
-    slots::{Entry, EntryBody, MULTI_ROOM_ID_SUFFIX},
+    History, HistoryError,
+    slots::{Entry, EntryBody, MULTI_ROOM_ID_SUFFIX, Room},
 };
 
 use super::{PrivateApi, emit::ApiResult, error::ApiError, query::Query, response::JsonResponse};
 use crate::{
     cursor::{
+        progress::ClientOffset,
         room,
         slot::{LogOffset, Position, slot_of_room},
     },
@@ -17,55 +20,120 @@ use crate::{
     recovery::event::LoggedEvent,
 };
 
-/// Responds with a page of a recoverable room's events, oldest first.
+/// Size limit of a page that starts with the newest event.
+const MAX_REVERSE_PAGE_BYTES: usize = 1 << 20;
+
+/// The entries of one page, in the requested order.
+struct Page {
+    entries: Vec<Arc<Entry>>,
+    has_more: bool,
+    read_up_to: Position,
+}
+
+/// Responds with a page of a recoverable room's events.
 pub(super) async fn get_room_history(api: &PrivateApi, name: &str, query: &Query) -> ApiResult {
-    let page = query.parse_pagination()?;
+    let (pagination, slot) = (query.parse_pagination()?, slot_of_room(name));
     let namespace = query.value("namespace").unwrap_or_else(|| "/".to_owned());
-    let after = match page.after_cursor.as_deref().map(LogOffset::decode) {
-        None => None,
-        Some(Ok(offset)) if offset.slot == slot_of_room(name) => Some(offset.position),
-        Some(_) => {
-            let message =
-                "`after` must be an offset of this room, as returned by an emit or in its history";
-            return Err(ApiError::invalid_params(message.to_owned()));
-        }
-    };
+    let after = pagination.after_cursor.as_deref().map(|text| {
+        let position = ClientOffset::decode(text)
+            .ok()
+            .and_then(|it| it.position_in(slot));
+        let message =
+            "`after` must be an offset of this room, from an event, an emit or its history";
+        position.ok_or_else(|| ApiError::invalid_params(message.to_owned()))
+    });
+    let (after, limit) = (after.transpose()?, pagination.limit);
     let key = room::room_log_key(&namespace, name);
     let log = api.node.recovery_service.event_log();
-    let read = match log
-        .read_room_page(key.clone(), after, page.limit as u32)
-        .await
-    {
-        Ok(read) => read,
-        Err(HistoryError::InvalidRequest) => {
-            let message = "the events following `after` are no longer available";
-            return Err(ApiError::gone(message.to_owned()));
+    let page = match query.value("order").as_deref() {
+        None | Some("oldest") => read_oldest_first(log, &key, after, limit).await,
+        Some("newest") => read_newest_first(log, &key, after, limit).await,
+        Some(_) => {
+            return Err(ApiError::invalid_params(
+                "`order` must be oldest or newest".to_owned(),
+            ));
         }
-        Err(error) => return Err(ApiError::unavailable(error.to_string())),
     };
-    let offset = |position| {
-        let slot = slot_of_room(name);
-        LogOffset { slot, position }.encode()
-    };
-    // Pages are also limited in bytes. If reading stopped at an event, check whether more follow.
-    let last = read.entries.last().map(|entry| entry.position);
-    let next_page_cursor = match last.filter(|last| *last == read.read_up_to) {
-        None => None,
-        Some(last) => match log.read_room_page(key, Some(last), 1).await {
-            Ok(rest) if rest.entries.is_empty() => None,
-            _ => Some(offset(last)),
-        },
-    };
-    let events = read.entries.iter();
+    let page = page.map_err(to_api_error)?;
+    let is_trimmed = log
+        .is_room_trimmed(&key, page.read_up_to)
+        .await
+        .map_err(to_api_error)?;
+    let offset = |position| LogOffset { slot, position }.encode();
+    let events = page.entries.iter();
     Ok(JsonResponse::ok(&HistoryPage {
         room: name,
         namespace: &namespace,
         events: events
             .filter_map(|entry| StoredEventResponse::from_entry(name, entry, offset))
             .collect(),
-        next_page_cursor,
-        last_read_offset: offset(read.read_up_to),
+        next_page_cursor: page
+            .entries
+            .last()
+            .filter(|_| page.has_more)
+            .map(|it| offset(it.position)),
+        last_read_offset: offset(page.read_up_to),
+        is_trimmed,
     }))
+}
+
+async fn read_oldest_first(
+    log: &History,
+    room: &Room,
+    after: Option<Position>,
+    limit: usize,
+) -> Result<Page, HistoryError> {
+    let read = log
+        .read_room_page(room.clone(), after, limit as u32)
+        .await?;
+    let (entries, read_up_to) = (read.entries, read.read_up_to);
+    // Pages are also limited in bytes. If reading stopped at an event, check whether more follow.
+    let mut has_more = entries.last().is_some_and(|it| it.position == read_up_to);
+    if has_more && let Ok(rest) = log.read_room_page(room.clone(), Some(read_up_to), 1).await {
+        has_more = !rest.entries.is_empty();
+    }
+    Ok(Page {
+        entries,
+        has_more,
+        read_up_to,
+    })
+}
+
+async fn read_newest_first(
+    log: &History,
+    room: &Room,
+    before: Option<Position>,
+    limit: usize,
+) -> Result<Page, HistoryError> {
+    let mut read_up_to = log.end_position(room).await?;
+    if let Some(before) = before {
+        read_up_to.seq = read_up_to.seq.min(before.seq.saturating_sub(1));
+    }
+    let keep = |entry| Ok::<_, HistoryError>(Some(entry));
+    let mut entries = log
+        .read_room_tail(room, read_up_to, (limit, MAX_REVERSE_PAGE_BYTES), keep)
+        .await?
+        .events;
+    entries.reverse();
+    let oldest = log.read_room_page(room.clone(), None, 1).await?.entries;
+    let has_more = oldest
+        .first()
+        .zip(entries.last())
+        .is_some_and(|(oldest, last)| oldest.position < last.position);
+    Ok(Page {
+        entries,
+        has_more,
+        read_up_to,
+    })
+}
+
+fn to_api_error(error: HistoryError) -> ApiError {
+    match error {
+        HistoryError::InvalidRequest => {
+            ApiError::gone("the events following `after` are no longer available".to_owned())
+        }
+        error => ApiError::unavailable(error.to_string()),
+    }
 }
 
 /// A page of a recoverable room's history.
@@ -78,6 +146,8 @@ struct HistoryPage<'a> {
     next_page_cursor: Option<String>,
     #[serde(rename = "upTo")]
     last_read_offset: String,
+    #[serde(rename = "trimmed")]
+    is_trimmed: bool,
 }
 
 /// One stored event of a recoverable room.

@@ -65,6 +65,7 @@ impl SocketTable {
             session_id: socket.session.as_ref(),
             login: socket.login.as_deref(),
             join_log: &socket.join_log,
+            wants_room_names: socket.wants_room_names,
             was_recovered: socket.is_recovered,
             auth_payload: socket.auth_payload.as_deref(),
             handshake: &connection.handshake,

@@ -35,17 +35,18 @@ struct PendingSnapshot {
 }
 
 impl SnapshotBuffer {
-    /// Adds a snapshot that `work` will read, and starts buffering emits to `rooms`.
+    /// Adds a snapshot that `work` will read, and starts buffering emits to `rooms`. Without `work`,
+    /// the caller does the reading.
     pub(crate) fn add_pending_snapshot(
         &mut self,
         snapshot_id: u64,
         rooms: Vec<Arc<str>>,
-        work: BoxFuture<Vec<Effect>>,
+        work: Option<BoxFuture<Vec<Effect>>>,
     ) {
         self.pending_snapshots.push(PendingSnapshot {
             snapshot_id,
             rooms,
-            read_future: Some(work),
+            read_future: work,
             has_passed_peer_ack_barrier: false,
         });
     }

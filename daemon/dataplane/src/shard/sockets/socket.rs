@@ -11,6 +11,7 @@ use super::{
 use crate::{
     event::{AckRequest, DeliveryMode, NamespaceId},
     login::{ExternalLogin, JoinLog, Login},
+    recovery::replay::ReplayFormat,
     recovery::socket_state::{OwnedRecoveryRecord, RecoveryState},
     shard::keys::ConnectionKey,
 };
@@ -45,6 +46,8 @@ pub(crate) struct Socket {
     pub(crate) pending_acks: HashMap<u64, Arc<AckRequest>>,
     /// The CONNECT payload, if the handler retains it.
     pub(crate) auth_payload: Option<Box<RawValue>>,
+    /// Whether the client has asked for the rooms of each event.
+    pub(crate) wants_room_names: bool,
     /// Progress of the socket's admission.
     pub(crate) connect_phase: ConnectPhase,
     /// Additional state of a socket whose namespace is served by a linked server.
@@ -52,6 +55,22 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
+    /// Returns the format of a replay that continues from the socket's current offset.
+    pub(crate) fn replay_format(&self) -> ReplayFormat {
+        let recovery = self.recovery_state.as_deref();
+        ReplayFormat {
+            cursor: recovery.map(|it| it.cursor().clone()).unwrap_or_default(),
+            record: self
+                .recovery_record()
+                .map(|it| (it.slot, it.last_write_position)),
+            progress: recovery
+                .map(RecoveryState::catch_up_progress)
+                .unwrap_or_default(),
+            is_catch_up: false,
+            names_rooms: self.wants_room_names,
+        }
+    }
+
     /// Returns the user who has logged in. Unlike `user`, this is `None` for a guest.
     pub(crate) fn logged_in_user(&self) -> Option<&str> {
         let is_guest = self.login.as_deref().is_some_and(Login::is_guest);

@@ -29,7 +29,7 @@ use crate::{
     login::{JoinLog, Login},
     protocol::{reason::Reason, socket},
     recovery::socket_state::{
-        OwnedRecoveryRecord, RecoveryStartMode, RecoveryState, ReturningClient,
+        CatchUpState, OwnedRecoveryRecord, RecoveryStartMode, RecoveryState, ReturningClient,
     },
     rejection_log::{self, Cause},
     shard::{
@@ -62,12 +62,13 @@ async fn run_namespace_connect(
         .client_handler
         .keeps_auth_payload();
     let auth = request.auth_payload.clone().filter(|_| keeps_auth);
+    let wants_room_names = admit::wants_room_names(&state.borrow().data_plane, &request);
     let mut outcome = decide_admission(&state, connection, request).await?;
     loop {
         let (admission, start) = state
             .borrow_mut()
             .apply_admission_decision(connection, &namespace, outcome)?;
-        let entered = (namespace.clone(), auth.clone());
+        let entered = (namespace.clone(), auth.clone(), wants_room_names);
         let (socket, returning) = state
             .borrow_mut()
             .create_socket(connection, entered, admission, start)?;
@@ -139,7 +140,10 @@ async fn decide_admission(
 
 /// Waits until a socket's feeds have started, its record is committed, and peers have acknowledged
 /// its rooms.
-async fn wait_for_recovery_record_commit(state: &ShardStateCell, socket: SocketKey) -> Option<()> {
+pub(super) async fn wait_for_recovery_record_commit(
+    state: &ShardStateCell,
+    socket: SocketKey,
+) -> Option<()> {
     loop {
         let write_done = state
             .borrow_mut()
@@ -319,7 +323,7 @@ impl ShardState {
     fn create_socket(
         &mut self,
         connection_key: ConnectionKey,
-        (name, auth_payload): (Arc<str>, Option<Box<RawValue>>),
+        (name, auth_payload, wants_room_names): (Arc<str>, Option<Box<RawValue>>, bool),
         admission: AdmittedClient,
         start: RecoveryStartMode,
     ) -> Option<(SocketKey, Option<Box<ReturningClient>>)> {
@@ -406,6 +410,7 @@ impl ShardState {
             snapshot_buffer: None,
             pending_acks: HashMap::new(),
             auth_payload,
+            wants_room_names,
             connect_phase: ConnectPhase::NotYetAnnounced,
             linked_server_state,
         });
@@ -426,11 +431,17 @@ impl ShardState {
         let RecoveryStartMode::ResumeFromRecord(returning) = start else {
             return Some((key, None));
         };
+        let recovery = self.sockets.recovery_state_mut(key)?;
+        recovery.catch_ups = returning.catch_ups.clone().map(|log| {
+            Box::new(CatchUpState {
+                queued_number: log.last_number(),
+                log,
+                last_request_done: None,
+            })
+        });
         // Block writes from now on: a record written before the missed events are read would reset
         // the rooms' start positions.
-        self.sockets
-            .recovery_state_mut(key)?
-            .begin_reading_missed_events(returning.is_record_outdated);
+        recovery.begin_reading_missed_events(returning.is_record_outdated);
         Some((key, Some(returning)))
     }
 }

@@ -8,7 +8,7 @@ use std::{slice, sync::Arc, time::Instant};
 
 use super::ShardState;
 use crate::{
-    event::{AckReport, DeliveryMode, EncodedEmit},
+    event::{AckReport, BROADCAST_ROOM, DeliveryMode, EncodedEmit, ExtraArgs},
     shard::{keys::SocketIndex, sockets::BufferedItem},
     transport::outbox::DropPolicy,
 };
@@ -130,27 +130,42 @@ impl ShardState {
         }
         self.counters.delivery_count += 1;
         let event = &emit.encoded_event;
-        let recovery = socket.recovery_state.as_mut();
-        let frames = match (
-            &emit.delivery_mode,
-            recovery.filter(|it| it.has_recovery_record()),
-        ) {
-            (DeliveryMode::Recoverable { offset, .. }, Some(recovery)) => {
-                // A log entry always has exactly one room.
-                if !recovery.try_advance_cursor(&emit.rooms[0], *offset) {
-                    return;
-                }
-                let cursor = recovery.cursor().encode();
-                return self.send_event_with_cursor(connection, event, &cursor);
+        let mut offset = None;
+        if let DeliveryMode::Recoverable { offset: logged, .. } = &emit.delivery_mode
+            && let Some(recovery) = &mut socket.recovery_state
+        {
+            // A log entry always has exactly one room.
+            if !recovery.try_advance_cursor(&emit.rooms[0], *logged) {
+                return;
             }
-            (_, Some(_)) => event.frames_for_recovery_clients(),
-            (_, None) => event.frames_without_recovery(),
+            offset = recovery
+                .has_recovery_record()
+                .then(|| recovery.catch_up_progress().encode_with(recovery.cursor()));
+        }
+        let frames = match socket.has_recovery_record() {
+            true => event.frames_for_recovery_clients(),
+            false => event.frames_without_recovery(),
         };
+        let mut rooms = Vec::new();
+        if socket.wants_room_names {
+            let is_own = |room: &&str| {
+                *room != BROADCAST_ROOM && self.rooms.has_member(socket.namespace, room, index)
+            };
+            rooms.extend(emit.rooms.iter().map(|room| &**room).filter(is_own));
+        }
         if matches!(emit.delivery_mode, DeliveryMode::Volatile)
             && self.drops_volatile_event(connection)
         {
             return;
         }
-        self.send_event_frames(connection, event, frames, policy);
+        match (&rooms[..], offset.as_deref(), policy) {
+            ([], None, _) => self.send_event_frames(connection, event, frames, policy),
+            (rooms, offset, DropPolicy::Never) => {
+                self.send_event_with_extra_args(connection, event, ExtraArgs { rooms, offset })
+            }
+            (rooms, ..) => {
+                self.send_frames(connection, &event.copy_frames_with_rooms(rooms), policy)
+            }
+        }
     }
 }

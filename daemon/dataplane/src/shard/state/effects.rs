@@ -85,6 +85,7 @@ impl ShardState {
                     Ok(_) => {}
                     Err(error) => tracing::warn!(%error, "failed to join a socket to a room"),
                 },
+                Effect::CatchUp(request) => self.start_catch_up(key, request),
                 Effect::LeaveRoom(room) => {
                     if self.leave_room_after_record_commit(key, &room) {
                         rooms_changed = true;

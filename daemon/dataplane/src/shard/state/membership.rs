@@ -4,6 +4,7 @@
 //! follow a join.
 
 mod barrier;
+mod catch_up;
 mod snapshot;
 
 use std::sync::Arc;
@@ -108,6 +109,9 @@ impl ShardState {
             LeaveOutcome::RemovedLastMember => self.on_room_emptied(namespace, room),
         }
         self.sockets[index].join_log.record_leave(room);
+        if let Some(recovery) = &mut self.sockets[index].recovery_state {
+            recovery.forget_replays(room);
+        }
         if let Some((room_user, _)) = self.presence_entry(index, &Arc::from(room)) {
             self.data_plane
                 .room_index

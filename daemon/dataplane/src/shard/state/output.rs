@@ -4,8 +4,9 @@
 use super::ShardState;
 use crate::{
     compression::compress_frame,
-    event::EncodedEvent,
+    event::{EncodedEvent, ExtraArgs},
     protocol::{engine, frame::Frame, reason::Reason},
+    recovery::replay::{MissedEvent, Replay, ReplayFormat},
     shard::{
         connections::{OutboxLimits, QueueError},
         keys::ConnectionKey,
@@ -81,20 +82,34 @@ impl ShardState {
         }
     }
 
-    /// Queues a recoverable event that ends in a socket's encoded cursor.
-    pub(super) fn send_event_with_cursor(
+    /// Queues an event with arguments that are one socket's own.
+    pub(super) fn send_event_with_extra_args(
         &mut self,
         key: ConnectionKey,
         event: &EncodedEvent,
-        cursor: &str,
+        extra: ExtraArgs<'_>,
     ) {
         let limits = self.outbox_limits();
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        let frames = event.frames_with_cursor(cursor, connection.per_message_deflate());
+        let frames = event.frames_with_extra_args(extra, connection.per_message_deflate());
         let queued = connection.queue_event(frames, limits, &mut self.counters);
         self.schedule_flush_or_close(key, queued);
+    }
+
+    /// Queues stored events, whose frames are built as the client reads.
+    pub(super) fn send_replay(
+        &mut self,
+        key: ConnectionKey,
+        events: Vec<std::sync::Arc<MissedEvent>>,
+        format: ReplayFormat,
+    ) {
+        if let Some(connection) = self.connections.get_mut(key) {
+            let replay = Replay::new(events, format, connection.per_message_deflate());
+            connection.queue_replay(replay, &mut self.counters);
+            self.schedule_flush(key);
+        }
     }
 
     /// Schedules a connection for the next flush.

@@ -75,6 +75,7 @@ impl ShardState {
                 namespace: name.to_string(),
                 rooms: rooms.map(|room| room.to_string()).collect(),
                 join_log: socket.join_log.clone(),
+                catch_ups: recovery.catch_ups.as_ref().map(|it| it.log.clone()),
             }
         });
         let draft = draft.and_then(|saved| recovery.build_record_draft(saved.encode()));

@@ -4,13 +4,20 @@ use super::{
     *,
 };
 
-use crate::{cursor::Cursor, recovery::replay::ReplayCache};
+use crate::{recovery::replay::ReplayCache, recovery::replay::ReplayFormat};
 
 /// Returns a replay of the events 1 to `count`.
 fn replay_of(count: u64) -> Replay {
     let cache = ReplayCache::default();
     let events = (1..=count).map(|seq| cache.event_for_test(0, seq, 0));
-    Replay::new(events.collect(), Cursor::new(), (0, None), None)
+    Replay::new(
+        events.collect(),
+        ReplayFormat {
+            record: Some((0, None)),
+            ..ReplayFormat::default()
+        },
+        None,
+    )
 }
 
 fn text_frame(text: &str) -> Frame {

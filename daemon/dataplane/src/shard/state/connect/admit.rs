@@ -65,6 +65,17 @@ pub(super) fn try_admit_without_waiting(
     Some(decided.map(|admission| (admission, start)))
 }
 
+/// Returns whether a CONNECT has `withRooms: true`. In a linked namespace, `auth` is the application's.
+pub(super) fn wants_room_names(plane: &DataPlane, request: &ConnectRequest) -> bool {
+    let auth = request
+        .auth_payload
+        .as_deref()
+        .map_or("null", RawValue::get);
+    let [value] = json::extract_object_members(auth, ["withRooms"]).unwrap_or_default();
+    value.is_some_and(|it| it.get() == "true")
+        && !plane.client_handler.is_namespace_linked(&request.namespace)
+}
+
 /// The recovery parameters of a CONNECT.
 enum RecoveryRequest {
     /// The namespace has no recovery, or the client opted out.

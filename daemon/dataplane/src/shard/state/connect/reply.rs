@@ -9,7 +9,7 @@ use crate::{
     cursor::slot::Position,
     event::DeliveryMode,
     protocol::{reason::Reason, socket},
-    recovery::{replay::Replay, socket_state::MissedEventsReplay},
+    recovery::{replay::ReplayFormat, socket_state::MissedEventsReplay},
     shard::{
         connections::HandshakeLimitStatus,
         keys::{SocketIndex, SocketKey},
@@ -65,6 +65,7 @@ impl ShardState {
     /// events.
     fn complete_recovery(&mut self, key: SocketKey, replay: MissedEventsReplay) {
         let MissedEventsReplay {
+            catch_ups,
             cursor_before_replay,
             missed_events,
             cursor_after_replay,
@@ -77,22 +78,16 @@ impl ShardState {
         };
         let user = socket.user.clone().unwrap_or_default();
         let connection = socket.connection_key;
-        let record = socket
-            .recovery_record()
-            .map(|it| (it.slot, it.last_write_position))
-            .unwrap_or_default();
+        let format = ReplayFormat {
+            cursor: cursor_before_replay,
+            ..socket.replay_format()
+        };
         self.send_connect_reply(key);
-        if self.sockets.contains(key)
-            && let Some(client) = self.connections.get_mut(connection)
-        {
-            let replay = Replay::new(
-                missed_events,
-                cursor_before_replay,
-                record,
-                client.per_message_deflate(),
-            );
-            client.queue_replay(replay, &mut self.counters);
-            self.schedule_flush(connection);
+        if self.sockets.contains(key) {
+            for (number, events) in catch_ups {
+                self.send_replay(connection, events, format.for_catch_up(number));
+            }
+            self.send_replay(connection, missed_events, format);
         }
         let Some(recovery) = self.sockets.recovery_state_mut(key) else {
             return;

@@ -55,8 +55,10 @@ impl ShardState {
         let has_pid = socket.has_recovery_record();
         let is_held = socket.pre_connect_buffer.is_some() || socket.snapshot_buffer.is_some();
         let connection = self.connections.get_mut(key);
-        let Some(connection) = connection.filter(|it| !is_held && it.websocket.is_some()) else {
-            // Poll responses and buffers need individual packets.
+        let Some(connection) =
+            connection.filter(|it| !is_held && !socket.wants_room_names && it.websocket.is_some())
+        else {
+            // Poll responses, buffers and room names need individual packets.
             return emits
                 .iter()
                 .for_each(|emit| self.deliver_to_socket(index, emit));

@@ -17,9 +17,20 @@ impl ShardState {
     pub(in crate::shard) fn schedule_snapshot(
         &mut self,
         key: SocketKey,
-        mut rooms: Vec<Arc<str>>,
+        rooms: Vec<Arc<str>>,
         work: BoxFuture<Vec<Effect>>,
     ) {
+        let snapshot_id = self.buffer_emits(key, rooms, Some(work));
+        self.run_after_peers_ack_rooms(key, BarrierAction::StartSnapshot(snapshot_id));
+    }
+
+    /// Buffers emits to `rooms` until `finish_snapshot` is called with the returned id.
+    pub(super) fn buffer_emits(
+        &mut self,
+        key: SocketKey,
+        mut rooms: Vec<Arc<str>>,
+        work: Option<BoxFuture<Vec<Effect>>>,
+    ) -> u64 {
         let snapshot_id = self.sockets.next_snapshot_id();
         let presence = rooms
             .iter()
@@ -30,12 +41,11 @@ impl ShardState {
             let socket = socket.clone();
             rooms.push(socket);
         }
-        let Some(socket) = self.sockets.get_mut(key) else {
-            return;
-        };
-        let buffer = socket.snapshot_buffer.get_or_insert_default();
-        buffer.add_pending_snapshot(snapshot_id, rooms, work);
-        self.run_after_peers_ack_rooms(key, BarrierAction::StartSnapshot(snapshot_id));
+        if let Some(socket) = self.sockets.get_mut(key) {
+            let buffer = socket.snapshot_buffer.get_or_insert_default();
+            buffer.add_pending_snapshot(snapshot_id, rooms, work);
+        }
+        snapshot_id
     }
 
     /// Marks a snapshot as past the interest barrier, and starts it unless a record write is in

@@ -1,0 +1,194 @@
+//! Sends a subscribing socket the earlier events of its rooms. `run_catch_up` lists the steps.
+//!
+//! **Invariant:** from the request until its replay is queued, the socket's recoverable events are
+//! buffered. An offset that shows a catch-up as unfinished therefore precedes the room's live events.
+
+use std::{collections::HashSet, sync::Arc};
+
+use tidings_history::RoomEvents;
+use tokio::sync::oneshot;
+
+use crate::{
+    cursor::slot::Position,
+    handler::{BoxFuture, CatchUpOutcome, CatchUpReply, CatchUpRequest, Effect},
+    protocol::reason::Reason,
+    recovery::{catch_up::CatchUp, reader::ReplayError, replay::MissedEvent},
+    shard::{
+        keys::SocketKey,
+        state::{ShardState, cell::ShardStateCell, connect::wait_for_recovery_record_commit},
+    },
+};
+
+/// The events of a catch-up, which end at `start`.
+struct CatchUpRead {
+    catch_up: CatchUp,
+    start: Position,
+    found: RoomEvents<Arc<MissedEvent>>,
+}
+
+/// Returns the effects that answer the request, or `None` if the socket is gone.
+async fn run_catch_up(
+    state: &ShardStateCell,
+    key: SocketKey,
+    catch_ups: Vec<CatchUp>,
+    prepare: BoxFuture<Result<CatchUpReply, Vec<Effect>>>,
+) -> Option<Vec<Effect>> {
+    wait_for_recovery_record_commit(state, key).await?;
+    let connection = state.borrow().sockets.get(key)?.connection_key;
+    let reply = match state.run_on_control_plane(connection, prepare).await? {
+        Ok(reply) => reply,
+        Err(effects) => return Some(effects),
+    };
+    let room_count = catch_ups.len();
+    let reading = state.borrow().read_catch_ups(key, catch_ups)?;
+    let Some(reads) = state.run_on_control_plane(connection, reading).await? else {
+        // The client's recovery continues the catch-up.
+        state
+            .borrow_mut()
+            .close_connection(connection, Reason::Unavailable);
+        return None;
+    };
+    let event_count = reads.iter().map(|it| it.found.events.len()).sum();
+    let mut is_complete = reads.len() == room_count;
+    state.borrow_mut().run_step_and_flush(|state| {
+        for read in reads {
+            is_complete &= state.send_catch_up(key, read) == Some(true);
+        }
+    });
+    Some(reply(CatchUpOutcome {
+        is_complete,
+        event_count,
+    }))
+}
+
+impl ShardState {
+    /// Notes a request for the next write of the record, and spawns `run_catch_up` for it.
+    pub(in crate::shard) fn start_catch_up(&mut self, key: SocketKey, request: CatchUpRequest) {
+        let (Some(state), Some(socket)) = (ShardStateCell::current(), self.sockets.get_mut(key))
+        else {
+            return;
+        };
+        let recovery = socket.recovery_state.get_or_insert_default();
+        let mut catch_ups = Vec::new();
+        for (room, range) in request.rooms {
+            let mut number = 0;
+            if recovery.is_leaving_room(&room)
+                || !self.rooms.has_member(socket.namespace, &room, key.index)
+            {
+                recovery.restart_room(&room);
+                number = recovery
+                    .catch_ups
+                    .get_or_insert_default()
+                    .log
+                    .add(room.clone(), range.clone());
+            }
+            catch_ups.push(CatchUp {
+                number,
+                room,
+                range,
+                is_incomplete: false,
+            });
+        }
+        let (done_tx, done_rx) = oneshot::channel();
+        let previous = recovery
+            .catch_ups
+            .get_or_insert_default()
+            .last_request_done
+            .replace(done_rx);
+        let rooms = catch_ups.iter().map(|it| it.room.clone()).collect();
+        let buffer_id = self.buffer_emits(key, rooms, None);
+        tokio::task::spawn_local(async move {
+            // The sender signals by being dropped.
+            let _done_tx = done_tx;
+            if let Some(previous) = previous {
+                let _ = previous.await;
+            }
+            if let Some(effects) = run_catch_up(&state, key, catch_ups, request.prepare).await {
+                state
+                    .borrow_mut()
+                    .run_step_and_flush(|state| state.finish_snapshot(key, buffer_id, effects));
+            }
+        });
+    }
+
+    /// Returns a future that reads the catch-ups of the rooms that the socket is still in. It yields
+    /// `None` after a transient failure.
+    fn read_catch_ups(
+        &self,
+        key: SocketKey,
+        catch_ups: Vec<CatchUp>,
+    ) -> Option<BoxFuture<Option<Vec<CatchUpRead>>>> {
+        let socket = self.sockets.get(key)?;
+        let feeds = &socket.recovery_state.as_ref()?.room_subscriptions;
+        let starts = catch_ups
+            .into_iter()
+            .filter_map(|it| Some((feeds.get(&*it.room)?.start_position, it)));
+        let starts: Vec<_> = starts.collect();
+        let rooms = self.rooms.rooms_of_socket(key.index).chain([&socket.id]);
+        let rooms: HashSet<Arc<str>> = rooms.cloned().collect();
+        let (plane, namespace) = (self.data_plane.clone(), socket.namespace_name.clone());
+        Some(Box::pin(async move {
+            let mut reader = plane
+                .recovery_service
+                .replay_reader(&namespace, &plane.memory_budget);
+            let mut reads = Vec::new();
+            for (start, catch_up) in starts {
+                let found = match reader
+                    .read_catch_up(&catch_up, start, &|room| rooms.contains(room))
+                    .await
+                {
+                    Ok(found) => found,
+                    Err(ReplayError::Impossible) => RoomEvents {
+                        events: Vec::new(),
+                        is_complete: false,
+                    },
+                    Err(ReplayError::RetryLater) => return None,
+                };
+                reads.push(CatchUpRead {
+                    catch_up,
+                    start,
+                    found,
+                });
+            }
+            Some(reads)
+        }))
+    }
+
+    /// Queues a room's earlier events, and returns whether the client then has all that it asked for.
+    /// Returns `None` if it has left the room meanwhile.
+    fn send_catch_up(&mut self, key: SocketKey, read: CatchUpRead) -> Option<bool> {
+        let CatchUpRead {
+            catch_up,
+            start,
+            found,
+        } = read;
+        let socket = self.sockets.get_mut(key)?;
+        let (connection, format) = (
+            socket.connection_key,
+            socket.replay_format().for_catch_up(catch_up.number),
+        );
+        let recovery = socket
+            .recovery_state
+            .as_mut()
+            .filter(|it| !it.is_leaving_room(&catch_up.room))?;
+        let logged = recovery.catch_ups.as_mut()?.log.get_mut(&catch_up.room);
+        if catch_up.number == 0 {
+            // The client has later events already, so earlier ones would be out of order.
+            let is_covered = logged.is_some_and(|it| it.covers(&catch_up.range));
+            return Some(is_covered || found.is_complete && found.events.is_empty());
+        }
+        logged
+            .filter(|it| it.number == catch_up.number)?
+            .is_incomplete = !found.is_complete;
+        // The client may come from a node whose feed was ahead of this one's.
+        let known = catch_up
+            .after_position()
+            .filter(|it| found.is_complete && it.seq > start.seq);
+        recovery.finish_catch_up(catch_up.number, &catch_up.room, known.unwrap_or(start));
+        self.send_replay(connection, found.events, format);
+        if !found.is_complete || known.is_some() {
+            self.write_recovery_record(key);
+        }
+        Some(found.is_complete)
+    }
+}
