@@ -6,28 +6,29 @@ export class Target {
   constructor(
     protected readonly take: Take,
     private readonly fields: Readonly<Record<string, unknown>> = {},
-    private readonly rooms: readonly string[] = [],
+    /** Absent for a broadcast. An empty list selects nobody. */
+    private readonly rooms?: readonly string[],
     private readonly exceptions: readonly string[] = [],
   ) {}
 
   /** Only members of these rooms, besides those that were named before. */
-  to(rooms: string | readonly string[]): Target {
-    return new Target(this.take, this.fields, this.rooms.concat(rooms), this.exceptions);
+  to(rooms: string | Iterable<string>): Target {
+    return new Target(this.take, this.fields, (this.rooms ?? []).concat(toList(rooms)), this.exceptions);
   }
 
   /** The same. */
-  in(rooms: string | readonly string[]): Target {
+  in(rooms: string | Iterable<string>): Target {
     return this.to(rooms);
   }
 
-  /** A user, on all devices. */
-  user(id: string): Target {
-    return this.to(`user:${id}`);
+  /** One user or several, on all devices. */
+  user(ids: string | number | Iterable<string | number>): Target {
+    return this.to(toList<string | number>(ids).map((id) => `user:${id}`));
   }
 
   /** Nobody in these rooms. */
-  except(rooms: string | readonly string[]): Target {
-    return new Target(this.take, this.fields, this.rooms, this.exceptions.concat(rooms));
+  except(rooms: string | Iterable<string>): Target {
+    return new Target(this.take, this.fields, this.rooms, this.exceptions.concat(toList(rooms)));
   }
 
   /** Clients of another namespace. */
@@ -44,9 +45,17 @@ export class Target {
   /** Sends an event. Never throws, and need not be waited for. */
   emit(event: string, ...args: unknown[]): true {
     const { fields, rooms, exceptions } = this;
-    const whom = rooms.length > 0 ? { rooms } : { broadcast: true };
+    if (rooms?.length === 0) return true;
+    const whom = rooms ? { rooms } : { broadcast: true };
     const except = exceptions.length > 0 ? { except: exceptions } : {};
     this.take(event, { ...fields, ...whom, ...except, event, args });
     return true;
   }
+}
+
+/** Returns the items of a collection, or else the single value. Strings and buffers are single values. */
+function toList<T>(value: T | Iterable<T>): T[] {
+  const boxed = Object(value) as object;
+  const isCollection = Symbol.iterator in boxed && !(boxed instanceof String) && !ArrayBuffer.isView(boxed);
+  return isCollection ? Array.from(value as Iterable<T>) : [value as T];
 }

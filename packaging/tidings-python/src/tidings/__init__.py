@@ -4,6 +4,7 @@
 module     what it is
 =========  ==================================================================
 `target`   whom an event is for
+`encoding` values as JSON
 `emitter`  what is sent, and the calls of a trading application
 `queue`    what waits, in order, and is repeated until the node has it
 `node`     the node's HTTP API

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import atexit
-import json
 import logging
 import os
 import secrets
@@ -14,6 +13,7 @@ from typing import Any
 from urllib.parse import quote
 
 from . import address
+from .encoding import Encoder, Serializer
 from .node import Node
 from .process import PerProcess, at_end_of_worker, is_without_threads
 from .queue import LENT, Dropped, Listener, Queue
@@ -34,6 +34,9 @@ class Emitter(Target):
 
     With `application`, events reach only the clients of the Socket.IO servers that have this name.
 
+    `encoder` converts values that JSON lacks: a function like `default` of `json.dumps`, or a `json.JSONEncoder`
+    subclass. Dates, times, `Decimal` and `UUID` need none.
+
     Up to `queue` events may wait for the node, each for `patience` seconds; the node knows repeats for 120. Each
     process that this one forks has a queue and a connection of its own.
 
@@ -48,6 +51,7 @@ class Emitter(Target):
         *,
         ca: str | os.PathLike[str] | None = None,
         application: str | None = None,
+        encoder: Encoder | None = None,
         queue: int = 10_000,
         patience: float = 100.0,
         on_dropped: Callable[[Dropped], None] | None = None,
@@ -61,6 +65,7 @@ class Emitter(Target):
         self._key = (key or os.environ.get("TIDINGS_API_KEY") or "").strip("\r\n")
         self._ca = None if ca is None else _readable(os.fspath(ca))
         self._common_fields = {} if application is None else {"application": application}
+        self._serializer = Serializer(encoder)
         self._limits = (queue, patience)
         self._on_dropped = on_dropped or _warn_of_dropped
         self._on_trouble = on_trouble or log.warning
@@ -118,8 +123,8 @@ class Emitter(Target):
     def _push(self, event: str, fields: Mapping[str, Any]) -> None:
         # An id that has nothing from before cannot be another process's, whatever that was copied from.
         try:
-            text = json.dumps({**fields, **self._common_fields, "id": secrets.token_urlsafe(12)}, allow_nan=False)
-        except (TypeError, ValueError, RecursionError) as error:
+            text = self._serializer.dumps({**fields, **self._common_fields, "id": secrets.token_urlsafe(12)})
+        except Exception as error:  # The application's encoder may raise anything.
             return self._dropped(Dropped(event, f"it is no JSON: {error}"))
         self._queue.get().push(event, text)
 

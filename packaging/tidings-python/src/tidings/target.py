@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
+from uuid import UUID
 
 Take = Callable[[str, Mapping[str, Any]], None]
 """Takes an emit: what it is called, and what the HTTP API is told."""
@@ -16,21 +17,22 @@ class Target:
         self,
         take: Take,
         fields: Mapping[str, Any] | None = None,
-        rooms: tuple[str, ...] = (),
+        rooms: tuple[str, ...] | None = None,
         exceptions: tuple[str, ...] = (),
     ) -> None:
         self._take = take
         self._fields = fields or {}
+        # None for a broadcast. An empty tuple selects nobody.
         self._rooms = rooms
         self._exceptions = exceptions
 
     def to(self, rooms: str | Iterable[str]) -> Target:
         """Only members of these rooms, besides those that were named before."""
-        return Target(self._take, self._fields, self._rooms + _names(rooms), self._exceptions)
+        return Target(self._take, self._fields, (self._rooms or ()) + _names(rooms), self._exceptions)
 
-    def user(self, user_id: str) -> Target:
-        """A user, on all devices."""
-        return self.to(f"user:{user_id}")
+    def user(self, user_id: str | int | UUID | Iterable[str | int | UUID]) -> Target:
+        """One user or several, on all devices."""
+        return self.to(f"user:{name}" for name in _names(user_id))
 
     def except_(self, rooms: str | Iterable[str]) -> Target:
         """Nobody in these rooms."""
@@ -47,6 +49,8 @@ class Target:
 
     def emit(self, event: str, *args: Any) -> None:
         """Sends an event. Never raises, and never waits."""
+        if self._rooms == ():
+            return
         fields = {**self._fields, "event": event, "args": args}
         if self._rooms:
             fields["rooms"] = self._rooms
@@ -60,8 +64,8 @@ class Target:
         return Target(self._take, {**self._fields, **fields}, self._rooms, self._exceptions)
 
 
-def _names(rooms: str | Iterable[str]) -> tuple[str, ...]:
+def _names(rooms: object) -> tuple[Any, ...]:
     # What is no name at all is for the node to refuse: a call never raises.
-    if isinstance(rooms, str) or not isinstance(rooms, Iterable):
+    if isinstance(rooms, (str, bytes, bytearray, memoryview)) or not isinstance(rooms, Iterable):
         return (rooms,)
     return tuple(rooms)
