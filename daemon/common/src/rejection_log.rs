@@ -55,6 +55,10 @@ causes! {
         "rejected a connection: a private address exceeded the limit of new connections per \
          minute; if it is a proxy, add it to http.trusted_proxies, otherwise raise the limit",
         "limits.connections_per_minute_per_ip";
+    /// A user exceeded the rate of new connections.
+    UserConnectionRate:
+        "rejected a connection: its user exceeded the limit of new connections per minute",
+        "limits.connections_per_minute_per_user";
     /// The node has reached its connection limit.
     ConnectionLimit: "rejected a connection: this node has reached its connection limit", "limits.connections";
     /// A Socket.IO client requested the wrong path.

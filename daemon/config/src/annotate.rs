@@ -109,6 +109,7 @@ impl TomlWriter {
     fn write_channel(&mut self, channel: &Channel) {
         let draft = ChannelBuilder::from(channel);
         let is_relevant = |key: &&ConfigKey<ChannelBuilder>| match key.name {
+            "per_event" => channel.per_event,
             "interval" => channel.class == DeliveryClass::Conflated,
             "window" | "max_entries" | "max_bytes" => draft.has_retention_setting(key.name),
             "presence_interval" | "presence_claims" | "require" | "guests" | "history"

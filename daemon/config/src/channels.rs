@@ -18,6 +18,7 @@ pub(super) struct ChannelBuilder {
     rooms: Vec<RoomTemplate>,
     class: DeliveryClass,
     interval: Option<Duration>,
+    per_event: bool,
     retention: RetentionLimits,
     presence: bool,
     presence_interval: Duration,
@@ -88,6 +89,12 @@ pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 14] = [
         (interval),
         DEFAULT_CONFLATION_INTERVAL,
         "Minimum time between two values of a room. Only for class \"conflated\"."
+    ),
+    key!(
+        value_type::BOOLEAN_TYPE,
+        per_event,
+        "Whether a room has one value per event name, instead of one in all. Only for class \
+         \"conflated\"."
     ),
     optional_channel_key!(
         value_type::POSITIVE_DURATION_TYPE,
@@ -190,6 +197,7 @@ impl Default for ChannelBuilder {
             rooms: Vec::new(),
             class: DeliveryClass::Live,
             interval: None,
+            per_event: false,
             retention: RetentionLimits::default(),
             presence: false,
             presence_interval: Duration::ZERO,
@@ -212,6 +220,7 @@ impl From<&Channel> for ChannelBuilder {
             rooms: channel.rooms.clone(),
             class: channel.class,
             interval: (!channel.interval.is_zero()).then_some(channel.interval),
+            per_event: channel.per_event,
             retention: channel.retention,
             presence: channel.presence,
             presence_interval: channel.presence_interval,
@@ -255,6 +264,7 @@ impl ChannelBuilder {
             rooms: self.rooms,
             class: self.class,
             interval,
+            per_event: self.per_event,
             retention: self.retention,
             params: self.params,
             presence: self.presence,

@@ -89,6 +89,7 @@ fn single_room_channel(room: &str, class: DeliveryClass) -> Channel {
         rooms: vec![RoomTemplate::parse(room).expect("the built-in room templates are valid")],
         class,
         interval: Duration::ZERO,
+        per_event: false,
         retention: RetentionLimits::default(),
         params: BTreeMap::new(),
         presence: false,

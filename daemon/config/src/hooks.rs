@@ -40,6 +40,8 @@ settings! {
         include_auth: bool = false, BOOLEAN_TYPE;
         /// Headers of the client's first request that "connect" events include.
         include_headers: Vec<HeaderName> = Vec::new(), HEADER_NAME_LIST_TYPE;
+        /// Whether a client's events and subscriptions include its current claims and rooms.
+        include_sender: bool = false, BOOLEAN_TYPE;
         /// Whether a client's events are sent one at a time, each after the response to the
         /// previous one.
         ordered: bool = true, BOOLEAN_TYPE;

@@ -361,6 +361,10 @@ settings! {
         /// Clients that recover a session are not counted. "auto" means 10, or no limit if
         /// Socket.IO servers are linked, because many clients may share an address.
         connections_per_minute_per_ip: Option<u32> = None, LIMIT_OR_AUTO_TYPE;
+        /// Maximum new connections per minute of one user. Applies with [auth.jwt] or
+        /// [auth.forward] while connections_per_minute_per_ip is "auto": a connection that logs in
+        /// then counts against its user instead of its address.
+        connections_per_minute_per_user: u32 = 60, LIMIT_OR_UNLIMITED_TYPE;
         /// Maximum number of distinct rooms that a user can be subscribed to.
         subscriptions_per_user: u32 = 50, LIMIT_OR_UNLIMITED_TYPE;
         /// Maximum number of connections to this node. The open file limit may impose a lower one.

@@ -192,6 +192,17 @@ impl AuthSettings {
     }
 }
 
+impl Config {
+    /// Returns the limit on connections per minute and user, or `None` if connections count against
+    /// their address even after a login.
+    pub fn effective_connections_per_user(&self) -> Option<u32> {
+        let applies = self.auth.has_external_logins()
+            && self.auth.mode != AuthMode::None
+            && self.limits.connections_per_minute_per_ip.is_none();
+        applies.then_some(self.limits.connections_per_minute_per_user)
+    }
+}
+
 impl LimitSettings {
     /// Returns the limit on Engine.IO handshakes per minute and IP address, with `auto` resolved.
     pub fn effective_connections_per_ip(&self) -> u32 {
@@ -318,6 +329,8 @@ pub struct Channel {
     pub class: DeliveryClass,
     /// Minimum time between two values of a conflated room; zero for the other classes.
     pub interval: Duration,
+    /// Whether a conflated room has one value per event name.
+    pub per_event: bool,
     /// Per-channel overrides of the history limits for recoverable rooms.
     pub retention: RetentionLimits,
     /// Validation rule for each room template variable that the client supplies, by variable name.

@@ -98,6 +98,7 @@ fn is_channel_change_reloadable(old: Option<&Channel>, new: Option<&Channel>) ->
     match (old, new) {
         (Some(old), Some(new)) => {
             old.class == new.class
+                && old.per_event == new.per_event
                 && old.rooms == new.rooms
                 && old.namespace == new.namespace
                 && old.presence == new.presence
@@ -182,6 +183,7 @@ mod tests {
                 "client_events_per_minute_per_user",
                 "client_event_payload",
                 "connections_per_minute_per_ip",
+                "connections_per_minute_per_user",
                 "subscriptions_per_user",
                 "connections",
                 "logins_per_minute_per_ip",
@@ -209,6 +211,7 @@ mod tests {
 proxy_protocol = true
             [auth]\nsecrets = ['0123456789abcdef']\napi_key = 'fedcba9876543210'\nsession_ttl = '1h'
             [limits]\nevents_per_minute_per_user = 1\nconnections_per_minute_per_ip = 1
+            connections_per_minute_per_user = 1
             client_events_per_minute_per_user = 1\nclient_event_payload = 1000
             subscriptions_per_user = 1\nconnections = 1\nlogins_per_minute_per_ip = 1
             logins_per_minute_per_user = 1\nabuse_windows = 1\npayload = 1000

@@ -261,6 +261,12 @@ fn describe_limits(config: &Config) -> Vec<String> {
             format_bytes(limits.api_body)
         ),
     ];
+    if let Some(limit) = config.effective_connections_per_user() {
+        lines.push(format!(
+            "{} connections a minute per user; those that log in do not count for their address",
+            format_limit(limit)
+        ));
+    }
     if limits.abuse_windows > 0 && limits.events_per_minute_per_user > 0 {
         let refused =
             u64::from(limits.abuse_windows) * u64::from(limits.events_per_minute_per_user);
@@ -401,7 +407,12 @@ fn describe_channel(name: &str, channel: &Channel) -> String {
         DeliveryClass::Live => "live".to_owned(),
         DeliveryClass::Conflated => {
             format!(
-                "conflated, one value every {}",
+                "conflated, one value{} every {}",
+                if channel.per_event {
+                    " per event name"
+                } else {
+                    ""
+                },
                 format_duration(channel.interval)
             )
         }

@@ -2,7 +2,10 @@
 
 use std::net::SocketAddr;
 
-use super::{AdminUiMode, AllowedOrigin, AuthMode, Channel, Config, DeliveryClass};
+use super::{
+    AdminUiMode, AllowedOrigin, AuthMode, Channel, Config, DeliveryClass,
+    value_type::units::format_duration,
+};
 
 impl Config {
     /// Returns warnings about valid but risky settings, for the startup log and `tidings check`.
@@ -66,7 +69,25 @@ impl Config {
         warnings.extend(super::logins::login_warnings(self));
         warnings.extend(super::room_access::room_access_warnings(self));
         warnings.extend(self.presence_interval_warnings());
+        warnings.extend(self.channel_window_warnings());
         warnings
+    }
+
+    /// Returns a warning for each channel that retains events for longer than clients can recover.
+    fn channel_window_warnings(&self) -> impl Iterator<Item = String> {
+        let recovery_window = self.recovery.window;
+        self.channels.iter().filter_map(move |(name, channel)| {
+            let window = channel.retention.window?;
+            (window > recovery_window && !recovery_window.is_zero()).then(|| {
+                format!(
+                    "channels.{name}.window is {}, but automatic recovery ends at recovery.window \
+                     ({}); the longer window serves only subscriptions that catch up (history = \
+                     true) and the API's history route",
+                    format_duration(window),
+                    format_duration(recovery_window)
+                )
+            })
+        })
     }
 
     /// Returns a warning for each channel whose `presence_interval` another channel overrides. A

@@ -53,10 +53,23 @@ pub enum RoomClass {
     /// At most once, in order, while connected.
     Live,
     /// Only the newest value, at most one per interval.
-    Conflated(Duration),
+    Conflated(Conflation),
     /// Every event, including those missed during a disconnect shorter than the recovery window.
     Recoverable,
 }
+
+/// The settings of a conflated room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Conflation {
+    /// Minimum time between a value and the one that replaces it.
+    pub interval: Duration,
+    /// Whether a value replaces only one with the same event name.
+    pub is_per_event: bool,
+}
+
+/// Maximum number of event names for which a conflated room has a value. A further name replaces
+/// the oldest value.
+pub(crate) const MAX_VALUES_PER_ROOM: usize = 128;
 
 /// A Socket.IO event before encoding.
 #[derive(Clone, Debug)]
@@ -116,6 +129,8 @@ pub(crate) enum DeliveryMode {
         interval: Duration,
         /// Conflation key: in an outbox, a newer value replaces one with the same key.
         conflation_key: u64,
+        /// The event's name, if the room has one value per name.
+        series: Option<Arc<str>>,
     },
     /// A committed entry of a recoverable room.
     Recoverable {

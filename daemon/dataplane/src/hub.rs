@@ -19,15 +19,14 @@ pub(crate) mod subscribers;
 use std::{
     hash::RandomState,
     sync::{Arc, atomic::AtomicU64},
-    time::Duration,
 };
 
 pub use crate::event::IDEMPOTENCY_WINDOW;
 use crate::{
     cursor::slot::{LogOffset, SlotNo},
     event::{
-        ClientAck, DeliveryMode, EmitRequest, EncodedEmit, EncodedEvent, InvalidRoomName,
-        NamespaceId, RoomClass, RoomName, unique_rooms_or_broadcast,
+        ClientAck, Conflation, DeliveryMode, EmitRequest, EncodedEmit, EncodedEvent,
+        InvalidRoomName, NamespaceId, RoomClass, RoomName, unique_rooms_or_broadcast,
     },
     histogram::Histogram,
     linked_servers::reserved_rooms,
@@ -213,7 +212,7 @@ impl Hub {
             match class {
                 RoomClass::Recoverable if !skips_history => rooms.recoverable_rooms.push(room),
                 RoomClass::Live | RoomClass::Recoverable => rooms.live_rooms.push(room),
-                RoomClass::Conflated(interval) => rooms.conflated_rooms.push((room, interval)),
+                RoomClass::Conflated(settings) => rooms.conflated_rooms.push((room, settings)),
             }
         }
         rooms
@@ -300,8 +299,8 @@ impl Hub {
 struct RoomsByDeliveryClass {
     /// Rooms with at-most-once delivery, which all share a single encoded emit.
     live_rooms: Vec<Arc<str>>,
-    /// Conflated rooms, each with its minimum interval between values. Each room gets its own emit.
-    conflated_rooms: Vec<(Arc<str>, Duration)>,
+    /// Conflated rooms, each with its settings. Each room gets its own emit.
+    conflated_rooms: Vec<(Arc<str>, Conflation)>,
     /// Rooms that each get their own log entry.
     recoverable_rooms: Vec<Arc<str>>,
     /// Live and conflated rooms that get a log entry as well.

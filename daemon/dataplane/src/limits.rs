@@ -7,6 +7,8 @@
 //! [`RateLimiter::restore_windows`] loads them. Subscriptions are not persisted, because they end
 //! with their sockets.
 
+mod connections;
+mod reserve;
 mod subscriptions;
 mod sync;
 mod table;
@@ -14,6 +16,7 @@ pub mod window;
 
 use crate::rejection_log::{Cause, log_rejection};
 use crate::reloadable::Reloadable;
+pub use reserve::ReservedEvent;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -40,6 +43,8 @@ pub struct LimitRules {
     pub client_event_bytes: usize,
     /// Engine.IO handshakes per window from one address.
     pub connections_per_ip: u32,
+    /// Connections per window of one user. If set, a login takes its handshake off the address.
+    pub connections_per_user: Option<u32>,
     /// Distinct rooms that one user's sockets may subscribe to.
     pub subscriptions_per_user: u32,
     /// Login attempts per window from one address.
@@ -82,6 +87,8 @@ tidings_common::named! {
         Connections = "connections",
         /// Events to other clients per user.
         ClientEvents = "client_events_per_minute_per_user",
+        /// New connections per user.
+        UserConnections = "connections_per_minute_per_user",
     }
 
     /// Returns the limit's key in the `[limits]` table.
@@ -100,6 +107,12 @@ struct LimiterState {
     rejected_event_windows: SlidingWindowTable<Box<str>>,
     client_event_windows_by_user: SlidingWindowTable<Box<str>>,
     handshake_windows_by_ip: SlidingWindowTable<IpPrefix>,
+    connection_windows_by_user: SlidingWindowTable<Box<str>>,
+    /// Counts connections beyond a user's limit, to bound how many of them are refunded.
+    rejected_connection_windows: SlidingWindowTable<Box<str>>,
+    waiting_handshakes: connections::WaitingHandshakes,
+    unsubscribe_reserve_windows: SlidingWindowTable<Box<str>>,
+    refresh_reserve_windows: SlidingWindowTable<Box<str>>,
     login_windows_by_ip: SlidingWindowTable<IpPrefix>,
     login_windows_by_user: SlidingWindowTable<Box<str>>,
     subscriptions: SubscriptionCounts,
@@ -134,6 +147,11 @@ impl RateLimiter {
             rejected_event_windows: SlidingWindowTable::new(b'r', &sync_needed),
             client_event_windows_by_user: SlidingWindowTable::new(b'c', &sync_needed),
             handshake_windows_by_ip: SlidingWindowTable::new(b'h', &sync_needed),
+            connection_windows_by_user: SlidingWindowTable::new(b'C', &sync_needed),
+            rejected_connection_windows: SlidingWindowTable::new(b'R', &sync_needed),
+            waiting_handshakes: Default::default(),
+            unsubscribe_reserve_windows: SlidingWindowTable::new(b'U', &sync_needed),
+            refresh_reserve_windows: SlidingWindowTable::new(b'T', &sync_needed),
             login_windows_by_ip: SlidingWindowTable::new(b'i', &sync_needed),
             login_windows_by_user: SlidingWindowTable::new(b'u', &sync_needed),
             subscriptions: SubscriptionCounts::new(&sync_needed),
@@ -202,17 +220,11 @@ impl RateLimiter {
 
     /// Counts one Engine.IO handshake from `ip`.
     pub fn try_count_handshake(&self, ip: IpAddr, now_ms: u64) -> Result<(), RetryAfter> {
-        let limit = self.0.rules.load().connections_per_ip;
-        let passed = try_count_request(
-            &self.0.handshake_windows_by_ip,
-            &IpPrefix::from(ip),
-            now_ms,
-            limit,
-        );
-        passed.inspect_err(|_| self.record_rejection(LimitKind::Handshakes))
+        self.try_reserve_handshake(ip, now_ms)
+            .inspect_err(|_| self.record_rejection(LimitKind::Handshakes))
     }
 
-    /// Refunds a handshake that turned out to be a recovery, which is exempt.
+    /// Refunds a handshake that turned out to be exempt, such as a recovery.
     pub fn refund_handshake(&self, ip: IpAddr, now_ms: u64) {
         self.0
             .handshake_windows_by_ip
@@ -376,7 +388,7 @@ impl LimiterState {
         of_kind.next().is_some_and(|table| act(table, name))
     }
 
-    fn window_tables(&self) -> [&dyn ErasedWindowTable; 6] {
+    fn window_tables(&self) -> [&dyn ErasedWindowTable; 10] {
         [
             &self.event_windows_by_user,
             &self.rejected_event_windows,
@@ -384,6 +396,10 @@ impl LimiterState {
             &self.login_windows_by_ip,
             &self.login_windows_by_user,
             &self.client_event_windows_by_user,
+            &self.connection_windows_by_user,
+            &self.rejected_connection_windows,
+            &self.unsubscribe_reserve_windows,
+            &self.refresh_reserve_windows,
         ]
     }
 }

@@ -55,14 +55,14 @@ use crate::{
     claims::Claims,
     clock::now_ms,
     config::{Channel, DeliveryClass},
-    event::RoomClass,
+    event::{Conflation, RoomClass},
     handler::{
         AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
         Effect, NamespaceRules, SocketContext, SocketView,
     },
     hooks::Hooks,
     ids::ANONYMOUS_USER_NAME,
-    limits::RateLimiter,
+    limits::{RateLimiter, ReservedEvent},
     login::Login,
     protocol::reason::Reason,
     reloadable::Reloadable,
@@ -152,9 +152,17 @@ impl ChannelHandler {
     }
 
     /// Counts an event against its user's rate limit. Disconnects the socket on sustained abuse.
-    fn check_rate_limit(&self, context: &mut SocketContext<'_>) -> Result<(), EventError> {
+    fn check_rate_limit(
+        &self,
+        context: &mut SocketContext<'_>,
+        event: &str,
+    ) -> Result<(), EventError> {
         let user = context.socket.user.map_or(ANONYMOUS_USER_NAME, |user| user);
-        let Err(refused) = self.limits.try_count_event(user, now_ms()) else {
+        let counted = match self.reserve_for_event(context.socket.namespace, event) {
+            Some(kind) => self.limits.try_count_reserved_event(kind, user, now_ms()),
+            None => self.limits.try_count_event(user, now_ms()),
+        };
+        let Err(refused) = counted else {
             return Ok(());
         };
         let seconds = refused.retry_after.seconds();
@@ -172,6 +180,15 @@ impl ChannelHandler {
         Err(EventError::rate_limited(seconds))
     }
 
+    /// Returns the reserve that `event` may use beyond the rate limit.
+    fn reserve_for_event(&self, namespace: &str, event: &str) -> Option<ReservedEvent> {
+        if event.starts_with("unsubscribe:") && self.is_channel_event(namespace, event) {
+            return Some(ReservedEvent::Unsubscribe);
+        }
+        self.is_refresh_event(namespace, event)
+            .then_some(ReservedEvent::Refresh)
+    }
+
     /// Passes a client's event to whatever handles it.
     fn dispatch_event(
         &self,
@@ -182,7 +199,7 @@ impl ChannelHandler {
         if self.is_client_event(namespace, name) {
             return self.relay_client_event(context, event);
         }
-        self.check_rate_limit(context)?;
+        self.check_rate_limit(context, name)?;
         if self.is_channel_event(namespace, name) {
             self.handle_channel_event(context, event)
         } else if context.socket.login.is_some_and(Login::is_guest) {
@@ -222,7 +239,10 @@ impl ApplicationHandler for ChannelHandler {
             if channel.rooms.iter().any(|template| template.matches(room)) {
                 return match channel.class {
                     DeliveryClass::Live => RoomClass::Live,
-                    DeliveryClass::Conflated => RoomClass::Conflated(channel.interval),
+                    DeliveryClass::Conflated => RoomClass::Conflated(Conflation {
+                        interval: channel.interval,
+                        is_per_event: channel.per_event,
+                    }),
                     DeliveryClass::Recoverable => RoomClass::Recoverable,
                 };
             }

@@ -143,6 +143,7 @@ pub(crate) fn rate_limit_rules(config: &Config) -> LimitRules {
         client_events_per_user: limits.client_events_per_minute_per_user,
         client_event_bytes: limits.client_event_payload,
         connections_per_ip: limits.effective_connections_per_ip(),
+        connections_per_user: config.effective_connections_per_user(),
         subscriptions_per_user: limits.subscriptions_per_user,
         logins_per_ip: limits.logins_per_minute_per_ip,
         logins_per_user: limits.logins_per_minute_per_user,

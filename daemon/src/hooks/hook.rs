@@ -22,7 +22,7 @@ use super::{
     metrics::HookMetrics,
     queue::{self, HookEventQueue, QueueFull},
     response::HookResponse,
-    wire::{ConnectDetails, HookPayload},
+    wire::{ConnectDetails, HookPayload, SenderDetails},
 };
 use crate::{
     clock::now_ms,
@@ -178,7 +178,10 @@ impl Hook {
         request: HookRequest,
         on_response: impl FnOnce(HookResult) -> Vec<Effect> + Send + 'static,
     ) -> Result<(), QueueFull> {
-        let payload = self.build_payload(&context.socket, request);
+        let mut payload = self.build_payload(&context.socket, request);
+        if self.settings.include_sender {
+            payload.sender = to_raw_value(&SenderDetails::new(context)).ok();
+        }
         self.enqueue_socket_event(
             context,
             QueuedEvent::new(payload, Box::new(on_response)),
@@ -316,6 +319,7 @@ impl Hook {
             rooms: Vec::new(),
             expects_ack: false,
             has_other_connections: Some(has_others),
+            sender: None,
         };
         let ordering_key = user_ordering_key(&disconnect.identity, &disconnect.socket_id);
         let (hook, disconnect) = (self.clone(), disconnect.clone());
@@ -389,6 +393,7 @@ impl Hook {
             rooms: request.rooms,
             expects_ack: request.expects_ack,
             has_other_connections: None,
+            sender: None,
         }
     }
 
@@ -415,7 +420,11 @@ impl Hook {
 fn payload_bytes(payload: &HookPayload) -> usize {
     /// Estimated size of the fields whose length a client does not choose.
     const FIXED_FIELD_BYTES: usize = 256;
-    let args = payload.args.iter().map(|arg| arg.get().len());
+    let args = payload
+        .args
+        .iter()
+        .chain(&payload.sender)
+        .map(|arg| arg.get().len());
     let rooms = payload.rooms.iter().map(|room| room.len());
     FIXED_FIELD_BYTES + payload.event.len() + args.chain(rooms).sum::<usize>()
 }
@@ -454,6 +463,7 @@ mod tests {
             rooms: vec!["r".repeat(1000).into()],
             expects_ack: false,
             has_other_connections: None,
+            sender: None,
         };
         let event = QueuedEvent::new(payload, Box::new(|_| Vec::new()));
         assert!((2000..event._charge.bytes()).contains(&queue::QueueItem::size_bytes(&event)));

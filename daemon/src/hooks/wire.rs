@@ -8,7 +8,12 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use sha2::Sha256;
 
-use crate::{config, handler::SocketView, login::Login};
+use crate::{
+    config,
+    event::BROADCAST_ROOM,
+    handler::{SocketContext, SocketView},
+    login::Login,
+};
 
 /// One event in the body of a hook request.
 #[derive(Debug, Serialize)]
@@ -33,6 +38,27 @@ pub(crate) struct HookPayload {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "others")]
     pub(crate) has_other_connections: Option<bool>,
+    /// The encoded [`SenderDetails`], if the hook asks for them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) sender: Option<Box<RawValue>>,
+}
+
+/// The claims and rooms that a client had when the node received its event.
+#[derive(Serialize)]
+pub(super) struct SenderDetails<'a> {
+    claims: Option<&'a RawValue>,
+    rooms: Vec<&'a str>,
+}
+
+impl<'a> SenderDetails<'a> {
+    pub(super) fn new(context: &SocketContext<'a>) -> Self {
+        let claims = context.socket.login.and_then(Login::claims);
+        let rooms = context.rooms.iter().map(|room| &**room);
+        Self {
+            claims: claims.and_then(|claims| claims.as_json()),
+            rooms: rooms.filter(|room| *room != BROADCAST_ROOM).collect(),
+        }
+    }
 }
 
 /// The argument of a `connect` event. Credentials are included only if the hook asks for them.

@@ -247,7 +247,7 @@ async fn dispatch_request(
     let handshake = Arc::new(build_handshake(ctx, client, &query, &request));
     let options = client_options::for_handshake(ctx, &handshake);
     check_transport_allowed(&options.transport, transport)?;
-    let rate_limit_class = check_connection_limits(ctx, client)?;
+    let rate_limit_class = check_connection_limits(ctx, client).await?;
     let (reply_tx, response) = oneshot::channel();
     let cookie = {
         let mut state = ctx.shard.state.borrow_mut();
@@ -397,7 +397,7 @@ async fn accept_websocket<B>(
     let purpose = UpgradeTarget::NewConnection {
         transport,
         is_raw_engine_io,
-        rate_limit_status: check_connection_limits(ctx, client)?,
+        rate_limit_status: check_connection_limits(ctx, client).await?,
         handshake,
         per_message_deflate: accepted_deflate(&options.transport),
         options,
@@ -496,12 +496,11 @@ async fn serve_existing_connection(
     }
 }
 
-/// Checks the node's phase, connection limit, memory and per-address rate for a new connection.
-/// Returns its rate limit class.
-fn check_connection_limits(
+/// Checks the node's phase, connection limit and memory for a new connection.
+fn check_node_capacity(
     ctx: &PublicConnectionContext,
     client: &ClientInfo,
-) -> Result<HandshakeLimitStatus, Rejection> {
+) -> Result<(), Rejection> {
     let node = &ctx.listener_state.node;
     if node.is_draining() {
         return Err(Rejection::ShuttingDown);
@@ -519,18 +518,40 @@ fn check_connection_limits(
     {
         return Err(Rejection::Unavailable);
     }
-    if !access.applies_ip_rate_limit(&*node.client_handler) {
+    Ok(())
+}
+
+/// Checks the node's capacity and the per-address rate for a new connection. Returns its rate limit
+/// class.
+async fn check_connection_limits(
+    ctx: &PublicConnectionContext,
+    client: &ClientInfo,
+) -> Result<HandshakeLimitStatus, Rejection> {
+    check_node_capacity(ctx, client)?;
+    let (node, access) = (&ctx.listener_state.node, &ctx.listener_state.access_policy);
+    if !access.load().applies_ip_rate_limit(&*node.client_handler) {
         return Ok(HandshakeLimitStatus::Exempt);
     }
-    match node.limits.try_count_handshake(client.ip, now_ms()) {
+    // Make an exception for a client that lost its connection here and may be recovering it.
+    let exemptions = node.recovery_service.reconnect_limit_exemptions();
+    let (limits, ip) = (&node.limits, client.ip);
+    if limits.refunds_logins() {
+        if limits.try_reserve_handshake(ip, now_ms()).is_ok() {
+            return Ok(HandshakeLimitStatus::Counted);
+        }
+        if exemptions.try_use_exemption(ip) {
+            return Ok(HandshakeLimitStatus::OverLimitUnlessRecovering);
+        }
+        // Boxed because this future is rarely needed.
+        if Box::pin(limits.reserve_handshake_after_refund(ip)).await {
+            check_node_capacity(ctx, client)
+                .inspect_err(|_| limits.refund_handshake(ip, now_ms()))?;
+            return Ok(HandshakeLimitStatus::Counted);
+        }
+    }
+    match limits.try_count_handshake(ip, now_ms()) {
         Ok(()) => Ok(HandshakeLimitStatus::Counted),
-        // Make an exception for a client that lost its connection here and may be recovering it.
-        Err(_)
-            if node
-                .recovery_service
-                .reconnect_limit_exemptions()
-                .try_use_exemption(client.ip) =>
-        {
+        Err(_) if exemptions.try_use_exemption(ip) => {
             Ok(HandshakeLimitStatus::OverLimitUnlessRecovering)
         }
         Err(wait) => {

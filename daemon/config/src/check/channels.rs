@@ -140,6 +140,13 @@ fn check_member_features(name: &str, channel: &Channel, problems: &mut ProblemCo
             message,
         );
     }
+    if channel.per_event && channel.class != DeliveryClass::Conflated {
+        reject(
+            "per_event",
+            "true".to_owned(),
+            "needs class = \"conflated\"",
+        );
+    }
     if !channel.presence_claims.is_empty() && !channel.presence {
         let value = format!("{:?}", channel.presence_claims);
         reject("presence_claims", value, "needs presence = true");
@@ -181,6 +188,7 @@ fn check_consistent_delivery_class(
 ) {
     let alike = channel.class == other.class
         && channel.interval == other.interval
+        && channel.per_event == other.per_event
         && channel.retention == other.retention;
     if alike || channel.namespace != other.namespace {
         return;
@@ -211,7 +219,8 @@ fn describe_delivery_class(channel: &Channel) -> String {
     match channel.class {
         DeliveryClass::Conflated => {
             format!(
-                "conflated every {}",
+                "conflated{} every {}",
+                if channel.per_event { " per event" } else { "" },
                 value_type::units::format_duration(channel.interval)
             )
         }

@@ -1,10 +1,10 @@
 //! Stores the values of conflated rooms, and sends them to the shards.
 
-use std::{hash::BuildHasher, sync::Arc, time::Duration};
+use std::{hash::BuildHasher, sync::Arc};
 
 use super::{Hub, RoomTarget, subscribers::EmitPart};
 use crate::{
-    event::{DeliveryMode, EncodedEmit, EncodedEvent, Event, NamespaceId},
+    event::{Conflation, DeliveryMode, EncodedEmit, EncodedEvent, Event, NamespaceId},
     shard::context::DataPlane,
 };
 
@@ -13,7 +13,7 @@ pub(crate) struct ConflatedValue<'a> {
     pub(crate) namespace: &'a str,
     pub(crate) target: RoomTarget,
     pub(crate) event: &'a Event,
-    pub(crate) interval: Duration,
+    pub(crate) conflation: Conflation,
     pub(crate) version: u64,
 }
 
@@ -42,9 +42,9 @@ impl Hub {
         self.room_index.enforce_last_value_limit(&emit);
     }
 
-    /// Delivers a room's value, if it was withheld.
+    /// Delivers a room's withheld values.
     pub(crate) async fn release_latest_value(&self, namespace: NamespaceId, room: &Arc<str>) {
-        if let Some(emit) = self.room_index.latest_values.release(namespace, room) {
+        for emit in self.room_index.latest_values.release(namespace, room) {
             self.send_value_to_shards(emit).await;
         }
     }
@@ -59,15 +59,16 @@ impl Hub {
             namespace,
             target,
             event,
-            interval,
+            conflation,
             version,
         } = value;
         let key = (target.namespace_id, &*target.room, &event.name);
         let conflation_key = self.conflation_key_hasher.hash_one(key);
         let delivery = DeliveryMode::Conflated {
             version,
-            interval,
+            interval: conflation.interval,
             conflation_key,
+            series: conflation.is_per_event.then(|| event.name.as_str().into()),
         };
         Arc::new(target.into_encoded_emit(EncodedEvent::new(namespace, event), delivery))
     }

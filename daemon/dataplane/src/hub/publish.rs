@@ -207,7 +207,7 @@ impl Hub {
                 .check_and_record(part, origin, started_at.into_std())
         });
         let is_duplicate = first_sender.is_some();
-        for (room, interval) in conflated_rooms.into_iter().filter(|_| !is_duplicate) {
+        for (room, conflation) in conflated_rooms.into_iter().filter(|_| !is_duplicate) {
             let version = *value_version.get_or_insert_with(|| plane.peers.clock.now_ns());
             let value = ConflatedValue {
                 namespace: &request.namespace,
@@ -217,17 +217,18 @@ impl Hub {
                     excluded_rooms: excluded_rooms.clone(),
                 },
                 event: &request.event,
-                interval,
+                conflation,
                 version,
             };
             let for_servers =
                 EmitPart::of(&request, &emit_id, slice::from_ref(&room), &excluded_rooms);
             self.emit_conflated(plane, value, for_servers).await;
             if !request.local_only && plane.peers.cluster().is_some() {
+                let series = conflation.is_per_event.then_some(&*request.event.name);
                 plane
                     .peers
                     .changed_values
-                    .record(namespace_id, &room, version);
+                    .record(namespace_id, &room, series, version);
             }
             excluded_rooms.push(room);
         }

@@ -16,6 +16,9 @@ const MAX_BYTES: usize = 8 << 20;
 /// Memory of a change apart from its room's name.
 const CHANGE_OVERHEAD_BYTES: usize = 80;
 
+/// A namespace, a room, and an event name if the room has one value per name.
+type ValueKey = (NamespaceId, Arc<str>, Option<Arc<str>>);
+
 /// Changes that peers have not been told of.
 #[derive(Debug, Default)]
 pub(crate) struct ChangedValues {
@@ -25,22 +28,29 @@ pub(crate) struct ChangedValues {
 
 #[derive(Debug, Default)]
 pub(crate) struct ChangeBatch {
-    pub(crate) version_by_room: HashMap<(NamespaceId, Arc<str>), u64>,
+    pub(crate) version_by_key: HashMap<ValueKey, u64>,
     pub(crate) dropped_count: u64,
     bytes: usize,
 }
 
 impl ChangedValues {
-    pub(crate) fn record(&self, namespace: NamespaceId, room: &Arc<str>, version: u64) {
-        let (mut batch, key) = (lock(&self.batch), (namespace, room.clone()));
+    pub(crate) fn record(
+        &self,
+        namespace: NamespaceId,
+        room: &Arc<str>,
+        series: Option<&str>,
+        version: u64,
+    ) {
+        let key = (namespace, room.clone(), series.map(Arc::from));
+        let mut batch = lock(&self.batch);
         if batch.bytes == 0 {
             self.first_change.notify_one();
         }
-        if let Some(known) = batch.version_by_room.get_mut(&key) {
+        if let Some(known) = batch.version_by_key.get_mut(&key) {
             *known = version.max(*known);
         } else if batch.bytes < MAX_BYTES {
-            batch.bytes += room.len() + CHANGE_OVERHEAD_BYTES;
-            batch.version_by_room.insert(key, version);
+            batch.bytes += room.len() + series.map_or(0, str::len) + CHANGE_OVERHEAD_BYTES;
+            batch.version_by_key.insert(key, version);
         } else {
             batch.dropped_count += 1;
         }

@@ -81,7 +81,7 @@ impl PeerLatestValue {
             excluded_rooms,
             ..
         } = self;
-        let RoomClass::Conflated(interval) = local.client_handler.room_class(&namespace, &room)
+        let RoomClass::Conflated(conflation) = local.client_handler.room_class(&namespace, &room)
         else {
             return None;
         };
@@ -103,7 +103,7 @@ impl PeerLatestValue {
                 excluded_rooms,
             },
             event: &Event::from_bytes(&self.encoded_event.into())?,
-            interval,
+            conflation,
             version,
         });
         Some(namespace_id)

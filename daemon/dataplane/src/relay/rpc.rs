@@ -16,7 +16,7 @@ use super::{
         PeerLatestValue,
         fetch::find_newer_values,
         handover::adopt_values,
-        invalidate::{Invalidation, apply_invalidations},
+        invalidate::{EventInvalidation, Invalidation, apply_invalidation},
     },
     node_summary::{NodeSummary, apply_summary, build_summary},
     replication::SyncRequest,
@@ -81,6 +81,8 @@ pub(super) enum PeerRequest {
     },
     /// Drops outdated values of conflated rooms.
     InvalidateLatestValues(Vec<Invalidation>),
+    /// Drops outdated values of rooms that have one per event name.
+    InvalidateEventValues(Vec<EventInvalidation>),
     /// Stores the values of a draining node.
     AdoptLatestValues(Vec<PeerLatestValue>),
     /// Carries the requester's summary, and returns the peer's.
@@ -196,7 +198,15 @@ impl ClusterRelay {
                 known_versions,
             } => encode_json(&find_newer_values(&local, &rooms, known_versions)),
             PeerRequest::InvalidateLatestValues(invalidations) => {
-                apply_invalidations(&local, invalidations);
+                for invalidation in invalidations {
+                    apply_invalidation(&local, invalidation, None);
+                }
+                encode_json(&())
+            }
+            PeerRequest::InvalidateEventValues(invalidations) => {
+                for (invalidation, name) in invalidations {
+                    apply_invalidation(&local, invalidation, Some(&name));
+                }
                 encode_json(&())
             }
             PeerRequest::AdoptLatestValues(values) => encode_json(&adopt_values(&local, values)),

@@ -1,4 +1,5 @@
 //! Cache of each conflated room's latest value, for late subscribers. The highest version wins.
+//! With `per_event`, each event name is a *series* that has its own latest value.
 //!
 //! Peers send no values to a node without members in the room, so a cached value may be stale. When
 //! the first member joins, it is *withheld* from clients until the peers' values have been fetched.
@@ -22,7 +23,7 @@ use tidings_common::{
 use super::RoomRegistry;
 use crate::{
     clock::now_ms,
-    event::{EncodedEmit, Event, NamespaceId},
+    event::{DeliveryMode, EncodedEmit, Event, MAX_VALUES_PER_ROOM, NamespaceId},
     locks::{StripedLocks, lock},
 };
 
@@ -33,7 +34,7 @@ const VALUE_OVERHEAD_BYTES: usize = 640;
 
 #[derive(Debug, Default)]
 struct LatestValueStripe {
-    latest_value_by_room: HashMap<(NamespaceId, Arc<str>), StoredValue>,
+    values_by_room: HashMap<(NamespaceId, Arc<str>), Vec<StoredValue>>,
 }
 
 #[derive(Debug)]
@@ -64,14 +65,31 @@ pub(crate) struct LatestValues {
     eviction_turn: AtomicUsize,
     evicted_count: AtomicU64,
     eviction_log: LogThrottle,
+    name_conflict_log: LogThrottle,
+    name_limit_log: LogThrottle,
 }
 
 impl LatestValueStripe {
-    fn value_mut(&mut self, namespace: NamespaceId, room: &Arc<str>) -> Option<&mut LatestValue> {
-        let stored = self
-            .latest_value_by_room
-            .get_mut(&(namespace, room.clone()))?;
-        Some(&mut stored.value)
+    fn values_mut(
+        &mut self,
+        namespace: NamespaceId,
+        room: &Arc<str>,
+    ) -> impl Iterator<Item = &mut LatestValue> + use<'_> {
+        let values = self.values_by_room.get_mut(&(namespace, room.clone()));
+        values.into_iter().flatten().map(|it| &mut it.value)
+    }
+
+    /// Returns the value of the same room and series as `emit`.
+    fn value_mut(&mut self, emit: &EncodedEmit) -> Option<&mut LatestValue> {
+        self.values_mut(emit.namespace_id, &emit.rooms[0])
+            .find(|it| it.series() == series_of(emit))
+    }
+}
+
+impl LatestValue {
+    /// Returns the event's name, if the room has one value per name.
+    pub(crate) fn series(&self) -> Option<&str> {
+        series_of(&self.encoded_emit)
     }
 }
 
@@ -92,10 +110,10 @@ impl LatestValues {
     /// Stores an emitted value. Returns `false` if the room already has a later one.
     pub(crate) fn put(&self, emit: &Arc<EncodedEmit>, version: u64) -> bool {
         let mut stripe = self.lock_stripe(&emit.rooms[0]);
-        let known = stripe.value_mut(emit.namespace_id, &emit.rooms[0]);
+        let known = stripe.value_mut(emit);
         let is_latest = known.is_none_or(|known| known.version <= version);
         if is_latest {
-            self.store(&mut stripe, emit, version, false);
+            self.store(stripe, emit, version, false);
         }
         is_latest
     }
@@ -106,43 +124,57 @@ impl LatestValues {
     /// linked server or from a node of an earlier release.
     pub(crate) fn put_withheld(&self, emit: &Arc<EncodedEmit>, version: u64, event: &Event) {
         let mut stripe = self.lock_stripe(&emit.rooms[0]);
-        match stripe.value_mut(emit.namespace_id, &emit.rooms[0]) {
+        match stripe.value_mut(emit) {
             Some(known) if known.version >= version => {}
             Some(known) if known.encoded_emit.encoded_event.is_encoding_of(event) => {
                 known.version = version
             }
-            _ => self.store(&mut stripe, emit, version, true),
+            _ => self.store(stripe, emit, version, true),
         }
     }
 
-    /// Withholds a room's value until it is released or replaced.
+    /// Withholds each of a room's values until it is released or replaced.
     pub(crate) fn withhold(&self, namespace: NamespaceId, room: &Arc<str>) {
-        if let Some(value) = self.lock_stripe(room).value_mut(namespace, room) {
+        for value in self.lock_stripe(room).values_mut(namespace, room) {
             value.is_withheld = true;
         }
     }
 
-    /// Stops withholding a room's value. Returns it if it was withheld.
-    pub(crate) fn release(
+    /// Stops withholding a room's values. Returns those that were withheld.
+    pub(crate) fn release(&self, namespace: NamespaceId, room: &Arc<str>) -> Vec<Arc<EncodedEmit>> {
+        let mut released = Vec::new();
+        for value in self.lock_stripe(room).values_mut(namespace, room) {
+            if std::mem::take(&mut value.is_withheld) {
+                released.push(value.encoded_emit.clone());
+            }
+        }
+        released
+    }
+
+    /// Removes a room's values below `version`, except those of another series.
+    pub(crate) fn remove_if_older(
         &self,
         namespace: NamespaceId,
         room: &Arc<str>,
-    ) -> Option<Arc<EncodedEmit>> {
-        let mut stripe = self.lock_stripe(room);
-        let value = stripe.value_mut(namespace, room)?;
-        std::mem::take(&mut value.is_withheld).then(|| value.encoded_emit.clone())
-    }
-
-    pub(crate) fn remove_if_older(&self, namespace: NamespaceId, room: &Arc<str>, version: u64) {
-        let mut stripe = self.lock_stripe(room);
-        if stripe
-            .value_mut(namespace, room)
-            .is_some_and(|it| it.version < version)
-            && let Some(old) = stripe
-                .latest_value_by_room
-                .remove(&(namespace, room.clone()))
-        {
+        series: Option<&str>,
+        version: u64,
+    ) {
+        let (mut stripe, key) = (self.lock_stripe(room), (namespace, room.clone()));
+        let Some(values) = stripe.values_by_room.get_mut(&key) else {
+            return;
+        };
+        let is_outdated = |it: &LatestValue| {
+            it.version < version
+                && it
+                    .series()
+                    .zip(series)
+                    .is_none_or(|(own, named)| own == named)
+        };
+        for old in values.extract_if(.., |it| is_outdated(&it.value)) {
             self.total_bytes.fetch_sub(old.memory_bytes(), Relaxed);
+        }
+        if values.is_empty() {
+            stripe.values_by_room.remove(&key);
         }
     }
 
@@ -152,21 +184,21 @@ impl LatestValues {
         for stripe in self.stripes.stripes.iter().map(lock) {
             values.extend(
                 stripe
-                    .latest_value_by_room
+                    .values_by_room
                     .values()
+                    .flatten()
                     .map(|it| it.value.clone()),
             );
         }
         values
     }
 
-    /// Returns a room's latest value.
-    pub(crate) fn find(&self, namespace: NamespaceId, room: &Arc<str>) -> Option<LatestValue> {
-        let stripe = self.lock_stripe(room);
-        stripe
-            .latest_value_by_room
-            .get(&(namespace, room.clone()))
-            .map(|stored| stored.value.clone())
+    /// Returns the latest value of each series of a room, oldest first.
+    pub(crate) fn find(&self, namespace: NamespaceId, room: &Arc<str>) -> Vec<LatestValue> {
+        self.lock_stripe(room)
+            .values_mut(namespace, room)
+            .map(|it| it.clone())
+            .collect()
     }
 
     fn lock_stripe(&self, room: &str) -> MutexGuard<'_, LatestValueStripe> {
@@ -175,7 +207,7 @@ impl LatestValues {
 
     fn store(
         &self,
-        stripe: &mut LatestValueStripe,
+        mut stripe: MutexGuard<'_, LatestValueStripe>,
         emit: &Arc<EncodedEmit>,
         version: u64,
         is_withheld: bool,
@@ -187,20 +219,65 @@ impl LatestValues {
         };
         let names = emit.rooms.iter().chain(&emit.excluded_rooms);
         let name_bytes: usize = names.map(|name| name.len() + 3 * size_of_val(name)).sum();
+        let series = series_of(emit);
         let stored = StoredValue {
             frames: MemoryUse::ClientQueues.transfer_to(
                 MemoryUse::LastValues,
                 emit.encoded_event.frame_memory_bytes(),
             ),
-            overhead: MemoryUse::LastValues.charge(VALUE_OVERHEAD_BYTES + name_bytes),
+            overhead: MemoryUse::LastValues
+                .charge(VALUE_OVERHEAD_BYTES + name_bytes + series.map_or(0, str::len)),
             value,
         };
         self.total_bytes.fetch_add(stored.memory_bytes(), Relaxed);
-        if let Some(old) = stripe
-            .latest_value_by_room
-            .insert((emit.namespace_id, emit.rooms[0].clone()), stored)
-        {
+        let values = stripe
+            .values_by_room
+            .entry((emit.namespace_id, emit.rooms[0].clone()))
+            .or_default();
+        let same_series = values.iter().position(|it| it.value.series() == series);
+        let oldest = (values.len() >= MAX_VALUES_PER_ROOM).then_some(0);
+        let replaced = same_series.or(oldest).map(|at| values.remove(at));
+        // Most rooms have one value, for which the default capacity would be wasteful.
+        values.reserve_exact(1);
+        values.insert(
+            values.partition_point(|it| it.value.version <= version),
+            stored,
+        );
+        drop(stripe);
+        if let Some(old) = replaced {
             self.total_bytes.fetch_sub(old.memory_bytes(), Relaxed);
+            self.warn_if_names_differ(&old.value.encoded_emit, emit);
+        }
+    }
+
+    fn warn_if_names_differ(&self, old: &EncodedEmit, new: &EncodedEmit) {
+        let key_of = |emit: &EncodedEmit| match emit.delivery_mode {
+            DeliveryMode::Conflated { conflation_key, .. } => Some(conflation_key),
+            _ => None,
+        };
+        if key_of(old) == key_of(new) {
+            return;
+        }
+        let (throttle, advice) = match series_of(new) {
+            None => (
+                &self.name_conflict_log,
+                "set per_event = true in its channel to keep both",
+            ),
+            Some(_) => (
+                &self.name_limit_log,
+                "the room has too many event names, so use more rooms",
+            ),
+        };
+        let describe = || {
+            let [old_name, new_name] = [old, new].map(|it| it.encoded_event.to_event().name);
+            format!("{new_name} replaced {old_name} in {}", new.rooms[0])
+        };
+        if let Some(summary) = throttle.record_occurrence(now_ms(), describe) {
+            tracing::warn!(
+                count = summary.occurrence_count,
+                example = summary.example_message,
+                "an event in a conflated room replaced one of another name; {advice}"
+            );
         }
     }
 
@@ -249,8 +326,9 @@ impl LatestValues {
             let turn = self.eviction_turn.fetch_add(1, Relaxed);
             let mut stripe = lock(&self.stripes.stripes[turn % STRIPE_COUNT]);
             let values = stripe
-                .latest_value_by_room
+                .values_by_room
                 .values()
+                .flatten()
                 .map(|stored| &stored.value);
             let mut versions: Vec<u64> = values
                 .filter(|it| is_candidate(&it.encoded_emit))
@@ -275,12 +353,23 @@ impl LatestValues {
         stripe: &mut LatestValueStripe,
         is_evicted: impl Fn(&LatestValue) -> bool,
     ) {
-        let values = &mut stripe.latest_value_by_room;
-        for (_, stored) in values.extract_if(|_, stored| is_evicted(&stored.value)) {
-            self.total_bytes.fetch_sub(stored.memory_bytes(), Relaxed);
-            self.evicted_count.fetch_add(1, Relaxed);
-        }
-        values.shrink_to(2 * values.len());
+        let rooms = &mut stripe.values_by_room;
+        rooms.retain(|_, values| {
+            for stored in values.extract_if(.., |it| is_evicted(&it.value)) {
+                self.total_bytes.fetch_sub(stored.memory_bytes(), Relaxed);
+                self.evicted_count.fetch_add(1, Relaxed);
+            }
+            values.shrink_to_fit();
+            !values.is_empty()
+        });
+        rooms.shrink_to(2 * rooms.len());
+    }
+}
+
+fn series_of(emit: &EncodedEmit) -> Option<&str> {
+    match &emit.delivery_mode {
+        DeliveryMode::Conflated { series, .. } => series.as_deref(),
+        _ => None,
     }
 }
 
@@ -292,7 +381,6 @@ fn is_unused(emit: &EncodedEmit, rooms: &RoomRegistry) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event::DeliveryMode;
 
     fn price(value: &str) -> (Arc<EncodedEmit>, Event) {
         let event = Event::for_test("price", &[value]);
@@ -307,7 +395,7 @@ mod tests {
         let (latest, rooms) = (LatestValues::new(1 << 20), RoomRegistry::default());
         let event = Event::for_test("progress", &[&"1".repeat(2000)]);
         let name = |number: usize| Arc::from(number.to_string());
-        let has_value = |number| latest.find(0, &name(number)).is_some();
+        let has_value = |number| !latest.find(0, &name(number)).is_empty();
         let put = |number, has_members| {
             let room = name(number);
             if has_members {
@@ -332,7 +420,7 @@ mod tests {
         let late = |value, version| {
             let (emit, event) = price(value);
             latest.put_withheld(&emit, version, &event);
-            latest.release(0, &"x".into()).is_some()
+            !latest.release(0, &"x".into()).is_empty()
         };
         latest.put(&price("1").0, 0);
         assert!(!late("1", 2), "the same value, with a peer's version");
@@ -346,9 +434,9 @@ mod tests {
         let (latest, room) = (LatestValues::default(), Arc::from("x"));
         assert!(latest.put(&price("90").0, 2));
         assert!(!latest.put(&price("100").0, 1));
-        latest.remove_if_older(0, &room, 2);
-        assert_eq!(latest.find(0, &room).map(|it| it.version), Some(2));
-        latest.remove_if_older(0, &room, 3);
+        latest.remove_if_older(0, &room, None, 2);
+        assert_eq!(latest.find(0, &room)[0].version, 2);
+        latest.remove_if_older(0, &room, None, 3);
         assert!(latest.list().is_empty() && latest.total_bytes.load(Relaxed) == 0);
     }
 }

@@ -96,14 +96,18 @@ impl DeliveryState {
         timers: &mut Timers,
     ) -> Option<ConflateOutcome> {
         let DeliveryMode::Conflated {
-            version, interval, ..
+            version,
+            interval,
+            conflation_key,
+            ref series,
         } = emit.delivery_mode
         else {
             return None;
         };
-        let outcome = self
-            .conflator
-            .offer_value(namespace, room, version, emit, interval, now);
+        let event_key = series.is_some().then_some(conflation_key);
+        let outcome =
+            self.conflator
+                .offer_value(namespace, (room, event_key), version, emit, interval, now);
         if let ConflateOutcome::Deferred {
             room_timer_key,
             due_at,
@@ -128,26 +132,25 @@ impl DeliveryState {
         self.conflator.take_due_value(room, now)
     }
 
-    /// Returns the value to send to a new member of a conflated room.
-    pub(super) fn conflated_value_for_new_member(
+    /// Returns the values to send to a new member of a conflated room.
+    pub(super) fn conflated_values_for_new_member(
         &mut self,
         namespace: NamespaceId,
         room: &str,
         member: SocketIndex,
-    ) -> Option<Arc<EncodedEmit>> {
+    ) -> Vec<Arc<EncodedEmit>> {
         self.conflator
-            .value_for_new_member(namespace, room, member)
-            .cloned()
+            .values_for_new_member(namespace, room, member)
     }
 
-    /// Drops the values of a room that became empty, and cancels its timer.
+    /// Drops the values of a room that became empty, and cancels its timers.
     pub(super) fn remove_conflated_room(
         &mut self,
         namespace: NamespaceId,
         room: &str,
         timers: &mut Timers,
     ) {
-        if let Some((number, at)) = self.conflator.remove_room(namespace, room) {
+        for (number, at) in self.conflator.remove_room(namespace, room) {
             timers.rearm(TimerKey::ConflationIntervalEnd(number), Some(at), None);
         }
     }

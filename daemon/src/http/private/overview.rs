@@ -126,7 +126,11 @@ fn limits_json(api: &PrivateApi) -> Value {
         .map(|limit| {
             let value = match limit {
                 LimitKind::Connections => access.max_connections as u64,
-                LimitKind::Handshakes if !access.applies_ip_rate_limit(&*node.client_handler) => 0,
+                LimitKind::Handshakes | LimitKind::UserConnections
+                    if !access.applies_ip_rate_limit(&*node.client_handler) =>
+                {
+                    0
+                }
                 other => u64::from(configured_limit(&rules, other)),
             };
             limit_usage_json(limit.key(), value, node.limits.rejection_count(limit))
@@ -153,6 +157,7 @@ fn configured_limit(rules: &LimitRules, limit: LimitKind) -> u32 {
         LimitKind::Events => rules.events_per_user,
         LimitKind::ClientEvents => rules.client_events_per_user,
         LimitKind::Handshakes => rules.connections_per_ip,
+        LimitKind::UserConnections => rules.connections_per_user.unwrap_or(0),
         LimitKind::Subscriptions => rules.subscriptions_per_user,
         LimitKind::LoginsPerIp => rules.logins_per_ip,
         LimitKind::LoginsPerUser => rules.logins_per_user,

@@ -12,6 +12,7 @@ fn test_limit_rules() -> LimitRules {
         client_events_per_user: 10,
         events_per_user: 10,
         connections_per_ip: 3,
+        connections_per_user: None,
         subscriptions_per_user: 4,
         logins_per_ip: 3,
         logins_per_user: 2,

@@ -84,7 +84,11 @@ async fn fetch_values(local: &LocalNode, cluster: &Cluster, rooms: &[NamespacedR
     let is_announced = peers
         .wait_for_room_announcement_ack(last_seq, ROOM_ANNOUNCEMENT_ACK_TIMEOUT)
         .await;
-    let version = |room| find_value(local, room).map_or(0, |value| value.version);
+    let version = |room| match &find_values(local, room)[..] {
+        [value] if value.series().is_none() => value.version,
+        // A peer may have an older value of an event name that this node lacks.
+        _ => 0,
+    };
     let request = PeerRequest::GetLatestValues {
         rooms: rooms.to_vec(),
         known_versions: rooms.iter().map(version).collect(),
@@ -117,12 +121,16 @@ pub(in crate::relay) fn find_newer_values(
         .iter()
         .zip(known_versions.into_iter().chain(iter::repeat(0)));
     rooms
-        .filter_map(|(room, known)| find_value(local, room).filter(|it| it.version > known))
+        .flat_map(|(room, known)| {
+            find_values(local, room)
+                .into_iter()
+                .filter(move |it| it.version > known)
+        })
         .filter_map(|value| PeerLatestValue::encode(local, &value))
         .collect()
 }
 
-fn find_value(local: &LocalNode, (namespace, room): &NamespacedRoom) -> Option<LatestValue> {
-    let namespace = local.room_index.namespaces.id_of(namespace)?;
-    local.room_index.latest_values.find(namespace, room)
+fn find_values(local: &LocalNode, (namespace, room): &NamespacedRoom) -> Vec<LatestValue> {
+    let namespace = local.room_index.namespaces.id_of(namespace);
+    namespace.map_or_else(Vec::new, |it| local.room_index.latest_values.find(it, room))
 }

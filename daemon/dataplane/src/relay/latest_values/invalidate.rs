@@ -21,6 +21,9 @@ const INVALIDATION_INTERVAL: Duration = Duration::from_secs(1);
 /// A namespace, a room, and the version below which its values are outdated.
 pub(in crate::relay) type Invalidation = (Arc<str>, Arc<str>, u64);
 
+/// An invalidation of only the value with this event name.
+pub(in crate::relay) type EventInvalidation = (Invalidation, Arc<str>);
+
 pub(super) async fn send_invalidations_periodically(local: &LocalNode, cluster: &Cluster) {
     let overflow_log = LogThrottle::default();
     loop {
@@ -43,40 +46,69 @@ pub(super) async fn send_invalidations_periodically(local: &LocalNode, cluster: 
 
 /// Sends each change to the peers that its value was not forwarded to. Failures are not retried.
 pub(super) async fn send_invalidations(local: &LocalNode, cluster: &Cluster, changes: ChangeBatch) {
-    let mut invalidations = Vec::new();
-    for ((namespace, room), version) in changes.version_by_room {
+    let (mut of_rooms, mut of_events) = (Vec::new(), Vec::new());
+    for ((namespace, room, series), version) in changes.version_by_key {
         if let Some(namespace) = local.room_index.namespaces.name_of(namespace) {
             let interested = local.peers.peer_mask_for_room(&namespace, &room);
-            invalidations.push((interested, (namespace, room, version)));
+            let invalidation = (namespace, room, version);
+            match series {
+                None => of_rooms.push((interested, invalidation)),
+                Some(name) => of_events.push((interested, (invalidation, name))),
+            }
         }
         tokio::task::coop::consume_budget().await;
     }
-    let invalidations = &invalidations;
+    let (of_rooms, of_events) = (&of_rooms, &of_events);
     let send = |peer: Arc<str>| async move {
-        let mask = cluster.mask_of_peer(&peer);
-        for page in invalidations.chunks(MAX_ROOMS_PER_REQUEST) {
-            let page: Vec<_> = page
-                .iter()
-                .filter(|it| it.0 & mask == 0)
-                .map(|it| it.1.clone())
-                .collect();
-            if !page.is_empty() {
-                request_peer::<()>(cluster, &peer, &PeerRequest::InvalidateLatestValues(page))
-                    .await?;
-            }
-        }
-        Some(())
+        send_pages(
+            cluster,
+            &peer,
+            of_rooms,
+            PeerRequest::InvalidateLatestValues,
+        )
+        .await?;
+        // Sent last, because earlier releases reject this request.
+        send_pages(
+            cluster,
+            &peer,
+            of_events,
+            PeerRequest::InvalidateEventValues,
+        )
+        .await
     };
     join_all(cluster.live_peer_names().into_iter().map(send)).await;
 }
 
-pub(in crate::relay) fn apply_invalidations(local: &LocalNode, invalidations: Vec<Invalidation>) {
-    for (namespace, room, version) in invalidations {
-        if let Some(namespace) = local.room_index.namespaces.id_of(&namespace) {
-            local
-                .room_index
-                .latest_values
-                .remove_if_older(namespace, &room, version);
+/// Sends `peer` the invalidations whose mask of interested peers does not include it.
+async fn send_pages<T: Clone>(
+    cluster: &Cluster,
+    peer: &Arc<str>,
+    invalidations: &[(u64, T)],
+    to_request: fn(Vec<T>) -> PeerRequest,
+) -> Option<()> {
+    let mask = cluster.mask_of_peer(peer);
+    for page in invalidations.chunks(MAX_ROOMS_PER_REQUEST) {
+        let page: Vec<_> = page
+            .iter()
+            .filter(|it| it.0 & mask == 0)
+            .map(|it| it.1.clone())
+            .collect();
+        if !page.is_empty() {
+            request_peer::<()>(cluster, peer, &to_request(page)).await?;
         }
+    }
+    Some(())
+}
+
+pub(in crate::relay) fn apply_invalidation(
+    local: &LocalNode,
+    (namespace, room, version): Invalidation,
+    series: Option<&str>,
+) {
+    if let Some(namespace) = local.room_index.namespaces.id_of(&namespace) {
+        local
+            .room_index
+            .latest_values
+            .remove_if_older(namespace, &room, series, version);
     }
 }

@@ -30,7 +30,7 @@ pub enum HandshakeLimitStatus {
     Counted,
     /// The handshake does not count, because it was refunded or there is no limit.
     Exempt,
-    /// The limit was reached; the connection may stay only if it recovers successfully.
+    /// The limit was reached; the connection may stay only if it recovers or counts for a user.
     OverLimitUnlessRecovering,
 }
 
@@ -130,6 +130,26 @@ impl Connection {
         if class == HandshakeLimitStatus::Counted && counts {
             limits.refund_handshake(self.handshake.ip, now_ms());
         }
+    }
+
+    /// Moves this handshake from its address's rate limit to that of the user who logged in, if the
+    /// limits provide for that. Returns whether the connection may stay.
+    pub(crate) fn settle_handshake_quota(
+        &mut self,
+        limits: &RateLimiter,
+        user: Option<&str>,
+    ) -> bool {
+        let status = self.handshake_limit_status;
+        let is_movable = status != HandshakeLimitStatus::Exempt && limits.refunds_logins();
+        let Some(user) = user.filter(|_| is_movable) else {
+            return status != HandshakeLimitStatus::OverLimitUnlessRecovering;
+        };
+        let counted = limits.try_count_connection(user, now_ms());
+        // Refund a rejected user too, or one page in a loop would lock out the whole office.
+        if !counted.is_err_and(|error| error.is_abuse) {
+            self.refund_handshake_quota(limits);
+        }
+        counted.is_ok()
     }
 
     /// Makes the probing WebSocket the transport. Returns `false` if there is none.

@@ -4,6 +4,8 @@
 //! the pending one, which is delivered when the interval ends. Values carry a stamp, so one that
 //! was overtaken is dropped rather than delivered after a newer one.
 //!
+//! A room with one value per event name has this state once for each name.
+//!
 //! The first interval of a series is rounded up to a grid, so that many rooms become due together
 //! and their values share writes and system calls.
 
@@ -15,7 +17,10 @@ use std::{
 
 use slab::Slab;
 
-use crate::{event::NamespaceId, shard::keys::SocketIndex};
+use crate::{
+    event::{MAX_VALUES_PER_ROOM, NamespaceId},
+    shard::keys::SocketIndex,
+};
 
 /// Number of grid points per conflation interval; interval ends are rounded up to this grid. The
 /// step is clamped to `MIN_TIMER_TICK` and `MAX_TIMER_TICK`.
@@ -29,6 +34,8 @@ const LATENESS_TOLERANCE_DIVISOR: u32 = 16;
 
 #[derive(Debug)]
 struct ConflatedRoomState<T> {
+    /// Hash of the event name, if the room has one value per name.
+    event_key: Option<u64>,
     /// The stamp of the newest value seen.
     newest_value_stamp: u64,
     /// The value last delivered to members.
@@ -66,7 +73,7 @@ pub(crate) struct Conflator<T> {
     /// Start of the time grid to which interval ends are rounded up.
     timer_tick_origin: Instant,
     room_states: Slab<ConflatedRoomState<T>>,
-    room_index_by_name: HashMap<NamespaceId, HashMap<Arc<str>, usize>>,
+    room_index_by_name: HashMap<NamespaceId, HashMap<Arc<str>, Vec<usize>>>,
 }
 
 impl<T> Conflator<T> {
@@ -85,17 +92,18 @@ impl<T: Clone> Conflator<T> {
     pub(crate) fn offer_value(
         &mut self,
         namespace: NamespaceId,
-        room: &Arc<str>,
+        (room, event_key): (&Arc<str>, Option<u64>),
         stamp: u64,
         value: &T,
         interval: Duration,
         now: Instant,
     ) -> ConflateOutcome {
-        let number = self.get_or_insert_room_index(namespace, room);
+        let number = self.get_or_insert_room_index(namespace, room, event_key);
         let state = &mut self.room_states[number];
         if stamp <= state.newest_value_stamp {
             return ConflateOutcome::Stale;
         }
+        state.event_key = event_key;
         state.newest_value_stamp = stamp;
         state.delivery_interval = interval;
         if let Some(pending) = &mut state.pending_value {
@@ -149,49 +157,78 @@ impl<T: Clone> Conflator<T> {
         Some((value, std::mem::take(&mut state.early_recipients)))
     }
 
-    /// Returns a room's newest value, even if it is pending: the member may have seen it on an
-    /// earlier connection, and must not get an older one.
-    pub(crate) fn value_for_new_member(
+    /// Returns a room's newest values in order, even if they are pending: the member may have seen
+    /// them on an earlier connection, and must not get older ones.
+    pub(crate) fn values_for_new_member(
         &mut self,
         namespace: NamespaceId,
         room: &str,
         member: SocketIndex,
-    ) -> Option<&T> {
-        let number = *self.room_index_by_name.get(&namespace)?.get(room)?;
-        let state = &mut self.room_states[number];
-        if state.pending_value.is_some() {
-            state.early_recipients.insert(member);
-        }
-        state
-            .pending_value
-            .as_ref()
-            .or(state.last_delivered_value.as_ref())
+    ) -> Vec<T> {
+        let names = self.room_index_by_name.get_mut(&namespace);
+        let Some(numbers) = names.and_then(|it| it.get_mut(room)) else {
+            return Vec::new();
+        };
+        numbers.sort_unstable_by_key(|it| self.room_states[*it].newest_value_stamp);
+        let newest_value = |number: &usize| {
+            let state = &mut self.room_states[*number];
+            if state.pending_value.is_some() {
+                state.early_recipients.insert(member);
+            }
+            state
+                .pending_value
+                .as_ref()
+                .or(state.last_delivered_value.as_ref())
+                .cloned()
+        };
+        numbers.iter().filter_map(newest_value).collect()
     }
 
-    /// Removes an empty room. Returns the key and deadline of its timer, if armed.
+    /// Removes an empty room. Returns the keys and deadlines of its armed timers.
     pub(crate) fn remove_room(
         &mut self,
         namespace: NamespaceId,
         room: &str,
-    ) -> Option<(u64, Instant)> {
-        let names = self.room_index_by_name.get_mut(&namespace)?;
-        let number = names.remove(room)?;
+    ) -> Vec<(u64, Instant)> {
+        let Some(names) = self.room_index_by_name.get_mut(&namespace) else {
+            return Vec::new();
+        };
+        let numbers = names.remove(room).unwrap_or_default();
         if names.is_empty() {
             self.room_index_by_name.remove(&namespace);
         }
-        let state = self.room_states.remove(number);
-        state
-            .pending_value
-            .and(state.interval_ends_at)
-            .map(|at| (number as u64, at))
+        let remove = |number| {
+            let state = self.room_states.remove(number);
+            state
+                .pending_value
+                .and(state.interval_ends_at)
+                .map(|at| (number as u64, at))
+        };
+        numbers.into_iter().filter_map(remove).collect()
     }
 
-    fn get_or_insert_room_index(&mut self, namespace: NamespaceId, room: &Arc<str>) -> usize {
+    /// Returns the index of the state for `event_key`. In a full room, that of the oldest value is
+    /// reused.
+    fn get_or_insert_room_index(
+        &mut self,
+        namespace: NamespaceId,
+        room: &Arc<str>,
+        event_key: Option<u64>,
+    ) -> usize {
         let names = self.room_index_by_name.entry(namespace).or_default();
-        if let Some(number) = names.get(&**room) {
-            return *number;
+        if let Some(numbers) = names.get(&**room) {
+            let states = || numbers.iter().map(|it| (*it, &self.room_states[*it]));
+            if let Some((number, _)) = states().find(|(_, it)| it.event_key == event_key) {
+                return number;
+            }
+            if numbers.len() >= MAX_VALUES_PER_ROOM
+                && let Some((oldest, _)) = states().min_by_key(|(_, it)| it.newest_value_stamp)
+            {
+                return oldest;
+            }
         }
         let number = self.room_states.insert(ConflatedRoomState {
+            event_key,
             newest_value_stamp: 0,
             last_delivered_value: None,
             delivery_interval: Duration::ZERO,
@@ -199,7 +236,7 @@ impl<T: Clone> Conflator<T> {
             pending_value: None,
             early_recipients: HashSet::new(),
         });
-        names.insert(room.clone(), number);
+        names.entry(room.clone()).or_default().push(number);
         number
     }
 }
@@ -231,7 +268,7 @@ mod tests {
         let room = test_room_name();
         let mut rooms = Conflator::new(start);
         let arrive = |rooms: &mut Conflator<_>, stamp, ms| {
-            rooms.offer_value(0, &room, stamp, &stamp, CONFLATION_INTERVAL, at(ms))
+            rooms.offer_value(0, (&room, None), stamp, &stamp, CONFLATION_INTERVAL, at(ms))
         };
         let later = |ms| ConflateOutcome::Deferred {
             room_timer_key: 0,
@@ -265,7 +302,7 @@ mod tests {
         let mut rooms = Conflator::new(start);
         let arrive = |rooms: &mut Conflator<_>, room: &str, stamp, ms| {
             let room = Arc::from(room);
-            match rooms.offer_value(0, &room, stamp, &stamp, CONFLATION_INTERVAL, at(ms)) {
+            match rooms.offer_value(0, (&room, None), stamp, &stamp, CONFLATION_INTERVAL, at(ms)) {
                 ConflateOutcome::Deferred { due_at, .. } => Some(due_at - start),
                 _ => None,
             }
@@ -292,14 +329,28 @@ mod tests {
     fn removing_a_room_returns_its_armed_timer() {
         let start = Instant::now();
         let mut rooms = Conflator::new(start);
-        rooms.offer_value(0, &test_room_name(), 1, &1, CONFLATION_INTERVAL, start);
-        rooms.offer_value(0, &test_room_name(), 2, &2, CONFLATION_INTERVAL, start);
+        rooms.offer_value(
+            0,
+            (&test_room_name(), None),
+            1,
+            &1,
+            CONFLATION_INTERVAL,
+            start,
+        );
+        rooms.offer_value(
+            0,
+            (&test_room_name(), None),
+            2,
+            &2,
+            CONFLATION_INTERVAL,
+            start,
+        );
         assert_eq!(
             rooms.remove_room(0, "quote:AAPL"),
-            Some((0, start + CONFLATION_INTERVAL))
+            [(0, start + CONFLATION_INTERVAL)]
         );
-        assert_eq!(rooms.remove_room(0, "quote:AAPL"), None);
-        assert_eq!(rooms.value_for_new_member(0, "quote:AAPL", 0), None);
+        assert!(rooms.remove_room(0, "quote:AAPL").is_empty());
+        assert!(rooms.values_for_new_member(0, "quote:AAPL", 0).is_empty());
     }
 
     #[test]
@@ -307,8 +358,8 @@ mod tests {
         let (now, room, interval) = (Instant::now(), Arc::from("x"), Duration::from_secs(1));
         let mut rooms = Conflator::new(now);
         for (value, member) in [(1, 7), (2, 8), (3, 9)] {
-            rooms.offer_value(0, &room, value, &value, interval, now);
-            assert_eq!(rooms.value_for_new_member(0, "x", member), Some(&value));
+            rooms.offer_value(0, (&room, None), value, &value, interval, now);
+            assert_eq!(rooms.values_for_new_member(0, "x", member), [value]);
         }
         assert_eq!(
             rooms.take_due_value(0, now + interval),

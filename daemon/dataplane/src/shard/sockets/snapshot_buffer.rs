@@ -148,6 +148,7 @@ mod tests {
             version: u64::from(arg),
             interval: std::time::Duration::from_millis(1),
             conflation_key,
+            series: None,
         };
         make_emit(room, arg, delivery)
     }

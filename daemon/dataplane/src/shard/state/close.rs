@@ -14,6 +14,7 @@ use crate::{
     protocol::{reason::Reason, socket},
     rejection_log,
     shard::{
+        connections::HandshakeLimitStatus,
         keys::{ConnectionKey, SocketIndex, SocketKey},
         metrics::ConnectOutcome,
         sockets::Socket,
@@ -60,7 +61,9 @@ impl ShardState {
         self.metrics.connection_count.fetch_sub(1, Relaxed);
         self.metrics.record_connection_close(reason);
         let ip = connection.handshake.ip;
-        if reason == Reason::RateLimited {
+        if reason == Reason::RateLimited
+            && connection.handshake_limit_status != HandshakeLimitStatus::Exempt
+        {
             rejection_log::log_rate_limited_ip(ip);
         }
         self.linked_clients

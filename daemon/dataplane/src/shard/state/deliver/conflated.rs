@@ -41,7 +41,7 @@ impl ShardState {
         self.delivery.recycle_recipient_list(targets);
     }
 
-    /// Sends a conflated room's current value to a new member. The node's latest value is offered
+    /// Sends a conflated room's current values to a new member. Each latest value is offered
     /// to the conflator first, in case it is still in the mailbox, so that no member sees an older
     /// value after it.
     pub(in crate::shard) fn send_latest_conflated_value(
@@ -55,7 +55,9 @@ impl ShardState {
             .room_index
             .latest_values
             .find(namespace, room);
-        if let Some(latest) = latest.filter(|it| !it.is_withheld) {
+        let member = self.sockets.key_of(index);
+        let mut delivered = Vec::new();
+        for latest in latest.into_iter().filter(|it| !it.is_withheld) {
             let (latest, timers) = (latest.encoded_emit, &mut self.timers);
             let outcome = self.delivery.offer_conflated_value(
                 namespace,
@@ -65,13 +67,21 @@ impl ShardState {
                 timers,
             );
             if outcome == Some(ConflateOutcome::DeliverNow) {
-                return self.deliver_to_recipients(&latest);
+                self.deliver_to_recipients(&latest);
+                delivered.push(latest);
+            }
+            // A delivery closes a connection whose outbox overflows.
+            if !self.sockets.contains(member) {
+                return;
             }
         }
-        if let Some(emit) = self
+        for emit in self
             .delivery
-            .conflated_value_for_new_member(namespace, room, index)
+            .conflated_values_for_new_member(namespace, room, index)
         {
+            if !self.sockets.contains(member) || delivered.iter().any(|it| Arc::ptr_eq(it, &emit)) {
+                continue;
+            }
             let emits = slice::from_ref(&emit);
             self.admin_reporter.report_sent_emits(
                 &[index],
