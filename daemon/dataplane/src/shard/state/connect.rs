@@ -33,7 +33,6 @@ use crate::{
     },
     rejection_log::{self, Cause},
     shard::{
-        connections::HandshakeLimitStatus,
         keys::{ConnectionKey, SocketKey},
         metrics::ConnectOutcome,
         rooms::BarrierAction,
@@ -270,14 +269,13 @@ impl ShardState {
             connection.connecting_namespaces.shrink_to_fit();
             Some(connection)
         });
-        let Some(connection) = connecting else {
+        if connecting.is_none() {
             // The client disconnected or left the namespace meanwhile.
             if let Ok((admission, start)) = &outcome {
                 self.release_claimed_recovery_record((admission, start));
             }
             return None;
-        };
-        let rate_limit_class = connection.handshake_limit_status;
+        }
         let (admission, start) = match outcome {
             Ok(accepted) => accepted,
             Err(ConnectError::Permanent { message, data }) => {
@@ -300,7 +298,9 @@ impl ShardState {
             Some(Reason::Unavailable)
         } else {
             let is_returning = matches!(start, RecoveryStartMode::ResumeFromRecord(_));
-            (rate_limit_class == HandshakeLimitStatus::OverLimitUnlessRecovering && !is_returning)
+            let (limits, user) = (&self.data_plane.limits, admission.user.as_deref());
+            let connection = self.connections.get_mut(key)?;
+            (!is_returning && !connection.settle_handshake_quota(limits, user))
                 .then_some(Reason::RateLimited)
         };
         if let Some(reason) = defer_reason {

@@ -11,7 +11,6 @@ use crate::{
     protocol::{reason::Reason, socket},
     recovery::{replay::ReplayFormat, socket_state::MissedEventsReplay},
     shard::{
-        connections::HandshakeLimitStatus,
         keys::{SocketIndex, SocketKey},
         metrics::ConnectOutcome,
         sockets::{BufferedItem, ConnectPhase},
@@ -104,7 +103,10 @@ impl ShardState {
                 connection.refund_handshake_quota(&self.data_plane.limits);
             }
         } else if self.connections.get_mut(connection).is_some_and(|c| {
-            c.handshake_limit_status == HandshakeLimitStatus::OverLimitUnlessRecovering
+            let socket = self.sockets.get(key);
+            let logged_in = socket.filter(|it| !it.login.as_ref().is_some_and(|it| it.is_guest()));
+            let user = logged_in.and_then(|it| it.user.as_deref());
+            !c.settle_handshake_quota(&self.data_plane.limits, user)
         }) {
             return self.close_connection(connection, Reason::RateLimited);
         }
