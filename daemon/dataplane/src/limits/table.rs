@@ -210,7 +210,10 @@ impl<K: TableKey> ErasedWindowTable for SlidingWindowTable<K> {
         let Some(key) = K::from_bytes(name) else {
             return false;
         };
-        if let Some(entry) = self.lock_stripe(key.borrow()).windows.get_mut(key.borrow()) {
+        if let Some(entry) = self.lock_stripe(key.borrow()).windows.get_mut(key.borrow())
+            // Ignore an answer that crossed the withdrawal of this node's count.
+            && (entry.was_sent_to_peers || entry.window.last_hit_at_ms().is_some())
+        {
             entry.remote_hits = ttls_to_expiry_times(parts, now_ms);
         }
         true
@@ -286,6 +289,10 @@ impl<K: TableKey> WindowStripe<K> {
                 continue;
             }
             let parts: Vec<(u32, u32)> = entry.window.ttl_and_hit_count_pairs(now_ms).collect();
+            if parts.is_empty() {
+                // A node without a count gets no updates, so it would miss its peers' refunds.
+                entry.remote_hits = Box::default();
+            }
             let previously_synced =
                 std::mem::replace(&mut entry.was_sent_to_peers, !parts.is_empty());
             // Skip hits that were refunded before peers learned of them.

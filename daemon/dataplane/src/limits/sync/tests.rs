@@ -118,6 +118,19 @@ fn refund_is_sent_to_peers_only_for_already_synced_hit() {
 }
 
 #[test]
+fn peer_counts_are_dropped_with_the_last_refund() {
+    let (limits, ip) = (clustered_rate_limiter(), IpAddr::from([192, 0, 2, 1]));
+    limits.try_count_handshake(ip, START_TIME_MS).unwrap();
+    let (key, _) = limits.take_unsynced_counts(START_TIME_MS).remove(0);
+    limits.apply_remote_counts(&key, &[(60_000, 3)], START_TIME_MS);
+    limits.refund_handshake(ip, START_TIME_MS);
+    limits.take_unsynced_counts(START_TIME_MS);
+    // This answer was sent before the withdrawal arrived.
+    limits.apply_remote_counts(&key, &[(60_000, 3)], START_TIME_MS);
+    limits.try_count_handshake(ip, START_TIME_MS).unwrap();
+}
+
+#[test]
 fn limit_applies_across_nodes() {
     let (a, b) = (clustered_rate_limiter(), clustered_rate_limiter());
     assert_eq!(
