@@ -1,0 +1,75 @@
+// Combines a socket, its login and its subscriptions, and tracks their status.
+import { io, type Socket } from "socket.io-client";
+import { Listener } from "./listener.js";
+import { Login } from "./login.js";
+import { Subscriptions } from "./subscriptions.js";
+import type { ClientError, ConnectOptions, Params, Status, SubscribeOptions } from "./types.js";
+
+export interface Client {
+  /** The Socket.IO socket, for sending events and for those that belong to no subscription. */
+  readonly socket: Socket;
+  readonly status: Status;
+  /** Subscribes to a channel until the returned function is called. */
+  subscribe(channel: string, params?: Params, options?: SubscribeOptions): () => void;
+  /** Reports each change of `status` until the returned function is called. */
+  onStatus(observer: (status: Status) => void): () => void;
+  /** Ends the connection and all subscriptions for good. */
+  close(): void;
+}
+
+/** Connects to a node. A path in `url` names the namespace. */
+export function connect(url: string, options: ConnectOptions = {}): Client {
+  const { onError = logError } = options;
+  const socket = io(url, { ...options, forceNew: true, retries: 0 });
+  const observers = new Set<(status: Status) => void>();
+  let status: Status = "connecting";
+
+  function setStatus(next: Status): void {
+    if (status === next || status === "closed") return;
+    status = next;
+    for (const observer of [...observers]) observer(next);
+  }
+
+  function handleLogout(): void {
+    if (status !== "logged out") subscriptions.reset();
+    setStatus("logged out");
+  }
+
+  const subscriptions = new Subscriptions(socket, () => setStatus("live"));
+  const login = new Login(socket, options, {
+    onConnect: (isSameUser) => subscriptions.handleConnect(isSameUser),
+    onRenewed: () => subscriptions.retryRefused(),
+    onRejected: handleLogout,
+    onError,
+  });
+  socket.on("disconnect", (reason) => {
+    subscriptions.handleDisconnect();
+    if (reason === "io server disconnect") handleLogout();
+    else setStatus("reconnecting");
+  });
+
+  return {
+    socket,
+    get status(): Status {
+      return status;
+    },
+    subscribe(channel: string, params?: Params, handlers: SubscribeOptions = {}): () => void {
+      if (status === "closed") throw new Error("the client is closed");
+      return subscriptions.add(channel, params ?? {}, handlers, new Listener(handlers, onError));
+    },
+    onStatus(observer: (status: Status) => void): () => void {
+      observers.add(observer);
+      return () => void observers.delete(observer);
+    },
+    close(): void {
+      subscriptions.close();
+      login.cancel();
+      setStatus("closed");
+      socket.disconnect();
+    },
+  };
+}
+
+function logError({ code, message, cause }: ClientError): void {
+  console.error(`tidings: ${code}:`, cause ?? message);
+}

@@ -1,0 +1,122 @@
+// Presents the credentials, renews tokens, and retries logins that Socket.IO gives up on.
+import type { Socket } from "socket.io-client";
+import { identityOf, renewalDelayMs } from "./token.js";
+import type { ClientError, ConnectOptions, Reply } from "./types.js";
+
+// Each attempt counts against the connection limit of the address, which other users may share.
+const MAX_EXPIRED_DELAY_MS = 600_000;
+const MAX_UNAVAILABLE_DELAY_MS = 30_000;
+
+interface LoginEvents {
+  onConnect(isSameUser: boolean): void;
+  onRenewed(): void;
+  onRejected(): void;
+  onError(error: ClientError): void;
+}
+
+export class Login {
+  private credentials: Record<string, unknown> = {};
+  /** Identity of the last credentials that the node accepted. */
+  private identity?: string;
+  private failures = 0;
+  /** Timer of the next renewal or retry. */
+  private timer?: ReturnType<typeof setTimeout>;
+  /** Changes with the connection, so that a slow `getToken` cannot affect the next one. */
+  private generation = 0;
+
+  constructor(
+    private readonly socket: Socket,
+    private readonly options: ConnectOptions,
+    private readonly events: LoginEvents,
+  ) {
+    socket.auth = (send) => void this.authenticate(send);
+    socket.on("connect", () => this.handleConnect());
+    socket.on("connect_error", (error) => this.handleConnectError(error));
+    socket.io.on("close", () => this.generation++);
+    socket.on("disconnect", () => this.cancel());
+  }
+
+  cancel(): void {
+    this.generation++;
+    clearTimeout(this.timer);
+  }
+
+  private async authenticate(send: (auth: object) => void): Promise<void> {
+    this.cancel();
+    const { generation } = this;
+    const { auth, getToken } = this.options;
+    try {
+      const fields = typeof auth === "function" ? await new Promise<object>((resolve) => auth(resolve)) : auth;
+      const token = await getToken?.();
+      if (generation !== this.generation) return;
+      this.credentials = { ...fields, ...(token ? { token } : {}) };
+      send({ ...this.credentials, withRooms: true });
+    } catch (cause) {
+      if (generation !== this.generation) return;
+      this.socket.disconnect();
+      this.retry(MAX_UNAVAILABLE_DELAY_MS);
+      this.events.onError(tokenError(cause));
+    }
+  }
+
+  private handleConnect(): void {
+    const previous = this.identity;
+    this.identity = identityOf(this.credentials);
+    this.failures = 0;
+    this.scheduleRenewal();
+    this.events.onConnect(previous !== undefined && previous === this.identity);
+  }
+
+  private handleConnectError({ message, data }: Error & { data?: { code?: string } }): void {
+    if (this.socket.active) return;
+    const code = data?.code ?? "unauthorized";
+    const canRenew = this.options.getToken || typeof this.options.auth === "function";
+    if (code === "expired_token" && canRenew) this.retry(MAX_EXPIRED_DELAY_MS);
+    else if (code === "rate_limited" || code === "unavailable") this.retry(MAX_UNAVAILABLE_DELAY_MS);
+    else this.events.onRejected();
+    this.events.onError({ code, message });
+  }
+
+  private retry(maxDelayMs: number): void {
+    const delay = Math.min(1000 * 4 ** this.failures++, maxDelayMs);
+    this.timer = setTimeout(() => this.socket.connect(), delay + Math.random() * 500);
+  }
+
+  private scheduleRenewal(): void {
+    const delay = renewalDelayMs(this.credentials.token, Date.now());
+    if (delay && this.options.getToken) this.timer = setTimeout(() => void this.renew(), delay);
+  }
+
+  private async renew(): Promise<void> {
+    const { generation } = this;
+    let error: ClientError | undefined;
+    try {
+      const token = await this.options.getToken?.();
+      if (generation !== this.generation) return;
+      if (token !== this.credentials.token) error = await this.present(token);
+    } catch (cause) {
+      error = tokenError(cause);
+    }
+    if (generation !== this.generation) return;
+    this.scheduleRenewal();
+    if (error) this.events.onError(error);
+  }
+
+  /** Replaces the socket's token, or reconnects if the user has changed or logged out. */
+  private async present(token: string | null | undefined): Promise<ClientError | undefined> {
+    const reply: Reply | undefined = token ? await this.socket.emitWithAck("auth:refresh", { token }) : undefined;
+    if (reply?.ok) {
+      this.credentials.token = token;
+      this.identity = identityOf(this.credentials);
+      this.events.onRenewed();
+    } else if (!reply || reply.error.code === "user_mismatch") {
+      this.socket.io.engine.close();
+    } else {
+      return reply.error;
+    }
+  }
+}
+
+function tokenError(cause: unknown): ClientError {
+  return { code: "token_unavailable", message: `could not get a token: ${String(cause)}`, cause };
+}
