@@ -54,7 +54,10 @@ export class Subscriptions {
   }
 
   handleConnect(isSameUser: boolean): void {
-    for (const subscription of this.all) subscription.hasRejoined = false;
+    for (const subscription of this.all) {
+      subscription.hasRejoined = false;
+      subscription.failures = 0;
+    }
     if (!this.socket.recovered) {
       this.rooms.clear();
       this.held = this.leaving = undefined;
