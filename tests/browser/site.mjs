@@ -4,6 +4,7 @@ import { createServer as createHttpServer } from "node:http";
 import { connect, createServer } from "node:net";
 import { fileURLToPath } from "node:url";
 import { build } from "esbuild";
+import { folder as packages } from "../clients/link/installed.mjs";
 
 export async function listen(server) {
   await once(server.listen(0, "127.0.0.1"), "listening");
@@ -31,6 +32,7 @@ export async function bundle(example, app) {
   };
   const { outputFiles } = await build({
     stdin: { contents: example, loader: "jsx", resolveDir: fileURLToPath(new URL(".", import.meta.url)) },
+    nodePaths: [`${packages}/node_modules`, fileURLToPath(new URL("../node_modules", import.meta.url))],
     bundle: true,
     write: false,
     format: "esm",
