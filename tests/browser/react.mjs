@@ -1,4 +1,4 @@
-// The manual's React example in Chromium, under StrictMode.
+// The manual's React example and the hooks of @tidings/client in Chromium, under StrictMode.
 import assert from "node:assert/strict";
 import { until } from "../clients/lib/check.mjs";
 import { docExample, startNode } from "../clients/logins/node.mjs";
@@ -8,8 +8,30 @@ import { bundle, startBalancer, startSite } from "./site.mjs";
 
 const TIMEOUT_MS = 30_000;
 
+/** Components that mount late, share a room and change their parameters. */
+const CHAT = `
+  import { StrictMode, useState } from "react";
+  import { createRoot } from "react-dom/client";
+  import { connect } from "@tidings/client";
+  import { useSubscription } from "@tidings/client/react";
+  import { NODE, token } from "./app.js";
+
+  const client = connect(NODE, { auth: { token } });
+  function Chat({ id }) {
+    const [text, setText] = useState("");
+    const onEvent = (_, piece) => setText((shown) => shown + piece);
+    useSubscription(client, "chat", id && { id }, { last: 5, onEvent, onReset: () => setText("") });
+    return <p>{text}</p>;
+  }
+  const root = createRoot(document.getElementById("root"));
+  globalThis.show = (ids) => root.render(<StrictMode>{ids.map((id, key) => <Chat key={key} id={id} />)}</StrictMode>);`;
+
 const site = await startSite();
 const node = await startNode((cleanup) => process.on("exit", cleanup), `http.origins = ["${site.url}"]\n${JWT_CONFIG}`);
+const chatNode = await startNode(
+  (cleanup) => process.on("exit", cleanup),
+  `http.origins = ["${site.url}"]\nchannels.chat = { rooms = ["chat:{id}"], class = "recoverable", history = true }\n${JWT_CONFIG}`,
+);
 const balancer = await startBalancer(node);
 site.script = await bundle(
   docExample("react.md", "react"),
@@ -68,6 +90,21 @@ try {
   await node.api("DELETE", "/users/ann/sessions");
   await waitForText("[role=status]", "logged out");
   await waitForText("li", "");
+
+  site.script = await bundle(CHAT, `export const NODE = "${chatNode.url}", token = "${hs256({ sub: "ann" }).token}";`);
+  await chatNode.emit("chat:tea", "a");
+  await chatNode.emit("chat:coffee", "x");
+  await page.reload();
+  const showChats = async (ids, text) => {
+    await page.evaluate((shown) => globalThis.show(shown), ids);
+    await waitForText("p", text);
+  };
+  await showChats(["tea"], "a");
+  await showChats(["tea", "tea"], "a,a");
+  await showChats(["coffee", "tea"], "x,a");
+  await chatNode.emit("chat:tea", "b");
+  await waitForText("p", "x,ab");
+  await showChats([null, "tea"], ",ab");
   assert.deepEqual(errors, []);
 } finally {
   await closeBrowser();
