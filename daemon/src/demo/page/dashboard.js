@@ -28,6 +28,7 @@ export class Dashboard {
   #measuring;
   #news;
   #wasLive = false;
+  #isSubscribed = false; // A recovery does not restore a subscription that never arrived.
 
   // onEnd(reason) is called when the server does not want this session any more.
   constructor({ sessionID, userId }, onEnd) {
@@ -94,7 +95,9 @@ export class Dashboard {
     byId('dashboard').classList.remove('stale');
     this.#showTransport();
     if (this.#wasLive && !recovered) this.#trades.mayHaveMissed();
-    await (recovered ? this.#leave() : this.#subscribeAll());
+    if (recovered) await this.#leave();
+    if (!this.#client.connected) return;
+    if (!recovered || !this.#isSubscribed) await this.#subscribeAll();
     if (!this.#client.connected) return;
     if (!this.#wasLive) this.#showState('live', 'Live');
     else if (recovered) this.#showNews('recovered', 'Live, nothing missed');
@@ -106,6 +109,7 @@ export class Dashboard {
 
   async #subscribeAll() {
     clearTimeout(this.#again);
+    this.#isSubscribed = false;
     this.#leaving.clear();
     const { symbols } = this.#watchlist;
     const answers = await Promise.all([
@@ -115,6 +119,7 @@ export class Dashboard {
     ]);
     if (!this.#client.connected) return; // Then the next connection subscribes.
     const refused = answers.find(({ ok }) => !ok);
+    this.#isSubscribed = !refused;
     if (refused) this.#subscribeLater(refused.error);
     for (const { value, code } of answers.flatMap(({ rejected = [] }) => rejected)) {
       this.#watchlist.note(value, 'refused');
