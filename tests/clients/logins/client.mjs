@@ -110,6 +110,15 @@ check("a late listener gets the presence", async (defer) => {
   await waitForEqual(() => second[0], "presence:here");
 });
 
+check("a late listener gets the conflated value", async (defer) => {
+  const client = open(defer, "d");
+  const first = watch(client, "price", { id: "d" });
+  await first.next("ready");
+  await emit("price:d", 1);
+  await first.next(1);
+  await watch(client, "price", { id: "d" }).next(1, "ready");
+});
+
 check("overlapping subscriptions get their own events, and end separately", async (defer) => {
   const client = open(defer, "e");
   const both = watch(client, "live", { ids: ["e1", "e2"] });
