@@ -134,6 +134,17 @@ check("overlapping subscriptions get their own events, and end separately", asyn
   await one.next(2, 3);
 });
 
+check("an emit to two recoverable rooms reaches each subscription once", async (defer) => {
+  await emit(["chat:f1", "chat:f2"], 1);
+  const client = open(defer, "f");
+  const [first, second] = ["f1", "f2"].map((id) => watch(client, "chat", { id }, { all: true }));
+  await second.next(1, "ready");
+  await first.next(1, "ready");
+  await emit(["chat:f1", "chat:f2"], 2);
+  await first.next(2);
+  await second.next(2);
+});
+
 check("a recovery delivers missed events, and applies changes made offline", async (defer) => {
   const client = open(defer, "g");
   const [kept, dropped] = ["g1", "g2"].map((id) => watch(client, "plain", { id }));
