@@ -77,7 +77,9 @@ def _arguments() -> argparse.Namespace:
         "--only", action="append", choices=FAMILIES, help="this server only; may be given again"
     )
     parser.add_argument(
-        "--quick", action="store_true", help="a tenth of the load in `store`, `join` and `memory`"
+        "--quick",
+        action="store_true",
+        help="a tenth of the load in `store`, `join`, `memory` and `catch-up`",
     )
     parser.add_argument(
         "--row", action="append", choices=memory.ROWS, help="this row of `memory` only; repeatable"

@@ -51,6 +51,12 @@ def memory_kib(pid: int, field: str) -> int:
     raise ValueError(f"process {pid} has no {field}")
 
 
+def reset_peak_kib(pid: int) -> int:
+    """Lowers `VmHWM` to the resident size, and returns that size."""
+    Path(f"/proc/{pid}/clear_refs").write_text("5")
+    return memory_kib(pid, "VmHWM")
+
+
 def disk_bytes(folder: Path) -> int:
     """What all files below a folder take on the disk, be they full of holes or longer than used."""
     found = 0

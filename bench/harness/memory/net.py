@@ -75,10 +75,15 @@ async def connect_client(address: str, tls: ssl.SSLContext | None = None) -> Con
     return Connection(address, *streams)
 
 
+async def connect_loopback(address: str) -> Connection:
+    """Opens a connection with the kernel's default buffers."""
+    host, port = address.split(":")
+    return Connection(address, *await asyncio.open_connection(host, port))
+
+
 async def fetch(
     address: str, method: str, path: str, headers: Mapping[str, str], body: bytes = b""
 ) -> Response:
     """Sends one request on a new connection."""
-    host, port = address.split(":")
-    with closing(Connection(address, *await asyncio.open_connection(host, port))) as connection:
+    with closing(await connect_loopback(address)) as connection:
         return await connection.request(method, path, headers, body)

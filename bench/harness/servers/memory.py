@@ -72,8 +72,7 @@ class MemoryNode(ClusterNode):
 
     def reset_peak(self) -> int:
         """Lowers the peak to the current resident size, and returns it."""
-        Path(f"/proc/{self.pid}/clear_refs").write_text("5")
-        return self.peak_bytes()
+        return machine.reset_peak_kib(self.pid) * 1024
 
     def series(self, name: str) -> dict[str, float]:
         """Returns a metric's values by their labels."""

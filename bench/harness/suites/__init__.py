@@ -7,6 +7,7 @@ from ..session import Session
 from . import (
     adapter,
     bars,
+    catch_up,
     cluster,
     compression,
     connect,
@@ -45,6 +46,7 @@ SUITES = {
     "fanout": Suite("one room, by pace", fanout.suite),
     "tls": Suite("one room over TLS, beside Bun", tls.suite),
     "presence": Suite("2,000 users join a presence room, batched and not", presence.suite),
+    "catch-up": Suite("1,000 clients catch up on the same 1,000 events", catch_up.suite),
     "quotes": Suite("many rooms, with conflation and without", quotes.suite),
     "users": Suite("emits to single users through the stream of the API", users.suite),
     "connect": Suite("authenticated connects, in turn and all at once", connect.suite),
