@@ -1,0 +1,75 @@
+// Starts an example: its nodes, their load balancers, and a web server with its backend and page.
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { fileURLToPath } from "node:url";
+import { Emitter } from "@tidings/emitter";
+import { build } from "esbuild";
+import express from "express";
+import { startBalancer } from "./balancer.mjs";
+import { demoLogin } from "./login.mjs";
+import { isRunning, startNodes } from "./nodes.mjs";
+
+/**
+ * What an example's backend receives.
+ * @typedef {object} Context
+ * @property {express.Router} api Routes under /api. `response.locals.user` is the caller.
+ * @property {Emitter} tidings
+ * @property {() => boolean} killNode Kills the node with the most clients, unless one is dead.
+ */
+
+const EXAMPLES = ["chat", "notifications", "answer", "dashboard"];
+
+/** @param {string} relative @returns {string} */
+const pathOf = (relative) => fileURLToPath(new URL(relative, import.meta.url));
+
+/** @param {string} name @returns {Promise<string>} The page's URL. */
+async function startExample(name) {
+  const { start, NODE_COUNT = 1 } = await import(`../${name}/backend.mjs`);
+  const app = express();
+  const server = app.listen(Number(process.env.PORT ?? 3000), "127.0.0.1");
+  await once(server, "listening");
+  const { port } = server.address();
+  const url = `http://127.0.0.1:${port}`;
+
+  const [key, secret] = [randomUUID(), randomUUID()];
+  const nodes = await startNodes(NODE_COUNT, {
+    TIDINGS_CONFIG: pathOf(`../${name}/tidings.toml`),
+    TIDINGS_API_KEY: key,
+    TIDINGS_AUTH__JWT__SECRET: secret,
+    TIDINGS_HTTP__ORIGINS: `${url},http://localhost:${port}`,
+  });
+  const publicBalancer = await startBalancer(nodes, "public");
+  const privateBalancer = await startBalancer(nodes, "private");
+
+  const api = express.Router();
+  start({
+    api,
+    tidings: new Emitter({ url: privateBalancer.url, key }),
+    killNode: () => nodes.every(isRunning) && publicBalancer.busiestNode().child.kill("SIGKILL"),
+  });
+
+  const { outputFiles } = await build({
+    entryPoints: [pathOf(`../${name}/page/main.js`)],
+    define: { "import.meta.env.GATEWAY": JSON.stringify(publicBalancer.url) },
+    bundle: true,
+    format: "esm",
+    write: false,
+  });
+  app.get("/main.js", (_, response) => response.type("js").send(outputFiles[0].text));
+  app.use("/api", express.json(), demoLogin(secret), api);
+  app.use(express.static(pathOf(`../${name}/page`)), express.static(pathOf("page")));
+  return url;
+}
+
+// Without a handler, a signal would skip the "exit" event, which stops the nodes.
+for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) process.on(signal, () => process.exit());
+
+try {
+  const name = process.argv[2];
+  if (!EXAMPLES.includes(name)) throw new Error(`choose one of ${EXAMPLES.join(", ")}`);
+  console.log(`Open ${await startExample(name)}/ (Ctrl+C stops the example)`);
+} catch (error) {
+  const hint = error.code === "EADDRINUSE" ? "; set PORT to a free port" : "";
+  console.error(`failed to start the example: ${error.message}${hint}`);
+  process.exit(1);
+}

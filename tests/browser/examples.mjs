@@ -1,0 +1,222 @@
+// The applications in docs/examples, each started by its command, in Chromium.
+// ONLY selects an example, and SCREENSHOTS is a directory for a picture of each.
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { cpSync, existsSync, mkdirSync, readFileSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
+import { basename, join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { build } from "esbuild";
+import { generate } from "../../docs/examples/answer/model.mjs";
+import { until } from "../clients/lib/check.mjs";
+import { openBrowser } from "./chromium.mjs";
+
+/** @typedef {import("playwright-core").Page} Page */
+/** @typedef {{ open: (path?: string) => Promise<Page>, stdin: import("node:stream").Writable }} Example */
+
+const TIMEOUT_MS = 60_000;
+const ROOT = fileURLToPath(new URL("../..", import.meta.url));
+const COPY = join(process.env.TIDINGS_SUITE, "examples");
+
+// Pauses at each count of pieces from standard input, so that the answer cannot outrun a slow browser.
+const GATED_MODEL = `
+  import { createInterface } from "node:readline";
+  import { generate as original } from "./original-model.mjs";
+  const limits = createInterface(process.stdin)[Symbol.asyncIterator]();
+  export async function* generate() {
+    let [count, limit] = [0, 0];
+    for await (const piece of original(1)) {
+      if (count++ === limit) limit = Number((await limits.next()).value);
+      yield piece;
+    }
+  }`;
+
+/** Copies the examples, and provides their dependencies from this checkout instead of a registry. */
+async function install() {
+  const source = join(ROOT, "docs/examples");
+  cpSync(source, COPY, { recursive: true, filter: (path) => basename(path) !== "node_modules" });
+  mkdirSync(join(COPY, "node_modules"));
+  writeFileSync(join(COPY, "node_modules/.package-lock.json"), "{}");
+  const manifest = (directory) => JSON.parse(readFileSync(join(directory, "package.json"), "utf8"));
+  for (const [name, version] of Object.entries(manifest(source).dependencies)) {
+    const target = join(COPY, "node_modules", name);
+    if (version.startsWith("file:")) {
+      const entryPoints = [join(source, version.slice("file:".length), "src/index.ts")];
+      await build({ entryPoints, outdir: target, bundle: true, platform: "node", packages: "external" });
+      writeFileSync(join(target, "package.json"), '{ "main": "index.js" }');
+    } else {
+      symlinkSync(join(ROOT, "tests/node_modules", name), target);
+      assert.equal(manifest(target).version, version, `the examples pin the tested version of ${name}`);
+    }
+  }
+  renameSync(join(COPY, "answer/model.mjs"), join(COPY, "answer/original-model.mjs"));
+  writeFileSync(join(COPY, "answer/model.mjs"), GATED_MODEL);
+}
+
+/** @param {Page} page @param {string} selector @param {...string} texts The text of each match. */
+async function waitForTexts(page, selector, ...texts) {
+  const matches = ([selector, expected]) =>
+    JSON.stringify([...document.querySelectorAll(selector)].map((found) => found.textContent)) === expected;
+  try {
+    await page.waitForFunction(matches, [selector, JSON.stringify(texts)], { polling: 50 });
+  } catch (error) {
+    assert.deepEqual(await page.locator(selector).allTextContents(), texts);
+    throw error;
+  }
+}
+
+/** @param {Example} example */
+async function chat({ open }) {
+  const send = async (page, text) => {
+    await page.fill("input", text);
+    await page.press("input", "Enter");
+  };
+  const ann = await open();
+  await send(ann, "Tea at <b>four</b>?");
+  await waitForTexts(ann, "li p", "Tea at <b>four</b>?");
+  const bob = await open("/?user=bob");
+  for (const page of [ann, bob]) await waitForTexts(page, "#online", "ann, bob");
+  await until("ann sees bob typing", async () => {
+    await bob.press("input", "a");
+    return (await ann.textContent("#typing")).includes("bob is typing");
+  }, TIMEOUT_MS);
+  await send(bob, "I'll bring scones.");
+  await ann.reload();
+  for (const page of [ann, bob]) {
+    await waitForTexts(page, "li b, li p", "ann", "Tea at <b>four</b>?", "bob", "I'll bring scones.");
+  }
+  await until("the form is reset", async () => (await bob.inputValue("input")) === "", TIMEOUT_MS);
+  await send(bob, " ");
+  await waitForTexts(bob, "[role=alert]", "A message has 1 to 500 characters.");
+  await bob.close();
+  await waitForTexts(ann, "#online", "ann");
+}
+
+/** @param {Example} example */
+async function notifications({ open }) {
+  const [closed, bob] = [await open(), await open("/?user=bob")];
+  await Promise.all([closed.waitForResponse("**/exports"), closed.click("#export")]);
+  await closed.close();
+  await bob.click("#export");
+  // Reports finish in order, so ann's has been sent by now, and not to bob.
+  await waitForTexts(bob, "li p", "Report 2 is ready.");
+  const [first, second] = [await open(), await open()];
+  for (const tab of [first, second]) await waitForTexts(tab, "#unread, li p", "1", "Report 1 is ready.");
+  await first.click("#read");
+  await waitForTexts(second, "#unread", "0");
+  await first.reload();
+  await waitForTexts(first, "#unread, li p", "0", "Report 1 is ready.");
+  await waitForTexts(bob, "#unread", "1");
+}
+
+/** @param {Example} example */
+async function answer({ open, stdin }) {
+  const first = await open();
+  /** Lets the answer continue up to `limit` pieces, and returns once the first tab has `count`. */
+  const stream = (count, limit) => {
+    stdin.write(`${limit}\n`);
+    const hasPieces = (count) => document.querySelector("#answer")?.childNodes.length >= count;
+    return first.waitForFunction(hasPieces, count, { polling: 50 });
+  };
+  await first.click("#ask");
+  await first.waitForURL(/id=/);
+  await stream(200, 600);
+  await first.reload();
+  await stream(601, 1100);
+  const second = await open(first.url());
+  const otherAnswer = await open("/?id=other");
+
+  const tabs = [first, second];
+  let reconnects = 0;
+  for (const tab of tabs) tab.on("websocket", () => reconnects++);
+  await stream(1101, 1200);
+  await waitForTexts(second, "#progress", "1200 pieces…");
+  await waitForTexts(otherAnswer, "#answer", "");
+  await otherAnswer.close();
+
+  await stream(1201, 1800);
+  await first.dispatchEvent("#kill", "click");
+  await until("a tab has lost its node", () => reconnects > 0, TIMEOUT_MS);
+  tabs.push(await open(first.url()));
+  stdin.write("2000\n");
+
+  const pieces = [];
+  for await (const piece of generate(0)) pieces.push(piece);
+  assert.equal(new Set(pieces).size, 2000);
+  for (const tab of tabs) {
+    await waitForTexts(tab, "#progress", "2000 pieces, done");
+    assert.equal(await tab.textContent("#answer"), pieces.join(""));
+  }
+}
+
+/** @param {Example} example */
+async function dashboard({ open }) {
+  const first = await open();
+  await waitForTexts(first, "#orders, #revenue", "0", "0");
+  await first.click("#sale");
+  await waitForTexts(first, "#orders, #revenue", "1,000", "25,000");
+  await first.waitForSelector("#load > :nth-child(3)");
+  const second = await open();
+  await waitForTexts(second, "#orders, #revenue", "1,000", "25,000");
+  const showSameChart = async () => {
+    const [early, late] = await Promise.all([first, second].map((page) => page.innerHTML("#load")));
+    return early === late;
+  };
+  // Live samples alone would take 20 s to make the charts equal.
+  await until("the late page has the earlier samples", showSameChart, 15_000);
+}
+
+/**
+ * Starts the example that `scenario` is named after, runs the scenario, and stops the example.
+ * @param {import("playwright-core").BrowserContext} context
+ * @param {(example: Example) => Promise<void>} scenario
+ */
+async function test(context, scenario) {
+  const env = { ...process.env, PORT: "0", TMPDIR: process.env.TIDINGS_SUITE };
+  // SIGTERM lets the example stop its nodes. `sh` is needed where the copy is on a noexec mount.
+  const child = spawn("setpriv", ["--pdeathsig", "TERM", "sh", join(COPY, "run"), scenario.name], { env });
+  const closed = once(child, "close");
+  let log = "";
+  for (const output of [child.stdout, child.stderr]) output.on("data", (chunk) => (log += chunk));
+  const [pages, errors] = [[], []];
+  try {
+    const url = await until("the example prints its URL", () => {
+      assert.equal(child.exitCode, null);
+      return log.match(/^Open (\S+) /m)?.[1];
+    }, TIMEOUT_MS);
+    const open = async (path = "/") => {
+      const page = await context.newPage();
+      pages.push(page.on("pageerror", (error) => errors.push(error)));
+      await page.goto(new URL(path, url).href);
+      await waitForTexts(page, "[role=status]", "live");
+      return page;
+    };
+    await scenario({ open, stdin: child.stdin });
+    assert.deepEqual(errors, []);
+    const remaining = pages.filter((page) => !page.isClosed());
+    for (const page of remaining) assert.equal(await page.textContent("[role=alert]"), "");
+    const { SCREENSHOTS } = process.env;
+    if (SCREENSHOTS) await remaining[0].screenshot({ path: join(SCREENSHOTS, `example-${scenario.name}.png`) });
+  } catch (error) {
+    console.error(log);
+    throw error;
+  } finally {
+    for (const page of pages) await page.close();
+    child.kill();
+    // The nodes share the example's output, so this also waits for their exit.
+    await closed;
+  }
+  for (const [, directory] of log.matchAll(/--data-dir (.+)/g)) assert.ok(!existsSync(directory));
+  console.log(`ok      ${scenario.name}`);
+}
+
+await install();
+const { context, closeBrowser } = await openBrowser();
+context.setDefaultTimeout(TIMEOUT_MS);
+try {
+  for (const scenario of [chat, notifications, answer, dashboard]) {
+    if (scenario.name.includes(process.env.ONLY ?? "")) await test(context, scenario);
+  }
+} finally {
+  await closeBrowser();
+}
