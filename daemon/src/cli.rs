@@ -12,6 +12,7 @@
 //! | `doctor` | diagnostics |
 //! | `health` | health check of the local node |
 //! | `reload` | configuration reload |
+//! | `tail` | live activity of the cluster |
 //! | `token` | explains why a JWT is rejected |
 //! | `generate` | man pages and shell completions |
 //! | `service` | runs root's commands as the systemd service |
@@ -44,6 +45,7 @@ mod output;
 mod password;
 mod reload;
 mod service;
+mod tail;
 mod token;
 
 use args::{Cli, Command};
@@ -122,6 +124,7 @@ fn run_command(command: Command) -> Result<ExitCode, CliError> {
         Command::Restore(command) => print_output(&backup::restore_backup(&command)?),
         Command::Cluster(command) => print_output(&cluster::run(command)?),
         Command::Health(target) => print_output(&health::run(&target)?),
+        Command::Tail(args) => tail::run(&args),
         Command::Reload(target) => print_output(&reload::run(&target)?),
         Command::Certificate(args::CertificateCommand::Renew(target)) => {
             let format_reply = |_: &Value| {

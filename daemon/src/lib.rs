@@ -9,8 +9,9 @@
 //! | `clock`, `random` | common | wall clock; cryptographic randomness |
 //! | `dial` | common | outgoing connections (Happy Eyeballs) |
 //! | `histogram`, `prometheus` | common | latency histograms; Prometheus text format |
-//! | `log_throttle`, `rejection_log` | common | rate-limited logging, also of rejected clients |
 //! | `reloadable`, `locks` | common | values swapped on reload; locks that ignore poisoning |
+//! | `tail` | common | records activity for `tidings tail` |
+//! | `log_throttle`, `rejection_log` | common | rate-limited logging, also of rejected clients |
 //! | `memory` | common | counters of the memory in use, by purpose |
 //! | `backoff` | common | delays and queues for services that are overloaded |
 //! | `expiring_map` | common | a map with a TTL and a limit in bytes, for caches |

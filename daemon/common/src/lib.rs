@@ -22,6 +22,7 @@ pub mod rejection_log;
 pub mod reloadable;
 pub mod secret;
 pub mod shell_syntax;
+pub mod tail;
 pub mod text_file;
 pub mod tls;
 pub mod utf8;

@@ -7,11 +7,12 @@
 //! Examples may contain addresses, users and origins, but never a token, cookie, payload or full
 //! URL.
 
-use std::net::IpAddr;
+use std::{cell::LazyCell, net::IpAddr};
 
 use crate::{
     clock::now_ms,
     log_throttle::{LogSummary, LogThrottle},
+    tail::{self, Kind, Line},
 };
 
 /// Declares the rejection causes, each with its log message and the relevant setting.
@@ -150,6 +151,23 @@ static THROTTLES_BY_CAUSE: [LogThrottle; CAUSES.len()] =
     [const { LogThrottle::new() }; CAUSES.len()];
 
 impl Cause {
+    /// Returns whether `tidings tail` needs a line for this cause. The others refuse nothing, or are
+    /// reported where the socket is known.
+    fn needs_tail_line(self) -> bool {
+        !matches!(
+            self,
+            Self::SlowReader
+                | Self::Backlog
+                | Self::EventRate
+                | Self::ClientEventRate
+                | Self::SubscriptionLimit
+                | Self::ForeignRoom
+                | Self::PartialSubscription
+                | Self::ConflictingClientIp
+                | Self::InvalidLoginExpiry
+        )
+    }
+
     fn log_summary(self, line: &LogSummary) {
         let (message, setting) = self.words();
         let (times, example) = (line.occurrence_count, line.example_message.as_str());
@@ -160,6 +178,17 @@ impl Cause {
 /// Counts a rejection and logs it, subject to throttling. `example` describes the client and is
 /// called only when needed.
 pub fn log_rejection(cause: Cause, example: impl FnOnce() -> String) {
+    let example = LazyCell::new(example);
+    // The client has no user yet, so it may be the one that a watcher waits for.
+    tail::record(
+        |filter| cause.needs_tail_line() && (filter.user.is_some() || filter.room.is_none()),
+        |_| {
+            let (message, setting) = cause.words();
+            Line::new(Kind::Refused)
+                .with_detail(format!("{}; {message}; setting: {setting}", *example))
+        },
+    );
+    let example = || String::clone(&example);
     if let Some(line) = THROTTLES_BY_CAUSE[cause as usize].record_occurrence(now_ms(), example) {
         cause.log_summary(&line);
     }

@@ -215,6 +215,16 @@ pub(crate) struct EncodedEvent {
     /// Created for the first recipient that uses permessage-deflate.
     compressed: OnceLock<Box<CompressedEvent>>,
     is_uncompressed: bool,
+    /// Present if `tidings tail` was running when the event was emitted.
+    pub(crate) trace: OnceLock<Box<EmitTrace>>,
+}
+
+/// The details with which shards report an emit's deliveries.
+#[derive(Debug)]
+pub(crate) struct EmitTrace {
+    /// The same on all nodes.
+    pub(crate) emit_id: String,
+    pub(crate) event_name: String,
 }
 
 impl EncodedEvent {
@@ -257,6 +267,7 @@ impl EncodedEvent {
             frame_template,
             frames_for_recovery_clients: None,
             compressed: OnceLock::new(),
+            trace: OnceLock::new(),
             is_uncompressed: options.is_uncompressed,
         }
     }

@@ -15,6 +15,7 @@ pub mod publish;
 pub mod query;
 mod shed;
 pub(crate) mod subscribers;
+mod tail;
 
 use std::{
     hash::RandomState,

@@ -25,6 +25,7 @@
 //! | `client_proxy` | proxies clients to the node that holds their connection |
 //! | `query` | cluster-wide queries and operator actions |
 //! | `admin_watchers` | the Admin UI across nodes |
+//! | `tail` | collects the lines of `tidings tail` |
 
 mod acks;
 mod admin_watchers;
@@ -44,6 +45,7 @@ mod revocation;
 mod rpc;
 mod server_directory;
 mod sessions;
+mod tail;
 mod transport_options;
 mod tunnel_header;
 

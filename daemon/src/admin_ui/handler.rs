@@ -137,6 +137,14 @@ impl ApplicationHandler for AdminUiHandler {
         }
     }
 
+    fn fits_channel(&self, namespace: &str, room: &str) -> bool {
+        self.inner_handler.fits_channel(namespace, room)
+    }
+
+    fn is_namespace_internal(&self, namespace: &str) -> bool {
+        self.is_admin_namespace(namespace)
+    }
+
     fn is_presence_enabled(&self, namespace: &str, room: &str) -> bool {
         !self.is_admin_namespace(namespace)
             && self.inner_handler.is_presence_enabled(namespace, room)

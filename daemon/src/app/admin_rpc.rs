@@ -26,6 +26,9 @@ pub(crate) const HEALTH_PATH: &str = "/admin/health";
 /// Route that returns the detailed health report.
 pub(crate) const DETAILED_HEALTH_PATH: &str = "/admin/health/detailed";
 
+/// Route that `tidings tail` polls.
+pub(crate) const TAIL_PATH: &str = "/admin/tail";
+
 /// Route that reloads the configuration.
 pub(crate) const RELOAD_PATH: &str = "/admin/reload";
 

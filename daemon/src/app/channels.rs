@@ -19,6 +19,7 @@
 //! | `hook_calls` | forwards events and authorization to hooks |
 //! | `pending` | subscriptions awaiting a hook's authorization |
 //! | `reply` | PURE: replies to clients |
+//! | `tail` | reports refusals to `tidings tail` |
 
 mod access;
 mod client_events;
@@ -33,6 +34,7 @@ mod reply;
 mod snapshot;
 mod stored;
 mod subscribe;
+mod tail;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -264,6 +266,10 @@ impl ApplicationHandler for ChannelHandler {
         Some(templates)
     }
 
+    fn fits_channel(&self, namespace: &str, room: &str) -> bool {
+        self.is_channel_room(namespace, room)
+    }
+
     fn is_presence_enabled(&self, namespace: &str, room: &str) -> bool {
         let channels = self.channels.load();
         let mut with_presence = channels
@@ -358,7 +364,11 @@ impl ApplicationHandler for ChannelHandler {
     }
 
     fn on_client_event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
-        match (self.dispatch_event(context, &event), event.ack_id) {
+        let outcome = self.dispatch_event(context, &event);
+        if let Err(EventError { code, message, .. }) = &outcome {
+            tail::report_refusal(&context.socket, &event.event.name, code, message);
+        }
+        match (outcome, event.ack_id) {
             (Ok(EventOutcome::Reply(reply)), Some(id)) => context.ack(id, reply),
             (Ok(_), _) => {}
             (Err(failure), Some(id)) => {

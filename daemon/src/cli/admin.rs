@@ -215,10 +215,19 @@ pub(super) fn send_request_to_running_node(
     method: &'static str,
     path: &str,
 ) -> Result<Value, AdminError> {
-    let node = TargetNode::resolve(target)?;
+    send_request(&TargetNode::resolve(target)?, method, path, None)
+}
+
+/// Sends a request to the admin socket of a running node.
+pub(super) fn send_request(
+    node: &TargetNode,
+    method: &'static str,
+    path: &str,
+    body: Option<Value>,
+) -> Result<Value, AdminError> {
     let result = block_on(async {
         let mut client = AdminSocketClient::connect(&node.admin_socket_path).await?;
-        Ok::<_, AdminError>(client.request_without_body(method, path).await?)
+        Ok::<_, AdminError>(client.request_json((method, path.to_owned(), body)).await?)
     });
     if let Err(AdminError::DaemonRequest(ClientError::DaemonNotRunning(_))) = result {
         // Invalid settings may have pointed to the wrong node, so report them first.

@@ -30,6 +30,7 @@ Clustering:
   tidings cluster slots                     show which nodes own the recoverable rooms
 
 Troubleshooting:
+  tidings tail --user alice                 watch a user's connects, subscriptions and events
   tidings doctor                            check the node, its host and its dependencies
   tidings token check < token.txt           explain why a client's JWT is rejected
 
@@ -78,6 +79,8 @@ pub(super) enum Command {
     Certificate(CertificateCommand),
     /// Diagnose the node and its host and suggest fixes; exits with an error if there is a problem
     Doctor(TargetNodeArgs),
+    /// Watch connects, subscriptions, refusals, recoveries and emits on all nodes, until Ctrl-C
+    Tail(TailArgs),
     /// Manage users who log in with a password
     #[command(subcommand)]
     User(AccountCommand),
@@ -141,6 +144,21 @@ pub(super) enum GenerateCommand {
         /// Shell to generate completions for
         shell: clap_complete::Shell,
     },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct TailArgs {
+    /// Show only this user's sockets and the events that they get, and refused connections
+    #[arg(long, value_name = "ID")]
+    pub(super) user: Option<String>,
+    /// Show only this room, given by its full name such as chat:general
+    #[arg(long, value_name = "NAME")]
+    pub(super) room: Option<String>,
+    /// Show the arguments of emits, with credentials masked
+    #[arg(long)]
+    pub(super) payloads: bool,
+    #[command(flatten)]
+    pub(super) target: TargetNodeArgs,
 }
 
 #[derive(Debug, Args)]

@@ -115,6 +115,7 @@ pub(super) async fn run_housekeeping(
             }
             _ = load.tick() => {
                 rejection_log::log_suppressed_rejections();
+                tidings_common::tail::expire_watches(std::time::Instant::now());
                 let connections = node.connection_count();
                 if let Some(cluster) = node.relay.cluster() {
                     cluster.set_client_count(connections);

@@ -8,13 +8,15 @@ use serde_json::{Value, json};
 
 use super::{
     health,
-    private::{JsonResponse, PrivateApi, cluster, slots, status::detailed_health_json as detailed},
+    private::{
+        JsonResponse, PrivateApi, cluster, slots, status::detailed_health_json as detailed, tail,
+    },
 };
 use crate::{
     app::admin_rpc::{
         AdminCall, BAD_SETTINGS_ERROR_CODE, CLUSTER_SLOTS_PATH, CLUSTER_STATUS_PATH,
         CallDecodeError, DETAILED_HEALTH_PATH, FORGET_NODE_PATH_PREFIX, HEALTH_PATH, RELOAD_PATH,
-        RENEW_CERTIFICATE_PATH, perform_admin_call,
+        RENEW_CERTIFICATE_PATH, TAIL_PATH, perform_admin_call,
     },
     clock::now_ms,
 };
@@ -42,6 +44,10 @@ pub(super) async fn handle_request(
             Ok(reloaded) => Ok(json!(reloaded)),
             Err(message) => Err((422, BAD_SETTINGS_ERROR_CODE, message)),
         },
+        ("POST", TAIL_PATH) => {
+            let result = tail::poll(api, None, body).await;
+            return result.unwrap_or_else(|error| error.to_json_response());
+        }
         ("POST", RENEW_CERTIFICATE_PATH) => request_certificate_renewal(api),
         ("POST", path) if path.starts_with(FORGET_NODE_PATH_PREFIX) => {
             let result =

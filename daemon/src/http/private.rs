@@ -22,6 +22,7 @@
 //! | `authorize`, `login` | authorization by API key or admin session; admin login |
 //! | `admin_page` | static files of the admin page |
 //! | `overview` | data for the admin page's dashboard |
+//! | `tail` | live activity, for admins only |
 //! | `status`, `certificate` | detailed health and metrics; those of TLS |
 //! | `memory`, `process` | status and metrics of the memory budget; `process_*` metrics |
 //! | `metrics` | PURE: tables of metric definitions |
@@ -66,6 +67,7 @@ pub(in crate::http) mod slots;
 mod socket_actions;
 pub(in crate::http) mod status;
 mod stream;
+pub(in crate::http) mod tail;
 mod traders;
 mod trading_routes;
 
@@ -289,6 +291,10 @@ async fn handle_authorized_request(
         )
         .await;
     }
+    if let (Operation::Tail, Principal::Admin(session)) = (route.operation, &principal) {
+        let response = tail::poll(&api, Some(&session.admin_name), &body).await;
+        return response.map(JsonResponse::into_http_response);
+    }
     if route.operation == Operation::Backup {
         return backup::stream_backup_response(&api).await;
     }
@@ -379,6 +385,7 @@ async fn dispatch_operation(
         Operation::AdminLogin
         | Operation::AdminLogout
         | Operation::AdminSession
+        | Operation::Tail
         | Operation::RenewAdminSession => {
             unreachable!("admin session routes are handled earlier")
         }

@@ -13,7 +13,7 @@ export function check(name, body, { when = true } = {}) {
 }
 
 /** Runs every declared check, prints the results and ends the process. */
-export async function runChecks() {
+export async function runChecks({ concurrency = CONCURRENT } = {}) {
   const only = process.env.ONLY;
   const queue = checks.filter(({ name }) => !only || name.includes(only));
   const failures = [];
@@ -30,7 +30,7 @@ export async function runChecks() {
       }
     }
   };
-  await Promise.all(Array.from({ length: CONCURRENT }, worker));
+  await Promise.all(Array.from({ length: concurrency }, worker));
   console.log(`${total - failures.length} passed, ${failures.length} failed`);
   // A run of nothing proves nothing.
   process.exit(failures.length || total === 0 ? 1 : 0);

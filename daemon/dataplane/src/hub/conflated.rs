@@ -27,6 +27,13 @@ impl Hub {
     ) {
         let (version, emit) = (value.version, self.encode_value(value));
         if self.room_index.latest_values.put(&emit, version) {
+            super::tail::trace(
+                plane,
+                &emit.encoded_event,
+                for_servers.namespace,
+                for_servers.event,
+                for_servers.emit_id,
+            );
             for_servers.send_to_subscribers(plane);
             self.room_index.enforce_last_value_limit(&emit);
             self.send_value_to_shards(emit).await;

@@ -18,7 +18,7 @@ const MAX_DEDUP_BYTES: usize = 64 << 20;
 
 /// Prefix of the dedup key of an emit that targets both recoverable and other rooms. Peers receive
 /// this key in place of the emit's id.
-const PARTLY_RECOVERABLE_KEY_PREFIX: &str = "part:";
+pub(super) const PARTLY_RECOVERABLE_KEY_PREFIX: &str = "part:";
 
 /// Returns an emit's dedup key, or `None` if it needs none, as most do. An emit is `mixed` if it
 /// targets both recoverable and other rooms; a `forwarded` emit has only the others.

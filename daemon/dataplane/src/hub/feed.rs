@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use super::{
     LocalNode, RoomTarget,
     subscribers::{DeliveredCopies, EmitPart, start_room_feed},
+    tail,
 };
 use crate::{
     cursor::{
@@ -137,6 +138,10 @@ async fn deliver_log_entry(
         for_servers.send_to_subscribers(node);
     }
     let body = EncodedEvent::recoverable(namespace, &logged.event);
+    if crate::tail::is_watched() {
+        let emit_id = tail::emit_id_of_entry(emit_id, name);
+        tail::trace(node, &body, namespace, &logged.event, emit_id);
+    }
     let delivery = DeliveryMode::Recoverable {
         offset,
         multi_room_emit_id,

@@ -22,7 +22,7 @@ use super::{
     namespace_events::NamespaceEvent,
     order::{EmitOrderTracker, PendingLogAppend},
     subscribers::EmitPart,
-    unique_room_names,
+    tail, unique_room_names,
 };
 use crate::{
     cursor::slot::LogOffset,
@@ -143,7 +143,9 @@ impl Hub {
             ),
             EmitSource::Peer { value_version } => (true, value_version),
         };
-        let namespace_id = self.validate_emit(plane, &request)?;
+        let namespace_id = self
+            .validate_emit(plane, &request)
+            .inspect_err(|error| tail::report_refused(&request, error))?;
         add_numeric_aliases_to_emit(plane, &mut request);
         let started_at = Instant::now();
         self.increment_accepted_emit_count(&request);
@@ -151,6 +153,7 @@ impl Hub {
             .idempotency_key
             .clone()
             .unwrap_or_else(ids::new_emit_id);
+        tail::report_accepted(plane, namespace_id, &request, &emit_id);
         let RoomsByDeliveryClass {
             live_rooms,
             conflated_rooms,
@@ -255,6 +258,13 @@ impl Hub {
             reserved_rooms::remove_markers(&mut excluded_rooms);
             let encoded_event =
                 EncodedEvent::with_options(&request.namespace, &request.event, options);
+            tail::trace(
+                plane,
+                &encoded_event,
+                &request.namespace,
+                &request.event,
+                &emit_id,
+            );
             let emit = EncodedEmit {
                 namespace_id,
                 rooms: live_rooms,
@@ -317,7 +327,9 @@ impl Hub {
         request: EmitRequest,
         timeout: Duration,
     ) -> Result<PendingAcks, EmitError> {
-        let namespace_id = self.validate_emit(plane, &request)?;
+        let namespace_id = self
+            .validate_emit(plane, &request)
+            .inspect_err(|error| tail::report_refused(&request, error))?;
         self.increment_accepted_emit_count(&request);
         let deadline = Instant::now() + timeout;
         let packet_id = self.ack_id_generator.next_id();
@@ -348,6 +360,15 @@ impl Hub {
                 report_tx: sender,
             })),
         };
+        let emit_id = request.idempotency_key.as_deref().unwrap_or_default();
+        tail::report_accepted(plane, namespace_id, &request, emit_id);
+        tail::trace(
+            plane,
+            &emit.encoded_event,
+            &request.namespace,
+            &request.event,
+            emit_id,
+        );
         let delivering_shard_count = server_count + self.send_to_shards(mask, Arc::new(emit)).await;
         Ok(PendingAcks {
             report_rx,

@@ -66,6 +66,12 @@ impl ClusterRelay {
         skip_nodes: &[String],
     ) -> Result<PendingClusterAcks, EmitError> {
         add_numeric_aliases_to_emit(local, &mut request);
+        if crate::tail::is_watched() {
+            // The id links the reports of all nodes.
+            request
+                .idempotency_key
+                .get_or_insert_with(crate::ids::new_emit_id);
+        }
         let hub = &local.hub;
         let after = hub.wait_for_earlier_emits(local, order, &request).await;
         let mut local_acks = vec![

@@ -26,6 +26,7 @@ use crate::{
     peers::{NamespacedRoom, server_directory::ServerList},
     room_index::PresenceChangePage,
     shard::target::{SocketAction, SocketSelector},
+    tail,
 };
 
 /// Timeout for all requests except acknowledgement collection.
@@ -93,6 +94,8 @@ pub(super) enum PeerRequest {
     /// Tells connected Admin UIs to reload their state.
     #[serde(rename = "LookAgain")]
     RefreshAdminView,
+    /// Starts or extends a watch of `tidings tail`, and returns its lines.
+    PollTail { watch: String, filter: tail::Filter },
     /// An event for the peer's handler.
     ServerEvent {
         event: String,
@@ -218,6 +221,9 @@ impl ClusterRelay {
                 Some(sockets) => encode_json(&sockets),
                 None => Bytes::new(),
             },
+            PeerRequest::PollTail { watch, filter } => {
+                encode_json(&tail::poll(&watch, &filter, local.node_name()))
+            }
             PeerRequest::RefreshAdminView => {
                 self.refresh_local_admin_view().await;
                 encode_json(&())

@@ -1,8 +1,10 @@
-//! Reports a shard's activity to the Admin UI.
+//! Reports a shard's activity to the Admin UI and to `tidings tail`.
 //!
-//! Without an admin, each report is a single field check. With one, it is a non-blocking push to a
+//! Without an admin, each report only checks two flags. With one, it is a non-blocking push to a
 //! bounded queue. Reports are rate-limited: excess events are dropped and counted, and a dropped
 //! socket or room change makes the Admin UI reload its state.
+
+pub(super) mod tail;
 
 use std::{sync::Arc, time::Instant};
 
@@ -20,6 +22,7 @@ use crate::{
         keys::SocketIndex,
         sockets::{Socket, SocketTable},
     },
+    tail::{Kind, is_watched},
 };
 
 /// Maximum client events, inbound and outbound, that a shard reports per second.
@@ -84,32 +87,36 @@ impl AdminReporter {
         self.dropped_event_count
     }
 
-    /// Reports a new socket. Calls `describe` only if an Admin UI is connected.
+    /// Reports a new socket. Calls `describe` only if somebody watches.
     pub(crate) fn report_connected(&mut self, describe: impl FnOnce() -> Option<AdminSocketView>) {
-        if self.active_session.is_some()
+        if (self.active_session.is_some() || is_watched())
             && let Some(view) = describe()
         {
+            tail::report_connected(&view);
             self.queue_state_change(AdminEventKind::SocketConnected(Box::new(view)));
         }
     }
 
-    /// Reports a disconnect. Calls `rooms` only if an Admin UI is connected.
+    /// Reports a disconnect. Calls `rooms` only if somebody watches.
     pub(crate) fn report_disconnected(
         &mut self,
         socket: &Socket,
         reason: Reason,
         rooms: impl FnOnce() -> Vec<Arc<str>>,
     ) {
-        if self.active_session.is_some() {
+        if self.active_session.is_some() || is_watched() {
+            let rooms = rooms();
+            tail::report_socket(Kind::Disconnect, socket, &rooms, Some(reason.name()));
             self.queue_state_change(AdminEventKind::SocketDisconnected(
                 namespaced_socket_id(socket),
-                rooms(),
+                rooms,
                 reason,
             ));
         }
     }
 
     pub(crate) fn report_room_joined(&mut self, socket: &Socket, room: &Arc<str>) {
+        tail::report_socket(Kind::Join, socket, &[room], None);
         if self.active_session.is_some() {
             self.queue_state_change(AdminEventKind::RoomJoined(
                 namespaced_socket_id(socket),
@@ -119,6 +126,7 @@ impl AdminReporter {
     }
 
     pub(crate) fn report_room_left(&mut self, socket: &Socket, room: &str) {
+        tail::report_socket(Kind::Leave, socket, &[room], None);
         if self.active_session.is_some() {
             self.queue_state_change(AdminEventKind::RoomLeft(
                 namespaced_socket_id(socket),
@@ -146,6 +154,7 @@ impl AdminReporter {
 
     /// Reports an event received from a client.
     pub(crate) fn report_received_event(&mut self, socket: &Socket, data: &str) {
+        tail::report_received(socket, data);
         if self.take_event_budget(socket.namespace, 1) > 0 {
             self.queue_client_event(AdminEventKind::EventReceived(
                 namespaced_socket_id(socket),
@@ -173,6 +182,11 @@ impl AdminReporter {
         sockets: &SocketTable,
         room_index: &RoomIndex,
     ) {
+        if is_watched() {
+            for emit in emits {
+                tail::report_delivered(emit, targets, sockets);
+            }
+        }
         if self.active_session.is_none() || targets.is_empty() {
             return;
         }

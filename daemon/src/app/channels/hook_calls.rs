@@ -94,6 +94,7 @@ impl ChannelHandler {
             rooms: Vec::new(),
             expects_ack: ack.is_some(),
         };
+        let event_name = request.event_name.clone();
         let reply = move |response: HookResult| {
             let response = match response {
                 Ok(HookResponse {
@@ -106,7 +107,7 @@ impl ChannelHandler {
             match (response, ack) {
                 (Ok(args), Some(id)) => vec![send_ack_effect(id, args)],
                 (Ok(_), None) => Vec::new(),
-                (Err(failure), ack) => vec![report_error_effect(&failure, ack)],
+                (Err(failure), ack) => report_error_effects(&event_name, &failure, ack),
             }
         };
         hook.enqueue_event(context, request, reply)
@@ -206,16 +207,19 @@ impl ChannelHandler {
             });
             send_subscription_reply(context, &channel_name, outcome, reply_mode);
         };
+        let event_name = request.event_name.clone();
         let reply = move |response: HookResult| match response.map(|response| response.rejection) {
             Ok(None) => vec![Effect::RunCallback(Box::new(on_allowed))],
-            Ok(Some(refused)) => vec![report_error_effect(
+            Ok(Some(refused)) => report_error_effects(
+                &event_name,
                 &hook_rejection_error(refused),
                 reply_mode.ack_id(),
-            )],
-            Err(error) => vec![report_error_effect(
+            ),
+            Err(error) => report_error_effects(
+                &event_name,
                 &hook_unavailable_error(&error),
                 reply_mode.ack_id(),
-            )],
+            ),
         };
         hook.enqueue_event(context, request, reply)
             .map_err(hook_queue_full_error)?;
@@ -246,11 +250,17 @@ fn send_ack_effect(id: u64, args: Vec<Box<RawValue>>) -> Effect {
 
 /// Reports a failed event to the client: in its acknowledgement if it requested one, else as an
 /// event.
-pub(super) fn report_error_effect(failure: &EventError, ack: Option<u64>) -> Effect {
-    match ack {
+pub(super) fn report_error_effects(
+    event: &str,
+    failure: &EventError,
+    ack: Option<u64>,
+) -> Vec<Effect> {
+    let reply = match ack {
         Some(id) => send_ack_effect(id, vec![error_reply(failure)]),
         None => Effect::EmitToSocket(error_event(failure)),
-    }
+    };
+    let report = super::tail::refusal_effect(event, failure);
+    report.into_iter().chain([reply]).collect()
 }
 
 fn hook_rejection_error(refused: HookRejection) -> EventError {

@@ -5,7 +5,7 @@ use serde_json::{json, value::RawValue};
 
 use super::{
     ChannelHandler,
-    hook_calls::report_error_effect,
+    hook_calls::report_error_effects,
     params::EventError,
     reply::to_raw_json,
     subscribe::{EventOutcome, socket_user_id},
@@ -70,7 +70,7 @@ impl ChannelHandler {
                 }
                 Err(_) => EventError::new("unavailable", AuthError::Unavailable.to_string()),
             };
-            vec![report_error_effect(&error, ack)]
+            report_error_effects(REFRESH_EVENT_NAME, &error, ack)
         })));
         Ok(EventOutcome::Deferred)
     }

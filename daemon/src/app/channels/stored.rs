@@ -112,6 +112,9 @@ pub(super) fn send_subscription_reply(
     outcome: Result<EventOutcome, EventError>,
     reply_mode: ReplyMode,
 ) {
+    if let Err(EventError { code, message, .. }) = &outcome {
+        super::tail::report_refusal(&context.socket, &format!("subscribe:{name}"), code, message);
+    }
     let reply = match (&outcome, reply_mode) {
         (Ok(EventOutcome::Deferred), _) | (Ok(_), ReplyMode::ErrorsOnly) => return,
         (Err(failure), ReplyMode::ErrorsOnly) => return context.emit(error_event(failure)),

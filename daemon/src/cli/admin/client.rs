@@ -129,7 +129,8 @@ impl AdminSocketClient {
         }
     }
 
-    async fn request_json(
+    /// Sends a request and returns the response.
+    pub(super) async fn request_json(
         &mut self,
         (method, path, body): HttpRequestParts,
     ) -> Result<Value, ClientError> {

@@ -39,6 +39,7 @@ const EMBEDDED_FILES: &[EmbeddedFile] = files! {
     "/admin/overview.js" => SCRIPT_CONTENT_TYPE, "overview.js";
     "/admin/rooms.js" => SCRIPT_CONTENT_TYPE, "rooms.js";
     "/admin/sockets.js" => SCRIPT_CONTENT_TYPE, "sockets.js";
+    "/admin/tail.js" => SCRIPT_CONTENT_TYPE, "tail.js";
     "/admin/users.js" => SCRIPT_CONTENT_TYPE, "users.js";
 };
 

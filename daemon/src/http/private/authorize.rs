@@ -48,6 +48,11 @@ pub(super) async fn authorize_request(
     peer: CallerConnection,
 ) -> Result<Principal, ApiError> {
     let Some(scope) = route.required_scope else {
+        if route.allows_admin_session {
+            let token = admin_session_token(api, &head.headers, peer);
+            let token = token.ok_or_else(ApiError::not_logged_in)?;
+            return verify_admin_session(api, head, &token).map(Principal::Admin);
+        }
         return Ok(Principal::ApiClient);
     };
     let cookie = admin_session_token(api, &head.headers, peer);

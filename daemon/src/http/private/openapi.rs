@@ -71,7 +71,8 @@ fn build_operation_object(route: &Route) -> Value {
         json!({ "required": !route.is_body_optional, "content": { media: { "schema": expand_schema_shorthand(body) } } })
     });
     let security = match (route.required_scope, route.allows_admin_session) {
-        (None, _) => json!([]),
+        (None, false) => json!([]),
+        (None, true) => json!([{ "adminCookie": [], "adminProof": [] }]),
         (_, true) => json!([{ "key": [] }, { "adminCookie": [], "adminProof": [] }]),
         _ => json!([{ "key": [] }]),
     };

@@ -58,6 +58,7 @@ pub(super) enum Operation {
     AdminLogout,
     AdminSession,
     RenewAdminSession,
+    Tail,
 }
 
 impl Operation {
@@ -99,7 +100,8 @@ pub(super) struct Route {
     #[serde(rename = "scope")]
     pub(super) required_scope: Option<Scope>,
     /// Whether an admin session may be used instead of an API key. Routes that return secrets,
-    /// alter the node itself or act on behalf of users always need a key.
+    /// alter the node itself or act on behalf of users always need a key. Without a scope, only
+    /// an admin session is accepted.
     #[serde(default)]
     #[serde(rename = "page")]
     pub(super) allows_admin_session: bool,

@@ -12,7 +12,7 @@ use crate::{
     clock::now_ms,
     event::{EncodedEvent, Event},
     login::LossReason,
-    shard::{keys::SocketKey, rooms::BarrierAction},
+    shard::{admin::tail, keys::SocketKey, rooms::BarrierAction},
 };
 
 const ROOMS_LOST_EVENT_NAME: &str = "rooms:lost";
@@ -45,6 +45,7 @@ impl ShardState {
         let Some(socket) = self.sockets.get_mut(key).filter(|_| !rooms.is_empty()) else {
             return;
         };
+        tail::report_evicted(socket, &rooms, reason);
         let handler = self.data_plane.client_handler.clone();
         let mut reported = rooms.clone();
         reported.retain(|room| handler.reports_room_loss(&socket.namespace_name, room));

@@ -9,6 +9,7 @@ import { OrdersView } from './orders.js';
 import { OverviewView } from './overview.js';
 import { RoomsView } from './rooms.js';
 import { SocketsView } from './sockets.js';
+import { TailView } from './tail.js';
 import { UsersView } from './users.js';
 
 const EVERY_MS = 2_000;
@@ -107,6 +108,7 @@ function route(focus) {
     users: () => new UsersView(rest[0], go),
     rooms: () => new RoomsView(rest[0], rest[1], go),
     sockets: () => new SocketsView(rest[0], go),
+    tail: () => new TailView(),
     orders: () => new OrdersView(),
   }[name];
   view = made ? made() : new OverviewView();

@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use crate::{
     protocol::{reason::Reason, socket},
     shard::{
+        admin::tail,
         keys::{ConnectionKey, SocketKey},
         metrics::ConnectOutcome,
         sockets::ConnectPhase,
@@ -70,14 +71,15 @@ impl ShardState {
         let connection = socket.connection_key;
         let error_frame = socket::encode_connect_error(&socket.namespace_name, message, data);
         self.send_frames(connection, &[error_frame], DropPolicy::Never);
-        self.remove_rejected_socket(key);
+        self.remove_rejected_socket(key, message);
     }
 
     /// Removes a socket after its CONNECT_ERROR was queued.
-    pub(in crate::shard) fn remove_rejected_socket(&mut self, key: SocketKey) {
+    pub(in crate::shard) fn remove_rejected_socket(&mut self, key: SocketKey, cause: &str) {
         let Some(connection) = self.sockets.get(key).map(|socket| socket.connection_key) else {
             return;
         };
+        tail::report_not_admitted(&self.sockets[key.index], cause);
         self.metrics.record_connect_outcome(ConnectOutcome::Refused);
         self.tear_down_socket(key.index, Reason::ServerDisconnect);
         self.schedule_close_after_rejection(connection);
@@ -103,6 +105,7 @@ impl ShardState {
             return;
         };
         let connection = socket.connection_key;
+        tail::report_not_admitted(socket, "it is unavailable; the client will retry");
         self.close_connection(connection, Reason::Unavailable);
     }
 }

@@ -101,7 +101,7 @@ impl ShardState {
             }
             PacketKind::ConnectError => {
                 self.send_frames(key, &[text], DropPolicy::Never);
-                return self.remove_rejected_socket(socket);
+                return self.remove_rejected_socket(socket, "the linked server refused");
             }
             PacketKind::Disconnect => {
                 let socket = &mut self.sockets[index];
