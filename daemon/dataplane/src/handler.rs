@@ -52,6 +52,16 @@ pub trait ApplicationHandler: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether a room's name fits a channel. Used only for diagnostics.
+    fn fits_channel(&self, _namespace: &str, _room: &str) -> bool {
+        true
+    }
+
+    /// Returns whether a namespace serves operators, so that diagnostics leave out its emits.
+    fn is_namespace_internal(&self, _namespace: &str) -> bool {
+        false
+    }
+
     /// Returns whether a room's members are notified when users join and leave.
     fn is_presence_enabled(&self, _namespace: &str, _room: &str) -> bool {
         false

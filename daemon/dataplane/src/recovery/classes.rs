@@ -88,7 +88,7 @@ impl RecoveryService {
             RecoveryStartMode::ResumeFromRecord(returning)
                 if has_changed_room(&returning, handler, peers, self.dropped_patterns.get()) =>
             {
-                self.metrics.record(AttemptResult::ClassChanged);
+                self.metrics.record(&returning, AttemptResult::ClassChanged);
                 self.release_taken_over_record(&returning, false).await;
                 self.start_new_recovery_record(returning.client_reported_offset)
             }

@@ -1,6 +1,9 @@
-//! Counts clients' attempts to recover, by outcome and reason.
+//! Counts clients' attempts to recover, by outcome and reason, and reports them to `tidings tail`.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use super::socket_state::ReturningClient;
+use crate::tail::{self, Kind, Line};
 
 /// How an attempt to recover ended. `docs/operations.md` explains each case.
 #[derive(Clone, Copy, Debug)]
@@ -41,8 +44,30 @@ const LABELS: [(AttemptResult, [&str; 2]); 11] = [
 pub struct RecoveryMetrics([AtomicU64; LABELS.len()]);
 
 impl RecoveryMetrics {
-    pub(super) fn record(&self, result: AttemptResult) {
+    /// Records an attempt that ended before the client's record was found.
+    pub(super) fn record_for_user(&self, user: Option<&str>, result: AttemptResult) {
+        self.record_attempt(user, &[], result);
+    }
+
+    /// Records an attempt of a client that has a record.
+    pub(super) fn record(&self, client: &ReturningClient, result: AttemptResult) {
+        let user = client.identity_if_recovery_fails.user.as_deref();
+        self.record_attempt(user, &client.rooms, result);
+    }
+
+    fn record_attempt(&self, user: Option<&str>, rooms: &[String], result: AttemptResult) {
         self.0[result as usize].fetch_add(1, Relaxed);
+        tail::record(
+            |filter| filter.allows_user(user) && filter.allows_rooms(rooms),
+            |_| Line {
+                user: user.map(str::to_owned),
+                detail: Some(match LABELS[result as usize].1 {
+                    [outcome, "none"] => outcome.to_owned(),
+                    labels => labels.join(": "),
+                }),
+                ..Line::new(Kind::Recovery).with_rooms(rooms)
+            },
+        );
     }
 
     /// Returns each outcome and reason with its count.

@@ -31,12 +31,12 @@ impl RecoveryService {
         handler: &dyn ApplicationHandler,
     ) -> Result<RecoveryStartMode, ConnectError> {
         let Ok(removals) = self.find_removals(&returning).await else {
-            self.metrics.record(AttemptResult::Unavailable);
+            self.metrics.record(&returning, AttemptResult::Unavailable);
             self.release_taken_over_record(&returning, true).await;
             return Err(ConnectError::Transient(Reason::Unavailable));
         };
         if removals.iter().any(|removal| removal.room.is_none()) {
-            self.metrics.record(AttemptResult::Removed);
+            self.metrics.record(&returning, AttemptResult::Removed);
             self.release_taken_over_record(&returning, false).await;
             return Ok(self.start_new_recovery_record(returning.client_reported_offset));
         }

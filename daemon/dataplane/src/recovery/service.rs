@@ -235,15 +235,15 @@ impl RecoveryService {
         private_session_id: Arc<str>,
         client_reported_offset: Option<String>,
     ) -> Result<Option<ReturningClient>, ConnectError> {
+        let user = admission.user.as_deref();
         if !ids::is_private_session_id(&private_session_id)
             || self
                 .ended_private_session_ids()
                 .contains(&private_session_id)
         {
-            self.metrics.record(AttemptResult::NoRecord);
+            self.metrics.record_for_user(user, AttemptResult::NoRecord);
             return Ok(None);
         }
-        let user = admission.user.as_deref();
         let (slot, owner) = (
             recovery_record_slot(user, &private_session_id),
             self.new_record_owner(),
@@ -268,19 +268,22 @@ impl RecoveryService {
             Ok(taken) => taken,
             // The log will not recover soon, so admit the client without recovery.
             Err(HistoryError::SlotUnavailable) if self.event_log.rejects_writes() => {
-                self.metrics.record(AttemptResult::StorageFailed);
+                self.metrics
+                    .record_for_user(user, AttemptResult::StorageFailed);
                 return Ok(None);
             }
             Err(HistoryError::SlotUnavailable) => {
-                self.metrics.record(AttemptResult::Unavailable);
+                self.metrics
+                    .record_for_user(user, AttemptResult::Unavailable);
                 return Err(ConnectError::Transient(Reason::Unavailable));
             }
             Err(HistoryError::ShuttingDown) => {
-                self.metrics.record(AttemptResult::Unavailable);
+                self.metrics
+                    .record_for_user(user, AttemptResult::Unavailable);
                 return Err(ConnectError::Transient(Reason::ShuttingDown));
             }
             Err(_) => {
-                self.metrics.record(AttemptResult::NoRecord);
+                self.metrics.record_for_user(user, AttemptResult::NoRecord);
                 return Ok(None);
             }
         };
@@ -289,7 +292,7 @@ impl RecoveryService {
             saved.namespace == namespace && saved.user == user.unwrap_or_default()
         };
         let Some(saved) = saved.filter(is_theirs) else {
-            self.metrics.record(AttemptResult::OtherUser);
+            self.metrics.record_for_user(user, AttemptResult::OtherUser);
             // Release the record, because its rightful client may still reconnect.
             let slot_and_owner = (slot, owner);
             self.release_recovery_record(RecoveryRecordRelease {
@@ -399,7 +402,7 @@ impl RecoveryService {
             .await
             .is_ok_and(|it| it.is_empty())
         {
-            self.metrics.record(AttemptResult::Unavailable);
+            self.metrics.record(&returning, AttemptResult::Unavailable);
             return MissedEventsOutcome::TransientFailure(Reason::Unavailable);
         }
         let ReturningClient {
@@ -447,14 +450,15 @@ impl RecoveryService {
             }
         }
         let is_memory_short = reader.is_memory_short;
-        self.metrics.record(match outcome {
+        let result = match outcome {
             RecoveryOutcome::Recovered(_) => AttemptResult::Recovered,
             RecoveryOutcome::Unrecoverable if has_invalid_offset => AttemptResult::InvalidOffset,
             RecoveryOutcome::Unrecoverable if is_memory_short => AttemptResult::ReplayTooLarge,
             RecoveryOutcome::Unrecoverable => AttemptResult::HistoryIncomplete,
             RecoveryOutcome::RetryLater if is_memory_short => AttemptResult::MemoryShort,
             RecoveryOutcome::RetryLater => AttemptResult::Unavailable,
-        });
+        };
+        self.metrics.record(&returning, result);
         match outcome {
             RecoveryOutcome::Recovered(recovered) => {
                 let replay = build_missed_events_replay(

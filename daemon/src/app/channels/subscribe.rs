@@ -22,6 +22,7 @@ use super::{
     reply::{SubscribeReply, UnsubscribeReply, serialize_with_extra_field, to_raw_json},
     snapshot::SnapshotReplyField,
     stored::ReplyMode,
+    tail,
 };
 use crate::{
     clock::now_ms,
@@ -166,6 +167,10 @@ impl ChannelHandler {
             if joined_values.is_empty() {
                 return Err(EventError::new(first.code, first.message.clone()));
             }
+            let event = format!("subscribe:{channel_name}");
+            for rejected in &rejected_values {
+                tail::report_refusal(&context.socket, &event, rejected.code, &rejected.message);
+            }
             if ack.is_none() {
                 // The message would put the client's payload into the log.
                 log_rejection(Cause::PartialSubscription, || {
@@ -187,6 +192,7 @@ impl ChannelHandler {
             .map(|((ack, first), request_id)| -> PendingSnapshot {
                 let result = first.fetch(context, &reply.joined_values, &claimed);
                 let request = SubscriptionAwaitingSnapshot {
+                    event_name: format!("subscribe:{channel_name}"),
                     quota_subscriptions: self.quota_subscriptions.clone(),
                     limits: self.limits.clone(),
                     socket_id: context.socket.id.clone(),
@@ -340,6 +346,7 @@ pub(super) fn socket_user_id(context: &SocketContext<'_>) -> Arc<str> {
 
 /// A subscription request that is waiting for its snapshot.
 struct SubscriptionAwaitingSnapshot {
+    event_name: String,
     quota_subscriptions: QuotaSubscriptions,
     limits: RateLimiter,
     socket_id: Arc<str>,
@@ -365,7 +372,7 @@ impl SubscriptionAwaitingSnapshot {
                 Ok(snapshot)
             }
             Err(failure) => {
-                let mut effects = Vec::new();
+                let mut effects = Vec::from_iter(tail::refusal_effect(&self.event_name, &failure));
                 for room in self.rooms {
                     if counted.cancel_tentative(socket, &room, claim) {
                         self.limits.remove_subscription(&self.user, &room);
