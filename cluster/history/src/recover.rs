@@ -67,19 +67,22 @@ pub struct RecoveredState {
 
 impl History {
     /// Runs a client's recovery to completion. The socket must already be a member of all rooms in
-    /// its record, and must buffer their live entries.
+    /// its record, and must buffer their live entries. With `keeps_copies`, the client gets a
+    /// multi-room emit through each of its rooms.
     pub async fn recover_client(
         &self,
         record: &RecoveryRecord,
         presented: ReconnectOffset<'_>,
+        keeps_copies: bool,
         share: &mut ShareEntryFn<'_>,
     ) -> RecoveryOutcome {
         for _ in 0..MAX_RECOVERY_ATTEMPTS {
-            let Some(recovery) =
+            let Some(mut recovery) =
                 ClientRecovery::from_recovery_record(record, presented, EnabledRules::default())
             else {
                 return RecoveryOutcome::Unrecoverable;
             };
+            recovery.keeps_copies = keeps_copies;
             match self.try_recover(recovery, share).await {
                 Ok(Some(outcome)) => return outcome,
                 Ok(None) => {}

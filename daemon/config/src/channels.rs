@@ -70,7 +70,7 @@ macro_rules! optional_channel_key {
 }
 
 /// Keys of a `[channels.NAME]` table. `params`, `snapshot` and `stored` are parsed separately.
-pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 14] = [
+pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 15] = [
     key!(
         value_type::ROOM_TEMPLATE_LIST_TYPE,
         rooms,

@@ -334,7 +334,7 @@ fn describe_channels(config: &Config) -> Vec<String> {
 fn describe_channel_access(channel: &Channel) -> Vec<String> {
     let mut lines = Vec::new();
     if channel.history {
-        lines.push("  subscribers may read earlier events".to_owned());
+        lines.push("  subscribers may read earlier events within the channel's window, even beyond recovery.window".to_owned());
     }
     if channel.guests {
         lines.push("  open to guests without a login".to_owned());

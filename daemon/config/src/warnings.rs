@@ -78,7 +78,7 @@ impl Config {
         let recovery_window = self.recovery.window;
         self.channels.iter().filter_map(move |(name, channel)| {
             let window = channel.retention.window?;
-            (window > recovery_window && !recovery_window.is_zero()).then(|| {
+            (window > recovery_window && !recovery_window.is_zero() && !channel.history).then(|| {
                 format!(
                     "channels.{name}.window is {}, but automatic recovery ends at recovery.window \
                      ({}); the longer window serves only subscriptions that catch up (history = \

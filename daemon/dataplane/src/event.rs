@@ -36,6 +36,30 @@ pub const BROADCAST_ROOM: &str = "";
 /// sockets in its namespace. They may have joined its rooms too recently for others to know.
 pub(crate) const EVERYWHERE_MARKER: &str = "\u{1}\u{1}emit:everywhere";
 
+/// Separates the exclusions that an emitter asked for from the emit's other rooms, whose members
+/// get the event there. To a node of an earlier release, it is a room without members.
+pub const OTHER_ROOMS_MARKER: &str = "\u{1}\u{1}other-rooms";
+
+/// Splits exclusions at [`OTHER_ROOMS_MARKER`].
+pub(crate) fn split_exclusions<T: AsRef<str>>(excluded_rooms: &[T]) -> (&[T], &[T]) {
+    let mut parts = excluded_rooms.splitn(2, |room| room.as_ref() == OTHER_ROOMS_MARKER);
+    (
+        parts.next().unwrap_or_default(),
+        parts.next().unwrap_or_default(),
+    )
+}
+
+/// Excludes the members of `room` from the emit's remaining rooms.
+pub(crate) fn exclude_served_room<'a, T>(excluded_rooms: &mut Vec<T>, room: T)
+where
+    T: AsRef<str> + From<&'a str>,
+{
+    if split_exclusions(excluded_rooms).1.is_empty() {
+        excluded_rooms.push(OTHER_ROOMS_MARKER.into());
+    }
+    excluded_rooms.push(room);
+}
+
 /// How long an emit's id is remembered. A retry within this window is not delivered again.
 pub const IDEMPOTENCY_WINDOW: Duration = Duration::from_secs(120);
 

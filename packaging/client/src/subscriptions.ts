@@ -170,6 +170,7 @@ export class Subscriptions {
       subscription.deliver(event);
     }
     if (replayed === subscription.depth) this.startListeners(subscription, received, added);
+    this.handleLostRooms(ack.lost ?? [], "removed");
   }
 
   private handleRefusal(subscription: Subscription, error: ClientError): void {

@@ -54,6 +54,8 @@ export interface Ack {
   complete: boolean;
   /** Whether the rooms keep only their newest value. */
   conflated?: boolean;
+  /** Rooms from which the socket was removed before this acknowledgement. */
+  lost?: string[];
   snapshot?: unknown;
   snapshots?: Record<string, unknown>;
 }

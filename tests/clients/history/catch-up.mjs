@@ -110,6 +110,56 @@ check("a member gets no event twice, unless it has left in between", async (defe
   assert.deepEqual(socket.notes, [3, 4, 5, 4, 5]);
 });
 
+check("a member's request is complete only if its catch-up covers it", async (defer) => {
+  const node = await startNode(defer, `limits.events_per_minute_per_user = 12\n${CONFIG}`);
+  const { offset } = await node.emit("chat:a", 0);
+  await fill(node, "chat:a", [1, 2, 3]);
+  const socket = await connect(node);
+  await socket.join("chat:a", { last: 2 });
+  assert.equal((await socket.join("chat:a", { after: offset })).complete, false);
+  assert.equal((await socket.join("chat:a", { after: socket.calls[0][1] })).complete, true);
+  await fill(node, "chat:b", range(0, 1000));
+  for (const round of range(0, 6)) assert.equal((await socket.join("chat:b", { all: true })).complete, true, `repeat ${round} is not charged`);
+});
+
+check("a replayed event's offset is not taken for that of another room in its slot", async (defer) => {
+  const node = await startNode(defer, `${CONFIG}[channels.pair]\nrooms = ["left:{id}", "right:{id}"]\nclass = "recoverable"\nhistory = true`);
+  for (const [value, room] of ["left:a", "right:a", "left:a"].entries()) await node.emit(room, value);
+  const socket = await connect(node);
+  await socket.join("pair:a", { all: true });
+  assert.deepEqual(await catchUp(node, "pair:a", { after: socket.calls[1][1] }), [[], false]);
+});
+
+for (const count of [2, 20]) {
+  check(`an emit to ${count} rooms arrives once, and with withRooms once for each`, async (defer) => {
+    const node = await startNode(defer, CONFIG);
+    const emit = (data) => node.api("POST", "/emit", { rooms: range(0, count).map((id) => `chat:${id}`), event: "note", data });
+    await emit(0);
+    const sockets = await Promise.all([connect(node), connect(node), connect(node, "ann", { withRooms: true })]);
+    await sockets[0].join("chat:0");
+    for (const socket of sockets) await socket.emitWithAck("subscribe:chat", { ids: socket === sockets[0] ? ["1"] : ["0", "1"] }, { all: true });
+    await emit(1);
+    for (const socket of sockets) await node.takeOffline(socket);
+    await emit(2);
+    for (const socket of sockets) await node.reconnect(socket);
+    await node.emit("chat:1", 3);
+    await until("the last event", () => sockets.every(({ notes }) => notes.includes(3)));
+    assert.deepEqual(sockets.map(({ notes }) => notes.toSorted().join("")), ["0123", "0123", "0011223"]);
+    assert.doesNotMatch(JSON.stringify(await node.api("GET", "/rooms/chat:1/history")), /other-rooms/);
+  });
+}
+
+check("an acknowledgement names the rooms that were lost while it was pending", async (defer) => {
+  const url = await serveJson(defer, async (_, body) => {
+    await node.api("POST", "/rooms/job:a/leave", { users: ["ann"] });
+    await until("the room is left", async () => (await node.roomsOf(socket)).length === 0);
+    return [200, { results: JSON.parse(body).events.map(({ id }) => ({ id, snapshot: 7 })) }];
+  });
+  const node = await startNode(defer, `${CONFIG}[[hooks]]\nurl = "${url}"\nevents = ["snapshot:job"]\nsecret = "the secret of a hook in a test"`);
+  const socket = await connect(node, "ann", { withRooms: true });
+  assert.deepEqual((await socket.join("job:a", { all: true })).lost, ["job:a"]);
+});
+
 check("replays count against the rate limit", async (defer) => {
   const node = await startNode(defer, `limits.events_per_minute_per_user = 3\n${CONFIG}`);
   await fill(node, "chat:a", range(0, 1000));
@@ -128,6 +178,10 @@ check("withRooms names only the socket's own rooms, and recovery: false adds no 
   }
   const via = (room) => ({ $rooms: [room] });
   assert.deepEqual(socket.calls, [[0, via("chat:a")], [0, via("chat:a")], [1, via("quote:a")], [2, via("user:ann")], [3]]);
+  const batched = await connect(node, "bob", { withRooms: true });
+  await fill(node, "user:bob", range(0, 200));
+  await until("the batch", () => batched.calls.length === 200);
+  assert.deepEqual(batched.calls, range(0, 200).map((value) => [value, via("user:bob")]));
 });
 
 /** Returns a seeded generator of integers below a bound (Park and Miller). */
@@ -157,6 +211,7 @@ async function startCuttingProxy(defer, nodes, random) {
 for (const size of [1, 3]) {
   check(`${size} node(s): earlier and live events meet without a gap or a repeat, wherever the connection is cut`, async (defer) => {
     const nodes = size > 1 ? await startCluster(defer, size, CONFIG) : [await startNode(defer, CONFIG)];
+    for (const node of nodes) await until("events are replicated", async () => (await node.emit("feed:a", 0)).kept, 30_000);
     const [EARLIER, TOTAL, names] = [60, 160, ["chat", "job", "team"]];
     const emitToAll = (values) => Promise.all(names.map((name) => fill(nodes.at(-1), `${name}:a`, values, name)));
     await emitToAll(range(0, EARLIER));

@@ -25,7 +25,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 41] = [
+const TESTED_EXAMPLE_NAMES: [&str; 42] = [
     "auth-auth0",
     "auth-clerk",
     "auth-client",
@@ -55,6 +55,7 @@ const TESTED_EXAMPLE_NAMES: [&str; 41] = [
     "framework-flask-app",
     "framework-passport",
     "framework-passport-app",
+    "history-settings",
     "hook-express",
     "hook-fastapi",
     "hook-php",

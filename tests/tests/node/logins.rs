@@ -19,7 +19,7 @@ cases! {
     react_example_shows_recovered_trades: run_script("browser/react.mjs"),
 }
 
-async fn run_script(file: &str) {
+pub(crate) async fn run_script(file: &str) {
     let directory = create_tmpfs_dir("logins");
     ClientScript::javascript(file)
         .env("TIDINGS_BINARY", &tidings_binary_path().to_string_lossy())

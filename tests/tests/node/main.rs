@@ -12,6 +12,7 @@ mod admin;
 mod admin_page;
 mod admin_ui;
 mod api;
+mod applications;
 mod backlog;
 mod backup;
 mod bad_input;

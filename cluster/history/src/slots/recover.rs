@@ -55,6 +55,8 @@ pub(crate) struct ClientRecovery {
     join_positions: BTreeMap<Room, Position>,
     /// Copies of multi-room emits that the client has already received.
     received_multi_room_events: Vec<Arc<Entry>>,
+    /// Whether the client wants every copy of a multi-room emit.
+    pub(crate) keeps_copies: bool,
     /// For each room, the position up to which the client has everything after the replay.
     replayed_up_to: BTreeMap<Room, Position>,
     /// Position from which each room resumed.
@@ -165,6 +167,7 @@ impl ClientRecovery {
             missed_entries: Vec::new(),
             join_positions: join_positions.collect(),
             received_multi_room_events: Vec::new(),
+            keeps_copies: false,
             replayed_up_to: BTreeMap::new(),
             resume_positions,
             cursor_after_replay: before.clone(),
@@ -311,7 +314,9 @@ impl ClientRecovery {
         if !self.pending_reads.is_empty() {
             return RecoveryStep::Wait;
         }
-        self.dedup_multi_room_events();
+        if !self.keeps_copies {
+            self.dedup_multi_room_events();
+        }
         RecoveryStep::Recovered {
             missed_entries: std::mem::take(&mut self.missed_entries),
             received_multi_room_events: std::mem::take(&mut self.received_multi_room_events),

@@ -109,7 +109,7 @@ async fn owner_failover_loses_no_events() {
     let presented = ReconnectOffset::Valid(&offset, &cursor);
     let RecoveryOutcome::Recovered(recovered) = node
         .history
-        .recover_client(&taken.recovery_record, presented, &mut |_, entry| {
+        .recover_client(&taken.recovery_record, presented, false, &mut |_, entry| {
             Ok(entry.clone().into())
         })
         .await

@@ -76,7 +76,7 @@ async fn client_recovers_missed_events_after_restart() {
     let presented = ReconnectOffset::Valid(&offset, &cursor);
     let RecoveryOutcome::Recovered(recovered) = node
         .history
-        .recover_client(&taken.recovery_record, presented, &mut |_, entry| {
+        .recover_client(&taken.recovery_record, presented, false, &mut |_, entry| {
             Ok(entry.clone().into())
         })
         .await
@@ -128,7 +128,7 @@ async fn recovery_is_rejected_after_unclean_shutdown() {
     assert!(node.history.stats().history_resets > 0);
     let recovered = node
         .history
-        .recover_client(&record, ReconnectOffset::Absent, &mut |_, entry| {
+        .recover_client(&record, ReconnectOffset::Absent, false, &mut |_, entry| {
             Ok(entry.clone().into())
         })
         .await;

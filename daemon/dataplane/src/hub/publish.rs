@@ -28,7 +28,8 @@ use crate::{
     cursor::slot::LogOffset,
     event::{
         AckReport, AckRequest, BEST_EFFORT_MARKER, ClientAck, DeliveryMode, EmitRequest,
-        EncodedEmit, EncodedEvent, is_database_change_emit_id, unique_rooms_or_broadcast,
+        EncodedEmit, EncodedEvent, exclude_served_room, is_database_change_emit_id,
+        unique_rooms_or_broadcast,
     },
     histogram::Histogram,
     ids,
@@ -176,7 +177,11 @@ impl Hub {
             .recovery_service
             .append_to_room_logs(&request, &logged_rooms, &emit_id, has_disputed_room)
             .await;
-        excluded_rooms.extend(recoverable_rooms.iter().cloned());
+        if has_live || !conflated_rooms.is_empty() {
+            for room in recoverable_rooms {
+                exclude_served_room(&mut excluded_rooms, room.clone());
+            }
+        }
         // Conflated values are unordered and never wait.
         let after = match &mut order {
             Some(order) if !order.is_empty() && !live_rooms.is_empty() => {
@@ -233,7 +238,7 @@ impl Hub {
                     .changed_values
                     .record(namespace_id, &room, series, version);
             }
-            excluded_rooms.push(room);
+            exclude_served_room(&mut excluded_rooms, room);
         }
         let shards = match live_rooms.is_empty() || is_duplicate {
             true => 0,

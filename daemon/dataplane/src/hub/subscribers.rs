@@ -18,7 +18,7 @@ use crate::{
     cursor::room::room_log_key,
     event::{
         AckReport, BROADCAST_ROOM, EVERYWHERE_MARKER, EmitRequest, Event, RoomClass,
-        unique_rooms_or_broadcast,
+        split_exclusions, unique_rooms_or_broadcast,
     },
     linked_servers::{
         LinkedServer,
@@ -136,7 +136,7 @@ impl<'a> EmitPart<'a> {
         RoomEvent {
             namespace: self.namespace.to_owned(),
             rooms: self.rooms.to_vec(),
-            excluded_rooms: self.excluded_rooms.to_vec(),
+            excluded_rooms: <[_; 2]>::from(split_exclusions(self.excluded_rooms)).concat(),
             volatile: self.volatile,
             emit_id: self.emit_id.to_owned(),
             sequence: None,

@@ -40,13 +40,15 @@ impl CatchUp {
         }
     }
 
-    /// Returns whether a client that has this catch-up and all later events has `range` too.
-    pub(crate) fn covers(&self, range: &HistoryRange) -> bool {
-        let is_included = match (&self.range, range) {
+    /// Returns whether a client that has this catch-up and all later events has `wanted` too.
+    pub(crate) fn covers(&self, wanted: &Self) -> bool {
+        let is_included = match (&self.range, &wanted.range) {
             (HistoryRange::Last(had), HistoryRange::Last(wanted)) => had >= wanted,
-            // The client resumes from an event of the interrupted catch-up.
-            (HistoryRange::All, _) | (_, HistoryRange::After(Some(_))) => true,
-            _ => false,
+            (HistoryRange::All, _) => true,
+            _ => self
+                .after_position()
+                .zip(wanted.after_position())
+                .is_some_and(|(had, wanted)| had <= wanted),
         };
         is_included && !self.is_incomplete
     }
@@ -68,6 +70,10 @@ impl CatchUpLog {
 
     pub(crate) fn remove(&mut self, room: &str) {
         self.entries.retain(|entry| *entry.room != *room);
+    }
+
+    pub(crate) fn get(&self, room: &str) -> Option<&CatchUp> {
+        self.entries.iter().find(|entry| *entry.room == *room)
     }
 
     pub(crate) fn get_mut(&mut self, room: &str) -> Option<&mut CatchUp> {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tidings_history::{History, HistoryError, RecoveryOutcome, RoomEvents, slots::Entry};
 
 use super::{
-    catch_up::CatchUp,
+    catch_up::{CatchUp, CatchUpLog},
     replay::{MissedEvent, ReplayCache},
 };
 use crate::{
@@ -100,18 +100,24 @@ impl<'a> ReplayReader<'a> {
     }
 
     /// Reads a catch-up up to its room's `start`. `is_member` tells whether an `except` names the socket.
+    /// With `others`, the socket's catch-ups, an emit to several of their rooms is read only once.
     pub(crate) async fn read_catch_up(
         &mut self,
         catch_up: &CatchUp,
         start: Position,
         is_member: &(dyn Fn(&str) -> bool + Sync),
+        others: Option<&CatchUpLog>,
     ) -> Result<RoomEvents<Arc<MissedEvent>>, ReplayError> {
         let (log, slot) = (self.log, slot_of_room(&catch_up.room));
         let room = room_log_key(self.namespace, &catch_up.room);
         let keep = |entry: Arc<Entry>| {
             let event = self.share(slot, &entry)?;
             Ok::<_, ReplayError>(
-                (!event.excluded_rooms.iter().any(|room| is_member(room))).then_some(event),
+                event
+                    .is_for(is_member, |room| {
+                        others.is_some_and(|it| it.get(room).is_some())
+                    })
+                    .then_some(event),
             )
         };
         let mut read = match (&catch_up.range, catch_up.after_position()) {
@@ -133,7 +139,10 @@ impl<'a> ReplayReader<'a> {
             }
         };
         read.events.retain(|event| {
-            let copy = event.entry.as_multi_room_event();
+            let copy = event
+                .entry
+                .as_multi_room_event()
+                .filter(|_| others.is_some());
             copy.is_none_or(|(_, id)| self.copied_emit_ids.insert(id.clone()))
         });
         Ok(read)

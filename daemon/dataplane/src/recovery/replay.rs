@@ -19,7 +19,7 @@ use crate::{
         room::split_room_log_key,
         slot::{LogOffset, Position, SlotNo},
     },
-    event::{BROADCAST_ROOM, EncodedEvent, ExtraArgs},
+    event::{BROADCAST_ROOM, EncodedEvent, ExtraArgs, split_exclusions},
     locks::lock,
     protocol::frame::{OutgoingFrame, total_websocket_len},
 };
@@ -39,7 +39,7 @@ pub(crate) struct MissedEvent {
     pub(super) slot: SlotNo,
     /// The log entry, with an empty payload.
     pub(super) entry: Arc<Entry>,
-    pub(super) excluded_rooms: Vec<String>,
+    excluded_rooms: Vec<String>,
     encoded: EncodedEvent,
     cache: ReplayCache,
     charge: MemoryCharge,
@@ -144,6 +144,18 @@ impl ReplayCache {
 }
 
 impl MissedEvent {
+    /// Returns whether a socket gets this entry. `has_events_of` tells whether another room has
+    /// given the socket the same emit.
+    pub(crate) fn is_for(
+        &self,
+        is_member: impl Fn(&str) -> bool,
+        has_events_of: impl Fn(&str) -> bool,
+    ) -> bool {
+        let (excluded_rooms, other_rooms) = split_exclusions(&self.excluded_rooms);
+        !excluded_rooms.iter().any(|room| is_member(room))
+            && !other_rooms.iter().any(|room| has_events_of(room))
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         self.charge.bytes() + self.encoded.frame_memory_bytes()
     }

@@ -40,7 +40,7 @@ use super::{
 use crate::{
     cursor::progress::{CatchUpProgress, ClientOffset},
     cursor::{room, slot::SlotNo},
-    event::EmitRequest,
+    event::{EmitRequest, exclude_served_room},
     handler::{AdmittedClient, ConnectError},
     ids,
     locks::lock,
@@ -182,7 +182,7 @@ impl RecoveryService {
                 Ok(done)
             };
             submitted.push(committed.boxed().shared());
-            except.push(room);
+            exclude_served_room(&mut except, room);
         }
         submitted
     }
@@ -310,6 +310,7 @@ impl RecoveryService {
             rooms: saved.rooms,
             join_log: saved.join_log,
             catch_ups: saved.catch_ups,
+            wants_room_names: false,
             is_record_outdated: false,
             recovery_record: taken.recovery_record,
             record_takeover_receipt: RecordWriteReceipt {
@@ -440,7 +441,12 @@ impl RecoveryService {
         };
         let mut outcome = self
             .event_log
-            .recover_client(recovery_record, presented, &mut share)
+            .recover_client(
+                recovery_record,
+                presented,
+                returning.wants_room_names,
+                &mut share,
+            )
             .await;
         let mut catch_ups = Vec::new();
         if matches!(outcome, RecoveryOutcome::Recovered(_)) {
@@ -615,7 +621,15 @@ async fn read_remaining_catch_ups(
             continue;
         };
         let read = reader
-            .read_catch_up(&catch_up, *start, &|room| returning.is_in(room))
+            .read_catch_up(
+                &catch_up,
+                *start,
+                &|room| returning.is_in(room),
+                returning
+                    .catch_ups
+                    .as_ref()
+                    .filter(|_| !returning.wants_room_names),
+            )
             .await?;
         if !read.is_complete && !catch_up.is_incomplete {
             return Err(ReplayError::Impossible);
@@ -685,11 +699,12 @@ fn find_missed_event(
     let event = cache
         .get(*slot, entry.position)
         .expect("the reader holds every event that it has read");
-    (!event
-        .excluded_rooms
-        .iter()
-        .any(|room| returning.is_in(room)))
-    .then_some(event)
+    let is_member = |room: &str| returning.is_in(room);
+    event
+        .is_for(is_member, |room| {
+            !returning.wants_room_names && is_member(room)
+        })
+        .then_some(event)
 }
 
 /// Merges per-slot sequences by timestamp. Order within a slot is preserved, even if a change of

@@ -57,6 +57,8 @@ pub(crate) struct ReturningClient {
     pub(crate) rooms: Vec<String>,
     pub(crate) join_log: JoinLog,
     pub(crate) catch_ups: Option<CatchUpLog>,
+    /// Whether the client gets an emit through each of its rooms, to tell subscriptions apart.
+    pub(crate) wants_room_names: bool,
     /// Whether rooms or assignments were dropped from the record, which must then be rewritten.
     pub(crate) is_record_outdated: bool,
     /// The recovery record as of the takeover.

@@ -59,8 +59,18 @@ impl DeliveryState {
         sockets: &SocketTable,
     ) -> Vec<SocketIndex> {
         let find_socket = |id: &str| sockets.find_by_id(emit.namespace_id, id);
-        self.recipient_selector
-            .select(emit, rooms, sockets.index_upper_bound(), find_socket)
+        let wants_each_room = |index| {
+            sockets
+                .get_by_index(index)
+                .is_some_and(|it| it.wants_room_names)
+        };
+        self.recipient_selector.select(
+            emit,
+            rooms,
+            sockets.index_upper_bound(),
+            find_socket,
+            wants_each_room,
+        )
     }
 
     /// Keeps the allocation of a list of recipients for the next emit.

@@ -1,5 +1,7 @@
 //! PURE: the second argument of a subscription, with which a client asks for earlier events.
 
+use std::sync::Arc;
+
 use serde_json::value::RawValue;
 use tidings_storage::json;
 
@@ -52,15 +54,22 @@ impl HistoryOption {
             .map_err(|message| EventError::new("invalid_params", message))
     }
 
-    pub(super) fn range_in(&self, room: &str) -> HistoryRange {
+    /// Returns the range in `room`, which is one of the subscription's `rooms`.
+    pub(super) fn range_in(&self, room: &str, rooms: &[Arc<str>]) -> HistoryRange {
         match self {
             Self::Last(count) => HistoryRange::Last(*count),
             Self::All => HistoryRange::All,
             Self::After(offset) => {
                 let slot = slot_of_room(room);
+                // Rooms are replayed one by one, so a replayed event tells nothing of another room in its slot.
+                let is_ambiguous = offset.progress.event.is_some_and(|(at, _)| at.slot == slot)
+                    && rooms
+                        .iter()
+                        .any(|other| **other != *room && slot_of_room(other) == slot);
                 HistoryRange::after(
                     offset
                         .position_in(slot)
+                        .filter(|_| !is_ambiguous)
                         .map(|position| LogOffset { slot, position }),
                 )
             }

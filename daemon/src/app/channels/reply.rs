@@ -1,5 +1,7 @@
 //! PURE: replies to clients' subscription events.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
 
@@ -23,7 +25,13 @@ pub(super) struct SubscribeReply {
     pub(super) is_complete: Option<bool>,
     /// The subscription's rooms, for a client whose events name theirs.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) rooms: Option<Vec<std::sync::Arc<str>>>,
+    pub(super) rooms: Option<Vec<Arc<str>>>,
+    /// Those of `rooms` that the socket lost before this reply.
+    #[serde(rename = "lost", skip_serializing_if = "Vec::is_empty")]
+    pub(super) lost_rooms: Vec<Arc<str>>,
+    /// Whether `rooms` keep only their newest value.
+    #[serde(rename = "conflated", skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_conflated: bool,
 }
 
 /// Acknowledgement of `unsubscribe:<channel>`.

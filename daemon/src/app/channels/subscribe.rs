@@ -14,7 +14,7 @@ use super::{
     access::{check_channel_access, parse_claims},
     counted::QuotaSubscriptions,
     history::HistoryOption,
-    hook_calls::report_error_effect,
+    hook_calls::report_error_effects,
     params::{
         EventError, RejectedParamValue, Subscription, ValidatedSubscriptions, expand_subscriptions,
         lacks_variable_values, parse_params,
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     clock::now_ms,
-    config::Channel,
+    config::{Channel, DeliveryClass},
     handler::{
         BoxFuture, CatchUpOutcome, CatchUpReply, CatchUpRequest, ClientEvent, Effect, SocketContext,
     },
@@ -185,6 +185,9 @@ impl ChannelHandler {
             joined_values,
             rejected_values,
             is_complete: None,
+            lost_rooms: Vec::new(),
+            is_conflated: context.socket.wants_room_names
+                && channel.class == DeliveryClass::Conflated,
             rooms: context.socket.wants_room_names.then(|| claimed.clone()),
         };
         let snapshot = first
@@ -205,7 +208,7 @@ impl ChannelHandler {
         if let Some(history) = selection.history {
             let rooms = claimed
                 .iter()
-                .map(|room| (room.clone(), history.range_in(room)))
+                .map(|room| (room.clone(), history.range_in(room, &claimed)))
                 .collect();
             let prepare = self.prepare_catch_up_reply(user, ack, reply, snapshot);
             context.push_effect(Effect::CatchUp(CatchUpRequest { rooms, prepare }));
@@ -218,7 +221,7 @@ impl ChannelHandler {
         };
         let work = async move {
             match snapshot.await {
-                Ok(snapshot) => acknowledge(ack, &reply, Some(snapshot)),
+                Ok(snapshot) => acknowledge(ack, reply, Some(snapshot)),
                 Err(rollback) => rollback,
             }
         };
@@ -229,7 +232,7 @@ impl ChannelHandler {
         Ok(EventOutcome::Deferred)
     }
 
-    /// Waits for the snapshot, which may refuse the subscription, before any earlier event is sent.
+    /// Waits for the snapshot before any earlier event is sent.
     fn prepare_catch_up_reply(
         &self,
         user: &str,
@@ -245,7 +248,7 @@ impl ChannelHandler {
                 // The user's next event is the one to be refused.
                 let _ = units.try_for_each(|_| limits.try_count_event(&user, now_ms()));
                 reply.is_complete = Some(outcome.is_complete);
-                acknowledge(ack, &reply, snapshot)
+                acknowledge(ack, reply, snapshot)
             });
             Ok(finish)
         })
@@ -372,14 +375,14 @@ impl SubscriptionAwaitingSnapshot {
                 Ok(snapshot)
             }
             Err(failure) => {
-                let mut effects = Vec::from_iter(tail::refusal_effect(&self.event_name, &failure));
+                let mut effects = Vec::new();
                 for room in self.rooms {
                     if counted.cancel_tentative(socket, &room, claim) {
                         self.limits.remove_subscription(&self.user, &room);
                         effects.push(Effect::LeaveRoom(room));
                     }
                 }
-                effects.push(report_error_effect(&failure, Some(ack)));
+                effects.extend(report_error_effects(&self.event_name, &failure, Some(ack)));
                 Err(effects)
             }
         }
@@ -388,16 +391,25 @@ impl SubscriptionAwaitingSnapshot {
 
 fn acknowledge(
     ack: Option<u64>,
-    reply: &SubscribeReply,
+    mut reply: SubscribeReply,
     snapshot: Option<SnapshotReplyField>,
 ) -> Vec<Effect> {
-    let reply = match snapshot {
-        Some((name, snapshot)) => serialize_with_extra_field(reply, name, &snapshot),
-        None => to_raw_json(reply),
-    };
-    Vec::from_iter(ack.map(|id| Effect::Ack {
+    let Some(id) = ack else { return Vec::new() };
+    let encode = move |reply: &SubscribeReply| Effect::Ack {
         id,
-        args: vec![reply],
+        args: vec![match snapshot {
+            Some((name, snapshot)) => serialize_with_extra_field(reply, name, &snapshot),
+            None => to_raw_json(reply),
+        }],
         attachments: Vec::new(),
-    }))
+    };
+    let Some(mut rooms) = reply.rooms.clone() else {
+        return vec![encode(&reply)];
+    };
+    // The client could not match an earlier `rooms:lost` with this subscription.
+    vec![Effect::RunCallback(Box::new(move |context| {
+        rooms.retain(|room| !context.rooms.contains(room));
+        reply.lost_rooms = rooms;
+        context.push_effect(encode(&reply));
+    }))]
 }

@@ -16,7 +16,7 @@ use crate::{
         room,
         slot::{LogOffset, Position, slot_of_room},
     },
-    event::inline_attachments,
+    event::{OTHER_ROOMS_MARKER, inline_attachments},
     recovery::event::LoggedEvent,
 };
 
@@ -175,9 +175,10 @@ impl StoredEventResponse {
         };
         let unreadable = |error| tracing::error!(%error, "failed to decode a stored event; it is omitted from the response");
         let LoggedEvent {
-            excluded_rooms,
+            mut excluded_rooms,
             event,
         } = LoggedEvent::decode(payload).map_err(unreadable).ok()?;
+        excluded_rooms.retain(|room| room != OTHER_ROOMS_MARKER);
         let id = String::from_utf8_lossy(emit_id);
         Some(Self {
             offset: offset(entry.position),

@@ -49,6 +49,18 @@ pub(crate) fn report_evicted(socket: &Socket, rooms: &[Arc<str>], reason: LossRe
     report_socket(Kind::Evicted, socket, rooms, Some(cause));
 }
 
+pub(crate) fn report_caught_up(
+    socket: &Socket,
+    rooms: &[Arc<str>],
+    event_count: usize,
+    is_complete: bool,
+) {
+    if tail::is_watched() {
+        let detail = format!("{event_count} earlier events, complete: {is_complete}");
+        report_socket(Kind::Recovery, socket, rooms, Some(&detail));
+    }
+}
+
 pub(super) fn report_connected(view: &AdminSocketView) {
     let user = view.user.as_deref();
     tail::record(

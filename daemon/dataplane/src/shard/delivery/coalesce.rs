@@ -38,6 +38,8 @@ pub(crate) struct CoalescedFrames {
     /// Frames for clients that use permessage-deflate, by whether they have a `pid` and by their
     /// settings. Each buffer is built for the first client that needs it.
     compressed: Vec<((bool, PerMessageDeflate), Bytes)>,
+    /// Frames that name their room, built for the first client that wants them.
+    with_room_name: Option<Bytes>,
 }
 
 impl EmitBatch {
@@ -88,6 +90,7 @@ impl CoalescedFrames {
             for_plain_clients,
             for_recoverable_clients,
             compressed: Vec::new(),
+            with_room_name: None,
         }
     }
 
@@ -97,6 +100,20 @@ impl CoalescedFrames {
             true => &self.for_recoverable_clients,
             false => &self.for_plain_clients,
         }
+    }
+
+    /// Returns frames that name the room of `emits`, which must be those that `from_emits` was given.
+    pub(crate) fn with_room_name(&mut self, emits: &[Arc<EncodedEmit>]) -> &Bytes {
+        self.with_room_name.get_or_insert_with(|| {
+            let mut bytes = Vec::new();
+            for emit in emits {
+                for frame in emit.encoded_event.copy_frames_with_rooms(&[&emit.rooms[0]]) {
+                    bytes.extend_from_slice(frame.websocket_bytes());
+                }
+            }
+            bytes.shrink_to_fit();
+            MemoryUse::ClientQueues.charge_buffer(bytes)
+        })
     }
 
     /// Like `for_client`, for a client that uses permessage-deflate. `emits` must be those that

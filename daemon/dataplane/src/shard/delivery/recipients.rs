@@ -1,7 +1,7 @@
 //! PURE: selects the recipients of an emit, so that a socket in several of its rooms gets it once.
 
 use crate::{
-    event::EncodedEmit,
+    event::{EncodedEmit, split_exclusions},
     shard::{keys::SocketIndex, rooms::Rooms},
 };
 
@@ -20,12 +20,14 @@ pub(super) struct RecipientSelector {
 impl RecipientSelector {
     /// Returns the recipients of an emit, without duplicates. All socket indexes are below
     /// `index_bound`. `find_socket` looks up a socket by its id, which also serves as a room name.
+    /// A socket for which `wants_each_room` holds is selected even if it got the emit in another room.
     pub(super) fn select(
         &mut self,
         emit: &EncodedEmit,
         rooms: &Rooms,
         index_bound: usize,
         find_socket: impl Fn(&str) -> Option<SocketIndex>,
+        wants_each_room: impl Fn(SocketIndex) -> bool,
     ) -> Vec<SocketIndex> {
         let mut selected = std::mem::take(&mut self.recipient_buffer);
         selected.clear();
@@ -43,10 +45,11 @@ impl RecipientSelector {
             let members = rooms.members(emit.namespace_id, room).iter().copied();
             members.chain(find_socket(room))
         };
-        for room in &emit.excluded_rooms {
-            for index in members(room) {
-                self.last_seen_epoch_by_socket[index as usize] = self.selection_epoch;
-            }
+        let (excluded_rooms, other_rooms) = split_exclusions(&emit.excluded_rooms);
+        let excluded = excluded_rooms.iter().flat_map(|room| members(room));
+        let served = other_rooms.iter().flat_map(|room| members(room));
+        for index in excluded.chain(served.filter(|index| !wants_each_room(*index))) {
+            self.last_seen_epoch_by_socket[index as usize] = self.selection_epoch;
         }
         for room in &emit.rooms {
             for index in members(room) {
@@ -94,7 +97,13 @@ mod tests {
         let mut emit = EncodedEmit::for_test(&Event::for_test("e", &[]), "a", DeliveryMode::Live);
         emit.rooms = to.iter().map(|room| (*room).into()).collect();
         emit.excluded_rooms = except.iter().map(|room| (*room).into()).collect();
-        selector.select(&emit, &rooms, 4, |id| id.ends_with("id").then_some(3))
+        selector.select(
+            &emit,
+            &rooms,
+            4,
+            |id| id.ends_with("id").then_some(3),
+            |_| false,
+        )
     }
 
     #[test]

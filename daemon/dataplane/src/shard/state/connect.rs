@@ -77,7 +77,8 @@ async fn run_namespace_connect(
                 wait_for_recovery_record_commit(&state, socket).await?;
                 None
             }
-            Some(returning) => {
+            Some(mut returning) => {
+                returning.wants_room_names = wants_room_names;
                 wait_for_peer_room_acks(&state, socket).await?;
                 let is_record_outdated = returning.is_record_outdated;
                 match state.read_missed_events(socket, returning).await? {

@@ -102,6 +102,7 @@ impl ShardState {
             offset,
             multi_room_emit_id: Some(id),
         } = &emit.delivery_mode
+            && !socket.wants_room_names
             && let Some(recovery) = &mut socket.recovery_state
         {
             let room = &emit.rooms[0];

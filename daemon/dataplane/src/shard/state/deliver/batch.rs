@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    event::EncodedEmit,
+    event::{BROADCAST_ROOM, EncodedEmit},
     shard::{delivery::CoalescedFrames, keys::SocketIndex, state::ShardState},
 };
 
@@ -54,16 +54,23 @@ impl ShardState {
         let key = socket.connection_key;
         let has_pid = socket.has_recovery_record();
         let is_held = socket.pre_connect_buffer.is_some() || socket.snapshot_buffer.is_some();
+        let room = &*emits[0].rooms[0];
+        let names_room = socket.wants_room_names
+            && room != BROADCAST_ROOM
+            && self.rooms.has_member(socket.namespace, room, index);
         let connection = self.connections.get_mut(key);
-        let Some(connection) =
-            connection.filter(|it| !is_held && !socket.wants_room_names && it.websocket.is_some())
-        else {
-            // Poll responses, buffers and room names need individual packets.
+        let Some(connection) = connection.filter(|it| {
+            !is_held
+                && it.websocket.is_some()
+                && !(names_room && it.per_message_deflate().is_some())
+        }) else {
+            // Poll responses, buffers and compressed room names need individual packets.
             return emits
                 .iter()
                 .for_each(|emit| self.deliver_to_socket(index, emit));
         };
         let bytes = match connection.per_message_deflate() {
+            None if names_room => coalesced.with_room_name(emits),
             None => coalesced.for_client(has_pid),
             Some(deflate) => coalesced.compressed_for_client(emits, has_pid, deflate),
         };

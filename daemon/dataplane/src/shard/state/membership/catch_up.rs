@@ -9,11 +9,12 @@ use tidings_history::RoomEvents;
 use tokio::sync::oneshot;
 
 use crate::{
-    cursor::slot::Position,
+    cursor::{range::HistoryRange, slot::Position},
     handler::{BoxFuture, CatchUpOutcome, CatchUpReply, CatchUpRequest, Effect},
     protocol::reason::Reason,
     recovery::{catch_up::CatchUp, reader::ReplayError, replay::MissedEvent},
     shard::{
+        admin::tail,
         keys::SocketKey,
         state::{ShardState, cell::ShardStateCell, connect::wait_for_recovery_record_commit},
     },
@@ -39,7 +40,7 @@ async fn run_catch_up(
         Ok(reply) => reply,
         Err(effects) => return Some(effects),
     };
-    let room_count = catch_ups.len();
+    let rooms: Vec<_> = catch_ups.iter().map(|it| it.room.clone()).collect();
     let reading = state.borrow().read_catch_ups(key, catch_ups)?;
     let Some(reads) = state.run_on_control_plane(connection, reading).await? else {
         // The client's recovery continues the catch-up.
@@ -49,12 +50,15 @@ async fn run_catch_up(
         return None;
     };
     let event_count = reads.iter().map(|it| it.found.events.len()).sum();
-    let mut is_complete = reads.len() == room_count;
+    let mut is_complete = reads.len() == rooms.len();
     state.borrow_mut().run_step_and_flush(|state| {
         for read in reads {
             is_complete &= state.send_catch_up(key, read) == Some(true);
         }
     });
+    if let Some(socket) = state.borrow().sockets.get(key) {
+        tail::report_caught_up(socket, &rooms, event_count, is_complete);
+    }
     Some(reply(CatchUpOutcome {
         is_complete,
         event_count,
@@ -119,7 +123,12 @@ impl ShardState {
         catch_ups: Vec<CatchUp>,
     ) -> Option<BoxFuture<Option<Vec<CatchUpRead>>>> {
         let socket = self.sockets.get(key)?;
-        let feeds = &socket.recovery_state.as_ref()?.room_subscriptions;
+        let recovery = socket.recovery_state.as_ref()?;
+        let (feeds, log) = (
+            &recovery.room_subscriptions,
+            recovery.catch_ups.as_ref()?.log.clone(),
+        );
+        let wants_room_names = socket.wants_room_names;
         let starts = catch_ups
             .into_iter()
             .filter_map(|it| Some((feeds.get(&*it.room)?.start_position, it)));
@@ -132,9 +141,22 @@ impl ShardState {
                 .recovery_service
                 .replay_reader(&namespace, &plane.memory_budget);
             let mut reads = Vec::new();
-            for (start, catch_up) in starts {
+            for (start, mut catch_up) in starts {
+                // A client repeats its subscription after each connect, which must not read the history again.
+                if catch_up.number == 0
+                    && log
+                        .get(&catch_up.room)
+                        .is_some_and(|it| it.covers(&catch_up))
+                {
+                    catch_up.range = HistoryRange::Last(0);
+                }
                 let found = match reader
-                    .read_catch_up(&catch_up, start, &|room| rooms.contains(room))
+                    .read_catch_up(
+                        &catch_up,
+                        start,
+                        &|room| rooms.contains(room),
+                        Some(&log).filter(|_| !wants_room_names),
+                    )
                     .await
                 {
                     Ok(found) => found,
@@ -174,8 +196,11 @@ impl ShardState {
         let logged = recovery.catch_ups.as_mut()?.log.get_mut(&catch_up.room);
         if catch_up.number == 0 {
             // The client has later events already, so earlier ones would be out of order.
-            let is_covered = logged.is_some_and(|it| it.covers(&catch_up.range));
-            return Some(is_covered || found.is_complete && found.events.is_empty());
+            let received_count = match logged.map(|it| &it.range) {
+                Some(HistoryRange::Last(count)) => *count as usize,
+                _ => 0,
+            };
+            return Some(found.is_complete && found.events.len() <= received_count);
         }
         logged
             .filter(|it| it.number == catch_up.number)?
