@@ -207,6 +207,7 @@ mod tests {
         let watchlist = &table["channels"]["watchlist"];
         // Retention overrides and permissions are omitted unless they are set.
         let optional = [
+            "per_event",
             "window",
             "max_entries",
             "max_bytes",
