@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use chitchat::ChitchatHandle;
 use futures_util::future::join_all;
+use tidings_common::backoff::Backoff;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
@@ -80,7 +81,7 @@ fn next_lookup_delay(delay: Duration, is_incomplete: bool) -> Duration {
         true => MAX_LOOKUP_DELAY_WITH_MISSING_NODES,
         false => MAX_LOOKUP_DELAY,
     };
-    (delay * 2).min(max)
+    Backoff::new(delay, max).nth_delay(1)
 }
 
 fn is_ip_literal(seed: &str) -> bool {

@@ -7,6 +7,8 @@
 //! |---|---|---|
 //! | `utf8`, `log_line` | common | PURE: string truncation; escaping of log lines |
 //! | `clock`, `random` | common | wall clock; cryptographic randomness |
+//! | `files` | common | owner-only files and durable changes |
+//! | `bearer` | common | PURE: the `Bearer` scheme of `Authorization` |
 //! | `dial` | common | outgoing connections (Happy Eyeballs) |
 //! | `histogram`, `prometheus` | common | latency histograms; Prometheus text format |
 //! | `reloadable`, `locks` | common | values swapped on reload; locks that ignore poisoning |
@@ -45,7 +47,6 @@
 //! | `relay` | dataplane | inbound traffic from other nodes, and requests to them |
 //! | `link` | dataplane | protocol spoken with linked servers |
 //! | `test_table` | daemon | PURE: tables for table-driven tests |
-//! | `files` | daemon | owner-only files |
 //! | `accept_limit` | daemon | connection limits and eviction on private ports |
 //! | `hooks` | daemon | webhooks that receive client events |
 //! | `app` | daemon | sessions, channels and API keys |
@@ -67,7 +68,6 @@ pub mod app;
 pub mod backup;
 pub mod cli;
 pub mod demo;
-mod files;
 pub mod gateway;
 pub mod hooks;
 pub mod http;
@@ -79,7 +79,8 @@ mod streams;
 mod test_table;
 
 use tidings_common::{
-    claims, clock, histogram, http_client, json_object, locks, prometheus, rejection_log, utf8,
+    claims, clock, files, histogram, http_client, json_object, locks, prometheus, rejection_log,
+    utf8,
 };
 pub use tidings_common::{cookies, dial, passwords, random, reloadable, tls};
 pub use tidings_config as config;

@@ -4,10 +4,13 @@
 //! goes into side files. Each is replaced atomically: write a new file, fsync it, rename it over
 //! the old one, and fsync the directory.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+use tidings_common::files::{remove_if_exists, sync_parent_dir, write_atomic_with_mode};
 
 use crate::{codec::corrupt_row_error, error::StoreError};
 
@@ -185,17 +188,8 @@ impl ChecksummedFile {
 /// after opening accounts for any loss that the `OpenReport` showed.
 pub(crate) fn write_slot_table(paths: &StorePaths, table: &[u8]) -> Result<(), StoreError> {
     SLOT_TABLE_FILE.write(paths, table)?;
-    remove_durably(&paths.possible_data_loss_marker())
+    remove_if_exists(&paths.possible_data_loss_marker())
         .map_err(|error| SLOT_TABLE_FILE.io_error("write", &error))
-}
-
-/// Removes a file, if it exists, and syncs its directory.
-pub(crate) fn remove_durably(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Ok(()) => sync_parent_dir(path),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
-    }
 }
 
 /// Returns the 64-bit FNV-1a hash, which is enough to detect disk corruption.
@@ -205,37 +199,9 @@ fn checksum(bytes: &[u8]) -> u64 {
     })
 }
 
-/// Replaces `path` atomically. After a power loss it holds either the old or the new bytes, and
-/// always the new ones once this has returned.
+/// Replaces a side file. Like sled's files, it relies on its directory for privacy.
 pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = File::create(&new)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&new, path)?;
-    sync_parent_dir(path)
-}
-
-/// Creates a directory and its missing parents with mode 0700, as it will hold session ids and
-/// password hashes. An existing directory keeps its mode.
-pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
-}
-
-pub(crate) fn remove_dir_if_exists(path: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
-}
-
-/// Syncs the directory that contains `path`, so that creates, renames and removals in it survive a
-/// power loss.
-pub(crate) fn sync_parent_dir(path: &Path) -> io::Result<()> {
-    File::open(path.parent().unwrap_or(path))?.sync_all()
+    write_atomic_with_mode(path, bytes, 0o666)
 }
 
 /// Syncs all files in a directory, the directory itself, and its parent.

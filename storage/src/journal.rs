@@ -30,19 +30,21 @@ pub(crate) mod syncer;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
-use std::fs::{File, OpenOptions};
-use std::io;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::{
+    collections::VecDeque,
+    fs::{File, OpenOptions},
+    io,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
-use crate::files::{create_private_dir, remove_dir_if_exists};
 use compact::Compaction;
 pub(crate) use load::{LoadError, RecoveryMode};
 use record::MAGIC;
 pub(crate) use record::RowWrite;
 use syncer::{FileSyncer, SyncedFile};
+use tidings_common::files::{create_private_dir, remove_dir_if_exists};
 
 /// Size at which a new segment is started. Small in tests, so that they see many segments.
 const MAX_SEGMENT_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 4 << 20 };

@@ -18,21 +18,23 @@ pub(crate) mod lock;
 mod quarantine;
 mod upgrade;
 
-use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+        mpsc::{Receiver, RecvTimeoutError},
+    },
+    time::{Duration, Instant},
+};
+
+use tidings_common::files::{create_private_dir, remove_if_exists, sync_parent_dir};
 
 use crate::{
     embedded::trees::StoreTables,
     error::{OpenError, StoreError},
-    files::{
-        LastRunState, StorePaths, create_private_dir, read_kernel_boot_id, remove_durably,
-        sync_dir_contents, sync_parent_dir, write_atomically,
-    },
+    files::{LastRunState, StorePaths, read_kernel_boot_id, sync_dir_contents, write_atomically},
     health::StorageHealth,
     journal::RecoveryMode,
 };
@@ -196,7 +198,7 @@ fn mark_store_open(files: &StorePaths) -> io::Result<()> {
     fs::File::open(files.sled_log_file())?.sync_all()?;
     sync_parent_dir(&files.sled_log_file())?;
     LastRunState::write(files, false)?;
-    remove_durably(&files.corruption_marker_file())
+    remove_if_exists(&files.corruption_marker_file())
 }
 
 fn acquire_store_lock(files: &StorePaths) -> Result<StoreLock, OpenError> {

@@ -5,19 +5,24 @@
 //! completing in any order. The membership is written before any promise that was queued after it,
 //! because the node's replies report the roster's size.
 
-use std::future::poll_fn;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::{
+    future::poll_fn,
+    sync::{Arc, Mutex, PoisonError},
+    task::Poll,
+    time::{Duration, Instant},
+};
+
+use tidings_cluster::BoxFuture;
+use tidings_common::backoff::Backoff;
 
 use super::store::{HistoryStore, HistoryStoreError};
-use crate::slots::rows::{EpochPromiseTable, RowChanges, encode_membership};
-use crate::slots::{EpochId, LogWrite, Membership, NodeId, ReplicaAssignment, SlotNo, WriteToken};
-use tidings_cluster::BoxFuture;
+use crate::slots::{
+    EpochId, LogWrite, Membership, NodeId, ReplicaAssignment, SlotNo, WriteToken,
+    rows::{EpochPromiseTable, RowChanges, encode_membership},
+};
 
-/// Bounds of the exponential backoff between retries of a failed write.
-const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(100);
-const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// Delays between retries of a failed write.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// Number of queued entries that triggers a write even if nothing waits for it. Smaller batches are
 /// written at the next tick.
@@ -252,23 +257,21 @@ async fn retry_with_backoff<'a>(
     index: usize,
     attempt: impl Fn() -> BoxFuture<'a, Result<(), HistoryStoreError>>,
 ) {
-    let mut backoff = RETRY_BACKOFF_MIN;
-    loop {
+    for failures in 0.. {
         match attempt().await {
             Ok(()) => {
-                if backoff > RETRY_BACKOFF_MIN {
+                if failures > 0 {
                     tracing::info!("writes to the history of recoverable rooms succeed again");
                     health.record_write_result(index, None);
                 }
                 return;
             }
             Err(error) => {
-                if backoff == RETRY_BACKOFF_MIN {
+                if failures == 0 {
                     tracing::error!(%error, "failed to store the history of recoverable rooms; retrying");
                 }
                 health.record_write_result(index, Some(&error));
-                tokio::time::sleep(backoff).await;
-                backoff = (backoff * 2).min(RETRY_BACKOFF_MAX);
+                tokio::time::sleep(RETRY_BACKOFF.nth_delay(failures)).await;
             }
         }
     }

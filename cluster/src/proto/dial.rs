@@ -1,13 +1,11 @@
 //! Decides which addresses to dial, with exponential backoff after failures.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-/// Backoff after the first failure. It doubles with each further failure.
-const MIN_BACKOFF_MS: u64 = 100;
-/// Upper bound of the backoff.
-const MAX_BACKOFF_MS: u64 = 2000;
+use tidings_common::backoff::Backoff;
+
+/// Upper bounds of the random delays between failed dials.
+const DIAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// Time after gossip's last request at which an address is forgotten, unless it belongs to a peer.
 const DIAL_TARGET_TTL_MS: u64 = 60_000;
 /// Minimum lifetime of a link for its loss to reset the backoff.
@@ -202,8 +200,9 @@ impl DialTarget {
     /// Schedules the next attempt. The backoff is jittered between 50% and 100%, so that nodes do
     /// not dial in lockstep.
     fn schedule_retry_with_backoff(&mut self, now_ms: u64, random: u64) {
-        let max_delay_ms =
-            (MIN_BACKOFF_MS << self.consecutive_failures.min(10)).min(MAX_BACKOFF_MS);
+        let max_delay_ms = DIAL_BACKOFF
+            .nth_delay(self.consecutive_failures)
+            .as_millis() as u64;
         let delay_ms = max_delay_ms / 2 + random % (max_delay_ms / 2 + 1);
         self.consecutive_failures += 1;
         self.failing_since_ms.get_or_insert(now_ms);

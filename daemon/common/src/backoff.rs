@@ -63,6 +63,13 @@ impl Backoff {
         delay
     }
 
+    /// Returns the delay that follows `count` earlier ones, for callers that count failures themselves.
+    pub fn nth_delay(&self, count: u32) -> Duration {
+        self.initial
+            .saturating_mul(2_u32.saturating_pow(count))
+            .min(self.max)
+    }
+
     /// Starts again with the first delay.
     pub fn reset(&mut self) {
         self.next = self.initial;
@@ -184,6 +191,15 @@ mod tests {
 
     fn free_permit_count(queue: &RequestQueue) -> usize {
         Vec::from_iter(std::iter::from_fn(|| queue.acquire().now_or_never())).len()
+    }
+
+    #[test]
+    fn counted_delays_equal_successive_ones() {
+        let mut backoff = Backoff::new(SECOND, 900 * SECOND);
+        assert_eq!(backoff.nth_delay(3), 8 * SECOND);
+        for count in 0..70 {
+            assert_eq!(backoff.nth_delay(count), backoff.next_delay());
+        }
     }
 
     #[tokio::test(start_paused = true)]

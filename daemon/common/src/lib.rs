@@ -1,11 +1,13 @@
 //! Utilities shared by all Tidings crates. `daemon/src/lib.rs` describes the layering.
 
 pub mod backoff;
+pub mod bearer;
 pub mod claims;
 pub mod clock;
 pub mod cookies;
 pub mod dial;
 pub mod expiring_map;
+pub mod files;
 pub mod histogram;
 pub mod http_client;
 pub mod id;

@@ -1,8 +1,11 @@
 //! Reading of secrets from files, credentials and standard input, shared by both programs. Warnings
 //! and errors never quote a secret.
 
+mod value;
+
 use std::{io, path::Path};
 
+pub use self::value::Secret;
 use crate::text_file;
 
 /// A secret read from a file.

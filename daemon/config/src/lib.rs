@@ -23,7 +23,7 @@
 //! | `hooks` | webhooks |
 //! | `logins` | tokens, and logins that the application checks |
 //! | `room_access` | PURE: who may be in a room |
-//! | `claim_rules`, `room`, `param`, `origin`, `secret`, `key_source`, `url` | validated value types |
+//! | `claim_rules`, `room`, `param`, `origin`, `key_source`, `url` | validated value types |
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -53,7 +53,6 @@ mod problem;
 mod reload;
 mod room;
 mod room_access;
-mod secret;
 mod snapshot;
 mod source;
 mod stored;
@@ -81,12 +80,12 @@ pub use problem::{ConfigError, SettingProblem};
 pub use reload::ReloadPlan;
 pub use room::{RoomTemplate, RoomTemplateError, USER_TEMPLATE_VARIABLE};
 pub use room_access::{Applicant, is_room_permitted};
-pub use secret::Secret;
 pub use snapshot::{FilterCondition, FilterValue, SnapshotQuery, SortField};
 pub use source::SettingSource;
 pub use stored::StoredList;
 pub use streams::ChangeStreamSettings;
 pub use summary::summarize_config;
+pub use tidings_common::secret::Secret;
 pub use url::RedactedUrl;
 
 pub use tidings_common::tls::TlsPaths;

@@ -9,12 +9,7 @@
 //! | `order.json` | the pending order and the key for its certificate |
 //! | `tries.json` | the number of failed attempts and the time of the next one |
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    io::{self, Write},
-    path::PathBuf,
-};
+use std::{collections::BTreeSet, fs, io, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -178,13 +173,10 @@ impl AcmeStore {
 
     fn write_atomically(&self, name: &str, text: &str) -> io::Result<()> {
         files::create_private_dir(&self.0)?;
-        // Backups skip files with this extension.
-        let new = self.0.join(name).with_extension("new");
-        ignore_not_found(fs::remove_file(&new))?;
-        let mut file = files::create_private_file(&new)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        files::rename_durably(&new, &self.0.join(name))
+        let path = self.0.join(name);
+        // A leftover file would keep its permissions.
+        files::remove_if_exists(&path.with_extension("new"))?;
+        files::write_atomic(&path, text.as_bytes())
     }
 }
 

@@ -9,7 +9,8 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 const MODULES_BY_CRATE: [(&str, &str); 2] = [
     (
         "tidings_common",
-        "backoff claims clock cookies dial expiring_map histogram http_client id json_object locks \
+        "backoff bearer claims clock cookies dial expiring_map files \
+         histogram http_client id json_object locks \
          log_line log_throttle memory passwords pem prometheus random rejection_log reloadable \
          secret shell_syntax tail text_file tls utf8",
     ),

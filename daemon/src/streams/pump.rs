@@ -13,6 +13,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use futures_util::{StreamExt, stream::FuturesOrdered};
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
+use tidings_common::backoff::Backoff;
 use tidings_mongo::{
     ChangeEvent, ChangeReadOutcome, ChangeReader, ChangeStreamError, ChangedDocument, Mongo,
     READ_CHANGES_OPERATION_NAME, ResumePoint, WatchSpec,
@@ -29,8 +30,7 @@ use crate::{
     config::ChangeStreamSettings,
     event::{DATABASE_CHANGE_ID_PREFIX, EmitRequest, Event},
     handler::BoxFuture,
-    hub::EmitError,
-    hub::LocalNode,
+    hub::{EmitError, LocalNode},
 };
 
 /// Capacity of the queue between the task that reads changes and the task that emits them.
@@ -38,11 +38,8 @@ const CHANGE_QUEUE_CAPACITY: usize = 64;
 
 const MAX_IN_FLIGHT_EMITS: usize = 64;
 
-/// Initial backoff after a failed emit.
-const INITIAL_EMIT_BACKOFF: Duration = Duration::from_millis(100);
-
-/// Maximum backoff after a failed emit.
-const MAX_EMIT_BACKOFF: Duration = Duration::from_secs(2);
+/// Delays between retries of a failed emit.
+const EMIT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// Retry interval for a MongoDB without change streams.
 const NO_CHANGE_STREAMS_RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -183,7 +180,7 @@ impl StreamContext {
         request: EmitRequest,
         lease_deadline: watch::Receiver<Instant>,
     ) {
-        let mut backoff = INITIAL_EMIT_BACKOFF;
+        let mut backoff = EMIT_BACKOFF;
         loop {
             // Do not emit past the lease: another node may hold it, and this task will be stopped
             // soon.
@@ -212,8 +209,7 @@ impl StreamContext {
                 }
                 self.metrics.retried_emits.fetch_add(1, Relaxed);
             }
-            tokio::time::sleep(backoff).await;
-            backoff = MAX_EMIT_BACKOFF.min(backoff * 2);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 }

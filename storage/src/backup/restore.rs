@@ -9,11 +9,15 @@
 //! Users, keys, sessions and the remaining tables are restored, except for cached MongoDB sessions,
 //! which are read again.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, BufReader};
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, BufReader},
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
+
+use tidings_common::files::sync_parent_dir;
 
 use super::{
     decode::{BackupError, Block, Decoder},
@@ -28,7 +32,7 @@ use crate::{
         tables::TableName,
     },
     error::StoreError,
-    files::{LastRunState, StorePaths, free_disk_bytes, sync_parent_dir},
+    files::{LastRunState, StorePaths, free_disk_bytes},
     open::{create_store, sync_sled},
     store::replication::SYNC_STATE_METADATA_KEY,
 };

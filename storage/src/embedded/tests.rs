@@ -1,12 +1,14 @@
 //! Model-based tests: after any sequence of calls, and after a reload from disk, the tables match
 //! plain maps.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use proptest::collection::vec;
-use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
-use proptest::test_runner::Config;
+use proptest::{
+    collection::vec,
+    prelude::{Just, Strategy, any, prop_oneof, proptest},
+    test_runner::Config,
+};
+use tidings_common::files::create_private_dir;
 
 use super::{
     expiry,
@@ -20,7 +22,7 @@ use super::{
     users::{self, User},
 };
 use crate::{
-    files::{StorePaths, create_private_dir},
+    files::StorePaths,
     health::StorageHealth,
     journal::RecoveryMode,
     open::{lock::wait_for_sled_unlock, sled_config},

@@ -6,19 +6,25 @@
 //! remainder is a consistent earlier state. Anything else is corruption, as is a journal that
 //! falls short of its recorded [extent](super::extent).
 
-use std::collections::VecDeque;
-use std::fs::{self, OpenOptions};
-use std::io;
-use std::path::Path;
-use std::sync::Arc;
+use std::{
+    collections::VecDeque,
+    fs::{self, OpenOptions},
+    io,
+    path::Path,
+    sync::Arc,
+};
 
-use super::extent::Extent;
-use super::record::MAGIC;
-use super::scan::{ScanResult, SegmentScanner};
-use super::syncer::{FileSyncer, SyncedFile};
-use super::{Journal, JournalIndex, Segment, SizeTrackingIndex, create_segment, segment_path};
+use tidings_common::files::{create_private_dir, sync_parent_dir};
+
+use super::{
+    Journal, JournalIndex, Segment, SizeTrackingIndex, create_segment,
+    extent::Extent,
+    record::MAGIC,
+    scan::{ScanResult, SegmentScanner},
+    segment_path,
+    syncer::{FileSyncer, SyncedFile},
+};
 use crate::error::StoreError;
-use crate::files::{create_private_dir, sync_parent_dir};
 
 /// Number of trailing segments that a power loss may have left incomplete.
 const MAX_UNSYNCED_SEGMENTS: usize = 2;

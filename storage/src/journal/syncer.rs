@@ -2,17 +2,23 @@
 //!
 //! A power loss can therefore lose that much data, but a slow disk never blocks writers.
 
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread::{Builder, JoinHandle};
-use std::time::{Duration, Instant};
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+        mpsc::{Receiver, Sender, channel},
+    },
+    thread::{Builder, JoinHandle},
+    time::{Duration, Instant},
+};
 
-use crate::{files::sync_parent_dir, health::StorageHealth};
+use tidings_common::files::sync_parent_dir;
+
+use crate::health::StorageHealth;
 
 /// Interval between syncs, which bounds the data lost in a power loss.
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);

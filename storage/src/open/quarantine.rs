@@ -4,21 +4,26 @@
 //! interrupted copy is never mistaken for a good one. Its name is recorded in the store's `damaged`
 //! file, so that a restart loop saves one copy per corruption rather than one per start.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::thread::Builder;
-use std::time::{Duration, SystemTime};
-
-use crate::error::OpenError;
-use crate::files::{
-    StorePaths, create_private_dir, free_disk_bytes, remove_dir_if_exists, sync_parent_dir,
-    write_atomically,
+use std::{
+    fs::{self, File},
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+        mpsc::{RecvTimeoutError, sync_channel},
+    },
+    thread::Builder,
+    time::{Duration, SystemTime},
 };
-use crate::open::{StoreConfig, io_error, recv_with_stall_timeout};
+
+use tidings_common::files::{create_private_dir, remove_dir_if_exists, sync_parent_dir};
+
+use crate::{
+    error::OpenError,
+    files::{StorePaths, free_disk_bytes, write_atomically},
+    open::{StoreConfig, io_error, recv_with_stall_timeout},
+};
 
 /// Number of saved copies of corrupt stores that are retained. Older ones are removed.
 const MAX_RETAINED_COPIES: usize = 2;

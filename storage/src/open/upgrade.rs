@@ -17,16 +17,16 @@ mod tests;
 mod v1;
 mod v2;
 
-use std::fs;
-use std::io;
+use std::{fs, io};
+
+use tidings_common::files::{create_private_dir, remove_dir_if_exists, sync_parent_dir};
 
 use super::lock::wait_for_sled_unlock;
-use crate::error::StoreError;
-use crate::files::{
-    StorePaths, create_private_dir, free_disk_bytes, remove_dir_if_exists, sync_dir_contents,
-    sync_parent_dir,
+use crate::{
+    error::StoreError,
+    files::{StorePaths, free_disk_bytes, sync_dir_contents},
+    journal::{LoadError, RecoveryMode},
 };
-use crate::journal::{LoadError, RecoveryMode};
 pub(super) use v2::remove_old_journals;
 
 /// Peak disk usage of migrated rows, as a multiple of their size.

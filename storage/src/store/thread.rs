@@ -3,9 +3,15 @@
 //!
 //! Only this thread changes rows. sled is written by a separate thread.
 
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::{
+    sync::{
+        Arc,
+        mpsc::{Receiver, RecvTimeoutError},
+    },
+    time::{Duration, Instant},
+};
+
+use tidings_common::files::sync_parent_dir;
 
 use crate::{
     embedded::{trees::StoreTables, writer::CommitCallback},
@@ -326,6 +332,6 @@ fn sync_on_close(files: &StorePaths, clean: bool) -> std::io::Result<()> {
     std::fs::File::open(files.sled_log_file())?.sync_all()?;
     match clean {
         true => LastRunState::write(files, true),
-        false => files::sync_parent_dir(&files.last_run_state_file()),
+        false => sync_parent_dir(&files.last_run_state_file()),
     }
 }

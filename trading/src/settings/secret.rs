@@ -6,6 +6,7 @@ use std::{
 };
 
 use serde::Deserialize;
+pub(crate) use tidings_common::secret::Secret;
 use tidings_common::{
     secret::{self, SecretFile},
     shell_syntax::{self, UnexpandedShellSyntax},
@@ -13,27 +14,6 @@ use tidings_common::{
 };
 
 use super::SettingsError;
-
-/// String that is redacted in `Debug` output.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct Secret(String);
-
-impl Secret {
-    #[cfg(test)]
-    pub(crate) fn new(text: &str) -> Self {
-        Self(text.to_owned())
-    }
-
-    pub(crate) fn expose(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("…")
-    }
-}
 
 /// An inline secret, or the name of the environment variable that holds it.
 #[derive(Deserialize)]
@@ -71,7 +51,7 @@ pub(super) fn resolve_required_secret(
     file: Option<PathBuf>,
 ) -> Result<Secret, SettingsError> {
     let secret = read_secret(name.to_owned(), text, file)?;
-    match secret.0.trim().is_empty() {
+    match secret.expose().trim().is_empty() {
         true => Err(SettingsError::EmptySetting(name.to_owned())),
         false => Ok(secret),
     }
@@ -118,7 +98,7 @@ fn read_secret(
     )?;
     secret::copy_paste_mistake_warning(&secret)
         .inspect(|message| log_setting_warning(&name, message));
-    Ok(Secret(secret))
+    Ok(Secret::new(secret))
 }
 
 /// Returns an error or logs a warning if the `finding` says that setting `name` contains unexpanded

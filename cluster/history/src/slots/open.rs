@@ -6,15 +6,25 @@
 mod base;
 mod install;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use super::context::{NodeContext, WriteContinuation};
-use super::fetch::{FetchProgress, FetchedChunk, LogFetch};
-use super::log::{LogWrite, SnapshotCursor};
-use super::replica::{ReplicaRole, SlotReplica};
-use super::rules::Rule;
-use super::{Action, EpochId, NodeId, SealedLogReport, SlotMessage};
 use base::BaseLogChoice;
+use tidings_common::backoff::Backoff;
+
+use super::{
+    Action, EpochId, NodeId, SealedLogReport, SlotMessage,
+    context::{NodeContext, WriteContinuation},
+    fetch::{FetchProgress, FetchedChunk, LogFetch},
+    log::{LogWrite, SnapshotCursor},
+    replica::{ReplicaRole, SlotReplica},
+    rules::Rule,
+};
+
+/// Upper bounds of the random delays between attempts to open an epoch.
+const OPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_millis(6400));
 
 /// Time to wait for the promises of all live nodes.
 const COLLECT_PROMISES_TIMEOUT_MS: u64 = 3000;
@@ -198,7 +208,9 @@ impl SlotReplica {
     /// Delays the next attempt by a randomized exponential backoff.
     pub(super) fn start_open_backoff(&mut self, context: &mut NodeContext) {
         self.failed_open_attempts += 1;
-        let max_backoff_ms = 200 << self.failed_open_attempts.min(5);
+        let max_backoff_ms = OPEN_BACKOFF
+            .nth_delay(self.failed_open_attempts)
+            .as_millis() as u64;
         self.open_backoff_until_ms =
             context.now.monotonic_ms + 50 + context.next_random() % max_backoff_ms;
     }

@@ -4,9 +4,13 @@
 //! therefore cannot evict a lockout by exhausting memory, and existing names behave like unknown
 //! ones. Keys that collide share their backoff.
 
-use std::hash::{BuildHasher, Hash, RandomState};
-use std::net::{IpAddr, Ipv4Addr};
-use std::time::Duration;
+use std::{
+    hash::{BuildHasher, Hash, RandomState},
+    net::{IpAddr, Ipv4Addr},
+    time::Duration,
+};
+
+use tidings_common::backoff::Backoff;
 
 use crate::limits::{IpPrefix, RetryAfter};
 
@@ -17,10 +21,8 @@ const NAME_ATTEMPTS_BEFORE_BACKOFF: u32 = 5;
 /// as everyone behind a tunnel shares one address.
 const NETWORK_ATTEMPTS_BEFORE_BACKOFF: u32 = 20;
 
-/// Initial backoff, which doubles with each further failure.
-const INITIAL_BACKOFF_MS: u64 = 1_000;
-
-const MAX_BACKOFF_MS: u64 = 15 * 60_000;
+/// Lengths of the lockouts after each further failure.
+const LOCKOUT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15 * 60));
 
 /// Time without attempts after which the failure count is reset.
 const FAILURE_COUNT_TTL_MS: u64 = 60 * 60_000;
@@ -168,8 +170,8 @@ impl LoginFailureBucket<'_> {
         let Some(beyond) = self.record.count.checked_sub(self.attempts_before_backoff) else {
             return 0;
         };
-        let wait = INITIAL_BACKOFF_MS << beyond.min(20);
-        let until = self.record.last_attempt_ms + wait.min(MAX_BACKOFF_MS);
+        let wait = LOCKOUT_BACKOFF.nth_delay(beyond);
+        let until = self.record.last_attempt_ms + wait.as_millis() as u64;
         until.saturating_sub(now_ms)
     }
 

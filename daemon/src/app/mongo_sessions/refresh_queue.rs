@@ -163,7 +163,7 @@ mod tests {
         queue.record_read_result("a", false, now);
         assert_eq!(queue.pop_due_session(now), None);
         assert!(queue.is_refresh_pending("a"));
-        let later = now + RETRY_BACKOFF.clone().next_delay();
+        let later = now + RETRY_BACKOFF.nth_delay(0);
         assert_eq!(queue.pop_due_session(later).as_deref(), Some("a"));
         // The session changes during the read.
         queue.enqueue_session("a");

@@ -1,18 +1,21 @@
 //! Migration from format 2, which had long-lived rows in sled, sessions and related rows in the
 //! journal `sessions`, and counters in the journal `counters`. The history is left in place.
 
-use std::fs::File;
-use std::io;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::{fs::File, io, path::PathBuf, sync::Arc};
+
+use tidings_common::files::{remove_dir_if_exists, sync_parent_dir};
 
 use super::{Migration, UpgradeError};
-use crate::embedded::kinds::TableKind;
-use crate::embedded::persisted::{PersistedTables, classify_sled_error};
-use crate::files::{StorePaths, remove_dir_if_exists, sync_parent_dir};
-use crate::health::StorageHealth;
-use crate::journal::{Journal, JournalIndex, Position, RowWrite, syncer::FileSyncer};
-use crate::open::sled_config;
+use crate::{
+    embedded::{
+        kinds::TableKind,
+        persisted::{PersistedTables, classify_sled_error},
+    },
+    files::StorePaths,
+    health::StorageHealth,
+    journal::{Journal, JournalIndex, Position, RowWrite, syncer::FileSyncer},
+    open::sled_config,
+};
 
 /// Tables that format 2 stored in sled.
 const SLED_TABLES: [TableKind; 4] = [

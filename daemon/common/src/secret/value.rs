@@ -6,7 +6,7 @@ use std::fmt;
 ///
 /// `PartialEq` is not constant-time and exists only for comparing configurations. To check a
 /// client's input, use `subtle` on [`Secret::expose`].
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
