@@ -1,10 +1,10 @@
 //! Renders the default configuration as commented TOML, for `tidings config`.
 
-use super::channels::{CHANNEL_KEYS, CHANNEL_PARAM_KEYS, ChannelBuilder, NAMESPACE_KEYS};
-use super::keys::{ConfigKey, SECTIONS};
 use super::{
-    ChangeStreamSettings, Channel, Config, DeliveryClass, ForwardAuthSettings, Hook, JwtSettings,
-    ParamRule, SnapshotQuery, StoredList,
+    ChangeStreamSettings, Channel, Config, ForwardAuthSettings, Hook, JwtSettings, ParamRule,
+    SnapshotQuery, StoredList,
+    channels::{CHANNEL_PARAM_KEYS, NAMESPACE_KEYS},
+    keys::{ConfigKey, SECTIONS},
 };
 
 /// Column at which comments are wrapped.
@@ -92,7 +92,7 @@ impl TomlWriter {
     fn write_channels(&mut self, config: &Config) {
         self.text.push('\n');
         self.write_comment(CHANNELS_HELP);
-        self.write_key_help_comments("  ", &CHANNEL_KEYS);
+        self.write_key_help_comments("  ", Channel::KEYS);
         let default = format_inline_table(&ParamRule::default());
         self.write_comment(&format!("  params.VARIABLE: {PARAMS_HELP} {default}."));
         self.write_key_help_comments("    ", &CHANNEL_PARAM_KEYS);
@@ -107,17 +107,13 @@ impl TomlWriter {
     }
 
     fn write_channel(&mut self, channel: &Channel) {
-        let draft = ChannelBuilder::from(channel);
-        let is_relevant = |key: &&ConfigKey<ChannelBuilder>| match key.name {
-            "per_event" => channel.per_event,
-            "interval" => channel.class == DeliveryClass::Conflated,
-            "window" | "max_entries" | "max_bytes" => draft.has_retention_setting(key.name),
-            "presence_interval" | "presence_claims" | "require" | "guests" | "history"
-            | "client_events" => false,
-            _ => true,
+        let default = Channel::default();
+        let is_relevant = |key: &&ConfigKey<Channel>| {
+            matches!(key.name, "class" | "presence" | "namespace")
+                || (key.values_differ)(channel, &default)
         };
-        for key in CHANNEL_KEYS.iter().filter(is_relevant) {
-            self.write_line(&format!("{} = {}", key.name, (key.to_toml)(&draft)));
+        for key in Channel::KEYS.iter().filter(is_relevant) {
+            self.write_line(&format!("{} = {}", key.name, (key.to_toml)(channel)));
         }
         for (variable, param) in &channel.params {
             self.write_line(&format!(
@@ -218,7 +214,7 @@ mod tests {
             "history",
             "client_events",
         ];
-        for key in &CHANNEL_KEYS {
+        for key in Channel::KEYS {
             let is_present = watchlist.get(key.name).is_some();
             assert_eq!(is_present, !optional.contains(&key.name), "{}", key.name);
         }
@@ -245,7 +241,7 @@ mod tests {
             keys.iter().map(|key| key.name).collect()
         }
         let tables = [
-            key_names(&CHANNEL_KEYS),
+            key_names(Channel::KEYS),
             key_names(&CHANNEL_PARAM_KEYS),
             key_names(SnapshotQuery::KEYS),
             key_names(StoredList::KEYS),
@@ -278,7 +274,7 @@ mod golden {
             .map(|section| list_key_paths(section.name, section.keys));
         let tables = [
             list_key_paths("namespaces[]", &NAMESPACE_KEYS),
-            list_key_paths("channels.*", &CHANNEL_KEYS),
+            list_key_paths("channels.*", Channel::KEYS),
             list_key_paths("channels.*.params.*", &CHANNEL_PARAM_KEYS),
             list_key_paths("channels.*.snapshot", SnapshotQuery::KEYS),
             list_key_paths("channels.*.stored", StoredList::KEYS),

@@ -4,33 +4,66 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::defaults::{DEFAULT_CONFLATION_INTERVAL, MAIN_NAMESPACE};
-use super::keys::{ConfigKey, key};
+use super::keys::{ConfigKey, key, settings};
 use super::problem::{ProblemCollector, SettingProblem};
 use super::value_type;
 use super::{
-    Channel, DeliveryClass, Namespace, ParamRule, RequiredClaims, RetentionLimits, RoomTemplate,
+    DeliveryClass, Namespace, ParamRule, RequiredClaims, RetentionLimits, RoomTemplate,
     SnapshotQuery, StoredList, USER_TEMPLATE_VARIABLE,
 };
 
-/// A channel's settings as written, before validation and before defaults are filled in.
-#[derive(Clone)]
-pub(super) struct ChannelBuilder {
-    rooms: Vec<RoomTemplate>,
-    class: DeliveryClass,
-    interval: Option<Duration>,
-    per_event: bool,
-    retention: RetentionLimits,
-    presence: bool,
-    presence_interval: Duration,
-    presence_claims: Vec<String>,
-    require: RequiredClaims,
-    guests: bool,
-    history: bool,
-    client_events: Vec<String>,
-    namespace: String,
-    pub(super) params: BTreeMap<String, ParamRule>,
-    pub(super) snapshot: Option<SnapshotQuery>,
-    pub(super) stored: Option<StoredList>,
+// A setting is `reloadable` if a change leaves the guarantees of existing rooms as they are.
+settings! {
+    /// A type of subscription: the rooms that `subscribe:<name>` joins, and their delivery guarantee.
+    Channel {
+        /// Rooms that `subscribe:NAME` joins. {user} is the session's user. The client supplies
+        /// every other variable, as one value or as a list ({symbol}: `symbol` or `symbols`).
+        rooms: Vec<RoomTemplate> = Vec::new(), ROOM_TEMPLATE_LIST_TYPE;
+        /// Delivery guarantee. "live": each event at most once. "conflated": only the latest value,
+        /// at most once per interval. "recoverable": each event exactly once and in order, even
+        /// across a reconnect.
+        class: DeliveryClass = DeliveryClass::Live, DELIVERY_CLASS_TYPE;
+        /// Minimum time between two values of a room. Only for class "conflated".
+        interval: Duration = Duration::ZERO, POSITIVE_DURATION_TYPE, reloadable;
+        /// Whether a room has one value per event name, instead of one in all. Only for class
+        /// "conflated".
+        per_event: bool = false, BOOLEAN_TYPE;
+        /// How long events of a recoverable room are retained; defaults to recovery.window. Clients
+        /// cannot recover after recovery.window, whatever this is set to.
+        window: Option<Duration> = None, POSITIVE_DURATION_OVERRIDE_TYPE, reloadable;
+        /// Maximum number of events retained per recoverable room; defaults to
+        /// recovery.entries_per_room.
+        max_entries: Option<usize> = None, POSITIVE_INTEGER_OVERRIDE_TYPE, reloadable;
+        /// Maximum bytes retained per recoverable room; by default only recovery.memory limits
+        /// them.
+        max_bytes: Option<usize> = None, BYTE_SIZE_OVERRIDE_TYPE, reloadable;
+        /// Whether room members are notified when users join and leave. Not available for class
+        /// "conflated".
+        presence: bool = false, BOOLEAN_TYPE;
+        /// If set, the joins and leaves of a room are sent as one presence:update per interval.
+        presence_interval: Duration = Duration::ZERO, DURATION_OR_OFF_TYPE;
+        /// Claims of each user that presence events include.
+        presence_claims: Vec<String> = Vec::new(), CLAIM_NAME_LIST_TYPE, reloadable;
+        /// Claims that a subscriber must have, such as a role.
+        require: RequiredClaims = RequiredClaims::default(), REQUIRED_CLAIMS_TYPE, reloadable;
+        /// Whether clients without a login may connect to the namespace and subscribe to this
+        /// channel. They also get the namespace's broadcasts.
+        guests: bool = false, BOOLEAN_TYPE, reloadable;
+        /// Whether a subscriber of this recoverable channel may ask for events from before it
+        /// joined.
+        history: bool = false, BOOLEAN_TYPE, reloadable;
+        /// Events that members may send to each other, such as "typing". They are not stored.
+        client_events: Vec<String> = Vec::new(), CLIENT_EVENT_LIST_TYPE, reloadable;
+        /// Namespace in which the channel is available; must be one of [[namespaces]].
+        namespace: String = MAIN_NAMESPACE.into(), NAMESPACE_NAME_TYPE;
+    } and {
+        /// Validation rule for each room template variable that the client supplies, by its name.
+        params: BTreeMap<String, ParamRule> = BTreeMap::new();
+        /// MongoDB query whose result is returned with the subscription.
+        snapshot: Option<SnapshotQuery> = None;
+        /// Location in MongoDB of a per-user list of values to subscribe to, such as a watchlist.
+        stored: Option<StoredList> = None;
+    }
 }
 
 /// Keys of a `[[namespaces]]` entry.
@@ -45,118 +78,6 @@ pub(super) const NAMESPACE_KEYS: [ConfigKey<Namespace>; 2] = [
         linked,
         "Whether a linked Socket.IO server accepts this namespace's clients and handles their \
          events. The name of a linked namespace may contain * as a wildcard."
-    ),
-];
-
-/// Builds a [`ConfigKey`] for an optional channel setting, displayed as `$default` when unset.
-macro_rules! optional_channel_key {
-    (@ $name:ident) => { stringify!($name) };
-    (@ $table:ident.$name:ident) => { stringify!($name) };
-    ($kind:path, ($($field:tt)+), $default:expr, $why:literal) => {
-        ConfigKey {
-            name: optional_channel_key!(@ $($field)+),
-            help: $why,
-            category: $kind.category,
-            allowed_values: $kind.allowed_values,
-            parse_into: |draft: &mut ChannelBuilder, raw| {
-                draft.$($field)+ = Some(($kind.parse_raw)(raw)?);
-                Ok(())
-            },
-            to_toml: |draft| ($kind.to_toml)(&draft.$($field)+.unwrap_or($default)),
-            values_differ: |one, other| one.$($field)+ != other.$($field)+,
-            secret: false,
-        }
-    };
-}
-
-/// Keys of a `[channels.NAME]` table. `params`, `snapshot` and `stored` are parsed separately.
-pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 15] = [
-    key!(
-        value_type::ROOM_TEMPLATE_LIST_TYPE,
-        rooms,
-        "Rooms that `subscribe:NAME` joins. {user} is the session's user. The client supplies \
-         every other variable, as one value or as a list ({symbol}: `symbol` or `symbols`)."
-    ),
-    key!(
-        value_type::DELIVERY_CLASS_TYPE,
-        class,
-        "Delivery guarantee. \"live\": each event at most once. \"conflated\": only the latest \
-         value, at most once per interval. \"recoverable\": each event exactly once and in order, \
-         even across a reconnect."
-    ),
-    optional_channel_key!(
-        value_type::POSITIVE_DURATION_TYPE,
-        (interval),
-        DEFAULT_CONFLATION_INTERVAL,
-        "Minimum time between two values of a room. Only for class \"conflated\"."
-    ),
-    key!(
-        value_type::BOOLEAN_TYPE,
-        per_event,
-        "Whether a room has one value per event name, instead of one in all. Only for class \
-         \"conflated\"."
-    ),
-    optional_channel_key!(
-        value_type::POSITIVE_DURATION_TYPE,
-        (retention.window),
-        Duration::ZERO,
-        "How long events of a recoverable room are retained; defaults to recovery.window. Clients \
-         cannot recover after recovery.window, whatever this is set to."
-    ),
-    optional_channel_key!(
-        value_type::POSITIVE_INTEGER_TYPE,
-        (retention.max_entries),
-        0,
-        "Maximum number of events retained per recoverable room; defaults to \
-         recovery.entries_per_room."
-    ),
-    optional_channel_key!(
-        value_type::BYTE_SIZE_TYPE,
-        (retention.max_bytes),
-        0,
-        "Maximum bytes retained per recoverable room; by default only recovery.memory limits them."
-    ),
-    key!(
-        value_type::BOOLEAN_TYPE,
-        presence,
-        "Whether room members are notified when users join and leave. Not available for class \
-         \"conflated\"."
-    ),
-    key!(
-        value_type::DURATION_OR_OFF_TYPE,
-        presence_interval,
-        "If set, the joins and leaves of a room are sent as one presence:update per interval."
-    ),
-    key!(
-        value_type::CLAIM_NAME_LIST_TYPE,
-        presence_claims,
-        "Claims of each user that presence events include."
-    ),
-    key!(
-        value_type::REQUIRED_CLAIMS_TYPE,
-        require,
-        "Claims that a subscriber must have, such as a role."
-    ),
-    key!(
-        value_type::BOOLEAN_TYPE,
-        guests,
-        "Whether clients without a login may connect to the namespace and subscribe to this \
-         channel. They also get the namespace's broadcasts."
-    ),
-    key!(
-        value_type::BOOLEAN_TYPE,
-        history,
-        "Whether a subscriber of this recoverable channel may ask for events from before it joined."
-    ),
-    key!(
-        value_type::CLIENT_EVENT_LIST_TYPE,
-        client_events,
-        "Events that members may send to each other, such as \"typing\". They are not stored."
-    ),
-    key!(
-        value_type::NAMESPACE_NAME_TYPE,
-        namespace,
-        "Namespace in which the channel is available; must be one of [[namespaces]]."
     ),
 ];
 
@@ -191,55 +112,18 @@ pub(super) const CHANNEL_PARAM_KEYS: [ConfigKey<ParamRule>; 4] = [
     ),
 ];
 
-impl Default for ChannelBuilder {
-    fn default() -> Self {
-        Self {
-            rooms: Vec::new(),
-            class: DeliveryClass::Live,
-            interval: None,
-            per_event: false,
-            retention: RetentionLimits::default(),
-            presence: false,
-            presence_interval: Duration::ZERO,
-            presence_claims: Vec::new(),
-            require: RequiredClaims::default(),
-            guests: false,
-            history: false,
-            client_events: Vec::new(),
-            namespace: MAIN_NAMESPACE.into(),
-            params: BTreeMap::new(),
-            snapshot: None,
-            stored: None,
+impl Channel {
+    /// Returns the channel's overrides of the history limits.
+    pub fn retention(&self) -> RetentionLimits {
+        RetentionLimits {
+            window: self.window,
+            max_entries: self.max_entries,
+            max_bytes: self.max_bytes,
         }
     }
-}
 
-impl From<&Channel> for ChannelBuilder {
-    fn from(channel: &Channel) -> Self {
-        Self {
-            rooms: channel.rooms.clone(),
-            class: channel.class,
-            interval: (!channel.interval.is_zero()).then_some(channel.interval),
-            per_event: channel.per_event,
-            retention: channel.retention,
-            presence: channel.presence,
-            presence_interval: channel.presence_interval,
-            presence_claims: channel.presence_claims.clone(),
-            require: channel.require.clone(),
-            guests: channel.guests,
-            history: channel.history,
-            client_events: channel.client_events.clone(),
-            namespace: channel.namespace.clone(),
-            params: channel.params.clone(),
-            snapshot: channel.snapshot.clone(),
-            stored: channel.stored.clone(),
-        }
-    }
-}
-
-impl ChannelBuilder {
-    /// Validates and builds the channel called `name`, adding any errors to `problems`.
-    pub(super) fn build(mut self, name: &str, problems: &mut ProblemCollector) -> Channel {
+    /// Validates the channel called `name`, and fills in the defaults that depend on other settings.
+    pub(super) fn build(mut self, name: &str, problems: &mut ProblemCollector) -> Self {
         self.check_rooms(name, problems);
         self.check_conflation_interval(name, problems);
         self.check_retention(name, problems);
@@ -256,28 +140,12 @@ impl ChannelBuilder {
                 self.params.entry(variable.to_owned()).or_default();
             }
         }
-        let interval = match self.class {
-            DeliveryClass::Conflated => self.interval.unwrap_or(DEFAULT_CONFLATION_INTERVAL),
+        self.interval = match self.class {
+            DeliveryClass::Conflated if self.interval.is_zero() => DEFAULT_CONFLATION_INTERVAL,
+            DeliveryClass::Conflated => self.interval,
             DeliveryClass::Live | DeliveryClass::Recoverable => Duration::ZERO,
         };
-        Channel {
-            rooms: self.rooms,
-            class: self.class,
-            interval,
-            per_event: self.per_event,
-            retention: self.retention,
-            params: self.params,
-            presence: self.presence,
-            presence_interval: self.presence_interval,
-            presence_claims: self.presence_claims,
-            require: self.require,
-            guests: self.guests,
-            history: self.history,
-            client_events: self.client_events,
-            namespace: self.namespace,
-            snapshot: self.snapshot,
-            stored: self.stored,
-        }
+        self
     }
 
     /// Returns the room variable whose lower-cased name is `lowered`, or `lowered` itself if there
@@ -308,16 +176,14 @@ impl ChannelBuilder {
     }
 
     fn check_conflation_interval(&self, name: &str, problems: &mut ProblemCollector) {
-        let (Some(interval), DeliveryClass::Live | DeliveryClass::Recoverable) =
-            (self.interval, self.class)
-        else {
+        if self.interval.is_zero() || self.class == DeliveryClass::Conflated {
             return;
-        };
+        }
         let message = format!(
             "only a channel of class \"conflated\" has an interval; this one is \"{}\"",
             self.class.name()
         );
-        let value = (value_type::POSITIVE_DURATION_TYPE.to_toml)(&interval).to_string();
+        let value = (value_type::POSITIVE_DURATION_TYPE.to_toml)(&self.interval).to_string();
         let class = format!("channels.{name}.class");
         problems.add_conflict(
             &format!("channels.{name}.interval"),
@@ -337,7 +203,7 @@ impl ChannelBuilder {
             self.class.name()
         );
         let class = format!("channels.{name}.class");
-        for key in CHANNEL_KEYS
+        for key in Channel::KEYS
             .iter()
             .filter(|key| self.has_retention_setting(key.name))
         {
@@ -360,11 +226,11 @@ impl ChannelBuilder {
     }
 
     /// Returns whether `key` is a retention setting and was set explicitly.
-    pub(super) fn has_retention_setting(&self, key: &str) -> bool {
+    fn has_retention_setting(&self, key: &str) -> bool {
         match key {
-            "window" => self.retention.window.is_some(),
-            "max_entries" => self.retention.max_entries.is_some(),
-            "max_bytes" => self.retention.max_bytes.is_some(),
+            "window" => self.window.is_some(),
+            "max_entries" => self.max_entries.is_some(),
+            "max_bytes" => self.max_bytes.is_some(),
             _ => false,
         }
     }

@@ -7,8 +7,8 @@ use super::{
     AcmeSettings, AdminUiSettings, AuthSettings, Channel, CharSet, ClusterSettings, Config,
     DeliveryClass, DrainSettings, EngineIoSettings, HttpSettings, LimitSettings,
     LinkedServerSettings, ListenSettings, LogSettings, MongoDbSettings, Namespace, NodeSettings,
-    ParamRule, RecoverySettings, RequiredClaims, RetentionLimits, RoomTemplate,
-    SharedSessionSettings, SnapshotQuery, SortField, StoredList,
+    ParamRule, RecoverySettings, RoomTemplate, SharedSessionSettings, SnapshotQuery, SortField,
+    StoredList,
 };
 
 /// Minimum time between two values of a conflated room whose channel sets no `interval`, including
@@ -88,20 +88,7 @@ fn single_room_channel(room: &str, class: DeliveryClass) -> Channel {
     Channel {
         rooms: vec![RoomTemplate::parse(room).expect("the built-in room templates are valid")],
         class,
-        interval: Duration::ZERO,
-        per_event: false,
-        retention: RetentionLimits::default(),
-        params: BTreeMap::new(),
-        presence: false,
-        presence_interval: Duration::ZERO,
-        presence_claims: Vec::new(),
-        require: RequiredClaims::default(),
-        guests: false,
-        history: false,
-        client_events: Vec::new(),
-        namespace: MAIN_NAMESPACE.into(),
-        snapshot: None,
-        stored: None,
+        ..Channel::default()
     }
 }
 

@@ -43,6 +43,8 @@ pub(super) struct ConfigKey<T: 'static> {
     pub(super) values_differ: fn(&T, &T) -> bool,
     /// Whether the value must be redacted in errors.
     pub(super) secret: bool,
+    /// Copies the value into the running configuration. `None` if a change needs a restart.
+    pub(super) reload: Option<fn(&mut T, &T)>,
 }
 
 /// A top-level TOML table of plain settings.
@@ -59,8 +61,8 @@ pub(super) struct ConfigSection {
 /// section: Struct {
 /// Help text of the setting.
 ///     name: Type = DEFAULT, KIND;
-/// A setting whose value is redacted.
-///     other: Type = DEFAULT, KIND, secret;
+/// A setting whose value is redacted, and that changes without a restart.
+///     other: Type = DEFAULT, KIND, secret, reloadable;
 /// } and {
 /// A field that is parsed elsewhere.
 ///     more: Type = DEFAULT;
@@ -84,8 +86,8 @@ macro_rules! settings {
             };
         }
     )+};
-    ($(#[doc = $why:tt])+ $table:ident { $($settings:tt)* }) => {
-        $crate::keys::table! { $(#[doc = $why])+ $table { $($settings)* } {} }
+    ($(#[doc = $why:tt])+ $table:ident { $($settings:tt)* } $(and { $($others:tt)* })?) => {
+        $crate::keys::table! { $(#[doc = $why])+ $table { $($settings)* } { $($($others)*)? } }
 
         impl $table {
             pub(super) const KEYS: &'static [$crate::keys::ConfigKey<Self>] =
@@ -101,7 +103,7 @@ macro_rules! table {
         $(#[doc = $about:tt])+
         $table:ident { $(
             $(#[doc = $why:tt])+
-            $name:ident: $type:ty = $default:expr, $kind:ident $(, $secret:ident)?;
+            $name:ident: $type:ty = $default:expr, $kind:ident $(, $flag:ident)*;
         )* } { $(
             $(#[doc = $what:tt])+
             $other:ident: $other_type:ty = $other_default:expr;
@@ -129,10 +131,10 @@ pub(super) use table;
 macro_rules! keys {
     ($at:tt $(
         $(#[doc = $why:tt])+
-        $name:ident: $type:ty = $default:expr, $kind:ident $(, $secret:ident)?;
+        $name:ident: $type:ty = $default:expr, $kind:ident $(, $flag:ident)*;
     )*) => {
         &[$($crate::keys::key!(
-            @ $crate::value_type::$kind, $at $name, concat!($($why),+).trim_ascii_start() $(, $secret)?
+            @ $crate::value_type::$kind, $at $name, concat!($($why),+).trim_ascii_start() $(, $flag)*
         )),*]
     };
 }
@@ -140,9 +142,11 @@ pub(super) use keys;
 
 /// Builds a [`ConfigKey`] named after the field it sets: `key!(kind, field, help)`.
 macro_rules! key {
-    (@) => { false };
-    (@ secret) => { true };
-    (@ $kind:path, ($($at:tt)*) $name:ident, $why:expr $(, $secret:ident)?) => {
+    (@flags) => { (false, false) };
+    (@flags secret) => { (true, false) };
+    (@flags reloadable) => { (false, true) };
+    (@flags secret reloadable) => { (true, true) };
+    (@ $kind:path, ($($at:tt)*) $name:ident, $why:expr $(, $flag:ident)*) => {
         $crate::keys::ConfigKey {
             name: stringify!($name),
             help: $why,
@@ -154,7 +158,11 @@ macro_rules! key {
             },
             to_toml: |target| ($kind.to_toml)(&target.$($at)*$name),
             values_differ: |one, other| one.$($at)*$name != other.$($at)*$name,
-            secret: $crate::keys::key!(@ $($secret)?),
+            secret: $crate::keys::key!(@flags $($flag)*).0,
+            reload: match $crate::keys::key!(@flags $($flag)*).1 {
+                true => Some(|target, source| target.$($at)*$name.clone_from(&source.$($at)*$name)),
+                false => None,
+            },
         }
     };
     ($kind:path, $name:ident, $why:literal) => {
@@ -185,6 +193,7 @@ macro_rules! tls_key {
                 one.tls.as_ref().map(|tls| &tls.$name) != other.tls.as_ref().map(|tls| &tls.$name)
             },
             secret: false,
+            reload: None,
         }
     };
 }
@@ -295,17 +304,17 @@ settings! {
         /// that send no Origin header are always allowed. "null" and "file://" match pages loaded
         /// from disk; "null" also matches sandboxed frames. "*" lets any web page connect with its
         /// visitor's cookie.
-        origins: Vec<AllowedOrigin> = Vec::new(), ORIGIN_LIST_TYPE;
+        origins: Vec<AllowedOrigin> = Vec::new(), ORIGIN_LIST_TYPE, reloadable;
         /// Proxies that are trusted to report the client's address in X-Forwarded-For, Forwarded or
         /// X-Real-IP. These headers are ignored on connections from other addresses.
-        trusted_proxies: Vec<IpNet> = Vec::new(), IP_NETWORK_LIST_TYPE;
+        trusted_proxies: Vec<IpNet> = Vec::new(), IP_NETWORK_LIST_TYPE, reloadable;
         /// Header in which trusted proxies report the client's address. "auto" uses whichever is
         /// present, and trusts none of them if they disagree.
-        client_ip_header: ClientIpHeader = ClientIpHeader::Auto, CLIENT_IP_HEADER_TYPE;
+        client_ip_header: ClientIpHeader = ClientIpHeader::Auto, CLIENT_IP_HEADER_TYPE, reloadable;
         /// Whether trusted proxies forward raw TCP and report the client's address with the PROXY
         /// protocol (version 1 or 2). If enabled, every connection from a trusted proxy must start
         /// with that header.
-        proxy_protocol: bool = false, BOOLEAN_TYPE;
+        proxy_protocol: bool = false, BOOLEAN_TYPE, reloadable;
     }
 
     /// Client authentication.
@@ -322,7 +331,7 @@ settings! {
         /// Secrets for signing session cookies. The first one signs and all of them verify, so to
         /// rotate, put the new secret first. The environment variable SESSION_SECRET appends one.
         /// If the list is empty, the node generates a secret and stores it.
-        secrets: Vec<Secret> = Vec::new(), SECRET_LIST_TYPE, secret;
+        secrets: Vec<Secret> = Vec::new(), SECRET_LIST_TYPE, secret, reloadable;
         /// Time a new connection has to join a namespace before it is closed.
         connect_timeout: Duration = Duration::from_secs(10), POSITIVE_DURATION_TYPE;
         /// Lifetime of a session, unless a different one is given when it is created.
@@ -331,7 +340,7 @@ settings! {
         device_logout_ttl: Duration = Duration::from_secs(400 * 24 * 60 * 60), POSITIVE_DURATION_TYPE;
         /// An API key with all scopes, in addition to those created with `tidings key`. Prefer the
         /// environment variable TIDINGS_API_KEY to writing it in this file.
-        api_key: Option<Secret> = None, OPTIONAL_SECRET_TYPE, secret;
+        api_key: Option<Secret> = None, OPTIONAL_SECRET_TYPE, secret, reloadable;
         /// Characters that user ids may have; other users cannot connect. If ids have no "-", for
         /// example, a client's value may have one in the rooms "inbox:{user}-{folder}".
         user_id_chars: CharSet = CharSet::parse(CharSet::ANY_TEXT_SPEC).expect("the default character set is valid"), CHARACTER_SET_TYPE;
@@ -347,28 +356,28 @@ settings! {
     /// Rate and size limits.
     limits: LimitSettings {
         /// Maximum events per minute from all of a user's sockets, counted in a sliding window.
-        events_per_minute_per_user: u32 = 100, LIMIT_OR_UNLIMITED_TYPE;
+        events_per_minute_per_user: u32 = 100, LIMIT_OR_UNLIMITED_TYPE, reloadable;
         /// Maximum events per second that a socket sends to its linked server, not counting events
         /// that a channel handles. A faster client is throttled by backpressure; no event is
         /// dropped.
         events_per_second_per_socket: u32 = 0, LIMIT_OR_UNLIMITED_TYPE;
         /// Maximum events per minute that a user sends to other clients (a channel's
         /// client_events). They do not count towards events_per_minute_per_user.
-        client_events_per_minute_per_user: u32 = 3_000, LIMIT_OR_UNLIMITED_TYPE;
+        client_events_per_minute_per_user: u32 = 3_000, LIMIT_OR_UNLIMITED_TYPE, reloadable;
         /// Maximum size of the data of such an event.
-        client_event_payload: usize = 10_000, BYTE_SIZE_TYPE;
+        client_event_payload: usize = 10_000, BYTE_SIZE_TYPE, reloadable;
         /// Maximum new connections per minute from one IP address (for IPv6, one /64 network).
         /// Clients that recover a session are not counted. "auto" means 10, or no limit if
         /// Socket.IO servers are linked, because many clients may share an address.
-        connections_per_minute_per_ip: Option<u32> = None, LIMIT_OR_AUTO_TYPE;
+        connections_per_minute_per_ip: Option<u32> = None, LIMIT_OR_AUTO_TYPE, reloadable;
         /// Maximum new connections per minute of one user. Applies with [auth.jwt] or
         /// [auth.forward] while connections_per_minute_per_ip is "auto": a connection that logs in
         /// then counts against its user instead of its address.
-        connections_per_minute_per_user: u32 = 60, LIMIT_OR_UNLIMITED_TYPE;
+        connections_per_minute_per_user: u32 = 60, LIMIT_OR_UNLIMITED_TYPE, reloadable;
         /// Maximum number of distinct rooms that a user can be subscribed to.
-        subscriptions_per_user: u32 = 50, LIMIT_OR_UNLIMITED_TYPE;
+        subscriptions_per_user: u32 = 50, LIMIT_OR_UNLIMITED_TYPE, reloadable;
         /// Maximum number of connections to this node. The open file limit may impose a lower one.
-        connections: usize = 100_000, CONNECTION_LIMIT_TYPE;
+        connections: usize = 100_000, CONNECTION_LIMIT_TYPE, reloadable;
         /// Maximum size of a packet from a client and of a polling request body. Advertised to
         /// clients in the handshake.
         payload: usize = 1_000_000, BYTE_SIZE_TYPE;
@@ -390,12 +399,12 @@ settings! {
         /// Maximum size of an API request body, or of one line of an NDJSON stream.
         api_body: usize = 10_000_000, BYTE_SIZE_TYPE;
         /// Maximum login attempts per minute from one IP address.
-        logins_per_minute_per_ip: u32 = 10, LIMIT_OR_UNLIMITED_TYPE;
+        logins_per_minute_per_ip: u32 = 10, LIMIT_OR_UNLIMITED_TYPE, reloadable;
         /// Maximum login attempts per minute for one user name.
-        logins_per_minute_per_user: u32 = 5, LIMIT_OR_UNLIMITED_TYPE;
+        logins_per_minute_per_user: u32 = 5, LIMIT_OR_UNLIMITED_TYPE, reloadable;
         /// Threshold for disconnecting abusive clients: a socket is disconnected once its user has
         /// had abuse_windows times events_per_minute_per_user events rejected within a minute.
-        abuse_windows: u32 = 3, LIMIT_OR_UNLIMITED_TYPE;
+        abuse_windows: u32 = 3, LIMIT_OR_UNLIMITED_TYPE, reloadable;
     }
 
     /// Engine.IO heartbeats, transports and compression.

@@ -63,6 +63,7 @@ mod value_type;
 mod warnings;
 
 pub use annotate::render_annotated_default_config;
+pub use channels::Channel;
 pub use claim_rules::RequiredClaims;
 pub use client_ip::ClientIpHeader;
 pub use hooks::Hook;
@@ -317,43 +318,6 @@ impl Namespace {
             })
         })
     }
-}
-
-/// A type of subscription: the rooms that `subscribe:<name>` joins, and their delivery guarantee.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Channel {
-    /// The rooms that a subscription joins.
-    pub rooms: Vec<RoomTemplate>,
-    /// Delivery guarantee of the rooms.
-    pub class: DeliveryClass,
-    /// Minimum time between two values of a conflated room; zero for the other classes.
-    pub interval: Duration,
-    /// Whether a conflated room has one value per event name.
-    pub per_event: bool,
-    /// Per-channel overrides of the history limits for recoverable rooms.
-    pub retention: RetentionLimits,
-    /// Validation rule for each room template variable that the client supplies, by variable name.
-    pub params: BTreeMap<String, ParamRule>,
-    /// Whether room members are notified when users join and leave.
-    pub presence: bool,
-    /// Minimum time between two batches of presence events; zero if they are not batched.
-    pub presence_interval: Duration,
-    /// Claims of each user that presence events include.
-    pub presence_claims: Vec<String>,
-    /// Claims that a subscriber must have.
-    pub require: RequiredClaims,
-    /// Whether clients without a login may subscribe.
-    pub guests: bool,
-    /// Whether a subscriber may ask for events from before it joined.
-    pub history: bool,
-    /// Events that members may send to each other.
-    pub client_events: Vec<String>,
-    /// The namespace in which the channel is offered.
-    pub namespace: String,
-    /// MongoDB query whose result is returned with the subscription.
-    pub snapshot: Option<SnapshotQuery>,
-    /// Location in MongoDB of a per-user list of values to subscribe to, such as a watchlist.
-    pub stored: Option<StoredList>,
 }
 
 /// History limits of a channel's recoverable rooms. Unset fields fall back to the `[recovery]`

@@ -1,16 +1,21 @@
 //! Builds a [`Config`] from the file and the environment, collecting all problems.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use tidings_common::text_file;
 
-use super::channels::ChannelBuilder;
-use super::keys::ConfigKey;
-use super::problem::{ConfigError, ProblemCollector, SettingProblem, unknown_key_message};
-use super::source::{RawSetting, SettingSource};
-use super::value_type::ValueCategory;
-use super::{Config, JwtSettings, RedactedUrl, check, defaults};
+use super::{
+    Config, JwtSettings, RedactedUrl,
+    channels::Channel,
+    check, defaults,
+    keys::ConfigKey,
+    problem::{ConfigError, ProblemCollector, SettingProblem, unknown_key_message},
+    source::{RawSetting, SettingSource},
+    value_type::ValueCategory,
+};
 
 mod credentials;
 mod env;
@@ -170,7 +175,7 @@ fn toml_error_to_config_error(text: &str, error: &toml::de::Error) -> ConfigErro
 /// Builder that starts from the default configuration and applies one setting at a time.
 struct ConfigLoader {
     config: Config,
-    channels: BTreeMap<String, ChannelBuilder>,
+    channels: BTreeMap<String, Channel>,
     /// Whether `channels` still holds the built-in channels.
     uses_default_channels: bool,
     problems: ProblemCollector,
@@ -179,12 +184,8 @@ struct ConfigLoader {
 impl ConfigLoader {
     fn new() -> Self {
         let config = Config::default();
-        let channels = config
-            .channels
-            .iter()
-            .map(|(name, channel)| (name.clone(), channel.into()));
         Self {
-            channels: channels.collect(),
+            channels: config.channels.clone(),
             config,
             uses_default_channels: true,
             problems: ProblemCollector::default(),

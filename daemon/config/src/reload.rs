@@ -6,7 +6,7 @@
 
 use super::keys::SECTIONS;
 use super::problem::ProblemCollector;
-use super::{Channel, Config, ConfigError, DeliveryClass, LimitSettings, check};
+use super::{Channel, Config, ConfigError, DeliveryClass, check};
 
 /// Result of comparing a running configuration with a newly loaded one.
 #[derive(Debug)]
@@ -25,20 +25,10 @@ impl ReloadPlan {
     /// Fails if the reloadable changes conflict with the settings that stay as they are.
     pub fn between(running: &Config, requested: &Config) -> Result<Self, ConfigError> {
         let mut config = running.clone();
-        config.http = requested.http.clone();
-        config.auth.secrets.clone_from(&requested.auth.secrets);
-        config.auth.api_key.clone_from(&requested.auth.api_key);
-        config.limits = LimitSettings {
-            events_per_second_per_socket: running.limits.events_per_second_per_socket,
-            payload: running.limits.payload,
-            outbox: running.limits.outbox,
-            backlog: running.limits.backlog,
-            memory: running.limits.memory,
-            last_values: running.limits.last_values,
-            header: running.limits.header,
-            api_body: running.limits.api_body,
-            ..requested.limits.clone()
-        };
+        let keys = SECTIONS.iter().flat_map(|section| section.keys);
+        for reload in keys.filter_map(|key| key.reload) {
+            reload(&mut config, requested);
+        }
         // TLS cannot be turned on or off at runtime; only the certificate can change.
         if running.tls.is_some() && requested.tls.is_some() {
             config.tls.clone_from(&requested.tls);
@@ -96,14 +86,9 @@ impl ReloadPlan {
 /// Returns whether existing rooms keep their guarantees when a channel changes from `old` to `new`.
 fn is_channel_change_reloadable(old: Option<&Channel>, new: Option<&Channel>) -> bool {
     match (old, new) {
-        (Some(old), Some(new)) => {
-            old.class == new.class
-                && old.per_event == new.per_event
-                && old.rooms == new.rooms
-                && old.namespace == new.namespace
-                && old.presence == new.presence
-                && old.presence_interval == new.presence_interval
-        }
+        (Some(old), Some(new)) => Channel::KEYS
+            .iter()
+            .all(|key| key.reload.is_some() || !(key.values_differ)(old, new)),
         // Rooms without a channel are live and have no presence.
         (Some(old), None) => old.class == DeliveryClass::Live && !old.presence,
         (None, _) => true,

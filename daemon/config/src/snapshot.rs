@@ -5,11 +5,13 @@ use std::fmt;
 
 use tidings_mongo::FieldValue;
 
-use super::channels::ChannelBuilder;
-use super::keys::settings;
-use super::problem::{ProblemCollector, SettingProblem};
-use super::value_type;
-use super::{RoomTemplate, USER_TEMPLATE_VARIABLE};
+use super::{
+    RoomTemplate, USER_TEMPLATE_VARIABLE,
+    channels::Channel,
+    keys::settings,
+    problem::{ProblemCollector, SettingProblem},
+    value_type,
+};
 
 /// Default maximum number of documents in a snapshot.
 const DEFAULT_DOCUMENT_LIMIT: usize = 100;
@@ -80,12 +82,7 @@ impl SnapshotQuery {
     }
 
     /// Validates the query against the variables of its channel's rooms.
-    pub(super) fn validate(
-        &self,
-        name: &str,
-        draft: &ChannelBuilder,
-        problems: &mut ProblemCollector,
-    ) {
+    pub(super) fn validate(&self, name: &str, draft: &Channel, problems: &mut ProblemCollector) {
         let table = format!("channels.{name}.snapshot");
         if self.collection.is_empty() {
             let message = format!(

@@ -1,10 +1,9 @@
 //! Settings of `[channels.NAME.stored]`: a per-user list of values in MongoDB, such as a watchlist.
 
-use super::channels::ChannelBuilder;
-use super::keys::settings;
-use super::problem::ProblemCollector;
-use super::value_type;
-use super::{FilterCondition, USER_TEMPLATE_VARIABLE};
+use super::{
+    FilterCondition, USER_TEMPLATE_VARIABLE, channels::Channel, keys::settings,
+    problem::ProblemCollector, value_type,
+};
 
 settings! {
     /// Location in MongoDB of the values that a user subscribes to.
@@ -24,12 +23,7 @@ settings! {
 
 impl StoredList {
     /// Validates the settings against the variables of the channel's rooms.
-    pub(super) fn validate(
-        &self,
-        name: &str,
-        draft: &ChannelBuilder,
-        problems: &mut ProblemCollector,
-    ) {
+    pub(super) fn validate(&self, name: &str, draft: &Channel, problems: &mut ProblemCollector) {
         let table = format!("channels.{name}.stored");
         for (key, value, allowed) in [
             (

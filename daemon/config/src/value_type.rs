@@ -51,6 +51,18 @@ macro_rules! optional_value_type {
     };
 }
 
+/// Builds the value type of a setting that overrides another one, and is `None` unless it is given.
+macro_rules! override_value_type {
+    ($inner:expr) => {
+        ValueType {
+            category: $inner.category,
+            allowed_values: $inner.allowed_values,
+            parse_raw: |raw| ($inner.parse_raw)(raw).map(Some),
+            to_toml: |value| ($inner.to_toml)(&value.unwrap_or_default()),
+        }
+    };
+}
+
 mod channel;
 mod login;
 mod mongo;
@@ -130,6 +142,15 @@ impl<T: Copy + TryFrom<i64> + TryInto<i64>> ValueType<T> {
         }
     }
 }
+
+pub(super) const POSITIVE_DURATION_OVERRIDE_TYPE: ValueType<Option<Duration>> =
+    override_value_type!(POSITIVE_DURATION_TYPE);
+
+pub(super) const POSITIVE_INTEGER_OVERRIDE_TYPE: ValueType<Option<usize>> =
+    override_value_type!(POSITIVE_INTEGER_TYPE);
+
+pub(super) const BYTE_SIZE_OVERRIDE_TYPE: ValueType<Option<usize>> =
+    override_value_type!(BYTE_SIZE_TYPE);
 
 pub(super) const NON_NEGATIVE_INTEGER_TYPE: ValueType<usize> =
     ValueType::new_integer("a whole number, 0 or more");

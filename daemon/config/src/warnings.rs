@@ -77,7 +77,7 @@ impl Config {
     fn channel_window_warnings(&self) -> impl Iterator<Item = String> {
         let recovery_window = self.recovery.window;
         self.channels.iter().filter_map(move |(name, channel)| {
-            let window = channel.retention.window?;
+            let window = channel.window?;
             (window > recovery_window && !recovery_window.is_zero() && !channel.history).then(|| {
                 format!(
                     "channels.{name}.window is {}, but automatic recovery ends at recovery.window \

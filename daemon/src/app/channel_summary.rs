@@ -85,7 +85,7 @@ fn channel_digest(name: &str, channel: &Channel) -> u64 {
             rule.claim
         ])
     });
-    let retention = channel.retention;
+    let retention = channel.retention();
     let durations = [
         Some(channel.interval),
         Some(channel.presence_interval),

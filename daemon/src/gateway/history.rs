@@ -164,7 +164,7 @@ fn build_room_limits_lookup(
         };
         let channels = channels.load();
         let channel = channels.values().find(owns_room);
-        limits_for(channel.map_or_else(RetentionLimits::default, |channel| channel.retention))
+        limits_for(channel.map_or_else(RetentionLimits::default, |channel| channel.retention()))
     })
 }
 

@@ -189,7 +189,7 @@ fn check_consistent_delivery_class(
     let alike = channel.class == other.class
         && channel.interval == other.interval
         && channel.per_event == other.per_event
-        && channel.retention == other.retention;
+        && channel.retention() == other.retention();
     if alike || channel.namespace != other.namespace {
         return;
     }

@@ -3,15 +3,19 @@
 
 use tidings_common::shell_syntax::{self, UnexpandedShellSyntax};
 
-use super::super::channels::{CHANNEL_KEYS, CHANNEL_PARAM_KEYS};
-use super::super::keys::SECTIONS;
-use super::super::problem::{SettingProblem, closest_known_name};
-use super::super::{
-    ForwardAuthSettings, Namespace, Secret, SnapshotQuery, StoredList, defaults, value_type,
+use super::{
+    super::{
+        ForwardAuthSettings, Namespace, Secret, SnapshotQuery, StoredList,
+        channels::{CHANNEL_PARAM_KEYS, Channel},
+        defaults,
+        keys::SECTIONS,
+        problem::{SettingProblem, closest_known_name},
+        value_type,
+    },
+    ConfigLoader, RawSetting, SettingLocation, SettingSource, parse_and_assign_setting,
+    raw_values::{self, StrayEnvSyntax},
+    service_links::is_container_injected_var,
 };
-use super::raw_values::{self, StrayEnvSyntax};
-use super::service_links::is_container_injected_var;
-use super::{ConfigLoader, RawSetting, SettingLocation, SettingSource, parse_and_assign_setting};
 
 /// Environment variable with the path of the configuration file, used if `--config` is absent.
 pub const CONFIG_FILE_VAR: &str = "TIDINGS_CONFIG";
@@ -205,7 +209,7 @@ impl ConfigLoader {
             }
             [key, ..] => parse_and_assign_setting(
                 draft,
-                &CHANNEL_KEYS,
+                Channel::KEYS,
                 env_setting_location(&table, key, variable),
                 raw,
                 problems,

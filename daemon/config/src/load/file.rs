@@ -2,15 +2,16 @@
 
 use toml::{Table, Value};
 
-use super::super::channels::{
-    CHANNEL_KEYS, CHANNEL_PARAM_KEYS, ChannelBuilder, NAMESPACE_KEYS, is_valid_channel_name,
+use super::{
+    super::{
+        ChangeStreamSettings, ForwardAuthSettings, Hook, JwtSettings, Namespace, SnapshotQuery,
+        StoredList,
+        channels::{CHANNEL_PARAM_KEYS, Channel, NAMESPACE_KEYS, is_valid_channel_name},
+        keys::{ConfigKey, SECTIONS},
+        problem,
+    },
+    ConfigLoader, RawSetting, SettingLocation, SettingSource, parse_and_assign_setting,
 };
-use super::super::keys::{ConfigKey, SECTIONS};
-use super::super::{
-    ChangeStreamSettings, ForwardAuthSettings, Hook, JwtSettings, Namespace, SnapshotQuery,
-    StoredList, problem,
-};
-use super::{ConfigLoader, RawSetting, SettingLocation, SettingSource, parse_and_assign_setting};
 
 impl ConfigLoader {
     /// Applies every table of the parsed file.
@@ -165,8 +166,8 @@ impl ConfigLoader {
         }
     }
 
-    fn parse_channel(&mut self, name: &str, value: &Value) -> ChannelBuilder {
-        let mut draft = ChannelBuilder::default();
+    fn parse_channel(&mut self, name: &str, value: &Value) -> Channel {
+        let mut draft = Channel::default();
         self.check_channel_name(name, SettingSource::File);
         let path = format!("channels.{name}");
         for (key, value) in self.require_table(&path, value).into_iter().flatten() {
@@ -198,7 +199,7 @@ impl ConfigLoader {
                     let raw = RawSetting::TomlValue(value);
                     parse_and_assign_setting(
                         &mut draft,
-                        &CHANNEL_KEYS,
+                        Channel::KEYS,
                         location,
                         raw,
                         &mut self.problems,
@@ -209,12 +210,7 @@ impl ConfigLoader {
         draft
     }
 
-    fn apply_channel_param_rules(
-        &mut self,
-        channel: &str,
-        value: &Value,
-        draft: &mut ChannelBuilder,
-    ) {
+    fn apply_channel_param_rules(&mut self, channel: &str, value: &Value, draft: &mut Channel) {
         let path = format!("{channel}.params");
         for (name, value) in self.require_table(&path, value).into_iter().flatten() {
             let param = draft.params.entry(name.clone()).or_default();
