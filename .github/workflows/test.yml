@@ -7,7 +7,7 @@ on:
   workflow_call:
     inputs:
       part:
-        description: A part of `tests/run --long`
+        description: A part of `tests/run --long`, or `coverage`
         type: string
         required: true
 
@@ -34,7 +34,10 @@ jobs:
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
-      - run: tests/run ${PART:+--long "$PART"}
+      - if: inputs.part == 'coverage'
+        run: tests/coverage
+      - if: inputs.part != 'coverage'
+        run: tests/run ${PART:+--long "$PART"}
         env:
           PART: ${{ inputs.part }}
       - if: failure()

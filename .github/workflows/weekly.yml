@@ -27,3 +27,8 @@ jobs:
     uses: ./.github/workflows/test.yml
     with:
       part: ${{ matrix.part }}
+
+  coverage:
+    uses: ./.github/workflows/test.yml
+    with:
+      part: coverage
