@@ -17,6 +17,7 @@
 //! | `memory` | common | counters of the memory in use, by purpose |
 //! | `backoff` | common | delays and queues for services that are overloaded |
 //! | `expiring_map` | common | a map with a TTL and a limit in bytes, for caches |
+//! | `singleflight` | common | lets concurrent callers share one request |
 //! | `json_object`, `id` | common | PURE: raw JSON fields; ids as strings or integers |
 //! | `claims` | common | PURE: the JSON object that describes a logged-in user |
 //! | `text_file`, `secret`, `pem`, `shell_syntax` | common | reading settings, secrets and keys |

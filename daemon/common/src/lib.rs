@@ -24,6 +24,7 @@ pub mod rejection_log;
 pub mod reloadable;
 pub mod secret;
 pub mod shell_syntax;
+pub mod singleflight;
 pub mod tail;
 pub mod text_file;
 pub mod tls;

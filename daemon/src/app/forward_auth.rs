@@ -15,9 +15,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{FutureExt, future::Shared};
 use hyper::{Response, StatusCode, header::USER_AGENT};
-use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
+use tidings_common::{
+    expiring_map::{MapLimits, SharedExpiringMap},
+    singleflight::Singleflight,
+};
 use tidings_storage::Store;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::sync::Semaphore;
@@ -28,7 +30,7 @@ use crate::{
     claims::{ClaimSet, Claims},
     clock::now_ms,
     config::ForwardAuthSettings,
-    handler::{BoxFuture, Handshake},
+    handler::Handshake,
     login::{ExternalLogin, Recheck, device_logout_key},
     random,
     rejection_log::{Cause, log_rejection},
@@ -89,7 +91,7 @@ struct Confirmation {
     expires_at_ms: Option<u64>,
 }
 
-type Check = Shared<BoxFuture<Result<Confirmation, ForwardError>>>;
+type CheckResult = Result<Confirmation, ForwardError>;
 
 /// The client of the application's route for the current user.
 pub(super) struct ForwardAuth {
@@ -98,6 +100,7 @@ pub(super) struct ForwardAuth {
     /// Knows when users have logged out.
     store: Store,
     checks: RecentChecks,
+    checks_in_flight: Singleflight<Arc<ForwardedCredentials>, CheckResult>,
     waiting_clients: Semaphore,
     waiting_rechecks: Semaphore,
     /// Ends the rechecks, for which a drain would otherwise wait.
@@ -106,8 +109,8 @@ pub(super) struct ForwardAuth {
     outcome_counts: [AtomicU64; 3],
 }
 
-/// The checks that are in flight or have recently succeeded.
-struct RecentChecks(SharedExpiringMap<Arc<ForwardedCredentials>, Check>);
+/// The checks that have recently succeeded.
+struct RecentChecks(SharedExpiringMap<Arc<ForwardedCredentials>, Confirmation>);
 
 impl ForwardAuth {
     pub(super) fn new(settings: &ForwardAuthSettings, store: Store) -> Result<Arc<Self>, String> {
@@ -116,6 +119,7 @@ impl ForwardAuth {
             client: ApplicationClient::new(settings)?,
             store,
             checks: RecentChecks::new((QUEUE_TIMEOUT + settings.timeout).max(settings.cache)),
+            checks_in_flight: Singleflight::default(),
             waiting_clients: Semaphore::new(MAX_WAITING_CLIENTS),
             waiting_rechecks: Semaphore::new(MAX_WAITING_RECHECKS),
             shutdown: CancellationToken::new(),
@@ -218,41 +222,44 @@ impl ForwardAuth {
         ["accepted", "rejected", "failed"].into_iter().zip(counts)
     }
 
-    fn join_or_start_check(self: &Arc<Self>, credentials: ForwardedCredentials) -> Check {
-        let (mut checks, now) = (self.checks.0.lock(), Instant::now());
-        if let Some(check) = checks.get_mut(&credentials, now)
-            && check.peek().is_none_or(|result| self.is_reusable(result))
-        {
-            return check.clone();
-        }
-        let (this, credentials) = (self.clone(), Arc::new(credentials));
-        let sent = credentials.clone();
-        let check: BoxFuture<_> = Box::pin(async move {
-            let result = this.check(&sent).await;
-            this.checks.record_result(sent, &result);
-            result
-        });
-        let check = check.shared();
+    async fn join_or_start_check(
+        self: &Arc<Self>,
+        credentials: ForwardedCredentials,
+    ) -> CheckResult {
+        let credentials = Arc::new(credentials);
+        let role = {
+            // Held while joining, so that a check cannot succeed between the two lookups.
+            let mut checks = self.checks.0.lock();
+            if let Some(login) = checks.get_mut(&credentials, Instant::now())
+                && self.is_reusable(login)
+            {
+                return Ok(login.clone());
+            }
+            checks.remove(&credentials);
+            self.checks_in_flight.join(credentials.clone())
+        };
+        let this = self.clone();
         // The request goes on, and its result is recorded, if its first client disconnects.
-        tokio::spawn(check.clone());
-        let bytes = CHECK_OVERHEAD_BYTES + credentials.byte_len();
-        checks.insert(credentials, check.clone(), bytes, now);
-        check
-    }
-
-    /// A rejection is not reused, because a login may keep the client's cookie.
-    fn is_reusable(&self, result: &Result<Confirmation, ForwardError>) -> bool {
-        result.as_ref().is_ok_and(|it| {
-            it.received_at.elapsed() < self.settings.cache
-                && it.expires_at_ms.is_none_or(|at| at > now_ms())
-                && self.store.user_revoked_at_ms(&it.user) < Some(it.requested_at_ms)
+        let check = role.spawn_if_leader(|leader| async move {
+            let result = this.check(&credentials).await;
+            this.checks.record_result(credentials, &result);
+            leader.finish(result);
+        });
+        let result = check.wait().await;
+        result.unwrap_or_else(|| {
+            Err(ForwardError::Unavailable(
+                "the check was aborted".to_owned(),
+            ))
         })
     }
 
-    async fn check(
-        &self,
-        credentials: &ForwardedCredentials,
-    ) -> Result<Confirmation, ForwardError> {
+    fn is_reusable(&self, login: &Confirmation) -> bool {
+        login.received_at.elapsed() < self.settings.cache
+            && login.expires_at_ms.is_none_or(|at| at > now_ms())
+            && self.store.user_revoked_at_ms(&login.user) < Some(login.requested_at_ms)
+    }
+
+    async fn check(&self, credentials: &ForwardedCredentials) -> CheckResult {
         // Before the wait in the queue, so that a logout during it revokes the login.
         let requested_at_ms = now_ms();
         let result = self.client.fetch(credentials).await.and_then(|response| {
@@ -286,17 +293,13 @@ impl RecentChecks {
         }))
     }
 
-    /// Forgets a check that failed. Stores one that succeeded again, now that its size is known.
-    fn record_result(
-        &self,
-        credentials: Arc<ForwardedCredentials>,
-        result: &Result<Confirmation, ForwardError>,
-    ) {
-        let mut checks = self.0.lock();
-        if let (Some(check), Ok(login)) = (checks.remove(&credentials), result) {
+    /// Stores a success. A rejection is not reused, because a login may keep the client's cookie.
+    fn record_result(&self, credentials: Arc<ForwardedCredentials>, result: &CheckResult) {
+        if let Ok(login) = result {
             let login_bytes = login.user.len() + login.claims.byte_len();
             let bytes = CHECK_OVERHEAD_BYTES + credentials.byte_len() + login_bytes;
-            checks.insert(credentials, check, bytes, login.received_at);
+            let mut checks = self.0.lock();
+            checks.insert(credentials, login.clone(), bytes, login.received_at);
         }
     }
 }
@@ -309,7 +312,7 @@ fn parse_response(
     response: &Response<Bytes>,
     settings: &ForwardAuthSettings,
     requested_at_ms: u64,
-) -> Result<Confirmation, ForwardError> {
+) -> CheckResult {
     let not_logged_in = ForwardError::Rejected("the application does not accept the login");
     let status = response.status();
     match status.as_u16() {
@@ -366,7 +369,7 @@ mod tests {
     use super::*;
 
     /// Returns how many of 1,000 checks with this result stay cached.
-    fn count_cached_checks(result: &Result<Confirmation, ForwardError>) -> usize {
+    fn count_cached_checks(result: &CheckResult) -> usize {
         let checks = RecentChecks::new(Duration::MAX);
         for number in 0..1000 {
             let credentials = Arc::new(ForwardedCredentials {
@@ -376,11 +379,6 @@ mod tests {
                 ip: [127, 0, 0, 1].into(),
                 uses_tls: false,
             });
-            let check = std::future::ready(result.clone()).boxed().shared();
-            checks
-                .0
-                .lock()
-                .insert(credentials.clone(), check, 0, Instant::now());
             checks.record_result(credentials, result);
         }
         checks.0.lock().entry_count()

@@ -5,20 +5,22 @@
 //! share a request (singleflight), and misses are cached briefly.
 
 use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
-use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
+use tidings_common::{
+    expiring_map::{MapLimits, SharedExpiringMap},
+    singleflight::Singleflight,
+};
 use tidings_storage::{ReplicatedRecord, Revocation, Session, Store, StoreError};
-use tokio::{sync::watch, task::JoinSet};
+use tokio::task::JoinSet;
 
 use super::{
     ClusterRelay,
     rpc::{PeerRequest, encode_json},
 };
-use crate::{clock::now_ms, hub::LocalNode, locks::lock};
+use crate::{clock::now_ms, hub::LocalNode};
 
 /// Timeout for a peer to respond to a session lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,7 +62,7 @@ type LookupResult = Result<Option<Session>, SessionLookupError>;
 pub(super) struct SessionLookups {
     store: OnceLock<Store>,
     /// Lookups in flight, by session id.
-    in_flight: Mutex<HashMap<Arc<str>, watch::Receiver<Option<LookupResult>>>>,
+    in_flight: Singleflight<Arc<str>, LookupResult>,
     /// Ids of sessions that no node had.
     negative_cache: SharedExpiringMap<Arc<str>, ()>,
 }
@@ -69,7 +71,7 @@ impl Default for SessionLookups {
     fn default() -> Self {
         Self {
             store: OnceLock::new(),
-            in_flight: Mutex::default(),
+            in_flight: Singleflight::default(),
             negative_cache: SharedExpiringMap::disposable(NEGATIVE_CACHE_LIMITS),
         }
     }
@@ -162,40 +164,26 @@ impl ClusterRelay {
         if misses.lock().get_mut(id, Instant::now()).is_some() {
             return Ok(None);
         }
-        let mut lookup = self.join_or_start_session_lookup(id)?;
-        let lookup = lookup.wait_for(Option::is_some).await;
-        // The lookup task always sends a result, unless it panicked.
-        let lookup = lookup.ok().and_then(|lookup| lookup.clone());
-        lookup.unwrap_or(Err(SessionLookupError::TooManyLookups))
-    }
-
-    fn join_or_start_session_lookup(
-        self: &Arc<Self>,
-        id: &str,
-    ) -> Result<watch::Receiver<Option<LookupResult>>, SessionLookupError> {
-        let mut in_flight = lock(&self.session_lookups.in_flight);
-        if let Some(lookup) = in_flight.get(id) {
-            return Ok(lookup.clone());
-        }
-        if in_flight.len() >= MAX_LOOKUPS_IN_FLIGHT {
-            return Err(SessionLookupError::TooManyLookups);
-        }
-        let (tx, lookup) = watch::channel(None);
-        let id: Arc<str> = id.into();
-        in_flight.insert(id.clone(), lookup.clone());
-        tracing::debug!("looking up a session on peers");
-        let relay = self.clone();
-        tokio::spawn(async move {
-            let result = relay.query_peers_for_session(&id).await;
-            // Cache the miss before removing the lookup, so that no new one starts in between.
-            if result == Ok(None) {
-                let mut misses = relay.session_lookups.negative_cache.lock();
-                misses.insert(id.clone(), (), id.len(), Instant::now());
+        let (this, id) = (self.clone(), Arc::<str>::from(id));
+        let role = self
+            .session_lookups
+            .in_flight
+            .try_join(id.clone(), MAX_LOOKUPS_IN_FLIGHT);
+        let role = role.ok_or(SessionLookupError::TooManyLookups)?;
+        let lookup = role.spawn_if_leader(|leader| {
+            tracing::debug!("looking up a session on peers");
+            async move {
+                let result = this.query_peers_for_session(&id).await;
+                if result == Ok(None) {
+                    let mut misses = this.session_lookups.negative_cache.lock();
+                    misses.insert(id.clone(), (), id.len(), Instant::now());
+                }
+                leader.finish(result);
             }
-            lock(&relay.session_lookups.in_flight).remove(&id);
-            let _ = tx.send(Some(result));
         });
-        Ok(lookup)
+        // The lookup task always sends a result, unless it panicked.
+        let result = lookup.wait().await;
+        result.unwrap_or(Err(SessionLookupError::TooManyLookups))
     }
 
     /// Queries all live peers, and returns the first session that the local store accepts.

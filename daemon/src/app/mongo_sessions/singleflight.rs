@@ -1,14 +1,9 @@
-//! Singleflight: concurrent lookups of the same session share one read.
+//! Concurrent lookups of a session share one read, which is repeated if the session changes.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-};
+use std::sync::Arc;
 
+use tidings_common::singleflight::Singleflight;
 use tidings_storage::CachedMongoSession;
-use tokio::sync::watch;
-
-use crate::locks::lock;
 
 /// Maximum concurrent reads of distinct sessions. Further ones fail with a transient error.
 const MAX_IN_FLIGHT_READS: usize = 16_384;
@@ -28,13 +23,7 @@ pub(super) struct SessionReadError {
 
 /// In-flight reads, by document id.
 #[derive(Clone, Default)]
-pub(super) struct ReadCoalescer(Arc<Mutex<HashMap<Arc<str>, InFlightRead>>>);
-
-struct InFlightRead {
-    result_receiver: watch::Receiver<Option<ReadResult>>,
-    /// Whether the session changed after the read began, so that the result may be outdated.
-    is_stale: bool,
-}
+pub(super) struct ReadCoalescer(Singleflight<Arc<str>, ReadResult>);
 
 impl SessionReadError {
     fn transient(message: &str) -> Self {
@@ -59,91 +48,35 @@ impl ReadCoalescer {
     where
         F: Future<Output = ReadResult> + Send,
     {
-        let mut outcome = match self.join_or_start_read(document) {
-            ReadStartOutcome::JoinedExistingRead(outcome) => outcome,
-            ReadStartOutcome::TooManyReads => {
-                return Err(SessionReadError::transient(
-                    "too many sessions are being read",
-                ));
+        let document: Arc<str> = document.into();
+        let role = self.0.try_join(document.clone(), MAX_IN_FLIGHT_READS);
+        let role =
+            role.ok_or_else(|| SessionReadError::transient("too many sessions are being read"))?;
+        let waiter = role.spawn_if_leader(|mut leader| async move {
+            let mut found = read(document.clone(), false).await;
+            for _ in 0..MAX_STALE_READ_RETRIES {
+                match leader.finish_unless_stale(found) {
+                    Ok(()) => return,
+                    Err(stale) => leader = stale,
+                }
+                found = read(document.clone(), true).await;
             }
-            ReadStartOutcome::StartedNewRead(document, tx, outcome) => {
-                let flights = self.clone();
-                tokio::spawn(async move {
-                    let mut found = read(document.clone(), false).await;
-                    for repeat in 1.. {
-                        if flights
-                            .finish_read_unless_stale(&document, repeat > MAX_STALE_READ_RETRIES)
-                        {
-                            break;
-                        }
-                        found = read(document.clone(), true).await;
-                    }
-                    let _ = tx.send(Some(found));
-                });
-                outcome
-            }
-        };
-        let result = outcome.wait_for(Option::is_some).await;
+            leader.finish(found);
+        });
         // The task always sends a result unless it panics.
-        let result = result.ok().and_then(|result| result.clone());
+        let result = waiter.wait().await;
         result.unwrap_or_else(|| Err(SessionReadError::transient("a session could not be read")))
     }
 
     /// Marks the in-flight read of a changed session as stale. Returns whether there was one.
     pub(super) fn mark_read_stale(&self, document: &str) -> bool {
-        let mut flights = lock(&self.0);
-        let flight = flights.get_mut(document);
-        flight.map(|flight| flight.is_stale = true).is_some()
+        self.0.mark_stale(document)
     }
 
     /// Marks all in-flight reads as stale.
     pub(super) fn mark_all_reads_stale(&self) {
-        for flight in lock(&self.0).values_mut() {
-            flight.is_stale = true;
-        }
+        self.0.mark_all_stale();
     }
-
-    fn join_or_start_read(&self, document: &str) -> ReadStartOutcome {
-        let mut flights = lock(&self.0);
-        if let Some(flight) = flights.get(document) {
-            return ReadStartOutcome::JoinedExistingRead(flight.result_receiver.clone());
-        }
-        if flights.len() >= MAX_IN_FLIGHT_READS {
-            return ReadStartOutcome::TooManyReads;
-        }
-        let (tx, outcome) = watch::channel(None);
-        let document: Arc<str> = document.into();
-        let flight = InFlightRead {
-            result_receiver: outcome.clone(),
-            is_stale: false,
-        };
-        flights.insert(document.clone(), flight);
-        ReadStartOutcome::StartedNewRead(document, tx, outcome)
-    }
-
-    /// Removes a completed read and returns `true`. If the session changed during the read and
-    /// `force` is not set, returns `false` instead, and the caller must read again.
-    fn finish_read_unless_stale(&self, document: &str, force: bool) -> bool {
-        let mut flights = lock(&self.0);
-        if let Some(flight) = flights.get_mut(document)
-            && !force
-            && std::mem::take(&mut flight.is_stale)
-        {
-            return false;
-        }
-        flights.remove(document);
-        true
-    }
-}
-
-enum ReadStartOutcome {
-    JoinedExistingRead(watch::Receiver<Option<ReadResult>>),
-    StartedNewRead(
-        Arc<str>,
-        watch::Sender<Option<ReadResult>>,
-        watch::Receiver<Option<ReadResult>>,
-    ),
-    TooManyReads,
 }
 
 #[cfg(test)]

@@ -4,18 +4,16 @@
 //! Keys are scoped to the node, not to the API key, so a retry is recognized after key rotation.
 //! Failures are not cached, so their retries run again.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
-use tokio::{sync::watch, time::Instant};
+use tidings_common::{
+    expiring_map::{MapLimits, SharedExpiringMap},
+    singleflight::{Leader, Role, Singleflight, Waiter},
+};
+use tokio::time::Instant;
 
 use super::response::JsonResponse;
-use crate::locks::lock;
 
 /// Time for which a response is cached.
 const RESPONSE_TTL: Duration = Duration::from_secs(120);
@@ -28,12 +26,12 @@ const MAX_CACHE_BYTES: usize = 64 << 20;
 
 /// Cache of emit responses by idempotency key. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct IdempotencyCache(Arc<Mutex<CacheState>>);
+pub(super) struct IdempotencyCache(Arc<CacheState>);
 
 #[derive(Debug)]
 struct CacheState {
     /// Keys whose first request is still in flight. Only their guards remove them.
-    in_flight: HashMap<Arc<str>, watch::Receiver<Option<JsonResponse>>>,
+    in_flight: Singleflight<Arc<str>, JsonResponse>,
     /// Responses of the requests that succeeded.
     responses: SharedExpiringMap<Arc<str>, JsonResponse>,
 }
@@ -54,38 +52,36 @@ pub(super) enum KeyClaimOutcome {
 pub(super) struct IdempotencyKeyGuard {
     cache: IdempotencyCache,
     idempotency_key: Arc<str>,
-    response_tx: watch::Sender<Option<JsonResponse>>,
+    leader: Leader<Arc<str>, JsonResponse>,
 }
 
-/// Waits for the response of an in-flight request with the same key.
-#[derive(Debug)]
-pub(super) struct ResponseWaiter(watch::Receiver<Option<JsonResponse>>);
+/// Waits for the response of an in-flight request with the same key. A failed request has none.
+pub(super) type ResponseWaiter = Waiter<JsonResponse>;
 
 impl IdempotencyCache {
     /// Looks up an idempotency key, and claims it for the caller if it is new.
     pub(super) fn claim_key(&self, id: &str, now: Instant) -> KeyClaimOutcome {
-        let mut state = lock(&self.0);
-        if let Some(response) = state.responses.lock().get_mut(id, now.into_std()) {
+        // Held to the end, so that the first request cannot complete between the two lookups.
+        let mut responses = self.0.responses.lock();
+        if let Some(response) = responses.get_mut(id, now.into_std()) {
             return KeyClaimOutcome::Cached(response.clone());
         }
-        if let Some(first) = state.in_flight.get(id) {
-            return KeyClaimOutcome::InFlight(ResponseWaiter(first.clone()));
-        }
-        let (response_tx, first) = watch::channel(None);
         let idempotency_key: Arc<str> = id.into();
-        state.in_flight.insert(idempotency_key.clone(), first);
-        KeyClaimOutcome::Claimed(IdempotencyKeyGuard {
-            cache: self.clone(),
-            idempotency_key,
-            response_tx,
-        })
+        match self.0.in_flight.join(idempotency_key.clone()) {
+            Role::Waiter(waiter) => KeyClaimOutcome::InFlight(waiter),
+            Role::Leader(leader) => KeyClaimOutcome::Claimed(IdempotencyKeyGuard {
+                cache: self.clone(),
+                idempotency_key,
+                leader,
+            }),
+        }
     }
 }
 
 impl Default for CacheState {
     fn default() -> Self {
         Self {
-            in_flight: HashMap::new(),
+            in_flight: Singleflight::default(),
             responses: SharedExpiringMap::new(MapLimits {
                 ttl: RESPONSE_TTL,
                 max_bytes: MAX_CACHE_BYTES,
@@ -100,27 +96,11 @@ impl IdempotencyKeyGuard {
     pub(super) fn complete(self, response: JsonResponse, now: Instant) {
         // The copy has no spare capacity, which would not be counted.
         let cached = JsonResponse::new(response.status, Bytes::copy_from_slice(&response.body));
-        let key = self.idempotency_key.clone();
+        let key = self.idempotency_key;
         let bytes = key.len() + cached.body.len();
-        lock(&self.cache.0)
-            .responses
-            .lock()
-            .insert(key, cached, bytes, now.into_std());
-        self.response_tx.send_replace(Some(response));
-    }
-}
-
-impl Drop for IdempotencyKeyGuard {
-    fn drop(&mut self) {
-        lock(&self.cache.0).in_flight.remove(&self.idempotency_key);
-    }
-}
-
-impl ResponseWaiter {
-    /// Returns the first request's response, or `None` if it failed. Cancel-safe.
-    pub(super) async fn wait(mut self) -> Option<JsonResponse> {
-        let result = self.0.wait_for(Option::is_some).await;
-        result.ok().and_then(|response| response.clone())
+        let responses = &self.cache.0.responses;
+        responses.lock().insert(key, cached, bytes, now.into_std());
+        self.leader.finish(response);
     }
 }
 
@@ -182,7 +162,13 @@ mod tests {
         drop(guard);
         assert_eq!(waiter.wait().await, None);
         claim_unused_key(&cache, "a", now);
-        assert!(lock(&cache.0).in_flight.is_empty());
+        assert!(
+            matches!(
+                cache.0.in_flight.try_join("b".into(), 1),
+                Some(Role::Leader(_))
+            ),
+            "no key is left in flight"
+        );
     }
 
     #[test]
@@ -199,7 +185,7 @@ mod tests {
             claim_unused_key(&cache, &nth.to_string(), now).complete(accepted_response(""), now);
         }
         assert!(!is_cached(&cache, "d", now) && !is_cached(&cache, "0", now));
-        assert_eq!(lock(&cache.0).responses.lock().entry_count(), MAX_ENTRIES);
+        assert_eq!(cache.0.responses.lock().entry_count(), MAX_ENTRIES);
         let claim = cache.claim_key("in flight", now + RESPONSE_TTL);
         assert!(matches!(claim, KeyClaimOutcome::InFlight(_)));
     }
