@@ -9,6 +9,7 @@ use std::{
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tidings_cluster::aligned_timer::aligned_interval;
+use tidings_common::backoff::Backoff;
 
 use super::{
     ClusterRelay,
@@ -75,17 +76,17 @@ impl ClusterRelay {
 /// Keeps exchanging summaries with a peer.
 pub(super) async fn run_summary_exchange(relay: Weak<ClusterRelay>, peer: Arc<str>) {
     let mut checks = aligned_interval(CHECK_INTERVAL);
-    let (mut last_sent, mut retry_delay) = (None, MIN_RETRY_DELAY);
+    let mut backoff = Backoff::new(MIN_RETRY_DELAY, EXCHANGE_INTERVAL);
+    let mut last_sent = None;
     while let Some(relay) = relay.upgrade() {
         last_sent = relay.exchange_summary_if_changed(&peer, last_sent).await;
         drop(relay);
         if last_sent.is_some() {
-            retry_delay = MIN_RETRY_DELAY;
+            backoff.reset();
             checks.tick().await;
             last_sent.take_if(|(_, sent_at)| sent_at.elapsed() >= EXCHANGE_INTERVAL);
         } else {
-            tokio::time::sleep(retry_delay).await;
-            retry_delay = EXCHANGE_INTERVAL.min(2 * retry_delay);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 }

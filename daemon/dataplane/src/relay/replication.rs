@@ -31,6 +31,7 @@ use std::{
 };
 
 use tidings_cluster::{BoxFuture, Cluster};
+use tidings_common::backoff::Backoff;
 use tidings_storage::{AccountChange, SYNC_STATE_METADATA_KEY, Store};
 use tokio::{
     sync::{Mutex, RwLock, watch},
@@ -52,6 +53,7 @@ const INITIAL_SYNC_IN_PROGRESS_MARKER: &[u8] = b"copying";
 /// Bounds of the exponential backoff between retries of a failed request.
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
 
 /// Callbacks through which the application learns of replicated changes to users, admins, keys and
 /// secrets.
@@ -241,14 +243,15 @@ impl ClusterRelay {
             return true;
         };
         let retrying = async {
-            let mut backoff = MIN_BACKOFF;
+            let mut backoff = RETRY_BACKOFF;
             while !self.try_hand_over_replicated_state().await {
-                if backoff == MIN_BACKOFF {
+                let delay = backoff.next_delay();
+                if delay == MIN_BACKOFF {
                     tracing::info!(
                         "waiting for a peer to take this node's sessions, users and keys"
                     );
                 }
-                sleep_and_double_backoff(&mut backoff).await;
+                sleep(delay).await;
             }
         };
         tokio::select! {
@@ -355,10 +358,4 @@ async fn persist_sync_status(store: &Store, value: &[u8]) {
     {
         tracing::warn!(%error, "failed to record whether the store is synchronized");
     }
-}
-
-/// Sleeps for `backoff`, and doubles it.
-async fn sleep_and_double_backoff(backoff: &mut Duration) {
-    sleep(*backoff).await;
-    *backoff = MAX_BACKOFF.min(*backoff * 2);
 }

@@ -3,6 +3,7 @@
 use std::{iter, time::Duration};
 
 use tidings_cluster::Cluster;
+use tidings_common::backoff::Backoff;
 
 use super::{MAX_ROOMS_PER_REQUEST, PeerLatestValue};
 use crate::{
@@ -31,7 +32,7 @@ pub(super) async fn fetch_queued_rooms(local: &LocalNode, cluster: &Cluster) {
 
 /// Fetches the values of all rooms with members whenever some may have been missed.
 pub(super) async fn refresh_after_gaps(local: &LocalNode, cluster: &Cluster) {
-    let mut pause = MIN_REFRESH_PAUSE;
+    let mut backoff = Backoff::new(2 * MIN_REFRESH_PAUSE, MAX_REFRESH_PAUSE);
     loop {
         local
             .peers
@@ -45,9 +46,11 @@ pub(super) async fn refresh_after_gaps(local: &LocalNode, cluster: &Cluster) {
         {
             is_complete &= fetch_values(local, cluster, rooms).await;
         }
-        pause = match is_complete {
-            true => MIN_REFRESH_PAUSE,
-            false => MAX_REFRESH_PAUSE.min(2 * pause),
+        let pause = if is_complete {
+            backoff.reset();
+            MIN_REFRESH_PAUSE
+        } else {
+            backoff.next_delay()
         };
         tokio::time::sleep(pause).await;
     }

@@ -12,12 +12,12 @@ use tidings_storage::{
     Digest, MergeOutcome, RecordPage, ReplicatedRecord, ReplicatedTable, ScanRequest,
     expiry_window_number, window_group_number,
 };
+use tokio::time::sleep;
 
 use super::{
-    MAX_BACKOFF, MIN_BACKOFF,
+    MAX_BACKOFF, RETRY_BACKOFF,
     members::{PeerTaskSignals, PullOutcome},
     message::{SyncError, SyncRequest, SyncResponse},
-    sleep_and_double_backoff,
 };
 use crate::{clock::now_ms, relay::ClusterRelay};
 
@@ -86,7 +86,7 @@ impl PullScope {
 impl ClusterRelay {
     /// Pulls from a peer at once, on each signal and periodically. Never returns.
     pub(super) async fn run_pull_loop(&self, peer: &Arc<str>, signals: &PeerTaskSignals) {
-        let (mut depth, mut backoff) = (PullScope::Full, MIN_BACKOFF);
+        let (mut depth, mut backoff) = (PullScope::Full, RETRY_BACKOFF);
         let mut checks = aligned_timer::aligned_interval(DIGEST_CHECK_INTERVAL);
         let mut is_failing = false;
         loop {
@@ -94,19 +94,20 @@ impl ClusterRelay {
                 Ok(progress) => progress,
                 Err(SyncError::UnsupportedByPeer) => Some(PullOutcome::ReplicationUnsupported),
                 Err(error) => {
+                    let delay = backoff.next_delay();
                     // A link may come up a moment after its peer.
-                    if backoff == MAX_BACKOFF {
+                    if delay == MAX_BACKOFF {
                         self.replication.error_count.fetch_add(1, Relaxed);
                         if !std::mem::replace(&mut is_failing, true) {
                             tracing::warn!(%peer, %error, "failed to pull shared state; retrying");
                         }
                     }
-                    sleep_and_double_backoff(&mut backoff).await;
+                    sleep(delay).await;
                     depth = PullScope::Full;
                     continue;
                 }
             };
-            (backoff, is_failing) = (MIN_BACKOFF, false);
+            (backoff, is_failing) = (RETRY_BACKOFF, false);
             if let Some(progress) = progress {
                 let members = &self.replication.peers;
                 let is_new = members.send_if_modified(|it| it.record_pull_outcome(peer, progress));
@@ -280,7 +281,7 @@ impl ClusterRelay {
     }
 
     async fn request_page(&self, peer: &str, scan: &ScanRequest) -> Result<RecordPage, SyncError> {
-        let (mut attempts, mut backoff) = (1, MIN_BACKOFF);
+        let (mut attempts, mut backoff) = (1, RETRY_BACKOFF);
         loop {
             match self
                 .send_sync_request(peer, SyncRequest::GetRecordPage(scan.clone()))
@@ -293,7 +294,7 @@ impl ClusterRelay {
                 }
                 Err(error) => return Err(error),
             }
-            sleep_and_double_backoff(&mut backoff).await;
+            sleep(backoff.next_delay()).await;
         }
     }
 

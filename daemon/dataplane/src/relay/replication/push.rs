@@ -7,13 +7,12 @@ use std::{
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tidings_storage::{AccountTable, ReplicatedRecord};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{
-    MIN_BACKOFF,
+    RETRY_BACKOFF,
     members::PeerTaskSignals,
     message::{SyncError, SyncRequest},
-    sleep_and_double_backoff,
 };
 use crate::relay::ClusterRelay;
 
@@ -149,7 +148,7 @@ impl ClusterRelay {
         let mut legacy_since_ms = 0;
         loop {
             signals.peer_missed_changes.notified().await;
-            let mut backoff = MIN_BACKOFF;
+            let mut backoff = RETRY_BACKOFF;
             loop {
                 let notified = match self
                     .send_sync_request(peer, SyncRequest::NotifyMissedChanges)
@@ -162,7 +161,7 @@ impl ClusterRelay {
                 };
                 match notified {
                     Ok(()) => break,
-                    Err(_) => sleep_and_double_backoff(&mut backoff).await,
+                    Err(_) => sleep(backoff.next_delay()).await,
                 }
             }
         }
