@@ -18,7 +18,7 @@ use std::{
     collections::BTreeMap,
     io,
     net::SocketAddr,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
     thread::JoinHandle,
     time::Duration,
 };
@@ -60,9 +60,8 @@ use crate::{
     link,
     linked_servers::LinkedServers,
     node::Node,
-    peers::Peers,
     recovery::service::RecoveryService,
-    relay::ClusterRelay,
+    relay::{AccountObserver, AdminUiView, ClusterRelay, ClusterServices},
     reloadable::Reloadable,
     room_index::RoomIndex,
     shard::{
@@ -152,6 +151,8 @@ pub struct Application {
     pub client_handler: Arc<dyn ApplicationHandler>,
     /// Additional routes on the public listener.
     pub public_routes: Arc<dyn AppRoutes>,
+    /// Applies the effects of other nodes' changes to accounts, if the application has any.
+    pub account_observer: Option<Weak<dyn AccountObserver>>,
     /// The Admin UI, if the handler serves its namespace.
     pub admin_ui: Option<Arc<AdminUiMonitor>>,
     /// Webhooks that the handler calls.
@@ -166,7 +167,7 @@ pub struct AppDependencies {
     /// The node's rate limits.
     pub rate_limits: RateLimiter,
     /// Access to the other nodes of the cluster.
-    pub cluster_relay: Arc<ClusterRelay>,
+    pub cluster: ClusterServices,
     /// Channels that clients may subscribe to.
     pub channels: Reloadable<BTreeMap<String, Channel>>,
     /// The application's MongoDB, if configured.
@@ -260,20 +261,14 @@ where
     let (store, report) = open_store_and_log(config).await?;
     let rate_limits = RateLimiter::new(rate_limit_rules(config));
     rate_limits.load_windows(&store, now_ms()).await?;
-    let peers = Arc::new(Peers::default());
-    let relay = ClusterRelay::new(peers.clone());
-    relay.set_session_store(store.clone());
-    relay.set_expected_cluster_size(config.cluster.size);
-    if report.is_newly_created {
-        relay.mark_started_with_empty_store();
-    }
+    let services = ClusterServices::new(&store, &report, config.cluster.size);
     let channels = Reloadable::new(config.channels.clone());
     let mongo = open_mongo(config)?;
     let mongo_sessions = create_mongo_session_cache(config, mongo.as_ref(), &store);
     let dependencies = AppDependencies {
         store: store.clone(),
         rate_limits: rate_limits.clone(),
-        cluster_relay: relay.clone(),
+        cluster: services.clone(),
         channels: channels.clone(),
         mongo: mongo.clone(),
         mongo_sessions: mongo_sessions.clone(),
@@ -281,9 +276,12 @@ where
     let application = application(dependencies)
         .await
         .map_err(StartError::ApplicationSetup)?;
+    let admin_view = application.admin_ui.as_ref().map(Arc::downgrade);
+    let admin_view = admin_view.map(|it| it as Weak<dyn AdminUiView>);
+    let relay = ClusterRelay::new(services.clone(), application.account_observer, admin_view);
 
     let generation = cluster::allocate_boot_generation(&store).await?;
-    // Peer requests are served once the node is attached to the relay, further down.
+    // Peer requests are served once the node is attached to its handle, further down.
     let started = cluster::start(config, &store, generation, relay.clone()).await?;
     let (cluster, peer_tracking) = started.unzip();
     let memory_budget = Arc::new(memory::create_budget(config));
@@ -325,7 +323,7 @@ where
             generation,
             config.recovery.window,
         ),
-        peers,
+        peers: services.peers,
         control_plane_job_tx,
         handler_emit_tx,
         id_generator: IdGenerator::new(&config.node.name, boot),
@@ -413,7 +411,7 @@ where
             mongo_sessions.watch_ended_sessions(hub).await;
         }));
     }
-    relay.attach_local_node(&local);
+    services.local_node.attach(&local);
     tasks.spawn(run_until_cancelled(
         shutdown_token.clone(),
         link::run_failover_loop(local.clone()),
@@ -432,7 +430,6 @@ where
         hooks.0.run_workers(hooks.1, parts).await;
     }));
     if let Some(watch) = application.admin_ui {
-        relay.set_admin_view(&watch);
         tasks.spawn(run_until_cancelled(
             shutdown_token.clone(),
             admin_ui::run_monitor(local.clone(), watch),

@@ -86,7 +86,7 @@ use tidings_common::{
 pub use tidings_common::{cookies, dial, passwords, random, reloadable, tls};
 pub use tidings_config as config;
 use tidings_dataplane::{
-    admin_events, compression, connection_options, ids, link, linked_servers, memory_budget, peers,
+    admin_events, compression, connection_options, ids, link, linked_servers, memory_budget,
     pubsub, room_index, transport,
 };
 pub use tidings_dataplane::{cursor, event, handler, hub, limits, login, recovery, relay, shard};

@@ -59,7 +59,7 @@ use crate::{
         site::BuiltinPublicRoutes, webtransport::WebTransportListener,
     },
     limits::RateLimiter,
-    relay::ClusterRelay,
+    relay::ClusterQueries,
     reloadable::Reloadable,
     streams,
     tls::ServerCert,
@@ -266,7 +266,7 @@ async fn build_application(
     let AppDependencies {
         store,
         rate_limits,
-        cluster_relay,
+        cluster,
         channels,
         mongo,
         mongo_sessions,
@@ -278,9 +278,8 @@ async fn build_application(
         is_clustered: config.cluster.key.is_some(),
         device_logout_ttl: config.auth.device_logout_ttl,
         has_external_logins: config.auth.has_external_logins(),
-        cluster_relay: Some(cluster_relay.clone()),
+        cluster: Some(cluster.clone()),
     };
-    let admin_relay = cluster_relay.clone();
     let accounts = Accounts::open(store.clone(), options)
         .await
         .map_err(|error| error.to_string())?;
@@ -293,7 +292,7 @@ async fn build_application(
                 store.clone(),
                 config.auth.cookie.clone(),
                 accounts.cookie_keyring().clone(),
-                Some(cluster_relay),
+                Some(cluster.session_lookup),
                 mongo_sessions,
             )
         }
@@ -316,7 +315,7 @@ async fn build_application(
     let handler = handler.with_hooks(webhooks.clone());
     let handler: Arc<dyn ApplicationHandler> = Arc::new(handler);
     let (client_handler, admin_ui) =
-        wrap_with_admin_ui(config, handler, &accounts, &rate_limits, &admin_relay);
+        wrap_with_admin_ui(config, handler, &accounts, &rate_limits, cluster.queries);
     let client_files = match &config.listen.client_dir {
         Some(dir) => ClientBundleFiles::load(dir, &config.listen.path)
             .map_err(|error| format!("listen.client_dir = {dir:?}: {error}"))?,
@@ -328,10 +327,12 @@ async fn build_application(
         client_files,
         web_page: demo.then_some(demo::page::DEMO_PAGE),
     };
+    let account_observer = Some(accounts.observer());
     Ok((
         accounts,
         logins,
         Application {
+            account_observer,
             client_handler,
             public_routes: Arc::new(routes),
             admin_ui,
@@ -346,7 +347,7 @@ fn wrap_with_admin_ui(
     handler: Arc<dyn ApplicationHandler>,
     accounts: &Accounts,
     limits: &RateLimiter,
-    relay: &Arc<ClusterRelay>,
+    queries: ClusterQueries,
 ) -> (Arc<dyn ApplicationHandler>, Option<Arc<AdminUiMonitor>>) {
     let settings = &config.admin_ui;
     let hash = settings.password_hash.clone();
@@ -360,7 +361,7 @@ fn wrap_with_admin_ui(
         operator,
         accounts.cookie_keyring().clone(),
         limits.clone(),
-        relay.clone(),
+        queries,
     );
     let watch = admin_ui.monitor();
     (Arc::new(admin_ui), Some(watch))

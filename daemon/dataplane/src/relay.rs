@@ -3,8 +3,12 @@
 //! Input from a peer is applied locally and never forwarded again, except replicated rows for a node
 //! that the peer cannot reach. On a standalone node the relay has no cluster and does nothing.
 //!
+//! The application is built from [`ClusterServices`], and [`ClusterRelay`] from both.
+//!
 //! | module | contents |
 //! |---|---|
+//! | `services` | the parts that an application is built from |
+//! | `node_handle` | refers to the local node before it exists |
 //! | `emit` | applies forwarded frames |
 //! | `linked_servers` | messages between linked servers |
 //! | `server_directory` | exchanges the lists of linked servers |
@@ -34,6 +38,7 @@ mod client_proxy;
 mod emit;
 mod latest_values;
 pub mod linked_servers;
+mod node_handle;
 mod node_summary;
 mod presence;
 mod proxied_request;
@@ -44,32 +49,31 @@ mod replication;
 mod revocation;
 mod rpc;
 mod server_directory;
+mod services;
 mod sessions;
 mod tail;
 mod transport_options;
 mod tunnel_header;
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use tidings_cluster::{ApplicationCallbacks, BoxFuture, ClientTunnel, Cluster, ClusterEvent, Peer};
 use tokio::sync::watch;
 
-use crate::{clock::now_ms, hub::LocalNode, peers::Peers, pubsub::PubSub};
+use crate::{clock::now_ms, peers::Peers, pubsub::PubSub};
 use acks::PeerAckCollector;
 pub use acks::PendingClusterAcks;
 pub use admin_watchers::AdminUiView;
-use client_proxy::ProxyCounters;
-pub use client_proxy::ProxyStats;
-pub use client_proxy::WebSocketTunnel;
+pub use client_proxy::{ClientProxy, ProxyStats, WebSocketTunnel};
+pub use node_handle::LocalNodeHandle;
 use proxied_request::ProxiedRequest;
-pub use query::ClusterQueryResult;
-use replication::ReplicationState;
-pub use replication::{AccountObserver, ReplicationMetrics};
+pub use query::{ClusterQueries, ClusterQueryResult};
+pub use replication::{AccountObserver, Replica, ReplicationMetrics, Replicator};
 pub use revocation::EndedSessions;
-pub use sessions::SessionLookupError;
-use sessions::SessionLookups;
-use transport_options::TransportOptionsCache;
+pub use services::ClusterServices;
+pub use sessions::{SessionLookup, SessionLookupError};
+pub use transport_options::RemoteTransportOptions;
 
 /// Handles traffic from peers and sends requests to them.
 pub struct ClusterRelay {
@@ -77,41 +81,53 @@ pub struct ClusterRelay {
     weak_self: Weak<Self>,
     /// Outbound side of the cluster.
     pub peers: Arc<Peers>,
-    /// This node; set by `attach`.
-    local_node: OnceLock<Weak<LocalNode>>,
+    local_node: LocalNodeHandle,
     /// The Admin UI's view of this node, if it is enabled.
-    admin_view: OnceLock<Weak<dyn AdminUiView>>,
+    admin_view: Option<Weak<dyn AdminUiView>>,
     /// The channels of `listen.pubsub`.
     pub pubsub: Arc<PubSub>,
     ack_collector: PeerAckCollector,
     flushes: watch::Sender<barrier::Flushes>,
-    session_lookups: SessionLookups,
-    replication: ReplicationState,
-    proxy_counters: ProxyCounters,
-    transport_options_cache: TransportOptionsCache,
+    session_lookup: Arc<SessionLookup>,
+    /// Sends changes of the shared state to peers.
+    pub replicator: Arc<Replicator>,
+    /// Receives changes of the shared state from peers.
+    pub replica: Arc<Replica>,
+    /// Connects clients to the node that holds their connection.
+    pub client_proxy: ClientProxy,
+    /// Queries and changes the sockets of all nodes.
+    pub queries: ClusterQueries,
 }
 
 impl ClusterRelay {
-    /// Creates a relay for `peers`.
-    pub fn new(peers: Arc<Peers>) -> Arc<Self> {
+    /// Creates a relay that reports to the application's accounts and Admin UI, if it has them.
+    pub fn new(
+        services: ClusterServices,
+        account_observer: Option<Weak<dyn AccountObserver>>,
+        admin_view: Option<Weak<dyn AdminUiView>>,
+    ) -> Arc<Self> {
+        let ClusterServices {
+            peers,
+            local_node,
+            replicator,
+            session_lookup,
+            queries,
+        } = services;
+        let replica = Replica::new(replicator.clone(), local_node.clone(), account_observer);
         Arc::new_cyclic(|weak_self| Self {
             weak_self: weak_self.clone(),
             pubsub: Arc::new(PubSub::new(peers.clone())),
-            peers,
+            client_proxy: ClientProxy::new(peers.clone(), local_node.clone()),
+            replica: Arc::new(replica),
             flushes: watch::Sender::default(),
-            local_node: OnceLock::new(),
-            admin_view: OnceLock::new(),
             ack_collector: PeerAckCollector::default(),
-            session_lookups: SessionLookups::default(),
-            replication: ReplicationState::default(),
-            proxy_counters: ProxyCounters::default(),
-            transport_options_cache: TransportOptionsCache::default(),
+            peers,
+            local_node,
+            admin_view,
+            session_lookup,
+            replicator,
+            queries,
         })
-    }
-
-    /// Attaches the local node once it has been built.
-    pub fn attach_local_node(&self, local: &Arc<LocalNode>) {
-        let _ = self.local_node.set(Arc::downgrade(local));
     }
 
     /// Returns the cluster, if clustering is enabled.
@@ -119,9 +135,11 @@ impl ClusterRelay {
         self.peers.cluster()
     }
 
-    /// Returns the local node, or `None` before `attach` and after shutdown.
-    pub fn local_node(&self) -> Option<Arc<LocalNode>> {
-        self.local_node.get()?.upgrade()
+    /// Waits until the store, the clock and the peers' room classes are up to date. To be called
+    /// once the node has met its peers.
+    pub async fn wait_until_synchronized(&self) {
+        self.exchange_summaries().await;
+        self.replica.catch_up().await;
     }
 }
 
@@ -134,7 +152,7 @@ impl ApplicationCallbacks for ClusterRelay {
         if ProxiedRequest::has_request_tag(&request) {
             let answer = self
                 .peers
-                .run_while_peer_alive(from, self.handle_proxied_request(request));
+                .run_while_peer_alive(from, self.client_proxy.handle_proxied_request(request));
             return Box::pin(async { answer.await.unwrap_or_default() });
         }
         Box::pin(self.handle_rpc(from, request))
@@ -148,7 +166,7 @@ impl ApplicationCallbacks for ClusterRelay {
     ) -> BoxFuture<'a, ()> {
         let tunnel = self
             .peers
-            .run_while_peer_alive(from, self.accept_tunnel(head, stream));
+            .run_while_peer_alive(from, self.client_proxy.accept_tunnel(head, stream));
         Box::pin(async { tunnel.await.unwrap_or_default() })
     }
 
@@ -162,14 +180,14 @@ impl ApplicationCallbacks for ClusterRelay {
                 let exchange =
                     node_summary::run_summary_exchange(self.weak_self.clone(), name.clone());
                 tokio::spawn(down.run_until_cancelled_owned(exchange));
-                self.start_replicating_with(name);
+                self.replica.start_replicating_with(name);
             }
             ClusterEvent::PeerDown(name) => {
                 self.peers.on_peer_down(&name);
                 self.flushes.send_modify(|it| it.remove_peer(&name));
-                self.stop_replicating_with(&name);
+                self.replica.stop_replicating_with(&name);
                 self.refresh_admin_view_after_peer_loss();
-                if let Some(local) = self.local_node() {
+                if let Some(local) = self.local_node.upgrade() {
                     let recovery = &local.recovery_service;
                     recovery
                         .reconnect_limit_exemptions()
@@ -178,7 +196,7 @@ impl ApplicationCallbacks for ClusterRelay {
             }
             ClusterEvent::AckedJoinSeqChanged(_) => {
                 self.peers.notify_room_announcement_acked();
-                if let Some(local) = self.local_node() {
+                if let Some(local) = self.local_node.upgrade() {
                     local.hub.wake_shards();
                 }
             }
@@ -186,7 +204,7 @@ impl ApplicationCallbacks for ClusterRelay {
                 counter_key,
                 amounts_with_ttl,
             } => {
-                if let Some(local) = self.local_node() {
+                if let Some(local) = self.local_node.upgrade() {
                     local
                         .limits
                         .apply_remote_counts(&counter_key, &amounts_with_ttl, now_ms());

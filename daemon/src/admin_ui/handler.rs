@@ -23,7 +23,7 @@ use crate::{
     limits::RateLimiter,
     login::Login,
     protocol::{engine::RawMessage, reason::Reason},
-    relay::ClusterRelay,
+    relay::ClusterQueries,
     reloadable::Reloadable,
 };
 
@@ -34,7 +34,7 @@ pub struct AdminUiHandler {
     monitor: Arc<AdminUiMonitor>,
     operator_auth: Arc<OperatorAuth>,
     /// Executes commands across the cluster.
-    cluster_relay: Arc<ClusterRelay>,
+    cluster_queries: ClusterQueries,
     is_read_only: bool,
 }
 
@@ -47,14 +47,14 @@ impl AdminUiHandler {
         operator: OperatorAccount,
         keyring: Reloadable<CookieKeyring>,
         limits: RateLimiter,
-        cluster_relay: Arc<ClusterRelay>,
+        cluster_queries: ClusterQueries,
     ) -> Self {
-        let monitor = AdminUiMonitor::new(config, cluster_relay.clone());
+        let monitor = AdminUiMonitor::new(config, cluster_queries.clone());
         Self {
             inner_handler,
             monitor: Arc::new(monitor),
             operator_auth: Arc::new(OperatorAuth::new(operator, keyring, limits)),
-            cluster_relay,
+            cluster_queries,
             is_read_only: config.admin_ui.read_only,
         }
     }
@@ -105,9 +105,9 @@ impl AdminUiHandler {
         match admin_command {
             AdminCommand::Emit(request) => context.push_effect(Effect::Broadcast(request)),
             AdminCommand::SocketAction(target, act) => {
-                let relay = self.cluster_relay.clone();
+                let queries = self.cluster_queries.clone();
                 context.push_effect(Effect::SpawnTask(Box::pin(async move {
-                    relay.apply_socket_action_and_log(target, act).await;
+                    queries.apply_socket_action_and_log(target, act).await;
                     Vec::new()
                 })));
             }

@@ -29,7 +29,7 @@ use crate::{
     hub::LocalNode,
     locks::lock,
     protocol::reason::Transport,
-    relay::{AdminUiView, ClusterRelay},
+    relay::{AdminUiView, ClusterQueries},
     shard::state::ShardState,
 };
 
@@ -62,7 +62,7 @@ pub struct AdminUiMonitor {
     always_listed_namespaces: Vec<String>,
     /// Size limit of a socket snapshot, chosen so that it fits in an outbox.
     max_snapshot_bytes: usize,
-    cluster_relay: Arc<ClusterRelay>,
+    cluster_queries: ClusterQueries,
     snapshot_request_tx: mpsc::Sender<SnapshotRequest>,
     /// Queue into which the shards push admin events.
     pub(super) event_queue: Arc<AdminEventQueue>,
@@ -76,7 +76,7 @@ type SnapshotRequest = oneshot::Sender<Vec<AdminSocketView>>;
 type MonitorReceivers = (mpsc::Receiver<SnapshotRequest>, mpsc::Receiver<AdminEvent>);
 
 impl AdminUiMonitor {
-    pub(super) fn new(config: &Config, cluster_relay: Arc<ClusterRelay>) -> Self {
+    pub(super) fn new(config: &Config, cluster_queries: ClusterQueries) -> Self {
         let (snapshot_request_tx, request_rx) = mpsc::channel(SNAPSHOT_QUEUE_CAPACITY);
         let settings = &config.admin_ui;
         let own = &settings.namespace;
@@ -86,7 +86,7 @@ impl AdminUiMonitor {
             reports_clients_and_events: settings.mode == AdminUiMode::Development,
             always_listed_namespaces: namespaces.cloned().collect(),
             max_snapshot_bytes: config.limits.outbox / 2,
-            cluster_relay,
+            cluster_queries,
             snapshot_request_tx,
             event_queue: Arc::new(events),
             receivers_for_monitor_task: Mutex::new(Some((request_rx, event_rx))),
@@ -95,13 +95,13 @@ impl AdminUiMonitor {
 
     /// Returns an effect that sends an operator the cluster-wide list of sockets, ordered before
     /// any later events.
-    pub(crate) fn socket_snapshot_effect(&self) -> Effect {
-        let (relay, detailed) = (self.cluster_relay.clone(), self.reports_clients_and_events);
+    pub(crate) fn socket_snapshot_effect(self: &Arc<Self>) -> Effect {
+        let (this, detailed) = (self.clone(), self.reports_clients_and_events);
         let (max_snapshot_bytes, buffered_rooms) =
             (self.max_snapshot_bytes, vec![OPERATORS_ROOM.into()]);
         let work = async move {
-            let sockets =
-                truncate_socket_list(relay.watch_cluster_sockets().await, max_snapshot_bytes);
+            let sockets = this.cluster_queries.watch_cluster_sockets(this.clone());
+            let sockets = truncate_socket_list(sockets.await, max_snapshot_bytes);
             let emit =
                 detailed.then(|| Effect::EmitToSocket(build_event("all_sockets", &(sockets,))));
             emit.into_iter().collect()
@@ -136,7 +136,7 @@ impl AdminUiView for AdminUiMonitor {
 
     fn resend_full_state(self: Arc<Self>) -> BoxFuture<()> {
         Box::pin(async move {
-            let Some(local) = self.cluster_relay.local_node() else {
+            let Some(local) = self.cluster_queries.local_node.upgrade() else {
                 return;
             };
             let again = move |state: &mut ShardState| {
@@ -242,10 +242,10 @@ impl MonitorTask {
     async fn handle_tick(&mut self) {
         let AdminUiMonitor {
             event_queue,
-            cluster_relay,
+            cluster_queries,
             ..
         } = &*self.monitor;
-        let has_operators = cluster_relay.room_has_members(
+        let has_operators = cluster_queries.room_has_members(
             &self.local_node,
             &event_queue.admin_namespace,
             OPERATORS_ROOM,
@@ -324,8 +324,8 @@ impl MonitorTask {
     /// list sends a request to the monitor task.
     fn resend_snapshot_to_operators(&mut self) {
         self.snapshot_resent_at = Some(Instant::now());
-        let relay = self.monitor.cluster_relay.clone();
-        tokio::spawn(async move { relay.refresh_admin_views().await });
+        let (queries, monitor) = (self.monitor.cluster_queries.clone(), self.monitor.clone());
+        tokio::spawn(async move { queries.refresh_admin_views(monitor).await });
     }
 
     /// Emits this node's `server_stats` event to the operators.

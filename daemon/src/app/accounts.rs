@@ -22,14 +22,14 @@ use super::{admins::AdminAccounts, cookie::CookieKeyring, keys::ApiKeys};
 use crate::{
     config::Secret,
     passwords::{PasswordError, PasswordHashingPool},
-    relay::{AccountObserver, ClusterRelay, SessionLookupError},
+    relay::{AccountObserver, ClusterServices, Replicator, SessionLookupError},
     reloadable::Reloadable,
 };
 pub use changes::RevokedSessions;
 use changes::run_to_completion;
 use serde::Serialize;
 pub use sessions::SessionView;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 use tidings_storage::{AccountTable, SYNC_STATE_METADATA_KEY, Session, Store, StoreError, User};
 use tokio::sync::Mutex;
@@ -55,8 +55,8 @@ pub struct AccountOptions {
     /// Whether clients log in with tokens or through the application, which a logout must revoke
     /// without knowing them.
     pub has_external_logins: bool,
-    /// Relay for notifying sockets and peers. `None` when the CLI opens the store without a node.
-    pub cluster_relay: Option<Arc<ClusterRelay>>,
+    /// Reaches sockets and peers. `None` when the CLI opens the store without a node.
+    pub cluster: Option<ClusterServices>,
 }
 
 /// Error from an account operation.
@@ -119,7 +119,7 @@ struct AccountsShared {
     device_logout_ttl: Duration,
     is_clustered: bool,
     has_external_logins: bool,
-    cluster_relay: Option<Arc<ClusterRelay>>,
+    cluster: Option<ClusterServices>,
     /// Makes read-modify-write sequences atomic, and blocks logins while sessions are being
     /// revoked.
     write_lock: Mutex<()>,
@@ -141,19 +141,20 @@ impl Accounts {
         // A store that was once part of a cluster may rejoin it.
         let is_clustered =
             options.is_clustered || store.get_metadata(SYNC_STATE_METADATA_KEY).await?.is_some();
+        let replicator = options.cluster.as_ref().map(|it| &it.replicator);
         let inner = Arc::new(AccountsShared {
             // Separate hashing pools, so that a flood of public logins cannot delay backends or
             // admins.
             admins: AdminAccounts::new(
                 store.clone(),
                 PasswordHashingPool::new_dedicated(),
-                options.cluster_relay.clone(),
+                replicator.cloned(),
             ),
             api_keys: ApiKeys::new(
                 store.clone(),
                 PasswordHashingPool::new_dedicated(),
                 options.api_key.as_ref().map(Secret::expose),
-                options.cluster_relay.clone(),
+                replicator.cloned(),
             ),
             store,
             password_hashing_pool,
@@ -162,14 +163,15 @@ impl Accounts {
             device_logout_ttl: options.device_logout_ttl,
             is_clustered,
             has_external_logins: options.has_external_logins,
-            cluster_relay: options.cluster_relay,
+            cluster: options.cluster,
             write_lock: Mutex::new(()),
         });
-        if let Some(relay) = &inner.cluster_relay {
-            let observer: Arc<dyn AccountObserver> = inner.clone();
-            relay.set_account_observer(Arc::downgrade(&observer));
-        }
         Ok(Self(inner))
+    }
+
+    /// Returns the observer that applies the effects of other nodes' changes.
+    pub fn observer(&self) -> Weak<dyn AccountObserver> {
+        Arc::<AccountsShared>::downgrade(&self.0)
     }
 
     /// Returns the API keys.
@@ -200,11 +202,7 @@ impl Accounts {
     ) -> Result<CookieKeyring, AccountError> {
         match keyring_from_secrets(secrets) {
             Some(keyring) => Ok(keyring),
-            None => Ok(secrets::load_or_generate_keyring(
-                &self.0.store,
-                self.0.cluster_relay.as_ref(),
-            )
-            .await?),
+            None => Ok(secrets::load_or_generate_keyring(&self.0.store, self.replicator()).await?),
         }
     }
 
@@ -316,13 +314,18 @@ impl Accounts {
     /// Returns whether any live peer runs an older release that does not replicate users, admins
     /// and keys.
     pub fn has_peers_on_older_release(&self) -> bool {
-        let relay = self.0.cluster_relay.as_ref();
-        relay.is_some_and(|relay| relay.replication_metrics().legacy_peer_count > 0)
+        self.replicator().is_some_and(|it| it.has_legacy_peers())
+    }
+
+    fn replicator(&self) -> Option<&Arc<Replicator>> {
+        self.0.cluster.as_ref().map(|it| &it.replicator)
     }
 
     async fn replicate_user(&self, name: &str) {
-        if let Some(relay) = &self.0.cluster_relay {
-            relay.replicate_account(AccountTable::Users, name).await;
+        if let Some(replicator) = self.replicator() {
+            replicator
+                .replicate_account(AccountTable::Users, name)
+                .await;
         }
     }
 

@@ -22,7 +22,7 @@ use super::accounts::{
 use crate::clock::now_ms;
 use crate::locks::lock;
 use crate::passwords::{PasswordHashingPool, STRONG_PASSWORD_LENGTH_RANGE};
-use crate::relay::ClusterRelay;
+use crate::relay::Replicator;
 pub use lockout::Lockout;
 use lockout::LoginLockouts;
 use sessions::AdminSessionTable;
@@ -35,8 +35,8 @@ pub struct AdminAccounts(Arc<AdminAccountsShared>);
 struct AdminAccountsShared {
     store: Store,
     password_hashing_pool: PasswordHashingPool,
-    /// Relay for replication. `None` when the CLI opens the store without a node.
-    cluster_relay: Option<Arc<ClusterRelay>>,
+    /// Sends changes to peers. `None` when the CLI opens the store without a node.
+    replicator: Option<Arc<Replicator>>,
     sessions: Mutex<AdminSessionTable>,
     lockouts: Mutex<LoginLockouts>,
     /// Makes read-modify-write sequences atomic.
@@ -59,12 +59,12 @@ impl AdminAccounts {
     pub fn new(
         store: Store,
         password_hashing_pool: PasswordHashingPool,
-        cluster_relay: Option<Arc<ClusterRelay>>,
+        replicator: Option<Arc<Replicator>>,
     ) -> Self {
         Self(Arc::new(AdminAccountsShared {
             store,
             password_hashing_pool,
-            cluster_relay,
+            replicator,
             sessions: Mutex::default(),
             lockouts: Mutex::default(),
             write_lock: tokio::sync::Mutex::new(()),
@@ -133,8 +133,10 @@ impl AdminAccounts {
     }
 
     async fn replicate_admin(&self, name: &str) {
-        if let Some(relay) = &self.0.cluster_relay {
-            relay.replicate_account(AccountTable::Admins, name).await;
+        if let Some(replicator) = &self.0.replicator {
+            replicator
+                .replicate_account(AccountTable::Admins, name)
+                .await;
         }
     }
 

@@ -13,7 +13,7 @@ use crate::{
     claims::Claims,
     cookies,
     ids::ANONYMOUS_USER_NAME,
-    relay::{ClusterRelay, SessionLookupError},
+    relay::{SessionLookup, SessionLookupError},
     reloadable::Reloadable,
 };
 use serde_json::value::RawValue;
@@ -103,20 +103,20 @@ struct SessionSources {
     cookie_name: String,
     cookie_keyring: Reloadable<CookieKeyring>,
     /// Looks up sessions on other nodes.
-    cluster_relay: Option<Arc<ClusterRelay>>,
+    session_lookup: Option<Arc<SessionLookup>>,
     /// Looks up the application's sessions in MongoDB.
     mongo_sessions: Option<MongoSessionCache>,
 }
 
 impl Authenticator {
-    /// Creates an authenticator that requires a session in `store`, on another node (if `cluster_relay` is
-    /// given) or in MongoDB (if `mongo_sessions` is given). `cookie` is the name of the session
-    /// cookie.
+    /// Creates an authenticator that requires a session in `store`, on another node (if
+    /// `session_lookup` is given) or in MongoDB (if `mongo_sessions` is given). `cookie` is the
+    /// name of the session cookie.
     pub fn requiring_sessions(
         store: Store,
         cookie: impl Into<String>,
         cookie_keyring: Reloadable<CookieKeyring>,
-        cluster_relay: Option<Arc<ClusterRelay>>,
+        session_lookup: Option<Arc<SessionLookup>>,
         mongo_sessions: Option<MongoSessionCache>,
     ) -> Self {
         Self(Arc::new(AuthenticatorMode::RequireSession(
@@ -124,7 +124,7 @@ impl Authenticator {
                 store,
                 cookie_name: cookie.into(),
                 cookie_keyring,
-                cluster_relay,
+                session_lookup,
                 mongo_sessions,
             },
         )))
@@ -180,8 +180,8 @@ impl Authenticator {
                     return Some(validate_session(Some(session), user.as_deref(), now_ms));
                 };
                 // Another node may have extended the session.
-                let relay = sources.cluster_relay.as_ref();
-                let is_clustered = relay.is_some_and(|it| it.cluster().is_some());
+                let lookup = sources.session_lookup.as_ref();
+                let is_clustered = lookup.is_some_and(|it| it.is_clustered());
                 // The store may have purged the session by now.
                 let is_gone = session
                     .expires_ms
@@ -244,9 +244,9 @@ impl SessionSources {
             );
         // An unreachable node may have generated the secret that signed the cookie.
         let is_isolated = || {
-            self.cluster_relay
+            self.session_lookup
                 .as_ref()
-                .is_some_and(|it| !it.is_row_absence_conclusive())
+                .is_some_and(|it| !it.is_miss_conclusive())
         };
         if is_unsigned && keyring.has_generated_secrets() && is_isolated() {
             return Err(AuthError::SessionLookupFailed(
@@ -262,8 +262,8 @@ async fn find_session_in_embedded_store(
     sources: &SessionSources,
     id: &str,
 ) -> Result<Option<Session>, SessionLookupError> {
-    match &sources.cluster_relay {
-        Some(relay) => relay.look_up_session(id).await,
+    match &sources.session_lookup {
+        Some(lookup) => lookup.look_up(id).await,
         None => sources
             .store
             .get_session(id)

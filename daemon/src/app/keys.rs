@@ -17,7 +17,7 @@ use crate::{
     locks::lock,
     passwords::PasswordHashingPool,
     random,
-    relay::{ClusterRelay, SessionLookupError},
+    relay::{Replicator, SessionLookupError},
     reloadable::Reloadable,
 };
 pub use scopes::{Scope, Scopes};
@@ -45,8 +45,8 @@ pub struct ApiKeys(Arc<ApiKeysShared>);
 struct ApiKeysShared {
     store: Store,
     password_hashing_pool: PasswordHashingPool,
-    /// Relay for replication. `None` when the CLI opens the store without a node.
-    cluster_relay: Option<Arc<ClusterRelay>>,
+    /// Sends changes to peers. `None` when the CLI opens the store without a node.
+    replicator: Option<Arc<Replicator>>,
     /// Fingerprint of `auth.api_key`, if that is set.
     configured_key_fingerprint: Reloadable<Option<SecretFingerprint>>,
     /// Key that is written to the data directory for local linked servers.
@@ -122,12 +122,12 @@ impl ApiKeys {
         store: Store,
         password_hashing_pool: PasswordHashingPool,
         configured: Option<&str>,
-        cluster_relay: Option<Arc<ClusterRelay>>,
+        replicator: Option<Arc<Replicator>>,
     ) -> Self {
         Self(Arc::new(ApiKeysShared {
             store,
             password_hashing_pool,
-            cluster_relay,
+            replicator,
             configured_key_fingerprint: Reloadable::new(configured.map(secret_fingerprint)),
             local_server_key: OnceLock::new(),
             cache: Mutex::default(),
@@ -221,8 +221,8 @@ impl ApiKeys {
     }
 
     async fn replicate_key(&self, id: &str) {
-        if let Some(relay) = &self.0.cluster_relay {
-            relay.replicate_account(AccountTable::Keys, id).await;
+        if let Some(replicator) = &self.0.replicator {
+            replicator.replicate_account(AccountTable::Keys, id).await;
         }
     }
 
@@ -269,7 +269,7 @@ impl ApiKeys {
     async fn load_stored_key(&self, id: &str) -> Result<ApiKey, ApiKeyError> {
         let is_synchronized = self
             .0
-            .cluster_relay
+            .replicator
             .as_ref()
             .is_none_or(|it| it.is_store_synchronized());
         let stored = self.0.store.get_api_key(id).await;

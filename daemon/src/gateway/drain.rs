@@ -98,7 +98,7 @@ impl Gateway {
         let relay = node.relay.clone();
         let state = tokio::spawn(async move {
             let values = relay.hand_over_latest_values(handover_deadline(deadline));
-            tokio::join!(relay.hand_over_replicated_state(deadline), values).0
+            tokio::join!(relay.replicator.hand_over(deadline), values).0
         });
         if let Err(error) = rate_limits.save_changed_windows(&store, now_ms()).await {
             tracing::warn!(%error, "failed to persist rate limit counters");

@@ -84,7 +84,10 @@ impl ActionRunner {
             ..SocketSelector::for_socket(&payload.socket_id)
         };
         if let Some(relay) = hook.cluster_relay.get() {
-            relay.apply_socket_action(&self.0, target, action).await;
+            relay
+                .queries
+                .apply_socket_action(&self.0, target, action)
+                .await;
         }
     }
 

@@ -160,11 +160,11 @@ impl PeerConnections {
             .collect();
         let users: Vec<&NamespacedUserId> = users.iter().collect();
         let (sockets, users) = tokio::join!(
-            relay.send_event_to_peer_handlers(
+            relay.queries.send_event_to_peer_handlers(
                 RECONNECTED_SOCKETS_QUERY_NAME,
                 to_raw_value(&socket_seqs).into_iter().collect()
             ),
-            relay.send_event_to_peer_handlers(
+            relay.queries.send_event_to_peer_handlers(
                 CONNECTED_USERS_QUERY_NAME,
                 to_raw_value(&users).into_iter().collect()
             ),

@@ -109,7 +109,10 @@ async fn offer_page(hook: &Hook, relay: &ClusterRelay, peer: &Arc<str>) -> bool 
         return false;
     }
     let args = to_raw_value(&request).into_iter().collect();
-    let response = relay.send_event_to_peer_handler(peer, ADOPT_DISCONNECTS_QUERY_NAME, args);
+    let response =
+        relay
+            .queries
+            .send_event_to_peer_handler(peer, ADOPT_DISCONNECTS_QUERY_NAME, args);
     let is_adopted = response.await == Some(true);
     if is_adopted {
         tracker.remove_transferred_disconnects(hook.url(), &request.disconnects);

@@ -91,6 +91,7 @@ async fn handle_account_request(
     if api
         .node
         .relay()
+        .replicator
         .catch_up_wait_times_out(ACCOUNT_SYNC_TIMEOUT)
         .await
     {

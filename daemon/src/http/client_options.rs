@@ -37,7 +37,7 @@ pub(super) async fn for_existing_connection(
         }
         ConnectionLocation::Local(_) => Box::pin(node.overridden_transport_options(sid)).await,
         ConnectionLocation::Remote(boot) => {
-            Box::pin(node.relay.remote_transport_options(boot, sid)).await
+            Box::pin(node.relay.client_proxy.transport_options.look_up(boot, sid)).await
         }
     };
     overridden.unwrap_or(node.linked_servers.default_options().transport)

@@ -420,6 +420,7 @@ async fn open_tunnel_to_owner_node(
     }
     let tunnel = node
         .relay
+        .client_proxy
         .open_tunnel(boot, sid, transport, offers_deflate)
         .await?;
     Ok(UpgradeTarget::TunnelToPeer(Box::new(tunnel)))
@@ -452,7 +453,7 @@ async fn serve_existing_connection(
                 }
                 ConnectionLocation::Local(owner) => node.route_long_poll_to_shard(owner, sid).await,
                 ConnectionLocation::Remote(boot) => {
-                    let proxied = node.relay.proxy_poll(boot, &sid);
+                    let proxied = node.relay.client_proxy.proxy_poll(boot, &sid);
                     let proxied = ctx.shard.run_until_cancelled_by_drain(proxied).await;
                     proxied.unwrap_or(PollResponse::Rejected(Rejection::ShuttingDown))
                 }
@@ -489,7 +490,9 @@ async fn serve_existing_connection(
                 ConnectionLocation::Local(owner) => {
                     node.route_post_to_shard(owner, sid, body).await
                 }
-                ConnectionLocation::Remote(boot) => node.relay.proxy_post(boot, &sid, body).await,
+                ConnectionLocation::Remote(boot) => {
+                    node.relay.client_proxy.proxy_post(boot, &sid, body).await
+                }
             })
         }
         _ => Err(Rejection::BadRequest),

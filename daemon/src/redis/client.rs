@@ -341,6 +341,7 @@ impl ClientConnection {
                     .wait_for_local_delivery(&mut self.emit_order_tracker)
                     .await;
                 let found = cluster_relay
+                    .queries
                     .apply_socket_action(local_node, target, act)
                     .await;
                 if !found.unresponsive_peers.is_empty() {

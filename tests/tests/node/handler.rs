@@ -151,6 +151,7 @@ impl EmbeddedNode {
             Ok(Application {
                 client_handler: handler.clone(),
                 public_routes: Arc::new(EmptyAppRoutes),
+                account_observer: None,
                 admin_ui: None,
                 webhooks: Default::default(),
             })

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::value::RawValue;
 
-use super::{ClusterRelay, rpc::PeerRequest};
+use super::{ClusterQueries, ClusterRelay, rpc::PeerRequest};
 use crate::{
     handler::BoxFuture,
     hub::LocalNode,
@@ -20,22 +20,12 @@ pub trait AdminUiView: Send + Sync {
     fn resend_full_state(self: Arc<Self>) -> BoxFuture<()>;
 }
 
-impl ClusterRelay {
-    /// Registers the Admin UI. Call before accepting clients.
-    pub fn set_admin_view<S: AdminUiView + 'static>(&self, admin_view: &Arc<S>) {
-        let admin_view: Arc<dyn AdminUiView> = admin_view.clone();
-        let _ = self.admin_view.set(Arc::downgrade(&admin_view));
-    }
-
-    fn admin_view(&self) -> Option<Arc<dyn AdminUiView>> {
-        self.admin_view.get()?.upgrade()
-    }
-
+impl ClusterQueries {
     /// Returns the sockets of all nodes, and makes each node start reporting changes.
-    pub async fn watch_cluster_sockets(&self) -> Vec<Box<RawValue>> {
-        let Some(admin_view) = self.admin_view() else {
-            return Vec::new();
-        };
+    pub async fn watch_cluster_sockets(
+        &self,
+        admin_view: Arc<dyn AdminUiView>,
+    ) -> Vec<Box<RawValue>> {
         let (mut sockets, (theirs, _)) = self
             .query_cluster(
                 admin_view.start_watching_sockets(),
@@ -46,16 +36,40 @@ impl ClusterRelay {
         sockets
     }
 
+    /// Resends the full state to the admins on all nodes.
+    pub async fn refresh_admin_views(&self, admin_view: Arc<dyn AdminUiView>) {
+        let here = admin_view.resend_full_state();
+        self.query_cluster(here, &PeerRequest::RefreshAdminView)
+            .await;
+    }
+
+    /// Applies an action on all nodes for a caller that needs no result. Logs unresponsive peers.
+    pub async fn apply_socket_action_and_log(&self, target: SocketSelector, action: SocketAction) {
+        if let Some(local) = self.local_node.upgrade() {
+            let done = self.apply_socket_action(&local, target, action).await;
+            if !done.unresponsive_peers.is_empty() {
+                tracing::warn!(silent = ?done.unresponsive_peers, "some nodes did not confirm a socket action");
+            }
+        }
+    }
+
+    /// Returns whether a room has members on this node or on a peer.
+    pub fn room_has_members(&self, local: &LocalNode, namespace: &str, room: &str) -> bool {
+        let number = local.room_index.namespaces.id_of(namespace);
+        let here = number
+            .is_some_and(|number| local.room_index.shards_by_room.shard_mask(number, room) != 0);
+        here || self.peers.room_has_remote_members(namespace, room)
+    }
+}
+
+impl ClusterRelay {
+    fn admin_view(&self) -> Option<Arc<dyn AdminUiView>> {
+        self.admin_view.as_ref()?.upgrade()
+    }
+
     /// Serves a peer's `Watch` request. Returns `None` if this node has no Admin UI.
     pub(super) async fn watch_local_sockets(&self) -> Option<Vec<Box<RawValue>>> {
         Some(self.admin_view()?.start_watching_sockets().await)
-    }
-
-    /// Resends the full state to the admins on all nodes.
-    pub async fn refresh_admin_views(&self) {
-        let here = self.refresh_local_admin_view();
-        self.query_cluster(here, &PeerRequest::RefreshAdminView)
-            .await;
     }
 
     /// Resends the full state to the admins connected to this node.
@@ -71,23 +85,5 @@ impl ClusterRelay {
         if let Some(admin_view) = self.admin_view() {
             tokio::spawn(admin_view.resend_full_state());
         }
-    }
-
-    /// Applies an action on all nodes for a caller that needs no result. Logs unresponsive peers.
-    pub async fn apply_socket_action_and_log(&self, target: SocketSelector, action: SocketAction) {
-        if let Some(local) = self.local_node() {
-            let done = self.apply_socket_action(&local, target, action).await;
-            if !done.unresponsive_peers.is_empty() {
-                tracing::warn!(silent = ?done.unresponsive_peers, "some nodes did not confirm a socket action");
-            }
-        }
-    }
-
-    /// Returns whether a room has members on this node or on a peer.
-    pub fn room_has_members(&self, local: &LocalNode, namespace: &str, room: &str) -> bool {
-        let number = local.room_index.namespaces.id_of(namespace);
-        let here = number
-            .is_some_and(|number| local.room_index.shards_by_room.shard_mask(number, room) != 0);
-        here || self.peers.room_has_remote_members(namespace, room)
     }
 }

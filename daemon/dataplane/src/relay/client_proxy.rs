@@ -23,14 +23,16 @@ use tokio::{
 };
 
 use super::{
-    ClusterRelay,
+    LocalNodeHandle,
     proxied_request::{ProxiedRequest, decode_response, encode_response},
+    transport_options::RemoteTransportOptions,
     tunnel_header::{DEFLATE_ACCEPTED, TunnelHeader, TunnelKind},
 };
 use crate::{
     byte_permits::BytePermits,
     hub::LocalNode,
     ids::NodeBootHash,
+    peers::Peers,
     protocol::{
         poll_body::PollBody,
         poll_response::{PollResponse, PostResponse, Rejection},
@@ -52,9 +54,19 @@ const LARGE_RESPONSE_BYTES: usize = 16 << 10;
 /// Limits the large responses on their way to peers, each of which is a copy.
 static LARGE_RESPONSE_PERMITS: LazyLock<BytePermits> = LazyLock::new(|| BytePermits::new(16 << 20));
 
+/// Proxies clients to peers, and serves the clients that peers proxy to this node.
+pub struct ClientProxy {
+    peers: Arc<Peers>,
+    local_node: LocalNodeHandle,
+    /// Shared with the open tunnels.
+    counters: Arc<ProxyCounters>,
+    /// The options under which proxied requests are served.
+    pub transport_options: RemoteTransportOptions,
+}
+
 /// Atomic counters behind `ProxyStats`.
 #[derive(Debug, Default)]
-pub(super) struct ProxyCounters {
+struct ProxyCounters {
     requests_sent: AtomicU64,
     requests_received: AtomicU64,
     outbound_tunnels: AtomicUsize,
@@ -78,7 +90,7 @@ pub struct ProxyStats {
 /// An open tunnel to the node that holds a WebSocket's connection.
 pub struct WebSocketTunnel {
     peer_stream: ClientTunnel,
-    relay: Arc<ClusterRelay>,
+    counters: Arc<ProxyCounters>,
     /// Whether the peer accepted the client's offer of permessage-deflate.
     uses_deflate: bool,
 }
@@ -110,16 +122,25 @@ impl WebSocketTunnel {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let _open = GaugeGuard::new(&self.relay.proxy_counters.outbound_tunnels);
+        let _open = GaugeGuard::new(&self.counters.outbound_tunnels);
         // Both ends observe any failure, so there is nothing to report.
         let _ = self.peer_stream.copy_bidirectional(stream).await;
     }
 }
 
-impl ClusterRelay {
+impl ClientProxy {
+    pub(super) fn new(peers: Arc<Peers>, local_node: LocalNodeHandle) -> Self {
+        Self {
+            transport_options: RemoteTransportOptions::new(peers.clone()),
+            peers,
+            local_node,
+            counters: Arc::default(),
+        }
+    }
+
     /// Returns the current proxy statistics.
-    pub fn proxy_stats(&self) -> ProxyStats {
-        let counters = &self.proxy_counters;
+    pub fn stats(&self) -> ProxyStats {
+        let counters = &self.counters;
         ProxyStats {
             requests_sent: counters.requests_sent.load(Relaxed),
             requests_received: counters.requests_received.load(Relaxed),
@@ -154,11 +175,12 @@ impl ClusterRelay {
         sid: &str,
         post_body: Option<Bytes>,
     ) -> Result<Bytes, Rejection> {
-        let (Some(cluster), Some(holder)) = (self.cluster(), self.peers.peer_by_boot_hash(boot))
+        let (Some(cluster), Some(holder)) =
+            (self.peers.cluster(), self.peers.peer_by_boot_hash(boot))
         else {
             return Err(Rejection::UnknownSid);
         };
-        self.proxy_counters.requests_sent.fetch_add(1, Relaxed);
+        self.counters.requests_sent.fetch_add(1, Relaxed);
         let sid = sid.to_owned();
         let request = ProxiedRequest { sid, post_body }.encode();
         let response = cluster.proxy_client_request(&holder, request).await.ok();
@@ -170,7 +192,7 @@ impl ClusterRelay {
     /// unreachable or lacks the connection. That node does the compressing, so it decides whether
     /// to accept the client's offer of permessage-deflate.
     pub async fn open_tunnel(
-        self: &Arc<Self>,
+        &self,
         boot: NodeBootHash,
         sid: &str,
         transport: Transport,
@@ -192,11 +214,12 @@ impl ClusterRelay {
     }
 
     async fn request_tunnel(
-        self: &Arc<Self>,
+        &self,
         boot: NodeBootHash,
         header: TunnelHeader<'_>,
     ) -> Result<WebSocketTunnel, Rejection> {
-        let (Some(cluster), Some(holder)) = (self.cluster(), self.peers.peer_by_boot_hash(boot))
+        let (Some(cluster), Some(holder)) =
+            (self.peers.cluster(), self.peers.peer_by_boot_hash(boot))
         else {
             return Err(Rejection::UnknownSid);
         };
@@ -214,7 +237,7 @@ impl ClusterRelay {
         verdict.map(|body| WebSocketTunnel {
             uses_deflate: body == DEFLATE_ACCEPTED,
             peer_stream,
-            relay: self.clone(),
+            counters: self.counters.clone(),
         })
     }
 
@@ -229,8 +252,8 @@ impl ClusterRelay {
 
     /// Serves a poll or POST that a peer proxied. The future is dropped if the client disconnects.
     pub(super) async fn handle_proxied_request(&self, request: Bytes) -> Bytes {
-        self.proxy_counters.requests_received.fetch_add(1, Relaxed);
-        let response = match (self.local_node(), ProxiedRequest::decode(&request)) {
+        self.counters.requests_received.fetch_add(1, Relaxed);
+        let response = match (self.local_node.upgrade(), ProxiedRequest::decode(&request)) {
             (Some(local), Some(request)) => serve_proxied_request(&local, request).await,
             _ => Err(Rejection::UnknownSid),
         };
@@ -268,7 +291,7 @@ impl ClusterRelay {
         };
         // The shard counts one file descriptor for the connection; this end of the pair is another.
         let _file = OpenStreamGuard::new(connection_shard.metrics.clone());
-        let _open = GaugeGuard::new(&self.proxy_counters.inbound_tunnels);
+        let _open = GaugeGuard::new(&self.counters.inbound_tunnels);
         if connection_shard
             .mailbox
             .send(attach_socket_command)
@@ -284,7 +307,7 @@ impl ClusterRelay {
     async fn prepare_tunnel(&self, header: &[u8]) -> Result<PreparedTunnel, Rejection> {
         let header = TunnelHeader::decode(header).ok_or(Rejection::UnknownSid)?;
         let sid: Arc<str> = header.sid.into();
-        let local = self.local_node().ok_or(Rejection::UnknownSid)?;
+        let local = self.local_node.upgrade().ok_or(Rejection::UnknownSid)?;
         let shard = local.local_shard_of_sid(&sid)?;
         let holder = &local.shards[shard];
         let (reply, options) = oneshot::channel();

@@ -12,7 +12,7 @@ use crate::{
 impl ClusterRelay {
     /// Applies a peer's frames in order.
     pub(super) async fn apply_forwarded_frames(&self, from: &Peer, frames: Vec<Bytes>) {
-        let Some(local) = self.local_node() else {
+        let Some(local) = self.local_node.upgrade() else {
             return;
         };
         for bytes in frames {

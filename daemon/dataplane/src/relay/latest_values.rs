@@ -45,7 +45,7 @@ pub(super) struct PeerLatestValue {
 impl ClusterRelay {
     /// Fetches and invalidates latest values until the node stops.
     pub async fn run_latest_value_fetcher(self: Arc<Self>) {
-        if let (Some(local), Some(cluster)) = (self.local_node(), self.cluster()) {
+        if let (Some(local), Some(cluster)) = (self.local_node.upgrade(), self.cluster()) {
             tokio::join!(
                 fetch::fetch_queued_rooms(&local, cluster),
                 fetch::refresh_after_gaps(&local, cluster),

@@ -58,7 +58,7 @@ impl ClusterRelay {
         peer: &Arc<str>,
         last_sent: Option<(NodeSummary, Instant)>,
     ) -> Option<(NodeSummary, Instant)> {
-        let local = self.local_node()?;
+        let local = self.local_node.upgrade()?;
         let summary = build_summary(&local, peer);
         if let Some((sent, _)) = &last_sent
             && sent.recoverable == summary.recoverable

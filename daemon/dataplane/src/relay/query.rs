@@ -10,12 +10,13 @@ use serde_json::value::RawValue;
 use tidings_storage::Revocation;
 
 use super::{
-    ClusterRelay,
+    LocalNodeHandle,
     removals::{removals_for_action, store_removals},
     rpc::{PeerRequest, add_room_counts, request_all_peers, request_peer},
 };
 use crate::{
     hub::LocalNode,
+    peers::Peers,
     shard::target::{SocketAction, SocketInfo, SocketSelector},
 };
 
@@ -28,7 +29,19 @@ pub struct ClusterQueryResult<T> {
     pub unresponsive_peers: Vec<Arc<str>>,
 }
 
-impl ClusterRelay {
+/// Runs queries and actions on all nodes. Cheap to clone.
+#[derive(Clone)]
+pub struct ClusterQueries {
+    pub(super) peers: Arc<Peers>,
+    /// The local node, for callers that are built before it.
+    pub local_node: LocalNodeHandle,
+}
+
+impl ClusterQueries {
+    pub(super) fn new(peers: Arc<Peers>, local_node: LocalNodeHandle) -> Self {
+        Self { peers, local_node }
+    }
+
     /// Returns the sockets that match `target`, sorted by id.
     pub async fn list_sockets(
         &self,
@@ -163,7 +176,7 @@ impl ClusterRelay {
     ) -> Option<T> {
         let event = event.to_owned();
         request_peer(
-            self.cluster()?,
+            self.peers.cluster()?,
             peer,
             &PeerRequest::ServerEvent { event, args },
         )
@@ -178,7 +191,7 @@ impl ClusterRelay {
         request: &PeerRequest,
     ) -> (T, (Vec<T>, Vec<Arc<str>>)) {
         let there = async {
-            match self.cluster() {
+            match self.peers.cluster() {
                 Some(cluster) => request_all_peers(cluster, request).await,
                 None => (Vec::new(), Vec::new()),
             }

@@ -36,7 +36,7 @@ impl ClusterRelay {
         let removals = removals_for_action(local, &SocketSelector::for_socket(id), &action);
         store_removals(local, &removals).await?;
         let records = removals.into_iter().map(ReplicatedRecord::Revocation);
-        self.replicate_records(records.collect()).await;
+        self.replicator.replicate_records(records.collect()).await;
         Ok(())
     }
 
@@ -48,15 +48,13 @@ impl ClusterRelay {
         action: &SocketAction,
     ) {
         let removals = removals_for_action(local, target, action);
-        if !removals.is_empty()
-            && store_removals(local, &removals).await.is_ok()
-            && let Some(relay) = self.weak_self.upgrade()
-        {
+        if !removals.is_empty() && store_removals(local, &removals).await.is_ok() {
+            let replicator = self.replicator.clone();
             let records = removals
                 .into_iter()
                 .map(ReplicatedRecord::Revocation)
                 .collect();
-            tokio::spawn(async move { relay.replicate_records(records).await });
+            tokio::spawn(async move { replicator.replicate_records(records).await });
         }
     }
 }

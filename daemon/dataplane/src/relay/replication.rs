@@ -24,7 +24,7 @@ mod push;
 
 use std::{
     sync::{
-        Arc, OnceLock, Weak,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -39,7 +39,8 @@ use tokio::{
     time::{sleep, sleep_until, timeout},
 };
 
-use super::ClusterRelay;
+use super::LocalNodeHandle;
+use crate::peers::Peers;
 use members::{PeerTaskSignals, ReplicationPeers};
 pub(super) use message::SyncRequest;
 use message::{SyncError, SyncResponse};
@@ -81,11 +82,26 @@ pub struct ReplicationMetrics {
     pub legacy_peer_count: usize,
 }
 
-/// The replication state of a node.
-#[derive(Default)]
-pub(super) struct ReplicationState {
-    peers: watch::Sender<ReplicationPeers>,
-    account_observer: OnceLock<Weak<dyn AccountObserver>>,
+/// The sending side of replication: pushes local changes, and knows which nodes are reachable.
+pub struct Replicator {
+    store: Store,
+    peers: Arc<Peers>,
+    /// The live peers and the progress with each, which [`Replica`] keeps up to date.
+    members: watch::Sender<ReplicationPeers>,
+    /// Number of pushes that no peer acknowledged, counted since a peer last had the same rows as
+    /// this node.
+    unacked_push_count: AtomicU64,
+    /// Pushes and pulls that failed.
+    error_count: AtomicU64,
+}
+
+/// The receiving side of replication: pulls and merges peers' changes, and applies their effects.
+pub struct Replica {
+    /// Sends the requests, and passes pushes on.
+    replicator: Arc<Replicator>,
+    local_node: LocalNodeHandle,
+    /// `None` for an application without accounts.
+    account_observer: Option<Weak<dyn AccountObserver>>,
     /// Held while sessions are pulled, so that a new node fetches them from one peer and not from
     /// each.
     session_pull_lock: Mutex<()>,
@@ -93,81 +109,167 @@ pub(super) struct ReplicationState {
     /// for other merges. A changed password ends the sessions that are here at that moment, and
     /// must not find those of the new password.
     merge_lock: RwLock<()>,
-    /// Number of pushes that no peer acknowledged, counted since a peer last had the same rows as
-    /// this node.
-    unacked_push_count: AtomicU64,
     rows_changed_by_push: AtomicU64,
     rows_changed_by_pull: AtomicU64,
-    error_count: AtomicU64,
 }
 
-impl ClusterRelay {
-    /// Sets the number of nodes that the cluster is meant to have.
-    pub fn set_expected_cluster_size(&self, size: usize) {
-        self.replication
-            .peers
-            .send_modify(|it| it.configured_cluster_size = size);
+impl Replicator {
+    pub(super) fn new(
+        store: Store,
+        peers: Arc<Peers>,
+        cluster_size: usize,
+        is_store_new: bool,
+    ) -> Self {
+        Self {
+            store,
+            peers,
+            members: watch::Sender::new(ReplicationPeers::new(cluster_size, is_store_new)),
+            unacked_push_count: AtomicU64::new(0),
+            error_count: AtomicU64::new(0),
+        }
     }
 
-    /// Records that the node has started with an empty store.
-    pub fn mark_started_with_empty_store(&self) {
-        self.replication
-            .peers
-            .send_modify(|it| it.started_with_empty_store = true);
-    }
-
-    /// Registers the observer of accounts. To be called before the cluster starts.
-    pub fn set_account_observer(&self, observer: Weak<dyn AccountObserver>) {
-        let _ = self.replication.account_observer.set(observer);
+    /// Whether a live peer runs a release that does not replicate.
+    pub fn has_legacy_peers(&self) -> bool {
+        self.members.borrow().legacy_peer_count() > 0
     }
 
     /// Whether the store has caught up with the cluster since the start. True without a cluster.
     pub fn is_store_synchronized(&self) -> bool {
-        self.cluster().is_none() || self.replication.peers.borrow().is_synchronized
+        self.peers.cluster().is_none() || self.members.borrow().is_synchronized
     }
 
     /// Waits up to `limit` for the store to catch up. Returns whether it still lacks rows that a
     /// live peer may have.
     pub async fn catch_up_wait_times_out(&self, limit: Duration) -> bool {
-        let mut members = self.replication.peers.subscribe();
+        let mut members = self.members.subscribe();
         !self.is_store_synchronized()
             && (timeout(limit, members.wait_for(|it| it.is_synchronized)).await).is_err()
             && !members.borrow().live_peer_names().is_empty()
     }
 
     /// Whether a row that neither this node nor a live peer has can be taken not to exist.
-    pub fn is_row_absence_conclusive(&self) -> bool {
-        let members = self.replication.peers.borrow();
-        self.cluster().is_none() || members.is_synchronized && members.has_majority(Instant::now())
+    pub(super) fn is_row_absence_conclusive(&self) -> bool {
+        let members = self.members.borrow();
+        self.peers.cluster().is_none()
+            || members.is_synchronized && members.has_majority(Instant::now())
     }
 
     /// Whether no node is missing that could hold changes which this one has not seen.
     pub fn are_all_nodes_reachable(&self) -> bool {
-        let members = self.replication.peers.borrow();
-        self.cluster().is_none()
+        let members = self.members.borrow();
+        self.peers.cluster().is_none()
             || members.is_synchronized && members.are_all_nodes_reachable(Instant::now())
     }
 
+    /// Waits until a peer that stays has stored all rows of this node. Does not wait if all peers
+    /// are leaving too or do not replicate, nor for vanished peers that have missed nothing.
+    /// Returns false if `deadline` came first.
+    pub async fn hand_over(self: &Arc<Self>, deadline: tokio::time::Instant) -> bool {
+        if self.peers.cluster().is_none() {
+            return true;
+        }
+        let retrying = async {
+            let mut backoff = RETRY_BACKOFF;
+            while !self.try_hand_over().await {
+                let delay = backoff.next_delay();
+                if delay == MIN_BACKOFF {
+                    tracing::info!(
+                        "waiting for a peer to take this node's sessions, users and keys"
+                    );
+                }
+                sleep(delay).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = retrying => true,
+            // Nothing can be read from it, and closing it fails.
+            () = self.store.wait_until_unavailable() => true,
+            () = sleep_until(deadline) => {
+                tracing::error!(
+                    "no peer has confirmed this node's latest sessions, revocations, users and keys; \
+                     they are lost unless it starts again with its data"
+                );
+                false
+            }
+        }
+    }
+
+    async fn try_hand_over(self: &Arc<Self>) -> bool {
+        let is_confirmed = self.unacked_push_count.load(Relaxed) == 0;
+        if is_confirmed && self.members.borrow().is_initial_sync_unfinished() {
+            return true;
+        }
+        let peers = self.members.borrow().live_peer_names();
+        if peers.is_empty() {
+            return is_confirmed || self.members.borrow().lost_peer_count(Instant::now()) == 0;
+        }
+        let mut requests = JoinSet::new();
+        for peer in peers {
+            let this = self.clone();
+            requests
+                .spawn(async move { this.send_sync_request(&peer, SyncRequest::HandOver).await });
+        }
+        let mut is_done = true;
+        while let Some(Ok(response)) = requests.join_next().await {
+            match response {
+                Ok(SyncResponse::HandOverComplete { is_leaving: false }) => {
+                    // The others are still to learn that this node leaves on purpose.
+                    requests.detach_all();
+                    return true;
+                }
+                Ok(_) | Err(SyncError::UnsupportedByPeer) => {}
+                Err(_) => is_done = false,
+            }
+        }
+        is_done
+    }
+
+    fn task_signals(&self, peer: &str) -> Option<Arc<PeerTaskSignals>> {
+        self.members.borrow().peer_signals(peer)
+    }
+
+    fn require_cluster(&self) -> Result<&Cluster, SyncError> {
+        self.peers.cluster().ok_or(SyncError::NodeNotRunning)
+    }
+}
+
+impl Replica {
+    pub(super) fn new(
+        replicator: Arc<Replicator>,
+        local_node: LocalNodeHandle,
+        account_observer: Option<Weak<dyn AccountObserver>>,
+    ) -> Self {
+        Self {
+            replicator,
+            local_node,
+            account_observer,
+            session_pull_lock: Mutex::default(),
+            merge_lock: RwLock::default(),
+            rows_changed_by_push: AtomicU64::new(0),
+            rows_changed_by_pull: AtomicU64::new(0),
+        }
+    }
+
     /// Returns the metrics of replication.
-    pub fn replication_metrics(&self) -> ReplicationMetrics {
-        let replication = &self.replication;
-        let members = replication.peers.borrow();
+    pub fn metrics(&self) -> ReplicationMetrics {
+        let members = self.replicator.members.borrow();
         ReplicationMetrics {
             is_synchronized: members.is_synchronized,
-            rows_changed_by_push: replication.rows_changed_by_push.load(Relaxed),
-            rows_changed_by_pull: replication.rows_changed_by_pull.load(Relaxed),
-            error_count: replication.error_count.load(Relaxed),
+            rows_changed_by_push: self.rows_changed_by_push.load(Relaxed),
+            rows_changed_by_pull: self.rows_changed_by_pull.load(Relaxed),
+            error_count: self.replicator.error_count.load(Relaxed),
             legacy_peer_count: members.legacy_peer_count(),
         }
     }
 
-    /// Waits until the store, the clock and the peers' room classes are up to date. To be called
-    /// once the node has met its peers.
-    pub async fn wait_until_synchronized(&self) {
-        self.exchange_summaries().await;
-        let (Some(store), Some(_)) = (self.store(), self.cluster()) else {
+    /// Waits until the store has caught up with the cluster, and marks it as synchronized.
+    pub(super) async fn catch_up(&self) {
+        if self.replicator.peers.cluster().is_none() {
             return;
-        };
+        }
+        let store = self.store();
         let started_at = Instant::now();
         let stored = store
             .get_metadata(SYNC_STATE_METADATA_KEY)
@@ -177,10 +279,12 @@ impl ClusterRelay {
         let is_returning = stored
             .as_deref()
             .is_some_and(|it| it != INITIAL_SYNC_IN_PROGRESS_MARKER);
-        let mut members = self.replication.peers.subscribe();
+        let mut members = self.replicator.members.subscribe();
         if stored.is_some() && !is_returning {
             // Only a source can complete the copy that the last run began.
-            (self.replication.peers).send_modify(|it| it.has_met_synchronized_peer = true);
+            self.replicator
+                .members
+                .send_modify(|it| it.has_met_synchronized_peer = true);
         }
         let (mut is_marked, mut rows_before) = (stored.is_some(), 0);
         loop {
@@ -196,7 +300,7 @@ impl ClusterRelay {
             }
             let (peers, rows) = (
                 members.borrow().live_peer_names(),
-                self.replication_metrics().rows_changed_by_pull,
+                self.metrics().rows_changed_by_pull,
             );
             if std::mem::replace(&mut rows_before, rows) < rows {
                 tracing::info!(rows, "not ready: copying the shared state");
@@ -221,104 +325,29 @@ impl ClusterRelay {
         if !is_returning {
             persist_sync_status(store, &[]).await;
         }
-        self.replication.peers.send_modify(|members| {
+        self.replicator.members.send_modify(|members| {
             members.is_synchronized = true;
             // Peers do not pull sessions from a node that is still catching up.
             members
                 .all_peer_signals()
                 .for_each(|it| it.peer_missed_changes.notify_one());
         });
-        let rows = self.replication_metrics().rows_changed_by_pull;
+        let rows = self.metrics().rows_changed_by_pull;
         tracing::info!(rows, took = ?started_at.elapsed(), "shared state synchronized");
     }
 
-    /// Waits until a peer that stays has stored all rows of this node. Does not wait if all peers
-    /// are leaving too or do not replicate, nor for vanished peers that have missed nothing.
-    /// Returns false if `deadline` came first.
-    pub async fn hand_over_replicated_state(
-        self: &Arc<Self>,
-        deadline: tokio::time::Instant,
-    ) -> bool {
-        let Some(store) = self.cluster().and(self.store()) else {
-            return true;
-        };
-        let retrying = async {
-            let mut backoff = RETRY_BACKOFF;
-            while !self.try_hand_over_replicated_state().await {
-                let delay = backoff.next_delay();
-                if delay == MIN_BACKOFF {
-                    tracing::info!(
-                        "waiting for a peer to take this node's sessions, users and keys"
-                    );
-                }
-                sleep(delay).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            () = retrying => true,
-            // Nothing can be read from it, and closing it fails.
-            () = store.wait_until_unavailable() => true,
-            () = sleep_until(deadline) => {
-                tracing::error!(
-                    "no peer has confirmed this node's latest sessions, revocations, users and keys; \
-                     they are lost unless it starts again with its data"
-                );
-                false
-            }
-        }
-    }
-
-    async fn try_hand_over_replicated_state(self: &Arc<Self>) -> bool {
-        let is_confirmed = self.replication.unacked_push_count.load(Relaxed) == 0;
-        if is_confirmed && self.replication.peers.borrow().is_initial_sync_unfinished() {
-            return true;
-        }
-        let peers = self.replication.peers.borrow().live_peer_names();
-        if peers.is_empty() {
-            return is_confirmed
-                || self
-                    .replication
-                    .peers
-                    .borrow()
-                    .lost_peer_count(Instant::now())
-                    == 0;
-        }
-        let mut requests = JoinSet::new();
-        for peer in peers {
-            let relay = self.clone();
-            requests
-                .spawn(async move { relay.send_sync_request(&peer, SyncRequest::HandOver).await });
-        }
-        let mut is_done = true;
-        while let Some(Ok(response)) = requests.join_next().await {
-            match response {
-                Ok(SyncResponse::HandOverComplete { is_leaving: false }) => {
-                    // The others are still to learn that this node leaves on purpose.
-                    requests.detach_all();
-                    return true;
-                }
-                Ok(_) | Err(SyncError::UnsupportedByPeer) => {}
-                Err(_) => is_done = false,
-            }
-        }
-        is_done
-    }
-
     /// Begins to replicate with a peer that came up.
-    pub(super) fn start_replicating_with(&self, peer: Arc<str>) {
-        let Some(relay) = self.weak_self.upgrade() else {
-            return;
-        };
+    pub(super) fn start_replicating_with(self: &Arc<Self>, peer: Arc<str>) {
+        let this = self.clone();
         let signals = Arc::new(PeerTaskSignals::default());
         let up = |members: &mut ReplicationPeers| {
             members.on_peer_up(peer.clone(), signals.clone(), Instant::now())
         };
-        self.replication.peers.send_modify(up);
+        self.replicator.members.send_modify(up);
         tokio::spawn(async move {
             tokio::select! {
-                () = relay.run_pull_loop(&peer, &signals) => {}
-                () = relay.run_missed_changes_notifier(&peer, &signals) => {}
+                () = this.run_pull_loop(&peer, &signals) => {}
+                () = this.replicator.run_missed_changes_notifier(&peer, &signals) => {}
                 () = signals.cancelled_when_down.cancelled() => {}
             }
         });
@@ -326,7 +355,7 @@ impl ClusterRelay {
 
     /// Stops replicating with a peer. Its last pushes may have reached only some nodes.
     pub(super) fn stop_replicating_with(&self, peer: &str) {
-        self.replication.peers.send_modify(|members| {
+        self.replicator.members.send_modify(|members| {
             members.on_peer_down(peer, Instant::now());
             members
                 .all_peer_signals()
@@ -335,19 +364,11 @@ impl ClusterRelay {
     }
 
     fn account_observer(&self) -> Option<Arc<dyn AccountObserver>> {
-        self.replication.account_observer.get()?.upgrade()
+        self.account_observer.as_ref()?.upgrade()
     }
 
-    fn replication_task_signals(&self, peer: &str) -> Option<Arc<PeerTaskSignals>> {
-        self.replication.peers.borrow().peer_signals(peer)
-    }
-
-    fn require_store(&self) -> Result<&Store, SyncError> {
-        self.store().ok_or(SyncError::NodeNotRunning)
-    }
-
-    fn require_cluster(&self) -> Result<&Cluster, SyncError> {
-        self.cluster().ok_or(SyncError::NodeNotRunning)
+    pub(super) fn store(&self) -> &Store {
+        &self.replicator.store
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tidings_storage::{ReplicatedRecord, Revocation, Session};
 
-use super::ClusterRelay;
+use super::{Replica, Replicator};
 use crate::{clock::now_ms, hub::LocalNode};
 
 /// Sessions that have been revoked in the local store.
@@ -17,10 +17,14 @@ pub struct EndedSessions {
     pub revocation: Revocation,
 }
 
-impl ClusterRelay {
+impl Replicator {
     /// Closes the sockets of ended sessions on this node and on peers. Returns the peers that did
     /// not acknowledge.
-    pub async fn end_sessions(&self, local: &LocalNode, ended: EndedSessions) -> Vec<Arc<str>> {
+    pub async fn end_sessions(
+        self: &Arc<Self>,
+        local: &LocalNode,
+        ended: EndedSessions,
+    ) -> Vec<Arc<str>> {
         let mut revocation = ended.revocation;
         // Compute the expiry as the store does, so that the digests match.
         let expiries = ended.sessions.iter().map(|session| session.expires_ms);
@@ -33,7 +37,9 @@ impl ClusterRelay {
         )
         .1
     }
+}
 
+impl Replica {
     /// Applies the revocations of a peer whose release does not replicate. Returns the number of
     /// sockets that were closed, or `None` if the store failed.
     pub(super) async fn apply_legacy_revocations(
@@ -41,7 +47,7 @@ impl ClusterRelay {
         local: &LocalNode,
         revocations: Vec<Revocation>,
     ) -> Option<usize> {
-        let store = self.store()?;
+        let store = self.store();
         let mut count = 0;
         for revocation in revocations {
             match store.revoke_sessions(revocation.clone(), now_ms()).await {

@@ -132,10 +132,12 @@ pub(super) enum PeerRequest {
 impl ClusterRelay {
     /// Decodes and serves a peer's request.
     pub(super) async fn handle_rpc(&self, from: &Peer, request: Bytes) -> Bytes {
-        match (serde_json::from_slice(&request), self.local_node()) {
+        match (serde_json::from_slice(&request), self.local_node.upgrade()) {
             // Replication needs only the store, which is ready before the rest of the node.
             (Ok(PeerRequest::Replication(request)), _) => {
-                self.respond_to_sync_request(&from.name, request).await
+                self.replica
+                    .respond_to_sync_request(&from.name, request)
+                    .await
             }
             // An empty response would make this node count as one of an earlier release.
             (Ok(PeerRequest::ExchangeServerLists(list)), _) => {
@@ -180,18 +182,24 @@ impl ClusterRelay {
                 action,
                 removals,
             } => {
-                let count = self.apply_socket_action_locally(&local, target, action, &removals);
+                let count = self
+                    .queries
+                    .apply_socket_action_locally(&local, target, action, &removals);
                 count.await.as_ref().map(encode_json).unwrap_or_default()
             }
-            PeerRequest::GetSession { id } => self.respond_with_session(&id).await,
+            PeerRequest::GetSession { id } => self.session_lookup.respond_with_session(&id).await,
             PeerRequest::GetTransportOptions { sid } => {
                 encode_json(&local.overridden_transport_options(&sid).await)
             }
             PeerRequest::SessionCreated(session) => {
-                encode_json(&self.receive_legacy_session(session).await)
+                encode_json(&self.session_lookup.receive_legacy_session(session).await)
             }
             PeerRequest::SessionsRevoked(revocations) => {
-                match self.apply_legacy_revocations(&local, revocations).await {
+                match self
+                    .replica
+                    .apply_legacy_revocations(&local, revocations)
+                    .await
+                {
                     Some(count) => encode_json(&count),
                     None => Bytes::new(),
                 }

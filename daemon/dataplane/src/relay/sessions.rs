@@ -5,7 +5,7 @@
 //! share a request (singleflight), and misses are cached briefly.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -13,14 +13,14 @@ use tidings_common::{
     expiring_map::{MapLimits, SharedExpiringMap},
     singleflight::Singleflight,
 };
-use tidings_storage::{ReplicatedRecord, Revocation, Session, Store, StoreError};
+use tidings_storage::{Session, Store, StoreError};
 use tokio::task::JoinSet;
 
 use super::{
-    ClusterRelay,
+    LocalNodeHandle, Replicator,
     rpc::{PeerRequest, encode_json},
 };
-use crate::{clock::now_ms, hub::LocalNode};
+use crate::{clock::now_ms, peers::Peers};
 
 /// Timeout for a peer to respond to a session lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,69 +58,60 @@ pub enum SessionLookupError {
 
 type LookupResult = Result<Option<Session>, SessionLookupError>;
 
-/// State for session lookups.
-pub(super) struct SessionLookups {
-    store: OnceLock<Store>,
+/// Finds sessions in the local store or on peers, and serves peers' lookups.
+pub struct SessionLookup {
+    store: Store,
+    peers: Arc<Peers>,
+    local_node: LocalNodeHandle,
+    /// Knows whether enough nodes are reachable to trust a miss.
+    replicator: Arc<Replicator>,
     /// Lookups in flight, by session id.
     in_flight: Singleflight<Arc<str>, LookupResult>,
     /// Ids of sessions that no node had.
     negative_cache: SharedExpiringMap<Arc<str>, ()>,
 }
 
-impl Default for SessionLookups {
-    fn default() -> Self {
+impl SessionLookup {
+    pub(super) fn new(
+        store: Store,
+        peers: Arc<Peers>,
+        local_node: LocalNodeHandle,
+        replicator: Arc<Replicator>,
+    ) -> Self {
         Self {
-            store: OnceLock::new(),
+            store,
+            peers,
+            local_node,
+            replicator,
             in_flight: Singleflight::default(),
             negative_cache: SharedExpiringMap::disposable(NEGATIVE_CACHE_LIMITS),
         }
     }
-}
 
-impl ClusterRelay {
-    /// Sets the store that holds sessions. Call before accepting clients.
-    pub fn set_session_store(&self, store: Store) {
-        let _ = self.session_lookups.store.set(store);
+    /// Returns whether other nodes may have sessions.
+    pub fn is_clustered(&self) -> bool {
+        self.peers.cluster().is_some()
     }
 
-    /// Returns the session store, if one is set.
-    pub(super) fn store(&self) -> Option<&Store> {
-        self.session_lookups.store.get()
+    /// Returns whether a session that no reachable node has can be taken not to exist.
+    pub fn is_miss_conclusive(&self) -> bool {
+        self.replicator.is_row_absence_conclusive()
     }
 
     /// Looks up a session locally, then on peers. Returns an expired session if no valid one is
     /// found, so the caller must check the expiry.
-    pub async fn look_up_session(self: &Arc<Self>, id: &str) -> LookupResult {
-        let Some(store) = self.store() else {
-            return Ok(None);
-        };
-        let own = store.get_session(id).await?;
+    pub async fn look_up(self: &Arc<Self>, id: &str) -> LookupResult {
+        let own = self.store.get_session(id).await?;
         let is_valid = own.as_ref().is_some_and(|own| own.expires_ms > now_ms());
-        if is_valid || self.cluster().is_none() {
+        if is_valid || !self.is_clustered() {
             return Ok(own);
         }
-        match self.look_up_session_on_peers(id).await {
+        match self.look_up_on_peers(id).await {
             Ok(None) => Ok(own),
             Err(_) if own.is_some() => Ok(own),
-            Err(_) if store.is_session_revoked(id).await? => Ok(None),
+            Err(_) if self.store.is_session_revoked(id).await? => Ok(None),
             lookup => lookup,
         }
-    }
-
-    /// Replicates a new session or a changed expiry, and updates the session's sockets on all
-    /// nodes. `superseded` revokes an earlier version that would have lasted longer.
-    pub async fn replicate_session(
-        &self,
-        local: &LocalNode,
-        session: &Session,
-        superseded: Option<Revocation>,
-    ) {
-        let hub = &local.hub;
-        let here = hub.renew_session(&session.user, &session.id, session.expires_ms);
-        // The session goes first, so that the revocation closes no socket.
-        let mut records = vec![ReplicatedRecord::Session(session.clone())];
-        records.extend(superseded.map(ReplicatedRecord::Revocation));
-        tokio::join!(here, self.replicate_records(records));
     }
 
     /// Stores a session pushed by a peer whose release does not replicate.
@@ -132,12 +123,12 @@ impl ClusterRelay {
 
     /// Stores a peer's session, and returns whether the store accepted it.
     async fn store_peer_session(&self, session: Session) -> Result<bool, StoreError> {
-        let (Some(store), Some(local)) = (self.store(), self.local_node()) else {
+        let Some(local) = self.local_node.upgrade() else {
             return Ok(false);
         };
-        let is_accepted = store.merge_peer_session(session.clone()).await?;
+        let is_accepted = self.store.merge_peer_session(session.clone()).await?;
         if is_accepted {
-            let misses = &self.session_lookups.negative_cache;
+            let misses = &self.negative_cache;
             misses.lock().remove(session.id.as_str());
             // This also clears a recent end of a session with the same id.
             let hub = &local.hub;
@@ -149,33 +140,27 @@ impl ClusterRelay {
 
     /// Serves a peer's session lookup. The response is empty if the store fails.
     pub(super) async fn respond_with_session(&self, id: &str) -> bytes::Bytes {
-        let Some(store) = self.store() else {
-            return encode_json(&None::<Session>);
-        };
-        match store.get_session(id).await {
+        match self.store.get_session(id).await {
             Ok(session) => encode_json(&session.filter(|session| session.expires_ms > now_ms())),
             Err(_) => bytes::Bytes::new(),
         }
     }
 
     /// Looks up a session on peers, through the negative cache and any lookup in flight.
-    async fn look_up_session_on_peers(self: &Arc<Self>, id: &str) -> LookupResult {
-        let misses = &self.session_lookups.negative_cache;
+    async fn look_up_on_peers(self: &Arc<Self>, id: &str) -> LookupResult {
+        let misses = &self.negative_cache;
         if misses.lock().get_mut(id, Instant::now()).is_some() {
             return Ok(None);
         }
         let (this, id) = (self.clone(), Arc::<str>::from(id));
-        let role = self
-            .session_lookups
-            .in_flight
-            .try_join(id.clone(), MAX_LOOKUPS_IN_FLIGHT);
+        let role = self.in_flight.try_join(id.clone(), MAX_LOOKUPS_IN_FLIGHT);
         let role = role.ok_or(SessionLookupError::TooManyLookups)?;
         let lookup = role.spawn_if_leader(|leader| {
             tracing::debug!("looking up a session on peers");
             async move {
                 let result = this.query_peers_for_session(&id).await;
                 if result == Ok(None) {
-                    let mut misses = this.session_lookups.negative_cache.lock();
+                    let mut misses = this.negative_cache.lock();
                     misses.insert(id.clone(), (), id.len(), Instant::now());
                 }
                 leader.finish(result);
@@ -188,10 +173,10 @@ impl ClusterRelay {
 
     /// Queries all live peers, and returns the first session that the local store accepts.
     async fn query_peers_for_session(&self, id: &str) -> LookupResult {
-        let Some(cluster) = self.cluster() else {
+        let Some(cluster) = self.peers.cluster() else {
             return Ok(None);
         };
-        let was_authoritative = self.is_row_absence_conclusive();
+        let was_authoritative = self.is_miss_conclusive();
         let request = encode_json(&PeerRequest::GetSession { id: id.to_owned() });
         let mut requests = JoinSet::new();
         for peer in cluster.live_peer_names() {
@@ -219,7 +204,7 @@ impl ClusterRelay {
         }
         unresponsive.sort();
         match unresponsive.is_empty() {
-            true if was_authoritative && self.is_row_absence_conclusive() => Ok(None),
+            true if was_authoritative && self.is_miss_conclusive() => Ok(None),
             true => Err(SessionLookupError::NodeIsolated),
             false => Err(SessionLookupError::UnresponsivePeers(unresponsive)),
         }

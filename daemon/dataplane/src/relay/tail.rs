@@ -1,12 +1,12 @@
 //! Collects the lines of `tidings tail` from all nodes.
 
-use super::{ClusterRelay, rpc::PeerRequest};
+use super::{ClusterQueries, rpc::PeerRequest};
 use crate::{
     hub::LocalNode,
     tail::{self, Filter, Kind, Line},
 };
 
-impl ClusterRelay {
+impl ClusterQueries {
     /// Starts or extends a watch on all nodes, and returns the lines that are ready. Returns `None`
     /// if this node has too many watches.
     pub async fn poll_tail(

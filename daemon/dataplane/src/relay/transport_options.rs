@@ -7,11 +7,8 @@ use std::{
 
 use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 
-use super::{
-    ClusterRelay,
-    rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
-};
-use crate::{connection_options::TransportOptions, ids::NodeBootHash};
+use super::rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json};
+use crate::{connection_options::TransportOptions, ids::NodeBootHash, peers::Peers};
 
 /// The TTL only serves to forget closed connections.
 const CACHE_LIMITS: MapLimits = MapLimits {
@@ -20,44 +17,34 @@ const CACHE_LIMITS: MapLimits = MapLimits {
     max_entries: None,
 };
 
-/// Peers' responses by `sid`. They never go stale, because a connection keeps its options.
-#[derive(Debug)]
-pub(super) struct TransportOptionsCache(SharedExpiringMap<Arc<str>, Option<TransportOptions>>);
-
-impl Default for TransportOptionsCache {
-    fn default() -> Self {
-        Self(SharedExpiringMap::disposable(CACHE_LIMITS))
-    }
+/// Fetches and caches the options of connections on peers.
+pub struct RemoteTransportOptions {
+    peers: Arc<Peers>,
+    /// Peers' responses by `sid`. They never go stale, because a connection keeps its options.
+    cache: SharedExpiringMap<Arc<str>, Option<TransportOptions>>,
 }
 
-impl TransportOptionsCache {
-    fn get(&self, sid: &str) -> Option<Option<TransportOptions>> {
-        self.0.lock().get_mut(sid, Instant::now()).copied()
+impl RemoteTransportOptions {
+    pub(super) fn new(peers: Arc<Peers>) -> Self {
+        Self {
+            peers,
+            cache: SharedExpiringMap::disposable(CACHE_LIMITS),
+        }
     }
 
-    fn insert(&self, sid: &str, options: Option<TransportOptions>) {
-        let mut cache = self.0.lock();
-        cache.insert(sid.into(), options, sid.len(), Instant::now());
-    }
-}
-
-impl ClusterRelay {
     /// Returns the options that a linked server has set for a connection on a peer. Returns `None`
     /// if there are none, or if the peer does not reply.
-    pub async fn remote_transport_options(
-        &self,
-        boot: NodeBootHash,
-        sid: &str,
-    ) -> Option<TransportOptions> {
-        if let Some(options) = self.transport_options_cache.get(sid) {
-            return options;
+    pub async fn look_up(&self, boot: NodeBootHash, sid: &str) -> Option<TransportOptions> {
+        if let Some(options) = self.cache.lock().get_mut(sid, Instant::now()) {
+            return *options;
         }
-        let (cluster, holder) = (self.cluster()?, self.peers.peer_by_boot_hash(boot)?);
+        let (cluster, holder) = (self.peers.cluster()?, self.peers.peer_by_boot_hash(boot)?);
         let request = encode_json(&PeerRequest::GetTransportOptions { sid: sid.into() });
         let response = cluster.request_peer(&holder, request, REQUEST_TIMEOUT);
         // A peer of an older release sends an empty response.
         let options = serde_json::from_slice(&response.await.ok()?).unwrap_or(None);
-        self.transport_options_cache.insert(sid, options);
+        let mut cache = self.cache.lock();
+        cache.insert(sid.into(), options, sid.len(), Instant::now());
         options
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     clock::now_ms,
     hub::LocalNode,
     login::device_logout_key,
-    relay::{ClusterRelay, EndedSessions},
+    relay::{EndedSessions, Replicator},
 };
 
 /// Time for which a revocation record (tombstone) is kept after the revoked sessions expire. Allows
@@ -56,14 +56,14 @@ impl Accounts {
             ),
             _ => None,
         };
-        let (node, announced) = (self.relay_and_local_node(), stored.clone());
+        let (node, announced) = (self.replicator_and_local_node(), stored.clone());
         let replication = tokio::spawn(async move {
-            if let Some((relay, local)) = node {
+            if let Some((replicator, local)) = node {
                 if has_new_claims {
                     let sessions = std::slice::from_ref(&announced);
                     local.hub.replace_session_claims(sessions).await;
                 }
-                relay
+                replicator
                     .replicate_session(&local, &announced, superseded)
                     .await;
             }
@@ -130,9 +130,7 @@ impl Accounts {
     /// maximum TTL is assumed.
     fn tombstone_expiry(&self, revocation: &Revocation) -> u64 {
         let sees_all = self
-            .0
-            .cluster_relay
-            .as_ref()
+            .replicator()
             .is_some_and(|it| it.are_all_nodes_reachable());
         let last_expiry_ms = match revocation.session_id.is_some() && sees_all {
             true => revocation.expires_ms,
@@ -148,8 +146,8 @@ impl Accounts {
         let sessions = ended.sessions.clone();
         let revokes_tokens = self.revokes_tokens(&ended.revocation);
         let next_second_ms = (ended.revocation.revoked_ms / 1000 + 1) * 1000;
-        let unreachable_nodes = match self.relay_and_local_node() {
-            Some((relay, local)) => relay.end_sessions(&local, ended).await,
+        let unreachable_nodes = match self.replicator_and_local_node() {
+            Some((replicator, local)) => replicator.end_sessions(&local, ended).await,
             None => Vec::new(),
         };
         if revokes_tokens {
@@ -167,11 +165,10 @@ impl Accounts {
         self.0.has_external_logins && revocation.session_id.is_none()
     }
 
-    /// Returns the relay and the local node, or `None` if no node is running.
-    fn relay_and_local_node(&self) -> Option<(Arc<ClusterRelay>, Arc<LocalNode>)> {
-        let relay = self.0.cluster_relay.clone()?;
-        let local = relay.local_node()?;
-        Some((relay, local))
+    /// Returns the replicator and the local node, or `None` if no node is running.
+    fn replicator_and_local_node(&self) -> Option<(Arc<Replicator>, Arc<LocalNode>)> {
+        let cluster = self.0.cluster.as_ref()?;
+        Some((cluster.replicator.clone(), cluster.local_node.upgrade()?))
     }
 }
 

@@ -78,8 +78,7 @@ impl Accounts {
         let _changes = self.0.write_lock.lock().await;
         if self.0.cookie_keyring.load().has_generated_secrets() {
             let keyring =
-                secrets::load_or_generate_keyring(&self.0.store, self.0.cluster_relay.as_ref())
-                    .await?;
+                secrets::load_or_generate_keyring(&self.0.store, self.replicator()).await?;
             // A reload may have configured secrets in the meantime.
             if self.0.cookie_keyring.load().has_generated_secrets() {
                 self.0.cookie_keyring.replace(keyring);

@@ -10,7 +10,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};
 use tidings_storage::{AccountTable, Store, StoreError};
 
-use crate::{app::cookie::CookieKeyring, random, relay::ClusterRelay};
+use crate::{app::cookie::CookieKeyring, random, relay::Replicator};
 
 /// Metadata key under which earlier releases stored their single secret.
 const LEGACY_SECRET_METADATA_KEY: &str = "cookie-secret";
@@ -32,18 +32,18 @@ pub(super) async fn migrate_legacy_secret(store: &Store) -> Result<(), StoreErro
 /// one.
 pub(super) async fn load_or_generate_keyring(
     store: &Store,
-    relay: Option<&Arc<ClusterRelay>>,
+    replicator: Option<&Arc<Replicator>>,
 ) -> Result<CookieKeyring, StoreError> {
     if store.list_cookie_secrets().await?.is_empty() {
         let secret = random::bytes::<32>();
         let fingerprint = secret_fingerprint(&secret);
         store.put_cookie_secret(&fingerprint, &secret).await?;
-        if let Some(relay) = relay.cloned() {
+        if let Some(replicator) = replicator.cloned() {
             // Spawned, because the caller may hold a lock that a peer's push of its own secret is
             // waiting for.
             tokio::spawn(async move {
                 let table = AccountTable::Secrets;
-                relay.replicate_account(table, &fingerprint).await;
+                replicator.replicate_account(table, &fingerprint).await;
             });
         }
     }

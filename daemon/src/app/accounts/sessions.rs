@@ -253,14 +253,17 @@ impl Accounts {
 
     /// Looks up a session locally and then on other nodes, storing a copy if it is found there.
     async fn find_session(&self, id: &str) -> Result<Option<Session>, AccountError> {
-        match &self.0.cluster_relay {
-            Some(relay) => relay
-                .look_up_session(id)
-                .await
-                .map_err(|error| match error {
-                    SessionLookupError::Store(error) => AccountError::Store(error),
-                    error => AccountError::PeerSessionLookupFailed(error),
-                }),
+        match &self.0.cluster {
+            Some(cluster) => {
+                cluster
+                    .session_lookup
+                    .look_up(id)
+                    .await
+                    .map_err(|error| match error {
+                        SessionLookupError::Store(error) => AccountError::Store(error),
+                        error => AccountError::PeerSessionLookupFailed(error),
+                    })
+            }
             None => Ok(self.0.store.get_session(id).await?),
         }
     }

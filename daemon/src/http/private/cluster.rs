@@ -35,7 +35,7 @@ pub(crate) async fn status_json(node: &Node) -> Value {
         .iter()
         .map(|peer| peer_status_json(peer, &status))
         .collect();
-    let proxied = node.relay().proxy_stats();
+    let proxied = node.relay().client_proxy.stats();
     let mut own = own;
     let more = json!({
         "generation": status.generation,
@@ -110,11 +110,7 @@ const PEER_METRICS: [MetricDef<PeerStatus>; 6] = metric_defs! {
 /// Adds the cluster metrics to `page`.
 pub(super) fn write_metrics(node: &Node, status: &Status, page: &mut MetricsPage) {
     metrics::write_metrics(&status.traffic_totals, &CLUSTER_COUNTER_METRICS, page);
-    metrics::write_metrics(
-        &node.relay().replication_metrics(),
-        &REPLICATION_METRICS,
-        page,
-    );
+    metrics::write_metrics(&node.relay().replica.metrics(), &REPLICATION_METRICS, page);
     let name = "cluster_unacknowledged_total";
     let help = "Client requests acknowledged before a slow peer had confirmed their rooms.";
     page.add_metric(
@@ -122,7 +118,7 @@ pub(super) fn write_metrics(node: &Node, status: &Status, page: &mut MetricsPage
         help,
         node.peers.announcement_ack_timeout_count() as f64,
     );
-    let proxied = node.relay().proxy_stats();
+    let proxied = node.relay().client_proxy.stats();
     let name = "cluster_carried_requests_total";
     let help = "Polls and posts proxied to the peers that own their connections (out), and from peers to \
          this node (in).";

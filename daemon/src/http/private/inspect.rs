@@ -23,6 +23,7 @@ pub(super) async fn list_rooms(api: &PrivateApi, query: &Query) -> ApiResult {
     let found = api
         .node
         .relay()
+        .queries
         .room_member_counts(&api.node, &namespace_or_default(query))
         .await;
     let all = found.merged_value.into_iter();
@@ -54,7 +55,12 @@ pub(super) async fn list_room_sockets(api: &PrivateApi, room: &str, query: &Quer
 pub(super) async fn list_room_users(api: &PrivateApi, room: &str, query: &Query) -> ApiResult {
     let (page, namespace) = (query.parse_pagination()?, namespace_or_default(query));
     let target = socket_selector_for_room(room, &namespace);
-    let found = api.node.relay().list_sockets(&api.node, target).await;
+    let found = api
+        .node
+        .relay()
+        .queries
+        .list_sockets(&api.node, target)
+        .await;
     let mut users: BTreeMap<Arc<str>, Vec<Value>> = BTreeMap::new();
     for socket in found.merged_value {
         let transport = socket.transport();
@@ -95,6 +101,7 @@ pub(super) async fn get_socket(api: &PrivateApi, id: &str) -> ApiResult {
     let found = api
         .node
         .relay()
+        .queries
         .list_sockets(&api.node, SocketSelector::for_socket(id))
         .await;
     // A room can have the same name as a socket id, so pick the socket itself.
@@ -152,6 +159,7 @@ async fn build_sockets_page(
     let relay = api.node.relay();
     // Fetch one extra socket to find out whether there is another page.
     let found = relay
+        .queries
         .list_sockets_page(&api.node, target, after, limit + 1)
         .await;
     let (count, all) = found.merged_value;

@@ -24,6 +24,7 @@ pub(super) async fn disconnect_socket(api: &PrivateApi, id: &str, body: &[u8]) -
     let found = api
         .node
         .relay()
+        .queries
         .list_sockets(&api.node, SocketSelector::for_socket(id))
         .await;
     if !found.merged_value.iter().any(|socket| *socket.id == *id) {
@@ -65,6 +66,7 @@ async fn apply_socket_action(
     let result = api
         .node
         .relay()
+        .queries
         .apply_socket_action(&api.node, target, action)
         .await;
     let body = json!({ "sockets": result.merged_value });

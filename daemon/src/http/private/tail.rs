@@ -52,7 +52,12 @@ pub(in crate::http) async fn poll(
         } = &filter;
         tracing::info!(target: "tidings::audit", admin, user, room, payloads, "an admin requested a tail");
     }
-    let lines = api.node.relay().poll_tail(&api.node, &watch, filter).await;
+    let lines = api
+        .node
+        .relay()
+        .queries
+        .poll_tail(&api.node, &watch, filter)
+        .await;
     let lines = lines.ok_or_else(|| {
         ApiError::unavailable(format!(
             "{MAX_WATCHES} tails are already running; stop one and retry in 10 s"

@@ -211,7 +211,10 @@ async fn run_control_operation(
     let target = parse_socket_selector(&namespace, body)?;
     let (hub, relay) = (node.hub(), node.relay());
     let act = async |act| {
-        relay.apply_socket_action(node, target.clone(), act).await;
+        relay
+            .queries
+            .apply_socket_action(node, target.clone(), act)
+            .await;
         Ok(json!({ "ok": true }))
     };
     match operation {
@@ -231,7 +234,7 @@ async fn run_control_operation(
             _ => Err("mode must be namespace, close or engine".to_owned()),
         },
         "sockets" => {
-            let found = relay.list_sockets(node, target).await;
+            let found = relay.queries.list_sockets(node, target).await;
             Ok(found.merged_value.iter().map(socket_details_json).collect())
         }
         "local" => Ok(hub
@@ -242,10 +245,11 @@ async fn run_control_operation(
             .collect()),
         "rooms" => {
             let rooms = relay
+                .queries
                 .room_member_counts(node, &namespace)
                 .await
                 .merged_value;
-            let sockets = relay.list_sockets(node, target).await.merged_value;
+            let sockets = relay.queries.list_sockets(node, target).await.merged_value;
             let ids = sockets.iter().map(|socket| socket.id.to_string());
             Ok(rooms
                 .keys()
@@ -272,7 +276,11 @@ async fn emit_server_side_event(node: &Node, body: &Map<String, Value>) -> Resul
     let event = event.ok_or("event must be a string")?;
     let args = body.get("args").and_then(Value::as_array);
     let args = args.into_iter().flatten().map(to_raw_json).collect();
-    let found = node.relay().send_event_to_peer_handlers(event, args).await;
+    let found = node
+        .relay()
+        .queries
+        .send_event_to_peer_handlers(event, args)
+        .await;
     if body.get("ack") != Some(&json!(true)) {
         return Ok(json!({ "ok": true }));
     }

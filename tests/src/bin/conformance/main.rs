@@ -142,6 +142,7 @@ async fn build_gateway(
             Profile::Suite | Profile::Patient | Profile::Lenient => Application {
                 client_handler: Arc::new(suite::EchoHandler),
                 public_routes: Arc::new(NoRoutes),
+                account_observer: None,
                 admin_ui: None,
                 webhooks: Default::default(),
             },
@@ -150,6 +151,7 @@ async fn build_gateway(
                 Application {
                     client_handler: kit.clone(),
                     public_routes: kit,
+                    account_observer: None,
                     admin_ui: None,
                     webhooks: Default::default(),
                 }

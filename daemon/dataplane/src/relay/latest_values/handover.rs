@@ -21,7 +21,7 @@ const MAX_PAGE_BYTES: usize = 256 << 10;
 impl ClusterRelay {
     /// Hands the latest values over, newest first. Call once the node accepts no more emits.
     pub async fn hand_over_latest_values(&self, deadline: Instant) {
-        let (Some(local), Some(cluster)) = (self.local_node(), self.cluster()) else {
+        let (Some(local), Some(cluster)) = (self.local_node.upgrade(), self.cluster()) else {
             return;
         };
         let mut peers = VecDeque::from(cluster.live_peer_names());

@@ -1,24 +1,51 @@
 //! Merges peers' records into the store, and carries out their effects on this node.
 
-use std::collections::HashMap;
+use std::{
+    collections::HashMap,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use tidings_storage::{MergeOutcome, ReplicatedRecord};
 
-use super::message::SyncError;
-use crate::{clock::now_ms, relay::ClusterRelay, shard::target::NewUserByEndedSession};
+use super::{Replica, message::SyncError};
+use crate::{clock::now_ms, shard::target::NewUserByEndedSession};
 
-impl ClusterRelay {
+impl Replica {
+    /// Applies a peer's push, and forwards it once to the nodes that the peer does not reach.
+    pub(super) async fn receive_pushed_records(
+        self: &Arc<Self>,
+        from: &Arc<str>,
+        records: Arc<[ReplicatedRecord]>,
+        forward_except: Option<Vec<Arc<str>>>,
+    ) -> Result<(), SyncError> {
+        if let (Some(except), Some(cluster)) = (forward_except, self.replicator.peers.cluster()) {
+            for peer in cluster.live_peer_names() {
+                if peer != *from && !except.contains(&peer) {
+                    self.replicator
+                        .spawn_push_to_peer(peer, records.clone(), None);
+                }
+            }
+        }
+        // A login waits for no disk but that of its own node.
+        let durable = !records
+            .iter()
+            .all(|it| matches!(it, ReplicatedRecord::Session(_)));
+        let merged = self.merge_peer_records(records.to_vec(), durable).await?;
+        self.rows_changed_by_push
+            .fetch_add(merged.applied_record_count, Relaxed);
+        Ok(())
+    }
+
     /// Starts to merge records in a task of its own, so that no stored change is left without its
     /// effects.
     pub(super) fn merge_peer_records(
-        &self,
+        self: &Arc<Self>,
         records: Vec<ReplicatedRecord>,
         durable: bool,
     ) -> impl Future<Output = Result<MergeOutcome, SyncError>> + use<> {
-        let relay = self.weak_self.upgrade();
+        let this = self.clone();
         let task = tokio::spawn(async move {
-            let relay = relay.ok_or(SyncError::NodeNotRunning)?;
-            let lock = &relay.replication.merge_lock;
+            let lock = &this.merge_lock;
             let _guards = match records
                 .iter()
                 .any(|it| matches!(it, ReplicatedRecord::Account(_)))
@@ -31,22 +58,20 @@ impl ClusterRelay {
                 _ => None,
             });
             let logouts: Vec<_> = revocations.collect();
-            let merging = relay
-                .require_store()?
-                .merge_peer_records(records, now_ms(), durable);
+            let merging = this.store().merge_peer_records(records, now_ms(), durable);
             let merged = merging.await;
-            if let Some(local) = relay.local_node() {
+            if let Some(local) = this.local_node.upgrade() {
                 local.hub.disconnect_revoked_logins(&logouts).await;
             }
             let merged = merged?;
-            relay.apply_merge_side_effects(&merged).await;
+            this.apply_merge_side_effects(&merged).await;
             Ok(merged)
         });
         async move { task.await.unwrap_or(Err(SyncError::NodeNotRunning)) }
     }
 
     async fn apply_merge_side_effects(&self, merged: &MergeOutcome) {
-        if let Some(local) = self.local_node() {
+        if let Some(local) = self.local_node.upgrade() {
             let (mut ended, mut new_expiries) = (NewUserByEndedSession::new(), HashMap::new());
             for session in &merged.renewed_sessions {
                 // Closes the sockets of another user who had this id.

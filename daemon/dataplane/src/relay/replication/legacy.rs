@@ -4,13 +4,13 @@
 
 use tidings_storage::ReplicatedRecord;
 
-use super::message::{REQUEST_TIMEOUT, SyncError};
+use super::{
+    Replicator,
+    message::{REQUEST_TIMEOUT, SyncError},
+};
 use crate::{
     clock::now_ms,
-    relay::{
-        ClusterRelay,
-        rpc::{PeerRequest, encode_json},
-    },
+    relay::rpc::{PeerRequest, encode_json},
 };
 
 /// Overlap between consecutive resends. Covers pushes in flight and clock steps.
@@ -19,7 +19,7 @@ const RESEND_OVERLAP_MS: u64 = 60_000;
 /// Number of revocations that are examined for one request.
 const REVOCATION_PAGE_SIZE: usize = 1000;
 
-impl ClusterRelay {
+impl Replicator {
     /// Pushes those of the records that the peer understands.
     pub(super) async fn push_to_legacy_peer(
         &self,
@@ -46,7 +46,7 @@ impl ClusterRelay {
         peer: &str,
         since_ms: &mut u64,
     ) -> Result<(), SyncError> {
-        let (store, started_ms) = (self.require_store()?, now_ms());
+        let (store, started_ms) = (&self.store, now_ms());
         let mut after = None;
         loop {
             let mut page = store

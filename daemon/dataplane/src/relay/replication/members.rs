@@ -22,9 +22,9 @@ const LOST_PEER_TTL_IN_MINORITY: Duration = Duration::from_secs(600);
 #[derive(Default)]
 pub(super) struct ReplicationPeers {
     /// The setting `cluster.size`.
-    pub(super) configured_cluster_size: usize,
+    configured_cluster_size: usize,
     /// Whether this node has started with an empty store.
-    pub(super) started_with_empty_store: bool,
+    started_with_empty_store: bool,
     /// Whether this node has caught up since its start.
     pub(super) is_synchronized: bool,
     /// Whether this node has met a peer that had caught up with the cluster.
@@ -76,6 +76,14 @@ impl Drop for ReplicationPeer {
 }
 
 impl ReplicationPeers {
+    pub(super) fn new(configured_cluster_size: usize, started_with_empty_store: bool) -> Self {
+        Self {
+            configured_cluster_size,
+            started_with_empty_store,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn on_peer_up(
         &mut self,
         peer: Arc<str>,

@@ -10,11 +10,8 @@ use tidings_storage::{
     Digest, RecordPage, ReplicatedRecord, ReplicatedTable, ScanRequest, StoreError,
 };
 
-use super::pull::PullScope;
-use crate::relay::{
-    ClusterRelay,
-    rpc::{PeerRequest, encode_json},
-};
+use super::{Replica, Replicator, pull::PullScope};
+use crate::relay::rpc::{PeerRequest, encode_json};
 
 /// Timeout of a request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -100,7 +97,7 @@ impl std::fmt::Debug for SyncRequest {
     }
 }
 
-impl ClusterRelay {
+impl Replicator {
     /// Sends a request to a peer.
     pub(super) async fn send_sync_request(
         &self,
@@ -123,10 +120,12 @@ impl ClusterRelay {
             Err(_) => Err(SyncError::UnexpectedResponse),
         }
     }
+}
 
+impl Replica {
     /// Responds to a peer's request.
     pub(in crate::relay) async fn respond_to_sync_request(
-        &self,
+        self: &Arc<Self>,
         from: &Arc<str>,
         request: SyncRequest,
     ) -> Bytes {
@@ -135,11 +134,11 @@ impl ClusterRelay {
     }
 
     async fn handle_sync_request(
-        &self,
+        self: &Arc<Self>,
         from: &Arc<str>,
         request: SyncRequest,
     ) -> Result<SyncResponse, SyncError> {
-        let store = self.require_store()?;
+        let store = self.store();
         Ok(match request {
             SyncRequest::PushRecords {
                 records,
@@ -151,28 +150,31 @@ impl ClusterRelay {
             }
             SyncRequest::NotifyMissedChanges => {
                 // A peer that is not up yet is pulled from when it is.
-                self.replication_task_signals(from)
+                self.replicator
+                    .task_signals(from)
                     .inspect(|it| it.pull_needed.notify_one());
                 SyncResponse::Done
             }
             SyncRequest::HandOver => {
-                self.replication
-                    .peers
+                self.replicator
+                    .members
                     .send_modify(|it| it.mark_leaving(from));
                 if let Some(progress) = self
                     .pull_from_peer(from, &mut PullScope::AllRowsForHandOver)
                     .await?
                 {
                     // The sender may be the last source, and be gone before the regular pull ends.
-                    (self.replication.peers)
+                    self.replicator
+                        .members
                         .send_if_modified(|it| it.record_pull_outcome(from, progress));
                 }
                 // Read after the pull: a drain that begins later hands these rows on.
-                let is_leaving = self.require_cluster()?.lifecycle() == NodeLifecycle::Draining;
+                let is_leaving =
+                    self.replicator.require_cluster()?.lifecycle() == NodeLifecycle::Draining;
                 SyncResponse::HandOverComplete { is_leaving }
             }
             SyncRequest::GetTableDigests => {
-                let is_synchronized = self.replication.peers.borrow().is_synchronized;
+                let is_synchronized = self.replicator.members.borrow().is_synchronized;
                 SyncResponse::TableDigests {
                     is_synchronized,
                     tables: store.table_digests().await?,

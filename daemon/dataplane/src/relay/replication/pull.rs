@@ -15,11 +15,11 @@ use tidings_storage::{
 use tokio::time::sleep;
 
 use super::{
-    MAX_BACKOFF, RETRY_BACKOFF,
+    MAX_BACKOFF, RETRY_BACKOFF, Replica,
     members::{PeerTaskSignals, PullOutcome},
     message::{SyncError, SyncRequest, SyncResponse},
 };
-use crate::{clock::now_ms, relay::ClusterRelay};
+use crate::clock::now_ms;
 
 /// Interval between periodic digest comparisons with each peer.
 const DIGEST_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -83,9 +83,13 @@ impl PullScope {
     }
 }
 
-impl ClusterRelay {
+impl Replica {
     /// Pulls from a peer at once, on each signal and periodically. Never returns.
-    pub(super) async fn run_pull_loop(&self, peer: &Arc<str>, signals: &PeerTaskSignals) {
+    pub(super) async fn run_pull_loop(
+        self: &Arc<Self>,
+        peer: &Arc<str>,
+        signals: &PeerTaskSignals,
+    ) {
         let (mut depth, mut backoff) = (PullScope::Full, RETRY_BACKOFF);
         let mut checks = aligned_timer::aligned_interval(DIGEST_CHECK_INTERVAL);
         let mut is_failing = false;
@@ -97,7 +101,7 @@ impl ClusterRelay {
                     let delay = backoff.next_delay();
                     // A link may come up a moment after its peer.
                     if delay == MAX_BACKOFF {
-                        self.replication.error_count.fetch_add(1, Relaxed);
+                        self.replicator.error_count.fetch_add(1, Relaxed);
                         if !std::mem::replace(&mut is_failing, true) {
                             tracing::warn!(%peer, %error, "failed to pull shared state; retrying");
                         }
@@ -109,7 +113,7 @@ impl ClusterRelay {
             };
             (backoff, is_failing) = (RETRY_BACKOFF, false);
             if let Some(progress) = progress {
-                let members = &self.replication.peers;
+                let members = &self.replicator.members;
                 let is_new = members.send_if_modified(|it| it.record_pull_outcome(peer, progress));
                 if is_new && progress == PullOutcome::ReplicationUnsupported {
                     tracing::warn!(%peer, "the peer's release shares neither users nor keys, and sessions only on request");
@@ -120,7 +124,7 @@ impl ClusterRelay {
             depth = tokio::select! {
                 biased;
                 () = signals.pull_needed.notified() => PullScope::Full,
-                _ = checks.tick() => match self.is_store_synchronized() {
+                _ = checks.tick() => match self.replicator.is_store_synchronized() {
                     true => depth.for_next_periodic_check(),
                     false => PullScope::Full,
                 },
@@ -131,31 +135,32 @@ impl ClusterRelay {
     /// Pulls the rows in which a peer differs from this node. Returns the outcome, or `None` if
     /// some differing rows may have been left out.
     pub(super) async fn pull_from_peer(
-        &self,
+        self: &Arc<Self>,
         peer: &Arc<str>,
         depth: &mut PullScope,
     ) -> Result<Option<PullOutcome>, SyncError> {
-        let replication = &self.replication;
-        let unconfirmed = replication.unacked_push_count.load(Relaxed);
+        let replicator = &self.replicator;
+        let unconfirmed = replicator.unacked_push_count.load(Relaxed);
         let SyncResponse::TableDigests {
             is_synchronized: is_source,
             tables,
         } = self
+            .replicator
             .send_sync_request(peer, SyncRequest::GetTableDigests)
             .await?
         else {
             return Err(SyncError::UnexpectedResponse);
         };
         let mut wants_sessions = is_source || matches!(depth, PullScope::AllRowsForHandOver);
-        replication.peers.send_if_modified(|members| {
+        replicator.members.send_if_modified(|members| {
             let is_first_source = is_source && !members.has_met_synchronized_peer;
             members.has_met_synchronized_peer |= is_source;
             wants_sessions |= !(members.is_synchronized || members.has_met_synchronized_peer);
             is_first_source
         });
-        let ours = self.require_store()?.table_digests().await?;
+        let ours = self.store().table_digests().await?;
         if ours == tables {
-            let confirmed = &replication.unacked_push_count;
+            let confirmed = &replicator.unacked_push_count;
             let _ = confirmed.compare_exchange(unconfirmed, 0, Relaxed, Relaxed);
         }
         let mut is_complete = !matches!(depth, PullScope::StableDifferencesOnly { .. });
@@ -185,17 +190,17 @@ impl ClusterRelay {
     }
 
     async fn pull_table(
-        &self,
+        self: &Arc<Self>,
         peer: &Arc<str>,
         table: ReplicatedTable,
         theirs: Digest,
         depth: &mut PullScope,
     ) -> Result<(), SyncError> {
         let _exclusive = match table {
-            ReplicatedTable::Sessions => Some(self.replication.session_pull_lock.lock().await),
+            ReplicatedTable::Sessions => Some(self.session_pull_lock.lock().await),
             _ => None,
         };
-        let store = self.require_store()?;
+        let store = self.store();
         let ours = store.table_digests().await?[table as usize];
         let is_bulk = theirs.row_count >= ours.row_count.saturating_add(BULK_PULL_THRESHOLD_ROWS);
         if is_bulk && !matches!(depth, PullScope::StableDifferencesOnly { .. }) {
@@ -241,7 +246,7 @@ impl ClusterRelay {
         peer: &str,
         request: SyncRequest,
     ) -> Result<Vec<(u64, Digest)>, SyncError> {
-        match self.send_sync_request(peer, request).await? {
+        match self.replicator.send_sync_request(peer, request).await? {
             SyncResponse::Digests(digests) => Ok(digests),
             _ => Err(SyncError::UnexpectedResponse),
         }
@@ -250,7 +255,7 @@ impl ClusterRelay {
     /// Fetches and merges rows page by page. Each page is durable, so that the disk sets the pace
     /// and memory does not fill with rows that wait for it.
     async fn fetch_and_merge_rows(
-        &self,
+        self: &Arc<Self>,
         peer: &Arc<str>,
         table: ReplicatedTable,
         expiry_windows: Option<Vec<u64>>,
@@ -284,6 +289,7 @@ impl ClusterRelay {
         let (mut attempts, mut backoff) = (1, RETRY_BACKOFF);
         loop {
             match self
+                .replicator
                 .send_sync_request(peer, SyncRequest::GetRecordPage(scan.clone()))
                 .await
             {
@@ -299,8 +305,7 @@ impl ClusterRelay {
     }
 
     fn on_page_merged(&self, peer: &Arc<str>, merged: MergeOutcome) {
-        self.replication
-            .rows_changed_by_pull
+        self.rows_changed_by_pull
             .fetch_add(merged.applied_record_count, Relaxed);
         // The peer may have these revocations, and have crashed before it removed their sessions.
         if !merged.revocations_missed_by_peer.is_empty() {
@@ -309,7 +314,8 @@ impl ClusterRelay {
                 .into_iter()
                 .map(ReplicatedRecord::Revocation)
                 .collect();
-            self.spawn_push_to_peer(peer.clone(), records, None);
+            self.replicator
+                .spawn_push_to_peer(peer.clone(), records, None);
         }
     }
 }

@@ -6,15 +6,15 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use tidings_storage::{AccountTable, ReplicatedRecord};
+use tidings_storage::{AccountTable, ReplicatedRecord, Revocation, Session};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    RETRY_BACKOFF,
+    RETRY_BACKOFF, Replicator,
     members::PeerTaskSignals,
     message::{SyncError, SyncRequest},
 };
-use crate::relay::ClusterRelay;
+use crate::hub::LocalNode;
 
 /// Time after which other peers are asked to forward an unacknowledged push.
 const UNACKED_PUSH_FORWARD_DELAY: Duration = Duration::from_millis(500);
@@ -22,32 +22,51 @@ const UNACKED_PUSH_FORWARD_DELAY: Duration = Duration::from_millis(500);
 /// Number of peers that are asked to forward.
 const FORWARDING_PEER_COUNT: usize = 2;
 
-impl ClusterRelay {
+impl Replicator {
     /// Pushes records that are in this node's store to all live peers, and returns the names of the
     /// peers that did not acknowledge them. Those peers get the records later. The push goes on if
     /// the caller stops waiting.
-    pub async fn replicate_records(&self, records: Vec<ReplicatedRecord>) -> Vec<Arc<str>> {
-        let (Some(relay), Some(cluster)) = (self.weak_self.upgrade(), self.cluster()) else {
+    pub async fn replicate_records(
+        self: &Arc<Self>,
+        records: Vec<ReplicatedRecord>,
+    ) -> Vec<Arc<str>> {
+        let Some(cluster) = self.peers.cluster() else {
             return Vec::new();
         };
-        let peers = cluster.live_peer_names();
-        let pushing = tokio::spawn(async move { relay.push_to_peers(records.into(), peers).await });
+        let (this, peers) = (self.clone(), cluster.live_peer_names());
+        let pushing = tokio::spawn(async move { this.push_to_peers(records.into(), peers).await });
         pushing.await.unwrap_or_default()
     }
 
     /// Pushes the stored state of a user, admin, key or secret.
-    pub async fn replicate_account(&self, table: AccountTable, key: &str) {
-        let Some(store) = self.cluster().and(self.store()) else {
+    pub async fn replicate_account(self: &Arc<Self>, table: AccountTable, key: &str) {
+        if self.peers.cluster().is_none() {
             return;
-        };
-        match store.get_account_record(table, key).await {
+        }
+        match self.store.get_account_record(table, key).await {
             Ok(record) => drop(self.replicate_records(record.into_iter().collect()).await),
             Err(error) => tracing::warn!(%error, "failed to read a change for replication"),
         }
     }
 
+    /// Replicates a new session or a changed expiry, and updates the session's sockets on all
+    /// nodes. `superseded` revokes an earlier version that would have lasted longer.
+    pub async fn replicate_session(
+        self: &Arc<Self>,
+        local: &LocalNode,
+        session: &Session,
+        superseded: Option<Revocation>,
+    ) {
+        let hub = &local.hub;
+        let here = hub.renew_session(&session.user, &session.id, session.expires_ms);
+        // The session goes first, so that the revocation closes no socket.
+        let mut records = vec![ReplicatedRecord::Session(session.clone())];
+        records.extend(superseded.map(ReplicatedRecord::Revocation));
+        tokio::join!(here, self.replicate_records(records));
+    }
+
     async fn push_to_peers(
-        &self,
+        self: &Arc<Self>,
         records: Arc<[ReplicatedRecord]>,
         mut unacked: Vec<Arc<str>>,
     ) -> Vec<Arc<str>> {
@@ -75,7 +94,7 @@ impl ClusterRelay {
             acknowledged.extend(peer);
         }
         if acknowledged.is_empty() {
-            self.replication.unacked_push_count.fetch_add(1, Relaxed);
+            self.unacked_push_count.fetch_add(1, Relaxed);
         }
         unacked.retain(|peer| !acknowledged.contains(peer));
         unacked.sort();
@@ -99,47 +118,21 @@ impl ClusterRelay {
         };
         if let Err(error) = &pushed {
             tracing::debug!(peer, %error, "failed to push shared state");
-            self.replication.error_count.fetch_add(1, Relaxed);
-            self.replication_task_signals(peer)
+            self.error_count.fetch_add(1, Relaxed);
+            self.task_signals(peer)
                 .inspect(|it| it.peer_missed_changes.notify_one());
         }
         pushed.is_ok()
     }
 
     pub(super) fn spawn_push_to_peer(
-        &self,
+        self: &Arc<Self>,
         peer: Arc<str>,
         records: Arc<[ReplicatedRecord]>,
         forward_except: Option<Vec<Arc<str>>>,
     ) {
-        if let Some(relay) = self.weak_self.upgrade() {
-            tokio::spawn(async move { relay.push_to_peer(&peer, &records, forward_except).await });
-        }
-    }
-
-    /// Applies a peer's push, and forwards it once to the nodes that the peer does not reach.
-    pub(super) async fn receive_pushed_records(
-        &self,
-        from: &Arc<str>,
-        records: Arc<[ReplicatedRecord]>,
-        forward_except: Option<Vec<Arc<str>>>,
-    ) -> Result<(), SyncError> {
-        if let (Some(except), Some(cluster)) = (forward_except, self.cluster()) {
-            for peer in cluster.live_peer_names() {
-                if peer != *from && !except.contains(&peer) {
-                    self.spawn_push_to_peer(peer, records.clone(), None);
-                }
-            }
-        }
-        // A login waits for no disk but that of its own node.
-        let durable = !records
-            .iter()
-            .all(|it| matches!(it, ReplicatedRecord::Session(_)));
-        let merged = self.merge_peer_records(records.to_vec(), durable).await?;
-        self.replication
-            .rows_changed_by_push
-            .fetch_add(merged.applied_record_count, Relaxed);
-        Ok(())
+        let this = self.clone();
+        tokio::spawn(async move { this.push_to_peer(&peer, &records, forward_except).await });
     }
 
     /// Notifies a peer each time it has missed changes, retrying with backoff until it responds.
