@@ -37,6 +37,6 @@ await picture('connected');
 
 // What came back counts once.
 await page.goto(back);
-await page.getByText('Not connected: this login was not begun here, or is over: begin anew.').waitFor();
+await page.getByText('Not connected: this login is unknown or has expired: start it again.').waitFor();
 await closeBrowser();
 process.exit(0);

@@ -47,7 +47,7 @@ pub(crate) enum LoginError {
          its gateway"
     )]
     OAuthNotSupported(String),
-    #[error("this login was not begun here, or is over: begin anew")]
+    #[error("this login is unknown or has expired: start it again")]
     UnknownOAuthState,
     #[error("this login is for a different broker account than {0}")]
     AccountMismatch(String),

@@ -51,7 +51,7 @@ export class Emitter extends Target {
       try {
         json = JSON.stringify({ ...fields, application: options.application, id: newId() });
       } catch (error) {
-        return this.dropped({ event, reason: `it is no JSON: ${(error as Error).message}` });
+        return this.dropped({ event, reason: `cannot encode the event as JSON: ${(error as Error).message}` });
       }
       this.queue.push(event, json);
     });
@@ -122,13 +122,13 @@ export class Emitter extends Target {
     try {
       this.take(event, { path: `/api/v1/${steps.map(encodeURIComponent).join("/")}`, data });
     } catch {
-      this.dropped({ event, reason: `${steps.join("/")} has half a character` });
+      this.dropped({ event, reason: `${steps.join("/")} contains a lone surrogate` });
     }
     return true;
   }
 
   private dropped(dropped: Dropped): void {
-    this.tell("dropped", dropped, `${dropped.event} was given up: ${dropped.reason}`);
+    this.tell("dropped", dropped, `${dropped.event} was dropped: ${dropped.reason}`);
   }
 
   private trouble(error: Error): void {

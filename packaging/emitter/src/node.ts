@@ -62,7 +62,7 @@ export class Node {
           resolve({ status, after, ...body, hint: body.results ? "" : this.hint(status, body.message) });
         });
       });
-      request.on("timeout", () => request.destroy(new Error("the node did not answer")));
+      request.on("timeout", () => request.destroy(new Error("the node did not respond")));
       request.on("error", (error) => {
         error.message = `${this.address}: ${why(error)}`;
         reject(error);
@@ -72,16 +72,16 @@ export class Node {
   }
 
   private hint(status: number, message: string): string {
-    if (status === 401 && /^["']/.test(this.key)) return "the key stands in quotes, which count";
+    if (status === 401 && /^["']/.test(this.key)) return "remove the quotes around the API key";
     const isElse = status === 404 || (status < 500 && !message);
     return isElse ? `is ${this.address} its private listener, by default at port 8081?` : "";
   }
 }
 
 function why(error: Error & { rawPacket?: Buffer }): string {
-  if (error.message.includes("wrong version number")) return "it speaks no TLS: write http://";
+  if (error.message.includes("wrong version number")) return "the listener does not use TLS: use http://";
   // An alert of TLS, where a status was expected.
-  return error.rawPacket?.[0] === 0x15 ? "it speaks TLS: write https://" : error.message;
+  return error.rawPacket?.[0] === 0x15 ? "the listener requires TLS: use https://" : error.message;
 }
 
 function authorities(file: string): string {
@@ -91,7 +91,7 @@ function authorities(file: string): string {
     new X509Certificate(pem);
     return pem;
   } catch (error) {
-    throw new TypeError(`the file of authorities ${file} cannot be used: ${(error as Error).message}`);
+    throw new TypeError(`the CA file ${file} cannot be used: ${(error as Error).message}`);
   }
 }
 

@@ -55,7 +55,7 @@ export class Queue {
 
   push(event: string, json: string): void {
     if (this.waiting.length >= this.limit) {
-      return this.listener.dropped({ event, reason: `${this.limit} events wait already` });
+      return this.listener.dropped({ event, reason: `${this.limit} events are already queued` });
     }
     this.waiting.push({ nth: (this.count += 1), event, json, since: Date.now() });
     if (!this.running) {
@@ -156,7 +156,7 @@ export class Queue {
   private forget(): void {
     const old = Date.now() - this.patience;
     while (this.waiting[0] && this.waiting[0].since < old) {
-      this.drop(this.waiting.shift() as Waiting, `the node did not take it within ${this.patience / 1000} s`);
+      this.drop(this.waiting.shift() as Waiting, `the node did not accept the event within ${this.patience / 1000} s`);
     }
   }
 

@@ -5,7 +5,7 @@ export function address(given: string): string {
     // What has no scheme would have its host taken for one.
     url = new URL(given.includes("://") ? given : `http://${given}`);
   } catch {
-    throw wrong(given, "it must be a URL such as http://127.0.0.1:8081; IPv6 stands in brackets");
+    throw wrong(given, "it must be a URL such as http://127.0.0.1:8081; put an IPv6 address in brackets");
   }
   if (!["http:", "https:"].includes(url.protocol)) throw wrong(given, "it must begin with http:// or https://");
   const path = url.pathname.replace(/\/+$/, "").replace(/\/api\/v1$/, "");

@@ -385,18 +385,18 @@ export class Link extends EventEmitter<Events> {
   private advice(status: number): string {
     if (status === 401 || status === 403) {
       const what = this.identity.key ? "this key is unknown, or does not have the scope `backend`" : "there is no key";
-      return `: ${what}. Write TIDINGS_API_KEY=… with what \`tidings key create app --scope backend\` says`;
+      return `: ${what}. Set TIDINGS_API_KEY=… to a key from \`tidings key create app --scope backend\``;
     }
     if (status < 400 || status >= 500) return "";
     const { protocol, hostname } = new URL(this.url);
     const example = `TIDINGS_URL=${protocol}//${hostname}:8081`;
-    return `: this is not the private port of a node. Write ${example}, or the port of \`listen.private\``;
+    return `: this is not the private port of a node. Set ${example}, or the port of \`listen.private\``;
   }
 
   private unreached(error: NodeJS.ErrnoException): Error {
     if (error.code?.startsWith("HPE_")) return new Error(`${this.place} does not speak HTTP${this.advice(400)}`);
     if (error.code !== "ECONNREFUSED") return error;
-    return new Error(`nothing listens at ${this.place}. Start the node, or write TIDINGS_URL=… with its private address`);
+    return new Error(`nothing listens at ${this.place}. Start the node, or set TIDINGS_URL=… to its private address`);
   }
 }
 

@@ -15,7 +15,7 @@ export async function machineKey(node: string, file: string | string[] | undefin
   if (!/^file:\/\/\/.*\/link\.key$/.test(file)) return undefined;
   const url = new URL(file);
   const text = await readFile(url, "utf8").catch((error: NodeJS.ErrnoException) => {
-    const group = "let this process's user be in the node's group (`usermod -aG tidings USER`)";
+    const group = "add this process's user to the node's group (`usermod -aG tidings USER`)";
     throw new Error(`the node's key ${url.pathname} cannot be read (${error.code}): ${group}`);
   });
   return KEY.test(text) ? text : undefined;

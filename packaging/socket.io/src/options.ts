@@ -47,7 +47,7 @@ export function nodes({ tidings }: Options): string[] {
   const urls = list.map(meant).filter((url) => url !== "").map(address);
   if (!tidings && variable && !variable.includes("://")) {
     // Other programs that read it may not guess.
-    process.emitWarning(`TIDINGS_URL has no http:// and is taken for ${urls.join(",")}`);
+    process.emitWarning(`TIDINGS_URL has no http:// and is read as ${urls.join(",")}`);
   }
   return urls;
 }

@@ -53,7 +53,7 @@ export class Proxy {
     readonly engine: Engine,
     ca: Options["ca"],
   ) {
-    this.carrier = new Carrier(ca, (error) => engine.failed(error, "clients are not passed on to Tidings"));
+    this.carrier = new Carrier(ca, (error) => engine.failed(error, "failed to proxy clients to Tidings"));
   }
 
   /** Takes what comes to a server below a path. */

@@ -92,7 +92,7 @@ export class UpstreamPool {
   report(error: NodeJS.ErrnoException): void {
     if (CLOSED_BY_PEER.has(error.code)) return;
     const { host, port, tls } = this.endpoint;
-    const hint = tls && !("syscall" in error) ? "; the option ca names the authorities by which nodes are known" : "";
+    const hint = tls && !("syscall" in error) ? "; set the option ca to the node's CA certificate" : "";
     this.onError(new Error(`${tls ? "https" : "http"}://${host}:${port}: ${error.message}${hint}`));
   }
 

@@ -87,7 +87,7 @@ export class WebSocket {
   /** Ends it now. */
   terminate(): void {
     if (this.stream) this.stream.destroy();
-    else this.request.destroy(new Error("the node has not answered"));
+    else this.request.destroy(new Error("the node did not respond"));
   }
 
   /** Keeps the process alive, as at first. */
@@ -117,7 +117,7 @@ export class WebSocket {
     stream.on("error", () => undefined).on("close", () => this.ended());
     const proof = createHash("sha1").update(key + PROOF).digest("base64");
     if (headers.upgrade?.toLowerCase() !== "websocket" || headers["sec-websocket-accept"] !== proof) {
-      return this.broken(new Error("the answer is not that of a WebSocket"));
+      return this.broken(new Error("the response is not a WebSocket handshake"));
     }
     this.state = "open";
     if (ahead.length > 0) stream.unshift(ahead);

@@ -39,7 +39,7 @@ const complaint = async (env) => {
 const wrongPort = await complaint({ TIDINGS_URL: open });
 const wrongKey = await complaint({ TIDINGS_API_KEY: "a wrong key of some length" });
 const nobody = await complaint({ TIDINGS_URL: "http://localhost:1" });
-assert.match(wrongPort, /answered 404: this is not the private port of a node\. Write TIDINGS_URL=http:\/\/\S+:8081/);
-assert.match(wrongKey, /answered 401: this key is unknown, or does not have the scope `backend`\. Write TIDINGS_API_KEY=/);
+assert.match(wrongPort, /answered 404: this is not the private port of a node\. Set TIDINGS_URL=http:\/\/\S+:8081/);
+assert.match(wrongKey, /answered 401: this key is unknown, or does not have the scope `backend`\. Set TIDINGS_API_KEY=/);
 assert.match(nobody, /nothing listens at http:\/\/localhost:1\. .*TIDINGS_URL=/);
 process.exit(0);

@@ -157,7 +157,7 @@ const answering = (proof, hex) => {
 };
 assert.deepEqual(await answering(undefined, "820161" + "880203e8" + "820162"), ["a", 1000, ""]);
 assert.deepEqual(await answering(undefined, "820161" + "8300" + "820162"), ["a", "a frame may not begin with 0x83 here", 1006, ""]);
-assert.deepEqual(await answering("wrong", "820161"), ["the answer is not that of a WebSocket", 1006, ""]);
+assert.deepEqual(await answering("wrong", "820161"), ["the response is not a WebSocket handshake", 1006, ""]);
 upgrade = (_, stream) => stream.on("error", () => undefined).end("HTTP/1.1 401 Unauthorized\r\nContent-Length: 9\r\n\r\ncut");
 assert.deepEqual(await connect().told, [401]);
 {
@@ -165,7 +165,7 @@ assert.deepEqual(await connect().told, [401]);
   const { socket, told } = connect();
   const stream = await asked;
   socket.terminate();
-  assert.deepEqual(await told, ["the node has not answered", 1006, ""]);
+  assert.deepEqual(await told, ["the node did not respond", 1006, ""]);
   stream.destroy();
 }
 listener.close();

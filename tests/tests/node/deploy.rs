@@ -306,7 +306,7 @@ fn directory_is_rejected_as_env_file() {
     let (code, printed) =
         host.run_deploy_script(Command::new(repo_root().join("packaging/deploy")));
     assert_eq!(code, 1, "{printed}");
-    assert!(printed.contains("is a folder"), "{printed}");
+    assert!(printed.contains("is a directory"), "{printed}");
     host.assert_env_file_unchanged();
 }
 
@@ -339,7 +339,7 @@ fn killed_deploy_keeps_backup_and_blocks_next_deploy() {
         host.write_file("calls", "");
         let (code, printed) = host.deploy_env_file("TIDINGS_API_KEY=another\n", &[]);
         assert_eq!(code, 1, "{printed}");
-        assert!(printed.contains("environment.before is there"), "{printed}");
+        assert!(printed.contains("environment.before exists"), "{printed}");
         assert!(
             host.recorded_calls().is_empty(),
             "{:?}",
@@ -361,7 +361,7 @@ fn concurrent_deploy_is_rejected() {
     let (code, printed) = host.run_deploy_script(script);
     assert_eq!(code, 75, "{printed}");
     assert!(
-        printed.contains("another deployment is under way"),
+        printed.contains("another deployment is in progress"),
         "{printed}"
     );
     host.assert_env_file_unchanged();
@@ -400,7 +400,7 @@ fn environment_is_not_replaced_if_it_cannot_be_backed_up() {
 #[test]
 fn failed_preflight_step_changes_nothing() {
     for (fails, failure_line) in [
-        ("tidings check", "✗ the settings are sound"),
+        ("tidings check", "✗ the settings are valid"),
         ("tidings backup", "✗ backup"),
         ("tidings migrate", "✗ migrations"),
     ] {
@@ -433,7 +433,7 @@ fn unhealthy_node_is_rolled_back() {
     assert_eq!(code, 1, "{printed}");
     assert!(printed.contains("✗ healthy within 1 s"), "{printed}");
     assert!(
-        printed.contains("✓ the earlier environment is back"),
+        printed.contains("✓ the previous environment is restored"),
         "{printed}"
     );
     assert!(printed.contains("✓ the node runs as before"), "{printed}");
@@ -454,10 +454,7 @@ fn failed_first_deploy_leaves_no_files() {
     host.write_file("state", "inactive\n");
     let (code, printed) = host.deploy_env_file(VALID_ENV_FILE, &["systemctl restart"]);
     assert_eq!(code, 1, "{printed}");
-    assert!(
-        printed.contains("✓ backup: nothing is there yet"),
-        "{printed}"
-    );
+    assert!(printed.contains("✓ backup: no data yet"), "{printed}");
     assert!(
         printed.contains("✓ the node is stopped, as before"),
         "{printed}"

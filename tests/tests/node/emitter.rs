@@ -126,9 +126,12 @@ async fn addresses_are_normalized_or_rejected_with_reason() {
     ];
     let others = [
         (public.clone(), format!("is {public} its private listener")),
-        (format!("https://{private}"), "it speaks no TLS".into()),
+        (
+            format!("https://{private}"),
+            "the listener does not use TLS".into(),
+        ),
         (format!("redis://{private}"), "must begin with http".into()),
-        ("::1:8081".into(), "IPv6 stands in brackets".into()),
+        ("::1:8081".into(), "put an IPv6 address in brackets".into()),
         (format!("http://{private} # ours"), "must be a URL".into()),
         ("http://ann:secret@[::1".into(), "http://***@[::1".into()),
     ];
@@ -160,7 +163,10 @@ async fn tls_connection_requires_trusted_ca() {
         let address_script = || build_emitter_script(file, &node).arg(&address);
         let output = address_script().arg(node.public_address()).run().await;
         assert!(output.contains("certificate"), "{file}: {output}");
-        assert!(output.contains("it speaks TLS"), "{file}: {output}");
+        assert!(
+            output.contains("the listener requires TLS"),
+            "{file}: {output}"
+        );
         let output = address_script().env("AUTHORITY", &ca_file).run().await;
         assert!(output.contains("its private listener"), "{file}: {output}");
         let output = address_script().env("AUTHORITY", "/no/such").run().await;

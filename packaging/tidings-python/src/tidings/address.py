@@ -33,7 +33,7 @@ def read(url: str) -> Address:
     except ValueError:
         host, port = "", None
     if not host or re.search(r"[\s\"'<>\\^`{|}]", host):
-        raise _wrong(url, "it must be a URL such as http://127.0.0.1:8081; IPv6 stands in brackets")
+        raise _wrong(url, "it must be a URL such as http://127.0.0.1:8081; put an IPv6 address in brackets")
     if parts.scheme not in ("http", "https"):
         raise _wrong(url, "it must begin with http:// or https://")
     path = parts.path.rstrip("/").removesuffix("/api/v1")

@@ -108,8 +108,8 @@ class Emitter(Target):
         at_end_of_worker(lambda: self.flush(AT_EXIT))
         if is_without_threads():
             log.warning(
-                "uWSGI runs no threads, so each emit waits for the node, up to %g s, and repeats wait for the next "
-                "request: write `enable-threads = true` into its configuration",
+                "uWSGI runs no threads, so each emit waits for the node, up to %g s, and retries wait for the next "
+                "request: set `enable-threads = true` in its configuration",
                 LENT[0],
             )
         node = Node(self._address, self._key, self._ca)
@@ -125,7 +125,7 @@ class Emitter(Target):
         try:
             text = self._serializer.dumps({**fields, **self._common_fields, "id": secrets.token_urlsafe(12)})
         except Exception as error:  # The application's encoder may raise anything.
-            return self._dropped(Dropped(event, f"it is no JSON: {error}"))
+            return self._dropped(Dropped(event, f"cannot encode the event as JSON: {error}"))
         self._queue.get().push(event, text)
 
     def _dropped(self, dropped: Dropped) -> None:
@@ -144,12 +144,12 @@ def _readable(ca: str) -> str:
     try:
         ssl.create_default_context(cafile=ca)
     except OSError as error:
-        raise ValueError(f"the file of authorities {ca!r} cannot be used: {error}") from None
+        raise ValueError(f"the CA file {ca!r} cannot be used: {error}") from None
     return ca
 
 
 def _warn_of_dropped(dropped: Dropped) -> None:
-    log.warning("%s was given up: %s", dropped.event, dropped.reason)
+    log.warning("%s was dropped: %s", dropped.event, dropped.reason)
 
 
 def _tell(listener: Callable[..., object], about: object) -> None:
@@ -157,4 +157,4 @@ def _tell(listener: Callable[..., object], about: object) -> None:
     try:
         listener(about)
     except Exception:
-        log.exception("a listener has failed")
+        log.exception("a listener raised an exception")

@@ -80,7 +80,7 @@ class Node:
 
     def _hint(self, status: int, message: str) -> str:
         if status == 401 and self._key[:1] in ("'", '"'):
-            return "the key stands in quotes, which count"
+            return "remove the quotes around the API key"
         if status == 404 or (status < 500 and not message):
             return f"is {self._address} its private listener, by default at port 8081?"
         return ""
@@ -88,9 +88,9 @@ class Node:
 
 def _why(error: str) -> str:
     if "WRONG_VERSION_NUMBER" in error:
-        return "it speaks no TLS: write http://"
+        return "the listener does not use TLS: use http://"
     # An alert of TLS, where a status was expected.
-    return "it speaks TLS: write https://" if error.startswith("\x15\x03") else error
+    return "the listener requires TLS: use https://" if error.startswith("\x15\x03") else error
 
 
 def _read(text: bytes) -> tuple[list[dict[str, Any]] | None, str]:

@@ -83,9 +83,9 @@ class Queue:
         reason = ""
         with self._changed:
             if len(self._waiting) >= self._limit:
-                reason = f"{self._limit} events wait already"
+                reason = f"{self._limit} events are already queued"
             elif not self._is_running():
-                reason = "no thread can be started"
+                reason = "failed to start the sender thread"
             else:
                 self._count += 1
                 self._waiting.append(_Waiting(self._count, event, text, time.monotonic()))
@@ -205,7 +205,7 @@ class Queue:
         with self._changed:
             gone = [emit for emit in self._waiting if emit.since < old]
         for emit in gone:
-            self._drop(emit, f"the node did not take it within {self._patience:g} s")
+            self._drop(emit, f"the node did not accept the event within {self._patience:g} s")
         self._take(len(gone), [])
 
     def _drop(self, emit: _Waiting, reason: str) -> None:
