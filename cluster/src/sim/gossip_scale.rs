@@ -1,5 +1,10 @@
-//! Runs chitchat for large clusters on a paused clock, and measures its traffic. For the figures in
-//! `docs/cluster.md`: `cargo test -p tidings-cluster gossip_scale -- --ignored --nocapture`.
+//! Runs chitchat for large clusters on a paused clock, and measures its traffic:
+//! `cargo test -p tidings-cluster gossip_scale -- --ignored --nocapture`.
+//!
+//! On a network without loss, each of 32, 64 or 100 idle nodes sends 7, 13 or 19 kB/s without
+//! packet headers, and no running node is suspected of being dead. Gossip would therefore not limit
+//! a cluster of 100. Its full mesh would cost each node 198 QUIC connections, 99 sends for an emit
+//! to a room with members on every node, and 16 MB for 10,000 rooms per node.
 
 use std::{
     net::SocketAddr,
