@@ -24,10 +24,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
-use serde_json::Value;
 
 use crate::{
-    app::admin_rpc::{self, AccountKind},
+    app::admin_rpc::{self, AccountKind, response::EmptyBody},
     config::{self, Config, ConfigError},
     lifecycle, passwords,
 };
@@ -127,7 +126,7 @@ fn run_command(command: Command) -> Result<ExitCode, CliError> {
         Command::Tail(args) => tail::run(&args),
         Command::Reload(target) => print_output(&reload::run(&target)?),
         Command::Certificate(args::CertificateCommand::Renew(target)) => {
-            let format_reply = |_: &Value| {
+            let format_reply = |_: &EmptyBody| {
                 "certificate renewal requested; see the log for the result\n".to_owned()
             };
             print_output(&admin::query_node_and_format_response(

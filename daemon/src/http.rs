@@ -2,6 +2,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
+//! | `bodies` | PURE: JSON bodies that the command line reads |
 //! | `body_budget` | memory budget shared by all request bodies |
 //! | `assets` | PURE: web assets embedded in the binary |
 //! | `client_ip` | PURE: the client's address behind trusted proxies |
@@ -23,6 +24,7 @@
 pub(crate) mod admin;
 mod admission;
 pub(crate) mod assets;
+pub(crate) mod bodies;
 pub(crate) mod body_budget;
 pub mod client_files;
 pub mod client_ip;

@@ -49,6 +49,7 @@
 //! | `link` | dataplane | protocol spoken with linked servers |
 //! | `test_table` | daemon | PURE: tables for table-driven tests |
 //! | `accept_limit` | daemon | connection limits and eviction on private ports |
+//! | `json` | daemon | PURE: serialization of request and response bodies |
 //! | `hooks` | daemon | webhooks that receive client events |
 //! | `app` | daemon | sessions, channels and API keys |
 //! | `admin_ui` | daemon | the Socket.IO Admin UI namespace |
@@ -72,6 +73,7 @@ pub mod demo;
 pub mod gateway;
 pub mod hooks;
 pub mod http;
+mod json;
 pub mod lifecycle;
 pub mod node;
 mod redis;

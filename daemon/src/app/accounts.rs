@@ -27,7 +27,7 @@ use crate::{
 };
 pub use changes::RevokedSessions;
 use changes::run_to_completion;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 pub use sessions::SessionView;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
@@ -97,7 +97,7 @@ pub enum AccountError {
 }
 
 /// A user as returned by the API, without the password hash.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserView {
     /// Login name, which is also the user id of the user's sessions.
     pub name: String,

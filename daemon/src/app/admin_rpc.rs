@@ -4,9 +4,10 @@
 
 mod call;
 mod perform;
+pub(crate) mod response;
 
 pub(crate) use call::{AccountKind, AdminCall, CallDecodeError, URL_ESCAPE_SET};
-pub(crate) use perform::{NOT_REPLICATED_FIELD_NAME, perform_admin_call};
+pub(crate) use perform::perform_admin_call;
 
 /// Route that returns the cluster status.
 pub(crate) const CLUSTER_STATUS_PATH: &str = "/admin/cluster";

@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tidings_cluster::proto::RoomKey;
 
 use crate::config::Channel;
@@ -18,6 +19,14 @@ const REMAINING_CHANNELS_NAME: &str = "(others)";
 
 /// The class and digest of each channel, by name.
 type Summary = BTreeMap<String, (String, u64)>;
+
+/// A channel that differs between two nodes, with its class on each, or `None` where it is missing.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ChannelDifference {
+    pub(crate) name: String,
+    pub(crate) here: Option<String>,
+    pub(crate) there: Option<String>,
+}
 
 /// Returns the summary of `channels`.
 pub(crate) fn summarize_channels(channels: &BTreeMap<String, Channel>) -> String {
@@ -36,9 +45,8 @@ pub(crate) fn summarize_channels(channels: &BTreeMap<String, Channel>) -> String
     json!(summary).to_string()
 }
 
-/// Lists the channels that differ between two summaries, each with its class on both sides, or
-/// `null` where it is missing. Returns `None` if a summary is unreadable.
-pub(crate) fn differing_channels(here: &str, there: &str) -> Option<Vec<Value>> {
+/// Lists the channels that differ between two summaries. Returns `None` if a summary is unreadable.
+pub(crate) fn differing_channels(here: &str, there: &str) -> Option<Vec<ChannelDifference>> {
     let parse = |text| serde_json::from_str::<Summary>(text).ok();
     let (here, there) = (parse(here)?, parse(there)?);
     let names: BTreeSet<_> = here.keys().chain(there.keys()).collect();
@@ -47,30 +55,13 @@ pub(crate) fn differing_channels(here: &str, there: &str) -> Option<Vec<Value>> 
         .filter(|name| here.get(*name) != there.get(*name));
     let differences = differing.map(|name| {
         let [here, there] = [&here, &there].map(|side| side.get(name).map(|(class, _)| class));
-        json!({ "name": name, "here": here, "there": there })
+        ChannelDifference {
+            name: name.clone(),
+            here: here.cloned(),
+            there: there.cloned(),
+        }
     });
     Some(differences.collect())
-}
-
-/// Returns a sentence for each channel that differs on a peer, given the cluster status as JSON.
-pub(crate) fn describe_differing_channels(status: &Value) -> Vec<String> {
-    let mut sentences = Vec::new();
-    for peer in status["peers"].as_array().into_iter().flatten() {
-        for channel in peer["differingChannels"].as_array().into_iter().flatten() {
-            let [peer, name, here, there] = [
-                &peer["name"],
-                &channel["name"],
-                &channel["here"],
-                &channel["there"],
-            ]
-            .map(|it| it.as_str().unwrap_or("missing"));
-            sentences.push(match here == there {
-                true => format!("channel {name} differs: it has other settings on {peer}"),
-                false => format!("channel {name} differs: it is {here} here and {there} on {peer}"),
-            });
-        }
-    }
-    sentences
 }
 
 fn channel_digest(name: &str, channel: &Channel) -> u64 {

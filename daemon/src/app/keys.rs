@@ -21,7 +21,7 @@ use crate::{
     reloadable::Reloadable,
 };
 pub use scopes::{Scope, Scopes};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -96,7 +96,7 @@ pub enum ApiKeyError {
 }
 
 /// A stored key, without its secret.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiKeyView {
     /// Id by which the key is revoked.
     pub id: String,

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use super::{
@@ -16,10 +17,16 @@ use super::{
     password,
 };
 use crate::{
+    app::accounts::SessionView,
     app::admin_rpc::{
-        AccountKind, AdminCall, BACKUP_PATH, DETAILED_HEALTH_PATH, NOT_REPLICATED_FIELD_NAME,
+        AccountKind, AdminCall, BACKUP_PATH, DETAILED_HEALTH_PATH,
+        response::{
+            AccountList, ApiKeyList, CreatedApiKey, EmptyBody, Replicated, Revocation, SessionPage,
+        },
     },
     config::{self, Config, ConfigError},
+    http::bodies::health::DetailedHealthBody,
+    json::{to_json, to_json_text},
 };
 
 mod client;
@@ -82,7 +89,9 @@ pub(super) fn run_account_command(
                     name,
                     password,
                 },
-                |response| added + &outdated_peers_note(response, kind.name()),
+                |response: &Replicated<EmptyBody>| {
+                    added + &outdated_peers_note(response, kind.name())
+                },
             )
         }
         args::AccountCommand::Passwd {
@@ -101,12 +110,11 @@ pub(super) fn run_account_command(
                 format_account_change(&changed, response, kind)
             })
         }
-        args::AccountCommand::List(target) => {
-            run_admin_call_and_format_result(&target, AdminCall::ListAccounts(kind), |response| {
-                let rows = json_list_to_table_rows(response, kind.name(), ["name", "created"]);
-                format_table(["NAME", "CREATED"], &rows)
-            })
-        }
+        args::AccountCommand::List(target) => run_admin_call_and_format_result(
+            &target,
+            AdminCall::ListAccounts(kind),
+            format_accounts,
+        ),
         args::AccountCommand::Remove { name, target } => {
             let removed = format!("removed {name}");
             let call = AdminCall::RemoveAccount { kind, name };
@@ -125,11 +133,12 @@ pub(super) fn run_session_command(command: SessionCommand) -> Result<String, Cli
             run_admin_call_and_format_result(
                 &target,
                 AdminCall::CreateSession { user, ttl_secs },
-                |response| {
-                    let fields = ["sessionID", "userId", "expires"];
-                    format_key_value_lines(
-                        &fields.map(|name| (name, json_string_field(response, name))),
-                    )
+                |session: &SessionView| {
+                    format_key_value_lines(&[
+                        ("sessionID", &session.session_id),
+                        ("userId", &session.user_id),
+                        ("expires", &session.expires),
+                    ])
                 },
             )
         }
@@ -139,13 +148,7 @@ pub(super) fn run_session_command(command: SessionCommand) -> Result<String, Cli
                 user,
                 after_session_id: None,
             },
-            |response| {
-                let columns = ["sessionID", "userId", "expires"];
-                format_table(
-                    ["SESSION ID", "USER", "EXPIRES"],
-                    &json_list_to_table_rows(response, "sessions", columns),
-                )
-            },
+            format_sessions,
         ),
         SessionCommand::Revoke { id, target } => {
             run_admin_call_and_format_result(&target, AdminCall::RevokeSession { id }, |response| {
@@ -170,44 +173,34 @@ pub(super) fn run_key_command(command: ApiKeyCommand) -> Result<String, CliError
             run_admin_call_and_format_result(
                 &target,
                 AdminCall::CreateApiKey { name, scopes },
-                |response| {
-                    let key = format_key_value_lines(
-                        &["id", "key"].map(|name| (name, json_string_field(response, name))),
-                    );
+                |response: &Replicated<CreatedApiKey>| {
+                    let CreatedApiKey { metadata, token } = &response.body;
+                    let key = format_key_value_lines(&[("id", &metadata.id), ("key", token)]);
                     let note = outdated_peers_note(response, "keys");
                     format!("{key}Save the key now: it cannot be shown again.\n{note}")
                 },
             )
         }
         ApiKeyCommand::List(target) => {
-            run_admin_call_and_format_result(&target, AdminCall::ListApiKeys, |response| {
-                let columns = ["id", "name", "scopes", "created"];
-                format_table(
-                    ["ID", "NAME", "SCOPES", "CREATED"],
-                    &json_list_to_table_rows(response, "keys", columns),
-                )
-            })
+            run_admin_call_and_format_result(&target, AdminCall::ListApiKeys, format_api_keys)
         }
-        ApiKeyCommand::Revoke { id, target } => {
-            run_admin_call_and_format_result(&target, AdminCall::RevokeApiKey { id }, |_| {
-                "revoked the key\n".to_owned()
-            })
-        }
+        ApiKeyCommand::Revoke { id, target } => run_admin_call_and_format_result(
+            &target,
+            AdminCall::RevokeApiKey { id },
+            |_: &EmptyBody| "revoked the key\n".to_owned(),
+        ),
     }
 }
 
 /// Sends a request to the running daemon and formats the response as JSON or with `format_text`.
-pub(super) fn query_node_and_format_response(
+pub(super) fn query_node_and_format_response<T: DeserializeOwned>(
     target: &TargetNodeArgs,
     method: &'static str,
     path: &str,
-    format_text: impl FnOnce(&Value) -> String,
+    format_text: impl FnOnce(&T) -> String,
 ) -> Result<String, CliError> {
-    Ok(format_output(
-        target,
-        &send_request_to_running_node(target, method, path)?,
-        format_text,
-    ))
+    let response = send_request_to_running_node(target, method, path)?;
+    format_response(target, &response, format_text)
 }
 
 pub(super) fn send_request_to_running_node(
@@ -237,12 +230,17 @@ pub(super) fn send_request(
 }
 
 /// Fetches the detailed health report from an admin socket. Returns `None` if no node is running.
-pub(super) async fn fetch_detailed_health(socket: &Path) -> Result<Option<Value>, ClientError> {
+pub(super) async fn fetch_detailed_health(
+    socket: &Path,
+) -> Result<Option<DetailedHealthBody>, ClientError> {
     fetch_report(socket, DETAILED_HEALTH_PATH).await
 }
 
 /// Fetches the status report at `path`. Returns `None` if no daemon is running.
-pub(super) async fn fetch_report(socket: &Path, path: &str) -> Result<Option<Value>, ClientError> {
+pub(super) async fn fetch_report<T: DeserializeOwned>(
+    socket: &Path,
+    path: &str,
+) -> Result<Option<T>, ClientError> {
     /// Timeout for the request. Short, because the daemon builds its report from memory.
     const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
     let result = async {
@@ -250,7 +248,7 @@ pub(super) async fn fetch_report(socket: &Path, path: &str) -> Result<Option<Val
         client.request_without_body("GET", path).await
     };
     match tokio::time::timeout(REPORT_TIMEOUT, result).await {
-        Ok(Ok(response)) => Ok(Some(response)),
+        Ok(Ok(response)) => client::parse_response(&response).map(Some),
         Ok(Err(ClientError::DaemonNotRunning(_))) => Ok(None),
         Ok(Err(error)) => Err(error),
         Err(_) => Err(ClientError::NoResponse {
@@ -278,16 +276,12 @@ pub(super) fn write_backup(node: &TargetNode, out: &mut File) -> Result<(), Admi
 }
 
 /// Performs `call` on the target node and formats the response as JSON or with `format_text`.
-fn run_admin_call_and_format_result(
+fn run_admin_call_and_format_result<T: DeserializeOwned>(
     target: &TargetNodeArgs,
     call: AdminCall,
-    format_text: impl FnOnce(&Value) -> String,
+    format_text: impl FnOnce(&T) -> String,
 ) -> Result<String, CliError> {
-    Ok(format_output(
-        target,
-        &run_admin_call_on_node(target, call)?,
-        format_text,
-    ))
+    format_response(target, &run_admin_call_on_node(target, call)?, format_text)
 }
 
 fn run_admin_call_on_node(target: &TargetNodeArgs, call: AdminCall) -> Result<Value, AdminError> {
@@ -338,15 +332,32 @@ impl TargetNode {
     }
 }
 
-pub(super) fn format_output(
+/// Reads a response as the type that the daemon wrote.
+pub(super) fn parse_response<T: DeserializeOwned>(response: &Value) -> Result<T, AdminError> {
+    Ok(client::parse_response(response)?)
+}
+
+/// Formats a response with `format_text`, or as JSON, including the fields that `T` does not have.
+fn format_response<T: DeserializeOwned>(
     target: &TargetNodeArgs,
     response: &Value,
-    format_text: impl FnOnce(&Value) -> String,
+    format_text: impl FnOnce(&T) -> String,
+) -> Result<String, CliError> {
+    Ok(match target.json {
+        true => format!("{response}\n"),
+        false => format_text(&parse_response(response)?),
+    })
+}
+
+/// Formats a report as JSON or with `format_text`.
+pub(super) fn format_output<T: Serialize>(
+    target: &TargetNodeArgs,
+    report: &T,
+    format_text: impl FnOnce(&T) -> String,
 ) -> String {
-    if target.json {
-        format!("{response}\n")
-    } else {
-        format_text(response)
+    match target.json {
+        true => to_json_text(report) + "\n",
+        false => format_text(report),
     }
 }
 
@@ -399,51 +410,61 @@ async fn execute_paginated_call(
     connection: &mut AdminConnection,
     call: AdminCall,
 ) -> Result<Value, AdminError> {
-    let mut response = connection.execute_admin_call(&call).await?;
-    while let (AdminCall::ListSessions { user, .. }, Some(next)) =
-        (&call, response["next"].as_str())
-    {
+    let response = connection.execute_admin_call(&call).await?;
+    let AdminCall::ListSessions { user, .. } = call else {
+        return Ok(response);
+    };
+    let mut all: SessionPage<Value> = parse_response(&response)?;
+    while let Some(next) = all.next {
         let call = AdminCall::ListSessions {
             user: user.clone(),
-            after_session_id: Some(next.to_owned()),
+            after_session_id: Some(next),
         };
-        let mut page = connection.execute_admin_call(&call).await?;
-        if let (Some(all), Some(more)) = (
-            response["sessions"].as_array_mut(),
-            page["sessions"].as_array_mut(),
-        ) {
-            all.append(more);
-        }
-        response["next"] = page["next"].take();
+        let page: SessionPage<Value> =
+            parse_response(&connection.execute_admin_call(&call).await?)?;
+        all.sessions.extend(page.sessions);
+        all.next = page.next;
     }
-    if let Some(response) = response.as_object_mut() {
-        response.remove("next");
-    }
-    Ok(response)
+    Ok(to_json(all))
 }
 
-fn json_string_field<'v>(response: &'v Value, name: &str) -> &'v str {
-    response[name].as_str().unwrap_or_default()
+fn format_accounts(list: &AccountList) -> String {
+    let accounts = list.users.iter().chain(&list.admins).flatten();
+    let rows = accounts.map(|it| [it.name.clone(), it.created.clone()]);
+    format_table(["NAME", "CREATED"], &Vec::from_iter(rows))
+}
+
+fn format_sessions(page: &SessionPage<SessionView>) -> String {
+    let sessions = page.sessions.iter().cloned();
+    let rows = sessions.map(|it| [it.session_id, it.user_id, it.expires]);
+    format_table(["SESSION ID", "USER", "EXPIRES"], &Vec::from_iter(rows))
+}
+
+fn format_api_keys(list: &ApiKeyList) -> String {
+    let keys = list.keys.iter().cloned();
+    let rows = keys.map(|it| [it.id, it.name, it.scopes.to_string(), it.created]);
+    format_table(["ID", "NAME", "SCOPES", "CREATED"], &Vec::from_iter(rows))
 }
 
 /// Formats an account change with the number of sessions that it revoked.
-fn format_account_change(action: &str, response: &Value, kind: AccountKind) -> String {
+fn format_account_change(
+    action: &str,
+    response: &Replicated<Revocation>,
+    kind: AccountKind,
+) -> String {
     let (unreachable, note) = (
-        unreachable_nodes_note(response),
+        unreachable_nodes_note(&response.body),
         outdated_peers_note(response, kind.name()),
     );
-    match response["sessionsEnded"].as_u64() {
-        Some(1) => format!("{action}; 1 session ended{unreachable}\n{note}"),
-        count => format!(
-            "{action}; {} sessions ended{unreachable}\n{note}",
-            count.unwrap_or_default()
-        ),
+    match response.body.sessions_ended {
+        1 => format!("{action}; 1 session ended{unreachable}\n{note}"),
+        count => format!("{action}; {count} sessions ended{unreachable}\n{note}"),
     }
 }
 
 /// Returns a note if peers on an older release did not receive the change.
-fn outdated_peers_note(response: &Value, noun: &str) -> String {
-    match response[NOT_REPLICATED_FIELD_NAME] == true {
+fn outdated_peers_note<T>(response: &Replicated<T>, noun: &str) -> String {
+    match response.is_partially_replicated {
         true => {
             format!(
                 "Not applied on all nodes: nodes that run an older release keep their own \
@@ -455,39 +476,11 @@ fn outdated_peers_note(response: &Value, noun: &str) -> String {
 }
 
 /// Returns a note listing the nodes that have not applied a revocation yet, if any.
-fn unreachable_nodes_note(response: &Value) -> String {
-    match format_table_cell(&response["unreachable"]) {
+fn unreachable_nodes_note(response: &Revocation) -> String {
+    match response.unreachable_nodes.join(",") {
         nodes if nodes.is_empty() => nodes,
         nodes => format!(
             "; no response from {nodes}, where the revocation takes effect once they are reachable"
         ),
-    }
-}
-
-fn json_list_to_table_rows<const N: usize>(
-    response: &Value,
-    list: &str,
-    columns: [&str; N],
-) -> Vec<[String; N]> {
-    let items = response[list]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    items
-        .iter()
-        .map(|item| columns.map(|column| format_table_cell(&item[column])))
-        .collect()
-}
-
-fn format_table_cell(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Array(items) => items
-            .iter()
-            .map(format_table_cell)
-            .collect::<Vec<_>>()
-            .join(","),
-        Value::Null => String::new(),
-        other => other.to_string(),
     }
 }

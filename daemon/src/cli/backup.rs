@@ -1,12 +1,13 @@
 //! `tidings backup` and `tidings restore`.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, Read, Write},
     path::{Path, PathBuf},
 };
 
-use serde_json::{Value, json};
+use serde::Serialize;
 use tidings_storage::{
     BackupError, BackupInfo, BackupSummary, RestoreError, RestoreOptions, RestoreReport,
     restore as refill, verify_backup,
@@ -66,6 +67,34 @@ pub(super) enum BackupCommandError {
     WrongDataDirOwner(OfflineStoreError),
 }
 
+/// The description of a backup file.
+#[derive(Serialize)]
+struct BackupOutput<'a> {
+    file: &'a Path,
+    node: &'a str,
+    version: &'a str,
+    taken: String,
+    #[serde(rename = "running")]
+    was_node_running: bool,
+    bytes: u64,
+    #[serde(rename = "rows")]
+    row_counts_by_table: &'a BTreeMap<String, u64>,
+    #[serde(rename = "files")]
+    file_sizes_by_name: &'a BTreeMap<String, u64>,
+}
+
+/// The result of a restore.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RestoreOutput<'a> {
+    #[serde(flatten)]
+    backup: BackupOutput<'a>,
+    #[serde(rename = "sessionsKept")]
+    has_sessions: bool,
+    /// The id of the node that the backup was taken from.
+    former_id: Option<String>,
+}
+
 impl BackupCommandError {
     pub(super) fn is_unavailable(&self) -> bool {
         matches!(self, Self::FetchBackup(error) if error.is_unavailable())
@@ -77,7 +106,7 @@ pub(super) fn create_backup(file: &Path, target: &TargetNodeArgs) -> Result<Stri
     let (header, contents) = write_backup_file(&admin::TargetNode::resolve(target)?, file)?;
     Ok(admin::format_output(
         target,
-        &backup_summary_json(file, &header, &contents),
+        &describe_backup(file, &header, &contents),
         |report| {
             format!(
                 "wrote {}\n{}",
@@ -149,7 +178,7 @@ pub(super) fn restore_backup(command: &RestoreArgs) -> Result<String, CliError> 
                 file: file.clone(),
                 error,
             })?;
-        let report = backup_summary_json(file, &header, &contents);
+        let report = describe_backup(file, &header, &contents);
         return Ok(admin::format_output(target, &report, |report| {
             format!(
                 "{} is intact\n{}",
@@ -167,17 +196,19 @@ pub(super) fn restore_backup(command: &RestoreArgs) -> Result<String, CliError> 
         None => !in_cluster,
     };
     let restored = restore_into_data_dir(config, file, sessions)?;
-    let mut report = backup_summary_json(file, &restored.backup_info, &restored.contents_summary);
-    report["sessionsKept"] = json!(sessions);
     let old = restored.skipped_metadata.get(backup::NODE_ID_KEY);
     let old = old.and_then(|id| id.as_slice().try_into().ok());
-    report["formerId"] = json!(old.map(|id| format!("{:016x}", u64::from_be_bytes(id))));
+    let report = RestoreOutput {
+        backup: describe_backup(file, &restored.backup_info, &restored.contents_summary),
+        has_sessions: sessions,
+        former_id: old.map(|id| format!("{:016x}", u64::from_be_bytes(id))),
+    };
     Ok(admin::format_output(target, &report, |report| {
         let dir = config.node.data_dir.display();
         format!(
             "restored {} into {dir}\n{}\n{}",
             file.display(),
-            format_backup_summary(report),
+            format_backup_summary(&report.backup),
             post_restore_notes(report, in_cluster)
         )
     }))
@@ -225,36 +256,37 @@ fn prepare_data_dir(dir: &Path) -> Result<(), BackupCommandError> {
     admin::check_data_dir(dir).map_err(BackupCommandError::WrongDataDirOwner)
 }
 
-fn backup_summary_json(file: &Path, header: &BackupInfo, contents: &BackupSummary) -> Value {
-    json!({
-        "file": file,
-        "node": header.node_name,
-        "version": header.program_version,
-        "taken": format_rfc3339(header.started_at_ms),
-        "running": header.was_node_running,
-        "bytes": contents.total_bytes,
-        "rows": contents.row_counts_by_table,
-        "files": contents.file_sizes_by_name,
-    })
+fn describe_backup<'a>(
+    file: &'a Path,
+    header: &'a BackupInfo,
+    contents: &'a BackupSummary,
+) -> BackupOutput<'a> {
+    BackupOutput {
+        file,
+        node: &header.node_name,
+        version: &header.program_version,
+        taken: format_rfc3339(header.started_at_ms),
+        was_node_running: header.was_node_running,
+        bytes: contents.total_bytes,
+        row_counts_by_table: &contents.row_counts_by_table,
+        file_sizes_by_name: &contents.file_sizes_by_name,
+    }
 }
 
-fn format_backup_summary(report: &Value) -> String {
-    let text = |name: &str| report[name].as_str().unwrap_or_default().to_owned();
-    let rows = |tree: &str| {
-        report["rows"][tree]
-            .as_u64()
-            .unwrap_or_default()
-            .to_string()
+fn format_backup_summary(report: &BackupOutput<'_>) -> String {
+    let rows = |table: &str| {
+        let count = report.row_counts_by_table.get(table);
+        count.unwrap_or(&0).to_string()
     };
-    let state = match report["running"] == true {
+    let state = match report.was_node_running {
         true => "running",
         false => "stopped",
     };
     format_key_value_lines(&[
-        ("node", &format!("{} ({state})", text("node"))),
-        ("taken", &text("taken")),
-        ("version", &text("version")),
-        ("bytes", &report["bytes"].to_string()),
+        ("node", &format!("{} ({state})", report.node)),
+        ("taken", &report.taken),
+        ("version", report.version),
+        ("bytes", &report.bytes.to_string()),
         ("users", &rows("users")),
         ("keys", &rows("keys")),
         ("sessions", &rows("sessions")),
@@ -262,7 +294,7 @@ fn format_backup_summary(report: &Value) -> String {
 }
 
 /// Returns notes on the consequences of a restore that the operator may need to act on.
-fn post_restore_notes(report: &Value, in_cluster: bool) -> String {
+fn post_restore_notes(report: &RestoreOutput<'_>, in_cluster: bool) -> String {
     let mut restore_notes =
         "The history of recoverable rooms was reset: each client will see `recovered: false` \
          once.\n"
@@ -273,14 +305,14 @@ fn post_restore_notes(report: &Value, in_cluster: bool) -> String {
     }
     restore_notes += "Keys and users that were removed after the backup have been restored: check `tidings key \
          list` and `tidings user list`.\n";
-    restore_notes += match report["sessionsKept"] == true {
+    restore_notes += match report.has_sessions {
         true => {
             "Sessions that were revoked after the backup are valid again: revoke them, or restore \
              with --sessions drop.\n"
         }
         false => "Sessions were not restored.\n",
     };
-    if let (true, Some(id)) = (in_cluster, report["formerId"].as_str()) {
+    if let (true, Some(id)) = (in_cluster, &report.former_id) {
         restore_notes += &format!(
             "The cluster will treat this as a new node and remove its former id {id} \
              automatically.\n"

@@ -5,13 +5,16 @@ use std::{
     path::PathBuf,
 };
 
-use serde_json::Value;
 use tidings_cluster::ClusterKey;
 
 use super::{CliError, admin, args::ClusterCommand, output::format_table};
 use crate::{
-    app::{admin_rpc, channel_summary::describe_differing_channels},
+    app::admin_rpc,
     files,
+    http::bodies::{
+        cluster::{CLEANLY_STOPPED_PEER_STATE, ClusterBody, PeerBody},
+        slots::{RemovedMemberBody, SlotsBody},
+    },
 };
 
 /// Error from `tidings cluster key`.
@@ -60,35 +63,31 @@ pub(super) fn run(command: ClusterCommand) -> Result<String, CliError> {
         ClusterCommand::Forget { id, target } => {
             let slots =
                 admin::send_request_to_running_node(&target, "GET", admin_rpc::CLUSTER_SLOTS_PATH)?;
-            if let Some(warning) = live_node_warning(&slots, &id) {
+            if let Some(warning) = live_node_warning(&admin::parse_response(&slots)?, &id) {
                 eprintln!("{warning}");
             }
             let path = admin_rpc::FORGET_NODE_PATH_PREFIX.to_owned() + &id;
-            admin::query_node_and_format_response(&target, "POST", &path, |response| {
-                let id = response["forgotten"].as_str().unwrap_or_default();
-                match response["wasCounted"].as_bool() {
-                    Some(false) => {
-                        format!(
-                            "{id} was not a quorum member; check the id with `tidings cluster \
-                             slots`\n"
-                        )
-                    }
-                    _ => format!("{id} was removed from the quorum\n"),
-                }
-            })
+            admin::query_node_and_format_response(&target, "POST", &path, format_removal)
         }
     }
 }
 
+fn format_removal(removed: &RemovedMemberBody) -> String {
+    let id = &removed.node_id;
+    match removed.was_in_roster {
+        Some(false) => {
+            format!("{id} was not a quorum member; check the id with `tidings cluster slots`\n")
+        }
+        _ => format!("{id} was removed from the quorum\n"),
+    }
+}
+
 /// Returns a warning if the node to forget is a live peer, given the status of the slots.
-fn live_node_warning(slots: &Value, id: &str) -> Option<String> {
+fn live_node_warning(slots: &SlotsBody, id: &str) -> Option<String> {
     let id = id.to_ascii_lowercase();
-    let node = slots["counted"]
-        .as_array()?
-        .iter()
-        .find(|node| node["id"] == id)?;
-    let name = node["name"].as_str().unwrap_or(&id);
-    (node["alive"] == true && slots["node"] != id).then(|| {
+    let node = slots.roster.iter().find(|node| node.id == id)?;
+    let name = node.name.as_deref().unwrap_or(&id);
+    (node.is_alive && slots.node_id != id).then(|| {
         format!(
             "warning: {name} is alive. It gives up its replicas and rejoins under a new id; forget \
              no other node until it has. To remove a running node, stop it instead"
@@ -104,37 +103,34 @@ fn existing_key_file_hint(error: &io::Error) -> &'static str {
 }
 
 /// Formats slot ownership as a table with one row per quorum member.
-fn format_slot_ownership(response: &Value) -> String {
-    let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
-    let owned_by = |id: &Value| {
-        let slots = response["slots"].as_array().into_iter().flatten();
-        slots.filter(|slot| slot["owner"] == *id).count()
+fn format_slot_ownership(response: &SlotsBody) -> String {
+    let owned_by = |id: Option<&str>| {
+        let slots = response.slots.iter();
+        slots.filter(|slot| slot.owner.as_deref() == id).count()
     };
-    let nodes = response["counted"].as_array().into_iter().flatten();
+    let nodes = response.roster.iter();
     let rows: Vec<_> = nodes
         .map(|node| {
-            let state = match (node["ready"] == true, node["alive"] == true) {
+            let state = match (node.is_ready, node.is_alive) {
                 (true, _) => "ready",
                 (false, true) => "alive",
                 (false, false) => "away",
             };
-            let slots = owned_by(&node["id"]).to_string();
+            let slots = owned_by(Some(&node.id)).to_string();
             [
-                text(&node["id"]),
-                text(&node["name"]),
+                node.id.clone(),
+                node.name.as_deref().unwrap_or("-").to_owned(),
                 state.to_owned(),
                 slots,
             ]
         })
         .collect();
     let mut output = format_table(["ID", "NODE", "STATE", "SLOTS"], &rows);
-    let unowned = owned_by(&Value::Null);
+    let unowned = owned_by(None);
     if unowned > 0 {
         output += &format!("{unowned} slots have no owner\n");
     }
-    let under_replicated = response["figures"]["underCopiedSlots"]
-        .as_f64()
-        .unwrap_or_default();
+    let under_replicated = response.under_replicated_slots().unwrap_or_default();
     if under_replicated > 0.0 {
         output += &format!("{under_replicated} slots of this node are under-replicated\n");
     }
@@ -142,67 +138,26 @@ fn format_slot_ownership(response: &Value) -> String {
 }
 
 /// Formats the cluster status as a table with one row per node.
-fn format_status(response: &Value) -> String {
-    let own = &response["node"];
-    if response["clustered"] != true {
-        let name = own["name"].as_str().unwrap_or_default();
-        return format!("{name} is a standalone node: cluster.key is not set\n");
-    }
-    let text = |value: &Value| match value {
-        Value::String(text) => text.clone(),
-        Value::Null => "-".to_owned(),
-        other => other.to_string(),
+fn format_status(response: &ClusterBody) -> String {
+    let own = &response.node;
+    let (true, Some(membership)) = (response.is_clustered, &own.membership) else {
+        return format!(
+            "{} is a standalone node: cluster.key is not set\n",
+            own.name
+        );
     };
-    let yes_or_no = |value: &Value| if *value == true { "yes" } else { "no" }.to_owned();
     let mut rows = vec![[
-        format!("{} (this node)", text(&own["name"])),
-        text(&own["address"]),
-        text(&own["version"]),
-        text(&own["state"]),
-        text(&own["connections"]),
+        format!("{} (this node)", own.name),
+        membership.address.clone(),
+        own.version.clone(),
+        membership.state.clone(),
+        own.connections.to_string(),
         "-".to_owned(),
-        text(&own["rooms"]),
-        yes_or_no(&own["acknowledgedByAll"]),
+        membership.rooms.to_string(),
+        yes_or_no(membership.is_acknowledged_by_all),
         "-".to_owned(),
     ]];
-    for peer in response["peers"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default()
-    {
-        let state = match (peer["alive"] == true, peer["state"] == "left") {
-            (true, _) | (_, true) => text(&peer["state"]),
-            (false, false) => "dead".to_owned(),
-        };
-        let link = match (peer["linked"] == true, peer["heard"] == true) {
-            (true, true) => peer["roundTripMs"]
-                .as_f64()
-                .map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms")),
-            (true, false) => "outbound only".to_owned(),
-            (false, true) => "inbound only".to_owned(),
-            (false, false) => "none".to_owned(),
-        };
-        let link = match peer["relayedVia"].as_str() {
-            Some(via) => format!("{link} via {via}"),
-            None => link,
-        };
-        // The last known values of a dead node are outdated.
-        let if_alive = |cell: String| match peer["alive"] == true {
-            true => cell,
-            false => "-".to_owned(),
-        };
-        rows.push([
-            text(&peer["name"]),
-            text(&peer["address"]),
-            text(&peer["version"]),
-            state,
-            if_alive(text(&peer["connections"])),
-            link,
-            if_alive(text(&peer["rooms"])),
-            if_alive(yes_or_no(&peer["inStep"])),
-            text(&peer["waitingBytes"]),
-        ]);
-    }
+    rows.extend(response.peers.iter().flatten().map(peer_row));
     let mut output = format_table(
         [
             "NODE", "ADDRESS", "VERSION", "STATE", "CLIENTS", "LINK", "ROOMS", "IN STEP", "WAITING",
@@ -213,4 +168,82 @@ fn format_status(response: &Value) -> String {
         output += &format!("{difference}\n");
     }
     output
+}
+
+fn peer_row(peer: &PeerBody) -> [String; 9] {
+    let state = match peer.is_alive || peer.state == CLEANLY_STOPPED_PEER_STATE {
+        true => peer.state.clone(),
+        false => "dead".to_owned(),
+    };
+    let link = match (peer.has_outbound_link, peer.has_inbound_link) {
+        (true, true) => peer
+            .round_trip_ms
+            .map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms")),
+        (true, false) => "outbound only".to_owned(),
+        (false, true) => "inbound only".to_owned(),
+        (false, false) => "none".to_owned(),
+    };
+    let link = match &peer.relayed_via {
+        Some(via) => format!("{link} via {via}"),
+        None => link,
+    };
+    // The last known values of a dead node are outdated.
+    let if_alive = |cell: String| match peer.is_alive {
+        true => cell,
+        false => "-".to_owned(),
+    };
+    [
+        peer.name.clone(),
+        peer.address.clone(),
+        peer.version.clone(),
+        state,
+        if_alive(peer.connections.to_string()),
+        link,
+        if_alive(peer.rooms.to_string()),
+        if_alive(yes_or_no(peer.are_rooms_synced)),
+        peer.queued_bytes.to_string(),
+    ]
+}
+
+fn yes_or_no(value: bool) -> String {
+    if value { "yes" } else { "no" }.to_owned()
+}
+
+/// Returns a sentence for each channel that differs on a peer.
+pub(super) fn describe_differing_channels(status: &ClusterBody) -> Vec<String> {
+    let mut sentences = Vec::new();
+    for peer in status.peers.iter().flatten() {
+        for channel in peer.differing_channels.iter().flatten() {
+            let (peer, name) = (&peer.name, &channel.name);
+            let [here, there] =
+                [&channel.here, &channel.there].map(|it| it.as_deref().unwrap_or("missing"));
+            sentences.push(match here == there {
+                true => format!("channel {name} differs: it has other settings on {peer}"),
+                false => format!("channel {name} differs: it is {here} here and {there} on {peer}"),
+            });
+        }
+    }
+    sentences
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn reads_responses_with_missing_and_unknown_fields() {
+        let status = json!({
+            "clustered": true,
+            "node": { "name": "a", "state": "ready", "unknown": 1 },
+            "peers": [{ "name": "b", "alive": true, "linked": true, "unknown": 1 }],
+        });
+        let output = format_status(&admin::parse_response(&status).unwrap());
+        for cell in ["a (this node)", "ready", "outbound only"] {
+            assert!(output.contains(cell), "{output}");
+        }
+        let removed = admin::parse_response(&json!({ "forgotten": "b" })).unwrap();
+        assert_eq!(format_removal(&removed), "b was removed from the quorum\n");
+    }
 }

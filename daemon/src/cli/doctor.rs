@@ -18,14 +18,18 @@
 
 use std::{io, path::Path, time::Duration};
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{
     CliError,
     admin::{self, ClientError},
     args::TargetNodeArgs,
 };
-use crate::{clock::now_ms, config::Config};
+use crate::{
+    clock::now_ms,
+    config::Config,
+    http::{bodies::health::DetailedHealthBody, health::Status},
+};
 
 mod certificate;
 mod cluster;
@@ -51,6 +55,14 @@ struct CheckContext {
     now_unix_secs: i64,
 }
 
+/// The result of all checks.
+#[derive(Serialize)]
+struct DoctorOutput<'a> {
+    problems: usize,
+    warnings: usize,
+    findings: &'a [Finding],
+}
+
 /// Result of probing the admin socket in the data directory.
 enum NodeProbeResult {
     /// No node is running.
@@ -60,7 +72,7 @@ enum NodeProbeResult {
     /// A node is running but returned no health report.
     Unresponsive,
     /// A node is running and returned this health report.
-    Responding(Value),
+    Responding(Box<DetailedHealthBody>),
 }
 
 impl NodeProbeResult {
@@ -68,7 +80,7 @@ impl NodeProbeResult {
         matches!(self, Self::Unresponsive | Self::Responding(_))
     }
 
-    fn health_report(&self) -> Option<&Value> {
+    fn health_report(&self) -> Option<&DetailedHealthBody> {
         match self {
             Self::Responding(report) => Some(report),
             Self::NotRunning | Self::Unknown | Self::Unresponsive => None,
@@ -108,19 +120,14 @@ pub(super) fn run(target: &TargetNodeArgs) -> Result<(String, bool), CliError> {
     });
     // Do not let a hung disk delay the exit.
     runtime.shutdown_background();
-    let is_healthy = findings.iter().all(|it| it.severity != Severity::Problem);
-    let text = match target.json {
-        true => {
-            let count = |mark| findings.iter().filter(|it| it.severity == mark).count();
-            let (problems, warnings) = (count(Severity::Problem), count(Severity::Warning));
-            let report = json!({
-                "problems": problems, "warnings": warnings, "findings": findings,
-            });
-            format!("{report}\n")
-        }
-        false => finding::format_report(&findings),
+    let count = |mark| findings.iter().filter(|it| it.severity == mark).count();
+    let report = DoctorOutput {
+        problems: count(Severity::Problem),
+        warnings: count(Severity::Warning),
+        findings: &findings,
     };
-    Ok((text, is_healthy))
+    let text = admin::format_output(target, &report, |it| finding::format_report(it.findings));
+    Ok((text, report.problems == 0))
 }
 
 /// Returns the finding for an invalid configuration.
@@ -178,10 +185,12 @@ async fn probe_node(socket: &Path) -> (NodeProbeResult, Finding) {
     const NODE_CHECK_LABEL: &str = "node";
     match admin::fetch_detailed_health(socket).await {
         Ok(Some(report)) => {
-            let status = super::health::format_health_summary(&report);
-            let finding = match report["status"].as_str().unwrap_or_default() {
-                "ok" => Finding::ok(NODE_CHECK_LABEL, "running and healthy"),
-                "degraded" => Finding::warning(
+            let status = super::health::format_health_summary(&report.status, &report.reasons);
+            let finding = match report.status.as_str() {
+                it if it == Status::Ok.name() => {
+                    Finding::ok(NODE_CHECK_LABEL, "running and healthy")
+                }
+                it if it == Status::Degraded.name() => Finding::warning(
                     NODE_CHECK_LABEL,
                     format!("running, but a component is failing ({status})"),
                 )
@@ -192,7 +201,7 @@ async fn probe_node(socket: &Path) -> (NodeProbeResult, Finding) {
                 )
                 .with_advice("see the log and docs/operations.md, Health"),
             };
-            (NodeProbeResult::Responding(report), finding)
+            (NodeProbeResult::Responding(Box::new(report)), finding)
         }
         Ok(None) => {
             let dir = socket.parent().unwrap_or(socket);
@@ -220,7 +229,9 @@ fn classify_client_error(error: &ClientError) -> (NodeProbeResult, &'static str)
             "the node is hung or suspended; check its log and its threads (top -H), then run \
              systemctl restart tidings; systemd's watchdog does that after 30 s",
         ),
-        ClientError::Rejected { .. } => (NodeProbeResult::Unresponsive, "see the node's log"),
+        ClientError::Rejected { .. } | ClientError::InvalidResponse(_) => {
+            (NodeProbeResult::Unresponsive, "see the node's log")
+        }
         ClientError::Unreachable { error, .. }
             if error.kind() == io::ErrorKind::PermissionDenied =>
         {

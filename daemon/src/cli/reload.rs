@@ -1,29 +1,19 @@
 //! `tidings reload`: makes the running daemon reload its configuration.
 
-use serde_json::Value;
-
 use super::{CliError, admin, args::TargetNodeArgs};
-use crate::app::admin_rpc;
+use crate::{app::admin_rpc, http::private::reload::ReloadReport};
 
 /// Requests a reload and returns the formatted result.
 pub(super) fn run(target: &TargetNodeArgs) -> Result<String, CliError> {
     admin::query_node_and_format_response(target, "POST", admin_rpc::RELOAD_PATH, format_result)
 }
 
-fn format_result(response: &Value) -> String {
-    let list = |name: &str| {
-        let items = response[name]
-            .as_array()
-            .map(Vec::as_slice)
-            .unwrap_or_default();
-        let items: Vec<_> = items.iter().filter_map(Value::as_str).collect();
-        items.join(", ")
-    };
-    let applied = match list("applied") {
+fn format_result(report: &ReloadReport) -> String {
+    let applied = match report.applied_settings.join(", ") {
         none if none.is_empty() => "no reloadable settings have changed\n".to_owned(),
         keys => format!("applied: {keys}\n"),
     };
-    match list("restart") {
+    match report.settings_needing_restart.join(", ") {
         none if none.is_empty() => applied,
         keys => format!("{applied}requires a restart: {keys}\n"),
     }
@@ -39,12 +29,12 @@ mod tests {
     fn output_lists_applied_settings_and_those_needing_restart() {
         let response = json!({"applied": ["http.origins", "channels.a"], "restart": ["node.name"]});
         assert_eq!(
-            format_result(&response),
+            format_result(&admin::parse_response(&response).unwrap()),
             "applied: http.origins, channels.a\nrequires a restart: node.name\n"
         );
         let nothing = json!({"applied": [], "restart": []});
         assert_eq!(
-            format_result(&nothing),
+            format_result(&admin::parse_response(&nothing).unwrap()),
             "no reloadable settings have changed\n"
         );
     }

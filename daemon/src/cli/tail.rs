@@ -6,70 +6,70 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use serde_json::{Value, json};
-use tidings_common::log_line::escape;
+use serde_json::Value;
+use tidings_common::{
+    log_line::escape,
+    tail::{Kind, Line},
+};
 
 use super::{CliError, admin, args::TailArgs};
-use crate::app::admin_rpc::TAIL_PATH;
+use crate::{
+    app::admin_rpc::TAIL_PATH,
+    http::bodies::{TailBody, TailRequest},
+    json::to_json,
+};
 
 /// Polls the node and prints its lines. Returns only if the node or the output is gone.
 pub(super) fn run(args: &TailArgs) -> Result<ExitCode, CliError> {
     let node = admin::TargetNode::resolve(&args.target)?;
-    let mut request = json!({ "user": args.user, "room": args.room, "payloads": args.payloads });
-    let mut unreachable_nodes: Vec<Value> = Vec::new();
+    let mut request = TailRequest {
+        user: args.user.as_deref(),
+        room: args.room.as_deref(),
+        payloads: args.payloads,
+        watch: None,
+    };
+    let mut unreachable_nodes: Vec<String> = Vec::new();
     loop {
-        let response = admin::send_request(&node, "POST", TAIL_PATH, Some(request.clone()))?;
-        request["watch"] = response["watch"].clone();
+        let response = admin::send_request(&node, "POST", TAIL_PATH, Some(to_json(&request)))?;
+        let response: TailBody<Value> = admin::parse_response(&response)?;
+        request.watch = Some(response.watch);
         let already_reported = std::mem::take(&mut unreachable_nodes);
-        for line in response["lines"].as_array().into_iter().flatten() {
-            if line["kind"] == "unreachable" {
-                unreachable_nodes.push(line["node"].clone());
-                if already_reported.contains(&line["node"]) {
+        for json in &response.lines {
+            let line: Line = admin::parse_response(json)?;
+            if line.kind == Kind::Unreachable {
+                unreachable_nodes.push(line.node.clone());
+                if already_reported.contains(&line.node) {
                     continue;
                 }
             }
             let text = match args.target.json {
-                true => line.to_string(),
-                false => format_line(line),
+                true => json.to_string(),
+                false => format_line(&line),
             };
             writeln!(io::stdout(), "{}", escape(&text)).map_err(CliError::WriteOutput)?;
         }
     }
 }
 
-fn format_line(line: &Value) -> String {
-    let text = |name: &str| line[name].as_str();
-    let at = UNIX_EPOCH + Duration::from_millis(line["atMs"].as_u64().unwrap_or_default());
-    let (node, kind) = (
-        text("node").unwrap_or_default(),
-        text("kind").unwrap_or_default(),
-    );
-    let mut parts = vec![format!(
-        "{} {node} {kind:10}",
-        humantime::format_rfc3339_millis(at)
-    )];
-    parts.extend(
-        text("namespace")
-            .filter(|it| *it != "/")
-            .map(|it| format_field("namespace", it)),
-    );
-    for name in ["user", "socket", "event"] {
-        parts.extend(text(name).map(|it| format_field(name, it)));
+fn format_line(line: &Line) -> String {
+    let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(line.at_ms));
+    let kind = to_json(line.kind);
+    let kind = kind.as_str().unwrap_or_default();
+    let mut parts = vec![format!("{at} {} {kind:10}", line.node)];
+    let namespace = line.namespace.as_deref().filter(|it| *it != "/");
+    parts.extend(namespace.map(|it| format_field("namespace", it)));
+    for (name, value) in [
+        ("user", &line.user),
+        ("socket", &line.socket),
+        ("event", &line.event),
+    ] {
+        parts.extend(value.as_ref().map(|it| format_field(name, it)));
     }
-    let rooms = line["rooms"].as_array().into_iter().flatten();
-    parts.extend(
-        rooms
-            .filter_map(Value::as_str)
-            .map(|it| format_field("room", it)),
-    );
-    let more = if line["partial"] == true { "+" } else { "" };
-    parts.extend(
-        line["recipients"]
-            .as_u64()
-            .map(|it| format!("recipients={it}{more}")),
-    );
-    parts.extend(text("detail").map(|it| format!("({it})")));
-    parts.extend(text("payload").map(str::to_owned));
+    parts.extend(line.rooms.iter().map(|it| format_field("room", it)));
+    let more = if line.partial { "+" } else { "" };
+    parts.extend(line.recipients.map(|it| format!("recipients={it}{more}")));
+    parts.extend(line.detail.as_ref().map(|it| format!("({it})")));
+    parts.extend(line.payload.clone());
     parts.join(" ")
 }
 

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     app::{
         accounts::format_rfc3339,
-        admin_rpc::AdminCall,
+        admin_rpc::{AdminCall, response::LastLogout},
         jwt::{JwtVerifier, TokenError, strip_bearer_scheme, unverified_claims},
     },
     clock::now_ms,
@@ -110,7 +110,8 @@ fn last_logout_ms(target: &TargetNodeArgs, user: &str) -> Option<Option<u64>> {
     }
     .to_http_request();
     let response = admin::send_request_to_running_node(target, method, &path).ok()?;
-    Some(response["logoutMs"].as_u64())
+    let LastLogout { logout_ms } = admin::parse_response(&response).ok()?;
+    Some(logout_ms)
 }
 
 /// Says what the settings expect, or what the token's times mean.

@@ -4,19 +4,19 @@
 use std::time::Duration;
 
 use hyper::StatusCode;
-use serde_json::{Value, json};
 
 use super::{
+    bodies::ErrorBody,
     health,
     private::{
-        JsonResponse, PrivateApi, cluster, slots, status::detailed_health_json as detailed, tail,
+        JsonResponse, PrivateApi, cluster, slots, status::detailed_health_body as detailed, tail,
     },
 };
 use crate::{
     app::admin_rpc::{
         AdminCall, BAD_SETTINGS_ERROR_CODE, CLUSTER_SLOTS_PATH, CLUSTER_STATUS_PATH,
         CallDecodeError, DETAILED_HEALTH_PATH, FORGET_NODE_PATH_PREFIX, HEALTH_PATH, RELOAD_PATH,
-        RENEW_CERTIFICATE_PATH, TAIL_PATH, perform_admin_call,
+        RENEW_CERTIFICATE_PATH, TAIL_PATH, perform_admin_call, response::EmptyBody,
     },
     clock::now_ms,
 };
@@ -36,12 +36,14 @@ pub(super) async fn handle_request(
     body: &[u8],
 ) -> JsonResponse {
     let result = match (method, path) {
-        ("GET", CLUSTER_STATUS_PATH) => Ok(cluster::status_json(&api.node).await),
-        ("GET", CLUSTER_SLOTS_PATH) => Ok(slots::status_json(&api.node).await),
-        ("GET", HEALTH_PATH) => Ok(json!(health::build_report(&api.node))),
-        ("GET", DETAILED_HEALTH_PATH) => Ok(detailed(api).await.0),
+        ("GET", CLUSTER_STATUS_PATH) => {
+            Ok(JsonResponse::ok(&cluster::status_body(&api.node).await))
+        }
+        ("GET", CLUSTER_SLOTS_PATH) => Ok(JsonResponse::ok(&slots::status_body(&api.node).await)),
+        ("GET", HEALTH_PATH) => Ok(JsonResponse::ok(&health::build_report(&api.node).to_body())),
+        ("GET", DETAILED_HEALTH_PATH) => Ok(JsonResponse::ok(&detailed(api).await.0)),
         ("POST", RELOAD_PATH) => match api.reload_settings().await {
-            Ok(reloaded) => Ok(json!(reloaded)),
+            Ok(reloaded) => Ok(JsonResponse::ok(&reloaded)),
             Err(message) => Err((422, BAD_SETTINGS_ERROR_CODE, message)),
         },
         ("POST", TAIL_PATH) => {
@@ -56,24 +58,19 @@ pub(super) async fn handle_request(
         }
         _ => handle_account_request(api, method, path, body).await,
     };
-    let (status, body) = match result {
-        Ok(body) => (200, body),
-        Err((status, code, message)) => {
-            let error = json!({ "code": code, "message": message });
-            (status, json!({ "error": error }))
-        }
-    };
-    let status = StatusCode::from_u16(status).expect("all status codes above are valid");
-    JsonResponse::new(status, body.to_string())
+    result.unwrap_or_else(|(status, code, message)| {
+        let status = StatusCode::from_u16(status).expect("all status codes above are valid");
+        JsonResponse::with_status(status, &ErrorBody::new(code, &message))
+    })
 }
 
-fn request_certificate_renewal(api: &PrivateApi) -> Result<Value, AdminError> {
+fn request_certificate_renewal(api: &PrivateApi) -> Result<JsonResponse, AdminError> {
     let Some(acme) = &api.node.acme_client else {
         let message = "this node does not get its certificate from a CA: [acme] is not configured";
         return Err((409, "conflict", message.to_owned()));
     };
     acme.renew_now();
-    Ok(json!({}))
+    Ok(JsonResponse::ok(&EmptyBody {}))
 }
 
 async fn handle_account_request(
@@ -81,7 +78,7 @@ async fn handle_account_request(
     method: &str,
     path: &str,
     body: &[u8],
-) -> Result<Value, AdminError> {
+) -> Result<JsonResponse, AdminError> {
     let call = AdminCall::from_http_request(method, path, body).map_err(|error| match error {
         CallDecodeError::UnknownRoute(_) => (404, "not_found", error.to_string()),
         CallDecodeError::InvalidBody(_) => (400, "invalid_params", error.to_string()),
@@ -100,5 +97,7 @@ async fn handle_account_request(
         return Err((503, "unavailable", message.to_owned()));
     }
     let result = perform_admin_call(&api.accounts, call, now_ms()).await;
-    result.map_err(|error| (error.http_status(), error.code(), error.to_string()))
+    result
+        .map(|body| JsonResponse::ok(&body))
+        .map_err(|error| (error.http_status(), error.code(), error.to_string()))
 }

@@ -8,12 +8,11 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Response, StatusCode};
-use serde::Serialize;
 use tidings_mongo::MongoHealth;
 use tidings_storage::Health;
 
-use super::public::json_response;
-use crate::{node::Node, shard::context::NodePhase};
+use super::{bodies::health::HealthBody, public::json_response};
+use crate::{json::to_json_text, node::Node, shard::context::NodePhase};
 pub(crate) use monitor::run as monitor;
 
 /// Minimum duration of a fault before it is reported, since every failover causes some faults
@@ -21,8 +20,7 @@ pub(crate) use monitor::run as monitor;
 const FAULT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Overall health of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     /// The node is healthy.
     Ok,
@@ -47,14 +45,35 @@ pub(crate) enum HealthCheckKind {
     Liveness,
 }
 
-/// A status with its reasons: the body of all health routes.
-#[derive(Debug, Serialize)]
+/// A status with its reasons.
+#[derive(Debug)]
 pub(crate) struct HealthReport {
-    #[serde(rename = "status")]
     pub(crate) current_status: Status,
     /// Reasons why the node is degraded or still starting.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) reasons: Vec<&'static str>,
+}
+
+impl Status {
+    /// Returns the name used in responses.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Degraded => "degraded",
+            Self::Stuck => "stuck",
+            Self::Starting => "starting",
+            Self::Draining => "draining",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+impl HealthReport {
+    pub(super) fn to_body(&self) -> HealthBody {
+        HealthBody {
+            status: self.current_status.name().to_owned(),
+            reasons: self.reasons.iter().map(|&it| it.to_owned()).collect(),
+        }
+    }
 }
 
 /// The name of a reason for degraded health, and a function that checks whether it applies to a
@@ -156,5 +175,5 @@ pub(crate) fn respond_to_probe(node: &Node, probe: HealthCheckKind) -> Response<
             StatusCode::SERVICE_UNAVAILABLE
         }
     };
-    json_response(code, serde_json::json!(report).to_string())
+    json_response(code, to_json_text(&report.to_body()))
 }

@@ -12,6 +12,7 @@ use hyper::{
 use tokio::sync::oneshot;
 
 use super::{
+    bodies::ErrorBody,
     client_ip, engine,
     health::HealthCheckKind,
     origin::{OriginAccess, OriginVerdict, RejectedOrigin},
@@ -22,6 +23,7 @@ use super::{
 };
 use crate::{
     handler::BoxFuture,
+    json::to_json_text,
     linked_servers::SERVER_ID_HEADER,
     node::{Node, NodePhase},
     rejection_log::{self, Cause},
@@ -341,8 +343,7 @@ pub(crate) fn error_response(
     code: &str,
     message: &str,
 ) -> Response<Full<Bytes>> {
-    let body = serde_json::json!({ "error": { "code": code, "message": message } });
-    json_response(status, body.to_string())
+    json_response(status, to_json_text(&ErrorBody::new(code, message)))
 }
 
 /// Builds a 405 response with an `Allow` header.

@@ -9,7 +9,7 @@ use crate::{
     random,
     relay::{EndedSessions, SessionLookupError},
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::time::Duration;
 use tidings_storage::{Revocation, Session, StoreError};
@@ -23,7 +23,7 @@ const MAX_CLAIMS_BYTES: usize = 16 << 10;
 const SESSION_SCAN_BATCH_SIZE: usize = 256;
 
 /// A session as returned by the HTTP API and the CLI.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SessionView {
     /// Id that the client connects with. As sensitive as a password.
     #[serde(rename = "sessionID")]
@@ -34,7 +34,7 @@ pub struct SessionView {
     /// Expiry in RFC 3339 format.
     pub expires: String,
     /// The session's claims, if it has any.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
     pub claims: Option<Box<RawValue>>,
 }
 

@@ -3,8 +3,10 @@
 use std::borrow::Cow;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::{Map, Value, json};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Map, Value};
+
+use crate::json::to_json;
 
 /// An account management request, performed by the daemon or directly on the store by the CLI.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,7 +109,10 @@ impl AdminCall {
                 name,
                 password,
             } => {
-                let body = json!({"name": name, "password": password});
+                let body = to_json(AddAccountBody {
+                    name: name.clone(),
+                    password: password.clone(),
+                });
                 ("POST", format!("/admin/{}", kind.name()), Some(body))
             }
             Self::SetPassword {
@@ -116,7 +121,8 @@ impl AdminCall {
                 password,
             } => {
                 let path = format!("/admin/{}/{}/password", kind.name(), percent_escape(name));
-                ("PUT", path, Some(json!({"password": password})))
+                let password = password.clone();
+                ("PUT", path, Some(to_json(SetPasswordBody { password })))
             }
             Self::RemoveAccount { kind, name } => {
                 let path = format!("/admin/{}/{}", kind.name(), percent_escape(name));
@@ -130,9 +136,11 @@ impl AdminCall {
                 ("GET", format!("/admin/sessions{query}"), None)
             }
             Self::CreateSession { user, ttl_secs } => {
-                let mut body = Map::from_iter([("userId".to_owned(), json!(user))]);
-                body.extend(ttl_secs.map(|ttl| ("ttl".to_owned(), json!(ttl))));
-                ("POST", "/admin/sessions".into(), Some(Value::Object(body)))
+                let body = to_json(CreateSessionBody {
+                    user: user.clone(),
+                    ttl: *ttl_secs,
+                });
+                ("POST", "/admin/sessions".into(), Some(body))
             }
             Self::RevokeSession { id } => (
                 "DELETE",
@@ -146,7 +154,10 @@ impl AdminCall {
             ),
             Self::ListApiKeys => ("GET", "/admin/keys".into(), None),
             Self::CreateApiKey { name, scopes } => {
-                let body = json!({"name": name, "scopes": scopes});
+                let body = to_json(CreateKeyBody {
+                    name: name.clone(),
+                    scopes: scopes.clone(),
+                });
                 ("POST", "/admin/keys".into(), Some(body))
             }
             Self::RevokeApiKey { id } => (
@@ -245,28 +256,29 @@ impl AdminCall {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct AddAccountBody {
     name: String,
     password: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct SetPasswordBody {
     password: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct CreateSessionBody {
     #[serde(
         rename = "userId",
         deserialize_with = "tidings_common::id::deserialize"
     )]
     user: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
     ttl: Option<u64>,
 }
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct CreateKeyBody {
     name: String,
     scopes: Vec<String>,

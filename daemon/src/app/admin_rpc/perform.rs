@@ -2,17 +2,21 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use tidings_storage::Session;
 
-use super::call::{AccountKind, AdminCall};
+use super::{
+    call::{AccountKind, AdminCall},
+    response::{
+        AccountList, ApiKeyList, CreatedApiKey, EmptyBody, LastLogout, Replicated, Revocation,
+        SessionPage,
+    },
+};
 use crate::app::{
     accounts::{AccountError, Accounts, RevokedSessions, SessionView},
     keys::{Scope, Scopes, invalid_scopes_error},
 };
-
-/// Response field that is set when peers on an older release did not receive the change.
-pub(crate) const NOT_REPLICATED_FIELD_NAME: &str = "thisNodeOnly";
+use crate::json::to_json;
 
 /// Maximum number of sessions per response.
 const SESSION_PAGE_SIZE: usize = 500;
@@ -25,11 +29,11 @@ pub(crate) async fn perform_admin_call(
 ) -> Result<Value, AccountError> {
     let is_partially_replicated =
         accounts.has_peers_on_older_release() && call.modifies_accounts_or_keys();
-    let mut response = dispatch_admin_call(accounts, call, now_ms).await?;
-    if is_partially_replicated {
-        response[NOT_REPLICATED_FIELD_NAME] = Value::Bool(true);
-    }
-    Ok(response)
+    let body = dispatch_admin_call(accounts, call, now_ms).await?;
+    Ok(to_json(Replicated {
+        body,
+        is_partially_replicated,
+    }))
 }
 
 async fn dispatch_admin_call(
@@ -40,18 +44,19 @@ async fn dispatch_admin_call(
     use AccountKind::{Admins, Users};
     let (keys, admins) = (accounts.api_keys(), accounts.admins());
     let response = match call {
-        AdminCall::ListAccounts(of) => {
-            let all = match of {
-                Users => accounts.list_users().await?,
-                Admins => admins.list().await?,
-            };
-            json!({of.name(): all})
-        }
+        AdminCall::ListAccounts(Users) => to_json(AccountList {
+            users: Some(accounts.list_users().await?),
+            admins: None,
+        }),
+        AdminCall::ListAccounts(Admins) => to_json(AccountList {
+            users: None,
+            admins: Some(admins.list().await?),
+        }),
         AdminCall::AddAccount {
             kind,
             name,
             password,
-        } => json!(match kind {
+        } => to_json(match kind {
             Users => accounts.add_user(&name, &password, now_ms).await?,
             Admins => admins.add(&name, &password, now_ms).await?,
         }),
@@ -61,17 +66,18 @@ async fn dispatch_admin_call(
             password,
         } => match kind {
             Users => revocation_response(&accounts.set_password(&name, &password, now_ms).await?),
-            Admins => json!({"sessionsEnded": admins.set_password(&name, &password).await?}),
+            Admins => admin_revocation_response(admins.set_password(&name, &password).await?),
         },
         AdminCall::RemoveAccount { kind, name } => match kind {
             Users => revocation_response(&accounts.remove_user(&name, now_ms).await?),
-            Admins => json!({"sessionsEnded": admins.remove(&name).await?}),
+            Admins => admin_revocation_response(admins.remove(&name).await?),
         },
         AdminCall::ListSessions {
             user: Some(user), ..
-        } => {
-            json!({"sessions": to_session_views(&accounts.list_user_sessions(&user, now_ms).await?)})
-        }
+        } => to_json(SessionPage {
+            sessions: to_session_views(&accounts.list_user_sessions(&user, now_ms).await?),
+            next: None,
+        }),
         AdminCall::ListSessions {
             user: None,
             after_session_id,
@@ -83,44 +89,52 @@ async fn dispatch_admin_call(
         AdminCall::CreateSession { user, ttl_secs } => {
             let ttl = ttl_secs.map(Duration::from_secs);
             let session = accounts.create_session(&user, ttl, None, now_ms).await?;
-            json!(SessionView::from(&session))
+            to_json(SessionView::from(&session))
         }
         AdminCall::RevokeSession { id } => {
             revocation_response(&accounts.revoke_session(&id, now_ms).await?)
         }
-        AdminCall::GetLastLogout { user } => json!({"logoutMs": accounts.last_logout_ms(&user)}),
-        AdminCall::ListApiKeys => json!({"keys": keys.list().await?}),
+        AdminCall::GetLastLogout { user } => to_json(LastLogout {
+            logout_ms: accounts.last_logout_ms(&user),
+        }),
+        AdminCall::ListApiKeys => to_json(ApiKeyList {
+            keys: keys.list().await?,
+        }),
         AdminCall::CreateApiKey { name, scopes } => {
             let key = keys.create(&name, parse_scopes(&scopes)?, now_ms).await?;
-            let mut response = json!(key.metadata);
-            response["key"] = Value::String(key.token);
-            response
+            to_json(CreatedApiKey {
+                metadata: key.metadata,
+                token: key.token,
+            })
         }
         AdminCall::RevokeApiKey { id } => {
             keys.revoke(&id).await?;
-            json!({})
+            to_json(EmptyBody {})
         }
     };
     Ok(response)
 }
 
 fn revocation_response(revoked: &RevokedSessions) -> Value {
-    let mut response = json!({"sessionsEnded": revoked.sessions.len()});
-    if !revoked.unreachable_nodes.is_empty() {
-        response["unreachable"] = json!(revoked.unreachable_nodes);
-    }
-    response
+    to_json(Revocation {
+        sessions_ended: revoked.sessions.len(),
+        unreachable_nodes: revoked.unreachable_nodes.clone(),
+    })
+}
+
+fn admin_revocation_response(sessions_ended: usize) -> Value {
+    to_json(Revocation {
+        sessions_ended,
+        unreachable_nodes: Vec::new(),
+    })
 }
 
 fn session_page_response(sessions: &[Session]) -> Value {
-    let mut response = json!({"sessions": to_session_views(sessions)});
-    if let Some(last) = sessions
-        .last()
-        .filter(|_| sessions.len() == SESSION_PAGE_SIZE)
-    {
-        response["next"] = Value::String(last.id.clone());
-    }
-    response
+    let is_full = sessions.len() == SESSION_PAGE_SIZE;
+    to_json(SessionPage {
+        sessions: to_session_views(sessions),
+        next: sessions.last().filter(|_| is_full).map(|it| it.id.clone()),
+    })
 }
 
 fn to_session_views(sessions: &[Session]) -> Vec<SessionView> {

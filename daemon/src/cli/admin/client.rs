@@ -9,12 +9,17 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Request, Response};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
 use super::AdminError;
 use crate::http_client::{Connection, HttpError, read_body, with_timeout};
-use crate::{app::admin_rpc::AdminCall, cli::backup::write_chunk};
+use crate::{
+    app::admin_rpc::AdminCall,
+    cli::backup::write_chunk,
+    http::bodies::{ErrorBody, ErrorDetail},
+};
 
 /// Response size limit, far above a page of sessions or the user list of a large node.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
@@ -32,7 +37,8 @@ pub(super) struct AdminSocketClient {
     socket_path: PathBuf,
 }
 
-/// Error from a request to the daemon. Nothing has changed, except possibly after `NoResponse`.
+/// Error from a request to the daemon. Nothing has changed, except possibly after `NoResponse` and
+/// `InvalidResponse`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClientError {
     /// No daemon is listening, so the store may be opened directly.
@@ -51,6 +57,9 @@ pub(crate) enum ClientError {
         /// The underlying error.
         reason: String,
     },
+    /// The call was performed, but its response has an unexpected shape.
+    #[error("cannot read the daemon's response: {0}")]
+    InvalidResponse(serde_json::Error),
     /// The daemon returned an error.
     #[error("{message}")]
     Rejected {
@@ -162,13 +171,21 @@ fn parse_json_body(response: &Response<Bytes>) -> Value {
     serde_json::from_slice(response.body()).unwrap_or(Value::Null)
 }
 
+/// Reads a response as the type that the daemon wrote.
+pub(super) fn parse_response<T: DeserializeOwned>(response: &Value) -> Result<T, ClientError> {
+    T::deserialize(response).map_err(ClientError::InvalidResponse)
+}
+
 fn rejection_error(response: &Response<Bytes>) -> ClientError {
-    let (status, json) = (response.status(), parse_json_body(response));
-    let field = |name: &str| json["error"][name].as_str().map(str::to_owned);
-    ClientError::Rejected {
-        code: field("code").unwrap_or_else(|| status.as_str().to_owned()),
-        message: field("message").unwrap_or_else(|| format!("the daemon responded with {status}")),
-    }
+    let status = response.status();
+    let body = parse_response(&parse_json_body(response)).unwrap_or_else(|_| {
+        ErrorBody::new(
+            status.as_str(),
+            &format!("the daemon responded with {status}"),
+        )
+    });
+    let ErrorDetail { code, message } = body.error;
+    ClientError::Rejected { code, message }
 }
 
 fn no_response_error(socket: &Path, error: HttpError) -> ClientError {

@@ -13,11 +13,12 @@ use tidings_cluster::{
 
 use super::{CheckContext, Finding};
 use crate::{
-    app::{admin_rpc::CLUSTER_STATUS_PATH, channel_summary::describe_differing_channels},
-    cli::admin,
+    app::admin_rpc::CLUSTER_STATUS_PATH,
+    cli::{admin, cluster::describe_differing_channels},
     clock::now_ms,
     config::ClusterKeySource,
     gateway::ListenAddresses,
+    http::bodies::{cluster::ClusterBody, health::DetailedHealthBody},
 };
 
 const CHECK_LABEL: &str = "cluster";
@@ -83,7 +84,7 @@ async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
         return Vec::new();
     }
     let socket = context.config.node.admin_socket_path();
-    let status = match admin::fetch_report(&socket, CLUSTER_STATUS_PATH).await {
+    let status: ClusterBody = match admin::fetch_report(&socket, CLUSTER_STATUS_PATH).await {
         Ok(status) => status.unwrap_or_default(),
         Err(error) => {
             let message = format!("cannot list the peers: {error}");
@@ -97,12 +98,9 @@ async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
                 .with_advice("give all nodes the same [channels], and reload or restart them")
         });
     // A peer that is listed as dead or left may have restarted with a clock that keeps it out.
-    let peers = status["peers"].as_array().into_iter().flatten();
+    let peers = status.peers.iter().flatten();
     let clocks = peers.map(async |peer| {
-        let (name, address) = (
-            peer["name"].as_str()?,
-            peer["address"].as_str()?.parse().ok()?,
-        );
+        let (name, address) = (&peer.name, peer.address.parse().ok()?);
         let started_at = now_unix_secs();
         let reached = probe_cluster_node(key, &context.config.cluster.name, address).await;
         let probed_at = started_at..=now_unix_secs();
@@ -122,16 +120,12 @@ fn now_unix_secs() -> i64 {
 }
 
 /// Converts the running node's health report into findings.
-fn assess_health_report(report: &serde_json::Value) -> Vec<Finding> {
-    let strings = |key: &str| {
-        let items = report[key].as_array().into_iter().flatten();
-        items.filter_map(serde_json::Value::as_str)
-    };
-    let not_joined = strings("joinProblems").map(|cause| {
+fn assess_health_report(report: &DetailedHealthBody) -> Vec<Finding> {
+    let not_joined = report.join_problems.iter().map(|cause| {
         Finding::problem(CHECK_LABEL, format!("the node has not joined: {cause}"))
             .with_advice("the node keeps retrying and becomes ready once it reaches another node")
     });
-    let faults = strings("reasons").filter_map(|reason| match reason {
+    let faults = report.reasons.iter().filter_map(|reason| match reason.as_str() {
         "no_quorum" => Some(
             Finding::problem(
                 CHECK_LABEL,

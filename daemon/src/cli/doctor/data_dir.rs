@@ -11,6 +11,7 @@ use rustix::fs::{Access, access, statfs, statvfs};
 use tidings_storage::{StoreInspection, inspect_store};
 
 use super::{CheckContext, Finding, NodeProbeResult, skipped_check_finding};
+use crate::http::bodies::health::StorageStatus;
 
 const DATA_DIR_CHECK_LABEL: &str = "data folder";
 const DISK_CHECK_LABEL: &str = "disk";
@@ -161,17 +162,19 @@ fn check_store(
         return skipped_check_finding(STORE_CHECK_LABEL);
     }
     if let Some(report) = context.node_probe.health_report() {
-        let storage = &report["storage"];
-        let message = storage["message"].as_str().unwrap_or_default();
-        return match storage["status"].as_str() {
-            Some("ok") => Finding::ok(STORE_CHECK_LABEL, "the node reports it as healthy"),
-            Some("degraded") => Finding::warning(STORE_CHECK_LABEL, message)
+        let storage = &report.storage;
+        let message = storage.message.as_deref().unwrap_or_default();
+        return match storage.status {
+            StorageStatus::Ok => Finding::ok(STORE_CHECK_LABEL, "the node reports it as healthy"),
+            StorageStatus::Degraded => Finding::warning(STORE_CHECK_LABEL, message)
                 .with_advice("see docs/trouble.md, A full disk and A damaged store"),
-            Some("stuck") => {
+            StorageStatus::Stuck => {
                 Finding::problem(STORE_CHECK_LABEL, message).with_advice(RESTART_ADVICE)
             }
-            _ => Finding::problem(STORE_CHECK_LABEL, format!("failed: {message}"))
-                .with_advice(RESTART_ADVICE),
+            StorageStatus::Failed => {
+                Finding::problem(STORE_CHECK_LABEL, format!("failed: {message}"))
+                    .with_advice(RESTART_ADVICE)
+            }
         };
     }
     match inspection {

@@ -10,8 +10,7 @@ pub(super) fn check_history_memory(context: &CheckContext) -> Vec<Finding> {
     let Some(report) = context.node_probe.health_report() else {
         return Vec::new();
     };
-    let field = |key: &str| report["recovery"][key].as_u64();
-    let (Some(bytes), Some(limit)) = (field("bytes"), field("limit")) else {
+    let (Some(bytes), Some(limit)) = (report.recovery.bytes, report.recovery.limit) else {
         // The node still runs an earlier version that does not report this.
         return Vec::new();
     };

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
 use tokio::time::timeout;
 
 use super::{CheckContext, Finding};
-use crate::{config::Secret, dial};
+use crate::{config::Secret, dial, http::bodies::health::HookBody};
 
 const CHECK_LABEL: &str = "hooks";
 
@@ -18,7 +17,7 @@ pub(super) async fn check_hooks(context: &CheckContext) -> Vec<Finding> {
     let reported = context
         .node_probe
         .health_report()
-        .and_then(|reported| reported["hooks"].as_array());
+        .and_then(|reported| reported.hooks.as_ref());
     let mut findings: Vec<Finding> = reported.into_iter().flatten().map(assess_hook).collect();
     for hook in &context.config.hooks {
         if let Err(reason) = try_connect(hook.url.expose(), hook.proxy.as_ref()).await {
@@ -56,9 +55,9 @@ async fn connect_to_host(url: &str) -> Result<(), String> {
 }
 
 /// Warns about a failing hook, like the `TidingsHookDown` alert.
-fn assess_hook(hook: &Value) -> Finding {
-    let url = hook["url"].as_str().unwrap_or_default();
-    match hook["trouble"].as_str() {
+fn assess_hook(hook: &HookBody) -> Finding {
+    let url = &hook.url;
+    match &hook.last_error {
         None => Finding::ok(CHECK_LABEL, format!("{url}: no errors reported")),
         Some(reason) => Finding::warning(CHECK_LABEL, format!("{url}: {reason}"))
             .with_advice("see docs/hooks.md"),
@@ -67,17 +66,20 @@ fn assess_hook(hook: &Value) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
 
     use super::super::Severity;
     use super::*;
 
     #[test]
     fn failing_hook_is_a_warning() {
-        let assess = |last_error: Value| {
-            assess_hook(&json!({ "url": "http://a/b", "trouble": last_error })).severity
+        let assess = |last_error: Option<String>| {
+            let hook = HookBody {
+                last_error,
+                ..HookBody::default()
+            };
+            assess_hook(&hook).severity
         };
-        assert_eq!(assess(Value::Null), Severity::Ok);
-        assert_eq!(assess(json!("no answer in time")), Severity::Warning);
+        assert_eq!(assess(None), Severity::Ok);
+        assert_eq!(assess(Some("no answer in time".into())), Severity::Warning);
     }
 }

@@ -10,13 +10,11 @@ pub(super) fn check_linked_servers(context: &CheckContext) -> Vec<Finding> {
     let servers = context
         .node_probe
         .health_report()
-        .map(|report| &report["backends"]);
-    let servers = servers.filter(|servers| servers.is_object());
+        .and_then(|report| report.linked_servers.as_ref());
     let Some(servers) = servers else {
         return Vec::new();
     };
-    let linked = servers["linked"].as_array().map_or(0, Vec::len);
-    let waiting = servers["clientsWaiting"].as_u64().unwrap_or_default();
+    let (linked, waiting) = (servers.linked.len(), servers.clients_waiting);
     vec![assess_linked_servers(linked, waiting)]
 }
 

@@ -16,7 +16,7 @@ const MIN_CLIENT_CAPACITY: u64 = 1000;
 /// Checks the running node's open file limit, or else that of this process.
 pub(super) fn check_open_file_limit(context: &CheckContext) -> Vec<Finding> {
     let report = context.node_probe.health_report();
-    let node_limit = report.and_then(|report| report["openFiles"]["limit"].as_u64());
+    let node_limit = report.and_then(|report| report.open_files.limit);
     let required = context.config.limits.connections as u64;
     vec![assess_file_limit(node_limit, open_file_limit(), required)]
 }

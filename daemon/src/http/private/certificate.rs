@@ -1,40 +1,44 @@
 //! Status and Prometheus metrics of the TLS certificate.
 
-use serde_json::{Value, json};
-
 use crate::{
-    acme::AcmeManager, app::accounts::format_rfc3339, node::Node, prometheus::MetricsPage,
+    acme::AcmeManager,
+    app::accounts::format_rfc3339,
+    http::bodies::health::{AcmeBody, CertificateBody},
+    node::Node,
+    prometheus::MetricsPage,
     tls::ValidityPeriod,
 };
 
-/// Returns the status of the certificate and its renewal, or `null` if TLS is disabled.
-pub(super) fn status_json(node: &Node) -> Value {
-    let Some(tls) = &node.certificate.server_cert else {
-        return Value::Null;
-    };
+/// Returns the status of the certificate and its renewal, or `None` if TLS is disabled.
+pub(super) fn status_body(node: &Node) -> Option<CertificateBody> {
+    let tls = node.certificate.server_cert.as_ref()?;
     let validity = tls.load().validity;
     let (installed, failed) = node.certificate.metrics.renewal_and_failure_counts();
-    json!({
-        "starts": validity.and_then(|it| format_time(it.not_before)),
-        "expires": validity.and_then(|it| format_time(it.not_after)),
-        "shown": installed,
-        "failed": failed,
-        "acme": node.acme_client.as_ref().map(acme_status_json),
+    Some(CertificateBody {
+        starts: validity.and_then(|it| format_time(it.not_before)),
+        expires: validity.and_then(|it| format_time(it.not_after)),
+        installed,
+        failed,
+        acme: node.acme_client.as_ref().map(acme_status_body),
     })
 }
 
-fn acme_status_json(acme: &AcmeManager) -> Value {
+fn acme_status_body(acme: &AcmeManager) -> AcmeBody {
     let (view, settings) = (acme.status(), acme.settings());
-    json!({
-        "status": if view.last_error.is_none() { "ok" } else { "failing" },
-        "domains": settings.domains,
-        "directory": settings.directory.to_string(),
-        "failures": view.consecutive_failures,
-        "message": view.last_error,
-        "waitsFor": view.pending_order.map(|awaited| awaited.to_string()),
-        "explanation": view.renewal_explanation_url,
-        "next": format_time(view.next_attempt_at),
-    })
+    AcmeBody {
+        status: if view.last_error.is_none() {
+            "ok"
+        } else {
+            "failing"
+        },
+        domains: settings.domains.clone(),
+        directory: settings.directory.to_string(),
+        failures: view.consecutive_failures,
+        message: view.last_error,
+        pending_order: view.pending_order.map(|awaited| awaited.to_string()),
+        explanation_url: view.renewal_explanation_url,
+        next_attempt_at: format_time(view.next_attempt_at),
+    }
 }
 
 /// Formats Unix seconds as RFC 3339. Returns `None` for 0.

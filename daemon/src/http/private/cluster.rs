@@ -1,6 +1,5 @@
 //! Status and Prometheus metrics of the cluster, as seen by this node.
 
-use serde_json::{Value, json};
 use tidings_cluster::{PeerStatus, Status, TrafficTotals};
 
 use super::{
@@ -9,6 +8,10 @@ use super::{
     metrics::{self, MetricDef, metric_defs},
     response::JsonResponse,
 };
+use crate::http::bodies::cluster::{
+    CLEANLY_STOPPED_PEER_STATE, ClusterBody, MembershipBody, OwnNodeBody, PeerBody,
+    ProxiedTrafficBody, TrafficTotalsBody,
+};
 use crate::{
     app::channel_summary::differing_channels, node::Node, prometheus::MetricsPage,
     relay::ReplicationMetrics,
@@ -16,56 +19,54 @@ use crate::{
 
 /// Responds with the status of every node and its links.
 pub(super) async fn get_cluster_status(api: &PrivateApi) -> ApiResult {
-    Ok(JsonResponse::ok(&status_json(&api.node).await))
+    Ok(JsonResponse::ok(&status_body(&api.node).await))
 }
 
-/// Returns the cluster status as JSON. A standalone node reports `"clustered": false`.
-pub(crate) async fn status_json(node: &Node) -> Value {
-    let own = json!({
-        "name": node.node_name(),
-        "version": env!("CARGO_PKG_VERSION"),
-        "connections": node.connection_count(),
-    });
+/// Returns the cluster status. A standalone node reports `"clustered": false`.
+pub(crate) async fn status_body(node: &Node) -> ClusterBody {
+    let mut own = OwnNodeBody {
+        name: node.node_name().to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        connections: node.connection_count(),
+        membership: None,
+    };
     let Some(cluster) = node.relay().cluster() else {
-        return json!({ "clustered": false, "node": own });
+        return ClusterBody {
+            node: own,
+            ..ClusterBody::default()
+        };
     };
     let status = cluster.status().await;
-    let peers: Vec<Value> = status
+    let peers = status
         .peers
         .iter()
-        .map(|peer| peer_status_json(peer, &status))
+        .map(|peer| peer_body(peer, &status))
         .collect();
     let proxied = node.relay().client_proxy.stats();
-    let mut own = own;
-    let more = json!({
-        "generation": status.generation,
-        "address": status.address,
-        "state": status.lifecycle.name(),
-        "rooms": status.room_count,
-        "interest": status.last_room_change_seq,
-        "acknowledgedByAll": status.acked_join_seq >= status.last_room_change_seq,
-        "answeredUnacknowledged": node.peers.announcement_ack_timeout_count(),
-    });
-    if let (Some(own), Value::Object(more)) = (own.as_object_mut(), more) {
-        own.extend(more);
+    let membership = MembershipBody {
+        generation: status.generation,
+        address: status.address.to_string(),
+        state: status.lifecycle.name().to_owned(),
+        rooms: status.room_count,
+        last_room_change_seq: status.last_room_change_seq,
+        is_acknowledged_by_all: status.acked_join_seq >= status.last_room_change_seq,
+        ack_timeout_count: node.peers.announcement_ack_timeout_count(),
+    };
+    own.membership = Some(membership);
+    ClusterBody {
+        is_clustered: true,
+        name: Some(status.cluster_name),
+        node: own,
+        peers: Some(peers),
+        totals: Some(traffic_totals_body(&status.traffic_totals)),
+        proxied: Some(ProxiedTrafficBody {
+            requests_out: proxied.requests_sent,
+            requests_in: proxied.requests_received,
+            websockets_out: proxied.outbound_tunnels,
+            websockets_in: proxied.inbound_tunnels,
+        }),
     }
-    json!({
-        "clustered": true,
-        "name": status.cluster_name,
-        "node": own,
-        "peers": peers,
-        "totals": traffic_totals_json(&status.traffic_totals),
-        "carried": {
-            "requestsOut": proxied.requests_sent,
-            "requestsIn": proxied.requests_received,
-            "websocketsOut": proxied.outbound_tunnels,
-            "websocketsIn": proxied.inbound_tunnels,
-        },
-    })
 }
-
-/// State reported for a peer that shut down cleanly. A peer that died keeps its last known state.
-const CLEANLY_STOPPED_PEER_STATE: &str = "left";
 
 /// Cluster counters since startup.
 const CLUSTER_COUNTER_METRICS: [MetricDef<TrafficTotals>; 6] = metric_defs! {
@@ -141,7 +142,7 @@ pub(super) fn write_metrics(node: &Node, status: &Status, page: &mut MetricsPage
     }
 }
 
-fn peer_status_json(peer: &PeerStatus, status: &Status) -> Value {
+fn peer_body(peer: &PeerStatus, status: &Status) -> PeerBody {
     let state = match peer.has_announced_shutdown {
         true => CLEANLY_STOPPED_PEER_STATE,
         false => peer.lifecycle.name(),
@@ -153,40 +154,42 @@ fn peer_status_json(peer: &PeerStatus, status: &Status) -> Value {
     let channels = summaries
         .filter(|_| peer.is_alive)
         .and_then(|(here, there)| differing_channels(here, there));
-    json!({
-        "name": peer.name,
-        "generation": peer.generation,
-        "address": peer.address,
-        "version": peer.program_version,
-        "state": state,
-        "alive": peer.is_alive,
-        "linked": peer.has_outbound_link,
-        "heard": peer.has_inbound_link,
-        "relayedVia": peer.relayed_via,
-        "connections": peer.client_count,
-        "inStep": peer.are_rooms_synced,
-        "rooms": peer.room_count,
-        "acknowledged": peer.acked_join_seq,
-        "behind": status.last_room_change_seq.saturating_sub(peer.acked_join_seq),
-        "roundTripMs": peer.round_trip_time.map(|time| time.as_secs_f64() * 1000.0),
-        "sentBytes": peer.sent_bytes,
-        "forwarded": peer.forwarded_frames,
-        "forwardedBytes": peer.forwarded_bytes,
-        "forwardedWrites": peer.forwarded_write_count,
-        "received": peer.received_frames,
-        "receivedBytes": peer.received_bytes,
-        "waitingBytes": peer.queued_bytes,
-        "differingChannels": channels,
-    })
+    PeerBody {
+        name: peer.name.to_string(),
+        generation: peer.generation,
+        address: peer.address.to_string(),
+        version: peer.program_version.clone(),
+        state: state.to_owned(),
+        is_alive: peer.is_alive,
+        has_outbound_link: peer.has_outbound_link,
+        has_inbound_link: peer.has_inbound_link,
+        relayed_via: peer.relayed_via.clone(),
+        connections: peer.client_count,
+        are_rooms_synced: peer.are_rooms_synced,
+        rooms: peer.room_count,
+        acked_join_seq: peer.acked_join_seq,
+        unacked_room_changes: status
+            .last_room_change_seq
+            .saturating_sub(peer.acked_join_seq),
+        round_trip_ms: peer.round_trip_time.map(|time| time.as_secs_f64() * 1000.0),
+        sent_bytes: peer.sent_bytes,
+        forwarded: peer.forwarded_frames,
+        forwarded_bytes: peer.forwarded_bytes,
+        forwarded_writes: peer.forwarded_write_count,
+        received: peer.received_frames,
+        received_bytes: peer.received_bytes,
+        queued_bytes: peer.queued_bytes,
+        differing_channels: channels,
+    }
 }
 
-fn traffic_totals_json(totals: &TrafficTotals) -> Value {
-    json!({
-        "forwarded": totals.forwarded_frames,
-        "dropped": totals.dropped_frames,
-        "received": totals.received_frames,
-        "gossipDropped": totals.dropped_gossip_messages,
-        "refused": totals.rejected_connections,
-        "relayedBytes": totals.relayed_bytes,
-    })
+fn traffic_totals_body(totals: &TrafficTotals) -> TrafficTotalsBody {
+    TrafficTotalsBody {
+        forwarded: totals.forwarded_frames,
+        dropped: totals.dropped_frames,
+        received: totals.received_frames,
+        gossip_dropped: totals.dropped_gossip_messages,
+        refused: totals.rejected_connections,
+        relayed_bytes: totals.relayed_bytes,
+    }
 }

@@ -153,7 +153,7 @@ fn check_memory(api: &PrivateApi) -> Result<(), ApiError> {
 pub(super) fn encode_result_item(outcome: ApiResult) -> Bytes {
     match outcome {
         Ok(response) => response.body,
-        Err(error) => error.to_json().to_string().into(),
+        Err(error) => error.to_json_response().body,
     }
 }
 

@@ -4,7 +4,7 @@ use hyper::{
     StatusCode,
     header::{ALLOW, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
 };
-use serde_json::{Value, json, value::RawValue};
+use serde_json::value::RawValue;
 
 use super::response::{JsonResponse, Response};
 use crate::{
@@ -13,6 +13,7 @@ use crate::{
         admins::{Lockout, LoginError},
         keys::ApiKeyError,
     },
+    http::bodies::ErrorBody,
     hub::EmitError,
     json_object::describe_json_type,
 };
@@ -161,14 +162,9 @@ impl ApiError {
         self.status
     }
 
-    /// Returns the error as `{"error":{"code","message"}}`.
-    pub(super) fn to_json(&self) -> Value {
-        json!({ "error": { "code": self.code, "message": self.message } })
-    }
-
     /// Returns the status and JSON body, without the error-specific headers.
     pub(in crate::http) fn to_json_response(&self) -> JsonResponse {
-        JsonResponse::new(self.status, self.to_json().to_string())
+        JsonResponse::with_status(self.status, &ErrorBody::new(self.code, &self.message))
     }
 
     /// Returns the complete HTTP response.

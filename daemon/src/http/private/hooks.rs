@@ -2,28 +2,25 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use serde_json::{Value, json};
-
 use super::PrivateApi;
-use crate::{histogram::HistogramSnapshot, prometheus::MetricsPage};
+use crate::{
+    histogram::HistogramSnapshot, http::bodies::health::HookBody, prometheus::MetricsPage,
+};
 
-/// Returns the status and latest error of each hook, or `null` if none are configured.
-pub(super) fn status_json(api: &PrivateApi) -> Value {
+/// Returns the status and latest error of each hook, or `None` if none are configured.
+pub(super) fn status_body(api: &PrivateApi) -> Option<Vec<HookBody>> {
     let hooks = api.node.webhooks.iter().map(|hook| {
         let metrics = &hook.metrics;
-        json!({
-            "url": hook.name(),
-            "waiting": hook.queued_count(),
-            "answered": metrics.answered_event_count.load(Relaxed),
-            "unanswered": metrics.unanswered_event_count.load(Relaxed),
-            "trouble": metrics.last_error().map(|error| error.to_string()),
-        })
+        HookBody {
+            url: hook.name().to_owned(),
+            queued: hook.queued_count(),
+            answered: metrics.answered_event_count.load(Relaxed),
+            unanswered: metrics.unanswered_event_count.load(Relaxed),
+            last_error: metrics.last_error().map(|error| error.to_string()),
+        }
     });
-    let hooks: Vec<Value> = hooks.collect();
-    if hooks.is_empty() {
-        return Value::Null;
-    }
-    Value::Array(hooks)
+    let hooks: Vec<_> = hooks.collect();
+    (!hooks.is_empty()).then_some(hooks)
 }
 
 /// Adds the hook metrics to `page`.

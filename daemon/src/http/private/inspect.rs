@@ -1,8 +1,8 @@
 //! API routes that list the current rooms, sockets and users.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{
     PrivateApi,
@@ -13,8 +13,77 @@ use super::{
 };
 use crate::{
     app::accounts::format_rfc3339,
+    protocol::reason::Transport,
     shard::target::{SocketInfo, SocketSelector},
 };
+
+#[derive(Serialize)]
+struct RoomsPage {
+    rooms: Vec<RoomBody>,
+    count: usize,
+    next: Option<String>,
+}
+
+#[derive(Serialize)]
+struct RoomBody {
+    room: Arc<str>,
+    sockets: usize,
+}
+
+#[derive(Serialize)]
+struct PresencePage<'a> {
+    room: &'a str,
+    namespace: String,
+    count: usize,
+    users: Vec<PresentUserBody>,
+    next: Option<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PresentUserBody {
+    user_id: Arc<str>,
+    connections: Vec<ConnectionBody>,
+}
+
+#[derive(Serialize)]
+struct ConnectionBody {
+    id: Arc<str>,
+    node: String,
+    transport: Transport,
+    since: Option<String>,
+}
+
+#[derive(Serialize)]
+struct SocketsPage<'a> {
+    #[serde(flatten)]
+    subject: Option<PageSubject<'a>>,
+    count: usize,
+    sockets: Vec<SocketBody<'a>>,
+    next: Option<String>,
+}
+
+/// The room or user whose sockets a page lists.
+#[derive(Serialize)]
+#[serde(untagged, rename_all_fields = "camelCase")]
+enum PageSubject<'a> {
+    Room { room: &'a str, namespace: &'a str },
+    User { user_id: &'a str, connected: bool },
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct SocketBody<'a> {
+    id: &'a str,
+    namespace: &'a str,
+    user_id: Option<&'a str>,
+    rooms: &'a [Arc<str>],
+    transport: Transport,
+    recovered: bool,
+    ip: IpAddr,
+    since: Option<String>,
+    node: &'a str,
+}
 
 /// Lists the rooms of a namespace, ordered by name or by number of sockets.
 pub(super) async fn list_rooms(api: &PrivateApi, query: &Query) -> ApiResult {
@@ -34,9 +103,11 @@ pub(super) async fn list_rooms(api: &PrivateApi, query: &Query) -> ApiResult {
         rooms.sort_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
         rooms.truncate(page.limit);
     }
-    let to_json = |(room, sockets): &(_, usize)| json!({ "room": room, "sockets": sockets });
-    let (rooms, next) = page.paginate(rooms.into_iter(), |(room, _)| room, to_json);
-    let body = json!({ "rooms": rooms, "count": count, "next": next });
+    let rooms = rooms
+        .into_iter()
+        .map(|(room, sockets)| RoomBody { room, sockets });
+    let (rooms, next) = page.paginate(rooms, |it| &it.room);
+    let body = RoomsPage { rooms, count, next };
     Ok(JsonResponse::ok(&with_unreachable_nodes(
         body,
         &found.unresponsive_peers,
@@ -47,7 +118,12 @@ pub(super) async fn list_rooms(api: &PrivateApi, query: &Query) -> ApiResult {
 pub(super) async fn list_room_sockets(api: &PrivateApi, room: &str, query: &Query) -> ApiResult {
     let page = query.parse_pagination()?;
     let namespace = namespace_or_default(query);
-    let head = |_| json!({ "room": room, "namespace": namespace });
+    let head = |_| {
+        Some(PageSubject::Room {
+            room,
+            namespace: &namespace,
+        })
+    };
     Ok(build_sockets_page(api, socket_selector_for_room(room, &namespace), &page, head).await)
 }
 
@@ -61,25 +137,33 @@ pub(super) async fn list_room_users(api: &PrivateApi, room: &str, query: &Query)
         .queries
         .list_sockets(&api.node, target)
         .await;
-    let mut users: BTreeMap<Arc<str>, Vec<Value>> = BTreeMap::new();
+    let mut users: BTreeMap<Arc<str>, Vec<ConnectionBody>> = BTreeMap::new();
     for socket in found.merged_value {
         let transport = socket.transport();
         if let Some(user) = socket.user {
-            users.entry(user).or_default().push(json!({
-                "id": socket.id,
-                "node": socket.node,
-                "transport": transport,
-                "since": (socket.since_ms > 0).then(|| format_rfc3339(socket.since_ms)),
-            }));
+            users.entry(user).or_default().push(ConnectionBody {
+                id: socket.id,
+                node: socket.node,
+                transport,
+                since: (socket.since_ms > 0).then(|| format_rfc3339(socket.since_ms)),
+            });
         }
     }
     let count = users.len();
-    let to_json =
-        |(user, connections): &(_, _)| json!({ "userId": user, "connections": connections });
-    let (users, next) = page.paginate(users.into_iter(), |(user, _)| user, to_json);
-    let body = json!({
-        "room": room, "namespace": namespace, "count": count, "users": users, "next": next,
-    });
+    let users = users
+        .into_iter()
+        .map(|(user_id, connections)| PresentUserBody {
+            user_id,
+            connections,
+        });
+    let (users, next) = page.paginate(users, |it| &it.user_id);
+    let body = PresencePage {
+        room,
+        namespace,
+        count,
+        users,
+        next,
+    };
     Ok(JsonResponse::ok(&with_unreachable_nodes(
         body,
         &found.unresponsive_peers,
@@ -93,7 +177,7 @@ pub(super) async fn list_sockets(api: &PrivateApi, query: &Query) -> ApiResult {
         namespace: query.value("namespace"),
         ..SocketSelector::all()
     };
-    Ok(build_sockets_page(api, target, &page, |_| json!({})).await)
+    Ok(build_sockets_page(api, target, &page, |_| None).await)
 }
 
 /// Returns one socket by id.
@@ -107,7 +191,7 @@ pub(super) async fn get_socket(api: &PrivateApi, id: &str) -> ApiResult {
     // A room can have the same name as a socket id, so pick the socket itself.
     let found = found.merged_value.iter().find(|socket| *socket.id == *id);
     let found = found.ok_or_else(|| ApiError::not_found("there is no such socket"))?;
-    Ok(JsonResponse::ok(&socket_json(found)))
+    Ok(JsonResponse::ok(&socket_body(found)))
 }
 
 /// Returns whether a user is connected, and lists the user's sockets.
@@ -117,7 +201,12 @@ pub(super) async fn get_user(api: &PrivateApi, user: &str, query: &Query) -> Api
         namespace: query.value("namespace"),
         ..SocketSelector::for_user(user)
     };
-    let head = |count| json!({ "userId": user, "connected": count > 0 });
+    let head = |count| {
+        Some(PageSubject::User {
+            user_id: user,
+            connected: count > 0,
+        })
+    };
     Ok(build_sockets_page(api, target, &page, head).await)
 }
 
@@ -149,11 +238,11 @@ fn socket_selector_for_room(room: &str, namespace: &str) -> SocketSelector {
 
 /// Builds a page of the sockets that match `target`, with their total count and the next cursor.
 /// `head` builds the other response fields from the count.
-async fn build_sockets_page(
+async fn build_sockets_page<'a>(
     api: &PrivateApi,
     target: SocketSelector,
     page: &Pagination,
-    head: impl Fn(usize) -> Value,
+    head: impl Fn(usize) -> Option<PageSubject<'a>>,
 ) -> JsonResponse {
     let (after, limit) = (page.after_cursor.clone(), page.limit);
     let relay = api.node.relay();
@@ -163,28 +252,26 @@ async fn build_sockets_page(
         .list_sockets_page(&api.node, target, after, limit + 1)
         .await;
     let (count, all) = found.merged_value;
-    let (sockets, next) = page.paginate(
-        all.iter(),
-        |socket| &socket.id,
-        |socket| socket_json(socket),
-    );
-    let mut body = head(count);
-    body["count"] = json!(count);
-    body["sockets"] = json!(sockets);
-    body["next"] = next;
+    let (sockets, next) = page.paginate(all.iter().map(socket_body), |socket| socket.id);
+    let body = SocketsPage {
+        subject: head(count),
+        count,
+        sockets,
+        next,
+    };
     JsonResponse::ok(&with_unreachable_nodes(body, &found.unresponsive_peers))
 }
 
-fn socket_json(socket: &SocketInfo) -> Value {
-    json!({
-        "id": socket.id,
-        "namespace": socket.namespace,
-        "userId": socket.user,
-        "rooms": socket.rooms,
-        "transport": socket.transport(),
-        "recovered": socket.recovered,
-        "ip": socket.ip,
-        "since": (socket.since_ms > 0).then(|| format_rfc3339(socket.since_ms)),
-        "node": socket.node,
-    })
+fn socket_body(socket: &SocketInfo) -> SocketBody<'_> {
+    SocketBody {
+        id: &socket.id,
+        namespace: &socket.namespace,
+        user_id: socket.user.as_deref(),
+        rooms: &socket.rooms,
+        transport: socket.transport(),
+        recovered: socket.recovered,
+        ip: socket.ip,
+        since: (socket.since_ms > 0).then(|| format_rfc3339(socket.since_ms)),
+        node: &socket.node,
+    }
 }

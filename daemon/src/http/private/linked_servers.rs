@@ -2,36 +2,41 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use serde_json::{Value, json};
-
 use super::PrivateApi;
-use crate::{histogram::HistogramSnapshot, prometheus::MetricsPage};
+use crate::{
+    histogram::HistogramSnapshot,
+    http::bodies::health::{LinkedServerBody, LinkedServersBody},
+    prometheus::MetricsPage,
+};
 
 fn uses_linked_servers(api: &PrivateApi) -> bool {
     api.node.client_handler.has_linked_namespaces()
         || api.node.peers.server_directory.knows_any_application()
 }
 
-/// Returns the status of each linked server, or `null` if the node expects none.
-pub(super) fn status_json(api: &PrivateApi) -> Value {
+/// Returns the status of each linked server, or `None` if the node expects none.
+pub(super) fn status_body(api: &PrivateApi) -> Option<LinkedServersBody> {
     if !uses_linked_servers(api) {
-        return Value::Null;
+        return None;
     }
     let servers = &api.node.linked_servers;
     let linked = servers.connected_servers();
     let linked = linked.iter().map(|server| {
         let latency = HistogramSnapshot::merge([&server.ack_latency]);
         let average = latency.sum_seconds * 1000.0 / (latency.sample_count.max(1) as f64);
-        json!({
-            "id": server.info.id,
-            "name": server.info.name,
-            "clients": server.client_count(),
-            "waitingBytes": server.queued_bytes(),
-            "handled": latency.sample_count,
-            "averageMs": (latency.sample_count > 0).then_some(average),
-        })
+        LinkedServerBody {
+            id: server.info.id.to_string(),
+            name: server.info.name.clone(),
+            clients: server.client_count(),
+            queued_bytes: server.queued_bytes(),
+            handled: latency.sample_count,
+            average_ms: (latency.sample_count > 0).then_some(average),
+        }
     });
-    json!({ "linked": linked.collect::<Vec<_>>(), "clientsWaiting": servers.waiting_client_count() })
+    Some(LinkedServersBody {
+        linked: linked.collect(),
+        clients_waiting: servers.waiting_client_count() as u64,
+    })
 }
 
 /// Adds the metrics of linked servers to `page`.

@@ -6,7 +6,7 @@ use hyper::{
     header::{HeaderValue, SET_COOKIE},
     http::request::Parts,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{
     ApiError, PrivateApi,
@@ -28,6 +28,17 @@ use crate::{
 /// Maximum size of a login body. Small, because the route is unauthenticated.
 pub(super) const MAX_BODY_BYTES: usize = 8 << 10;
 
+#[derive(Serialize)]
+struct AdminSessionBody<'a> {
+    name: &'a str,
+    #[serde(rename = "proof")]
+    csrf_token: &'a str,
+    #[serde(rename = "idleEnds")]
+    idle_expires_at: String,
+    #[serde(rename = "ends")]
+    absolute_expires_at: String,
+}
+
 /// Handles the admin session routes. The caller has already checked that the request is
 /// same-origin.
 pub(super) async fn handle_session_request(
@@ -45,7 +56,7 @@ pub(super) async fn handle_session_request(
             let token = token.ok_or_else(ApiError::not_logged_in)?;
             authorize::verify_admin_session(api, head, &token)?;
             let admin_session = api.accounts.admins().renew_session(&token, now_ms());
-            Ok(JsonResponse::ok(&session_json(
+            Ok(JsonResponse::ok(&session_body(
                 &admin_session.ok_or_else(ApiError::not_logged_in)?,
             ))
             .into_http_response())
@@ -54,7 +65,7 @@ pub(super) async fn handle_session_request(
             let session = |token: String| api.accounts.admins().find_session(&token, now_ms());
             let admin_session = token.and_then(session);
             let reply = admin_session.map_or_else(JsonResponse::no_content, |it| {
-                JsonResponse::ok(&session_json(&it))
+                JsonResponse::ok(&session_body(&it))
             });
             Ok(reply.into_http_response())
         }
@@ -89,7 +100,7 @@ async fn log_in(
                 ip = %peer.ip,
                 "an admin logged in"
             );
-            let response = JsonResponse::ok(&session_json(&opened.session)).into_http_response();
+            let response = JsonResponse::ok(&session_body(&opened.session)).into_http_response();
             Ok(with_set_cookie_header(
                 response,
                 &opened.token,
@@ -179,11 +190,11 @@ fn with_set_cookie_header(
     response
 }
 
-fn session_json(admin_session: &AdminSession) -> Value {
-    json!({
-        "name": admin_session.admin_name,
-        "proof": admin_session.csrf_token(),
-        "idleEnds": format_rfc3339(admin_session.idle_expires_at_ms),
-        "ends": format_rfc3339(admin_session.absolute_expires_at_ms),
-    })
+fn session_body(admin_session: &AdminSession) -> AdminSessionBody<'_> {
+    AdminSessionBody {
+        name: &admin_session.admin_name,
+        csrf_token: admin_session.csrf_token(),
+        idle_expires_at: format_rfc3339(admin_session.idle_expires_at_ms),
+        absolute_expires_at: format_rfc3339(admin_session.absolute_expires_at_ms),
+    }
 }

@@ -2,23 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
 use tidings_common::memory::MemoryUse;
 
-use crate::{memory_budget::ShedAction, node::Node, prometheus::MetricsPage};
+use crate::{
+    http::bodies::health::MemoryBody, memory_budget::ShedAction, node::Node,
+    prometheus::MetricsPage,
+};
 
-/// The field `memory` of the overview and of the detailed health.
-#[derive(Serialize)]
-pub(super) struct MemoryStatus {
-    bytes: usize,
-    limit: usize,
-    shedding: bool,
-    uses: BTreeMap<&'static str, usize>,
-}
-
-pub(super) fn status(node: &Node) -> MemoryStatus {
+pub(super) fn status(node: &Node) -> MemoryBody {
     let uses = BTreeMap::from(MemoryUse::ALL.map(|it| (it.name(), it.bytes())));
-    MemoryStatus {
+    MemoryBody {
         bytes: uses.values().sum(),
         limit: node.memory_budget.limit_bytes(),
         shedding: node.memory_budget.is_shedding(),

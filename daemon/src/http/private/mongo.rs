@@ -2,7 +2,6 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use serde_json::{Value, json};
 use tidings_mongo::MongoHealth;
 
 use super::metrics::{self, MetricDef, metric_defs};
@@ -11,65 +10,58 @@ use crate::{
         accounts::format_rfc3339,
         mongo_sessions::{self, LogoutDetectionMode},
     },
+    http::bodies::health::{ChangeStreamBody, LogoutDetectionBody, MongoBody},
     node::Node,
     prometheus::MetricsPage,
     streams::StreamMetrics,
 };
 
-/// Returns the MongoDB section of the detailed health, or `null` if MongoDB is not configured.
-pub(super) fn status_json(node: &Node) -> Value {
-    let Some(mongo) = &node.mongo else {
-        return Value::Null;
+/// Returns the MongoDB section of the detailed health, or `None` if MongoDB is not configured.
+pub(super) fn status_body(node: &Node) -> Option<MongoBody> {
+    let (status, degraded_since, message) = match node.mongo.as_ref()?.health() {
+        MongoHealth::Unknown => ("unknown", None, None),
+        MongoHealth::Up => ("ok", None, None),
+        MongoHealth::Degraded { since_ms, reason } => {
+            ("degraded", Some(format_rfc3339(since_ms)), Some(reason))
+        }
     };
-    let mut status_json = match mongo.health() {
-        MongoHealth::Unknown => json!({ "status": "unknown" }),
-        MongoHealth::Up => json!({ "status": "ok" }),
-        MongoHealth::Degraded { since_ms, reason } => json!({
-            "status": "degraded",
-            "since": format_rfc3339(since_ms),
-            "message": reason,
-        }),
-    };
-    if let Some(sessions) = &node.mongo_sessions {
-        status_json["logout"] = logout_detection_json(&sessions.watch_mode());
-    }
-    let streams: Vec<_> = node
-        .change_stream_metrics
-        .iter()
-        .map(|it| change_stream_json(it))
-        .collect();
-    status_json["streams"] = json!(streams);
-    status_json
+    let (sessions, streams) = (node.mongo_sessions.as_ref(), &node.change_stream_metrics);
+    Some(MongoBody {
+        status,
+        degraded_since,
+        message,
+        logout: sessions.map(|it| logout_detection_body(it.watch_mode())),
+        streams: streams.iter().map(|it| change_stream_body(it)).collect(),
+    })
 }
 
 /// Describes how the node currently detects that sessions have ended.
-fn logout_detection_json(mode: &LogoutDetectionMode) -> Value {
+fn logout_detection_body(mode: LogoutDetectionMode) -> LogoutDetectionBody {
     match mode {
-        LogoutDetectionMode::WaitingForMongo => json!({ "by": "nothing" }),
-        LogoutDetectionMode::ChangeStream => json!({ "by": "changeStream" }),
+        LogoutDetectionMode::WaitingForMongo => LogoutDetectionBody::Nothing,
+        LogoutDetectionMode::ChangeStream => LogoutDetectionBody::ChangeStream,
         LogoutDetectionMode::Polling {
             fallback_reason,
             scanned_session_count,
             scan_duration_ms,
-        } => json!({
-            "by": "recheck",
-            "message": fallback_reason,
-            "sessions": scanned_session_count,
-            "tookMs": scan_duration_ms,
-        }),
+        } => LogoutDetectionBody::Recheck {
+            message: fallback_reason,
+            sessions: scanned_session_count,
+            took_ms: scan_duration_ms,
+        },
     }
 }
 
-fn change_stream_json(metrics: &StreamMetrics) -> Value {
-    json!({
-        "name": metrics.stream_name,
-        "reading": metrics.is_stream_open.load(Relaxed),
-        "lagSeconds": metrics.lag_seconds(),
-        "emitted": metrics.emitted_changes.load(Relaxed),
-        "skipped": metrics.skipped_changes.load(Relaxed),
-        "lost": metrics.history_loss_count.load(Relaxed),
-        "lostAt": metrics.recent_history_loss_at_ms().map(format_rfc3339),
-    })
+fn change_stream_body(metrics: &StreamMetrics) -> ChangeStreamBody {
+    ChangeStreamBody {
+        name: metrics.stream_name.clone(),
+        is_reading: metrics.is_stream_open.load(Relaxed),
+        lag_seconds: metrics.lag_seconds(),
+        emitted: metrics.emitted_changes.load(Relaxed),
+        skipped: metrics.skipped_changes.load(Relaxed),
+        lost: metrics.history_loss_count.load(Relaxed),
+        lost_at: metrics.recent_history_loss_at_ms().map(format_rfc3339),
+    }
 }
 
 /// Metrics reported for each change stream.

@@ -8,9 +8,13 @@
 //! - An object lists fields. A trailing `?` marks an optional field, and a leading `$` marks a
 //!   keyword of the schema itself.
 
+use std::collections::BTreeMap;
+
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::routes::{ROUTES, Route};
+use super::routes::{Operation, ROUTES, Route};
+use crate::json::to_json;
 
 /// Error responses common to all routes that need a key, and to all routes that read a whole body.
 const COMMON_ERROR_RESPONSES: [&[(&str, &str)]; 2] = [
@@ -24,6 +28,60 @@ const COMMON_ERROR_RESPONSES: [&[(&str, &str)]; 2] = [
     &[("408", "Timeout"), ("413", "TooLarge")],
 ];
 
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct OperationObject<'a> {
+    operation_id: Operation,
+    tags: [&'a str; 1],
+    summary: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    description: Option<&'a str>,
+    #[serde(rename = "x-scope", skip_serializing_if = "Option::is_none")]
+    scope: Option<&'a str>,
+    security: Vec<SecurityRequirement>,
+    parameters: Vec<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_body: Option<RequestBodyObject<'a>>,
+    responses: Value,
+}
+
+#[derive(Serialize)]
+struct ParameterObject<'a> {
+    #[serde(rename = "in")]
+    location: &'a str,
+    name: &'a str,
+    required: bool,
+    description: &'a str,
+    schema: Value,
+}
+
+#[derive(Serialize)]
+struct RequestBodyObject<'a> {
+    required: bool,
+    content: Content<'a>,
+}
+
+#[derive(Serialize)]
+struct ResponseObject<'a> {
+    description: &'a Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content: Option<Content<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    headers: Option<Value>,
+}
+
+/// A media type or a header.
+#[derive(Serialize)]
+struct WithSchema {
+    schema: Value,
+}
+
+/// The schema of a body, by media type.
+type Content<'a> = BTreeMap<&'a str, WithSchema>;
+
+/// Security schemes that are needed together. None of them has OAuth scopes.
+type SecurityRequirement = BTreeMap<&'static str, [(); 0]>;
+
 /// Builds the OpenAPI document.
 pub(super) fn build_document() -> Value {
     let mut paths = json!({});
@@ -32,10 +90,14 @@ pub(super) fn build_document() -> Value {
     }
     let parameters = ROUTES.shared_parameters.iter();
     let parameters = parameters.map(|(key, (location, name, description, shorthand))| {
-        let parameter = json!({
-            "in": location, "name": name, "required": location == "path", "description": description, "schema": expand_schema_shorthand(shorthand),
-        });
-        (key.clone(), parameter)
+        let parameter = ParameterObject {
+            location,
+            name,
+            required: location == "path",
+            description,
+            schema: expand_schema_shorthand(shorthand),
+        };
+        (key.clone(), to_json(parameter))
     });
     let mut document = ROUTES.base_openapi_document.clone();
     document["paths"] = paths;
@@ -60,37 +122,32 @@ fn build_operation_object(route: &Route) -> Value {
         .filter(|(_, applies)| *applies)
     {
         for (status, name) in *errors {
-            responses.entry(*status).or_insert_with(|| json!(name));
+            responses.entry(*status).or_insert_with(|| (*name).into());
         }
     }
     let parameters = route.parameter_names.iter();
     let parameters: Vec<Value> = parameters
         .map(|it| component_ref("parameters", it))
         .collect();
-    let body = route.body_schema.as_ref().map(|body| {
-        json!({ "required": !route.is_body_optional, "content": { media: { "schema": expand_schema_shorthand(body) } } })
+    let request_body = route.body_schema.as_ref().map(|body| RequestBodyObject {
+        required: !route.is_body_optional,
+        content: [(media, with_schema(body))].into(),
     });
-    let security = match (route.required_scope, route.allows_admin_session) {
-        (None, false) => json!([]),
-        (None, true) => json!([{ "adminCookie": [], "adminProof": [] }]),
-        (_, true) => json!([{ "key": [] }, { "adminCookie": [], "adminProof": [] }]),
-        _ => json!([{ "key": [] }]),
-    };
-    let mut operation = json!({
-        "operationId": route.operation,
-        "tags": [route.openapi_tag],
-        "summary": route.summary,
-        "description": route.description,
-        "x-scope": route.required_scope.map(|scope| scope.as_str()),
-        "security": security,
-        "parameters": parameters,
-        "requestBody": body,
-        "responses": map_values(&responses, |it| expand_response_shorthand(it, media)),
-    });
-    if let Some(parts) = operation.as_object_mut() {
-        parts.retain(|_, part| !part.is_null());
-    }
-    operation
+    let key = route.required_scope.map(|_| [("key", [])].into());
+    let admin_session = route
+        .allows_admin_session
+        .then(|| [("adminCookie", []), ("adminProof", [])].into());
+    to_json(OperationObject {
+        operation_id: route.operation,
+        tags: [&route.openapi_tag],
+        summary: &route.summary,
+        description: route.description.as_deref(),
+        scope: route.required_scope.map(|scope| scope.as_str()),
+        security: key.into_iter().chain(admin_session).collect(),
+        parameters,
+        request_body,
+        responses: map_values(&responses, |it| expand_response_shorthand(it, media)),
+    })
 }
 
 /// Expands a response, given either as the name of a shared one or as
@@ -99,17 +156,18 @@ fn expand_response_shorthand(shorthand: &Value, media: &str) -> Value {
     if let Some(name) = shorthand.as_str() {
         return component_ref("responses", name);
     }
-    let mut response = json!({ "description": shorthand[0] });
-    if let Some(shorthand) = shorthand.get(1) {
-        response["content"] = json!({ media: { "schema": expand_schema_shorthand(shorthand) } });
+    let headers = shorthand.get(2).and_then(Value::as_object);
+    to_json(ResponseObject {
+        description: &shorthand[0],
+        content: shorthand.get(1).map(|it| [(media, with_schema(it))].into()),
+        headers: headers.map(|all| map_values(all, |it| to_json(with_schema(it)))),
+    })
+}
+
+fn with_schema(shorthand: &Value) -> WithSchema {
+    WithSchema {
+        schema: expand_schema_shorthand(shorthand),
     }
-    if let Some(headers) = shorthand.get(2).and_then(Value::as_object) {
-        response["headers"] = map_values(
-            headers,
-            |it| json!({ "schema": expand_schema_shorthand(it) }),
-        );
-    }
-    response
 }
 
 /// Expands a shorthand schema to JSON Schema.

@@ -3,7 +3,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::{Map, Value};
 use tidings_storage::Store;
 
 use super::{
@@ -12,7 +13,13 @@ use super::{
 };
 use crate::{
     clock::now_ms,
-    http::health,
+    http::{
+        bodies::{
+            cluster::ClusterBody,
+            health::{HookBody, LinkedServersBody, MemoryBody, MongoBody, StorageBody},
+        },
+        health,
+    },
     limits::{LimitKind, LimitRules},
     node::Node,
     protocol::reason::Reason,
@@ -22,33 +29,122 @@ use crate::{
     },
 };
 
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct OverviewBody<'a> {
+    at_ms: u64,
+    node: NodeBody<'a>,
+    #[serde(rename = "now")]
+    gauges: GaugesBody,
+    totals: CountersBody,
+    #[serde(rename = "closes")]
+    closes_by_reason: Map<String, Value>,
+    limits: Vec<LimitBody>,
+    storage: StorageUsageBody,
+    recovery: HistoryMemoryBody,
+    memory: MemoryBody,
+    mongodb: Option<MongoBody>,
+    #[serde(rename = "backends")]
+    linked_servers: Option<LinkedServersBody>,
+    hooks: Option<Vec<HookBody>>,
+    #[serde(rename = "executors")]
+    trader_count: usize,
+    cluster: ClusterBody,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeBody<'a> {
+    name: &'a str,
+    version: &'static str,
+    uptime_seconds: u64,
+    status: &'static str,
+    phase: &'static str,
+    shards: usize,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct GaugesBody {
+    connections: usize,
+    sockets: usize,
+    rooms: usize,
+    outbox_bytes: usize,
+    mailbox_commands: usize,
+    jobs: usize,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct CountersBody {
+    emits: u64,
+    emits_refused: u64,
+    deliveries: u64,
+    written_bytes: u64,
+    events: u64,
+    connects_accepted: u64,
+    connects_refused: u64,
+    #[serde(rename = "connectsPutOff")]
+    connects_deferred: u64,
+    dropped: u64,
+    conflated: u64,
+    slow_readers: u64,
+    handler_panics: u64,
+    api_refused: u64,
+    api_failed: u64,
+}
+
+#[derive(Serialize)]
+struct LimitBody {
+    key: String,
+    value: u64,
+    #[serde(rename = "held")]
+    hits: u64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StorageUsageBody {
+    #[serde(flatten)]
+    health: StorageBody,
+    #[serde(rename = "callsUnderWay")]
+    in_flight_calls: usize,
+    free_bytes: u64,
+}
+
+#[derive(Serialize)]
+struct HistoryMemoryBody {
+    bytes: u64,
+    limit: usize,
+}
+
 /// Responds with the node's current gauges and counters for the admin dashboard, which computes
 /// rates from two successive responses.
 pub(super) async fn get_overview(api: &PrivateApi) -> ApiResult {
     let node = &api.node;
-    let body = json!({
-        "atMs": now_ms(),
-        "node": {
-            "name": node.node_name(),
-            "version": env!("CARGO_PKG_VERSION"),
-            "uptimeSeconds": node.uptime().as_secs(),
-            "status": health::current_status(node),
-            "phase": node_phase_name(node),
-            "shards": node.shards.len(),
+    let body = OverviewBody {
+        at_ms: now_ms(),
+        node: NodeBody {
+            name: node.node_name(),
+            version: env!("CARGO_PKG_VERSION"),
+            uptime_seconds: node.uptime().as_secs(),
+            status: health::current_status(node).name(),
+            phase: node_phase_name(node),
+            shards: node.shards.len(),
         },
-        "now": gauges_json(node),
-        "totals": cumulative_counters_json(api),
-        "closes": connection_close_counts_json(node),
-        "limits": limits_json(api),
-        "storage": storage_json(node.recovery_service.store()),
-        "recovery": history_memory_usage_json(node).await,
-        "memory": super::memory::status(node),
-        "mongodb": mongo::status_json(node),
-        "backends": linked_servers::status_json(api),
-        "hooks": hooks::status_json(api),
-        "executors": api.trader_registry.active_trader_count(),
-        "cluster": cluster::status_json(node).await,
-    });
+        gauges: gauges(node),
+        totals: cumulative_counters(api),
+        closes_by_reason: connection_close_counts(node),
+        limits: limits(api),
+        storage: storage_usage(node.recovery_service.store()),
+        recovery: history_memory_usage(node).await,
+        memory: super::memory::status(node),
+        mongodb: mongo::status_body(node),
+        linked_servers: linked_servers::status_body(api),
+        hooks: hooks::status_body(api),
+        trader_count: api.trader_registry.active_trader_count(),
+        cluster: cluster::status_body(node).await,
+    };
     Ok(JsonResponse::ok(&body))
 }
 
@@ -63,65 +159,71 @@ fn node_phase_name(node: &Node) -> &'static str {
 
 /// Returns the node's current numbers of connections, sockets and rooms, and the sizes of its
 /// queues.
-fn gauges_json(node: &Node) -> Value {
+fn gauges(node: &Node) -> GaugesBody {
     let shards = &node.shards;
     let waiting = shards.iter().map(|shard| {
         let mailbox = &shard.mailbox;
         mailbox.max_capacity() - mailbox.capacity()
     });
-    json!({
-        "connections": node.connection_count(),
-        "sockets": shards.iter().map(|it| it.metrics.socket_count.load(Relaxed)).sum::<usize>(),
-        "rooms": node.room_index.shards_by_room.len(),
-        "outboxBytes": shards.iter().map(|it| it.metrics.outbox_bytes.load(Relaxed)).sum::<usize>(),
-        "mailboxCommands": waiting.sum::<usize>(),
-        "jobs": node.control_plane_job_tx.max_capacity() - node.control_plane_job_tx.capacity(),
-    })
+    GaugesBody {
+        connections: node.connection_count(),
+        sockets: shards
+            .iter()
+            .map(|it| it.metrics.socket_count.load(Relaxed))
+            .sum(),
+        rooms: node.room_index.shards_by_room.len(),
+        outbox_bytes: shards
+            .iter()
+            .map(|it| it.metrics.outbox_bytes.load(Relaxed))
+            .sum(),
+        mailbox_commands: waiting.sum(),
+        jobs: node.control_plane_job_tx.max_capacity() - node.control_plane_job_tx.capacity(),
+    }
 }
 
 /// Returns the node's counts of emits, deliveries, connects and failures since startup.
-fn cumulative_counters_json(api: &PrivateApi) -> Value {
+fn cumulative_counters(api: &PrivateApi) -> CountersBody {
     let node = &api.node;
     let sum = |metric: fn(&ShardMetrics) -> u64| -> u64 {
         let shards = node.shards.iter();
         shards.map(|shard| metric(&shard.metrics)).sum()
     };
     let requests = api.metrics.responses_by_status_class();
-    json!({
-        "emits": node.hub().accepted_emit_count.load(Relaxed),
-        "emitsRefused": api.metrics.emits_rejected(),
-        "deliveries": sum(|load| load.delivery_count.load(Relaxed)),
-        "writtenBytes": sum(|load| load.written_bytes.load(Relaxed)),
-        "events": sum(|load| load.events_received.load(Relaxed)),
-        "connectsAccepted": sum(|load| load.connects_by_outcome(ConnectOutcome::Accepted)),
-        "connectsRefused": sum(|load| load.connects_by_outcome(ConnectOutcome::Refused)),
-        "connectsPutOff": sum(|load| load.connects_by_outcome(ConnectOutcome::Deferred)),
-        "dropped": sum(|load| load.volatile_frames_dropped.load(Relaxed)),
-        "conflated": sum(|load| load.conflated_values_replaced.load(Relaxed)),
-        "slowReaders": sum(|load| load.slow_readers_closed.load(Relaxed)),
-        "handlerPanics": sum(|load| load.handler_panic_count.load(Relaxed)),
-        "apiRefused": requests[4],
-        "apiFailed": requests[5],
-    })
+    CountersBody {
+        emits: node.hub().accepted_emit_count.load(Relaxed),
+        emits_refused: api.metrics.emits_rejected(),
+        deliveries: sum(|load| load.delivery_count.load(Relaxed)),
+        written_bytes: sum(|load| load.written_bytes.load(Relaxed)),
+        events: sum(|load| load.events_received.load(Relaxed)),
+        connects_accepted: sum(|load| load.connects_by_outcome(ConnectOutcome::Accepted)),
+        connects_refused: sum(|load| load.connects_by_outcome(ConnectOutcome::Refused)),
+        connects_deferred: sum(|load| load.connects_by_outcome(ConnectOutcome::Deferred)),
+        dropped: sum(|load| load.volatile_frames_dropped.load(Relaxed)),
+        conflated: sum(|load| load.conflated_values_replaced.load(Relaxed)),
+        slow_readers: sum(|load| load.slow_readers_closed.load(Relaxed)),
+        handler_panics: sum(|load| load.handler_panic_count.load(Relaxed)),
+        api_refused: requests[4],
+        api_failed: requests[5],
+    }
 }
 
-fn connection_close_counts_json(node: &Node) -> Value {
+fn connection_close_counts(node: &Node) -> Map<String, Value> {
     let shards = &node.shards;
-    let closes_json = Reason::ALL.into_iter().map(|reason| {
+    let closes = Reason::ALL.into_iter().map(|reason| {
         let count: u64 = shards
             .iter()
             .map(|it| it.metrics.closes_by_reason(reason))
             .sum();
-        (reason.name().to_owned(), json!(count))
+        (reason.name().to_owned(), count.into())
     });
-    Value::Object(closes_json.collect())
+    closes.collect()
 }
 
 /// Returns the configured value of each limit, and how often it was hit.
-fn limits_json(api: &PrivateApi) -> Value {
+fn limits(api: &PrivateApi) -> Vec<LimitBody> {
     let node = &api.node;
     let (rules, access) = (node.limits.rules(), api.access_policy.load());
-    let mut limits_json: Vec<Value> = LimitKind::ALL
+    let mut limits: Vec<_> = LimitKind::ALL
         .into_iter()
         .map(|limit| {
             let value = match limit {
@@ -133,23 +235,27 @@ fn limits_json(api: &PrivateApi) -> Value {
                 }
                 other => u64::from(configured_limit(&rules, other)),
             };
-            limit_usage_json(limit.key(), value, node.limits.rejection_count(limit))
+            limit_usage(limit.key(), value, node.limits.rejection_count(limit))
         })
         .collect();
     let slow = node.shards.iter();
     let slow: u64 = slow
         .map(|it| it.metrics.slow_readers_closed.load(Relaxed))
         .sum();
-    limits_json.push(limit_usage_json(
+    limits.push(limit_usage(
         "outbox",
         node.settings.max_outbox_bytes as u64,
         slow,
     ));
-    Value::Array(limits_json)
+    limits
 }
 
-fn limit_usage_json(key: &str, value: u64, hits: u64) -> Value {
-    json!({ "key": format!("limits.{key}"), "value": value, "held": hits })
+fn limit_usage(key: &str, value: u64, hits: u64) -> LimitBody {
+    LimitBody {
+        key: format!("limits.{key}"),
+        value,
+        hits,
+    }
 }
 
 fn configured_limit(rules: &LimitRules, limit: LimitKind) -> u32 {
@@ -166,15 +272,19 @@ fn configured_limit(rules: &LimitRules, limit: LimitKind) -> u32 {
 }
 
 /// Returns the memory use of recoverable rooms, and its limit.
-async fn history_memory_usage_json(node: &Node) -> Value {
+async fn history_memory_usage(node: &Node) -> HistoryMemoryBody {
     let (_, bytes) = slots::history_event_count_and_bytes(node).await;
-    json!({ "bytes": bytes, "limit": node.recovery_service.history_memory_limit_bytes() })
+    HistoryMemoryBody {
+        bytes,
+        limit: node.recovery_service.history_memory_limit_bytes(),
+    }
 }
 
-fn storage_json(store: &Store) -> Value {
-    let mut view = status::storage_status_json(&store.health());
+fn storage_usage(store: &Store) -> StorageUsageBody {
     let stats = store.stats();
-    view["callsUnderWay"] = json!(stats.in_flight_calls);
-    view["freeBytes"] = json!(stats.free_disk_bytes);
-    view
+    StorageUsageBody {
+        health: status::storage_status_body(store.health()),
+        in_flight_calls: stats.in_flight_calls,
+        free_bytes: stats.free_disk_bytes,
+    }
 }

@@ -1,7 +1,6 @@
 //! Parsing of query strings, and cursor-based pagination. Pure.
 
 use percent_encoding::percent_decode_str;
-use serde_json::{Value, json};
 
 use super::{error::ApiError, fields::format_backticked_list};
 
@@ -83,33 +82,22 @@ impl Query {
 }
 
 impl Pagination {
-    /// Selects the requested page from `items`, which must be sorted by name. Returns the items as
-    /// JSON, and the cursor of the next page or `null`.
+    /// Selects the requested page from `items`, which must be sorted by name. Returns the items,
+    /// and the cursor of the next page if there is one.
     pub(super) fn paginate<T>(
         &self,
         items: impl Iterator<Item = T>,
         name: impl Fn(&T) -> &str,
-        to_json: impl Fn(&T) -> Value,
-    ) -> (Vec<Value>, Value) {
+    ) -> (Vec<T>, Option<String>) {
         let is_before = |item: &T| {
             self.after_cursor
                 .as_deref()
                 .is_some_and(|after| name(item) <= after)
         };
-        let mut rest = items.skip_while(is_before).peekable();
-        let (mut rendered, mut last) = (Vec::new(), Value::Null);
-        while rendered.len() < self.limit
-            && let Some(item) = rest.next()
-        {
-            rendered.push(to_json(&item));
-            last = json!(name(&item));
-        }
-        let next = if rest.peek().is_some() {
-            last
-        } else {
-            Value::Null
-        };
-        (rendered, next)
+        let mut rest = items.skip_while(is_before);
+        let page: Vec<T> = rest.by_ref().take(self.limit).collect();
+        let next = rest.next().and(page.last()).map(|it| name(it).to_owned());
+        (page, next)
     }
 }
 
@@ -132,23 +120,15 @@ mod tests {
     fn paginates_with_after_cursor() {
         let all = ["a", "b", "c"];
         let paginate = |query: &str| {
-            parse_pagination(query).unwrap().paginate(
-                all.iter().copied(),
-                |item| item,
-                |item| json!(item),
-            )
+            parse_pagination(query)
+                .unwrap()
+                .paginate(all.iter().copied(), |item| item)
         };
-        assert_eq!(
-            paginate("limit=2"),
-            (vec![json!("a"), json!("b")], json!("b"))
-        );
-        assert_eq!(paginate("limit=2&after=b"), (vec![json!("c")], Value::Null));
-        assert_eq!(
-            paginate("limit=2&after=a"),
-            (vec![json!("b"), json!("c")], Value::Null)
-        );
-        assert_eq!(paginate("after=bb"), (vec![json!("c")], Value::Null));
-        assert_eq!(paginate("after=c"), (vec![], Value::Null));
+        assert_eq!(paginate("limit=2"), (vec!["a", "b"], Some("b".to_owned())));
+        assert_eq!(paginate("limit=2&after=b"), (vec!["c"], None));
+        assert_eq!(paginate("limit=2&after=a"), (vec!["b", "c"], None));
+        assert_eq!(paginate("after=bb"), (vec!["c"], None));
+        assert_eq!(paginate("after=c"), (vec![], None));
     }
 
     #[test]

@@ -1,13 +1,14 @@
 //! Requests to reload the settings, and their results. The reload itself is done by the lifecycle
 //! layer.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 use super::PrivateApi;
 
 /// Result of a successful reload.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct ReloadReport {
     /// Changed settings that are now in effect.
     #[serde(rename = "applied")]

@@ -42,16 +42,22 @@ pub(crate) struct JsonResponse {
 #[derive(Debug)]
 pub(crate) struct ChannelStreamBody(pub(super) mpsc::Receiver<Bytes>);
 
+/// A body that all nodes contribute to.
+#[derive(Serialize)]
+struct ClusterResult<'a, T> {
+    #[serde(flatten)]
+    body: T,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    unreachable: &'a [Arc<str>],
+}
+
 /// Adds an `unreachable` field that lists the nodes that did not reply, if any. The result is then
 /// incomplete.
 pub(super) fn with_unreachable_nodes(
-    mut body: serde_json::Value,
+    body: impl Serialize,
     unreachable: &[Arc<str>],
-) -> serde_json::Value {
-    if let Some(fields) = body.as_object_mut().filter(|_| !unreachable.is_empty()) {
-        fields.insert("unreachable".to_owned(), serde_json::json!(unreachable));
-    }
-    body
+) -> impl Serialize {
+    ClusterResult { body, unreachable }
 }
 
 impl JsonResponse {
@@ -64,13 +70,13 @@ impl JsonResponse {
     }
 
     /// Creates a response by serializing `value`.
-    pub(super) fn with_status(status: StatusCode, value: &impl Serialize) -> Self {
+    pub(in crate::http) fn with_status(status: StatusCode, value: &impl Serialize) -> Self {
         let body = serde_json::to_vec(value).expect("responses have only string keys");
         Self::new(status, body)
     }
 
     /// Returns 200 OK with `value`.
-    pub(super) fn ok(value: &impl Serialize) -> Self {
+    pub(in crate::http) fn ok(value: &impl Serialize) -> Self {
         Self::with_status(StatusCode::OK, value)
     }
 
@@ -93,7 +99,7 @@ impl JsonResponse {
     pub(super) fn for_revocation(unreachable: &[Arc<str>]) -> Self {
         match unreachable {
             [] => Self::no_content(),
-            _ => Self::ok(&with_unreachable_nodes(serde_json::json!({}), unreachable)),
+            _ => Self::ok(&with_unreachable_nodes((), unreachable)),
         }
     }
 

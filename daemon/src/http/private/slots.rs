@@ -1,7 +1,7 @@
 //! Status and Prometheus metrics of recoverable rooms: slot ownership, the roster, and memory use.
 
 use hyper::StatusCode;
-use serde_json::{Value, json};
+use serde_json::{Map, Value};
 use tidings_history::{HistoryStats, RosterMember, SlotStatus, slots::NodeId};
 
 use super::{
@@ -11,68 +11,83 @@ use super::{
     metrics::{self, MetricDef, metric_defs},
     response::JsonResponse,
 };
-use crate::{node::Node, prometheus::MetricsPage};
+use crate::{
+    http::bodies::slots::{
+        OwnedSlotBody, RemovedMemberBody, RosterMemberBody, SlotBody, SlotsBody, StorageFailureBody,
+    },
+    node::Node,
+    prometheus::MetricsPage,
+};
 
 /// Responds with the status of every history slot (a partition of the recoverable rooms), as known
 /// to this node.
 pub(super) async fn get_history_slot_status(api: &PrivateApi) -> ApiResult {
-    Ok(JsonResponse::ok(&status_json(&api.node).await))
+    Ok(JsonResponse::ok(&status_body(&api.node).await))
 }
 
-/// Returns the cluster's member list and the status of all history slots as JSON.
-pub(in crate::http) async fn status_json(node: &Node) -> Value {
+/// Returns the cluster's member list and the status of all history slots.
+pub(in crate::http) async fn status_body(node: &Node) -> SlotsBody {
     let history = node.recovery_service.event_log();
     let slots = history.slot_statuses().await;
     let counts = history.stats();
+    let failing = history.storage_failure().map(|failing| StorageFailureBody {
+        error: failing.error,
+        seconds: failing.failing_since.elapsed().as_secs(),
+    });
+    let roster = history.roster_status().await;
+    SlotsBody {
+        node_id: format_node_id(node.recovery_service.node_id()),
+        roster: roster.voters.iter().map(roster_member_body).collect(),
+        cluster_size: roster.cluster_size,
+        quorum: roster.quorum_size,
+        roster_version: roster.version,
+        storage_failure: failing,
+        metrics: metrics_by_json_name(&counts),
+        slots: slots.iter().map(slot_body).collect(),
+    }
+}
+
+fn metrics_by_json_name(counts: &HistoryStats) -> Map<String, Value> {
     let metrics = HISTORY_METRICS.iter().map(|(name, _, value)| {
         let name = name.trim_start_matches("history_");
         let name = name.trim_end_matches("_total");
-        (super::status::to_camel_case(name), json!(value(&counts)))
+        (super::status::to_camel_case(name), value(counts).into())
     });
-    let failing = history.storage_failure().map(
-        |failing| json!({ "why": failing.error, "seconds": failing.failing_since.elapsed().as_secs() }),
-    );
-    let roster = history.roster_status().await;
-    let counted: Vec<Value> = roster.voters.iter().map(cluster_member_json).collect();
-    json!({
-        "node": format_node_id(node.recovery_service.node_id()),
-        "counted": counted,
-        "size": roster.cluster_size,
-        "quorum": roster.quorum_size,
-        "rosterVersion": roster.version,
-        "failing": failing,
-        "figures": Value::Object(metrics.collect()),
-        "slots": slots.iter().map(history_slot_json).collect::<Vec<_>>(),
-    })
+    metrics.collect()
 }
 
-fn cluster_member_json(node: &RosterMember) -> Value {
-    json!({
-        "id": format_node_id(node.id),
-        "name": node.name,
-        "alive": node.is_alive,
-        "ready": node.is_ready,
-    })
+fn roster_member_body(node: &RosterMember) -> RosterMemberBody {
+    RosterMemberBody {
+        id: format_node_id(node.id),
+        name: node.name.clone(),
+        is_alive: node.is_alive,
+        is_ready: node.is_ready,
+    }
 }
 
-fn history_slot_json(slot: &SlotStatus) -> Value {
+fn slot_body(slot: &SlotStatus) -> SlotBody {
     let owner = slot.owner.as_ref();
     let owned = slot.owner_status.as_ref();
-    json!({
-        "slot": slot.slot,
-        "owner": owner.map(|(id, _)| format_node_id(*id)),
-        "ownerName": owner.and_then(|(_, name)| name.clone()),
-        "epoch": slot.epoch.map(|eid| eid.counter),
-        "owned": owned.map(|owned| json!({
-            "copies": owned.replica_set.iter().copied().map(format_node_id).collect::<Vec<_>>(),
-            "kept": owned.is_epoch_quorum_committed,
-            "committed": owned.commit_position.seq,
-            "entries": owned.readable_entry_count,
-            "bytes": slot.memory_bytes,
-            "records": owned.recovery_record_count,
-            "listeners": owned.subscriber_node_count,
-        })),
-    })
+    SlotBody {
+        slot: slot.slot.into(),
+        owner: owner.map(|(id, _)| format_node_id(*id)),
+        owner_name: owner.and_then(|(_, name)| name.clone()),
+        epoch: slot.epoch.map(|eid| eid.counter),
+        owned: owned.map(|owned| OwnedSlotBody {
+            replicas: owned
+                .replica_set
+                .iter()
+                .copied()
+                .map(format_node_id)
+                .collect(),
+            is_epoch_quorum_committed: owned.is_epoch_quorum_committed,
+            committed: owned.commit_position.seq,
+            entries: owned.readable_entry_count,
+            bytes: slot.memory_bytes,
+            records: owned.recovery_record_count,
+            subscriber_node_count: owned.subscriber_node_count,
+        }),
+    }
 }
 
 /// Formats a node id for display.
@@ -103,7 +118,10 @@ pub(in crate::http) async fn remove_cluster_member(api: &PrivateApi, id: &str) -
     result.map_err(|error| ApiError::unavailable(error.to_string()))?;
     Ok(JsonResponse::with_status(
         StatusCode::OK,
-        &json!({ "forgotten": format_node_id(NodeId(id)), "wasCounted": was_counted }),
+        &RemovedMemberBody {
+            node_id: format_node_id(NodeId(id)),
+            was_in_roster: Some(was_counted),
+        },
     ))
 }
 
@@ -165,4 +183,22 @@ pub(super) async fn history_event_count_and_bytes(node: &Node) -> (usize, u64) {
     let owned = slots.iter().filter_map(|slot| slot.owner_status.as_ref());
     let entries = owned.map(|owned| owned.readable_entry_count).sum();
     (entries, slots.iter().map(|slot| slot.memory_bytes).sum())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reader_finds_under_replicated_slots_among_metrics() {
+        let counts = HistoryStats {
+            under_replicated_slots: 3,
+            ..HistoryStats::default()
+        };
+        let body = SlotsBody {
+            metrics: metrics_by_json_name(&counts),
+            ..SlotsBody::default()
+        };
+        assert_eq!(body.under_replicated_slots(), Some(3.0));
+    }
 }

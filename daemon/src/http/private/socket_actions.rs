@@ -1,6 +1,6 @@
 //! API routes that disconnect sockets, or make them join or leave rooms.
 
-use serde_json::json;
+use serde::Serialize;
 
 use super::{
     PrivateApi,
@@ -17,6 +17,12 @@ use crate::{
 };
 
 const SOCKET_SELECTOR_FIELDS: [&str; 3] = ["users", "sockets", "rooms"];
+
+/// The number of sockets that an action applied to.
+#[derive(Serialize)]
+struct AffectedBody {
+    sockets: usize,
+}
 
 /// Disconnects one socket.
 pub(super) async fn disconnect_socket(api: &PrivateApi, id: &str, body: &[u8]) -> ApiResult {
@@ -69,7 +75,9 @@ async fn apply_socket_action(
         .queries
         .apply_socket_action(&api.node, target, action)
         .await;
-    let body = json!({ "sockets": result.merged_value });
+    let body = AffectedBody {
+        sockets: result.merged_value,
+    };
     Ok(JsonResponse::accepted(&with_unreachable_nodes(
         body,
         &result.unresponsive_peers,

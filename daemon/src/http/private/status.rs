@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use hyper::StatusCode;
-use serde_json::{Value, json};
+use serde_json::{Map, Value};
 use tidings_storage::{Health, Store};
 
 use super::{
@@ -17,7 +17,13 @@ use super::{
 };
 use crate::{
     histogram::HistogramSnapshot,
-    http::health,
+    http::{
+        bodies::health::{
+            ConnectionsBody, DetailedHealthBody, HealthBody, OpenFilesBody, RecoveryBody,
+            StorageBody, StorageStatus,
+        },
+        health,
+    },
     limits::LimitKind,
     node::Node,
     prometheus::{self, MetricsPage},
@@ -108,7 +114,7 @@ impl ApiMetrics {
 
 /// Responds with the detailed health report, using status 503 unless the node is ok or degraded.
 pub(super) async fn get_detailed_health(api: &PrivateApi) -> ApiResult {
-    let (view, status) = detailed_health_json(api).await;
+    let (view, status) = detailed_health_body(api).await;
     let code = match status {
         health::Status::Ok | health::Status::Degraded => StatusCode::OK,
         _ => StatusCode::SERVICE_UNAVAILABLE,
@@ -116,46 +122,49 @@ pub(super) async fn get_detailed_health(api: &PrivateApi) -> ApiResult {
     Ok(JsonResponse::with_status(code, &view))
 }
 
-/// Returns the detailed health report as JSON, and the overall status.
-pub(in crate::http) async fn detailed_health_json(api: &PrivateApi) -> (Value, health::Status) {
+/// Returns the detailed health report, and the overall status.
+pub(in crate::http) async fn detailed_health_body(
+    api: &PrivateApi,
+) -> (DetailedHealthBody, health::Status) {
     let node = &api.node;
-    let health::HealthReport {
-        current_status,
-        reasons,
-    } = health::build_report(node);
+    let report = health::build_report(node);
+    let HealthBody { status, reasons } = report.to_body();
     let join_problems = node.relay().cluster().map(|it| it.cluster_join_problems());
     let store = node.recovery_service.store();
-    let shards: Vec<Value> = node
+    let shards = node
         .shards
         .iter()
         .map(|shard| shard_metrics_json(&shard.metrics))
         .collect();
     let (entries, bytes) = super::slots::history_event_count_and_bytes(node).await;
-    let body = json!({
-        "status": current_status,
-        "reasons": reasons,
-        "joinProblems": join_problems.unwrap_or_default(),
-        "node": node.node_name(),
-        "version": env!("CARGO_PKG_VERSION"),
-        "uptimeSeconds": node.uptime().as_secs(),
-        "storage": storage_status_json(&store.health()),
-        "connections": { "open": node.connection_count(), "limit": api.access_policy.load().max_connections },
-        "rooms": node.room_index.shards_by_room.len(),
-        "shards": shards,
-        "recovery": {
-            "enabled": node.recovery_service.is_enabled(),
-            "entries": entries,
-            "bytes": bytes,
-            "limit": node.recovery_service.history_memory_limit_bytes(),
+    let body = DetailedHealthBody {
+        status,
+        reasons,
+        join_problems: join_problems.unwrap_or_default(),
+        node: node.node_name().to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        uptime_seconds: node.uptime().as_secs(),
+        storage: storage_status_body(store.health()),
+        connections: ConnectionsBody {
+            open: node.connection_count(),
+            limit: api.access_policy.load().max_connections,
         },
-        "memory": super::memory::status(node),
-        "certificate": super::certificate::status_json(node),
-        "mongodb": super::mongo::status_json(node),
-        "backends": super::linked_servers::status_json(api),
-        "hooks": super::hooks::status_json(api),
-        "openFiles": open_files_json().await,
-    });
-    (body, current_status)
+        rooms: node.room_index.shards_by_room.len(),
+        shards,
+        recovery: RecoveryBody {
+            is_enabled: node.recovery_service.is_enabled(),
+            entries: Some(entries),
+            bytes: Some(bytes),
+            limit: Some(node.recovery_service.history_memory_limit_bytes() as u64),
+        },
+        memory: super::memory::status(node),
+        certificate: super::certificate::status_body(node),
+        mongodb: super::mongo::status_body(node),
+        linked_servers: super::linked_servers::status_body(api),
+        hooks: super::hooks::status_body(api),
+        open_files: open_files_body().await,
+    };
+    (body, report.current_status)
 }
 
 /// Renders all metrics in the Prometheus text format.
@@ -284,12 +293,12 @@ fn write_storage_metrics(store: &Store, page: &mut MetricsPage) {
     page.add_metric("storage_free_bytes", help, stats.free_disk_bytes as f64);
 }
 
-fn shard_metrics_json(load: &ShardMetrics) -> Value {
+fn shard_metrics_json(load: &ShardMetrics) -> Map<String, Value> {
     let fields = SHARD_METRICS.iter().map(|(name, _, value)| {
         let name = name.trim_end_matches("_total");
-        (to_camel_case(name), json!(value(load)))
+        (to_camel_case(name), value(load).into())
     });
-    Value::Object(fields.collect())
+    fields.collect()
 }
 
 /// Converts snake case to camel case: `outbox_bytes` becomes `outboxBytes`.
@@ -303,21 +312,25 @@ pub(super) fn to_camel_case(name: &str) -> String {
     camel_case
 }
 
-pub(super) fn storage_status_json(health: &Health) -> Value {
-    match health {
-        Health::Ok => json!({ "status": "ok" }),
-        Health::Degraded(reason) => json!({ "status": "degraded", "message": reason }),
-        Health::Stalled(reason) => json!({ "status": "stuck", "message": reason }),
-        Health::Failed(reason) => json!({ "status": "failed", "message": reason }),
-    }
+pub(super) fn storage_status_body(health: Health) -> StorageBody {
+    let (status, message) = match health {
+        Health::Ok => (StorageStatus::Ok, None),
+        Health::Degraded(reason) => (StorageStatus::Degraded, Some(reason)),
+        Health::Stalled(reason) => (StorageStatus::Stuck, Some(reason)),
+        Health::Failed(reason) => (StorageStatus::Failed, Some(reason)),
+    };
+    StorageBody { status, message }
 }
 
 /// Returns the number of open file descriptors, and the process's limit.
-async fn open_files_json() -> Value {
+async fn open_files_body() -> OpenFilesBody {
     // procfs does no disk I/O, but can block on locks that a busy process holds.
     let counted = tokio::task::spawn_blocking(super::process::count_open_files);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    json!({ "open": counted.await.ok().flatten(), "limit": limit })
+    OpenFilesBody {
+        open: counted.await.ok().flatten(),
+        limit,
+    }
 }
 
 #[cfg(test)]
@@ -330,6 +343,6 @@ mod tests {
         load.slow_readers_closed.store(3, Relaxed);
         let view = shard_metrics_json(&load);
         assert_eq!(view["slowReaders"], 3);
-        assert_eq!(view.as_object().unwrap().len(), SHARD_METRICS.len());
+        assert_eq!(view.len(), SHARD_METRICS.len());
     }
 }

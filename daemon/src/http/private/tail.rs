@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use serde_json::json;
 use tidings_common::tail::{Filter, MAX_WATCHES};
 
 use super::{ApiError, JsonResponse, PrivateApi, fields::JsonBodyFields};
-use crate::{event::MAX_ROOM_NAME_BYTES, random};
+use crate::{event::MAX_ROOM_NAME_BYTES, http::bodies::TailBody, random};
 
 /// Time for which a poll waits. It paces readers, and lets deliveries catch up with their emit.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -63,7 +62,7 @@ pub(in crate::http) async fn poll(
             "{MAX_WATCHES} tails are already running; stop one and retry in 10 s"
         ))
     })?;
-    Ok(JsonResponse::ok(&json!({ "watch": watch, "lines": lines })))
+    Ok(JsonResponse::ok(&TailBody { watch, lines }))
 }
 
 fn channels_of_room(api: &PrivateApi, room: &str) -> Vec<String> {

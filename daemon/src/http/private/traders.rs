@@ -5,7 +5,8 @@
 
 use std::{collections::BTreeMap, sync::Mutex};
 
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::{Map, Value};
 
 use super::{
     PrivateApi, emit::ApiResult, error::ApiError, fields::JsonBodyFields, response::JsonResponse,
@@ -38,18 +39,50 @@ struct TraderState {
 
 /// An admin's request to cancel an account's orders and, unless `cancel_only` is set, close its
 /// positions.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 struct ClosePositionsCommand {
     id: String,
+    #[serde(skip)]
     requested_at_ms: u64,
     account: String,
+    #[serde(rename = "cancelOnly")]
     cancel_orders_only: bool,
+}
+
+#[derive(Serialize)]
+struct PendingCommandsBody {
+    #[serde(rename = "wanted")]
+    commands: Vec<ClosePositionsCommand>,
+}
+
+#[derive(Serialize)]
+struct QueuedCommandBody {
+    id: String,
+}
+
+#[derive(Serialize)]
+struct ReportsBody {
+    #[serde(rename = "executors")]
+    reports: Vec<ReportBody>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ReportBody {
+    name: String,
+    at_ms: u64,
+    report: Value,
 }
 
 impl TraderRegistry {
     /// Stores a trader's status report and returns its pending commands. Returns `None` if too many
     /// traders are registered.
-    fn record_report(&self, name: &str, report: Value, now: u64) -> Option<Vec<Value>> {
+    fn record_report(
+        &self,
+        name: &str,
+        report: Value,
+        now: u64,
+    ) -> Option<Vec<ClosePositionsCommand>> {
         let mut all = lock(&self.0);
         all.retain(|_, it| now.saturating_sub(it.reported_at_ms) < STATUS_REPORT_TTL_MS);
         if all.len() >= MAX_TRADERS && !all.contains_key(name) {
@@ -62,10 +95,7 @@ impl TraderRegistry {
             is_new && !acked.iter().any(|id| *id == commands.id)
         });
         (trader.reported_at_ms, trader.latest_status_report) = (now, report);
-        let commands = trader.pending_commands.iter().map(
-            |it| json!({"id": it.id, "account": it.account, "cancelOnly": it.cancel_orders_only}),
-        );
-        Some(commands.collect())
+        Some(trader.pending_commands.clone())
     }
 
     /// Queues a command for a trader to cancel an account's orders and, unless `cancel_orders_only`
@@ -103,13 +133,17 @@ impl TraderRegistry {
         Ok(id)
     }
 
-    fn unexpired_reports(&self, now: u64) -> Vec<Value> {
+    fn unexpired_reports(&self, now: u64) -> Vec<ReportBody> {
         let all = lock(&self.0);
         let live = all
             .iter()
             .filter(|(_, it)| now.saturating_sub(it.reported_at_ms) < STATUS_REPORT_TTL_MS);
-        live.map(|(name, it)| json!({"name": name, "atMs": it.reported_at_ms, "report": it.latest_status_report}))
-            .collect()
+        live.map(|(name, it)| ReportBody {
+            name: name.clone(),
+            at_ms: it.reported_at_ms,
+            report: it.latest_status_report.clone(),
+        })
+        .collect()
     }
 
     /// Returns the number of traders that have reported recently.
@@ -135,7 +169,7 @@ pub(super) fn handle_trader_status_report(api: &PrivateApi, name: &str, body: &[
             "the limit of {MAX_TRADERS} traders has been reached"
         ))),
         Some(commands) if commands.is_empty() => Ok(JsonResponse::no_content()),
-        Some(commands) => Ok(JsonResponse::ok(&json!({ "wanted": commands }))),
+        Some(commands) => Ok(JsonResponse::ok(&PendingCommandsBody { commands })),
     }
 }
 
@@ -153,17 +187,19 @@ pub(super) fn handle_close_positions_request(
     let id =
         api.trader_registry
             .queue_close_positions_command(name, account, cancel_only, now_ms())?;
-    Ok(JsonResponse::accepted(&json!({ "id": id })))
+    Ok(JsonResponse::accepted(&QueuedCommandBody { id }))
 }
 
 /// Responds with the latest report of each trader.
 pub(super) fn list_status_reports(api: &PrivateApi) -> ApiResult {
     let reports = api.trader_registry.unexpired_reports(now_ms());
-    Ok(JsonResponse::ok(&json!({ "executors": reports })))
+    Ok(JsonResponse::ok(&ReportsBody { reports }))
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

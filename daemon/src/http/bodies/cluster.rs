@@ -1,0 +1,117 @@
+//! The cluster as one node sees it.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::app::channel_summary::ChannelDifference;
+
+/// State reported for a peer that shut down cleanly. A peer that died keeps its last known state.
+pub(crate) const CLEANLY_STOPPED_PEER_STATE: &str = "left";
+
+/// The status of every node and its links. A standalone node omits the optional fields.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ClusterBody {
+    #[serde(rename = "clustered")]
+    pub(crate) is_clustered: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
+    pub(crate) node: OwnNodeBody,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) peers: Option<Vec<PeerBody>>,
+    #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
+    pub(crate) totals: Option<TrafficTotalsBody>,
+    #[serde(
+        rename = "carried",
+        skip_serializing_if = "Option::is_none",
+        skip_deserializing
+    )]
+    pub(crate) proxied: Option<ProxiedTrafficBody>,
+}
+
+/// The responding node.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct OwnNodeBody {
+    pub(crate) name: String,
+    pub(crate) version: String,
+    pub(crate) connections: usize,
+    #[serde(flatten)]
+    pub(crate) membership: Option<MembershipBody>,
+}
+
+/// The fields that the responding node has only in a cluster.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct MembershipBody {
+    pub(crate) generation: u64,
+    pub(crate) address: String,
+    pub(crate) state: String,
+    pub(crate) rooms: usize,
+    #[serde(rename = "interest")]
+    pub(crate) last_room_change_seq: u64,
+    #[serde(rename = "acknowledgedByAll")]
+    pub(crate) is_acknowledged_by_all: bool,
+    #[serde(rename = "answeredUnacknowledged")]
+    pub(crate) ack_timeout_count: u64,
+}
+
+/// Another node, and the links to it.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct PeerBody {
+    pub(crate) name: String,
+    pub(crate) generation: u64,
+    pub(crate) address: String,
+    pub(crate) version: String,
+    pub(crate) state: String,
+    #[serde(rename = "alive")]
+    pub(crate) is_alive: bool,
+    #[serde(rename = "linked")]
+    pub(crate) has_outbound_link: bool,
+    #[serde(rename = "heard")]
+    pub(crate) has_inbound_link: bool,
+    pub(crate) relayed_via: Option<Arc<str>>,
+    pub(crate) connections: usize,
+    #[serde(rename = "inStep")]
+    pub(crate) are_rooms_synced: bool,
+    pub(crate) rooms: usize,
+    #[serde(rename = "acknowledged")]
+    pub(crate) acked_join_seq: u64,
+    #[serde(rename = "behind")]
+    pub(crate) unacked_room_changes: u64,
+    pub(crate) round_trip_ms: Option<f64>,
+    pub(crate) sent_bytes: u64,
+    pub(crate) forwarded: u64,
+    pub(crate) forwarded_bytes: u64,
+    pub(crate) forwarded_writes: u64,
+    pub(crate) received: u64,
+    pub(crate) received_bytes: u64,
+    #[serde(rename = "waitingBytes")]
+    pub(crate) queued_bytes: usize,
+    /// `None` if the peer's channels are unknown.
+    pub(crate) differing_channels: Option<Vec<ChannelDifference>>,
+}
+
+/// Traffic with all peers since startup.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct TrafficTotalsBody {
+    pub(crate) forwarded: u64,
+    pub(crate) dropped: u64,
+    pub(crate) received: u64,
+    pub(crate) gossip_dropped: u64,
+    pub(crate) refused: u64,
+    pub(crate) relayed_bytes: u64,
+}
+
+/// Client traffic that is proxied to and from peers.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ProxiedTrafficBody {
+    pub(crate) requests_out: u64,
+    pub(crate) requests_in: u64,
+    pub(crate) websockets_out: usize,
+    pub(crate) websockets_in: usize,
+}
