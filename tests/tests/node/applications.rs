@@ -1,5 +1,5 @@
-//! What the developer of an application uses: history, `@tidings/client`, `tidings tail` and the
-//! examples. The scripts start their own nodes.
+//! What the developer of an application uses: history, `@tidings/client`, `tidings tail`, the
+//! OpenAPI description and the examples. The scripts start their own nodes.
 
 use tidings_tests::cases;
 
@@ -9,6 +9,7 @@ cases! {
     subscriptions_catch_up: run_script("history/catch-up.mjs"),
     client_package_resubscribes_and_renews: run_script("logins/client.mjs"),
     tail_shows_why_an_event_does_not_arrive: run_script("tail.mjs"),
+    responses_match_the_openapi_description: run_script("openapi.mjs"),
     default_limits_admit_an_office: run_script("everyday/limits.mjs"),
     channels_conflate_per_event_and_warn: run_script("everyday/channels.mjs"),
     emitters_reach_only_their_recipients: run_script("everyday/backends.mjs"),
