@@ -33,7 +33,10 @@ pub(super) async fn for_existing_connection(
     // The futures are boxed, so that a pending poll does not carry their state.
     let overridden = match location {
         ConnectionLocation::Local(owner) if owner == ctx.shard.index => {
-            ctx.shard.state.borrow().overridden_transport_options(sid)
+            let state = ctx.shard.state.borrow();
+            state
+                .connections()
+                .overridden_transport_options(sid, &ctx.shard.data_plane.linked_servers)
         }
         ConnectionLocation::Local(_) => Box::pin(node.overridden_transport_options(sid)).await,
         ConnectionLocation::Remote(boot) => {

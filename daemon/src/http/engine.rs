@@ -260,7 +260,10 @@ async fn dispatch_request(
             None,
         );
         state.register_long_poll(key, reply_tx);
-        let cookie = options.sid_cookie.as_ref().zip(state.sid_of(key));
+        let cookie = options
+            .sid_cookie
+            .as_ref()
+            .zip(state.connections().sid_of(key));
         cookie.and_then(|(cookie, sid)| HeaderValue::try_from(cookie.header_value(sid)).ok())
     };
     let response = response.await;
@@ -462,7 +465,7 @@ async fn serve_existing_connection(
         }
         Method::POST => {
             if location == ConnectionLocation::Local(ctx.shard.index)
-                && !ctx.shard.state.borrow().has_connection(&sid)
+                && !ctx.shard.state.borrow().connections().contains_sid(&sid)
             {
                 return Err(Rejection::UnknownSid);
             }

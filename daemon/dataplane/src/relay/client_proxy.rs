@@ -313,7 +313,7 @@ impl ClientProxy {
         let (reply, options) = oneshot::channel();
         let lookup_sid = sid.clone();
         let lookup = Command::from_closure(move |state| {
-            let _ = reply.send(state.transport_options(&lookup_sid));
+            let _ = reply.send(state.connections().transport_options(&lookup_sid));
         });
         let _ = holder.mailbox.send(lookup).await;
         let options = options.await.ok().flatten().ok_or(Rejection::UnknownSid)?;

@@ -142,7 +142,7 @@ impl AdminReporter {
         sockets: &SocketTable,
     ) {
         if self.active_session.is_some() {
-            let transport = connection.state_machine.transport();
+            let transport = connection.transport();
             for socket in sockets.sockets_of_connection(connection) {
                 self.queue_state_change(AdminEventKind::TransportUpgraded(
                     namespaced_socket_id(socket),

@@ -8,10 +8,7 @@ use std::collections::HashMap;
 use crate::{
     linked_servers::{LinkedServers, message::ClientNumber, selector::ServerSelector},
     protocol::reason::Reason,
-    shard::{
-        connections::{Connection, ServerBinding},
-        keys::ConnectionKey,
-    },
+    shard::{connections::Connection, keys::ConnectionKey},
 };
 
 pub(super) use self::failover::{FailoverBatch, UnackedMessages, replay_closed_client_messages};
@@ -35,26 +32,21 @@ impl LinkedServerClients {
         servers: &LinkedServers,
         shard: usize,
     ) {
-        if connection.linked_server_binding.is_some() {
+        if connection.server_binding().is_some() {
             return;
         }
-        let info = connection.info();
-        let server =
-            servers.select_server_or_placeholder(ServerSelector::from_handshake(&info.handshake));
+        let server = servers
+            .select_server_or_placeholder(ServerSelector::from_handshake(connection.handshake()));
         server.add_client();
         let client = servers.allocate_client_number(shard);
-        connection.linked_server_binding = Some(Box::new(ServerBinding::bind_and_announce(
-            server, client, info,
-        )));
+        connection.bind_to_server(server, client);
         self.connections_by_client_number.insert(client, key);
     }
 
     /// Releases a closed connection from its server, if it has one.
     pub(super) fn unbind_from_server(&mut self, connection: &mut Connection, reason: Reason) {
-        if let Some(binding) = connection.linked_server_binding.take() {
-            self.connections_by_client_number
-                .remove(&binding.client_number());
-            binding.unbind_and_notify(connection.info(), reason);
+        if let Some(client) = connection.unbind_from_server(reason) {
+            self.connections_by_client_number.remove(&client);
         }
     }
 

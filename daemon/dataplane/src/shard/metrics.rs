@@ -86,7 +86,7 @@ tidings_common::named! {
 
 /// Non-atomic copies of a shard's metrics, so that a delivery needs no atomic operation.
 #[derive(Debug, Default)]
-pub(super) struct LocalCounters {
+pub(crate) struct LocalCounters {
     pub(super) outbox_bytes: usize,
     /// Number of connections whose `ReadPace` is lagging.
     pub(super) lagging_client_count: usize,

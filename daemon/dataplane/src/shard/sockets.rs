@@ -164,8 +164,8 @@ impl SocketTable {
         &self,
         connection: &Connection,
     ) -> impl Iterator<Item = &Socket> {
-        let indexes = connection.sockets.iter();
-        indexes.filter_map(|(_, index)| self.get_by_index(*index))
+        let indexes = connection.socket_indexes();
+        indexes.filter_map(|index| self.get_by_index(index))
     }
 
     /// Returns a number that is greater than every socket's index.

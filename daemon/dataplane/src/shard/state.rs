@@ -59,7 +59,7 @@ use crate::{
     protocol::reason::Reason,
     shard::{
         admin::AdminReporter,
-        connections::ConnectionTable,
+        connections::{ConnectionTable, OutboxLimits},
         context::DataPlane,
         delivery::DeliveryState,
         jobs::JobBacklog,
@@ -93,7 +93,7 @@ pub struct ShardState {
     linked_clients: LinkedServerClients,
     admin_reporter: AdminReporter,
     pub(super) job_backlog: JobBacklog,
-    timers: Timers,
+    pub(super) timers: Timers,
     pub(super) loop_status: EventLoopStatus,
 }
 
@@ -105,8 +105,10 @@ impl ShardState {
         metrics: Arc<ShardMetrics>,
         wake: Arc<Notify>,
     ) -> Self {
+        let settings = &data_plane.settings;
+        let limits = OutboxLimits::new(settings.max_outbox_bytes, settings.max_backlog_bytes);
         Self {
-            connections: ConnectionTable::new(data_plane.settings.max_payload_bytes),
+            connections: ConnectionTable::new(settings.max_payload_bytes, limits),
             data_plane,
             index,
             metrics,
@@ -122,6 +124,11 @@ impl ShardState {
             timers: Timers::default(),
             loop_status: EventLoopStatus::new(wake),
         }
+    }
+
+    /// Returns the shard's connections.
+    pub fn connections(&self) -> &ConnectionTable {
+        &self.connections
     }
 
     /// Returns whether earlier commands are still waiting to run.
@@ -154,7 +161,7 @@ impl ShardState {
             match due {
                 TimerKey::ConnectionDeadline(key) => {
                     if let Some(connection) = self.connections.get_mut(key) {
-                        connection.timer_deadline = None;
+                        connection.on_timer_fired();
                     }
                     self.handle_connection_timers(key, now);
                 }
@@ -177,7 +184,7 @@ impl ShardState {
     /// Housekeeping, once a second: expires sessions, final responses and waits for servers, and
     /// closes slow readers.
     pub(super) fn sweep_expired(&mut self, now: Instant, now_ms: u64) {
-        self.connections.expire_final_poll_responses(now);
+        self.connections.closing.expire_final_responses(now);
         self.sockets.expire_ended_sessions(now);
         self.recovery_tracker.multi_room_emit_tracker.sweep(now);
         let servers = &self.data_plane.linked_servers;

@@ -59,6 +59,14 @@ impl SocketInfo {
             false => self.legacy_transport,
         }
     }
+
+    /// Returns the values of `legacy_transport` and `is_webtransport` that stand for `transport`.
+    pub(super) fn encode_transport(transport: Transport) -> (Transport, bool) {
+        match transport {
+            Transport::WebTransport => (Transport::WebSocket, true),
+            Transport::Polling | Transport::WebSocket => (transport, false),
+        }
+    }
 }
 
 /// Selects sockets for a query or an action.

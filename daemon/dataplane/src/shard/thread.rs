@@ -316,7 +316,13 @@ impl Shard {
             state.delivery.begin_flush(&state.counters)
         };
         for slice in dirty.chunks(CONNECTIONS_FLUSHED_PER_YIELD) {
-            self.state.borrow_mut().flush_connections(slice);
+            {
+                let mut state = self.state.borrow_mut();
+                state.connections.prefetch(slice);
+                for key in slice {
+                    state.flush_connection(*key);
+                }
+            }
             if dirty.len() > CONNECTIONS_FLUSHED_PER_YIELD {
                 tokio::task::yield_now().await;
                 self.state.borrow_mut().flush_replies();
@@ -347,7 +353,11 @@ impl Shard {
             Command::HandleLongPoll { sid, response_tx } => {
                 state.handle_long_poll(&sid, response_tx)
             }
-            Command::PollAborted { sid } => state.handle_poll_aborted(&sid),
+            Command::PollAborted { sid } => {
+                if let Some(key) = state.connections.find_with_aborted_poll(&sid) {
+                    state.close_connection(key, Reason::TransportClose);
+                }
+            }
             Command::HandleHttpPost {
                 sid,
                 body,
@@ -392,10 +402,12 @@ impl Shard {
         transport: Transport,
         websocket: DetachedWebSocket,
     ) {
-        let adopted = self
-            .state
-            .borrow_mut()
-            .attach_upgrade_probe(sid, transport, websocket);
+        let adopted = {
+            let state = &mut *self.state.borrow_mut();
+            state
+                .connections
+                .attach_upgrade_probe(sid, transport, websocket, &mut state.timers)
+        };
         if let Some((key, id)) = adopted {
             self.spawn_websocket_reader(key, id);
         }
@@ -496,13 +508,13 @@ impl Shard {
             for key in state.connections.shuffled_keys() {
                 state.close_connection(key, Reason::ShuttingDown);
             }
-            state.connections.closing_websockets()
+            state.connections.closing.wait_until_closed()
         };
         while self.peer_tunnel_count.get() > 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let linger = async {
-            closing.wait_until_closed().await;
+            closing.await;
             while self.in_flight_request_count.get() > 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }

@@ -100,8 +100,6 @@ pub(crate) struct WebSocket {
 pub(crate) enum StreamReadResult {
     /// This many bytes were read into the shared buffer.
     BytesRead(usize),
-    /// Nothing was read; messages were decoded from the read-ahead bytes.
-    DecodedReadAhead,
     /// The stream ended or failed.
     EndOfStream,
 }
@@ -308,6 +306,12 @@ impl WebSocket {
                 }
             }
         }
+    }
+
+    /// Writes the outbox, unless writes are blocked. Returns `false` if the stream has failed.
+    #[inline]
+    pub(crate) fn flush(&mut self, outbox: &mut Outbox) -> bool {
+        self.write_blocked || self.write_outbox(outbox) != WriteStatus::StreamFailed
     }
 
     /// Writes the outbox until it is empty or the socket would block.

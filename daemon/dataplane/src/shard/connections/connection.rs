@@ -1,15 +1,26 @@
-//! A shard's state for one Engine.IO connection.
+//! A shard's state for one Engine.IO connection. Only this module and its submodules see the fields.
+
+mod backlog;
+mod input;
+mod linked;
+mod namespaces;
+mod output;
+mod pause;
+mod upgrade;
 
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use tokio::sync::oneshot;
+use bytes::Bytes;
 
 use super::{
-    pace::ReadPace, read_pause::ReadPause, server_binding::ServerBinding,
-    state_machine::ConnectionStateMachine,
+    pace::ReadPace,
+    read_pause::ReadPause,
+    server_binding::ServerBinding,
+    state_machine::{Action, ConnectionStateMachine, PacketSource},
+    transport::{ClientTransport, ClosedConnection, ClosingTransports, ResponseLimits},
 };
 use crate::{
     clock::now_ms,
@@ -17,11 +28,18 @@ use crate::{
     event::NamespaceId,
     handler::Handshake,
     limits::{RateLimiter, window::WINDOW_MS},
-    linked_servers::message::ConnectionInfo,
-    protocol::poll_response::{PollResponse, PostResponseWrittenReceiver},
-    shard::{keys::SocketIndex, metrics::LocalCounters},
-    transport::{outbox::Outbox, websocket::WebSocket},
+    protocol::{
+        DecodeError, engine,
+        reason::{Reason, Transport},
+    },
+    shard::{
+        keys::{ConnectionKey, SocketIndex},
+        timers::{TimerKey, Timers},
+    },
+    transport::outbox::{DropPolicy, Outbox},
 };
+
+pub(crate) use self::backlog::{OutboxLimits, QueueError};
 
 /// Whether a connection counts against the handshake rate limit of its IP address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,64 +56,76 @@ pub enum HandshakeLimitStatus {
 pub(crate) struct Connection {
     /// Distinguishes this connection from earlier ones at the same slab index. Assigned by
     /// `ConnectionTable::insert`.
-    pub(super) generation: u32,
-    pub(crate) sid: Arc<str>,
-    pub(crate) state_machine: ConnectionStateMachine,
-    pub(super) outbox: Outbox,
-    /// The WebSocket transport; `None` while polling.
-    pub(crate) websocket: Option<Box<WebSocket>>,
-    /// A WebSocket that is probing for an upgrade, with its own outbox.
-    pub(crate) upgrade_probe_websocket: Option<Box<(WebSocket, Outbox)>>,
-    /// The pending long poll.
-    pub(crate) pending_poll: Option<oneshot::Sender<PollResponse>>,
-    /// Signals when the last POST response has been written. The next poll response must not
-    /// overtake that response.
-    pub(crate) post_response_written_rx: Option<PostResponseWrittenReceiver>,
+    generation: u32,
+    sid: Arc<str>,
+    state_machine: ConnectionStateMachine,
+    outbox: Outbox,
+    transport: ClientTransport,
     /// The connection's sockets, one per namespace.
-    pub(crate) sockets: Vec<(NamespaceId, SocketIndex)>,
+    sockets: Vec<(NamespaceId, SocketIndex)>,
     /// Namespaces whose CONNECT is still being decided.
-    pub(crate) connecting_namespaces: Vec<Arc<str>>,
+    connecting_namespaces: Vec<Arc<str>>,
     /// The assigned linked server, once the client has requested a linked namespace.
-    pub(crate) linked_server_binding: Option<Box<ServerBinding>>,
+    linked_server_binding: Option<Box<ServerBinding>>,
     /// Reasons for pausing reads from the client, and the buffered input; `None` while reading
     /// normally.
-    pub(crate) read_pause: Option<Box<ReadPause>>,
+    read_pause: Option<Box<ReadPause>>,
     /// The deadline for which the connection's timer is armed.
-    pub(crate) timer_deadline: Option<Instant>,
+    timer_deadline: Option<Instant>,
     /// Whether the connection is in the shard's list to flush.
-    pub(crate) needs_flush: bool,
-    pub(crate) handshake: Arc<Handshake>,
-    pub(crate) options: Arc<ConnectionOptions>,
+    needs_flush: bool,
+    handshake: Arc<Handshake>,
+    options: Arc<ConnectionOptions>,
     /// Whether the handshake counts against the address's limit.
-    pub(crate) handshake_limit_status: HandshakeLimitStatus,
-    pub(crate) opened_at: Instant,
-    pub(crate) pace: ReadPace,
+    handshake_limit_status: HandshakeLimitStatus,
+    opened_at: Instant,
+    pace: ReadPace,
     /// Time by which a client with a backlog must read something; `None` without a backlog.
-    pub(super) slow_reader_deadline: Option<Instant>,
+    slow_reader_deadline: Option<Instant>,
     /// Bytes of WebSocket pongs that were queued beyond the soft limit.
-    pub(super) excess_pong_bytes: u16,
+    excess_pong_bytes: u16,
 }
 
 impl Connection {
-    /// Creates a connection without sockets or an attached transport.
+    /// Creates a connection without sockets or a stream, and queues `preface` followed by the
+    /// handshake packet.
     pub(crate) fn new(
         sid: Arc<str>,
-        state_machine: ConnectionStateMachine,
-        outbox: Outbox,
+        transport: Transport,
+        is_raw_engine_io: bool,
         handshake: Arc<Handshake>,
         options: Arc<ConnectionOptions>,
         handshake_limit_status: HandshakeLimitStatus,
-        now: Instant,
+        preface: Option<Bytes>,
     ) -> Self {
+        let now = Instant::now();
+        let mut state_machine =
+            ConnectionStateMachine::new(transport, is_raw_engine_io, &options.timeouts, now);
+        if handshake_limit_status == HandshakeLimitStatus::OverLimitUnlessRecovering {
+            state_machine.shorten_connect_timeout(now);
+        }
+        let upgrades: &[&str] = match state_machine.can_upgrade() {
+            true => &options.upgrades(),
+            false => &[],
+        };
+        let hello = engine::Handshake {
+            sid: &sid,
+            upgrades,
+            ping_interval: options.timeouts.ping_interval,
+            ping_timeout: options.timeouts.ping_timeout,
+            max_payload: options.transport.max_payload_bytes,
+        };
+        let mut outbox = Outbox::default();
+        if let Some(preface) = preface {
+            outbox.push_control_frame(preface);
+        }
+        outbox.push(hello.encode_open_packet(), DropPolicy::Never, 0);
         Self {
             generation: 0,
             sid,
             state_machine,
             outbox,
-            websocket: None,
-            upgrade_probe_websocket: None,
-            pending_poll: None,
-            post_response_written_rx: None,
+            transport: ClientTransport::default(),
             sockets: Vec::new(),
             connecting_namespaces: Vec::new(),
             linked_server_binding: None,
@@ -112,10 +142,102 @@ impl Connection {
         }
     }
 
-    /// Returns the connection's socket in a namespace.
-    pub(crate) fn socket_in_namespace(&self, namespace: NamespaceId) -> Option<SocketIndex> {
-        let found = self.sockets.iter().find(|(other, _)| *other == namespace);
-        found.map(|(_, index)| *index)
+    #[inline]
+    pub(super) fn generation(&self) -> u32 {
+        self.generation
+    }
+
+    pub(super) fn set_generation(&mut self, generation: u32) {
+        self.generation = generation;
+    }
+
+    pub(crate) fn sid(&self) -> &Arc<str> {
+        &self.sid
+    }
+
+    pub(crate) fn handshake(&self) -> &Arc<Handshake> {
+        &self.handshake
+    }
+
+    pub(crate) fn options(&self) -> &Arc<ConnectionOptions> {
+        &self.options
+    }
+
+    /// Returns the kind of the current transport.
+    pub(crate) fn transport(&self) -> Transport {
+        self.state_machine.transport()
+    }
+
+    /// Returns the time since the connection was opened.
+    pub(crate) fn age(&self) -> Duration {
+        self.opened_at.elapsed()
+    }
+
+    /// Feeds a packet to the state machine, and returns the actions to perform.
+    pub(crate) fn handle_packet(
+        &mut self,
+        packet: Result<engine::Packet<'_>, DecodeError>,
+        via: PacketSource,
+    ) -> Vec<Action> {
+        let (machine, timeouts) = (&mut self.state_machine, &self.options.timeouts);
+        let mut actions = Vec::new();
+        match packet {
+            Ok(packet) => {
+                machine.on_engine_packet(packet, via, timeouts, Instant::now(), &mut actions)
+            }
+            Err(_) => machine.on_malformed_packet(via, &mut actions),
+        }
+        actions
+    }
+
+    /// Handles the deadlines that have passed, and returns the actions to perform.
+    pub(crate) fn handle_expired_timers(&mut self, now: Instant) -> Vec<Action> {
+        let mut actions = Vec::new();
+        self.state_machine
+            .handle_expired_timers(&self.options.timeouts, now, &mut actions);
+        actions
+    }
+
+    /// Records that the connection's timer has left the timer queue.
+    pub(crate) fn on_timer_fired(&mut self) {
+        self.timer_deadline = None;
+    }
+
+    /// Sets the timer to the state machine's next deadline. A closed connection has none.
+    pub(crate) fn rearm_timer(&mut self, key: ConnectionKey, timers: &mut Timers) {
+        let to = self.state_machine.next_deadline();
+        let from = std::mem::replace(&mut self.timer_deadline, to);
+        timers.rearm(TimerKey::ConnectionDeadline(key), from, to);
+    }
+
+    /// Stops the state machine, and takes the sockets for their teardown.
+    pub(crate) fn begin_close(&mut self) -> impl Iterator<Item = SocketIndex> + use<> {
+        self.state_machine.mark_closed();
+        std::mem::take(&mut self.sockets)
+            .into_iter()
+            .map(|(_, index)| index)
+    }
+
+    /// Hands the transport and the remaining output to `closing`.
+    pub(super) fn shut_down(
+        self,
+        reason: Reason,
+        max_payload_bytes: usize,
+        closing: &mut ClosingTransports,
+    ) {
+        let closed = ClosedConnection {
+            sid: self.sid,
+            outbox: self.outbox,
+            response_limits: ResponseLimits::for_client(&self.handshake, max_payload_bytes),
+            reconnects_after_close_frame: self.handshake.reconnects_after_close_frame,
+            is_upgrading: self.state_machine.is_upgrading(),
+            is_closed_by_client: self.state_machine.is_closed_by_client(),
+        };
+        closing.shut_down(self.transport, closed, reason);
+    }
+
+    pub(crate) fn is_exempt_from_handshake_limit(&self) -> bool {
+        self.handshake_limit_status == HandshakeLimitStatus::Exempt
     }
 
     /// Takes this handshake off its address's rate limit, after a successful recovery or a failure
@@ -152,42 +274,8 @@ impl Connection {
         counted.is_ok()
     }
 
-    /// Makes the probing WebSocket the transport. Returns `false` if there is none.
-    pub(crate) fn promote_probe_to_transport(&mut self, counters: &mut LocalCounters) -> bool {
-        let Some(probe) = self.upgrade_probe_websocket.take() else {
-            return false;
-        };
-        let (websocket, mut outbox) = *probe;
-        let waiting = std::mem::take(&mut self.outbox);
-        let before = waiting.queued_bytes();
-        // Nothing may follow a close frame, so in that case the packets queued for polling are
-        // lost.
-        if !websocket.is_closing() {
-            outbox.append_all(waiting);
-        }
-        counters.update_outbox_bytes(before, outbox.queued_bytes());
-        self.outbox = outbox;
-        self.websocket = Some(Box::new(websocket));
-        self.post_response_written_rx = None;
-        true
-    }
-
     /// Returns the memory of the messages and packets that have partly arrived.
     pub(crate) fn partial_input_bytes(&self) -> usize {
-        let probe = self.upgrade_probe_websocket.as_ref().map(|probe| &probe.0);
-        let websockets = self.websocket.as_deref().into_iter().chain(probe);
-        websockets
-            .map(WebSocket::partial_message_bytes)
-            .sum::<usize>()
-            + self.state_machine.buffered_bytes()
-    }
-
-    /// Returns the connection's details for a linked server.
-    pub(crate) fn info(&self) -> ConnectionInfo {
-        ConnectionInfo {
-            sid: Some(self.sid.clone()),
-            handshake: self.handshake.clone(),
-            transport: self.state_machine.transport(),
-        }
+        self.transport.partial_input_bytes() + self.state_machine.buffered_bytes()
     }
 }

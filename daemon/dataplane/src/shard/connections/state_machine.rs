@@ -175,6 +175,11 @@ impl ConnectionStateMachine {
         self.transport
     }
 
+    /// Returns whether the current transport is one from which clients upgrade.
+    pub(crate) fn can_upgrade(&self) -> bool {
+        self.transport == Transport::Polling
+    }
+
     /// Returns whether an upgrade is in progress, so that polls must be released at once.
     pub(crate) fn is_upgrading(&self) -> bool {
         matches!(
@@ -230,7 +235,7 @@ impl ConnectionStateMachine {
         timing: &ConnectionTimeouts,
         now: Instant,
     ) -> bool {
-        let free = self.transport == Transport::Polling
+        let free = self.can_upgrade()
             && self.upgrade_probe_state == UpgradeProbeState::None
             && !self.is_closed;
         if free {

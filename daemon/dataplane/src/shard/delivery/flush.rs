@@ -29,10 +29,9 @@ impl DeliveryState {
         // During a flush, the connection may still be waiting for its slice. List it again, so that
         // its reply goes out sooner.
         let again = self.is_flushing && self.connections_to_flush.last() != Some(&key);
-        if connection.needs_flush && !again {
+        if connection.mark_for_flush() && !again {
             return false;
         }
-        connection.needs_flush = true;
         self.connections_to_flush.push(key);
         self.connections_to_flush.len() == 1
     }

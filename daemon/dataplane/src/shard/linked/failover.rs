@@ -80,7 +80,7 @@ impl LinkedServerClients {
         let mut new_server_by_client = HashMap::new();
         for (client, key) in clients {
             let successor = connections.get(*key).and_then(|connection| {
-                let selector = ServerSelector::from_handshake(&connection.handshake);
+                let selector = ServerSelector::from_handshake(connection.handshake());
                 servers.select_server(selector.for_failover_from(from))
             });
             new_server_by_client.extend(successor.map(|successor| (*client, (*key, successor))));
@@ -139,7 +139,7 @@ fn has_server_wait_expired(
     now: Instant,
     timeout: Duration,
 ) -> bool {
-    let binding = connection.linked_server_binding.as_deref();
+    let binding = connection.server_binding();
     let since = binding.and_then(ServerBinding::waiting_for_server_since);
     if since.is_none_or(|since| now.saturating_duration_since(since) < timeout) {
         return false;

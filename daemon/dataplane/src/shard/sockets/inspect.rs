@@ -9,7 +9,6 @@ use crate::{
     event::BROADCAST_ROOM,
     handler::SocketView,
     linked_servers::message::LinkedSocketInfo,
-    protocol::reason::Transport,
     shard::{
         connections::{Connection, ConnectionTable},
         keys::{SocketIndex, SocketKey},
@@ -68,9 +67,9 @@ impl SocketTable {
             wants_room_names: socket.wants_room_names,
             was_recovered: socket.is_recovered,
             auth_payload: socket.auth_payload.as_deref(),
-            handshake: &connection.handshake,
-            connection_id: &connection.sid,
-            transport: connection.state_machine.transport(),
+            handshake: connection.handshake(),
+            connection_id: connection.sid(),
+            transport: connection.transport(),
         })
     }
 
@@ -83,7 +82,8 @@ impl SocketTable {
         node: &str,
     ) -> Option<SocketInfo> {
         let (socket, connection) = self.get_with_connection(index, connections)?;
-        let transport = connection.state_machine.transport();
+        let (legacy_transport, is_webtransport) =
+            SocketInfo::encode_transport(connection.transport());
         Some(SocketInfo {
             since_ms: opened_at_ms(connection),
             node: node.to_owned(),
@@ -91,16 +91,13 @@ impl SocketTable {
             namespace: socket.namespace_name.clone(),
             user: socket.user.clone(),
             rooms: rooms.non_broadcast_rooms_of(index),
-            legacy_transport: match transport {
-                Transport::Polling => Transport::Polling,
-                Transport::WebSocket | Transport::WebTransport => Transport::WebSocket,
-            },
-            is_webtransport: transport == Transport::WebTransport,
+            legacy_transport,
+            is_webtransport,
             recovered: socket.is_recovered,
-            ip: connection.handshake.ip,
-            connection: connection.sid.clone(),
+            ip: connection.handshake().ip,
+            connection: connection.sid().clone(),
             auth: socket.auth_payload.clone(),
-            handshake: connection.handshake.clone(),
+            handshake: connection.handshake().clone(),
         })
     }
 
@@ -115,11 +112,11 @@ impl SocketTable {
         Some(AdminSocketView {
             id: socket.id.clone(),
             namespace: socket.namespace_name.clone(),
-            connection_id: connection.sid.clone(),
+            connection_id: connection.sid().clone(),
             user: socket.user.clone(),
-            transport: connection.state_machine.transport(),
+            transport: connection.transport(),
             rooms: rooms.non_broadcast_rooms_of(index),
-            handshake: connection.handshake.clone(),
+            handshake: connection.handshake().clone(),
             opened_at_ms: opened_at_ms(connection),
         })
     }
@@ -139,7 +136,7 @@ impl SocketTable {
             return None;
         }
         Some(LinkedSocketInfo {
-            client_number: connection.linked_server_binding.as_ref()?.client_number(),
+            client_number: connection.server_binding()?.client_number(),
             namespace: socket.namespace_name.clone(),
             id: socket.id.clone(),
             user: socket.user.clone(),
@@ -163,6 +160,6 @@ impl SocketTable {
 
 /// Returns when a connection was opened, in Unix milliseconds.
 fn opened_at_ms(connection: &Connection) -> u64 {
-    let age = connection.opened_at.elapsed().as_millis() as u64;
+    let age = connection.age().as_millis() as u64;
     now_ms().saturating_sub(age)
 }

@@ -7,7 +7,6 @@ use crate::{
     protocol::{frame::Frame, reason::Reason, socket},
     rejection_log::{Cause, log_rejection},
     shard::{
-        connections::QueueError,
         keys::{ConnectionKey, SocketIndex},
         metrics::ConnectOutcome,
         sockets::Socket,
@@ -22,23 +21,15 @@ const BACKLOG_ERROR_MESSAGE: &str = "the server sent more than limits.backlog al
 const BACKLOG_ERROR_CODE: &str = "backlog_exceeded";
 
 impl ShardState {
-    /// Disconnects a client whose output could not be queued.
-    pub(super) fn handle_queue_error(&mut self, key: ConnectionKey, error: QueueError) {
-        match error {
-            QueueError::StreamFailed => self.close_connection(key, Reason::TransportClose),
-            QueueError::BacklogExceeded => self.handle_exceeded_backlog(key),
-        }
-    }
-
     /// Enforces the limit on the output that is held back for a socket.
     pub(super) fn check_held_output(&mut self, index: SocketIndex) {
         let socket = &self.sockets[index];
         let (key, held) = (socket.connection_key, socket.held_bytes());
-        let limits = self.outbox_limits();
+        let limits = self.connections.outbox_limits();
         let connection = self.connections.get(key);
-        let limits = connection.map_or(limits, |it| limits.raised_for(&it.options));
-        if let Err(error) = limits.check_held_bytes(held) {
-            self.handle_queue_error(key, error);
+        let limits = connection.map_or(limits, |it| limits.raised_for(it.options()));
+        if !limits.allows_held_bytes(held) {
+            self.handle_exceeded_backlog(key);
         }
     }
 
@@ -57,36 +48,28 @@ impl ShardState {
             self.counters
                 .update_outbox_bytes(before, connection.queued_bytes());
             match connection.is_slow_reader(now) {
-                true => self.close_slow_reader(key),
+                true => {
+                    connection.record_slow_reader(&mut self.counters);
+                    self.close_connection(key, Reason::SlowReader);
+                }
                 false => self.schedule_flush_or_close(key, written),
             }
         }
     }
 
-    /// Counts and logs a client that is closed for exceeding `limits.outbox`.
-    pub(super) fn record_slow_reader(&mut self, key: ConnectionKey) {
-        self.counters.slow_readers_closed += 1;
-        if let Some(connection) = self.connections.get(key) {
-            log_rejection(Cause::SlowReader, || connection.handshake.ip.to_string());
-        }
-    }
-
-    fn close_slow_reader(&mut self, key: ConnectionKey) {
-        self.record_slow_reader(key);
-        self.close_connection(key, Reason::SlowReader);
-    }
-
     /// Ends the sockets of a new connection with an error that follows its backlog, so that the
     /// client does not reconnect. Closes an older connection as a slow reader.
-    fn handle_exceeded_backlog(&mut self, key: ConnectionKey) {
+    pub(super) fn handle_exceeded_backlog(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get(key) else {
             return;
         };
-        log_rejection(Cause::Backlog, || connection.handshake.ip.to_string());
-        if connection.opened_at.elapsed() > RECONNECT_LOOP_WINDOW || connection.sockets.is_empty() {
-            return self.close_slow_reader(key);
+        log_rejection(Cause::Backlog, || connection.handshake().ip.to_string());
+        let sockets: Vec<_> = connection.socket_indexes().collect();
+        if connection.age() > RECONNECT_LOOP_WINDOW || sockets.is_empty() {
+            connection.record_slow_reader(&mut self.counters);
+            return self.close_connection(key, Reason::SlowReader);
         }
-        for (_, index) in connection.sockets.clone() {
+        for index in sockets {
             let socket = &self.sockets[index];
             if !socket.is_connected() {
                 self.metrics.record_connect_outcome(ConnectOutcome::Refused);

@@ -14,11 +14,9 @@ use crate::{
     protocol::{reason::Reason, socket},
     rejection_log,
     shard::{
-        connections::HandshakeLimitStatus,
         keys::{ConnectionKey, SocketIndex, SocketKey},
         metrics::ConnectOutcome,
         sockets::Socket,
-        timers::TimerKey,
     },
     transport::outbox::DropPolicy,
 };
@@ -45,35 +43,22 @@ impl ShardState {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        connection.state_machine.mark_closed();
-        let sockets = std::mem::take(&mut connection.sockets);
-        for (_, index) in sockets {
+        for index in connection.begin_close() {
             self.tear_down_socket(index, reason);
         }
         let mut connection = self.connections.remove(key);
-        self.metrics
-            .remove_connection_on(connection.state_machine.transport());
-        self.timers.rearm(
-            TimerKey::ConnectionDeadline(key),
-            connection.timer_deadline,
-            None,
-        );
+        self.metrics.remove_connection_on(connection.transport());
+        connection.rearm_timer(key, &mut self.timers);
         self.metrics.connection_count.fetch_sub(1, Relaxed);
         self.metrics.record_connection_close(reason);
-        let ip = connection.handshake.ip;
-        if reason == Reason::RateLimited
-            && connection.handshake_limit_status != HandshakeLimitStatus::Exempt
-        {
+        let ip = connection.handshake().ip;
+        if reason == Reason::RateLimited && !connection.is_exempt_from_handshake_limit() {
             rejection_log::log_rate_limited_ip(ip);
         }
         self.linked_clients
             .unbind_from_server(&mut connection, reason);
-        self.counters
-            .update_outbox_bytes(connection.queued_bytes(), 0);
-        self.counters.lagging_client_count -= usize::from(connection.pace.is_lagging());
-        let max_payload_bytes = self.data_plane.settings.max_payload_bytes;
         self.connections
-            .shut_down_transports(connection, reason, max_payload_bytes);
+            .shut_down(connection, reason, &mut self.counters);
     }
 
     /// Returns whether the connection has a connected socket that can recover, which exempts its
@@ -143,9 +128,9 @@ impl ShardState {
             self.release_recovery_record(record.key(), reason);
             if reason.is_recoverable()
                 && let Some(connection) = self.connections.get_mut(socket.connection_key)
-                && connection.opened_at.elapsed() >= MIN_AGE_FOR_RATE_LIMIT_EXEMPTION
+                && connection.age() >= MIN_AGE_FOR_RATE_LIMIT_EXEMPTION
             {
-                let ip = connection.handshake.ip;
+                let ip = connection.handshake().ip;
                 let recovery = &self.data_plane.recovery_service;
                 recovery
                     .reconnect_limit_exemptions()
@@ -153,7 +138,7 @@ impl ShardState {
             }
         }
         if let Some(connection) = self.connections.get_mut(socket.connection_key) {
-            connection.sockets.retain(|(_, other)| *other != index);
+            connection.remove_socket(index);
         }
     }
 
@@ -190,7 +175,7 @@ impl ShardState {
         let Some(connection) = self.connections.get(key) else {
             return;
         };
-        let indexes = connection.sockets.iter().map(|(_, index)| *index);
+        let indexes = connection.socket_indexes();
         let connected: Vec<SocketKey> = indexes
             .filter(|index| self.sockets[*index].pre_connect_buffer.is_none())
             .map(|index| self.sockets.key_of(index))

@@ -41,9 +41,6 @@ use crate::{
     transport::outbox::DropPolicy,
 };
 
-/// Maximum number of namespaces that one connection may join.
-const MAX_NAMESPACES_PER_CONNECTION: usize = 64;
-
 /// The decision on a CONNECT: the client's identity and recovery state, or an error.
 type AdmissionResult = Result<(AdmittedClient, RecoveryStartMode), ConnectError>;
 
@@ -124,7 +121,6 @@ async fn decide_admission(
             .borrow_mut()
             .connections
             .get_mut(connection)?
-            .state_machine
             .on_admission_started(),
         Err(_) => {
             state.borrow_mut().counters.handler_panic_count += 1;
@@ -184,37 +180,38 @@ impl ShardState {
             if let Some(connection) = self.connections.get_mut(key) {
                 let (name, ip) = (
                     rejection_log::redact_path(&namespace),
-                    connection.handshake.ip,
+                    connection.handshake().ip,
                 );
                 rejection_log::log_rejection(Cause::Namespace, || format!("{name} from {ip}"));
             }
             let error_frame = socket::encode_connect_error(&namespace, "Invalid namespace", None);
             return self.send_frames(key, &[error_frame], DropPolicy::Never);
         }
-        let joined = self.socket_in_namespace(key, &namespace).is_some();
+        let room_index = &self.data_plane.room_index;
+        let joined = self
+            .connections
+            .socket_in_namespace(key, &namespace, room_index)
+            .is_some();
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
         let is_linked = plane.client_handler.is_namespace_linked(&namespace);
-        if !is_linked && connection.handshake.is_limited_to_linked_namespaces {
-            return self.reject_unchecked_origin(key, &namespace);
+        if !is_linked && connection.handshake().is_limited_to_linked_namespaces {
+            self.metrics.record_connect_outcome(ConnectOutcome::Refused);
+            let error_frame = connection.reject_unchecked_origin(&namespace);
+            return self.send_frames(key, &[error_frame], DropPolicy::Never);
         }
-        if is_linked && connection.handshake.headers.is_none() {
+        if is_linked && connection.handshake().headers.is_none() {
             // The connection predates the first linked server, so the headers that the server needs
             // were not retained.
             return self.close_connection(key, Reason::Unavailable);
         }
-        let joining = connection
-            .connecting_namespaces
-            .iter()
-            .any(|other| **other == *namespace);
-        let namespace_count = connection.sockets.len() + connection.connecting_namespaces.len();
-        if joined || joining || namespace_count >= MAX_NAMESPACES_PER_CONNECTION {
+        if joined || !connection.can_begin_connect(&namespace) {
             return self.close_connection(key, Reason::ParseError);
         }
         let namespace: Arc<str> = namespace.into();
-        connection.connecting_namespaces.push(namespace.clone());
-        let handshake = connection.handshake.clone();
+        connection.begin_connect(namespace.clone());
+        let handshake = connection.handshake().clone();
         // The packet's decoder has checked the syntax.
         let auth_payload = auth.and_then(|auth| RawValue::from_string(auth).ok());
         let request = ConnectRequest {
@@ -236,21 +233,6 @@ impl ShardState {
         }
     }
 
-    /// Rejects a CONNECT to one of the node's own namespaces from a page that nobody has allowed.
-    fn reject_unchecked_origin(&mut self, key: ConnectionKey, namespace: &str) {
-        let Some(ip) = self.connections.get(key).map(|it| it.handshake.ip) else {
-            return;
-        };
-        self.metrics.record_connect_outcome(ConnectOutcome::Refused);
-        rejection_log::log_rejection(Cause::Origin, || {
-            let namespace = rejection_log::redact_path(namespace);
-            format!("{namespace} through an application's port, from {ip}")
-        });
-        let data = Some(r#"{"code":"forbidden"}"#);
-        let error = socket::encode_connect_error(namespace, "this origin is not allowed", data);
-        self.send_frames(key, &[error], DropPolicy::Never);
-    }
-
     /// Applies the decision on a CONNECT. Returns `None` if the client was rejected, deferred or is
     /// gone.
     fn apply_admission_decision(
@@ -260,17 +242,7 @@ impl ShardState {
         outcome: AdmissionResult,
     ) -> Option<(AdmittedClient, RecoveryStartMode)> {
         let connection = self.connections.get_mut(key);
-        let connecting = connection.and_then(|connection| {
-            let at = connection
-                .connecting_namespaces
-                .iter()
-                .position(|it| it == namespace)?;
-            connection.connecting_namespaces.swap_remove(at);
-            // An idle connection should not keep the allocation.
-            connection.connecting_namespaces.shrink_to_fit();
-            Some(connection)
-        });
-        if connecting.is_none() {
+        if !connection.is_some_and(|it| it.finish_connect(namespace)) {
             // The client disconnected or left the namespace meanwhile.
             if let Ok((admission, start)) = &outcome {
                 self.release_claimed_recovery_record((admission, start));
@@ -284,7 +256,8 @@ impl ShardState {
                 let data = data.as_deref().map(RawValue::get);
                 let error_frame = socket::encode_connect_error(namespace, &message, data);
                 self.send_frames(key, &[error_frame], DropPolicy::Never);
-                self.schedule_close_after_rejection(key);
+                self.connections
+                    .schedule_close_after_rejection(key, &mut self.timers);
                 return None;
             }
             Err(ConnectError::Transient(reason)) => {
@@ -311,10 +284,7 @@ impl ShardState {
             self.close_connection(key, reason);
             return None;
         }
-        self.connections
-            .get_mut(key)?
-            .state_machine
-            .on_namespace_joined();
+        self.connections.get_mut(key)?.on_namespace_joined();
         self.connections.rearm_timer(key, &mut self.timers);
         Some((admission, start))
     }
@@ -421,8 +391,7 @@ impl ShardState {
         }
         self.connections
             .get_mut(connection_key)?
-            .sockets
-            .push((namespace, index));
+            .add_socket(namespace, index);
         self.join_room(index, &Arc::from(BROADCAST_ROOM));
         for room in &rooms {
             self.join_room(index, room);

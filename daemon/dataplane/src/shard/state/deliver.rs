@@ -9,6 +9,7 @@ use std::{slice, sync::Arc, time::Instant};
 use super::ShardState;
 use crate::{
     event::{AckReport, BROADCAST_ROOM, DeliveryMode, EncodedEmit, ExtraArgs},
+    protocol::frame::Frame,
     shard::{keys::SocketIndex, sockets::BufferedItem},
     transport::outbox::DropPolicy,
 };
@@ -155,14 +156,22 @@ impl ShardState {
             rooms.extend(emit.rooms.iter().map(|room| &**room).filter(is_own));
         }
         if matches!(emit.delivery_mode, DeliveryMode::Volatile)
-            && self.drops_volatile_event(connection)
+            && self
+                .connections
+                .drops_volatile_event(connection, &mut self.counters)
         {
             return;
         }
         match (&rooms[..], offset.as_deref(), policy) {
-            ([], None, _) => self.send_event_frames(connection, event, frames, policy),
+            ([], None, _) => self.queue_output(connection, |it, limits, counters| {
+                // The event's recipients share the work of compressing.
+                let compress = |frame: &Frame| event.compress_frame(frame);
+                it.queue_frames(frames, compress, policy, limits, counters)
+            }),
             (rooms, offset, DropPolicy::Never) => {
-                self.send_event_with_extra_args(connection, event, ExtraArgs { rooms, offset })
+                self.queue_output(connection, |it, limits, counters| {
+                    it.queue_event(event, ExtraArgs { rooms, offset }, limits, counters)
+                })
             }
             (rooms, ..) => {
                 self.send_frames(connection, &event.copy_frames_with_rooms(rooms), policy)

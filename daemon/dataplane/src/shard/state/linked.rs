@@ -10,16 +10,11 @@ mod failover;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::ShardState;
 use crate::{
-    linked_servers::message::{MessageToServer, Packet},
-    protocol::{reason::Reason, socket},
-    shard::{
-        connections::state_machine::IncomingPacket,
-        keys::{ConnectionKey, SocketIndex, SocketKey},
-    },
+    linked_servers::message::MessageToServer,
+    protocol::reason::Reason,
+    shard::keys::{SocketIndex, SocketKey},
 };
 
 impl ShardState {
@@ -45,50 +40,6 @@ impl ShardState {
             binding
                 .server()
                 .send(MessageToServer::SocketConnectRequest(Box::new(info)));
-        }
-    }
-
-    /// Forwards a client's event to its server, and pauses the client when it reaches its rate
-    /// limit.
-    pub(super) fn forward_event_to_server(
-        &mut self,
-        key: ConnectionKey,
-        index: SocketIndex,
-        incoming: IncomingPacket,
-    ) {
-        let linked = self.sockets[index].linked_server_state.as_mut();
-        if let Some(at) = linked.and_then(|linked| linked.apply_event_rate_limit()) {
-            self.pause_reading_until(key, at);
-        }
-        let (count, data) = (incoming.attachments.len(), &incoming.json_payload);
-        let text = socket::encode_event_text(&incoming.namespace, incoming.ack_id, count, data);
-        self.forward_packet_to_server(key, text, incoming.attachments);
-    }
-
-    /// Forwards a client's acknowledgement to its server.
-    pub(super) fn forward_ack_to_server(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
-        let (count, data) = (incoming.attachments.len(), &incoming.json_payload);
-        let id = incoming.ack_id.unwrap_or_default();
-        let text = socket::encode_ack_text(&incoming.namespace, id, count, data);
-        self.forward_packet_to_server(key, text, incoming.attachments);
-    }
-
-    fn forward_packet_to_server(
-        &mut self,
-        key: ConnectionKey,
-        text: String,
-        attachments: Vec<Bytes>,
-    ) {
-        let packet = Packet { text, attachments };
-        let limit = self.data_plane.linked_servers.settings.max_queue_bytes;
-        let Some(binding) = self.connections.linked_server_binding(key) else {
-            return;
-        };
-        if !binding
-            .server()
-            .forward_packet(binding.client_number(), packet, limit)
-        {
-            self.pause_reading_for_server_queue(key);
         }
     }
 

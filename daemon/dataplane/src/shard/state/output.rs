@@ -1,73 +1,37 @@
-//! Output to clients: queues frames in outboxes, and flushes outboxes to WebSockets and poll
-//! responses.
+//! Output to clients: queues frames in outboxes, and flushes outboxes to their transports.
 
 use super::ShardState;
 use crate::{
     compression::compress_frame,
-    event::{EncodedEvent, ExtraArgs},
-    protocol::{engine, frame::Frame, reason::Reason},
+    protocol::{frame::Frame, reason::Reason},
     recovery::replay::{MissedEvent, Replay, ReplayFormat},
     shard::{
-        connections::{OutboxLimits, QueueError},
+        connections::{Connection, OutboxLimits, QueueError},
         keys::ConnectionKey,
+        metrics::LocalCounters,
     },
     transport::outbox::DropPolicy,
 };
 
 impl ShardState {
-    /// Queues a heartbeat ping. It skips a backlog or a polling client's queue, which may take so
-    /// long to read that the client would time out.
-    pub(super) fn send_ping(&mut self, key: ConnectionKey) {
-        let connection = self.connections.get_mut(key);
-        let Some(connection) = connection
-            .filter(|connection| connection.websocket.is_none() || connection.has_backlog())
-        else {
-            return self.send_frames(key, &[engine::ping_frame()], DropPolicy::Never);
-        };
-        connection.queue_frame_at_front(engine::ping_frame(), &mut self.counters);
-        self.schedule_flush(key);
-    }
-
     /// Queues frames for a connection, and closes it if they do not fit.
     pub(super) fn send_frames(&mut self, key: ConnectionKey, frames: &[Frame], policy: DropPolicy) {
-        self.send_frames_with(key, frames, compress_frame, policy);
+        self.queue_output(key, |connection, limits, counters| {
+            connection.queue_frames(frames, compress_frame, policy, limits, counters)
+        });
     }
 
-    /// Like `send_frames`, for frames of `event`, whose recipients share the work of compressing.
-    pub(super) fn send_event_frames(
+    /// Calls `queue` to add to a connection's outbox, and closes the connection if that fails.
+    pub(super) fn queue_output(
         &mut self,
         key: ConnectionKey,
-        event: &EncodedEvent,
-        frames: &[Frame],
-        policy: DropPolicy,
+        queue: impl FnOnce(&mut Connection, OutboxLimits, &mut LocalCounters) -> Result<(), QueueError>,
     ) {
-        self.send_frames_with(key, frames, |frame| event.compress_frame(frame), policy);
-    }
-
-    /// Returns whether a volatile event must be dropped, because the client cannot receive it now.
-    pub(super) fn drops_volatile_event(&mut self, key: ConnectionKey) -> bool {
-        let is_busy = self
-            .connections
-            .get(key)
-            .is_some_and(|it| !it.is_writable());
-        self.counters.volatile_frames_dropped += u64::from(is_busy);
-        is_busy
-    }
-
-    fn send_frames_with(
-        &mut self,
-        key: ConnectionKey,
-        frames: &[Frame],
-        compress: impl Fn(&Frame) -> Frame,
-        policy: DropPolicy,
-    ) {
-        let limits = self.outbox_limits();
-        let Some(connection) = self.connections.get_mut(key) else {
-            return;
-        };
-        let counters = &mut self.counters;
-        let queued = connection.queue_frames(frames, compress, policy, limits, counters);
-        self.schedule_flush_or_close(key, queued);
+        let limits = self.connections.outbox_limits();
+        if let Some(connection) = self.connections.get_mut(key) {
+            let queued = queue(connection, limits, &mut self.counters);
+            self.schedule_flush_or_close(key, queued);
+        }
     }
 
     /// Marks a connection dirty after queueing, or handles the failure to queue.
@@ -78,24 +42,9 @@ impl ShardState {
     ) {
         match queued {
             Ok(()) => self.schedule_flush(key),
-            Err(error) => self.handle_queue_error(key, error),
+            Err(QueueError::StreamFailed) => self.close_connection(key, Reason::TransportClose),
+            Err(QueueError::BacklogExceeded) => self.handle_exceeded_backlog(key),
         }
-    }
-
-    /// Queues an event with arguments that are one socket's own.
-    pub(super) fn send_event_with_extra_args(
-        &mut self,
-        key: ConnectionKey,
-        event: &EncodedEvent,
-        extra: ExtraArgs<'_>,
-    ) {
-        let limits = self.outbox_limits();
-        let Some(connection) = self.connections.get_mut(key) else {
-            return;
-        };
-        let frames = event.frames_with_extra_args(extra, connection.per_message_deflate());
-        let queued = connection.queue_event(frames, limits, &mut self.counters);
-        self.schedule_flush_or_close(key, queued);
     }
 
     /// Queues stored events, whose frames are built as the client reads.
@@ -129,38 +78,10 @@ impl ShardState {
         }
     }
 
-    /// Flushes a slice of connections.
-    ///
-    /// Kernel work between flushes evicts most of them from the CPU cache. A first pass of
-    /// independent reads prefetches them all in parallel.
-    pub(in crate::shard) fn flush_connections(&mut self, keys: &[ConnectionKey]) {
-        let connections = keys.iter().filter_map(|key| self.connections.get(*key));
-        let waiting = connections.filter(|it| it.has_writable_output()).count();
-        std::hint::black_box(waiting);
-        for key in keys {
-            self.flush_connection(*key);
-        }
-    }
-
     /// Writes as much of a connection's outbox as its transport accepts now.
-    pub(super) fn flush_connection(&mut self, key: ConnectionKey) {
-        let (payload, limit) = (
-            self.data_plane.settings.max_payload_bytes,
-            self.data_plane.settings.max_outbox_bytes,
-        );
-        let Some(connection) = self.connections.get_mut(key) else {
-            return;
-        };
-        if !connection.flush(payload, limit, &mut self.counters) {
+    pub(in crate::shard) fn flush_connection(&mut self, key: ConnectionKey) {
+        if !self.connections.flush(key, &mut self.counters) {
             self.close_connection(key, Reason::TransportClose);
         }
-    }
-
-    /// Returns the limits for one client's outbox.
-    pub(super) fn outbox_limits(&self) -> OutboxLimits {
-        OutboxLimits::new(
-            self.data_plane.settings.max_outbox_bytes,
-            self.data_plane.settings.max_backlog_bytes,
-        )
     }
 }

@@ -47,7 +47,7 @@ impl ShardState {
                 self.connections
                     .get(self.sockets.get_by_index(*index)?.connection_key)
             })
-            .filter(|connection| connection.pace.is_lagging());
+            .filter(|connection| connection.pace().is_lagging());
         if lagging.count() > recipients.len() / 2 {
             self.metrics.lagging_rooms.insert_rooms_of(emit);
         }
@@ -62,13 +62,13 @@ impl ShardState {
         let clients = self.connections.iter().map(|(key, connection)| {
             let sockets = self.sockets.sockets_of_connection(connection);
             let held_bytes: usize = sockets.map(Socket::held_bytes).sum();
-            let queued_bytes = if connection.pace.is_behind() {
+            let queued_bytes = if connection.pace().is_behind() {
                 connection.queued_bytes()
             } else {
                 0
             };
             ClientBehind {
-                is_stalled: connection.pace.is_stalled(),
+                is_stalled: connection.pace().is_stalled(),
                 bytes: queued_bytes + held_bytes + connection.partial_input_bytes(),
                 shard: self.index,
                 key,
@@ -93,9 +93,7 @@ impl ShardState {
             let Some(connection) = self.connections.get_mut(client.key) else {
                 continue;
             };
-            if let Some(websocket) = &mut connection.websocket {
-                websocket.reset_on_close_if_blocked();
-            }
+            connection.reset_on_close_if_blocked();
             self.data_plane
                 .memory_budget
                 .record(ShedAction::CloseClient);

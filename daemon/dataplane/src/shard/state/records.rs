@@ -303,8 +303,7 @@ impl ShardStateCell {
                 state
                     .connections
                     .get_mut(connection)?
-                    .connecting_namespaces
-                    .push(namespace);
+                    .begin_connect(namespace);
                 Some(Err(*fresh_start))
             }
             MissedEventsOutcome::TransientFailure(reason) => {

@@ -1,16 +1,11 @@
 //! Approval of a socket before its CONNECT is answered, by a linked server or through the handler.
 
-use std::time::Instant;
-
 use tokio::sync::oneshot;
 
 use crate::{
     protocol::{reason::Reason, socket},
     shard::{
-        admin::tail,
-        keys::{ConnectionKey, SocketKey},
-        metrics::ConnectOutcome,
-        sockets::ConnectPhase,
+        admin::tail, keys::SocketKey, metrics::ConnectOutcome, sockets::ConnectPhase,
         state::ShardState,
     },
     transport::outbox::DropPolicy,
@@ -82,21 +77,8 @@ impl ShardState {
         tail::report_not_admitted(&self.sockets[key.index], cause);
         self.metrics.record_connect_outcome(ConnectOutcome::Refused);
         self.tear_down_socket(key.index, Reason::ServerDisconnect);
-        self.schedule_close_after_rejection(connection);
-    }
-
-    /// Gives a rejected client without other namespaces a short time to retry before its connection
-    /// is closed.
-    pub(super) fn schedule_close_after_rejection(&mut self, key: ConnectionKey) {
-        let Some(connection) = self.connections.get_mut(key) else {
-            return;
-        };
-        if connection.sockets.is_empty() && connection.connecting_namespaces.is_empty() {
-            connection
-                .state_machine
-                .on_connect_rejected(&connection.options.timeouts, Instant::now());
-            self.connections.rearm_timer(key, &mut self.timers);
-        }
+        self.connections
+            .schedule_close_after_rejection(connection, &mut self.timers);
     }
 
     /// Closes the connection because no decision is available, so that the client retries.

@@ -29,7 +29,7 @@ impl ShardState {
         if let Some(socket) = self.sockets.get(key)
             && let Some(connection) = self.connections.get_mut(socket.connection_key)
         {
-            connection.state_machine.on_connect_accepted();
+            connection.on_connect_accepted();
         }
         match missed {
             Some(missed) => self.complete_recovery(key, *missed),

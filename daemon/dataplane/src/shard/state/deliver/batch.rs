@@ -47,7 +47,7 @@ impl ShardState {
         emits: &[Arc<EncodedEmit>],
         coalesced: &mut CoalescedFrames,
     ) {
-        let limits = self.outbox_limits();
+        let limits = self.connections.outbox_limits();
         let Some(socket) = self.sockets.get_by_index(index) else {
             return;
         };
@@ -61,7 +61,7 @@ impl ShardState {
         let connection = self.connections.get_mut(key);
         let Some(connection) = connection.filter(|it| {
             !is_held
-                && it.websocket.is_some()
+                && it.accepts_coalesced_frames()
                 && !(names_room && it.per_message_deflate().is_some())
         }) else {
             // Poll responses, buffers and compressed room names need individual packets.

@@ -13,8 +13,11 @@ use crate::{
         socket,
     },
     shard::{
-        connections::state_machine::{Action, IncomingPacket, PacketSource},
-        keys::{ConnectionKey, SocketIndex},
+        connections::{
+            Connection,
+            state_machine::{Action, IncomingPacket, PacketSource},
+        },
+        keys::ConnectionKey,
         state::ShardState,
     },
     transport::outbox::DropPolicy,
@@ -31,21 +34,7 @@ impl ShardState {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        let mut actions = Vec::new();
-        match packet {
-            Ok(packet) => {
-                connection.state_machine.on_engine_packet(
-                    packet,
-                    via,
-                    &connection.options.timeouts,
-                    Instant::now(),
-                    &mut actions,
-                );
-            }
-            Err(_) => connection
-                .state_machine
-                .on_malformed_packet(via, &mut actions),
-        }
+        let actions = connection.handle_packet(packet, via);
         self.apply_state_machine_actions(key, actions);
         self.connections.rearm_timer(key, &mut self.timers);
     }
@@ -54,12 +43,7 @@ impl ShardState {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        let mut actions = Vec::new();
-        connection.state_machine.handle_expired_timers(
-            &connection.options.timeouts,
-            now,
-            &mut actions,
-        );
+        let actions = connection.handle_expired_timers(now);
         self.apply_state_machine_actions(key, actions);
         self.connections.rearm_timer(key, &mut self.timers);
     }
@@ -68,11 +52,20 @@ impl ShardState {
     fn apply_state_machine_actions(&mut self, key: ConnectionKey, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::SendPing => self.send_ping(key),
-                Action::SendOnUpgradeProbe(frame) => self.send_on_upgrade_probe(key, frame),
-                Action::AnswerPendingPoll => self.answer_poll_with_noop(key),
-                Action::UpgradeToWebSocket => self.upgrade_to_websocket(key),
-                Action::CloseUpgradeProbe => self.close_upgrade_probe(key),
+                Action::SendPing => self.queue_output(key, Connection::queue_ping),
+                Action::SendOnUpgradeProbe(frame) => {
+                    self.connections
+                        .send_on_upgrade_probe(key, frame, &mut self.timers)
+                }
+                Action::AnswerPendingPoll => {
+                    if !self.connections.release_pending_request(key) {
+                        self.close_connection(key, Reason::TransportClose);
+                    }
+                }
+                Action::UpgradeToWebSocket => self.complete_upgrade(key),
+                Action::CloseUpgradeProbe => {
+                    self.connections.close_upgrade_probe(key, &mut self.timers)
+                }
                 Action::Close(reason) => self.close_connection(key, reason),
                 Action::JoinNamespace { namespace, auth } => {
                     self.handle_connect_packet(key, namespace, auth)
@@ -89,13 +82,15 @@ impl ShardState {
 
     /// Handles a client's DISCONNECT from a namespace.
     fn handle_namespace_disconnect(&mut self, key: ConnectionKey, namespace: &str) {
-        match self.socket_in_namespace(key, namespace) {
+        let room_index = &self.data_plane.room_index;
+        match self
+            .connections
+            .socket_in_namespace(key, namespace, room_index)
+        {
             Some(index) => self.tear_down_socket(index, Reason::ClientDisconnect),
             None => {
                 if let Some(connection) = self.connections.get_mut(key) {
-                    connection
-                        .connecting_namespaces
-                        .retain(|name| **name != *namespace);
+                    connection.cancel_connect(namespace);
                 }
             }
         }
@@ -105,7 +100,11 @@ impl ShardState {
     /// Passes a client's event to the handler or to its linked server.
     fn handle_client_event(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
         self.counters.events_received += 1;
-        let Some(index) = self.socket_in_namespace(key, &incoming.namespace) else {
+        let room_index = &self.data_plane.room_index;
+        let Some(index) =
+            self.connections
+                .socket_in_namespace(key, &incoming.namespace, room_index)
+        else {
             return self.close_connection(key, Reason::ParseError);
         };
         if self.sockets[index].pre_connect_buffer.is_some() {
@@ -120,7 +119,15 @@ impl ShardState {
         let handler = self.data_plane.client_handler.clone();
         let is_linked = self.sockets[index].linked_server_state.is_some();
         if is_linked && !handler.intercepts_linked_event(&incoming.namespace, &event.name) {
-            return self.forward_event_to_server(key, index, incoming);
+            let linked = self.sockets[index].linked_server_state.as_mut();
+            if let Some(at) = linked.and_then(|linked| linked.apply_event_rate_limit()) {
+                self.connections
+                    .pause_reading_until(key, at, &mut self.timers);
+            }
+            let servers = &self.data_plane.linked_servers;
+            return self
+                .connections
+                .forward_event_to_server(key, incoming, servers);
         }
         let attachments = &incoming.attachments;
         self.call_handler(index, |context| {
@@ -135,7 +142,11 @@ impl ShardState {
 
     /// Handles a client's acknowledgement. Unexpected ones are ignored.
     fn handle_client_ack(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
-        let Some(index) = self.socket_in_namespace(key, &incoming.namespace) else {
+        let room_index = &self.data_plane.room_index;
+        let Some(index) =
+            self.connections
+                .socket_in_namespace(key, &incoming.namespace, room_index)
+        else {
             return self.close_connection(key, Reason::ParseError);
         };
         let socket = &mut self.sockets[index];
@@ -150,7 +161,8 @@ impl ShardState {
             );
             let _ = call.report_tx.send(AckReport::SocketAcked(response));
         } else if socket.linked_server_state.is_some() {
-            self.forward_ack_to_server(key, incoming);
+            self.connections
+                .forward_ack_to_server(key, incoming, &self.data_plane.linked_servers);
         }
     }
 
@@ -167,15 +179,5 @@ impl ShardState {
             None => return,
         };
         self.send_frames(key, &[frame], DropPolicy::Never);
-    }
-
-    /// Returns a connection's socket in a namespace.
-    pub(in crate::shard) fn socket_in_namespace(
-        &self,
-        key: ConnectionKey,
-        namespace: &str,
-    ) -> Option<SocketIndex> {
-        let namespace = self.data_plane.room_index.namespaces.id_of(namespace)?;
-        self.connections.get(key)?.socket_in_namespace(namespace)
     }
 }

@@ -4,7 +4,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use crate::{
     protocol::{
@@ -13,7 +12,7 @@ use crate::{
         reason::{Reason, Transport},
     },
     shard::{
-        connections::{PendingPost, UnreadInput, state_machine::PacketSource},
+        connections::{Connection, PendingPost, UnreadInput, state_machine::PacketSource},
         keys::ConnectionKey,
         state::ShardState,
     },
@@ -30,7 +29,7 @@ impl ShardState {
             self.handle_connection_timers(key, Instant::now());
         }
         let Some(key) = self.connections.find_by_sid(sid) else {
-            let response = self.connections.take_final_poll_response(sid);
+            let response = self.connections.closing.take_final_poll_response(sid);
             let _ = reply.send(response.unwrap_or(PollResponse::Rejected(Rejection::UnknownSid)));
             return;
         };
@@ -42,42 +41,19 @@ impl ShardState {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        if connection.state_machine.transport() != Transport::Polling {
-            let _ = reply.send(PollResponse::Rejected(Rejection::BadRequest));
+        if let Err(error) = connection.validate_poll() {
+            let _ = reply.send(PollResponse::Rejected(error.rejection));
+            if let Some(reason) = error.close_reason {
+                self.close_connection(key, reason);
+            }
             return;
         }
-        if connection.pending_poll.is_some() {
-            // Overlapping polls violate the protocol and end the session.
-            let _ = reply.send(PollResponse::Rejected(Rejection::OverlappingPoll));
-            return self.close_connection(key, Reason::TransportError);
-        }
-        let upgrading = connection.state_machine.is_upgrading();
-        connection.pending_poll = Some(reply);
+        connection.hold_poll(reply);
         tracing::trace!("received a long poll");
         self.flush_connection(key);
-        if upgrading {
-            self.answer_poll_with_noop(key);
-        }
-    }
-
-    /// Closes a connection whose client aborted its pending poll.
-    pub(crate) fn handle_poll_aborted(&mut self, sid: &str) {
-        let Some(key) = self.connections.find_by_sid(sid) else {
-            return;
-        };
-        let gone = self
-            .connections
-            .get(key)
-            .and_then(|connection| connection.pending_poll.as_ref())
-            .is_some_and(oneshot::Sender::is_closed);
-        if gone {
+        if self.connections.is_upgrading(key) && !self.connections.release_pending_request(key) {
             self.close_connection(key, Reason::TransportClose);
         }
-    }
-
-    /// Returns whether this shard has the connection `sid`.
-    pub fn has_connection(&self, sid: &str) -> bool {
-        self.connections.find_by_sid(sid).is_some()
     }
 
     /// Handles the packets of a POST in order, and responds after the last one.
@@ -87,9 +63,17 @@ impl ShardState {
         body: Bytes,
         response_tx: oneshot::Sender<PostResponse>,
     ) {
-        let (key, body) = match self.validate_post_request(sid, body) {
-            Ok(validated) => validated,
-            Err(rejection) => return drop(response_tx.send(PostResponse::Rejected(rejection))),
+        let Some((key, connection)) = self.connections.get_by_sid(sid) else {
+            return drop(response_tx.send(PostResponse::Rejected(Rejection::UnknownSid)));
+        };
+        let body = match connection.validate_post(body, &mut self.counters) {
+            Ok(body) => body,
+            Err(error) => {
+                if let Some(reason) = error.close_reason {
+                    self.close_connection(key, reason);
+                }
+                return drop(response_tx.send(PostResponse::Rejected(error.rejection)));
+            }
         };
         let post = PendingPost {
             body,
@@ -102,40 +86,6 @@ impl ShardState {
                 .buffer_unread_input(key, [UnreadInput::Post(post)].into_iter()),
             false => self.process_post_packets(key, post),
         }
-    }
-
-    /// Validates a POST, and returns its connection and its body as UTF-8.
-    fn validate_post_request(
-        &mut self,
-        sid: &str,
-        body: Bytes,
-    ) -> Result<(ConnectionKey, Utf8Bytes), Rejection> {
-        let key = self.connections.find_by_sid(sid);
-        let key = key.ok_or(Rejection::UnknownSid)?;
-        let connection = self.connections.get(key).ok_or(Rejection::UnknownSid)?;
-        if connection.state_machine.transport() != Transport::Polling {
-            return Err(Rejection::BadRequest);
-        }
-        if body.len() > connection.options.transport.max_payload_bytes {
-            // A peer that forwards a POST may have applied another limit.
-            return Err(Rejection::PayloadTooLarge);
-        }
-        if connection
-            .read_pause
-            .as_ref()
-            .is_some_and(|it| it.has_pending_post())
-        {
-            // Overlapping POSTs violate the protocol and could exhaust memory.
-            self.close_connection(key, Reason::TransportError);
-            return Err(Rejection::OverlappingPoll);
-        }
-        self.counters.bytes_in += body.len() as u64;
-        Utf8Bytes::try_from(body)
-            .map(|body| (key, body))
-            .map_err(|_| {
-                self.close_connection(key, Reason::ParseError);
-                Rejection::MalformedPackets
-            })
     }
 
     /// Handles the remaining packets of a POST, until it is done or the connection pauses.
@@ -156,10 +106,11 @@ impl ShardState {
             };
             left -= 1;
             if self.connections.pending_connect_count(key) > before {
-                self.pause_reading_for_connect(key);
+                self.connections.pause_reading_for_connect(key);
             }
             if left == 0 {
-                self.pause_reading_until(key, Instant::now());
+                self.connections
+                    .pause_reading_until(key, Instant::now(), &mut self.timers);
             }
             if self.connections.is_reading_paused(key) {
                 post.next_packet_offset = body.len() - rest.len();
@@ -168,25 +119,32 @@ impl ShardState {
                     .buffer_unread_input(key, [UnreadInput::Post(post)].into_iter());
             }
         }
-        let (response, unwritten) = PostResponse::ok_with_written_signal();
-        if post.response_tx.send(response).is_ok()
-            && let Some(connection) = self.connections.get_mut(key)
-        {
-            connection.post_response_written_rx = Some(unwritten);
-        }
+        self.connections.complete_post(key, post);
     }
 
-    /// Answers a pending poll with a no-op, so that the client can upgrade to its WebSocket.
-    pub(super) fn answer_poll_with_noop(&mut self, key: ConnectionKey) {
-        let Some(connection) = self.connections.get_mut(key) else {
+    /// Ends polling, and makes the upgrade probe the connection's transport.
+    pub(super) fn complete_upgrade(&mut self, key: ConnectionKey) {
+        let Some(transport) = self.connections.get(key).map(Connection::transport) else {
             return;
         };
-        if let Some(poll) = connection.pending_poll.take()
-            && poll
-                .send(PollResponse::with_packet(engine::noop_frame()))
-                .is_err()
+        self.metrics.remove_connection_on(Transport::Polling);
+        self.metrics.add_connection_on(transport);
+        if !self.connections.release_pending_request(key) {
+            return self.close_connection(key, Reason::TransportClose);
+        }
+        if !self
+            .connections
+            .promote_upgrade_probe(key, &mut self.counters)
         {
-            self.close_connection(key, Reason::TransportClose);
+            return;
+        }
+        self.schedule_flush(key);
+        if let Some(connection) = self.connections.get(key) {
+            self.admin_reporter
+                .report_transport_upgraded(connection, &self.sockets);
+        }
+        if let Some(binding) = self.connections.linked_server_binding(key) {
+            binding.notify_upgrade(transport);
         }
     }
 }

@@ -7,23 +7,16 @@ use std::{
 
 use crate::{
     protocol::{engine, reason::Reason},
-    rejection_log::{Cause, log_rejection},
     shard::{
-        connections::{UnreadInput, state_machine::PacketSource},
+        connections::{MessageContent, StreamInput, UnreadInput, state_machine::PacketSource},
         keys::ConnectionKey,
         state::ShardState,
     },
-    transport::{
-        reader::{MESSAGE_TOO_BIG_CLOSE_CODE, WsMessage},
-        websocket::{DetachedWebSocket, StreamReadResult, WebSocket},
-    },
+    transport::{reader::WsMessage, websocket::DetachedWebSocket},
 };
 
 /// Reads from one WebSocket before yielding to other connections.
 const MAX_READS_PER_POLL: usize = 2;
-
-/// Bytes of pongs that an upgrade probe may queue beyond the outbox limit.
-const CONTROL_FRAME_ALLOWANCE_BYTES: usize = 64 << 10;
 
 /// Pause in reading from a client whose messages have inflated to a large size.
 const INFLATION_PAUSE: Duration = Duration::from_millis(1);
@@ -36,17 +29,12 @@ impl ShardState {
         key: ConnectionKey,
         detached: DetachedWebSocket,
     ) -> Option<u64> {
-        let id = self.connections.next_websocket_id();
-        let connection = self.connections.get_mut(key)?;
-        match WebSocket::from_detached(id, detached) {
-            Ok(websocket) => connection.websocket = Some(Box::new(websocket)),
-            Err(_) => {
-                self.close_connection(key, Reason::TransportError);
-                return None;
-            }
+        let id = self.connections.attach_stream(key, detached);
+        match id {
+            Some(_) => self.schedule_flush(key),
+            None => self.close_connection(key, Reason::TransportError),
         }
-        self.schedule_flush(key);
-        Some(id)
+        id
     }
 
     /// Reads and handles input from a WebSocket. Returns `Ready` once it is closed or gone.
@@ -58,52 +46,27 @@ impl ShardState {
         buffer: &mut [u8],
     ) -> Poll<()> {
         for _ in 0..MAX_READS_PER_POLL {
-            let mut received = Vec::new();
-            let is_paused = self.connections.is_reading_paused(key);
-            let Some((websocket, outbox, via, decoders)) =
-                self.connections.websocket_parts_mut(key, id)
+            let Some(read) = self
+                .connections
+                .read_stream(key, id, cx, buffer, &mut self.counters)
             else {
                 return Poll::Ready(());
             };
-            let before = outbox.queued_bytes();
-            let unblocked = websocket.poll_write_unblocked(cx);
-            let step = if is_paused && via == PacketSource::CurrentTransport {
-                // `try_resume_reading` wakes this task.
-                Poll::Pending
-            } else if websocket.decode_read_ahead(decoders, outbox, &mut received) {
-                Poll::Ready(StreamReadResult::DecodedReadAhead)
-            } else {
-                websocket.poll_read(cx, buffer)
-            };
-            if let Poll::Ready(StreamReadResult::BytesRead(len)) = step {
-                websocket.decode_received_bytes(&buffer[..len], decoders, outbox, &mut received);
-            }
-            let after = outbox.queued_bytes();
-            let needs_flush = unblocked || !outbox.is_empty();
-            if via == PacketSource::CurrentTransport {
-                self.counters.update_outbox_bytes(before, after);
-            }
-            if after > before && !self.accepts_pongs(key, via, before, after) {
-                // The client sends pings without reading the pongs.
-                self.record_slow_reader(key);
-                self.handle_stream_end(key, via, Reason::SlowReader);
-                return Poll::Ready(());
-            }
-            if needs_flush {
-                match via {
+            if read.needs_flush {
+                match read.via {
                     PacketSource::CurrentTransport => self.schedule_flush(key),
-                    PacketSource::UpgradeProbe => self.flush_upgrade_probe(key),
+                    PacketSource::UpgradeProbe => {
+                        self.connections.flush_upgrade_probe(key, &mut self.timers)
+                    }
                 }
             }
-            match step {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(
-                    StreamReadResult::BytesRead(_) | StreamReadResult::DecodedReadAhead,
-                ) => {
-                    self.handle_websocket_messages(key, id, received);
+            match read.input {
+                StreamInput::Pending => return Poll::Pending,
+                StreamInput::Messages(messages) => {
+                    self.handle_websocket_messages(key, id, messages)
                 }
-                Poll::Ready(StreamReadResult::EndOfStream) => {
-                    self.handle_stream_end(key, via, Reason::TransportClose);
+                StreamInput::Ended(reason) => {
+                    self.handle_stream_end(key, read.via, reason);
                     return Poll::Ready(());
                 }
             }
@@ -113,30 +76,12 @@ impl ShardState {
         Poll::Pending
     }
 
-    /// Returns whether the pongs that grew an outbox from `before` to `after` bytes are tolerated.
-    fn accepts_pongs(
-        &mut self,
-        key: ConnectionKey,
-        via: PacketSource,
-        before: usize,
-        after: usize,
-    ) -> bool {
-        let limit = self.data_plane.settings.max_outbox_bytes;
-        match via {
-            PacketSource::UpgradeProbe => {
-                limit == 0 || after <= limit + CONTROL_FRAME_ALLOWANCE_BYTES
-            }
-            PacketSource::CurrentTransport => self
-                .connections
-                .get_mut(key)
-                .is_some_and(|it| it.try_count_pong_bytes(after - before, limit)),
-        }
-    }
-
     fn handle_stream_end(&mut self, key: ConnectionKey, via: PacketSource, reason: Reason) {
         match via {
             PacketSource::CurrentTransport => self.close_connection(key, reason),
-            PacketSource::UpgradeProbe => self.close_upgrade_probe(key),
+            PacketSource::UpgradeProbe => {
+                self.connections.close_upgrade_probe(key, &mut self.timers)
+            }
         }
     }
 
@@ -148,11 +93,9 @@ impl ShardState {
             let before = self.connections.pending_connect_count(key);
             self.handle_websocket_message(key, id, message);
             if messages.len() > 0 && self.connections.pending_connect_count(key) > before {
-                self.pause_reading_for_connect(key);
+                self.connections.pause_reading_for_connect(key);
             }
-            if self.connections.is_reading_paused(key)
-                && self.connections.is_websocket_active_transport(key, id)
-            {
+            if self.connections.is_stream_paused(key, id) {
                 let unread = messages.map(|message| UnreadInput::Message(id, message));
                 return self.connections.buffer_unread_input(key, unread);
             }
@@ -167,54 +110,34 @@ impl ShardState {
         message: WsMessage,
     ) {
         self.counters.bytes_in += message.len() as u64;
-        self.dispatch_websocket_message(key, id, message);
-    }
-
-    fn dispatch_websocket_message(&mut self, key: ConnectionKey, id: u64, message: WsMessage) {
-        let Some((websocket, outbox, via, decoders)) =
-            self.connections.websocket_parts_mut(key, id)
-        else {
+        let Some(message) = self.connections.decode_message(key, id, message) else {
             return;
         };
-        match message {
-            WsMessage::Text(text) => {
+        let via = message.via;
+        match message.content {
+            MessageContent::Text(text) => {
                 self.handle_engine_packet(key, engine::decode_text_packet(&text), via)
             }
-            WsMessage::Binary(bytes) => {
-                self.handle_engine_packet(key, Ok(engine::Packet::Binary(bytes)), via);
+            MessageContent::Binary(bytes) => {
+                self.handle_engine_packet(key, Ok(engine::Packet::Binary(bytes)), via)
             }
-            WsMessage::Compressed(message) => {
-                let inflated = decoders.inflate(&message, decoders.max_message_bytes());
-                let must_pause =
-                    via == PacketSource::CurrentTransport && decoders.take_inflation_pause();
-                self.dispatch_websocket_message(key, id, inflated);
-                if must_pause {
-                    self.pause_reading_until(key, Instant::now() + INFLATION_PAUSE);
-                }
-            }
-            WsMessage::Close => {
-                websocket.mark_closed_by_peer();
-                self.handle_stream_end(key, via, Reason::TransportClose);
-            }
-            WsMessage::Invalid(code, detail) => {
-                websocket.queue_close_frame(outbox, code, detail);
-                self.log_oversized_message(key, code);
+            MessageContent::Close => self.handle_stream_end(key, via, Reason::TransportClose),
+            MessageContent::Invalid { .. } => {
                 match via {
                     PacketSource::CurrentTransport => self.flush_connection(key),
-                    PacketSource::UpgradeProbe => self.flush_upgrade_probe(key),
+                    PacketSource::UpgradeProbe => {
+                        self.connections.flush_upgrade_probe(key, &mut self.timers)
+                    }
                 }
                 self.handle_stream_end(key, via, Reason::TransportError);
             }
         }
-    }
-
-    /// Logs the rejection of a message, if the close code says that it was too large.
-    fn log_oversized_message(&mut self, key: ConnectionKey, code: u16) {
-        if code == MESSAGE_TOO_BIG_CLOSE_CODE
-            && let Some(connection) = self.connections.get(key)
-        {
-            let ip = connection.handshake.ip;
-            log_rejection(Cause::PayloadTooLarge, || ip.to_string());
+        if message.must_pause {
+            self.connections.pause_reading_until(
+                key,
+                Instant::now() + INFLATION_PAUSE,
+                &mut self.timers,
+            );
         }
     }
 }

@@ -52,7 +52,7 @@ impl ShardState {
                     if let Some(binding) = self
                         .connections
                         .get_mut(key)
-                        .and_then(|it| it.linked_server_binding.as_mut())
+                        .and_then(|it| it.server_binding_mut())
                     {
                         binding.mark_close_requested();
                     }
@@ -65,7 +65,10 @@ impl ShardState {
                     self.join_or_leave_rooms(key, &namespace, &rooms, false)
                 }
                 ClientCommand::SetSocketData(namespace, data) => {
-                    let index = self.socket_in_namespace(key, &namespace);
+                    let room_index = &self.data_plane.room_index;
+                    let index = self
+                        .connections
+                        .socket_in_namespace(key, &namespace, room_index);
                     let socket = index.and_then(|index| self.sockets.get_by_index_mut(index));
                     if let Some(linked) =
                         socket.and_then(|socket| socket.linked_server_state.as_mut())
@@ -82,7 +85,11 @@ impl ShardState {
         let Ok(envelope) = socket::decode_envelope(&packet.text) else {
             return tracing::warn!("ignored an invalid packet from a linked server");
         };
-        let Some(index) = self.socket_in_namespace(key, envelope.namespace) else {
+        let room_index = &self.data_plane.room_index;
+        let Some(index) = self
+            .connections
+            .socket_in_namespace(key, envelope.namespace, room_index)
+        else {
             if envelope.kind == PacketKind::Connect
                 && let Some(binding) = self.connections.linked_server_binding(key)
             {
@@ -139,7 +146,10 @@ impl ShardState {
                 self.check_held_output(index);
             }
             None if volatile => {
-                if !self.drops_volatile_event(key) {
+                if !self
+                    .connections
+                    .drops_volatile_event(key, &mut self.counters)
+                {
                     self.send_frames(key, &frames, DropPolicy::WhenFull);
                 }
             }
@@ -153,7 +163,7 @@ impl ShardState {
         let Some(connection) = self.connections.get(key) else {
             return;
         };
-        let binding = connection.linked_server_binding.as_deref();
+        let binding = connection.server_binding();
         if binding.is_some_and(ServerBinding::is_close_requested)
             && !self
                 .sockets
@@ -201,7 +211,11 @@ impl ShardState {
         rooms: &[String],
         joins: bool,
     ) {
-        let Some(index) = self.socket_in_namespace(connection, namespace) else {
+        let room_index = &self.data_plane.room_index;
+        let Some(index) = self
+            .connections
+            .socket_in_namespace(connection, namespace, room_index)
+        else {
             return;
         };
         let key = self.sockets.key_of(index);

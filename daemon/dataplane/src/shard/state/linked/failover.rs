@@ -2,7 +2,7 @@
 //!
 //! Both happen in batches, to avoid overloading this node or the next server.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use crate::{
     linked_servers::{LinkedServer, replay::build_failover_messages},
@@ -66,19 +66,20 @@ impl ShardState {
             return;
         };
         let info = connection.info();
-        let Some(binding) = connection.linked_server_binding.as_mut() else {
+        let Some(binding) = connection.server_binding_mut() else {
             return;
         };
         binding.move_to_server(successor, info);
-        let sockets = connection.sockets.clone();
-        let sockets = sockets.iter().filter_map(|(_, index)| {
+        let sockets = connection.socket_indexes().collect::<Vec<_>>();
+        let sockets = sockets.iter().filter_map(|index| {
             self.sockets
                 .socket_info_for_linked_server(*index, &self.connections, &self.rooms)
         });
         for message in build_failover_messages(sockets.collect(), messages) {
             successor.resend(message);
         }
-        self.resume_reading_on_queue_space(key);
+        self.connections.on_server_queue_space(key);
+        self.try_resume_reading(key, Instant::now());
     }
 
     /// Closes connections with sockets in namespaces that have just become linked.

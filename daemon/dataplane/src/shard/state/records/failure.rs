@@ -68,7 +68,7 @@ impl ShardState {
         let Some(connection) = self.connections.get(key) else {
             return;
         };
-        for (_, index) in connection.sockets.clone() {
+        for index in connection.socket_indexes().collect::<Vec<_>>() {
             self.invalidate_offset_if_uncommitted(index);
         }
         self.close_connection(key, Reason::Unavailable);

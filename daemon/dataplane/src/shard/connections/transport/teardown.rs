@@ -1,12 +1,15 @@
 //! Shuts down the transports of a removed connection, and sends its final packets.
 
-use std::time::Instant;
+use std::{collections::HashMap, sync::Arc, time::Instant};
 
-use super::{ConnectionTable, closing_handshake::ClosingWebSockets, connection::Connection};
+use tokio::sync::oneshot;
+
+use super::{
+    ClientTransport, ResponseLimits, TransportState, closing_handshake::ClosingWebSockets,
+};
 use crate::{
     protocol::{
         engine,
-        poll_body::PollBody,
         poll_response::{PollResponse, Rejection},
         reason::Reason,
     },
@@ -20,11 +23,28 @@ const FINAL_POLL_RESPONSE_TTL: std::time::Duration = std::time::Duration::from_s
 /// repeat the namespace's name.
 const MAX_KEPT_CONNECT_ERROR_BYTES: usize = 16 * 1024;
 
+/// The transports of one shard's removed connections, until their clients have the final packets.
+pub(crate) struct ClosingTransports {
+    /// Responses that closed polling connections can still fetch, by `sid`.
+    final_poll_responses_by_sid: HashMap<Arc<str>, FinalPollResponses>,
+    /// WebSockets in their closing handshake.
+    closing_websockets: ClosingWebSockets,
+}
+
+/// The parts of a removed connection that the shutdown of its transport needs.
+pub(crate) struct ClosedConnection {
+    pub(crate) sid: Arc<str>,
+    pub(crate) outbox: Outbox,
+    pub(crate) response_limits: ResponseLimits,
+    pub(crate) reconnects_after_close_frame: bool,
+    pub(crate) is_upgrading: bool,
+    pub(crate) is_closed_by_client: bool,
+}
+
 /// The responses that a closed polling connection can still fetch, one per poll.
-pub(super) struct FinalPollResponses {
+struct FinalPollResponses {
     outbox: Outbox,
-    max_payload_bytes: usize,
-    max_packets: usize,
+    limits: ResponseLimits,
     /// The response that ends the connection. It is separate, because clients process a close
     /// before the packets next to it, and would miss the reason.
     last: Option<PollResponse>,
@@ -36,10 +56,8 @@ impl FinalPollResponses {
         if self.outbox.is_empty() {
             return self.last.take();
         }
-        let frames = self
-            .outbox
-            .take_poll_response_frames(self.max_payload_bytes, self.max_packets);
-        Some(PollResponse::Packets(PollBody::new(frames), None))
+        let body = self.limits.take_body(&mut self.outbox);
+        Some(PollResponse::Packets(body, None))
     }
 
     fn is_empty(&self) -> bool {
@@ -47,54 +65,67 @@ impl FinalPollResponses {
     }
 }
 
-impl ConnectionTable {
-    /// Closes the transports of a connection that `remove` returned.
-    pub(crate) fn shut_down_transports(
+impl ClosingTransports {
+    /// Creates an empty set. Must be called inside the shard's runtime.
+    pub(crate) fn new() -> Self {
+        Self {
+            final_poll_responses_by_sid: HashMap::new(),
+            closing_websockets: ClosingWebSockets::on_current_runtime(),
+        }
+    }
+
+    /// Closes the transport of a removed connection.
+    pub(in crate::shard::connections) fn shut_down(
         &mut self,
-        mut connection: Connection,
+        transport: ClientTransport,
+        connection: ClosedConnection,
         reason: Reason,
-        max_payload_bytes: usize,
     ) {
         // Every client library reconnects at once if the stream ends without a close frame.
-        let sends_close_frame =
-            connection.handshake.reconnects_after_close_frame || !reason.is_transient();
+        let sends_close_frame = connection.reconnects_after_close_frame || !reason.is_transient();
         let close_code = sends_close_frame.then(|| reason.close_code_and_reason());
-        if let Some(probe) = connection.upgrade_probe_websocket.take() {
-            let (websocket, outbox) = *probe;
-            match connection.state_machine.is_upgrading() {
-                true => {
-                    // No poll is pending during an upgrade, so send the final packets on the
-                    // WebSocket. Without them the client would reconnect.
-                    let last = match reason {
-                        Reason::ForcedClose | Reason::ConnectTimeout => connection.outbox.clone(),
-                        _ => Outbox::default(),
-                    };
-                    self.closing_websockets
-                        .close_after_upgrade(websocket, outbox, last, close_code);
-                }
-                false => self.closing_websockets.close(websocket, outbox, None),
-            }
-        }
-        match connection.websocket.take() {
-            Some(websocket) => {
+        let polling = match transport.0 {
+            TransportState::Polling(polling) => polling,
+            TransportState::Stream(websocket) => {
                 let mut outbox = connection.outbox;
                 // A slow reader would not read the backlog, and a replaced client gets it on its
                 // new connection.
                 if matches!(reason, Reason::SlowReader | Reason::Replaced) {
                     outbox.discard_unstarted_entries();
                 }
-                self.closing_websockets
+                return self
+                    .closing_websockets
                     .close(*websocket, outbox, close_code);
             }
-            None => self.shut_down_polling(connection, reason, max_payload_bytes),
+        };
+        match polling.probe {
+            Some(probe) if connection.is_upgrading => {
+                // No poll is pending during an upgrade, so send the final packets on the
+                // WebSocket. Without them the client would reconnect.
+                let last = match reason {
+                    Reason::ForcedClose | Reason::ConnectTimeout => connection.outbox.clone(),
+                    _ => Outbox::default(),
+                };
+                self.closing_websockets.close_after_upgrade(
+                    probe.websocket,
+                    probe.outbox,
+                    last,
+                    close_code,
+                );
+            }
+            Some(probe) => self
+                .closing_websockets
+                .close(probe.websocket, probe.outbox, None),
+            None => {}
         }
+        self.shut_down_polling(polling.pending_poll, connection, reason);
     }
 
     fn shut_down_polling(
         &mut self,
-        mut connection: Connection,
+        pending_poll: Option<oneshot::Sender<PollResponse>>,
+        mut connection: ClosedConnection,
         reason: Reason,
-        max_payload_bytes: usize,
     ) {
         /// The full window of the handshake limit.
         const RATE_LIMIT_WINDOW: std::time::Duration = std::time::Duration::from_secs(60);
@@ -103,8 +134,7 @@ impl ConnectionTable {
             connection.outbox = Outbox::default();
         }
         // A poll may have been in transit when the client sent its close packet.
-        let poll_crossed_close =
-            connection.state_machine.is_closed_by_client() && connection.pending_poll.is_none();
+        let poll_crossed_close = connection.is_closed_by_client && pending_poll.is_none();
         // python-socketio does not reconnect after a close packet, but every client does after an
         // HTTP error.
         let rejection = match reason {
@@ -121,13 +151,12 @@ impl ConnectionTable {
             _ => Some(PollResponse::with_packet(engine::close_packet_frame())),
         };
         let mut responses = FinalPollResponses {
-            max_packets: connection.max_poll_packets(),
             outbox: connection.outbox,
-            max_payload_bytes,
+            limits: connection.response_limits,
             last,
             expires_at: Instant::now() + FINAL_POLL_RESPONSE_TTL,
         };
-        if let Some(poll) = connection.pending_poll.take() {
+        if let Some(poll) = pending_poll {
             let fallback = || PollResponse::Rejected(rejection.unwrap_or(Rejection::UnknownSid));
             let _ = poll.send(responses.take_next().unwrap_or_else(fallback));
         }
@@ -149,14 +178,20 @@ impl ConnectionTable {
     }
 
     /// Drops the final responses that were not fetched in time.
-    pub(crate) fn expire_final_poll_responses(&mut self, now: Instant) {
+    pub(crate) fn expire_final_responses(&mut self, now: Instant) {
         self.final_poll_responses_by_sid
             .retain(|_, pending| pending.expires_at > now);
     }
 
-    /// Returns a handle for waiting until all closing handshakes have finished.
-    pub(crate) fn closing_websockets(&self) -> ClosingWebSockets {
-        self.closing_websockets.clone()
+    /// Returns whether any client has a final response left to fetch.
+    pub(crate) fn has_final_responses(&self) -> bool {
+        !self.final_poll_responses_by_sid.is_empty()
+    }
+
+    /// Returns a future that waits until all closing handshakes have finished.
+    pub(crate) fn wait_until_closed(&self) -> impl Future<Output = ()> + use<> {
+        let closing = self.closing_websockets.clone();
+        async move { closing.wait_until_closed().await }
     }
 }
 

@@ -16,7 +16,7 @@ const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Tracks the closing tasks. They run on the shard's runtime, even if another thread closed the
 /// connection.
 #[derive(Clone)]
-pub(crate) struct ClosingWebSockets {
+pub(super) struct ClosingWebSockets {
     tasks: TaskTracker,
     runtime: Handle,
 }
@@ -73,7 +73,7 @@ impl ClosingWebSockets {
     }
 
     /// Waits until all closing tasks have finished.
-    pub(crate) async fn wait_until_closed(&self) {
+    pub(super) async fn wait_until_closed(&self) {
         self.tasks.close();
         self.tasks.wait().await;
     }

@@ -2,8 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::connection::Connection;
-use crate::{connection_options::ConnectionOptions, transport::websocket::WriteStatus};
+use super::Connection;
+use crate::{
+    connection_options::ConnectionOptions,
+    rejection_log::{Cause, log_rejection},
+    shard::{connections::pace::ReadPace, metrics::LocalCounters},
+};
 
 /// Time without progress after which a client with a backlog is a slow reader. Longer than the gap
 /// between a healthy client's polls.
@@ -46,13 +50,9 @@ impl OutboxLimits {
         }
     }
 
-    /// Checks the size of the output that is held back for a socket's CONNECT or snapshot.
-    pub(crate) fn check_held_bytes(self, bytes: usize) -> Result<(), QueueError> {
-        if bytes > self.hard_bytes {
-            Err(QueueError::BacklogExceeded)
-        } else {
-            Ok(())
-        }
+    /// Returns whether `bytes` of output may be held back for a socket's CONNECT or snapshot.
+    pub(crate) fn allows_held_bytes(self, bytes: usize) -> bool {
+        bytes <= self.hard_bytes
     }
 }
 
@@ -86,32 +86,34 @@ impl Connection {
             remains.then(|| Instant::now() + download + SLOW_READER_TIMEOUT);
     }
 
-    /// Writes to the WebSocket outside a flush, even if it is not reported as writable. The kernel
+    /// Writes to a stream outside a flush, even if it is not reported as writable. The kernel
     /// reports that only when a third of its buffer is free, which hides a slow client's progress.
     pub(crate) fn write_outbox_now(&mut self, soft_limit: usize) -> Result<(), QueueError> {
-        let Some(websocket) = &mut self.websocket else {
-            return Ok(());
-        };
         let sent = self.outbox.sent_bytes();
-        let status = websocket.write_outbox(&mut self.outbox);
+        let is_alive = self.transport.write_now(&mut self.outbox);
         if self.outbox.sent_bytes() > sent {
             self.record_read_progress(soft_limit, 0);
         }
-        match status {
-            WriteStatus::StreamFailed => Err(QueueError::StreamFailed),
-            WriteStatus::Complete | WriteStatus::Blocked => Ok(()),
-        }
+        is_alive.then_some(()).ok_or(QueueError::StreamFailed)
     }
 
-    /// Counts WebSocket pongs that were just queued. Returns `false` once 64 KiB of them are beyond
-    /// the soft limit, because the client then sends pings without reading.
-    pub(crate) fn try_count_pong_bytes(&mut self, bytes: usize, soft_limit: usize) -> bool {
-        let total = match self.outbox.exceeds(soft_limit) {
-            true => usize::from(self.excess_pong_bytes) + bytes,
-            false => 0,
-        };
-        u16::try_from(total)
-            .map(|total| self.excess_pong_bytes = total)
-            .is_ok()
+    pub(crate) fn pace(&self) -> ReadPace {
+        self.pace
+    }
+
+    /// Records a sweep, and updates the shard's count of lagging clients.
+    pub(crate) fn on_sweep(&mut self, lagging_count: &mut usize) {
+        self.pace.on_sweep(lagging_count);
+    }
+
+    /// Counts and logs a client that is closed for exceeding `limits.outbox`.
+    pub(crate) fn record_slow_reader(&self, counters: &mut LocalCounters) {
+        counters.slow_readers_closed += 1;
+        log_rejection(Cause::SlowReader, || self.handshake.ip.to_string());
+    }
+
+    /// Makes closing free the output of a client that does not read, in the kernel too.
+    pub(crate) fn reset_on_close_if_blocked(&mut self) {
+        self.transport.reset_on_close_if_blocked();
     }
 }

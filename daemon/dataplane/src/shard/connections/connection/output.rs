@@ -3,23 +3,23 @@
 use bytes::Bytes;
 
 use super::{
+    Connection,
     backlog::{OutboxLimits, QueueError},
-    connection::Connection,
 };
 use crate::{
     compression::{PerMessageDeflate, compress_frame},
+    event::{EncodedEvent, ExtraArgs},
     protocol::{
         engine,
         frame::{Frame, OutgoingFrame, total_websocket_len},
-        poll_body::PollBody,
-        poll_response::PollResponse,
     },
     recovery::replay::Replay,
-    shard::metrics::LocalCounters,
-    transport::{
-        outbox::{DropPolicy, Outbox, PushOutcome},
-        websocket::WriteStatus,
+    shard::{
+        connections::{ConnectionTable, transport::ResponseLimits},
+        keys::ConnectionKey,
+        metrics::LocalCounters,
     },
+    transport::outbox::{DropPolicy, Outbox, PushOutcome},
 };
 
 impl Connection {
@@ -66,7 +66,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Queues a buffer of concatenated WebSocket frames.
+    /// Queues a buffer of concatenated frames. Requires `accepts_coalesced_frames`.
     pub(crate) fn queue_coalesced_frames(
         &mut self,
         bytes: &Bytes,
@@ -81,13 +81,15 @@ impl Connection {
         queued.map(drop)
     }
 
-    /// Queues an event's text frame and its attachments, or none of them if they do not fit.
+    /// Queues an event with arguments that are one socket's own, or no part of it if it does not fit.
     pub(crate) fn queue_event(
         &mut self,
-        (text, attachments): (OutgoingFrame, Vec<Frame>),
+        event: &EncodedEvent,
+        extra: ExtraArgs<'_>,
         limits: OutboxLimits,
         counters: &mut LocalCounters,
     ) -> Result<(), QueueError> {
+        let (text, attachments) = event.frames_with_extra_args(extra, self.per_message_deflate());
         counters.packets_out += 1 + attachments.len() as u64;
         let before = self.outbox.queued_bytes();
         let len = text.websocket_len() + total_websocket_len(&attachments);
@@ -102,7 +104,7 @@ impl Connection {
 
     /// Queues a replay, which is exempt from the outbox limit.
     pub(crate) fn queue_replay(&mut self, replay: Replay, counters: &mut LocalCounters) {
-        if self.websocket.as_ref().is_some_and(|it| it.is_closing()) {
+        if self.transport.is_closing() {
             return;
         }
         let before = self.outbox.queued_bytes();
@@ -110,9 +112,9 @@ impl Connection {
         counters.update_outbox_bytes(before, self.outbox.queued_bytes());
     }
 
-    /// Returns the compression that the connection's WebSocket has negotiated.
+    /// Returns the compression that the transport has negotiated.
     pub(crate) fn per_message_deflate(&self) -> Option<PerMessageDeflate> {
-        self.websocket.as_ref()?.per_message_deflate()
+        self.transport.per_message_deflate()
     }
 
     fn should_compress(&self, frame: &Frame) -> bool {
@@ -132,9 +134,24 @@ impl Connection {
         );
     }
 
+    /// Queues a heartbeat ping. It skips a backlog or a polling client's queue, which may take so
+    /// long to read that the client would time out.
+    pub(crate) fn queue_ping(
+        &mut self,
+        limits: OutboxLimits,
+        counters: &mut LocalCounters,
+    ) -> Result<(), QueueError> {
+        let ping = engine::ping_frame();
+        if self.transport.is_stream() && !self.has_backlog() {
+            return self.queue_frames(&[ping], compress_frame, DropPolicy::Never, limits, counters);
+        }
+        self.queue_frame_at_front(ping, counters);
+        Ok(())
+    }
+
     /// Queues a frame ahead of all others, regardless of the limits.
-    pub(crate) fn queue_frame_at_front(&mut self, frame: Frame, counters: &mut LocalCounters) {
-        if self.websocket.as_ref().is_some_and(|it| it.is_closing()) {
+    fn queue_frame_at_front(&mut self, frame: Frame, counters: &mut LocalCounters) {
+        if self.transport.is_closing() {
             return;
         }
         let before = self.outbox.queued_bytes();
@@ -145,7 +162,7 @@ impl Connection {
 
     /// Writes as much of the outbox as the transport accepts now. Returns `false` if the transport
     /// is broken.
-    pub(crate) fn flush(
+    fn flush(
         &mut self,
         max_payload_bytes: usize,
         soft_limit: usize,
@@ -153,42 +170,33 @@ impl Connection {
     ) -> bool {
         self.needs_flush = false;
         let before = self.outbox.queued_bytes();
-        let mut poll_response_bytes = 0;
-        let pause = &self.read_pause;
-        let is_early = || {
-            pause
-                .as_ref()
-                .is_some_and(|it| it.is_post_about_to_complete())
-        };
-        let alive = match (&mut self.websocket, self.pending_poll.take()) {
-            (Some(websocket), _) => {
-                websocket.is_write_blocked()
-                    || websocket.write_outbox(&mut self.outbox) != WriteStatus::StreamFailed
-            }
-            (None, Some(poll)) if !self.outbox.is_empty() && !is_early() => {
-                let body = PollBody::new(
-                    self.outbox
-                        .take_poll_response_frames(max_payload_bytes, self.max_poll_packets()),
-                );
-                poll_response_bytes = body.remaining_bytes();
-                let post = self.post_response_written_rx.take();
-                poll.send(PollResponse::Packets(body, post)).is_ok()
-            }
-            (None, poll) => {
-                self.pending_poll = poll;
-                true
-            }
-        };
+        let outcome = self.transport.flush(&mut self.outbox, || {
+            let pause = self.read_pause.as_ref();
+            let is_early = pause.is_some_and(|it| it.is_post_about_to_complete());
+            (!is_early).then(|| ResponseLimits::for_client(&self.handshake, max_payload_bytes))
+        });
         let (after, sent) = (self.outbox.queued_bytes(), self.outbox.take_sent_bytes());
         // A waiting poll shows that the client has read the previous response.
-        if sent > 0 || (after == 0 && self.pending_poll.is_some()) {
-            self.record_read_progress(soft_limit, poll_response_bytes);
+        if sent > 0 || (after == 0 && self.transport.has_pending_request()) {
+            self.record_read_progress(soft_limit, outcome.response_bytes);
         }
         counters.written_bytes += sent as u64;
         self.pace
             .on_flush(sent, after, &mut counters.lagging_client_count);
         counters.update_outbox_bytes(before, after);
-        alive
+        outcome.is_alive
+    }
+
+    /// Returns whether the transport can send several frames from one buffer.
+    #[inline]
+    pub(crate) fn accepts_coalesced_frames(&self) -> bool {
+        self.transport.is_stream()
+    }
+
+    /// Records that the connection is listed for a flush. Returns whether it already was.
+    #[inline]
+    pub(crate) fn mark_for_flush(&mut self) -> bool {
+        std::mem::replace(&mut self.needs_flush, true)
     }
 
     /// Returns the number of bytes in the outbox.
@@ -196,13 +204,9 @@ impl Connection {
         self.outbox.queued_bytes()
     }
 
-    /// Returns whether there is output and a WebSocket that can take it.
-    pub(crate) fn has_writable_output(&self) -> bool {
-        !self.outbox.is_empty()
-            && self
-                .websocket
-                .as_ref()
-                .is_some_and(|it| !it.is_write_blocked())
+    /// Returns whether there is output and a stream that can take it.
+    fn has_writable_output(&self) -> bool {
+        !self.outbox.is_empty() && self.transport.is_stream() && self.transport.is_writable()
     }
 
     /// Queues output by calling `push` with a byte limit. Does nothing after a close frame.
@@ -215,7 +219,7 @@ impl Connection {
         limits: OutboxLimits,
         mut push: impl FnMut(&mut Outbox, usize) -> PushOutcome,
     ) -> Result<PushOutcome, QueueError> {
-        if self.websocket.as_ref().is_some_and(|it| it.is_closing()) {
+        if self.transport.is_closing() {
             return Ok(PushOutcome::Queued);
         }
         let mut pushed = push(&mut self.outbox, limits.soft_bytes);
@@ -235,20 +239,32 @@ impl Connection {
             pushed => Ok(pushed),
         }
     }
+}
 
-    /// Returns the number of packets that the client accepts in one poll response.
-    pub(super) fn max_poll_packets(&self) -> usize {
-        match self.handshake.accepts_unlimited_poll_packets {
-            true => usize::MAX,
-            false => engine::MAX_PACKETS_PER_POLL_RESPONSE,
-        }
+impl ConnectionTable {
+    /// Returns whether a volatile event must be dropped, because the client cannot receive it now.
+    pub(crate) fn drops_volatile_event(
+        &self,
+        key: ConnectionKey,
+        counters: &mut LocalCounters,
+    ) -> bool {
+        let is_busy = self.get(key).is_some_and(|it| !it.transport.is_writable());
+        counters.volatile_frames_dropped += u64::from(is_busy);
+        is_busy
     }
 
-    /// Returns whether output queued now would be written by the next flush.
-    pub(crate) fn is_writable(&self) -> bool {
-        match &self.websocket {
-            Some(websocket) => !websocket.is_write_blocked(),
-            None => self.pending_poll.is_some(),
-        }
+    /// Loads connections into the CPU cache before they are flushed. Kernel work between flushes
+    /// evicts most of them, and a pass of independent reads fetches them all in parallel.
+    pub(crate) fn prefetch(&self, keys: &[ConnectionKey]) {
+        let connections = keys.iter().filter_map(|key| self.get(*key));
+        std::hint::black_box(connections.filter(|it| it.has_writable_output()).count());
+    }
+
+    /// Flushes a connection, if it exists. Returns `false` if its transport is broken.
+    #[inline]
+    pub(crate) fn flush(&mut self, key: ConnectionKey, counters: &mut LocalCounters) -> bool {
+        let (payload, limit) = (self.max_payload_bytes, self.outbox_limits.soft_bytes);
+        self.get_mut(key)
+            .is_none_or(|it| it.flush(payload, limit, counters))
     }
 }

@@ -1,0 +1,231 @@
+//! Checks and counts what arrives for a connection: streams and their messages, polls and POSTs.
+
+use std::{task::Context, time::Instant};
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio_tungstenite::tungstenite::Utf8Bytes;
+
+use super::Connection;
+use crate::{
+    protocol::{
+        poll_response::{PollResponse, PostResponse, Rejection},
+        reason::{Reason, Transport},
+    },
+    rejection_log::{Cause, log_rejection},
+    shard::{
+        connections::{
+            ConnectionTable, MessageContent, PendingPost, StreamInput,
+            state_machine::PacketSource,
+            transport::{ClientTransport, DecodedMessage, StreamRead},
+        },
+        keys::ConnectionKey,
+        metrics::LocalCounters,
+        timers::Timers,
+    },
+    transport::{reader::WsMessage, websocket::DetachedWebSocket},
+};
+
+/// Bytes of pongs that an upgrade probe may queue beyond the outbox limit.
+const CONTROL_FRAME_ALLOWANCE_BYTES: usize = 64 << 10;
+
+/// The reason why a poll or a POST is not accepted.
+pub(crate) struct RequestError {
+    pub(crate) rejection: Rejection,
+    /// The reason to close the connection with, if the request ends it.
+    pub(crate) close_reason: Option<Reason>,
+}
+
+impl RequestError {
+    fn rejected(rejection: Rejection) -> Self {
+        Self {
+            rejection,
+            close_reason: None,
+        }
+    }
+
+    fn fatal(rejection: Rejection, reason: Reason) -> Self {
+        Self {
+            rejection,
+            close_reason: Some(reason),
+        }
+    }
+}
+
+impl Connection {
+    /// Checks whether the client may send a long poll now.
+    pub(crate) fn validate_poll(&self) -> Result<(), RequestError> {
+        if self.transport() != Transport::Polling {
+            return Err(RequestError::rejected(Rejection::BadRequest));
+        }
+        if self.transport.has_pending_request() {
+            // Overlapping polls violate the protocol and end the session.
+            return Err(RequestError::fatal(
+                Rejection::OverlappingPoll,
+                Reason::TransportError,
+            ));
+        }
+        Ok(())
+    }
+
+    /// Keeps a valid long poll until there is output.
+    pub(crate) fn hold_poll(&mut self, reply: oneshot::Sender<PollResponse>) {
+        self.transport.hold_poll(reply);
+    }
+
+    /// Validates a POST, and returns its body as UTF-8.
+    pub(crate) fn validate_post(
+        &self,
+        body: Bytes,
+        counters: &mut LocalCounters,
+    ) -> Result<Utf8Bytes, RequestError> {
+        if self.transport() != Transport::Polling {
+            return Err(RequestError::rejected(Rejection::BadRequest));
+        }
+        if body.len() > self.options.transport.max_payload_bytes {
+            // A peer that forwards a POST may have applied another limit.
+            return Err(RequestError::rejected(Rejection::PayloadTooLarge));
+        }
+        if self
+            .read_pause
+            .as_ref()
+            .is_some_and(|it| it.has_pending_post())
+        {
+            // Overlapping POSTs violate the protocol and could exhaust memory.
+            return Err(RequestError::fatal(
+                Rejection::OverlappingPoll,
+                Reason::TransportError,
+            ));
+        }
+        counters.bytes_in += body.len() as u64;
+        Utf8Bytes::try_from(body)
+            .map_err(|_| RequestError::fatal(Rejection::MalformedPackets, Reason::ParseError))
+    }
+
+    /// Counts WebSocket pongs that were just queued. Returns `false` once 64 KiB of them are beyond
+    /// the soft limit, because the client then sends pings without reading.
+    fn try_count_pong_bytes(&mut self, bytes: usize, soft_limit: usize) -> bool {
+        let total = match self.outbox.exceeds(soft_limit) {
+            true => usize::from(self.excess_pong_bytes) + bytes,
+            false => 0,
+        };
+        u16::try_from(total)
+            .map(|total| self.excess_pong_bytes = total)
+            .is_ok()
+    }
+}
+
+impl ConnectionTable {
+    /// Answers a POST whose packets have been handled, even if they have closed the connection.
+    pub(crate) fn complete_post(&mut self, key: ConnectionKey, post: PendingPost) {
+        let (response, unwritten) = PostResponse::ok_with_written_signal();
+        if post.response_tx.send(response).is_ok()
+            && let Some(connection) = self.get_mut(key)
+        {
+            connection.transport.on_post_answered(unwritten);
+        }
+    }
+
+    /// Looks up the connection `sid`, if its client has aborted its pending poll.
+    pub(crate) fn find_with_aborted_poll(&self, sid: &str) -> Option<ConnectionKey> {
+        let key = self.find_by_sid(sid)?;
+        self.get(key)?.transport.is_poll_aborted().then_some(key)
+    }
+
+    /// Attaches the stream with which a connection was opened. Returns the id for its reader task,
+    /// or `None` if the connection is gone or the stream cannot be used.
+    pub(crate) fn attach_stream(
+        &mut self,
+        key: ConnectionKey,
+        detached: DetachedWebSocket,
+    ) -> Option<u64> {
+        let id = self.next_stream_id();
+        let connection = self.get_mut(key)?;
+        connection.transport = ClientTransport::from_stream(id, detached).ok()?;
+        Some(id)
+    }
+
+    /// Attaches a WebSocket as the upgrade probe of a polling connection. Returns the connection
+    /// and the id for its reader task.
+    pub(crate) fn attach_upgrade_probe(
+        &mut self,
+        sid: &str,
+        transport: Transport,
+        detached: DetachedWebSocket,
+        timers: &mut Timers,
+    ) -> Option<(ConnectionKey, u64)> {
+        let id = self.next_stream_id();
+        let key = self.find_by_sid(sid)?;
+        let connection = self.get_mut(key)?;
+        if !connection.state_machine.try_start_upgrade_probe(
+            transport,
+            &connection.options.timeouts,
+            Instant::now(),
+        ) {
+            return None;
+        }
+        if !connection.transport.attach_probe(id, detached) {
+            connection.state_machine.on_upgrade_probe_closed();
+            return None;
+        }
+        connection.rearm_timer(key, timers);
+        Some((key, id))
+    }
+
+    /// Reads once from a connection's stream `id`, unless it is gone.
+    pub(crate) fn read_stream(
+        &mut self,
+        key: ConnectionKey,
+        id: u64,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+        counters: &mut LocalCounters,
+    ) -> Option<StreamRead> {
+        let limit = self.outbox_limits.soft_bytes;
+        let (connection, decoders) = self.get_with_decoders(key)?;
+        let (outbox, is_paused) = (&mut connection.outbox, connection.read_pause.is_some());
+        let mut read = connection
+            .transport
+            .read_stream(id, outbox, is_paused, decoders, cx, buffer)?;
+        let (before, after) = read.outbox_bytes;
+        if read.via == PacketSource::CurrentTransport {
+            counters.update_outbox_bytes(before, after);
+        }
+        let accepts_pongs = match read.via {
+            _ if after <= before => true,
+            PacketSource::UpgradeProbe => {
+                limit == 0 || after <= limit + CONTROL_FRAME_ALLOWANCE_BYTES
+            }
+            PacketSource::CurrentTransport => {
+                connection.try_count_pong_bytes(after - before, limit)
+            }
+        };
+        if !accepts_pongs {
+            // The client sends pings without reading the pongs.
+            connection.record_slow_reader(counters);
+            read.input = StreamInput::Ended(Reason::SlowReader);
+            read.needs_flush = false;
+        }
+        Some(read)
+    }
+
+    /// Decodes a message from a connection's stream `id`, unless that is gone.
+    pub(crate) fn decode_message(
+        &mut self,
+        key: ConnectionKey,
+        id: u64,
+        message: WsMessage,
+    ) -> Option<DecodedMessage> {
+        let (connection, decoders) = self.get_with_decoders(key)?;
+        let decoded =
+            connection
+                .transport
+                .decode_message(id, message, &mut connection.outbox, decoders)?;
+        if let MessageContent::Invalid { is_too_large: true } = decoded.content {
+            log_rejection(Cause::PayloadTooLarge, || {
+                connection.handshake.ip.to_string()
+            });
+        }
+        Some(decoded)
+    }
+}
