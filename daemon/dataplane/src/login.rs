@@ -70,6 +70,17 @@ impl Login {
             Self::Guest | Self::Session(_) => None,
         }
     }
+
+    /// Returns whether this is an external login that precedes a logout of `user` or of its device.
+    /// `look_up` returns the last logout by key.
+    pub(crate) fn is_revoked(
+        &self,
+        user: Option<&str>,
+        look_up: impl FnMut(&str) -> Option<u64>,
+    ) -> bool {
+        let login = self.as_external().zip(user);
+        login.is_some_and(|(it, user)| it.is_revoked_by(it.last_logout_ms(user, look_up)))
+    }
 }
 
 impl ExternalLogin {

@@ -15,16 +15,16 @@
 //! | `metrics` | `ShardMetrics` | counters, and flags that other threads read |
 //! | `timers` | `Timers` | PURE: the timer queue |
 //! | `loop_status` | `EventLoopStatus` | whether the event loop must be woken |
-//! | `rooms` | `RoomsByNamespace` | room members, and the interest barrier |
+//! | `rooms` | `Rooms` | room members, and the interest barrier |
 //! | `connections` | `ConnectionTable` | transports, outboxes, protocol state and teardown |
 //! | `sockets` | `SocketTable` | sockets, their sessions and their buffered output |
 //! | `delivery` | `DeliveryState` | batching, conflation, recipients and pending flushes |
-//! | `recovery` | `RecoveryTracker` | record owners, record releases and copied emits |
 //! | `linked` | `LinkedServerClients` | clients of linked servers, and failover plans |
 //! | `admin` | `AdminReporter` | reports to the Admin UI |
 //! | `jobs` | `JobBacklog` | jobs that wait for the control plane |
 //! | `command` | `Command` | the mailbox's commands, and the handle to a shard |
 //! | `context` | `DataPlane` | state shared by all shards of a node |
+//! | `recovery` | `RecoveryTracker` | record owners, record releases and copied emits |
 //! | `polling` | | routes HTTP polls and POSTs to a shard |
 //! | `state` | `ShardState` | everything that a shard owns, and the operations on it |
 //! | `thread` | `Shard` | the event loop |
@@ -48,3 +48,6 @@ pub mod state;
 pub mod target;
 pub mod thread;
 mod timers;
+
+/// Log target for what linked servers send. Operators' log filters may name it.
+const LINKED_COMMANDS_LOG_TARGET: &str = "tidings_dataplane::shard::state::linked::commands";

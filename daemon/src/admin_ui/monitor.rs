@@ -337,7 +337,11 @@ impl MonitorTask {
             own.map(|name| (Arc::from(name.as_str()), 0)).collect();
         let sizes = local
             .hub
-            .query_shards(|state| state.socket_counts_by_namespace())
+            .query_shards(|state| {
+                state
+                    .rooms()
+                    .socket_counts_by_namespace(&state.data_plane.room_index)
+            })
             .await;
         for (name, sockets) in sizes.into_iter().flatten() {
             *namespaces.entry(name).or_default() += sockets;

@@ -60,7 +60,7 @@ impl Hub {
         };
         let mut all = BTreeMap::new();
         for rooms in self
-            .query_shards(move |state| state.count_members_per_room(namespace))
+            .query_shards(move |state| state.rooms().count_members_per_room(namespace))
             .await
         {
             for (room, members) in rooms {
@@ -121,7 +121,7 @@ impl Hub {
     /// Updates the expiry of the sockets in a session.
     pub async fn renew_session(&self, user: &str, session: &str, expires_ms: u64) {
         let (user, session): (Arc<str>, Arc<str>) = (user.into(), session.into());
-        self.query_shards(move |state| state.renew_session(&user, &session, expires_ms))
+        self.query_shards(move |state| state.sockets.renew_session(&user, &session, expires_ms))
             .await;
     }
 
@@ -163,7 +163,9 @@ impl Hub {
 
     /// Returns the sessions that have sockets on this node.
     pub async fn connected_session_ids(&self) -> HashSet<Arc<str>> {
-        let live = self.query_shards(|state| state.live_sessions()).await;
+        let live = self
+            .query_shards(|state| state.sockets.live_sessions())
+            .await;
         live.into_iter().flatten().collect()
     }
 

@@ -29,7 +29,12 @@ impl Hub {
             return;
         }
         let mut clients = self
-            .run_urgently(|state| state.clients_behind())
+            .run_urgently(|state| {
+                let budget = &state.data_plane.memory_budget;
+                state
+                    .sockets
+                    .clients_behind(state.connections(), budget, state.index)
+            })
             .await
             .concat();
         clients.sort_unstable();

@@ -11,14 +11,14 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use crate::{
     byte_permits::{BytePermit, BytePermits},
     event::EncodedEmit,
-    handler::Effect,
+    handler::{Effect, EffectSender},
     linked_servers::message::{ClientCommand, ClientNumber},
     locks::lock,
     protocol::{
         poll_response::{PollResponse, PostResponse},
         reason::Transport,
     },
-    shard::{keys::SocketKey, metrics::ShardMetrics, state::ShardState},
+    shard::{jobs::Job, keys::SocketKey, metrics::ShardMetrics, state::ShardState},
     transport::websocket::DetachedWebSocket,
 };
 
@@ -162,6 +162,44 @@ impl ShardHandle {
     pub(crate) fn send_urgent(&self, command: Command) {
         lock(&self.urgent_commands).push(command);
         self.loop_waker.notify_one();
+    }
+
+    /// Returns a sender through which a handler applies effects to one of this shard's sockets.
+    pub(super) fn effect_sender(&self, socket: SocketKey) -> EffectSender {
+        let shard = self.clone();
+        EffectSender::new(move |effects| {
+            let shard = shard.clone();
+            Box::pin(async move {
+                let done = Command::ApplyHandlerEffects {
+                    socket,
+                    effects,
+                    snapshot_id: None,
+                };
+                let _ = shard.mailbox.send(done).await;
+                // A client is waiting, so skip the cooldown.
+                shard.metrics.request_flush_cooldown_skip();
+                shard.loop_waker.notify_one();
+            })
+        })
+    }
+
+    /// Returns a job that runs `work` and sends its effects to this shard.
+    pub(super) fn effects_job(
+        &self,
+        socket: SocketKey,
+        snapshot_id: Option<u64>,
+        work: impl Future<Output = Vec<Effect>> + Send + 'static,
+    ) -> Job {
+        let mailbox = self.mailbox.clone();
+        Box::pin(async move {
+            let effects = work.await;
+            let done = Command::ApplyHandlerEffects {
+                socket,
+                effects,
+                snapshot_id,
+            };
+            let _ = mailbox.send(done).await;
+        })
     }
 
     pub(super) fn take_urgent_commands(&self) -> Vec<Command> {

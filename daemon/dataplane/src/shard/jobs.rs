@@ -1,8 +1,8 @@
 //! Jobs that a shard runs on the control plane, and the backlog of those that do not fit its queue.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use crate::{
     handler::BoxFuture,
@@ -28,14 +28,31 @@ struct QueuedJob {
 
 /// Jobs that wait for space in the control plane's queue, oldest first. A backlog is needed because
 /// a reconnect storm can arrive in one turn.
-#[derive(Default)]
 pub(super) struct JobBacklog {
     jobs: VecDeque<QueuedJob>,
+    /// The control plane's queue.
+    queue: mpsc::Sender<Job>,
+    /// Wakes the shard's loop, which retries the jobs that wait.
+    loop_waker: Arc<Notify>,
 }
 
 impl JobBacklog {
-    /// Appends a job. Returns `false` if the backlog is full.
-    pub(super) fn push(&mut self, future: Job, owning_connection: Option<ConnectionKey>) -> bool {
+    pub(super) fn new(queue: mpsc::Sender<Job>, loop_waker: Arc<Notify>) -> Self {
+        Self {
+            jobs: VecDeque::new(),
+            queue,
+            loop_waker,
+        }
+    }
+
+    /// Submits a job, or leaves it in the backlog if the queue is full. Returns `false` if the
+    /// backlog is full too. A job for a connection is dropped if that closes first.
+    pub(super) fn submit(
+        &mut self,
+        future: Job,
+        owning_connection: Option<ConnectionKey>,
+        connections: &ConnectionTable,
+    ) -> bool {
         if self.jobs.len() >= MAX_BACKLOG_JOBS {
             tracing::warn!("the control plane is overloaded; a client's request was dropped");
             return false;
@@ -44,11 +61,15 @@ impl JobBacklog {
             future,
             owning_connection,
         });
+        self.drain(connections);
+        if !self.is_empty() {
+            self.loop_waker.notify_one();
+        }
         true
     }
 
-    /// Moves jobs to `queue` until that is full. Drops those whose connection has closed.
-    pub(super) fn drain_into(&mut self, queue: &mpsc::Sender<Job>, connections: &ConnectionTable) {
+    /// Moves jobs to the queue until that is full. Drops those whose connection has closed.
+    pub(super) fn drain(&mut self, connections: &ConnectionTable) {
         while let Some(next) = self.jobs.pop_front() {
             if next
                 .owning_connection
@@ -56,7 +77,7 @@ impl JobBacklog {
             {
                 continue;
             }
-            match queue.try_reserve() {
+            match self.queue.try_reserve() {
                 Ok(permit) => permit.send(next.future),
                 Err(_) => return self.jobs.push_front(next),
             }

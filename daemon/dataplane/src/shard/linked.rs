@@ -11,8 +11,6 @@ use crate::{
     shard::{connections::Connection, keys::ConnectionKey},
 };
 
-pub(super) use self::failover::{FailoverBatch, UnackedMessages, replay_closed_client_messages};
-
 /// The connections of one shard that have or await a linked server.
 ///
 /// **Invariant:** `connections_by_client_number` lists exactly the connections that have a

@@ -14,6 +14,9 @@ use crate::{
     shard::lagging_rooms::LaggingRooms,
 };
 
+/// Number of lagging clients that never causes backpressure.
+const TOLERATED_LAGGING_CLIENTS: usize = 100;
+
 /// A shard's metrics and the flags that other threads share with it. Except for
 /// `open_stream_count`, the metrics are written by the thread that holds the shard's state.
 #[derive(Debug, Default)]
@@ -188,6 +191,11 @@ impl ShardMetrics {
         self.bytes_in.store(counters.bytes_in, Relaxed);
         self.admin_events_dropped
             .store(admin_events_dropped, Relaxed);
+    }
+
+    pub(super) fn are_most_clients_lagging(&self, counters: &LocalCounters) -> bool {
+        let count = counters.lagging_client_count;
+        count > TOLERATED_LAGGING_CLIENTS && count > self.connection_count.load(Relaxed) / 2
     }
 }
 

@@ -8,21 +8,26 @@ use tidings_history::slots::RecoveryRecordOwner;
 
 use crate::{
     cursor::slot::Position,
+    handler::AdmittedClient,
     protocol::reason::Reason,
     recovery::{
         copies::MultiRoomEmitTracker,
-        service::RecoveryService,
-        socket_state::{RecoveryRecordKey, RecoveryRecordRelease, RecoveryState},
+        socket_state::{
+            RecoveryRecordKey, RecoveryRecordRelease, RecoveryStartMode, RecoveryState,
+            recovery_record_slot,
+        },
     },
     shard::{
+        context::DataPlane,
         keys::SocketIndex,
+        loop_status::EventLoopStatus,
         sockets::{Socket, SocketTable},
     },
 };
 
 /// The recovery state of one shard that outlives or spans its sockets.
-#[derive(Default)]
 pub(crate) struct RecoveryTracker {
+    data_plane: Arc<DataPlane>,
     /// Sockets that own a record, by the owner's connection number.
     sockets_by_record_owner: HashMap<u64, SocketIndex>,
     /// Records of closed sockets, to be released by the control plane.
@@ -31,6 +36,15 @@ pub(crate) struct RecoveryTracker {
 }
 
 impl RecoveryTracker {
+    pub(crate) fn new(data_plane: Arc<DataPlane>) -> Self {
+        Self {
+            data_plane,
+            sockets_by_record_owner: HashMap::new(),
+            pending_record_releases: Vec::new(),
+            multi_room_emit_tracker: MultiRoomEmitTracker::default(),
+        }
+    }
+
     /// Registers a socket as the owner of a record.
     pub(crate) fn add_record_owner(&mut self, owner: RecoveryRecordOwner, index: SocketIndex) {
         self.sockets_by_record_owner
@@ -53,27 +67,28 @@ impl RecoveryTracker {
     }
 
     /// Queues the release of a closed socket's recovery record, unless another connection has taken
-    /// it over. `reason` determines whether the client can still recover. Returns whether a release
-    /// was queued.
-    pub(crate) fn queue_record_release(
+    /// it over. `reason` determines whether the client can still recover.
+    pub(crate) fn release_record(
         &mut self,
         (private_session_id, slot_and_owner): RecoveryRecordKey,
         reason: Reason,
-        service: &RecoveryService,
-    ) -> bool {
+        loop_status: &EventLoopStatus,
+    ) {
         if reason == Reason::Replaced {
-            return false;
+            return;
         }
         let keep_for_recovery = reason.is_recoverable();
         if !keep_for_recovery {
-            service.mark_private_session_ended(&private_session_id);
+            self.data_plane
+                .recovery_service
+                .mark_private_session_ended(&private_session_id);
         }
         self.pending_record_releases.push(RecoveryRecordRelease {
             private_session_id,
             slot_and_owner,
             keep_for_recovery,
         });
-        true
+        loop_status.wake_unless_running_step();
     }
 
     /// Returns whether any record awaits release.
@@ -81,9 +96,40 @@ impl RecoveryTracker {
         !self.pending_record_releases.is_empty()
     }
 
-    /// Takes the queued releases, in order.
-    pub(crate) fn take_record_releases(&mut self) -> Vec<RecoveryRecordRelease> {
-        std::mem::take(&mut self.pending_record_releases)
+    /// Releases a record that was taken over for a CONNECT that then failed.
+    pub(crate) fn release_claimed_record(
+        &mut self,
+        admission: &AdmittedClient,
+        start: &RecoveryStartMode,
+        loop_status: &EventLoopStatus,
+    ) {
+        if let RecoveryStartMode::ResumeFromRecord(returning) = start {
+            let (pid, owner) = (
+                returning.private_session_id.clone(),
+                returning.recovery_record.owning_connection,
+            );
+            let slot = recovery_record_slot(admission.user.as_deref(), &pid);
+            self.release_record((pid, (slot, owner)), Reason::TransportClose, loop_status);
+        }
+    }
+
+    /// Submits the queued record releases to the control plane. If its queue is full, they wait for
+    /// the next turn.
+    pub(crate) fn submit_record_releases(&mut self) {
+        if !self.has_pending_record_releases() {
+            return;
+        }
+        let Ok(permit) = self.data_plane.control_plane_job_tx.try_reserve() else {
+            return;
+        };
+        let plane = self.data_plane.clone();
+        let releases = std::mem::take(&mut self.pending_record_releases);
+        permit.send(Box::pin(async move {
+            plane
+                .recovery_service
+                .release_recovery_records(releases)
+                .await;
+        }));
     }
 
     /// Records that a socket receives the copy of emit `id` at `position` in `room`. Returns
@@ -104,5 +150,16 @@ impl RecoveryTracker {
         socket
             .received_multi_room_emits
             .insert(number, self.multi_room_emit_tracker.oldest_emit_number())
+    }
+
+    /// Marks copied emits as received, so that the socket gets no further copy of them.
+    pub(crate) fn mark_multi_room_emits_received(
+        &mut self,
+        socket: &mut RecoveryState,
+        copies: &[(Bytes, (Arc<str>, Position))],
+    ) {
+        for (id, (room, position)) in copies {
+            self.mark_multi_room_emit_received(socket, id, room, *position);
+        }
     }
 }

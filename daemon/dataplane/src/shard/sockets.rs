@@ -4,7 +4,12 @@
 
 mod connect_buffer;
 mod inspect;
+mod linked_server;
 mod linked_socket;
+mod login;
+mod membership;
+mod overload;
+mod packets;
 mod sessions;
 mod snapshot_buffer;
 mod socket;
@@ -31,6 +36,7 @@ use crate::{
 pub(super) use self::{
     connect_buffer::BufferedItem,
     linked_socket::LinkedSocket,
+    overload::ClientBehind,
     socket::{ConnectPhase, Socket},
 };
 
@@ -41,7 +47,7 @@ pub(super) use self::{
 ///
 /// **Invariant:** every entry of `index_by_id` refers to a socket with that id. While a recovered
 /// socket and its predecessor share an id, the entry refers to the newer one.
-pub(super) struct SocketTable {
+pub(crate) struct SocketTable {
     slab: Slab<Socket>,
     index_by_id: HashMap<Arc<str>, SocketIndex>,
     /// The last generation assigned to a socket or, as its id, to a snapshot.
@@ -168,13 +174,40 @@ impl SocketTable {
         indexes.filter_map(|index| self.get_by_index(index))
     }
 
+    /// Returns the keys of those of a connection's sockets whose CONNECT was answered.
+    pub(super) fn connected_keys_of(&self, connection: &Connection) -> Vec<SocketKey> {
+        let connected = connection
+            .socket_indexes()
+            .filter(|index| self[*index].is_connected());
+        connected.map(|index| self.key_of(index)).collect()
+    }
+
+    /// Returns whether a connection has a connected socket that can recover, which exempts its
+    /// reconnect from the handshake rate limit.
+    pub(super) fn has_recoverable_socket(&self, connection: &Connection) -> bool {
+        self.sockets_of_connection(connection)
+            .any(|it| it.is_connected() && it.has_recovery_record())
+    }
+
+    /// Approves a socket, which resumes its CONNECT.
+    pub(super) fn approve(&mut self, key: SocketKey) {
+        let phase = self.get_mut(key).map(|socket| &mut socket.connect_phase);
+        // Ignore duplicates: the socket may already have been approved.
+        if let Some(phase @ ConnectPhase::AwaitingApproval(_)) = phase
+            && let ConnectPhase::AwaitingApproval(approval_tx) =
+                std::mem::replace(phase, ConnectPhase::Admitted)
+        {
+            let _ = approval_tx.send(());
+        }
+    }
+
     /// Returns a number that is greater than every socket's index.
     pub(super) fn index_upper_bound(&self) -> usize {
         self.slab.capacity()
     }
 
     /// Returns an id for a new snapshot.
-    pub(super) fn next_snapshot_id(&mut self) -> u64 {
+    fn next_snapshot_id(&mut self) -> u64 {
         u64::from(self.next_generation())
     }
 

@@ -3,7 +3,8 @@
 //! The state needs no locks, because only the shard's thread uses it.
 //!
 //! The submodules add methods to `ShardState` and form one layer, because they call each other:
-//! queueing output may close a connection, and closing one may handle its buffered input.
+//! queueing output may close a connection, and closing one may handle its buffered input. An
+//! operation that changes one part and cannot close a connection belongs to that part.
 //!
 //! | module | operations |
 //! |---|---|
@@ -15,10 +16,9 @@
 //! | `membership` | joins and leaves, the interest barrier, and snapshots |
 //! | `deliver` | emits from the mailbox |
 //! | `output` | queueing frames and flushing outboxes |
-//! | `backlog` | limits on queued output, and slow readers |
-//! | `overload` | clients that are behind, for backpressure and shedding |
+//! | `backlog` | limits on queued output, slow readers, and shedding |
 //! | `records` | feeds and records of recoverable sockets |
-//! | `linked` | traffic to and from linked servers, and failover |
+//! | `linked` | commands from linked servers, and failover |
 //! | `eviction` | taking rooms from a socket, and telling its client |
 //! | `sessions`, `logins` | the end, renewal and expiry of sessions and of other logins |
 //! | `query` | queries and actions of operators and the Admin UI |
@@ -43,7 +43,6 @@ mod membership;
 mod open;
 mod options;
 mod output;
-mod overload;
 mod query;
 mod records;
 mod sessions;
@@ -77,7 +76,8 @@ pub use self::cell::ShardStateCell;
 
 /// Everything a shard owns.
 pub struct ShardState {
-    pub(crate) data_plane: Arc<DataPlane>,
+    /// State shared with the other shards.
+    pub data_plane: Arc<DataPlane>,
     /// This shard's index.
     pub(crate) index: usize,
     /// Metrics that the rest of the node can read.
@@ -85,11 +85,11 @@ pub struct ShardState {
     /// Counters since startup; published to `metrics` at the end of each turn.
     pub(super) counters: LocalCounters,
     pub(super) connections: ConnectionTable,
-    sockets: SocketTable,
+    pub(crate) sockets: SocketTable,
     rooms: Rooms,
     peer_ack_barrier: PeerAckBarrier,
     pub(super) delivery: DeliveryState,
-    recovery_tracker: RecoveryTracker,
+    pub(super) recovery_tracker: RecoveryTracker,
     linked_clients: LinkedServerClients,
     admin_reporter: AdminReporter,
     pub(super) job_backlog: JobBacklog,
@@ -109,6 +109,8 @@ impl ShardState {
         let limits = OutboxLimits::new(settings.max_outbox_bytes, settings.max_backlog_bytes);
         Self {
             connections: ConnectionTable::new(settings.max_payload_bytes, limits),
+            recovery_tracker: RecoveryTracker::new(data_plane.clone()),
+            job_backlog: JobBacklog::new(data_plane.control_plane_job_tx.clone(), wake.clone()),
             data_plane,
             index,
             metrics,
@@ -117,10 +119,8 @@ impl ShardState {
             rooms: Rooms::default(),
             peer_ack_barrier: PeerAckBarrier::default(),
             delivery: DeliveryState::new(Instant::now()),
-            recovery_tracker: RecoveryTracker::default(),
             linked_clients: LinkedServerClients::default(),
             admin_reporter: AdminReporter::default(),
-            job_backlog: JobBacklog::default(),
             timers: Timers::default(),
             loop_status: EventLoopStatus::new(wake),
         }
@@ -129,6 +129,11 @@ impl ShardState {
     /// Returns the shard's connections.
     pub fn connections(&self) -> &ConnectionTable {
         &self.connections
+    }
+
+    /// Returns the shard's rooms.
+    pub fn rooms(&self) -> &Rooms {
+        &self.rooms
     }
 
     /// Returns whether earlier commands are still waiting to run.
@@ -210,7 +215,7 @@ impl ShardState {
 
     /// Publishes the shard's counters to the rest of the node.
     pub(super) fn publish_metrics(&self) {
-        if !self.are_most_clients_lagging() {
+        if !self.metrics.are_most_clients_lagging(&self.counters) {
             self.metrics.lagging_rooms.clear();
         }
         self.metrics

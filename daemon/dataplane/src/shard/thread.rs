@@ -199,7 +199,11 @@ impl Shard {
             // wakeup.
             let has_deferred = !commands.is_empty();
             let resume_at = has_deferred.then(|| cooldown.active_until(now).unwrap_or(now));
-            let has_backlog = self.state.borrow().is_waiting_for_job_queue();
+            let has_backlog = {
+                let state = self.state.borrow();
+                !state.job_backlog.is_empty()
+                    || state.recovery_tracker.has_pending_record_releases()
+            };
             let retry_at = has_backlog.then(|| now + JOB_BACKLOG_RETRY_DELAY);
             let flush = self.has_unflushed_output().then_some(now);
             let until = [due, barrier_deadline, resume_at, retry_at, flush]
@@ -254,9 +258,9 @@ impl Shard {
             }
             self.handle_memory_pressure();
             {
-                let mut state = self.state.borrow_mut();
-                state.submit_recovery_record_releases();
-                state.drain_job_backlog();
+                let state = &mut *self.state.borrow_mut();
+                state.recovery_tracker.submit_record_releases();
+                state.job_backlog.drain(&state.connections);
                 state.publish_metrics();
             }
             if !mailbox.is_empty() {

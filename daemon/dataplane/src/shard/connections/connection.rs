@@ -1,4 +1,4 @@
-//! A shard's state for one Engine.IO connection. Only this module and its submodules see the fields.
+//! A shard's state for one Engine.IO connection. The fields are private to this module.
 
 mod backlog;
 mod input;

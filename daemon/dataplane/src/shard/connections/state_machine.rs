@@ -41,7 +41,7 @@ pub(crate) enum Action {
     /// Answer a pending poll now, so that the client can upgrade.
     AnswerPendingPoll,
     /// Make the probing WebSocket the transport.
-    UpgradeToWebSocket,
+    CompleteUpgrade,
     /// Drop the probing WebSocket.
     CloseUpgradeProbe,
     /// Close the connection.
@@ -386,7 +386,7 @@ impl ConnectionStateMachine {
             ) => {
                 self.upgrade_probe_state = UpgradeProbeState::None;
                 self.transport = self.probed_transport;
-                out.push(Action::UpgradeToWebSocket);
+                out.push(Action::CompleteUpgrade);
             }
             _ => {
                 self.upgrade_probe_state = UpgradeProbeState::None;

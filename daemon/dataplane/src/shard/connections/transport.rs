@@ -115,8 +115,8 @@ impl ClientTransport {
         self.polling().is_some_and(|it| it.pending_poll.is_some())
     }
 
-    /// Writes as much of `outbox` as the transport accepts now. `response_limits` is called only for
-    /// a response, and holds that back by returning `None`.
+    /// Writes as much of `outbox` as the transport accepts now. `response_limits` is called only
+    /// for a response, and holds that back by returning `None`.
     #[inline]
     pub(super) fn flush(
         &mut self,

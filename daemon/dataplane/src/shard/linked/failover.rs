@@ -1,7 +1,7 @@
-//! Decides which clients of a lost linked server move to which successor, and which are closed.
+//! Moves the clients of a lost linked server to its successors, and decides which are closed.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, hash_map},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -17,6 +17,7 @@ use crate::{
     shard::{
         connections::{Connection, ConnectionTable, ServerBinding},
         keys::ConnectionKey,
+        rooms::Rooms,
         sockets::SocketTable,
     },
 };
@@ -28,15 +29,55 @@ const FAILOVER_BATCH_SIZE: usize = 200;
 type ClientNumberAndKey = (ClientNumber, ConnectionKey);
 
 /// Messages that a lost server did not acknowledge, in order.
-pub(crate) type UnackedMessages = Vec<Arc<MessageToServer>>;
+type UnackedMessages = Vec<Arc<MessageToServer>>;
 
 /// One batch of clients that move from a lost server to its successors.
 pub(crate) struct FailoverBatch {
-    /// The connection and successor of each client that moves.
-    pub(crate) new_server_by_client: HashMap<ClientNumber, (ConnectionKey, Arc<LinkedServer>)>,
+    /// The connection and successor of each client that has yet to move.
+    pending_moves: hash_map::IntoIter<ClientNumber, (ConnectionKey, Arc<LinkedServer>)>,
     /// Unacknowledged messages of the clients that move, and of this shard's clients that have
     /// closed.
-    pub(crate) unacked_messages_by_client: HashMap<ClientNumber, UnackedMessages>,
+    unacked_messages_by_client: HashMap<ClientNumber, UnackedMessages>,
+}
+
+impl FailoverBatch {
+    /// Returns the number of clients that have yet to move.
+    pub(crate) fn client_count(&self) -> usize {
+        self.pending_moves.len()
+    }
+
+    /// Moves one client to its successor, and replays its state and unacknowledged messages there.
+    /// Returns its connection, or `None` once all have moved.
+    pub(crate) fn move_next_client(
+        &mut self,
+        connections: &mut ConnectionTable,
+        sockets: &SocketTable,
+        rooms: &Rooms,
+    ) -> Option<ConnectionKey> {
+        self.pending_moves.find_map(|(client, (key, successor))| {
+            let messages = self.unacked_messages_by_client.remove(&client);
+            let connection = connections.get_mut(key)?;
+            let info = connection.info();
+            connection
+                .server_binding_mut()?
+                .move_to_server(&successor, info);
+            let indexes = connections.get(key)?.socket_indexes();
+            let infos = indexes.filter_map(|index| {
+                sockets.socket_info_for_linked_server(index, connections, rooms)
+            });
+            for message in build_failover_messages(infos.collect(), messages.unwrap_or_default()) {
+                successor.resend(message);
+            }
+            Some(key)
+        })
+    }
+
+    /// Replays the messages that remain after all moves, whose clients have closed.
+    pub(crate) fn replay_closed_clients(self, from: &LinkedServer, servers: &LinkedServers) {
+        for (client, messages) in self.unacked_messages_by_client {
+            replay_closed_client_messages(from, servers, client, messages);
+        }
+    }
 }
 
 impl LinkedServerClients {
@@ -103,7 +144,7 @@ impl LinkedServerClients {
             }
         }
         Some(FailoverBatch {
-            new_server_by_client,
+            pending_moves: new_server_by_client.into_iter(),
             unacked_messages_by_client,
         })
     }
@@ -151,7 +192,7 @@ fn has_server_wait_expired(
 }
 
 /// Replays to a successor the messages of a client that closed before it could fail over.
-pub(crate) fn replay_closed_client_messages(
+fn replay_closed_client_messages(
     from: &LinkedServer,
     servers: &LinkedServers,
     client: ClientNumber,

@@ -9,6 +9,7 @@ use slab::Slab;
 
 use crate::{
     event::{BROADCAST_ROOM, NamespaceId},
+    room_index::RoomIndex,
     shard::keys::SocketIndex,
 };
 
@@ -60,7 +61,7 @@ pub(crate) enum LeaveOutcome {
 
 /// All rooms of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct Rooms {
+pub struct Rooms {
     rooms: Slab<Room>,
     room_index_by_name: HashMap<NamespaceId, HashMap<Arc<str>, u32>>,
     memberships_by_socket: Vec<Vec<Membership>>,
@@ -204,6 +205,21 @@ impl Rooms {
         self.rooms
             .iter()
             .map(|(_, room)| (room.namespace, &room.name, room.members.len()))
+    }
+
+    /// Returns the member count of each of a namespace's rooms on this shard.
+    pub(crate) fn count_members_per_room(&self, namespace: NamespaceId) -> Vec<(Arc<str>, usize)> {
+        self.iter_member_counts()
+            .filter(|(other, name, _)| *other == namespace && ***name != *BROADCAST_ROOM)
+            .map(|(_, name, members)| (name.clone(), members))
+            .collect()
+    }
+
+    /// Returns the number of this shard's sockets in each non-empty namespace.
+    pub fn socket_counts_by_namespace(&self, room_index: &RoomIndex) -> Vec<(Arc<str>, usize)> {
+        let named = room_index.namespaces.ids_and_names().into_iter();
+        let sized = named.map(|(number, name)| (name, self.members(number, BROADCAST_ROOM).len()));
+        sized.filter(|(_, sockets)| *sockets > 0).collect()
     }
 
     /// Returns a socket's rooms, excluding `BROADCAST_ROOM`.

@@ -73,8 +73,29 @@ impl SocketTable {
         })
     }
 
-    /// Describes a socket for an operator. `node` is this node's name.
-    pub(crate) fn socket_info_for_operator(
+    /// Keeps the sockets with the `limit` lowest ids after `after`, unsorted.
+    pub(crate) fn retain_page(&self, keys: &mut Vec<SocketKey>, after: Option<&str>, limit: usize) {
+        keys.retain(|key| after.is_none_or(|after| &*self[key.index].id > after));
+        if keys.len() > limit {
+            keys.select_nth_unstable_by_key(limit, |key| (&self[key.index].id, key.index));
+            keys.truncate(limit);
+        }
+    }
+
+    /// Describes sockets for an operator. `node` is this node's name.
+    pub(crate) fn describe_for_operator(
+        &self,
+        keys: &[SocketKey],
+        connections: &ConnectionTable,
+        rooms: &Rooms,
+        node: &str,
+    ) -> Vec<SocketInfo> {
+        keys.iter()
+            .filter_map(|key| self.socket_info_for_operator(key.index, connections, rooms, node))
+            .collect()
+    }
+
+    fn socket_info_for_operator(
         &self,
         index: SocketIndex,
         connections: &ConnectionTable,

@@ -4,21 +4,19 @@ use std::time::{Duration, Instant};
 
 use super::ShardState;
 use crate::{
-    protocol::{frame::Frame, reason::Reason, socket},
+    memory_budget::ShedAction,
+    protocol::reason::Reason,
     rejection_log::{Cause, log_rejection},
     shard::{
         keys::{ConnectionKey, SocketIndex},
         metrics::ConnectOutcome,
-        sockets::Socket,
+        sockets::ClientBehind,
     },
 };
 
 /// Age below which a connection that exceeds `limits.backlog` is told not to reconnect. Connecting
 /// probably caused the burst, and would cause it again.
 const RECONNECT_LOOP_WINDOW: Duration = Duration::from_secs(30);
-
-const BACKLOG_ERROR_MESSAGE: &str = "the server sent more than limits.backlog allows";
-const BACKLOG_ERROR_CODE: &str = "backlog_exceeded";
 
 impl ShardState {
     /// Enforces the limit on the output that is held back for a socket.
@@ -75,29 +73,25 @@ impl ShardState {
                 self.metrics.record_connect_outcome(ConnectOutcome::Refused);
             }
             if let Some(connection) = self.connections.get_mut(key) {
-                connection.queue_final_frames(&encode_backlog_error(socket), &mut self.counters);
+                connection.queue_final_frames(&socket.encode_backlog_error(), &mut self.counters);
             }
             self.tear_down_socket(index, Reason::ServerDisconnect);
         }
         self.schedule_flush(key);
     }
-}
 
-/// Encodes a CONNECT_ERROR, or for a connected socket the event `error` and a DISCONNECT.
-fn encode_backlog_error(socket: &Socket) -> Vec<Frame> {
-    let namespace = &socket.namespace_name;
-    let error = serde_json::json!({ "code": BACKLOG_ERROR_CODE, "message": BACKLOG_ERROR_MESSAGE });
-    if !socket.is_connected() {
-        let data = error.to_string();
-        return vec![socket::encode_connect_error(
-            namespace,
-            BACKLOG_ERROR_MESSAGE,
-            Some(&data),
-        )];
+    /// Closes those of `clients` that this shard has, and frees their queues at once.
+    pub(crate) fn shed_clients(&mut self, clients: &[ClientBehind]) {
+        let shard = self.index;
+        for client in clients.iter().filter(|it| it.shard == shard) {
+            let Some(connection) = self.connections.get_mut(client.key) else {
+                continue;
+            };
+            connection.reset_on_close_if_blocked();
+            self.data_plane
+                .memory_budget
+                .record(ShedAction::CloseClient);
+            self.close_connection(client.key, Reason::SlowReader);
+        }
     }
-    let event = socket::encode_event_text(namespace, None, 0, &format!(r#"["error",{error}]"#));
-    vec![
-        Frame::from_text_parts(&["4", &event]),
-        socket::encode_disconnect(namespace),
-    ]
 }

@@ -16,7 +16,6 @@ use crate::{
     shard::{
         keys::{ConnectionKey, SocketIndex, SocketKey},
         metrics::ConnectOutcome,
-        sockets::Socket,
     },
     transport::outbox::DropPolicy,
 };
@@ -33,8 +32,8 @@ impl ShardState {
             Reason::Unavailable | Reason::ShuttingDown | Reason::LoginExpired
         );
         if is_forced_reconnect
-            && !self.has_recoverable_socket(key)
             && let Some(connection) = self.connections.get_mut(key)
+            && !self.sockets.has_recoverable_socket(connection)
         {
             // The client must reconnect through no fault of its own.
             connection.refund_handshake_quota(&self.data_plane.limits);
@@ -59,14 +58,6 @@ impl ShardState {
             .unbind_from_server(&mut connection, reason);
         self.connections
             .shut_down(connection, reason, &mut self.counters);
-    }
-
-    /// Returns whether the connection has a connected socket that can recover, which exempts its
-    /// reconnect from the handshake rate limit.
-    fn has_recoverable_socket(&self, key: ConnectionKey) -> bool {
-        let can_recover = |socket: &Socket| socket.is_connected() && socket.has_recovery_record();
-        let connection = self.connections.get(key);
-        connection.is_some_and(|it| self.sockets.sockets_of_connection(it).any(can_recover))
     }
 
     /// Removes a socket: notifies the handler, leaves its rooms, and releases its recovery record.
@@ -96,9 +87,19 @@ impl ShardState {
             self.admin_reporter
                 .report_disconnected(socket, reason, rooms);
         }
-        self.notify_server_of_disconnect(index, reason);
+        let servers = &self.data_plane.linked_servers;
+        self.sockets.notify_server_of_disconnect(
+            index,
+            reason,
+            &self.connections,
+            &self.rooms,
+            servers,
+        );
         for room in self.rooms.rooms_of_socket(index) {
-            if let Some((room_user, _)) = self.presence_entry(index, room) {
+            if let Some((room_user, _)) =
+                self.sockets
+                    .presence_entry(index, room, &*self.data_plane.client_handler)
+            {
                 self.data_plane
                     .room_index
                     .presence
@@ -125,7 +126,8 @@ impl ShardState {
         {
             self.recovery_tracker
                 .remove_record_owner(record.owning_connection);
-            self.release_recovery_record(record.key(), reason);
+            self.recovery_tracker
+                .release_record(record.key(), reason, &self.loop_status);
             if reason.is_recoverable()
                 && let Some(connection) = self.connections.get_mut(socket.connection_key)
                 && connection.age() >= MIN_AGE_FOR_RATE_LIMIT_EXEMPTION
@@ -149,7 +151,14 @@ impl ShardState {
         };
         let (connection, name) = (socket.connection_key, socket.namespace_name.clone());
         if close && socket.linked_server_state.is_some() {
-            return self.disconnect_all_namespaces(connection);
+            // Disconnect each socket first, as Socket.IO's `disconnect(true)` does. A client would
+            // reconnect a namespace that got no DISCONNECT.
+            if let Some(own) = self.connections.get(connection) {
+                for socket in self.sockets.connected_keys_of(own) {
+                    self.disconnect_socket(socket, false);
+                }
+            }
+            return self.close_connection(connection, Reason::ForcedClose);
         }
         if socket.pre_connect_buffer.is_some() {
             // A client that awaits its CONNECT reply ignores DISCONNECT and would wait forever.
@@ -167,22 +176,5 @@ impl ShardState {
         if close {
             self.close_connection(connection, Reason::ForcedClose);
         }
-    }
-
-    /// Disconnects each connected socket and then closes the connection, as Socket.IO's
-    /// `disconnect(true)` does. A client would reconnect a namespace that got no DISCONNECT.
-    fn disconnect_all_namespaces(&mut self, key: ConnectionKey) {
-        let Some(connection) = self.connections.get(key) else {
-            return;
-        };
-        let indexes = connection.socket_indexes();
-        let connected: Vec<SocketKey> = indexes
-            .filter(|index| self.sockets[*index].pre_connect_buffer.is_none())
-            .map(|index| self.sockets.key_of(index))
-            .collect();
-        for socket in connected {
-            self.disconnect_socket(socket, false);
-        }
-        self.close_connection(key, Reason::ForcedClose);
     }
 }

@@ -245,7 +245,8 @@ impl ShardState {
         if !connection.is_some_and(|it| it.finish_connect(namespace)) {
             // The client disconnected or left the namespace meanwhile.
             if let Ok((admission, start)) = &outcome {
-                self.release_claimed_recovery_record((admission, start));
+                self.recovery_tracker
+                    .release_claimed_record(admission, start, &self.loop_status);
             }
             return None;
         }
@@ -267,7 +268,8 @@ impl ShardState {
                 return None;
             }
         };
-        let defer_reason = if self.is_admission_outdated(&admission) {
+        let store = self.data_plane.recovery_service.store();
+        let defer_reason = if self.sockets.is_admission_outdated(&admission, store) {
             // The login ended or changed during admission, which the retry will see.
             Some(Reason::Unavailable)
         } else {
@@ -280,7 +282,8 @@ impl ShardState {
         if let Some(reason) = defer_reason {
             self.metrics
                 .record_connect_outcome(ConnectOutcome::Deferred);
-            self.release_claimed_recovery_record((&admission, &start));
+            self.recovery_tracker
+                .release_claimed_record(&admission, &start, &self.loop_status);
             self.close_connection(key, reason);
             return None;
         }
@@ -307,7 +310,8 @@ impl ShardState {
         let Some(namespace) = namespace else {
             self.metrics
                 .record_connect_outcome(ConnectOutcome::Deferred);
-            self.release_claimed_recovery_record((&admission, &start));
+            self.recovery_tracker
+                .release_claimed_record(&admission, &start, &self.loop_status);
             self.close_connection(connection_key, Reason::Unavailable);
             return None;
         };
@@ -396,7 +400,7 @@ impl ShardState {
         for room in &rooms {
             self.join_room(index, room);
         }
-        self.subscribe_to_socket_id_room(index);
+        self.sockets[index].subscribe_to_id_room(&*self.data_plane.client_handler);
         let key = self.sockets.key_of(index);
         let RecoveryStartMode::ResumeFromRecord(returning) = start else {
             return Some((key, None));

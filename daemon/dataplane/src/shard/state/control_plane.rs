@@ -2,41 +2,8 @@
 
 use tokio::sync::oneshot;
 
-use super::{ShardState, cell::ShardStateCell};
-use crate::{
-    protocol::reason::Reason,
-    shard::{jobs::Job, keys::ConnectionKey},
-};
-
-impl ShardState {
-    /// Submits a job, or leaves it in the backlog if the queue is full. Returns `false` if the
-    /// backlog is full too. A job for a `connection` is dropped if that closes first.
-    pub(super) fn submit_control_plane_job(
-        &mut self,
-        work: Job,
-        connection: Option<ConnectionKey>,
-    ) -> bool {
-        if !self.job_backlog.push(work, connection) {
-            return false;
-        }
-        self.drain_job_backlog();
-        if !self.job_backlog.is_empty() {
-            self.loop_status.wake();
-        }
-        true
-    }
-
-    /// Returns whether there is work that did not fit the control plane's queue.
-    pub(in crate::shard) fn is_waiting_for_job_queue(&self) -> bool {
-        !self.job_backlog.is_empty() || self.recovery_tracker.has_pending_record_releases()
-    }
-
-    /// Moves jobs from the backlog to the control plane's queue until that is full.
-    pub(in crate::shard) fn drain_job_backlog(&mut self) {
-        self.job_backlog
-            .drain_into(&self.data_plane.control_plane_job_tx, &self.connections);
-    }
-}
+use super::cell::ShardStateCell;
+use crate::{protocol::reason::Reason, shard::keys::ConnectionKey};
 
 impl ShardStateCell {
     /// Runs `work` on the control plane for a waiting client. If that fails, closes the connection
@@ -50,9 +17,12 @@ impl ShardStateCell {
         // Boxed outside the returned future, which must stay small because thousands of clients may
         // connect at once.
         let work = Box::pin(async move { drop(result.send(work.await)) });
-        let is_queued = self
-            .borrow_mut()
-            .submit_control_plane_job(work, Some(connection));
+        let is_queued = {
+            let state = &mut *self.borrow_mut();
+            state
+                .job_backlog
+                .submit(work, Some(connection), &state.connections)
+        };
         let state = self.clone();
         async move {
             let result = match is_queued {

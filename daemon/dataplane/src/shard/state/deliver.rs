@@ -76,7 +76,12 @@ impl ShardState {
             &self.sockets,
             &self.data_plane.room_index,
         );
-        self.note_lagging_recipients(&emits[0], &targets);
+        if self.metrics.are_most_clients_lagging(&self.counters)
+            && self.sockets.are_most_lagging(&targets, &self.connections)
+        {
+            // Slow down further emits to these rooms.
+            self.metrics.lagging_rooms.insert_rooms_of(&emits[0]);
+        }
         targets
     }
 
@@ -144,10 +149,7 @@ impl ShardState {
                 .has_recovery_record()
                 .then(|| recovery.catch_up_progress().encode_with(recovery.cursor()));
         }
-        let frames = match socket.has_recovery_record() {
-            true => event.frames_for_recovery_clients(),
-            false => event.frames_without_recovery(),
-        };
+        let frames = socket.frames_of(event);
         let mut rooms = Vec::new();
         if socket.wants_room_names {
             let is_own = |room: &&str| {

@@ -11,10 +11,10 @@ use serde_json::value::RawValue;
 use super::ShardState;
 use crate::{
     event::{EmitRequest, EncodedEvent, Event, RoomName},
-    handler::{BoxFuture, Effect, EffectSender, SocketContext},
+    handler::{Effect, SocketContext},
     protocol::{reason::Reason, socket},
     shard::{
-        command::Command,
+        context::DataPlane,
         keys::{SocketIndex, SocketKey},
         rooms::BarrierAction,
     },
@@ -80,7 +80,12 @@ impl ShardState {
                 Effect::JoinRoom(room) => match RoomName::new(room) {
                     Ok(room) if self.join_or_cancel_pending_leave(key, &room) => {
                         rooms_changed = true;
-                        self.notify_server_of_room_change(key, &room, true);
+                        self.sockets.notify_server_of_room_change(
+                            key,
+                            &room,
+                            true,
+                            &self.connections,
+                        );
                     }
                     Ok(_) => {}
                     Err(error) => tracing::warn!(%error, "failed to join a socket to a room"),
@@ -89,7 +94,12 @@ impl ShardState {
                 Effect::LeaveRoom(room) => {
                     if self.leave_room_after_record_commit(key, &room) {
                         rooms_changed = true;
-                        self.notify_server_of_room_change(key, &room, false);
+                        self.sockets.notify_server_of_room_change(
+                            key,
+                            &room,
+                            false,
+                            &self.connections,
+                        );
                     }
                 }
                 Effect::EvictFromRooms(rooms, reason) => {
@@ -104,7 +114,11 @@ impl ShardState {
                         must_wait = true;
                         self.write_recovery_record(key);
                     }
-                    self.schedule_snapshot(key, buffered_rooms, read_snapshot);
+                    let (work, handler) = (Some(read_snapshot), &*self.data_plane.client_handler);
+                    let id = self
+                        .sockets
+                        .buffer_emits(key, buffered_rooms, work, handler);
+                    self.run_after_peers_ack_rooms(key, BarrierAction::StartSnapshot(id));
                 }
                 Effect::Ack {
                     id,
@@ -122,15 +136,21 @@ impl ShardState {
                     self.disconnect_socket(key, close_connection)
                 }
                 Effect::RenewLogin(login) => self.renew_login(key, login),
-                Effect::AdmitClient => self.approve_socket(key),
+                Effect::AdmitClient => self.sockets.approve(key),
                 Effect::RejectClient { message, data } => {
                     self.reject_socket(key, &message, Some(data.get()));
                 }
                 Effect::CloseForRetry => self.close_for_connect_retry(key),
                 Effect::ExpireLogin => self.expire_login(key),
-                Effect::ProvideEffectSender(take) => take(self.make_effect_sender(key)),
-                Effect::Broadcast(request) => self.queue_handler_broadcast(request),
-                Effect::SpawnTask(work) => self.submit_handler_job(key, work),
+                Effect::ProvideEffectSender(take) => {
+                    take(self.data_plane.shards[self.index].effect_sender(key))
+                }
+                Effect::Broadcast(request) => self.data_plane.queue_handler_broadcast(request),
+                Effect::SpawnTask(work) => {
+                    let job = self.data_plane.shards[self.index].effects_job(key, None, work);
+                    // Not tied to the connection: the request completes even if that closes.
+                    self.job_backlog.submit(job, None, &self.connections);
+                }
                 Effect::RunCallback(decision) => self.call_handler(key.index, decision),
             }
         }
@@ -167,50 +187,15 @@ impl ShardState {
         let connection = socket.connection_key;
         let body = EncodedEvent::new(&socket.namespace_name, event);
         self.admin_reporter.report_handler_emit(socket, event);
-        let frames = if socket.has_recovery_record() {
-            body.frames_for_recovery_clients()
-        } else {
-            body.frames_without_recovery()
-        };
+        let frames = socket.frames_of(&body);
         self.send_frames(connection, frames, DropPolicy::Never);
     }
+}
 
-    fn make_effect_sender(&self, socket: SocketKey) -> EffectSender {
-        let shard = self.data_plane.shards[self.index].clone();
-        EffectSender::new(move |effects| {
-            let shard = shard.clone();
-            Box::pin(async move {
-                let done = Command::ApplyHandlerEffects {
-                    socket,
-                    effects,
-                    snapshot_id: None,
-                };
-                let _ = shard.mailbox.send(done).await;
-                // A client is waiting, so skip the cooldown.
-                shard.metrics.request_flush_cooldown_skip();
-                shard.loop_waker.notify_one();
-            })
-        })
-    }
-
-    fn queue_handler_broadcast(&mut self, request: EmitRequest) {
-        if self.data_plane.handler_emit_tx.try_send(request).is_err() {
+impl DataPlane {
+    fn queue_handler_broadcast(&self, request: EmitRequest) {
+        if self.handler_emit_tx.try_send(request).is_err() {
             tracing::warn!("the handlers' emit queue is full; an emit was dropped");
         }
-    }
-
-    fn submit_handler_job(&mut self, socket: SocketKey, work: BoxFuture<Vec<Effect>>) {
-        let mailbox = self.data_plane.shards[self.index].mailbox.clone();
-        let work = async move {
-            let effects = work.await;
-            let done = Command::ApplyHandlerEffects {
-                socket,
-                effects,
-                snapshot_id: None,
-            };
-            let _ = mailbox.send(done).await;
-        };
-        // Not tied to the connection: the request completes even if the client disconnects.
-        self.submit_control_plane_job(Box::pin(work), None);
     }
 }

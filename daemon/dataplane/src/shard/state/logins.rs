@@ -1,21 +1,16 @@
 //! Expires, rechecks, renews and revokes the logins of a shard's sockets.
 
-use std::{collections::HashMap, sync::Arc};
+use std::collections::HashMap;
 
 use super::ShardState;
-use crate::{
-    claims::Claims, clock::now_ms, handler::AdmittedClient, login::Login, protocol::reason::Reason,
-    shard::keys::SocketKey,
-};
+use crate::{claims::Claims, login::Login, protocol::reason::Reason, shard::keys::SocketKey};
 
 impl ShardState {
     /// Disconnects the sockets whose external login precedes a logout of their user or device.
     pub(crate) fn disconnect_revoked_logins(&mut self, logout_ms_by_user: &HashMap<String, u64>) {
         let revoked = self.sockets.keys_matching(|_, socket| {
-            let login = socket.external_login().zip(socket.user.as_deref());
-            login.is_some_and(|(it, user)| {
-                it.is_revoked_by(it.last_logout_ms(user, |key| logout_ms_by_user.get(key).copied()))
-            })
+            let (login, user) = (socket.login.as_deref(), socket.user.as_deref());
+            login.is_some_and(|it| it.is_revoked(user, |key| logout_ms_by_user.get(key).copied()))
         });
         for key in revoked {
             self.disconnect_socket(key, false);
@@ -30,8 +25,9 @@ impl ShardState {
         for key in sockets.keys_matching(|_, it| it.session.as_deref().is_some_and(is_listed)) {
             if let Some(socket) = self.sockets.get_mut(key)
                 && let Some(claims) = socket.session.as_deref().map(|it| &claims_by_session[it])
+                && socket.set_login(Login::for_session(claims.clone()), &*handler)
             {
-                self.set_login(key, Login::for_session(claims.clone()));
+                self.write_recovery_record(key);
             }
             // A failure to write the record closes the socket.
             if self.sockets.get_mut(key).is_some() {
@@ -71,23 +67,12 @@ impl ShardState {
 
     /// Replaces a socket's login, or disconnects it if the user has logged out since the check.
     pub(super) fn renew_login(&mut self, key: SocketKey, login: Box<Login>) {
-        if self.is_login_revoked(self.sockets[key.index].user.as_deref(), &login) {
+        let socket = &mut self.sockets[key.index];
+        let store = self.data_plane.recovery_service.store();
+        if login.is_revoked(socket.user.as_deref(), |key| store.user_revoked_at_ms(key)) {
             return self.disconnect_socket(key, false);
         }
-        self.set_login(key, Some(login));
-    }
-
-    fn set_login(&mut self, key: SocketKey, login: Option<Box<Login>>) {
-        let (socket, handler) = (
-            &mut self.sockets[key.index],
-            &self.data_plane.client_handler,
-        );
-        socket.login = login;
-        let user = socket.logged_in_user().map(str::to_owned);
-        let (namespace, login) = (&socket.namespace_name, socket.login.as_deref());
-        if socket.join_log.end_assignments(|room| {
-            handler.is_room_permitted(namespace, user.as_deref(), login, room)
-        }) {
+        if socket.set_login(Some(login), &*self.data_plane.client_handler) {
             self.write_recovery_record(key);
         }
     }
@@ -96,44 +81,5 @@ impl ShardState {
     /// recovers.
     pub(super) fn expire_login(&mut self, key: SocketKey) {
         self.close_connection(self.sockets[key.index].connection_key, Reason::LoginExpired);
-    }
-
-    /// Returns whether a client's login ended, or lost claims, while it was being admitted.
-    pub(super) fn is_admission_outdated(&self, admission: &AdmittedClient) -> bool {
-        let store = self.data_plane.recovery_service.store();
-        let has_changed = match admission.login.as_deref() {
-            Some(Login::Session(claims)) => {
-                let session = admission.session_id.as_deref();
-                let session = session.and_then(|id| store.cached_session(id));
-                session.is_some_and(|it| Claims::from_json(it.claims) != *claims)
-            }
-            Some(login) => self.is_login_revoked(admission.user.as_deref(), login),
-            None => false,
-        };
-        has_changed || self.sockets.has_session_ended(admission)
-    }
-
-    /// Notes a join in the socket's log, if a recovery or a renewal will need it.
-    pub(super) fn log_join(&mut self, key: SocketKey, room: &Arc<str>) {
-        let Some(socket) = self.sockets.get_mut(key) else {
-            return;
-        };
-        let can_recover = socket.has_recovery_record();
-        if !can_recover && socket.login.is_none() && socket.session.is_none() {
-            return;
-        }
-        let (user, login) = (socket.logged_in_user(), socket.login.as_deref());
-        let handler = &self.data_plane.client_handler;
-        let is_assigned = !handler.is_room_permitted(&socket.namespace_name, user, login, room);
-        if can_recover || is_assigned {
-            socket.join_log.record_join(room, now_ms(), is_assigned);
-        }
-    }
-
-    fn is_login_revoked(&self, user: Option<&str>, login: &Login) -> bool {
-        let store = self.data_plane.recovery_service.store();
-        login.as_external().zip(user).is_some_and(|(it, user)| {
-            it.is_revoked_by(it.last_logout_ms(user, |key| store.user_revoked_at_ms(key)))
-        })
     }
 }

@@ -11,10 +11,8 @@ use std::sync::Arc;
 
 use super::ShardState;
 use crate::{
-    claims::Claims,
     event::{BROADCAST_ROOM, NamespaceId, RoomClass, RoomName},
     login::Login,
-    room_index::UserInRoom,
     shard::{
         keys::{SocketIndex, SocketKey},
         rooms::{JoinOutcome, LeaveOutcome, MAX_ROOMS_PER_SOCKET},
@@ -59,7 +57,10 @@ impl ShardState {
                 plane.peers.latest_value_fetch_queue.push(name, room);
             }
         }
-        if let Some((mut room_user, socket)) = self.presence_entry(index, room) {
+        if let Some((mut room_user, socket)) =
+            self.sockets
+                .presence_entry(index, room, &*self.data_plane.client_handler)
+        {
             if let Some(claims) = self.sockets[index].login.as_deref().and_then(Login::claims) {
                 room_user.claims = plane.client_handler.presence_claims(name, room, claims);
             }
@@ -112,7 +113,10 @@ impl ShardState {
         if let Some(recovery) = &mut self.sockets[index].recovery_state {
             recovery.forget_replays(room);
         }
-        if let Some((room_user, _)) = self.presence_entry(index, &Arc::from(room)) {
+        if let Some((room_user, _)) =
+            self.sockets
+                .presence_entry(index, &Arc::from(room), &*self.data_plane.client_handler)
+        {
             self.data_plane
                 .room_index
                 .presence
@@ -138,32 +142,15 @@ impl ShardState {
             .remove_conflated_room(namespace, room, &mut self.timers);
     }
 
-    /// Returns a socket's presence key and id, if it has a user and the room has presence enabled.
-    pub(super) fn presence_entry(
-        &self,
-        index: SocketIndex,
-        room: &Arc<str>,
-    ) -> Option<(UserInRoom, &Arc<str>)> {
-        let socket = self.sockets.get_by_index(index)?;
-        let (namespace, user) = (&socket.namespace_name, socket.user.as_ref()?);
-        let has_presence = self
-            .data_plane
-            .client_handler
-            .is_presence_enabled(namespace, room);
-        let room_user = || UserInRoom {
-            namespace: namespace.clone(),
-            room: room.clone(),
-            user: user.clone(),
-            claims: Claims::default(),
-        };
-        has_presence.then(|| (room_user(), &socket.id))
-    }
-
     /// Joins a room, or cancels a pending leave. Returns whether the socket's rooms changed.
     pub(super) fn join_or_cancel_pending_leave(&mut self, key: SocketKey, room: &RoomName) -> bool {
         let recovery = self.sockets.recovery_state_mut(key);
         let stays = recovery.is_some_and(|recovery| recovery.cancel_room_leave(room));
-        if stays && let Some((room_user, socket)) = self.presence_entry(key.index, room) {
+        if stays
+            && let Some((room_user, socket)) =
+                self.sockets
+                    .presence_entry(key.index, room, &*self.data_plane.client_handler)
+        {
             self.data_plane
                 .room_index
                 .presence
@@ -171,7 +158,8 @@ impl ShardState {
         }
         let has_joined = self.join_room(key.index, room) || stays;
         if has_joined {
-            self.log_join(key, room);
+            self.sockets
+                .log_join(key, room, &*self.data_plane.client_handler);
         }
         has_joined
     }

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::ShardState;
 use crate::{
-    event::{BROADCAST_ROOM, NamespaceId},
+    event::BROADCAST_ROOM,
     handler::Effect,
     login::LossReason,
     protocol::reason::Reason,
@@ -22,10 +22,9 @@ impl ShardState {
     /// Returns the connected sockets that match `target`.
     pub(crate) fn list_sockets(&mut self, target: &SocketSelector) -> Vec<SocketInfo> {
         let found = self.sockets.find_matching_connected(target, &self.rooms);
-        found
-            .into_iter()
-            .filter_map(|key| self.socket_info(key.index))
-            .collect()
+        let node = self.data_plane.node_name();
+        self.sockets
+            .describe_for_operator(&found, &self.connections, &self.rooms, node)
     }
 
     /// Returns the number of matching sockets, and the `limit` lowest ids after `after`, unsorted.
@@ -35,44 +34,13 @@ impl ShardState {
         after: Option<&str>,
         limit: usize,
     ) -> (usize, Vec<SocketInfo>) {
-        let found = self.sockets.find_matching_connected(target, &self.rooms);
-        let ids = found.iter().map(|key| {
-            let socket = &self.sockets[key.index];
-            (&socket.id, key.index)
-        });
-        let mut ids: Vec<_> = ids
-            .filter(|(id, _)| after.is_none_or(|after| &***id > after))
-            .collect();
-        if ids.len() > limit {
-            ids.select_nth_unstable(limit);
-            ids.truncate(limit);
-        }
-        let indexes: Vec<SocketIndex> = ids.into_iter().map(|(_, index)| index).collect();
-        let page = indexes
-            .into_iter()
-            .filter_map(|index| self.socket_info(index));
-        (found.len(), page.collect())
-    }
-
-    fn socket_info(&self, index: SocketIndex) -> Option<SocketInfo> {
-        self.sockets.socket_info_for_operator(
-            index,
-            &self.connections,
-            &self.rooms,
-            self.data_plane.node_name(),
-        )
-    }
-
-    /// Returns the member count of each of a namespace's rooms on this shard.
-    pub(crate) fn count_members_per_room(
-        &mut self,
-        namespace: NamespaceId,
-    ) -> Vec<(Arc<str>, usize)> {
-        self.rooms
-            .iter_member_counts()
-            .filter(|(other, name, _)| *other == namespace && ***name != *BROADCAST_ROOM)
-            .map(|(_, name, members)| (name.clone(), members))
-            .collect()
+        let mut found = self.sockets.find_matching_connected(target, &self.rooms);
+        let (total, node) = (found.len(), self.data_plane.node_name());
+        self.sockets.retain_page(&mut found, after, limit);
+        let page = self
+            .sockets
+            .describe_for_operator(&found, &self.connections, &self.rooms, node);
+        (total, page)
     }
 
     /// Applies an action to the matching sockets. Returns their number, and one receiver per record

@@ -11,40 +11,21 @@ use tidings_history::PendingSubscription;
 
 use super::{ShardState, cell::ShardStateCell};
 use crate::{
-    event::{BROADCAST_ROOM, RoomClass},
+    event::BROADCAST_ROOM,
     handler::AdmittedClient,
     protocol::reason::Reason,
     recovery::{
         record::SavedSocket,
         socket_state::{
             MissedEventsOutcome, MissedEventsReplay, RecordWriteOutcome, RecoveryRecordKey,
-            RecoveryStartMode, ReturningClient, RoomLogSubscription, recovery_record_slot,
+            RecoveryStartMode, ReturningClient, RoomLogSubscription,
         },
     },
-    shard::{
-        command::Command,
-        keys::{SocketIndex, SocketKey},
-    },
+    shard::{command::Command, keys::SocketKey},
     transport::outbox::DropPolicy,
 };
 
 impl ShardState {
-    /// Subscribes a socket to the room named by its id, if that room is recoverable.
-    pub(super) fn subscribe_to_socket_id_room(&mut self, index: SocketIndex) {
-        let socket = &mut self.sockets[index];
-        let class = self
-            .data_plane
-            .client_handler
-            .room_class(&socket.namespace_name, &socket.id);
-        if class == RoomClass::Recoverable {
-            let id = socket.id.clone();
-            socket
-                .recovery_state
-                .get_or_insert_default()
-                .join_room(&id, None);
-        }
-    }
-
     /// Starts a socket's pending feeds and writes its record, if it has one. If a write is in
     /// flight, schedules another.
     pub(super) fn write_recovery_record(&mut self, key: SocketKey) {
@@ -103,7 +84,10 @@ impl ShardState {
             });
             let _ = mailbox.send(command).await;
         };
-        if !self.submit_control_plane_job(Box::pin(job), only_for) {
+        if !self
+            .job_backlog
+            .submit(Box::pin(job), only_for, &self.connections)
+        {
             self.close_connection(connection, Reason::Unavailable);
         }
     }
@@ -117,7 +101,11 @@ impl ShardState {
     ) {
         let Some(socket) = self.sockets.get_mut(key) else {
             if let Some(record) = record {
-                self.release_recovery_record(record, Reason::TransportClose);
+                self.recovery_tracker.release_record(
+                    record,
+                    Reason::TransportClose,
+                    &self.loop_status,
+                );
             }
             return;
         };
@@ -214,52 +202,6 @@ impl ShardState {
             self.close_after_room_reset(connection);
         }
     }
-
-    /// Releases a record that was taken over for a CONNECT that then failed.
-    pub(super) fn release_claimed_recovery_record(
-        &mut self,
-        (admission, start): (&AdmittedClient, &RecoveryStartMode),
-    ) {
-        if let RecoveryStartMode::ResumeFromRecord(returning) = start {
-            let (pid, owner) = (
-                returning.private_session_id.clone(),
-                returning.recovery_record.owning_connection,
-            );
-            let slot = recovery_record_slot(admission.user.as_deref(), &pid);
-            self.release_recovery_record((pid, (slot, owner)), Reason::TransportClose);
-        }
-    }
-
-    /// Queues the release of a closed socket's record. `reason` determines whether the client can
-    /// still recover.
-    pub(super) fn release_recovery_record(&mut self, record: RecoveryRecordKey, reason: Reason) {
-        if self.recovery_tracker.queue_record_release(
-            record,
-            reason,
-            &self.data_plane.recovery_service,
-        ) {
-            self.loop_status.wake_unless_running_step();
-        }
-    }
-
-    /// Submits the queued record releases to the control plane. If its queue is full, they wait for
-    /// the next turn.
-    pub(in crate::shard) fn submit_recovery_record_releases(&mut self) {
-        if !self.recovery_tracker.has_pending_record_releases() {
-            return;
-        }
-        let Ok(permit) = self.data_plane.control_plane_job_tx.try_reserve() else {
-            return;
-        };
-        let plane = self.data_plane.clone();
-        let releases = self.recovery_tracker.take_record_releases();
-        permit.send(Box::pin(async move {
-            plane
-                .recovery_service
-                .release_recovery_records(releases)
-                .await;
-        }));
-    }
 }
 
 impl ShardStateCell {
@@ -283,9 +225,13 @@ impl ShardStateCell {
                 .await
         };
         let read = self.run_on_control_plane(connection, work).await?;
-        let mut state = self.borrow_mut();
+        let state = &mut *self.borrow_mut();
         let Some(socket) = state.sockets.get_mut(key) else {
-            state.release_recovery_record(record, Reason::TransportClose);
+            state.recovery_tracker.release_record(
+                record,
+                Reason::TransportClose,
+                &state.loop_status,
+            );
             return None;
         };
         match read {

@@ -1,9 +1,6 @@
 //! Applies the end or renewal of sessions to a shard's sockets.
 
-use std::{
-    collections::{HashMap, HashSet},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use super::ShardState;
 use crate::shard::{sockets::Socket, target::NewUserByEndedSession};
@@ -21,11 +18,6 @@ impl ShardState {
         let sessions = sessions.iter().map(|session| (session.clone(), None));
         self.sockets.remember_ended_sessions(sessions);
         ended.len()
-    }
-
-    /// Updates the expiry of the sockets in a session.
-    pub(crate) fn renew_session(&mut self, user: &str, session: &str, expires_ms: u64) {
-        self.sockets.renew_session(user, session, expires_ms);
     }
 
     /// Applies `new_expiries`, and disconnects the sockets of `ended` sessions unless they belong
@@ -48,10 +40,5 @@ impl ShardState {
             .iter()
             .map(|(session, user)| (session.clone(), user.clone()));
         self.sockets.remember_ended_sessions(ended);
-    }
-
-    /// Returns the sessions that have sockets on this shard.
-    pub(crate) fn live_sessions(&self) -> HashSet<Arc<str>> {
-        self.sockets.live_sessions()
     }
 }

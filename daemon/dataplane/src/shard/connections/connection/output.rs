@@ -81,7 +81,7 @@ impl Connection {
         queued.map(drop)
     }
 
-    /// Queues an event with arguments that are one socket's own, or no part of it if it does not fit.
+    /// Queues an event with one socket's own arguments, or no part of it if it does not fit.
     pub(crate) fn queue_event(
         &mut self,
         event: &EncodedEvent,

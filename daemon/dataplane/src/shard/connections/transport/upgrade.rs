@@ -55,8 +55,8 @@ impl ClientTransport {
         })
     }
 
-    /// Makes the probe the transport, and puts its output ahead of that in `outbox`. Returns `false`
-    /// if there is no probe.
+    /// Makes the probe the transport, and puts its output ahead of that in `outbox`. Returns
+    /// `false` if there is no probe.
     pub(crate) fn promote_probe(&mut self, outbox: &mut Outbox) -> bool {
         let Some(probe) = self.take_probe() else {
             return false;

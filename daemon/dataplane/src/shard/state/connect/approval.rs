@@ -27,27 +27,24 @@ impl ShardState {
         let (approval_tx, approval_rx) = oneshot::channel();
         socket.connect_phase = ConnectPhase::AwaitingApproval(approval_tx);
         match is_linked {
-            true => self.request_server_approval(key),
+            true => {
+                if let Some(connection) = self.connections.get_mut(socket.connection_key) {
+                    let servers = &self.data_plane.linked_servers;
+                    self.linked_clients.bind_to_server(
+                        socket.connection_key,
+                        connection,
+                        servers,
+                        self.index,
+                    );
+                }
+                self.sockets
+                    .request_server_approval(key.index, &self.connections, &self.rooms);
+            }
             false => self.call_handler(key.index, |context| {
                 handler.on_connect_approval_requested(context)
             }),
         }
         Some(approval_rx)
-    }
-
-    /// Approves a socket, which resumes its CONNECT.
-    pub(in crate::shard) fn approve_socket(&mut self, key: SocketKey) {
-        let phase = self
-            .sockets
-            .get_mut(key)
-            .map(|socket| &mut socket.connect_phase);
-        // Ignore duplicates: the socket may already have been approved.
-        if let Some(phase @ ConnectPhase::AwaitingApproval(_)) = phase
-            && let ConnectPhase::AwaitingApproval(approval_tx) =
-                std::mem::replace(phase, ConnectPhase::Admitted)
-        {
-            let _ = approval_tx.send(());
-        }
     }
 
     /// Rejects a connecting socket permanently, or disconnects one that is already connected.

@@ -3,15 +3,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use crate::{
-    cursor::slot::Position,
     event::DeliveryMode,
-    protocol::{reason::Reason, socket},
+    protocol::reason::Reason,
     recovery::{replay::ReplayFormat, socket_state::MissedEventsReplay},
     shard::{
-        keys::{SocketIndex, SocketKey},
+        keys::SocketKey,
         metrics::ConnectOutcome,
         sockets::{BufferedItem, ConnectPhase},
         state::ShardState,
@@ -26,42 +23,21 @@ impl ShardState {
         key: SocketKey,
         missed: Option<Box<MissedEventsReplay>>,
     ) {
-        if let Some(socket) = self.sockets.get(key)
-            && let Some(connection) = self.connections.get_mut(socket.connection_key)
-        {
-            connection.on_connect_accepted();
-        }
-        match missed {
-            Some(missed) => self.complete_recovery(key, *missed),
-            None => {
-                self.send_connect_reply(key);
-                self.activate_socket(key);
-            }
-        }
-    }
-
-    fn send_connect_reply(&mut self, key: SocketKey) {
         let Some(socket) = self.sockets.get(key) else {
             return;
         };
-        let own = || {
-            socket
-                .linked_server_state
-                .as_ref()
-                .and_then(|linked| linked.server_recovery_id.clone())
-        };
-        let pid = socket
-            .recovery_record()
-            .map(|record| record.private_session_id.clone())
-            .or_else(own);
-        let reply =
-            socket::encode_connect_reply(&socket.namespace_name, &socket.id, pid.as_deref());
-        let connection = socket.connection_key;
-        self.send_frames(connection, &[reply], DropPolicy::Never);
+        if let Some(connection) = self.connections.get_mut(socket.connection_key) {
+            connection.on_connect_accepted();
+        }
+        let reply = socket.encode_connect_reply();
+        self.send_frames(socket.connection_key, &[reply], DropPolicy::Never);
+        match missed {
+            Some(missed) => self.complete_recovery(key, *missed),
+            None => self.activate_socket(key),
+        }
     }
 
-    /// Replies to a recovered client with its previous ids, then sends the missed and the buffered
-    /// events.
+    /// Sends a recovered client the missed and the buffered events.
     fn complete_recovery(&mut self, key: SocketKey, replay: MissedEventsReplay) {
         let MissedEventsReplay {
             catch_ups,
@@ -81,18 +57,17 @@ impl ShardState {
             cursor: cursor_before_replay,
             ..socket.replay_format()
         };
-        self.send_connect_reply(key);
-        if self.sockets.contains(key) {
-            for (number, events) in catch_ups {
-                self.send_replay(connection, events, format.for_catch_up(number));
-            }
-            self.send_replay(connection, missed_events, format);
+
+        for (number, events) in catch_ups {
+            self.send_replay(connection, events, format.for_catch_up(number));
         }
+        self.send_replay(connection, missed_events, format);
         let Some(recovery) = self.sockets.recovery_state_mut(key) else {
             return;
         };
         recovery.finish_replay(cursor_after_replay, replay_end_by_room);
-        self.mark_multi_room_emits_received(key.index, &received_multi_room_emits);
+        self.recovery_tracker
+            .mark_multi_room_emits_received(recovery, &received_multi_room_emits);
         if self
             .data_plane
             .recovery_service
@@ -111,22 +86,6 @@ impl ShardState {
             return self.close_connection(connection, Reason::RateLimited);
         }
         self.activate_socket(key);
-    }
-
-    /// Marks copied emits as received, so that the socket gets no further copy of them.
-    fn mark_multi_room_emits_received(
-        &mut self,
-        index: SocketIndex,
-        received_copies: &[(Bytes, (Arc<str>, Position))],
-    ) {
-        let socket = self.sockets.get_by_index_mut(index);
-        let Some(recovery) = socket.and_then(|socket| socket.recovery_state.as_mut()) else {
-            return;
-        };
-        for (id, (room, position)) in received_copies {
-            self.recovery_tracker
-                .mark_multi_room_emit_received(recovery, id, room, *position);
-        }
     }
 
     /// Marks a socket as connected, delivers its buffered output, and notifies the handler.

@@ -62,7 +62,7 @@ impl ShardState {
                         self.close_connection(key, Reason::TransportClose);
                     }
                 }
-                Action::UpgradeToWebSocket => self.complete_upgrade(key),
+                Action::CompleteUpgrade => self.complete_upgrade(key),
                 Action::CloseUpgradeProbe => {
                     self.connections.close_upgrade_probe(key, &mut self.timers)
                 }

@@ -1,9 +1,5 @@
 //! Applies a linked server's commands to its clients.
 
-use std::sync::Arc;
-
-use serde::Deserialize;
-
 use crate::{
     event::RoomName,
     linked_servers::message::{ClientCommand, ClientNumber, Packet},
@@ -14,19 +10,12 @@ use crate::{
     },
     shard::{
         connections::ServerBinding,
-        keys::{ConnectionKey, SocketKey},
+        keys::ConnectionKey,
         sockets::{BufferedItem, Socket},
         state::ShardState,
     },
     transport::outbox::DropPolicy,
 };
-
-/// Payload of a linked server's CONNECT reply.
-#[derive(Default, Deserialize)]
-struct ConnectReply {
-    sid: Option<String>,
-    pid: Option<String>,
-}
 
 impl ShardState {
     /// Applies a server's commands in order. Ignores those for clients that have failed over to
@@ -104,7 +93,13 @@ impl ShardState {
         let mut text = Frame::from_text_parts(&["4", &packet.text]);
         match envelope.kind {
             PacketKind::Connect => {
-                return self.handle_server_connect_reply(socket, envelope.raw_payload);
+                if self
+                    .sockets
+                    .apply_server_connect_reply(socket, envelope.raw_payload)
+                {
+                    self.write_recovery_record(socket);
+                }
+                return self.sockets.approve(socket);
             }
             PacketKind::ConnectError => {
                 self.send_frames(key, &[text], DropPolicy::Never);
@@ -172,36 +167,6 @@ impl ShardState {
         {
             self.close_connection(key, Reason::ForcedClose);
         }
-    }
-
-    fn handle_server_connect_reply(&mut self, key: SocketKey, reply: &str) {
-        let Some(socket) = self.sockets.get_mut(key) else {
-            return;
-        };
-        let Some(linked) = &mut socket.linked_server_state else {
-            return;
-        };
-        if socket.connect_phase.is_admitted() {
-            // An earlier server already approved the socket.
-            return;
-        }
-        let reply: ConnectReply = serde_json::from_str(reply).unwrap_or_default();
-        linked.server_recovery_id = reply.pid.map(Arc::from);
-        if linked.server_recovery_id.is_some() && socket.has_recovery_record() {
-            static WARNING: std::sync::Once = std::sync::Once::new();
-            WARNING.call_once(|| {
-                tracing::warn!(
-                    namespace = &*socket.namespace_name,
-                    "a linked server's connectionStateRecovery has no effect in a namespace with \
-                     recoverable channels; only the events of those channels are recovered"
-                );
-            });
-        }
-        if let Some(id) = reply.sid.filter(|id| **id != *socket.id) {
-            self.sockets.change_socket_id(key.index, id.into());
-            self.write_recovery_record(key);
-        }
-        self.approve_socket(key);
     }
 
     fn join_or_leave_rooms(

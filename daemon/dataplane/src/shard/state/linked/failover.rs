@@ -4,15 +4,7 @@
 
 use std::{sync::Arc, time::Instant};
 
-use crate::{
-    linked_servers::{LinkedServer, replay::build_failover_messages},
-    protocol::reason::Reason,
-    shard::{
-        keys::ConnectionKey,
-        linked::{FailoverBatch, UnackedMessages, replay_closed_client_messages},
-        state::ShardState,
-    },
-};
+use crate::{linked_servers::LinkedServer, protocol::reason::Reason, shard::state::ShardState};
 
 impl ShardState {
     /// Fails over one batch of a lost server's clients on this shard, and returns their number.
@@ -33,53 +25,18 @@ impl ShardState {
             servers,
             self.index,
         );
-        to_close.len() + plan.map_or(0, |plan| self.reassign_clients(from, plan))
-    }
-
-    /// Moves a batch of clients with their unacknowledged messages, and returns their number.
-    fn reassign_clients(&mut self, from: &LinkedServer, plan: FailoverBatch) -> usize {
-        let FailoverBatch {
-            new_server_by_client,
-            mut unacked_messages_by_client,
-        } = plan;
-        let count = new_server_by_client.len();
-        for (client, (key, successor)) in new_server_by_client {
-            let messages = unacked_messages_by_client
-                .remove(&client)
-                .unwrap_or_default();
-            self.reassign_client(key, &successor, messages);
+        let Some(mut batch) = plan else {
+            return to_close.len();
+        };
+        let count = to_close.len() + batch.client_count();
+        while let Some(key) =
+            batch.move_next_client(&mut self.connections, &self.sockets, &self.rooms)
+        {
+            self.connections.on_server_queue_space(key);
+            self.try_resume_reading(key, Instant::now());
         }
-        for (client, messages) in unacked_messages_by_client {
-            replay_closed_client_messages(from, &self.data_plane.linked_servers, client, messages);
-        }
+        batch.replay_closed_clients(from, &self.data_plane.linked_servers);
         count
-    }
-
-    /// Moves a client to `successor`, and replays its state and unacknowledged messages there.
-    fn reassign_client(
-        &mut self,
-        key: ConnectionKey,
-        successor: &Arc<LinkedServer>,
-        messages: UnackedMessages,
-    ) {
-        let Some(connection) = self.connections.get_mut(key) else {
-            return;
-        };
-        let info = connection.info();
-        let Some(binding) = connection.server_binding_mut() else {
-            return;
-        };
-        binding.move_to_server(successor, info);
-        let sockets = connection.socket_indexes().collect::<Vec<_>>();
-        let sockets = sockets.iter().filter_map(|index| {
-            self.sockets
-                .socket_info_for_linked_server(*index, &self.connections, &self.rooms)
-        });
-        for message in build_failover_messages(sockets.collect(), messages) {
-            successor.resend(message);
-        }
-        self.connections.on_server_queue_space(key);
-        self.try_resume_reading(key, Instant::now());
     }
 
     /// Closes connections with sockets in namespaces that have just become linked.

@@ -4,7 +4,6 @@
 use std::time::Instant;
 
 use crate::{
-    protocol::frame::Frame,
     shard::{
         keys::SocketKey,
         rooms::{BarrierAction, BarrierPollResult},
@@ -52,24 +51,20 @@ impl ShardState {
     }
 
     fn run_barrier_action(&mut self, key: SocketKey, action: BarrierAction) {
-        match action {
-            BarrierAction::SendAck(frames) => self.send_or_defer_ack(key, frames),
-            BarrierAction::StartSnapshot(number) => self.on_snapshot_barrier_passed(key, number),
-            BarrierAction::WakeTask(waiting) => drop(waiting.send(())),
-        }
-    }
-
-    /// Sends an acknowledgement, or defers it until the record write in flight is done.
-    fn send_or_defer_ack(&mut self, key: SocketKey, frames: Vec<Frame>) {
-        let Some(socket) = self.sockets.get_mut(key) else {
-            return;
-        };
-        let connection = socket.connection_key;
-        match &mut socket.recovery_state {
-            Some(recovery) if recovery.is_record_io_in_flight() => {
-                recovery.frames_awaiting_commit.extend(frames)
+        match (action, self.sockets.get_mut(key)) {
+            (BarrierAction::WakeTask(waiting), _) => drop(waiting.send(())),
+            (_, None) => {}
+            (BarrierAction::SendAck(frames), Some(socket)) => {
+                let connection = socket.connection_key;
+                if let Some(frames) = socket.defer_ack_until_commit(frames) {
+                    self.send_frames(connection, &frames, DropPolicy::Never);
+                }
             }
-            _ => self.send_frames(connection, &frames, DropPolicy::Never),
+            (BarrierAction::StartSnapshot(id), Some(socket)) => {
+                if socket.on_snapshot_barrier_passed(id) {
+                    self.start_ready_snapshots(key);
+                }
+            }
         }
     }
 }

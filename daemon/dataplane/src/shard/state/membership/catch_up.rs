@@ -12,10 +12,16 @@ use crate::{
     cursor::{range::HistoryRange, slot::Position},
     handler::{BoxFuture, CatchUpOutcome, CatchUpReply, CatchUpRequest, Effect},
     protocol::reason::Reason,
-    recovery::{catch_up::CatchUp, reader::ReplayError, replay::MissedEvent},
+    recovery::{
+        catch_up::{CatchUp, CatchUpLog},
+        reader::ReplayError,
+        replay::MissedEvent,
+    },
     shard::{
         admin::tail,
+        context::DataPlane,
         keys::SocketKey,
+        sockets::Socket,
         state::{ShardState, cell::ShardStateCell, connect::wait_for_recovery_record_commit},
     },
 };
@@ -25,6 +31,78 @@ struct CatchUpRead {
     catch_up: CatchUp,
     start: Position,
     found: RoomEvents<Arc<MissedEvent>>,
+}
+
+/// A socket's catch-ups, with a copy of the state that the control plane needs to read them.
+struct CatchUpQuery {
+    namespace: Arc<str>,
+    /// Each catch-up, with the position at which its room's feed starts.
+    starts: Vec<(Position, CatchUp)>,
+    /// The socket's rooms, including the one named by its id.
+    rooms: HashSet<Arc<str>>,
+    log: CatchUpLog,
+    wants_room_names: bool,
+}
+
+impl CatchUpQuery {
+    /// Creates a query for the catch-ups of the rooms that the socket is still in.
+    fn new<'a>(
+        socket: &'a Socket,
+        rooms: impl Iterator<Item = &'a Arc<str>>,
+        catch_ups: Vec<CatchUp>,
+    ) -> Option<Self> {
+        let recovery = socket.recovery_state.as_ref()?;
+        let feeds = &recovery.room_subscriptions;
+        let with_start = |it: CatchUp| Some((feeds.get(&*it.room)?.start_position, it));
+        Some(Self {
+            namespace: socket.namespace_name.clone(),
+            starts: catch_ups.into_iter().filter_map(with_start).collect(),
+            rooms: rooms.chain([&socket.id]).cloned().collect(),
+            log: recovery.catch_ups.as_ref()?.log.clone(),
+            wants_room_names: socket.wants_room_names,
+        })
+    }
+
+    /// Reads the events. Returns `None` after a transient failure.
+    async fn read(self, plane: Arc<DataPlane>) -> Option<Vec<CatchUpRead>> {
+        let (log, rooms) = (self.log, self.rooms);
+        let mut reader = plane
+            .recovery_service
+            .replay_reader(&self.namespace, &plane.memory_budget);
+        let mut reads = Vec::new();
+        for (start, mut catch_up) in self.starts {
+            // A client repeats its subscription after each connect, which must not read the history again.
+            if catch_up.number == 0
+                && log
+                    .get(&catch_up.room)
+                    .is_some_and(|it| it.covers(&catch_up))
+            {
+                catch_up.range = HistoryRange::Last(0);
+            }
+            let found = match reader
+                .read_catch_up(
+                    &catch_up,
+                    start,
+                    &|room| rooms.contains(room),
+                    Some(&log).filter(|_| !self.wants_room_names),
+                )
+                .await
+            {
+                Ok(found) => found,
+                Err(ReplayError::Impossible) => RoomEvents {
+                    events: Vec::new(),
+                    is_complete: false,
+                },
+                Err(ReplayError::RetryLater) => return None,
+            };
+            reads.push(CatchUpRead {
+                catch_up,
+                start,
+                found,
+            });
+        }
+        Some(reads)
+    }
 }
 
 /// Returns the effects that answer the request, or `None` if the socket is gone.
@@ -41,7 +119,16 @@ async fn run_catch_up(
         Err(effects) => return Some(effects),
     };
     let rooms: Vec<_> = catch_ups.iter().map(|it| it.room.clone()).collect();
-    let reading = state.borrow().read_catch_ups(key, catch_ups)?;
+    let reading = {
+        let state = state.borrow();
+        let query = CatchUpQuery::new(
+            state.sockets.get(key)?,
+            state.rooms.rooms_of_socket(key.index),
+            catch_ups,
+        )?;
+        // Boxed, so that this task stays small.
+        Box::pin(query.read(state.data_plane.clone()))
+    };
     let Some(reads) = state.run_on_control_plane(connection, reading).await? else {
         // The client's recovery continues the catch-up.
         state
@@ -100,7 +187,9 @@ impl ShardState {
             .last_request_done
             .replace(done_rx);
         let rooms = catch_ups.iter().map(|it| it.room.clone()).collect();
-        let buffer_id = self.buffer_emits(key, rooms, None);
+        let buffer_id =
+            self.sockets
+                .buffer_emits(key, rooms, None, &*self.data_plane.client_handler);
         tokio::task::spawn_local(async move {
             // The sender signals by being dropped.
             let _done_tx = done_tx;
@@ -113,67 +202,6 @@ impl ShardState {
                     .run_step_and_flush(|state| state.finish_snapshot(key, buffer_id, effects));
             }
         });
-    }
-
-    /// Returns a future that reads the catch-ups of the rooms that the socket is still in. It yields
-    /// `None` after a transient failure.
-    fn read_catch_ups(
-        &self,
-        key: SocketKey,
-        catch_ups: Vec<CatchUp>,
-    ) -> Option<BoxFuture<Option<Vec<CatchUpRead>>>> {
-        let socket = self.sockets.get(key)?;
-        let recovery = socket.recovery_state.as_ref()?;
-        let (feeds, log) = (
-            &recovery.room_subscriptions,
-            recovery.catch_ups.as_ref()?.log.clone(),
-        );
-        let wants_room_names = socket.wants_room_names;
-        let starts = catch_ups
-            .into_iter()
-            .filter_map(|it| Some((feeds.get(&*it.room)?.start_position, it)));
-        let starts: Vec<_> = starts.collect();
-        let rooms = self.rooms.rooms_of_socket(key.index).chain([&socket.id]);
-        let rooms: HashSet<Arc<str>> = rooms.cloned().collect();
-        let (plane, namespace) = (self.data_plane.clone(), socket.namespace_name.clone());
-        Some(Box::pin(async move {
-            let mut reader = plane
-                .recovery_service
-                .replay_reader(&namespace, &plane.memory_budget);
-            let mut reads = Vec::new();
-            for (start, mut catch_up) in starts {
-                // A client repeats its subscription after each connect, which must not read the history again.
-                if catch_up.number == 0
-                    && log
-                        .get(&catch_up.room)
-                        .is_some_and(|it| it.covers(&catch_up))
-                {
-                    catch_up.range = HistoryRange::Last(0);
-                }
-                let found = match reader
-                    .read_catch_up(
-                        &catch_up,
-                        start,
-                        &|room| rooms.contains(room),
-                        Some(&log).filter(|_| !wants_room_names),
-                    )
-                    .await
-                {
-                    Ok(found) => found,
-                    Err(ReplayError::Impossible) => RoomEvents {
-                        events: Vec::new(),
-                        is_complete: false,
-                    },
-                    Err(ReplayError::RetryLater) => return None,
-                };
-                reads.push(CatchUpRead {
-                    catch_up,
-                    start,
-                    found,
-                });
-            }
-            Some(reads)
-        }))
     }
 
     /// Queues a room's earlier events, and returns whether the client then has all that it asked for.

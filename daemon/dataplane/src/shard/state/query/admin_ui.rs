@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use crate::{
     admin_events::{AdminEventQueue, AdminSocketView, MAX_LISTED_SOCKETS},
-    event::BROADCAST_ROOM,
     handler::Effect,
     shard::state::ShardState,
 };
@@ -46,14 +45,5 @@ impl ShardState {
                 self.apply_effects(key, vec![effect()]);
             }
         }
-    }
-
-    /// Returns the number of this shard's sockets in each non-empty namespace.
-    pub fn socket_counts_by_namespace(&self) -> Vec<(Arc<str>, usize)> {
-        let namespaces = &self.data_plane.room_index.namespaces;
-        let named = namespaces.ids_and_names().into_iter();
-        let sized =
-            named.map(|(number, name)| (name, self.rooms.members(number, BROADCAST_ROOM).len()));
-        sized.filter(|(_, sockets)| *sockets > 0).collect()
     }
 }

@@ -1,0 +1,91 @@
+//! A socket's side of joining rooms: presence, snapshots, and replies that wait for its record.
+
+use std::sync::Arc;
+
+use super::{Socket, SocketTable};
+use crate::{
+    claims::Claims,
+    event::RoomClass,
+    handler::{ApplicationHandler, BoxFuture, Effect},
+    protocol::frame::Frame,
+    room_index::UserInRoom,
+    shard::keys::{SocketIndex, SocketKey},
+};
+
+impl Socket {
+    /// Subscribes the socket to the room named by its id, if that room is recoverable.
+    pub(crate) fn subscribe_to_id_room(&mut self, handler: &dyn ApplicationHandler) {
+        if handler.room_class(&self.namespace_name, &self.id) == RoomClass::Recoverable {
+            self.recovery_state
+                .get_or_insert_default()
+                .join_room(&self.id, None);
+        }
+    }
+
+    /// Defers an acknowledgement until the record write in flight is done. Returns the frames if
+    /// there is no such write.
+    pub(crate) fn defer_ack_until_commit(&mut self, frames: Vec<Frame>) -> Option<Vec<Frame>> {
+        match &mut self.recovery_state {
+            Some(recovery) if recovery.is_record_io_in_flight() => {
+                recovery.frames_awaiting_commit.extend(frames);
+                None
+            }
+            _ => Some(frames),
+        }
+    }
+
+    /// Marks a snapshot as past the interest barrier. Returns whether it can start, which it cannot
+    /// while a record write is in flight.
+    pub(crate) fn on_snapshot_barrier_passed(&mut self, snapshot_id: u64) -> bool {
+        if let Some(buffer) = &mut self.snapshot_buffer {
+            buffer.mark_peer_ack_barrier_passed(snapshot_id);
+        }
+        !self.has_recovery_io_in_flight()
+    }
+}
+
+impl SocketTable {
+    /// Returns a socket's presence key and id, if it has a user and the room has presence enabled.
+    pub(crate) fn presence_entry(
+        &self,
+        index: SocketIndex,
+        room: &Arc<str>,
+        handler: &dyn ApplicationHandler,
+    ) -> Option<(UserInRoom, &Arc<str>)> {
+        let socket = self.get_by_index(index)?;
+        let (namespace, user) = (&socket.namespace_name, socket.user.as_ref()?);
+        let has_presence = handler.is_presence_enabled(namespace, room);
+        let room_user = || UserInRoom {
+            namespace: namespace.clone(),
+            room: room.clone(),
+            user: user.clone(),
+            claims: Claims::default(),
+        };
+        has_presence.then(|| (room_user(), &socket.id))
+    }
+
+    /// Buffers emits to `rooms` until the snapshot with the returned id is complete.
+    pub(crate) fn buffer_emits(
+        &mut self,
+        key: SocketKey,
+        mut rooms: Vec<Arc<str>>,
+        work: Option<BoxFuture<Vec<Effect>>>,
+        handler: &dyn ApplicationHandler,
+    ) -> u64 {
+        let snapshot_id = self.next_snapshot_id();
+        let presence = rooms
+            .iter()
+            .find_map(|room| self.presence_entry(key.index, room, handler));
+        if let Some((_, socket)) = presence {
+            // The presence user list goes to the socket's own room, and must stay in order with
+            // joins and leaves.
+            let socket = socket.clone();
+            rooms.push(socket);
+        }
+        if let Some(socket) = self.get_mut(key) {
+            let buffer = socket.snapshot_buffer.get_or_insert_default();
+            buffer.add_pending_snapshot(snapshot_id, rooms, work);
+        }
+        snapshot_id
+    }
+}

@@ -1,0 +1,79 @@
+//! Encodes the packets that go to one socket.
+
+use std::sync::Arc;
+
+use serde_json::{json, value::to_raw_value};
+
+use super::Socket;
+use crate::{
+    event::{EncodedEvent, Event},
+    login::LossReason,
+    protocol::{frame::Frame, socket},
+};
+
+const ROOMS_LOST_EVENT_NAME: &str = "rooms:lost";
+
+const BACKLOG_ERROR_MESSAGE: &str = "the server sent more than limits.backlog allows";
+
+const BACKLOG_ERROR_CODE: &str = "backlog_exceeded";
+
+impl Socket {
+    /// Returns the variant of an event's frames that the socket's client needs.
+    #[inline]
+    pub(crate) fn frames_of<'a>(&self, event: &'a EncodedEvent) -> &'a [Frame] {
+        match self.has_recovery_record() {
+            true => event.frames_for_recovery_clients(),
+            false => event.frames_without_recovery(),
+        }
+    }
+
+    /// Encodes the CONNECT reply, with the node's `pid` or else the linked server's.
+    pub(crate) fn encode_connect_reply(&self) -> Frame {
+        let from_server = || {
+            self.linked_server_state
+                .as_ref()?
+                .server_recovery_id
+                .as_deref()
+        };
+        let pid = self.recovery_record().map(|it| &*it.private_session_id);
+        socket::encode_connect_reply(&self.namespace_name, &self.id, pid.or_else(from_server))
+    }
+
+    /// Encodes the notice of lost rooms, unless there are none or the socket is not admitted yet.
+    pub(crate) fn encode_loss_notice(
+        &self,
+        rooms: &[Arc<str>],
+        reason: LossReason,
+    ) -> Option<Vec<Frame>> {
+        if !self.connect_phase.is_admitted() || rooms.is_empty() {
+            return None;
+        }
+        let notice = to_raw_value(&json!({ "rooms": rooms, "reason": reason }));
+        let event = Event {
+            name: ROOMS_LOST_EVENT_NAME.to_owned(),
+            args: notice.into_iter().collect(),
+            attachments: Vec::new(),
+        };
+        let encoded = EncodedEvent::new(&self.namespace_name, &event);
+        Some(self.frames_of(&encoded).to_vec())
+    }
+
+    /// Encodes a CONNECT_ERROR, or for a connected socket the event `error` and a DISCONNECT.
+    pub(crate) fn encode_backlog_error(&self) -> Vec<Frame> {
+        let namespace = &self.namespace_name;
+        let error = json!({ "code": BACKLOG_ERROR_CODE, "message": BACKLOG_ERROR_MESSAGE });
+        if !self.is_connected() {
+            let data = error.to_string();
+            return vec![socket::encode_connect_error(
+                namespace,
+                BACKLOG_ERROR_MESSAGE,
+                Some(&data),
+            )];
+        }
+        let event = socket::encode_event_text(namespace, None, 0, &format!(r#"["error",{error}]"#));
+        vec![
+            Frame::from_text_parts(&["4", &event]),
+            socket::encode_disconnect(namespace),
+        ]
+    }
+}
