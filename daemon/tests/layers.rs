@@ -83,6 +83,11 @@ fn modules_depend_only_on_lower_layers() {
 #[test]
 fn trader_modules_depend_only_on_lower_layers() {
     assert_module_layer_order("../trading/src/lib.rs", &["../trading/src"], 150);
+    assert_module_layer_order(
+        "../trading/common/src/lib.rs",
+        &["../trading/common/src"],
+        5,
+    );
 }
 
 /// Asserts that the modules in `source_dirs` follow the order of the table in the file `table`,

@@ -301,9 +301,6 @@ pub(crate) fn held_stock_quantity(
         .sum()
 }
 
-/// Response header by which the simulated exchange identifies itself.
-pub(crate) const SIMULATED_EXCHANGE_HEADER: &str = "tidings-play-money";
-
 impl From<TransportError> for BrokerError {
     fn from(error: TransportError) -> Self {
         match error.was_never_sent {

@@ -8,7 +8,7 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
-    exchange, log,
+    log,
     serve::{self, ServeError},
     settings::SettingsError,
 };
@@ -213,13 +213,13 @@ pub async fn run() -> ExitCode {
             cash: initial_cash,
             rate: requests_per_minute,
         } => {
-            let settings = exchange::ExchangeConfig {
+            let settings = tidings_exchange::ExchangeConfig {
                 price_seed,
                 initial_cash,
                 requests_per_minute,
             };
             let announce = |address| print_listen_address("simulated exchange listening", address);
-            let work = exchange::serve(listen, settings, announce);
+            let work = tidings_exchange::serve(listen, settings, announce);
             let failed = |error| format!("cannot listen on {listen}: {error}");
             run_until_shutdown_signal(async { Ok(work.await.map_err(failed)?) }).await
         }

@@ -1,17 +1,15 @@
 //! `tidings-trader` sends orders to brokers, and includes a simulated exchange for testing.
+//! The exchange is the crate `tidings-exchange`, and `tidings-trading-common` has what both use.
 //!
 //! The modules are layered: each may use only those above it in this table, which
 //! `daemon/tests/layers.rs` enforces.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `timestamp`, `clock` | time conversions; broker clock skew |
+//! | `clock` | broker clock skew |
 //! | `log`, `metrics` | logging to standard error; metrics |
 //! | `files` | crash-safe small files |
-//! | `http`, `client` | HTTP server and client |
-//! | `order_types`, `json_fields` | PURE: basic types of orders; their fields in JSON |
-//! | `instrument` | PURE: instrument identity |
-//! | `hours` | PURE: market hours |
+//! | `client` | HTTP client |
 //! | `fill`, `fees` | PURE: executions; fees |
 //! | `order`, `book` | PURE: order state machine and scheduling |
 //! | `order_json` | PURE: orders in JSON |
@@ -29,7 +27,6 @@
 //! | `hook` | orders from users' clients, forwarded by the gateway |
 //! | `login_reminder` | reminders of broker logins that are about to expire |
 //! | `serve` | the running trader, which ties together the modules above |
-//! | `exchange` | simulated exchange that serves the brokers' APIs |
 //! | `cli` | the command line |
 //!
 //! **Invariant:** no order is sent to a broker before the intent to send it is durable in the
@@ -45,16 +42,11 @@ pub mod cli;
 mod client;
 mod clock;
 mod discord;
-mod exchange;
 mod fees;
 mod files;
 mod fill;
 mod hook;
-mod hours;
-mod http;
-mod instrument;
 mod journal;
-mod json_fields;
 mod ledger;
 mod limits;
 mod log;
@@ -64,9 +56,8 @@ mod notifier;
 mod oauth;
 mod order;
 mod order_json;
-mod order_types;
 mod serve;
 mod settings;
-mod timestamp;
 
 use tidings_common::locks;
+use tidings_trading_common::{hours, http, instrument, json_fields, order_types, timestamp};

@@ -24,7 +24,6 @@ use self::{
 };
 use super::{
     AccountSnapshot, Broker, BrokerError, Credentials, OrderUpdateCallback, Position,
-    SIMULATED_EXCHANGE_HEADER,
     logins::BrokerLogin,
     rate_limit::{Permit, RequestRateLimiter},
     response::{Rows, parse_body, required},
@@ -35,6 +34,7 @@ use crate::{
     fees::BrokerCharge,
     fill::FillPage,
     hours::MarketHours,
+    http::SIMULATED_EXCHANGE_HEADER,
     locks::lock,
     order::{ListedOrder, Order, OrderReport},
     order_types::OrderType,

@@ -69,7 +69,6 @@ mod transactions;
 mod transfers;
 
 pub(crate) use api_client::{fetch_account_numbers, request_tokens};
-pub(crate) use tickets::time_in_force_to_schwab;
 
 /// Longest time for which an order can stay open.
 const MAX_ORDER_LIFETIME_MS: u64 = 180 * DAY_MS;

@@ -9,7 +9,7 @@ use super::{
     orders::tests::{build_market_order, mark_order_open_at_broker},
     *,
 };
-use crate::{exchange, http, locks::lock, order::BrokerOrderStatus};
+use crate::{http, locks::lock, order::BrokerOrderStatus};
 
 mod parsing;
 
@@ -258,13 +258,13 @@ async fn daily_pnl_expires_without_its_stream() {
 /// IBKR answers 403 without the header (cquillen/ibkr-conduit, commits 07dd001 and dbbc63b).
 #[tokio::test]
 async fn exchange_requires_user_agent() {
-    let config = exchange::ExchangeConfig {
+    let config = tidings_exchange::ExchangeConfig {
         price_seed: 1,
         initial_cash: Decimal::ONE,
         requests_per_minute: None,
     };
     let (sender, address) = tokio::sync::oneshot::channel();
-    tokio::spawn(exchange::serve(
+    tokio::spawn(tidings_exchange::serve(
         ([127, 0, 0, 1], 0).into(),
         config,
         |bound| sender.send(bound).unwrap(),

@@ -11,10 +11,11 @@ use hyper::{Method, Request, StatusCode, header};
 
 use crate::{
     broker::{
-        BrokerError, SIMULATED_EXCHANGE_HEADER,
+        BrokerError,
         rate_limit::{Permit, RequestRateLimiter},
     },
     client::{ClientResponse, HttpClient, WebSocket},
+    http::SIMULATED_EXCHANGE_HEADER,
 };
 
 /// Time for which IBKR blocks a client that exceeded the rate limit.

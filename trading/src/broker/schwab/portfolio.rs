@@ -7,11 +7,12 @@ use serde_json::Value;
 use super::parse::{SchwabInstrument, parse_or_blank};
 use crate::{
     broker::{
-        AccountSnapshot, Position, RowKind, SIMULATED_EXCHANGE_HEADER, UnreadableRow,
+        AccountSnapshot, Position, RowKind, UnreadableRow,
         response::{ParseError, decimal, id, lenient, parse_body, required},
         unreadable::UnreadableRows,
     },
     client::ClientResponse,
+    http::SIMULATED_EXCHANGE_HEADER,
     instrument::SHARES_PER_US_OPTION_CONTRACT,
 };
 

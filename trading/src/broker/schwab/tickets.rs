@@ -8,7 +8,7 @@ use crate::{
     broker::{BrokerError, response::ParseError},
     json_fields::decimal_to_json,
     order::{Order, OrderRequest},
-    order_types::{OrderType, Side, TimeInForce, TrailingStopOffset},
+    order_types::{OrderType, Side, TrailingStopOffset, time_in_force_to_schwab},
 };
 
 /// The body of a new order or a replacement.
@@ -139,16 +139,6 @@ fn buy_or_sell_instruction(request: &OrderRequest, side: Side) -> &'static str {
         Side::Buy if closes => "BUY_TO_COVER",
         Side::Buy => "BUY",
         Side::Sell => "SELL",
-    }
-}
-
-/// Returns Schwab's `duration` value for a time in force.
-pub(crate) fn time_in_force_to_schwab(ticket_duration: TimeInForce) -> &'static str {
-    match ticket_duration {
-        TimeInForce::Day => "DAY",
-        TimeInForce::GoodTillCanceled => "GOOD_TILL_CANCEL",
-        TimeInForce::ImmediateOrCancel => "IMMEDIATE_OR_CANCEL",
-        TimeInForce::FillOrKill => "FILL_OR_KILL",
     }
 }
 

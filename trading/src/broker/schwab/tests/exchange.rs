@@ -7,19 +7,20 @@ use tokio::{
 };
 
 use super::*;
-use crate::exchange::{self, ExchangeConfig};
 
 /// Starts an exchange and logs in. Returns its URL and a client for each of the login's two accounts.
 async fn log_in() -> (String, [Arc<SchwabBroker>; 2]) {
-    let config = ExchangeConfig {
+    let config = tidings_exchange::ExchangeConfig {
         price_seed: 1,
         initial_cash: 1_000.into(),
         requests_per_minute: None,
     };
     let (announce, address) = oneshot::channel();
-    tokio::spawn(exchange::serve(([127, 0, 0, 1], 0).into(), config, |at| {
-        announce.send(at).unwrap()
-    }));
+    tokio::spawn(tidings_exchange::serve(
+        ([127, 0, 0, 1], 0).into(),
+        config,
+        |at| announce.send(at).unwrap(),
+    ));
     let (url, client) = (
         format!("http://{}", address.await.unwrap()),
         HttpClient::direct(),
