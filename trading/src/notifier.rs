@@ -11,6 +11,7 @@ use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use tidings_common::backoff::Backoff;
 use tokio::{sync::Notify, time::timeout};
 
 use crate::{
@@ -161,11 +162,10 @@ impl Notifier {
 
     /// Posts with exponential backoff until the gateway accepts the request.
     async fn send_with_retry(&self, worker: &AccountWorker, route: &str, id: &str, body: &Value) {
-        let mut backoff = INITIAL_RETRY_BACKOFF;
+        let mut backoff = Backoff::new(INITIAL_RETRY_BACKOFF, MAX_RETRY_BACKOFF);
         while let Err(reason) = self.post_to_user(worker, route, Some(id), body).await {
             worker.set_notification_error(Some(reason.to_string()));
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_RETRY_BACKOFF);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
         worker.set_notification_error(None);
     }

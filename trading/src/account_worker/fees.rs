@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use tidings_common::backoff::Backoff;
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
@@ -109,7 +110,8 @@ impl AccountWorker {
 
     /// Polls fees with exponential backoff, which restarts after a trade.
     pub(super) async fn poll_fees_forever(&self) -> Infallible {
-        let (mut backoff, mut last_error) = (MIN_POLL_BACKOFF, None);
+        let mut backoff = Backoff::new(MIN_POLL_BACKOFF, MAX_POLL_BACKOFF);
+        let mut last_error = None;
         loop {
             let result = self.poll_fees().await;
             let failed = result.as_ref().err().map(ToString::to_string);
@@ -117,24 +119,24 @@ impl AccountWorker {
                 tracing::warn!(account = %self.account_name, "failed to update fees: {reason}");
             }
             last_error = failed;
-            let is_woken = match (result, backoff > BACKOFF_RESET_THRESHOLD) {
+            let delay = backoff.next_delay();
+            let is_woken = match (result, delay > BACKOFF_RESET_THRESHOLD) {
                 // There are no trades yet.
                 (Ok(false), _) => {
                     self.fee_log.new_trade_signal.notified().await;
                     true
                 }
-                (_, true) => timeout(backoff, self.fee_log.new_trade_signal.notified())
+                (_, true) => timeout(delay, self.fee_log.new_trade_signal.notified())
                     .await
                     .is_ok(),
                 (_, false) => {
-                    sleep(backoff).await;
+                    sleep(delay).await;
                     false
                 }
             };
-            backoff = (backoff * 2).min(MAX_POLL_BACKOFF);
             if is_woken {
-                backoff = MIN_POLL_BACKOFF;
-                sleep(backoff).await;
+                backoff.reset();
+                sleep(MIN_POLL_BACKOFF).await;
             }
         }
     }

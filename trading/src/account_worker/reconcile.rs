@@ -7,6 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tidings_common::backoff::Backoff;
+
 use super::{
     AccountVerification, AccountWorker, MAX_RECONNECT_BACKOFF, RETRY_DELAY, RequestKind,
     errors::PROBE_BACKOFF, files, lock, now_ms,
@@ -90,7 +92,9 @@ impl AccountWorker {
     }
 
     pub(super) async fn consume_broker_update_stream(&self) -> Infallible {
-        let mut backoff = RETRY_DELAY;
+        let mut backoff = Backoff::new(RETRY_DELAY, MAX_RECONNECT_BACKOFF);
+        // The shortest delay follows only a connection that has lasted.
+        backoff.next_delay();
         loop {
             let on_update = |update: Option<OrderStreamUpdate<'_>>| {
                 self.order_book().is_stream_healthy = true;
@@ -111,11 +115,10 @@ impl AccountWorker {
             }
             self.order_book().is_stream_healthy = false;
             self.book_changed_signal.notify_waiters();
-            backoff = match connected_at.elapsed() > MAX_RECONNECT_BACKOFF {
-                true => RETRY_DELAY,
-                false => (backoff * 2).min(MAX_RECONNECT_BACKOFF),
-            };
-            tokio::time::sleep(backoff).await;
+            if connected_at.elapsed() > MAX_RECONNECT_BACKOFF {
+                backoff.reset();
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

@@ -1,6 +1,9 @@
 //! PURE: schedules an order's next action, with exponential backoff for polls, resends and cancels.
 
+use std::time::Duration;
+
 use rust_decimal::Decimal;
+use tidings_common::backoff::Backoff;
 
 use super::{
     BrokerOrderStatus, Order, OrderAction, OrderState, ReplaceRequest,
@@ -13,15 +16,21 @@ pub(crate) const MAX_REQUEST_IN_FLIGHT_MS: u64 = 70_000;
 const MISSING_ORDER_POLL_WINDOW_MS: u64 = 24 * 3_600_000;
 /// Initial backoff between polls or resends.
 const MIN_BACKOFF_MS: u64 = 200;
-/// Maximum backoff between polls or resends.
-const MAX_BACKOFF_MS: u64 = 10_000;
+/// Delays between polls or resends.
+const RETRY_BACKOFF: Backoff = Backoff::new(
+    Duration::from_millis(MIN_BACKOFF_MS),
+    Duration::from_secs(10),
+);
 /// Poll interval for an order that the broker reports as missing. Also the maximum backoff between
 /// cancel requests.
 const SLOW_POLL_INTERVAL_MS: u64 = 60_000;
 /// Longest interval between polls of a resting order, in case the stream loses an update.
-const MAX_POLL_INTERVAL_WITH_STREAM_MS: u64 = 20_000;
-/// Initial backoff between cancel requests.
-const INITIAL_CANCEL_BACKOFF_MS: u64 = 2_000;
+const MAX_POLL_INTERVAL_WITH_STREAM: Duration = Duration::from_secs(20);
+/// Delays between cancel requests.
+const CANCEL_BACKOFF: Backoff = Backoff::new(
+    Duration::from_secs(2),
+    Duration::from_millis(SLOW_POLL_INTERVAL_MS),
+);
 /// Time for which a passed cover check is valid.
 const POSITION_CHECK_TTL_MS: u64 = 10_000;
 /// Delay before a failed cover check is repeated.
@@ -125,8 +134,7 @@ impl Order {
             }
             OrderState::Working if should_end => {
                 // Back off, since some cancels complete only when the market opens.
-                let backoff = (INITIAL_CANCEL_BACKOFF_MS << (self.poll_count / 2).min(10))
-                    .min(SLOW_POLL_INTERVAL_MS);
+                let backoff = CANCEL_BACKOFF.nth_delay(self.poll_count / 2).as_millis() as u64;
                 Some((
                     self.cancel_sent_at + backoff,
                     self.choose_cancel_or_modify(),
@@ -258,10 +266,10 @@ impl Order {
     /// Returns the poll interval while the stream reports changes. It grows only after the first
     /// polls, because the broker's API can lag behind its stream.
     pub(crate) fn poll_interval_with_stream(&self, shortest_ms: u64) -> u64 {
-        let interval_ms = shortest_ms << self.quiet_poll_count.saturating_sub(2).min(10);
-        interval_ms
-            .min(MAX_POLL_INTERVAL_WITH_STREAM_MS)
-            .max(shortest_ms)
+        let shortest = Duration::from_millis(shortest_ms);
+        let backoff = Backoff::new(shortest, MAX_POLL_INTERVAL_WITH_STREAM.max(shortest));
+        let interval = backoff.nth_delay(self.quiet_poll_count.saturating_sub(2));
+        interval.as_millis() as u64
     }
 
     /// If a replacement stop is not at the broker yet, returns since when the position is
@@ -276,5 +284,5 @@ impl Order {
 }
 
 pub(super) fn backoff_ms(attempts: u32) -> u64 {
-    (MIN_BACKOFF_MS << attempts.min(10)).min(MAX_BACKOFF_MS)
+    RETRY_BACKOFF.nth_delay(attempts).as_millis() as u64
 }
