@@ -99,7 +99,7 @@ fn order_error_to_api_error(worker: &AccountWorker, error: OrderError) -> ApiErr
 /// Rejects requests for a disconnected account. Anything queued for it would run whenever it is
 /// reconnected.
 fn ensure_account_connected(worker: &AccountWorker) -> Result<(), ApiError> {
-    match worker.verification_status() == AccountVerification::Disconnected {
+    match worker.connection.verification_status() == AccountVerification::Disconnected {
         true => Err(order_error_to_api_error(
             worker,
             OrderError::AccountDisconnected,
@@ -110,7 +110,7 @@ fn ensure_account_connected(worker: &AccountWorker) -> Result<(), ApiError> {
 
 /// Error for a failed write: either the worker was closed during the request, or the disk failed.
 fn failed_write_error(worker: &AccountWorker) -> ApiError {
-    if !worker.is_closed() {
+    if !worker.orders.is_closed() {
         return storage_error(());
     }
     let message =

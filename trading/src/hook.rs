@@ -125,7 +125,7 @@ impl Api {
                     self.start_flatten_for_accounts(&workers, &deserialize_json_object(argument)?)?;
                 let jobs = started
                     .iter()
-                    .map(|(worker, it)| worker.flatten_job_json(it));
+                    .map(|(worker, it)| worker.flattener.flatten_job_json(it));
                 let jobs: Vec<Value> = jobs.collect();
                 match jobs.is_empty() {
                     true => Err(not_found_error("such account for this user")),

@@ -46,7 +46,7 @@ pub(crate) async fn run_reminder_loop(api: &Reloadable<Api>) -> Infallible {
             let Some(expires_at) = api.oauth_flow.login_expires_at(&worker.account_name) else {
                 continue;
             };
-            let open = worker.order_book().working_order_count();
+            let open = worker.orders.order_book().working_order_count();
             let this = (expires_at, now / DAY_MS, expires_at <= now);
             if let Some(text) = reminder_text(&worker.account_name, expires_at, open, now)
                 && reminded.insert(worker.account_name.clone(), this) != Some(this)

@@ -86,7 +86,7 @@ impl Notifier {
         traded: &Notify,
     ) -> JournalWriteError {
         loop {
-            let (notification, order) = match worker.next_notification().await {
+            let (notification, order) = match worker.orders.next_notification().await {
                 Ok(notification) => notification,
                 Err(error) => return error,
             };
@@ -119,7 +119,7 @@ impl Notifier {
     /// Delivers a notification for each external trade.
     async fn notify_external_trades(&self, worker: &AccountWorker, traded: &Notify) -> Infallible {
         loop {
-            let trade = worker.next_external_trade().await;
+            let trade = worker.fills.next_external_trade().await;
             let body = external_trade_json(&worker.account_name, &trade);
             let (side, quantity, symbol) = (trade.side.name(), trade.quantity, &trade.symbol);
             let name = &worker.account_name;
@@ -129,7 +129,7 @@ impl Notifier {
             );
             self.send_with_retry(worker, "trades/executed", &trade.trade_id(), &body)
                 .await;
-            worker.mark_external_trade_notified();
+            worker.fills.mark_external_trade_notified();
             traded.notify_one();
         }
     }
@@ -137,7 +137,7 @@ impl Notifier {
     /// Delivers notices, with a limited number of attempts each.
     async fn send_notices(&self, worker: &AccountWorker) -> Infallible {
         loop {
-            let notice = worker.next_notice().await;
+            let notice = worker.notices.next_notice().await;
             let order = notice.order_id_and_symbol.as_ref();
             let body = json!({
                 "noticeId": notice.id,
@@ -164,10 +164,12 @@ impl Notifier {
     async fn send_with_retry(&self, worker: &AccountWorker, route: &str, id: &str, body: &Value) {
         let mut backoff = Backoff::new(INITIAL_RETRY_BACKOFF, MAX_RETRY_BACKOFF);
         while let Err(reason) = self.post_to_user(worker, route, Some(id), body).await {
-            worker.set_notification_error(Some(reason.to_string()));
+            worker
+                .gateway
+                .set_notification_error(Some(reason.to_string()));
             tokio::time::sleep(backoff.next_delay()).await;
         }
-        worker.set_notification_error(None);
+        worker.gateway.set_notification_error(None);
     }
 
     /// Sends the portfolio after each trade, and periodically as prices move.
@@ -179,12 +181,12 @@ impl Notifier {
             )
             .await;
             tokio::time::sleep(PORTFOLIO_UPDATE_DEBOUNCE).await;
-            if worker.verification_status() != AccountVerification::Confirmed {
+            if worker.connection.verification_status() != AccountVerification::Confirmed {
                 // The portfolio may belong to another account.
                 traded.notify_one();
                 continue;
             }
-            let is_synced = match worker.cached_account_snapshot(Duration::ZERO).await {
+            let is_synced = match worker.risk.cached_account_snapshot(Duration::ZERO).await {
                 Ok(funds) => (self
                     .post_to_user(
                         worker,
@@ -197,7 +199,8 @@ impl Notifier {
                 Err(_) => false,
             };
             worker
-                .has_gateway_latest_portfolio
+                .gateway
+                .has_latest_portfolio
                 .store(is_synced, Relaxed);
             if !is_synced {
                 tokio::time::sleep(MAX_RETRY_BACKOFF).await;
@@ -270,7 +273,7 @@ fn idempotency_key(account: &str, event_id: &str) -> String {
 
 /// Returns whether the account holds the order's stock. Assumes so if the broker does not respond.
 async fn may_hold_position(worker: &AccountWorker, order: &Order) -> bool {
-    let funds = worker.fetch_account_snapshot().await;
+    let funds = worker.positions.fetch_account_snapshot().await;
     !funds.is_ok_and(|funds| {
         held_stock_quantity(&funds.positions, &order.request.symbol, None).is_zero()
     })

@@ -153,12 +153,17 @@ impl BackgroundTasks {
         loop {
             let workers = self.api.load().account_workers.clone();
             let before = now_ms().saturating_sub(FINISHED_ORDER_RETENTION.as_millis() as u64);
-            let old = workers
-                .iter()
-                .map(|worker| worker.order_book().order_ids_archivable_before(before));
+            let old = workers.iter().map(|worker| {
+                worker
+                    .orders
+                    .order_book()
+                    .order_ids_archivable_before(before)
+            });
             let old: Vec<_> = old.collect();
             let (count, all) = (old.iter().map(BTreeSet::len).sum::<usize>(), workers.iter());
-            let all: usize = all.map(|worker| worker.order_book().orders().count()).sum();
+            let all: usize = all
+                .map(|worker| worker.orders.order_book().orders().count())
+                .sum();
             // Compaction rewrites the whole journal, so wait until it is worthwhile.
             if count >= MIN_ORDERS_TO_COMPACT.max(all / 4) {
                 let orders = workers.iter().zip(&old).flat_map(|(worker, old)| {
@@ -171,7 +176,7 @@ impl BackgroundTasks {
                     Ok(false) => {}
                     Ok(true) => {
                         for (worker, old) in workers.iter().zip(&old) {
-                            worker.order_book().remove_archived_orders(old);
+                            worker.orders.order_book().remove_archived_orders(old);
                         }
                     }
                 }

@@ -2,21 +2,59 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use super::{AccountWorker, RETRY_DELAY, RequestKind, now_ms};
+use super::{AccountWorker, RETRY_DELAY, health::RequestKind};
 use crate::{
     book::{NextAction, OrderBook},
     broker::BrokerError,
     journal::JournalWriteError,
     order::{Order, OrderAction, OrderEvent, OrderReport},
+    timestamp::now_ms,
 };
 
 impl AccountWorker {
+    /// Checks that the position covers a close-only order, and refuses the order if not. Returns
+    /// the broker error if the check could not be made.
+    pub(super) async fn check_position_covers_order(
+        &self,
+        order: &Order,
+    ) -> Result<Option<BrokerError>, JournalWriteError> {
+        let held = match self
+            .positions
+            .fetch_held_quantity(&order.request.symbol)
+            .await
+        {
+            Ok(held) => held,
+            Err(error) => {
+                self.orders.order_book().on_position_check_failed(
+                    &order.id,
+                    error.user_message(),
+                    now_ms(),
+                );
+                return Ok(Some(error));
+            }
+        };
+        self.connection.record_broker_success();
+        let external = self.orders.external_open_order_quantity(&order.request);
+        let check = |book: &mut OrderBook| {
+            book.check_position_covers_order(&order.id, held, external, now_ms())
+        };
+        let is_refused = self
+            .orders
+            .record_event_durably_if_any(&order.id, check)
+            .await?;
+        if !is_refused && !external.is_zero() {
+            // The external order may have ended since it was listed.
+            self.reconcile_signal.notify_one();
+        }
+        Ok(None)
+    }
+
     /// Runs the next action, or waits until one is due or the book changes.
     pub(super) async fn run_or_await_next_order_action(&self) -> Result<(), JournalWriteError> {
-        let changed = self.book_changed_signal.notified();
+        let changed = self.orders.book_changed_signal.notified();
         tokio::pin!(changed);
         changed.as_mut().enable();
-        let next = self.order_book().next_action(now_ms());
+        let next = self.orders.order_book().next_action(now_ms());
         match next {
             NextAction::Idle => changed.await,
             NextAction::WaitUntil(at) => {
@@ -24,9 +62,9 @@ impl AccountWorker {
                 let _ = tokio::time::timeout(wait, changed).await;
             }
             NextAction::RunNow(id, action) => {
-                self.broker.wait_for_rate_limit().await;
+                self.connection.broker.wait_for_rate_limit().await;
                 if action == OrderAction::Send {
-                    self.recheck_risk_before_send(&id).await?;
+                    self.risk.recheck_risk_before_send(&id).await?;
                     self.sync_halt_state();
                 }
                 self.perform_due_order_action(&id).await?;
@@ -41,7 +79,7 @@ impl AccountWorker {
         let now = now_ms();
         // Queue the decision for the journal under the lock, so that no other event precedes it.
         let (id, action, order, written) = {
-            let mut book = self.order_book();
+            let mut book = self.orders.order_book();
             let NextAction::RunNow(id, action) = book.next_action(now) else {
                 return Ok(());
             };
@@ -66,7 +104,8 @@ impl AccountWorker {
                 OrderAction::CancelOrphanedExitLeg => Some(OrderEvent::CancelRequested),
                 _ => None,
             };
-            let written = event.map(|event| self.apply_and_journal_event(&mut book, &id, event));
+            let written =
+                event.map(|event| self.orders.apply_and_journal_event(&mut book, &id, event));
             let Some(order) = book.find_order(&id).cloned() else {
                 return Ok(());
             };
@@ -80,7 +119,10 @@ impl AccountWorker {
                 return Ok(());
             }
             OrderAction::CheckUnprotectedPosition(quantity) => {
-                return self.check_unprotected_position(&order, quantity).await;
+                return self
+                    .positions
+                    .check_unprotected_position(&order, quantity)
+                    .await;
             }
             OrderAction::CheckEnoughSharesToClose => {
                 match self.check_position_covers_order(&order).await? {
@@ -90,23 +132,28 @@ impl AccountWorker {
             }
             // The order may have expired or been canceled during the journal write.
             OrderAction::Send if !self.may_still_send_order(&id) => return Ok(()),
-            OrderAction::Send => match self.broker.send_order(&order).await {
+            OrderAction::Send => match self.connection.broker.send_order(&order).await {
                 Ok(report) => return self.record_order_report(&id, Some(report)).await,
                 Err(BrokerError::Rejected(reason)) => {
-                    self.record_broker_success();
+                    self.connection.record_broker_success();
                     return self
+                        .orders
                         .record_event_durably(&id, OrderEvent::RejectedByBroker(reason))
                         .await;
                 }
                 Err(BrokerError::SharesHeldForOtherOrders(reason)) => {
-                    self.record_broker_success();
+                    self.connection.record_broker_success();
                     let event = |book: &mut OrderBook| match book
                         .may_release_reserved_shares(&id, now_ms())
                     {
                         true => Some(OrderEvent::SendNotDelivered(reason)),
                         false => Some(OrderEvent::RejectedByBroker(reason)),
                     };
-                    return self.record_event_durably_if_any(&id, event).await.map(drop);
+                    return self
+                        .orders
+                        .record_event_durably_if_any(&id, event)
+                        .await
+                        .map(drop);
                 }
                 Err(error) => {
                     let event = match &error {
@@ -124,40 +171,54 @@ impl AccountWorker {
                         }
                         error => OrderEvent::SendUnanswered(error.to_string()),
                     };
-                    self.record_event_durably(&id, event).await?;
+                    self.orders.record_event_durably(&id, event).await?;
                     error
                 }
             },
             OrderAction::LookUpStoredOrder => match self.look_up_stored_order(&order).await {
                 Ok(finding) => {
-                    self.record_broker_success();
+                    self.connection.record_broker_success();
                     let apply = |book: &mut OrderBook| book.on_lookup_result(&id, finding);
-                    return self.record_event_durably_if_any(&id, apply).await.map(drop);
+                    return self
+                        .orders
+                        .record_event_durably_if_any(&id, apply)
+                        .await
+                        .map(drop);
                 }
                 Err(error) => {
                     // A lookup can be slow, so its backoff starts at its end.
-                    self.order_book()
+                    self.orders
+                        .order_book()
                         .record_action_attempt(&id, action, now_ms());
                     error
                 }
             },
             OrderAction::Poll => {
                 match self
+                    .connection
                     .broker
                     .poll_order(&order, &self.known_broker_order_ids(&order))
                     .await
                 {
                     Err(BrokerError::AmbiguousOrderMatch(ids)) => {
-                        self.record_broker_success();
+                        self.connection.record_broker_success();
                         return self
+                            .orders
                             .record_event_durably(&id, self.report_ambiguous_match(&id, ids))
                             .await;
                     }
                     Ok(report) => return self.record_order_report(&id, report).await,
                     Err(duplicate @ BrokerError::DuplicateClientId) => {
                         let rejected = OrderEvent::RejectedByBroker(duplicate.to_string());
-                        drop(self.apply_and_journal_event(&mut self.order_book(), &id, rejected));
-                        return self.record_event_durably(&id, OrderEvent::NotPlaced).await;
+                        drop(self.orders.apply_and_journal_event(
+                            &mut self.orders.order_book(),
+                            &id,
+                            rejected,
+                        ));
+                        return self
+                            .orders
+                            .record_event_durably(&id, OrderEvent::NotPlaced)
+                            .await;
                     }
                     Err(error) => error,
                 }
@@ -166,7 +227,12 @@ impl AccountWorker {
                 let Some(predecessor) = order.clone_as_replaced_order(index) else {
                     return Ok(());
                 };
-                match self.broker.poll_order(&predecessor, &HashSet::new()).await {
+                match self
+                    .connection
+                    .broker
+                    .poll_order(&predecessor, &HashSet::new())
+                    .await
+                {
                     Ok(report) => {
                         return self.record_replaced_order_report(&id, index, report).await;
                     }
@@ -183,14 +249,14 @@ impl AccountWorker {
                     .as_ref()
                     .map(|terms| terms.order_type);
                 let kind = kind.unwrap_or(order.request.order_type);
-                match self.broker.modify_order(&order, kind).await {
+                match self.connection.broker.modify_order(&order, kind).await {
                     Ok(()) => return Ok(()),
                     Err(
                         BrokerError::Rejected(reason)
                         | BrokerError::SharesHeldForOtherOrders(reason),
                     ) => {
-                        self.record_broker_success();
-                        self.order_book().on_modify_rejected(&id, reason);
+                        self.connection.record_broker_success();
+                        self.orders.order_book().on_modify_rejected(&id, reason);
                         return Ok(());
                     }
                     Err(error) => error,
@@ -204,22 +270,26 @@ impl AccountWorker {
                 else {
                     return Ok(());
                 };
-                match self.broker.cancel_order(&report.id).await {
+                match self.connection.broker.cancel_order(&report.id).await {
                     // If the cancel is rejected, the next poll shows why.
                     Ok(()) | Err(BrokerError::Rejected(_)) => return Ok(()),
                     Err(error) => error,
                 }
             }
         };
-        self.update_health::<()>(RequestKind::Order, &Err(error.clone()));
+        self.connection
+            .update_health::<()>(RequestKind::Order, &Err(error.clone()));
         // Each order has a backoff of its own.
-        self.back_off_after_error(&error, RETRY_DELAY / 10).await;
+        self.connection
+            .back_off_after_error(&error, RETRY_DELAY / 10)
+            .await;
         Ok(())
     }
 
     /// Returns the event to journal if the broker has, or may have, an order that is queued.
     async fn look_up_stored_order(&self, order: &Order) -> Result<Option<OrderEvent>, BrokerError> {
         match self
+            .connection
             .broker
             .find_stored_order(order, &self.known_broker_order_ids(order))
             .await
@@ -252,9 +322,12 @@ impl AccountWorker {
         index: usize,
         report: Option<OrderReport>,
     ) -> Result<(), JournalWriteError> {
-        self.record_broker_success();
+        self.connection.record_broker_success();
         let apply = |book: &mut OrderBook| book.on_replaced_order_poll(id, index, report, now_ms());
-        self.record_event_durably_if_any(id, apply).await.map(drop)
+        self.orders
+            .record_event_durably_if_any(id, apply)
+            .await
+            .map(drop)
     }
 
     /// Returns the broker ids that belong to orders in the book, so that a search for `order` or
@@ -268,12 +341,12 @@ impl AccountWorker {
                 || order.last_broker_report.as_ref().is_some_and(has_all_legs))
         {
             true => HashSet::new(),
-            false => self.order_book().known_broker_order_ids(),
+            false => self.orders.order_book().known_broker_order_ids(),
         }
     }
 
     fn may_still_send_order(&self, id: &str) -> bool {
-        let book = self.order_book();
+        let book = self.orders.order_book();
         let order = book.find_order(id);
         order.is_some_and(|order| book.may_send_order(order) && order.may_be_sent(now_ms()))
     }
@@ -284,8 +357,11 @@ impl AccountWorker {
         id: &str,
         report: Option<OrderReport>,
     ) -> Result<(), JournalWriteError> {
-        self.record_broker_success();
+        self.connection.record_broker_success();
         let apply = |book: &mut OrderBook| book.on_poll_result(id, report, now_ms());
-        self.record_event_durably_if_any(id, apply).await.map(drop)
+        self.orders
+            .record_event_durably_if_any(id, apply)
+            .await
+            .map(drop)
     }
 }

@@ -1,53 +1,81 @@
 //! Tracks the broker errors and restrictions that delay orders, and words them for users.
 
-use std::{convert::Infallible, time::Duration};
+use std::{
+    convert::Infallible,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use tidings_common::backoff::Backoff;
+use tokio::sync::Notify;
 
-use super::{AccountVerification, AccountWorker, RETRY_DELAY, RequestKind, lock};
-use crate::broker::{BrokerError, RowKind, UnreadableRow};
+use super::{
+    AccountVerification, RETRY_DELAY,
+    health::{BrokerHealth, RequestKind},
+};
+use crate::{
+    broker::{Broker, BrokerError, RowKind, UnreadableRow},
+    locks::lock,
+    metrics::Metrics,
+};
 
 /// Delays between the retries of requests that no order is waiting for.
 pub(super) const PROBE_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 
-impl AccountWorker {
+/// An account's broker client, and what its responses have shown about the account.
+pub(crate) struct BrokerConnection {
+    pub(super) account_name: String,
+    pub(super) broker: Box<dyn Broker>,
+    verification_status: Mutex<AccountVerification>,
+    pub(super) metrics: Arc<Metrics>,
+    health: Mutex<BrokerHealth>,
+    /// Trading restriction reported by the broker.
+    trading_restriction: Mutex<Option<String>>,
+    /// Signalled when the user logs in at the broker.
+    login_signal: Notify,
+    /// Signalled when a request to the broker fails.
+    probe_signal: Notify,
+}
+
+impl BrokerConnection {
+    pub(super) fn new(
+        account_name: &str,
+        broker: Box<dyn Broker>,
+        verification_status: AccountVerification,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        Self {
+            account_name: account_name.to_owned(),
+            broker,
+            verification_status: Mutex::new(verification_status),
+            metrics,
+            health: Mutex::default(),
+            trading_restriction: Mutex::default(),
+            login_signal: Notify::new(),
+            probe_signal: Notify::new(),
+        }
+    }
+
+    pub(crate) fn verification_status(&self) -> AccountVerification {
+        lock(&self.verification_status).clone()
+    }
+
+    /// Returns an error if the broker is currently rate-limiting the account.
+    pub(super) fn rate_limit_error(&self) -> Option<BrokerError> {
+        self.broker
+            .rate_limit_pause_remaining()
+            .map(BrokerError::RateLimited)
+    }
+
     pub(super) fn broker_error(&self) -> Option<BrokerError> {
-        let error = lock(&self.health).error().cloned();
-        error.or_else(|| self.rate_limit_error())
+        self.last_request_error()
+            .or_else(|| self.rate_limit_error())
     }
 
     /// Returns the current broker error, worded for the user.
     pub(super) fn broker_error_message(&self) -> Option<String> {
         self.broker_error().map(|error| error.user_message())
-    }
-
-    /// Appends the cause of a delay (a halt, an account mismatch or a broker error) to a
-    /// missed-deadline message. Does not lock the book.
-    pub(super) fn append_delay_cause(&self, message: &str) -> String {
-        let reason = match self.verification_status() {
-            _ if self.is_halted() => Some("halted".into()),
-            AccountVerification::CredentialsMismatch(reason) => Some(reason),
-            _ => self.broker_error_message(),
-        };
-        let reason = reason.filter(|reason| !message.contains(reason));
-        reason.map_or_else(
-            || message.to_owned(),
-            |reason| format!("{message}: {reason}"),
-        )
-    }
-
-    /// Called after a broker login. Clears login errors and wakes the waiting tasks.
-    pub(crate) fn on_broker_login(&self) {
-        lock(&self.health).clear_login_errors();
-        let mut status = lock(&self.verification_status);
-        if *status == AccountVerification::Disconnected {
-            *status = AccountVerification::Unconfirmed;
-        }
-        drop(status);
-        self.login_signal.notify_waiters();
-        self.reconcile_signal.notify_one();
-        self.book_changed_signal.notify_waiters();
     }
 
     /// Applies the result of a request to the account's state and the metrics.
@@ -66,7 +94,7 @@ impl AccountWorker {
         self.probe_signal.notify_one();
     }
 
-    fn clear_error(&self, kind: RequestKind) {
+    pub(super) fn clear_error(&self, kind: RequestKind) {
         if lock(&self.health).record_success(kind) {
             tracing::info!(account = %self.account_name, "requests to the broker have recovered");
         }
@@ -89,35 +117,6 @@ impl AccountWorker {
             // A login ends the backoff early.
             true => drop(tokio::time::timeout(delay, self.login_signal.notified()).await),
             false => tokio::time::sleep(delay).await,
-        }
-    }
-
-    /// Repeats the kinds of request that have failed, so that an idle account recovers with the broker.
-    pub(super) async fn probe_while_failing(&self) -> Infallible {
-        let is_failing = |kind| lock(&self.health).is_failing(kind);
-        let mut backoff = PROBE_BACKOFF;
-        loop {
-            let Some(error) = self.broker_error() else {
-                backoff.reset();
-                self.probe_signal.notified().await;
-                continue;
-            };
-            self.back_off_after_error(&error, backoff.next_delay())
-                .await;
-            // Open orders retry their own requests.
-            let is_stale =
-                is_failing(RequestKind::Order) && !self.order_book().has_pending_requests();
-            if is_stale || is_failing(RequestKind::OrderList) {
-                let listed = self.broker.list_orders(true).await;
-                self.update_health(RequestKind::OrderList, &listed);
-                if is_stale && listed.is_ok() {
-                    self.clear_error(RequestKind::Order);
-                }
-            }
-            if is_failing(RequestKind::Balances) {
-                // The result updates the health.
-                let _ = self.fetch_account_snapshot().await;
-            }
         }
     }
 
@@ -171,8 +170,31 @@ impl AccountWorker {
         }
     }
 
-    /// Returns the broker's account number, once known.
-    pub(crate) fn account_number(&self) -> Option<&str> {
-        self.account_number.get().map(String::as_str)
+    /// Clears login errors, and wakes the requests that wait for a login.
+    pub(super) fn record_login(&self) {
+        lock(&self.health).clear_login_errors();
+        let mut status = lock(&self.verification_status);
+        if *status == AccountVerification::Disconnected {
+            *status = AccountVerification::Unconfirmed;
+        }
+        drop(status);
+        self.login_signal.notify_waiters();
+    }
+
+    pub(super) fn set_verification_status(&self, status: AccountVerification) {
+        *lock(&self.verification_status) = status;
+    }
+
+    /// Returns the latest error among the kinds of request that are failing.
+    pub(super) fn last_request_error(&self) -> Option<BrokerError> {
+        lock(&self.health).error().cloned()
+    }
+
+    pub(super) fn is_failing(&self, kind: RequestKind) -> bool {
+        lock(&self.health).is_failing(kind)
+    }
+
+    pub(super) async fn wait_for_failure(&self) {
+        self.probe_signal.notified().await;
     }
 }

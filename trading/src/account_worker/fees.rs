@@ -6,6 +6,7 @@ use std::{
     convert::Infallible,
     io,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -15,10 +16,12 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{AccountVerification, AccountWorker, files, now_ms};
+use super::{AccountVerification, errors::BrokerConnection, ledger_source::LedgerSource};
 use crate::{
     broker::BrokerError,
     fees::{BrokerCharge, RecordedAccountFees},
+    files,
+    timestamp::now_ms,
 };
 
 /// Delay from a trade to the first poll. The backoff doubles after each poll.
@@ -36,7 +39,6 @@ pub(super) struct FeeLog {
     charges_path: PathBuf,
     /// File with the time of the last successful poll.
     last_poll_time_path: PathBuf,
-    new_trade_signal: Notify,
 }
 
 impl FeeLog {
@@ -44,13 +46,7 @@ impl FeeLog {
         Self {
             charges_path: dir.join(format!("fees-{account}.all")),
             last_poll_time_path: dir.join(format!("fees-{account}")),
-            new_trade_signal: Notify::new(),
         }
-    }
-
-    /// Signals that a trade occurred, so that its fees get polled.
-    pub(super) fn notify_of_new_trade(&self) {
-        self.new_trade_signal.notify_one();
     }
 
     /// Returns the time of the last successful poll, if any.
@@ -95,10 +91,33 @@ enum FeePollError {
     Disk(#[from] io::Error),
 }
 
-impl AccountWorker {
+/// Keeps an account's fee log up to date.
+pub(super) struct FeeTracker {
+    connection: Arc<BrokerConnection>,
+    /// Source of the first trade's time, from which the first poll reads.
+    ledger: LedgerSource,
+    fee_log: FeeLog,
+    /// Signalled after a trade, to restart the polls.
+    new_trade_signal: Notify,
+}
+
+impl FeeTracker {
+    pub(super) fn new(
+        connection: &Arc<BrokerConnection>,
+        ledger: LedgerSource,
+        fee_log: FeeLog,
+    ) -> Self {
+        Self {
+            connection: connection.clone(),
+            ledger,
+            fee_log,
+            new_trade_signal: Notify::new(),
+        }
+    }
+
     /// Loads the account's known fees.
     pub(super) fn load_known_fees(&self) -> io::Result<RecordedAccountFees> {
-        let daily_fees_polled_at = match self.broker.charges_fees_per_day() {
+        let daily_fees_polled_at = match self.connection.broker.charges_fees_per_day() {
             true => Some(self.fee_log.last_polled_at()?.unwrap_or_default()),
             false => None,
         };
@@ -116,17 +135,17 @@ impl AccountWorker {
             let result = self.poll_fees().await;
             let failed = result.as_ref().err().map(ToString::to_string);
             if let Some(reason) = failed.as_ref().filter(|_| last_error.is_none()) {
-                tracing::warn!(account = %self.account_name, "failed to update fees: {reason}");
+                tracing::warn!(account = %self.connection.account_name, "failed to update fees: {reason}");
             }
             last_error = failed;
             let delay = backoff.next_delay();
             let is_woken = match (result, delay > BACKOFF_RESET_THRESHOLD) {
                 // There are no trades yet.
                 (Ok(false), _) => {
-                    self.fee_log.new_trade_signal.notified().await;
+                    self.new_trade_signal.notified().await;
                     true
                 }
-                (_, true) => timeout(delay, self.fee_log.new_trade_signal.notified())
+                (_, true) => timeout(delay, self.new_trade_signal.notified())
                     .await
                     .is_ok(),
                 (_, false) => {
@@ -143,8 +162,8 @@ impl AccountWorker {
 
     /// Fetches and stores new charges. Returns `false` if the account has no trades yet.
     async fn poll_fees(&self) -> Result<bool, FeePollError> {
-        if self.verification_status() != AccountVerification::Confirmed
-            || self.rate_limit_error().is_some()
+        if self.connection.verification_status() != AccountVerification::Confirmed
+            || self.connection.rate_limit_error().is_some()
         {
             return Ok(true);
         }
@@ -157,14 +176,14 @@ impl AccountWorker {
             return Ok(false);
         };
         let now = now_ms();
-        let charges = self.broker.fetch_charges_since(since).await?;
+        let charges = self.connection.broker.fetch_charges_since(since).await?;
         self.fee_log.record_charges(charges, now)?;
         Ok(true)
     }
 
     /// Returns the time of the account's first known trade.
     async fn first_trade_at(&self) -> Option<u64> {
-        let ledger = tokio::task::spawn_blocking(self.make_ledger_reader()).await;
+        let ledger = tokio::task::spawn_blocking(self.ledger.make_ledger_reader()).await;
         ledger
             .ok()?
             .ok()?
@@ -172,6 +191,11 @@ impl AccountWorker {
             .iter()
             .map(|trade| trade.traded_at)
             .min()
+    }
+
+    /// Signals that a trade occurred, so that its fees get polled.
+    pub(super) fn notify_of_new_trade(&self) {
+        self.new_trade_signal.notify_one();
     }
 }
 

@@ -3,10 +3,19 @@
 use std::{
     collections::{HashMap, HashSet},
     io,
+    sync::{Arc, Mutex},
 };
 
-use super::{AccountWorker, ExternalTrade, lock, now_ms};
-use crate::{book::OrderOrigin, broker::BrokerError, fill::Fill, order::ListedOrder};
+use tokio::sync::Notify;
+
+use super::{
+    ExternalTrade, errors::BrokerConnection, external_trades::FillLog, fees::FeeTracker,
+    ledger_source::LedgerSource, orders::OrderStore,
+};
+use crate::{
+    book::OrderOrigin, broker::BrokerError, fill::Fill, locks::lock, order::ListedOrder,
+    timestamp::now_ms,
+};
 
 /// Time by which the fill cursor trails the present while there are no fills, to allow for any
 /// clock skew.
@@ -36,13 +45,13 @@ struct ArchivedOrders(Option<HashMap<String, String>>);
 impl ArchivedOrders {
     async fn load_if_needed(
         &mut self,
-        worker: &AccountWorker,
+        source: &LedgerSource,
         oldest_fill_ms: Option<u64>,
     ) -> io::Result<()> {
         if self.0.is_none()
             && oldest_fill_ms.is_some_and(|at| at + MIN_ARCHIVED_FILL_AGE_MS < now_ms())
         {
-            let ledger = tokio::task::spawn_blocking(worker.make_ledger_reader()).await??;
+            let ledger = tokio::task::spawn_blocking(source.make_ledger_reader()).await??;
             self.0 = Some(ledger.order_ids_by_broker_id);
         }
         Ok(())
@@ -55,7 +64,37 @@ impl ArchivedOrders {
     }
 }
 
-impl AccountWorker {
+/// Logs an account's fills, and queues the external trades among them for notification.
+pub(crate) struct FillTracker {
+    connection: Arc<BrokerConnection>,
+    orders: Arc<OrderStore>,
+    fees: Arc<FeeTracker>,
+    /// Source of the orders that have left the book.
+    ledger: LedgerSource,
+    /// Never held while the book is being locked.
+    pub(super) fill_log: Arc<Mutex<FillLog>>,
+    /// Signalled when the log may have a new external trade.
+    external_trade_signal: Notify,
+}
+
+impl FillTracker {
+    pub(super) fn new(
+        connection: &Arc<BrokerConnection>,
+        orders: &Arc<OrderStore>,
+        fees: &Arc<FeeTracker>,
+        ledger: LedgerSource,
+        fill_log: &Arc<Mutex<FillLog>>,
+    ) -> Self {
+        Self {
+            connection: connection.clone(),
+            orders: orders.clone(),
+            fees: fees.clone(),
+            ledger,
+            fill_log: fill_log.clone(),
+            external_trade_signal: Notify::new(),
+        }
+    }
+
     /// Fetches and logs all new fills. `listed` holds the open and recently closed orders, fetched
     /// after `listed_at`. Returns `false` if some fills were deferred because it is not yet known
     /// whether they belong to the trader's own orders.
@@ -64,7 +103,7 @@ impl AccountWorker {
         listed: &[ListedOrder],
         listed_at: u64,
     ) -> Result<bool, FillSyncError> {
-        let origins = self.order_book().classify_order_origins(listed);
+        let origins = self.orders.order_book().classify_order_origins(listed);
         let is_external =
             |order: &&ListedOrder| origins[&*order.report.id] == OrderOrigin::External;
         let mut external: Vec<ListedOrder> = listed.iter().filter(is_external).cloned().collect();
@@ -74,14 +113,14 @@ impl AccountWorker {
             .filter(|it| lock(&self.fill_log).has_unlogged_fills(&it.report));
         let oldest_ms = unlogged.filter_map(|it| it.report.filled_at).min();
         let mut archived = ArchivedOrders::default();
-        archived.load_if_needed(self, oldest_ms).await?;
+        archived.load_if_needed(&self.ledger, oldest_ms).await?;
         let is_complete = self
             .fetch_and_store_fills(listed, &origins, &mut archived)
             .await;
         // An order may have been recognized during those requests.
         external.retain(|it| {
             !archived.contains(&it.report.id)
-                && !self.order_book().is_own_order(&it.report.id, None)
+                && !self.orders.order_book().is_own_order(&it.report.id, None)
         });
         lock(&self.fill_log).add_trades_from_order_totals(
             &external,
@@ -102,8 +141,8 @@ impl AccountWorker {
         origins: &HashMap<&str, OrderOrigin>,
         archived: &mut ArchivedOrders,
     ) -> Result<bool, FillSyncError> {
-        let Some(from_ms) =
-            lock(&self.fill_log).next_read_start_ms(self.broker.max_fill_listing_delay_ms())
+        let Some(from_ms) = lock(&self.fill_log)
+            .next_read_start_ms(self.connection.broker.max_fill_listing_delay_ms())
         else {
             return Ok(false);
         };
@@ -113,6 +152,7 @@ impl AccountWorker {
         let (mut token, mut undecided_ms) = (None, None::<u64>);
         loop {
             let page = self
+                .connection
                 .broker
                 .fetch_fill_page(from_ms, token.as_deref())
                 .await?;
@@ -125,7 +165,7 @@ impl AccountWorker {
             newest_ms = newest_ms.max(fills.last().map_or(0, |fill| fill.executed_at));
             fills.retain(|fill| !fill.quantity.is_zero() && lock(&self.fill_log).is_new_fill(fill));
             archived
-                .load_if_needed(self, fills.first().map(|it| it.executed_at))
+                .load_if_needed(&self.ledger, fills.first().map(|it| it.executed_at))
                 .await?;
             let undecided = self.store_fills(fills, listed, origins, archived)?;
             undecided_ms = undecided_ms.or(undecided);
@@ -157,6 +197,7 @@ impl AccountWorker {
                 .to_owned();
         }
         let origins = self
+            .orders
             .order_book()
             .classify_fill_origins(&fills, listed_origins);
         let (mut decided, mut undecided_ms) = (Vec::new(), None);
@@ -192,10 +233,10 @@ impl AccountWorker {
     }
 
     pub(crate) fn mark_external_trade_notified(&self) {
-        self.fee_log.notify_of_new_trade();
+        self.fees.notify_of_new_trade();
         let stored = lock(&self.fill_log).mark_oldest_trade_notified();
         if let Err(error) = stored {
-            tracing::error!(account = %self.account_name, "failed to store a notification, so it may be sent again: {error}");
+            tracing::error!(account = %self.connection.account_name, "failed to store a notification, so it may be sent again: {error}");
         }
     }
 }

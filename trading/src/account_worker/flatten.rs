@@ -7,7 +7,7 @@ use std::{
     convert::Infallible,
     io,
     path::{Path, PathBuf},
-    sync::Mutex,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -19,12 +19,17 @@ use self::{
     step::{FlattenProgress, FlattenStepStatus},
     stops::SavedStopOrder,
 };
-use super::{AccountVerification, AccountWorker, files, lock, now_ms};
+use super::{
+    AccountVerification, errors::BrokerConnection, orders::OrderStore, positions::PositionTracker,
+};
 use crate::{
-    broker::BrokerError,
+    files,
     journal::JournalWriteError,
+    locks::lock,
     order::OrderState,
     order_json::{self, format_timestamp},
+    settings::BrokerName,
+    timestamp::now_ms,
 };
 
 mod decide;
@@ -128,17 +133,47 @@ impl FlattenJobStore {
     }
 }
 
-impl AccountWorker {
+/// Starts, runs and aborts an account's flatten jobs.
+pub(crate) struct Flattener {
+    connection: Arc<BrokerConnection>,
+    orders: Arc<OrderStore>,
+    positions: Arc<PositionTracker>,
+    /// The risk checker's lock, held to place a closing order and to abort a job.
+    risk_check_lock: Arc<tokio::sync::Mutex<()>>,
+    /// Determines the lot size, and how orders are grouped.
+    broker_name: BrokerName,
+    job_store: FlattenJobStore,
+}
+
+impl Flattener {
+    pub(super) fn new(
+        connection: &Arc<BrokerConnection>,
+        orders: &Arc<OrderStore>,
+        positions: &Arc<PositionTracker>,
+        risk_check_lock: &Arc<tokio::sync::Mutex<()>>,
+        broker_name: BrokerName,
+        job_store: FlattenJobStore,
+    ) -> Self {
+        Self {
+            connection: connection.clone(),
+            orders: orders.clone(),
+            positions: positions.clone(),
+            risk_check_lock: risk_check_lock.clone(),
+            broker_name,
+            job_store,
+        }
+    }
+
     /// Starts a flatten job, or returns the one that is in progress or has this id.
     pub(crate) fn start_flatten_job(
         &self,
         id: Option<String>,
         is_cancel_only: bool,
     ) -> io::Result<FlattenJob> {
-        let last = lock(&self.flatten_job_store.latest_job).clone();
+        let last = lock(&self.job_store.latest_job).clone();
         let stops = last
             .as_ref()
-            .map(|it| it.unrestored_stop_orders(&self.order_book()))
+            .map(|it| it.unrestored_stop_orders(&self.orders.order_book()))
             .filter(|_| !is_cancel_only);
         let is_same = |last: &FlattenJob| last.ended_at.is_none() || id.as_ref() == Some(&last.id);
         let job = match last.filter(is_same) {
@@ -166,20 +201,20 @@ impl AccountWorker {
         };
         {
             // Under the lock, so that removing the account either sees the job or prevents it.
-            let mut stored = lock(&self.flatten_job_store.latest_job);
-            if self.is_closed() {
+            let mut stored = lock(&self.job_store.latest_job);
+            if self.orders.is_closed() {
                 return Err(io::Error::other(JournalWriteError));
             }
-            self.flatten_job_store.write_job_file(&job)?;
+            self.job_store.write_job_file(&job)?;
             *stored = Some(job.clone());
         }
         let message = match is_cancel_only {
             true => "all orders are being canceled",
             false => "canceling all orders and closing all positions",
         };
-        tracing::info!(account = %self.account_name, "{message}");
-        self.order_book().flatten_order_id_prefix = Some(job.order_id_prefix.clone());
-        self.flatten_job_store.job_requested_signal.notify_one();
+        tracing::info!(account = %self.connection.account_name, "{message}");
+        self.orders.order_book().flatten_order_id_prefix = Some(job.order_id_prefix.clone());
+        self.job_store.job_requested_signal.notify_one();
         Ok(job)
     }
 
@@ -187,11 +222,11 @@ impl AccountWorker {
     /// that remain open get their stops back.
     pub(crate) async fn abort_flatten(&self) -> Result<Option<FlattenJob>, JournalWriteError> {
         let _admission = self.risk_check_lock.lock().await;
-        let Some(job) = self.flatten_job_store.job_in_progress() else {
+        let Some(job) = self.job_store.job_in_progress() else {
             return Ok(self.last_flatten_job());
         };
         let unsent: Vec<String> = {
-            let book = self.order_book();
+            let book = self.orders.order_book();
             let queued = book
                 .unfinished_orders()
                 .filter(|order| order.state == OrderState::Queued);
@@ -200,7 +235,8 @@ impl AccountWorker {
         };
         // Cancel concurrently: each cancel waits for the disk, and the next order could be sent
         // meanwhile.
-        futures_util::future::try_join_all(unsent.iter().map(|id| self.cancel_order(id))).await?;
+        futures_util::future::try_join_all(unsent.iter().map(|id| self.orders.cancel_order(id)))
+            .await?;
         let ended = self.update_flatten_job(&job, |stored| {
             stored.ended_at = Some(now_ms());
             stored.status_message = Some("flattening was aborted".into());
@@ -215,17 +251,18 @@ impl AccountWorker {
         job: &FlattenJob,
         change: impl FnOnce(&mut FlattenJob),
     ) -> Option<FlattenJob> {
-        let mut last = lock(&self.flatten_job_store.latest_job);
-        let is_current =
-            |it: &&mut FlattenJob| it.order_id_prefix == job.order_id_prefix && !self.is_closed();
+        let mut last = lock(&self.job_store.latest_job);
+        let is_current = |it: &&mut FlattenJob| {
+            it.order_id_prefix == job.order_id_prefix && !self.orders.is_closed()
+        };
         let stored = last.as_mut().filter(is_current)?;
         let mut changed = stored.clone();
         change(&mut changed);
         if changed != *stored {
-            let written = self.flatten_job_store.write_job_file(&changed);
+            let written = self.job_store.write_job_file(&changed);
             written
                 .map_err(|error| {
-                    tracing::error!(account = %self.account_name, "failed to persist the flatten job: {error}")
+                    tracing::error!(account = %self.connection.account_name, "failed to persist the flatten job: {error}")
                 })
                 .ok()?;
             stored.clone_from(&changed);
@@ -237,11 +274,12 @@ impl AccountWorker {
     /// stops, and can reach the broker.
     pub(crate) fn is_flattening(&self) -> bool {
         let is_unfinished = self.last_flatten_job().is_some_and(|it| it.is_unfinished());
-        let has_no_login = lock(&self.health)
-            .error()
-            .is_some_and(BrokerError::needs_login);
+        let has_no_login = self
+            .connection
+            .last_request_error()
+            .is_some_and(|error| error.needs_login());
         is_unfinished
-            && self.verification_status() == AccountVerification::Confirmed
+            && self.connection.verification_status() == AccountVerification::Confirmed
             && !has_no_login
     }
 
@@ -252,8 +290,8 @@ impl AccountWorker {
         };
         let reason = "flattening was interrupted when the account was disconnected or removed; positions \
              may be held WITHOUT their stop";
-        tracing::warn!(account = %self.account_name, "flatten: {reason}");
-        self.flatten_job_store.save_as_latest_job(&FlattenJob {
+        tracing::warn!(account = %self.connection.account_name, "flatten: {reason}");
+        self.job_store.save_as_latest_job(&FlattenJob {
             ended_at: Some(now_ms()),
             status_message: Some(reason.into()),
             saved_stops: Vec::new(),
@@ -262,7 +300,7 @@ impl AccountWorker {
     }
 
     pub(crate) fn last_flatten_job(&self) -> Option<FlattenJob> {
-        lock(&self.flatten_job_store.latest_job).clone()
+        lock(&self.job_store.latest_job).clone()
     }
 
     /// Describes the positions and orders that the last flatten job left open, for a day after it
@@ -277,7 +315,7 @@ impl AccountWorker {
 
     /// Returns why new orders are rejected, if a flatten job is in progress.
     pub(crate) fn orders_blocked_by_flatten_reason(&self) -> Option<String> {
-        let job = self.flatten_job_store.job_in_progress()?;
+        let job = self.job_store.job_in_progress()?;
         let what = match job.is_cancel_only {
             true => "all orders are being canceled",
             false => "all positions are being closed",
@@ -290,14 +328,14 @@ impl AccountWorker {
     /// Runs flatten jobs as they are requested. Never returns.
     pub(super) async fn run_flatten_jobs(&self) -> Infallible {
         // Never cancel the orders of a mismatched account.
-        if self.verification_status() != AccountVerification::Confirmed {
+        if self.connection.verification_status() != AccountVerification::Confirmed {
             return std::future::pending().await;
         }
         let (mut progress, mut prefix) = (FlattenProgress::default(), String::new());
         loop {
             let last = self.last_flatten_job();
             let Some(job) = last.filter(FlattenJob::is_unfinished) else {
-                self.flatten_job_store.job_requested_signal.notified().await;
+                self.job_store.job_requested_signal.notified().await;
                 continue;
             };
             if std::mem::replace(&mut prefix, job.order_id_prefix.clone()) != job.order_id_prefix {
@@ -332,7 +370,7 @@ impl AccountWorker {
             FlattenStepStatus::InProgress(reason) => job.status_message = Some(reason),
             FlattenStepStatus::JobFinished(left) => {
                 let text = left.as_deref().unwrap_or("nothing is left");
-                tracing::info!(account = %self.account_name, "flattening finished: {text}");
+                tracing::info!(account = %self.connection.account_name, "flattening finished: {text}");
                 (job.ended_at, job.status_message) = (Some(now_ms()), left);
                 job.saved_stops.clear();
             }
@@ -341,19 +379,19 @@ impl AccountWorker {
 
     /// Renders a flatten job with its orders.
     pub(crate) fn flatten_job_json(&self, job: &FlattenJob) -> Value {
-        let book = self.order_book();
+        let book = self.orders.order_book();
         let closing_orders = book
             .orders()
             .filter(|order| order.id.starts_with(&job.order_id_prefix));
         json!({
             "id": job.id,
-            "account": self.account_name,
+            "account": self.connection.account_name,
             "cancelOnly": job.is_cancel_only,
             "state": if job.ended_at.is_some() { "ended" } else { "working" },
             "begun": format_timestamp(job.started_at),
             "ended": job.ended_at.map(format_timestamp),
             "reason": job.status_message,
-            "orders": closing_orders.map(|order| order_json::render_order(&self.account_name, order)).collect::<Vec<_>>(),
+            "orders": closing_orders.map(|order| order_json::render_order(&self.connection.account_name, order)).collect::<Vec<_>>(),
         })
     }
 }

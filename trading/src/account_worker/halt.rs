@@ -6,7 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{AccountWorker, files};
+use super::AccountWorker;
+use crate::files;
 
 /// Scope of a halt. The two scopes are independent: lifting one leaves the other in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +69,7 @@ impl AccountWorker {
     /// Updates the book's send permission if it disagrees with the halt marker files. That happens
     /// if a halt or resume request was handled before the API knew this worker.
     pub(super) fn sync_halt_state(&self) {
-        let may_send = self.order_book().is_sending_allowed;
+        let may_send = self.orders.order_book().is_sending_allowed;
         if may_send == self.is_halted() {
             self.refresh_send_permission();
         }

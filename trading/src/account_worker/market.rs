@@ -1,15 +1,21 @@
 //! Tracks market hours, and explains why an order is waiting.
 
-use std::{convert::Infallible, sync::Mutex, time::Duration};
+use std::{
+    convert::Infallible,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use time::OffsetDateTime;
 use tokio::time::sleep;
 
-use super::{AccountWorker, lock, now_ms};
+use super::{AccountWorker, errors::BrokerConnection};
 use crate::{
     hours::MarketHours,
+    locks::lock,
     order::{Order, OrderState},
     order_types::TimeInForce,
+    timestamp::now_ms,
 };
 
 /// Maximum interval between refreshes of the market hours.
@@ -20,16 +26,26 @@ const MARKET_HOURS_RETRY_DELAY: Duration = Duration::from_secs(60);
 const RATE_LIMIT_NOTICE_GRACE_MS: u64 = 1_000;
 
 /// Latest market hours reported by the broker.
-#[derive(Debug, Default)]
-pub(super) struct MarketHoursCache(Mutex<Option<MarketHours>>);
+pub(super) struct MarketHoursCache {
+    connection: Arc<BrokerConnection>,
+    hours: Mutex<Option<MarketHours>>,
+}
 
-impl AccountWorker {
+impl MarketHoursCache {
+    pub(super) fn new(connection: &Arc<BrokerConnection>) -> Self {
+        Self {
+            connection: connection.clone(),
+            hours: Mutex::default(),
+        }
+    }
+
     /// Keeps the cached market hours up to date.
     pub(super) async fn poll_market_hours(&self) -> Infallible {
         loop {
-            let hours = match self.rate_limit_error() {
+            let hours = match self.connection.rate_limit_error() {
                 Some(_) => None,
                 None => self
+                    .connection
                     .broker
                     .fetch_current_market_hours()
                     .await
@@ -37,7 +53,7 @@ impl AccountWorker {
                     .flatten(),
             };
             if hours.is_some() {
-                *lock(&self.market_hours_cache.0) = hours;
+                *lock(&self.hours) = hours;
             }
             let until = hours.and_then(MarketHours::next_open_or_close);
             let left = until.map(|until| (until - OffsetDateTime::now_utc()).unsigned_abs());
@@ -55,10 +71,12 @@ impl AccountWorker {
 
     /// Returns a message about the next open, if the market is closed.
     fn market_closed_reason(&self) -> Option<String> {
-        let hours = *lock(&self.market_hours_cache.0);
+        let hours = *lock(&self.hours);
         hours?.market_closed_message(OffsetDateTime::now_utc())
     }
+}
 
+impl AccountWorker {
     /// Returns why an order is not filled yet, if the reason is something other than its price.
     pub(crate) fn order_wait_reason(&self, order: &Order) -> Option<String> {
         if order.state.is_final() || order.state == OrderState::NeedsReview {
@@ -69,15 +87,20 @@ impl AccountWorker {
                 order.request.time_in_force,
                 TimeInForce::Day | TimeInForce::GoodTillCanceled
             );
-            self.market_closed_reason().filter(|_| may_wait)
+            self.market_hours
+                .market_closed_reason()
+                .filter(|_| may_wait)
         };
         if order.state == OrderState::SentUnconfirmed {
-            return self.broker_error_message().or_else(closed);
+            return self.connection.broker_error_message().or_else(closed);
         }
         if order.state != OrderState::Queued {
             return closed();
         }
-        let has_duplicate = self.order_book().has_identical_unresolved_order(order);
+        let has_duplicate = self
+            .orders
+            .order_book()
+            .has_identical_unresolved_order(order);
         let duplicate = || "waiting for the outcome of an identical order".to_owned();
         let throttled = || "waiting for the broker's rate limit".to_owned();
         let is_delayed = now_ms().saturating_sub(order.created_at) > RATE_LIMIT_NOTICE_GRACE_MS;

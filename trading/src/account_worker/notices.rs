@@ -9,8 +9,8 @@ use std::{
 
 use tokio::{sync::Notify, time::sleep};
 
-use super::{AccountWorker, lock, now_ms};
-use crate::order::Order;
+use super::AccountWorker;
+use crate::{locks::lock, order::Order, timestamp::now_ms};
 
 /// Interval between checks for waiting orders.
 const WAITING_ORDER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -35,33 +35,35 @@ pub(crate) struct UserNotice {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct NoticeQueue {
+pub(crate) struct NoticeQueue {
     pending_notices: Mutex<VecDeque<UserNotice>>,
     new_notice_signal: Notify,
 }
 
-impl AccountWorker {
+impl NoticeQueue {
     /// Queues a notice for the user.
     pub(crate) fn queue_notice(&self, notice: UserNotice) {
-        let mut queue = lock(&self.notice_queue.pending_notices);
+        let mut queue = lock(&self.pending_notices);
         if queue.len() == MAX_QUEUED_NOTICES {
             queue.pop_front();
         }
         queue.push_back(notice);
         drop(queue);
-        self.notice_queue.new_notice_signal.notify_one();
+        self.new_notice_signal.notify_one();
     }
 
     pub(crate) async fn next_notice(&self) -> UserNotice {
         loop {
-            let next = lock(&self.notice_queue.pending_notices).pop_front();
+            let next = lock(&self.pending_notices).pop_front();
             match next {
                 Some(notice) => return notice,
-                None => self.notice_queue.new_notice_signal.notified().await,
+                None => self.new_notice_signal.notified().await,
             }
         }
     }
+}
 
+impl AccountWorker {
     /// Notifies the user of outages and of orders that wait for long. An order is reported once per
     /// reason.
     pub(super) async fn report_outages_and_waiting_orders(&self) -> Infallible {
@@ -75,7 +77,7 @@ impl AccountWorker {
                 let (since, is_notified) = outage.unwrap_or((now, false));
                 let is_long = now > since + OUTAGE_NOTICE_DELAY_MS;
                 if is_long && !is_notified {
-                    self.queue_notice(UserNotice {
+                    self.notices.queue_notice(UserNotice {
                         id: format!("trouble:{since}"),
                         kind: "trouble",
                         order_id_and_symbol: None,
@@ -86,7 +88,7 @@ impl AccountWorker {
                 (since, is_long)
             });
             let open: Vec<Order> = {
-                let book = self.order_book();
+                let book = self.orders.order_book();
                 let open = book.unfinished_orders();
                 let open = open.filter(|order| {
                     !order.is_exit_leg && now > order.created_at + WAITING_ORDER_NOTICE_DELAY_MS
@@ -107,7 +109,7 @@ impl AccountWorker {
                 if notified.insert(order.id.clone(), reason.clone()) == Some(reason) {
                     continue;
                 }
-                self.queue_notice(UserNotice {
+                self.notices.queue_notice(UserNotice {
                     id: format!("{}:waits:{}", order.id, hash),
                     kind: "waiting",
                     order_id_and_symbol: Some((order.id.clone(), order.request.symbol.clone())),

@@ -1,46 +1,72 @@
-//! Checks closing orders and stops against the positions at the broker.
+//! Reads the positions at the broker, against which closing orders and stops are checked.
 
-use std::collections::HashMap;
-
-use rust_decimal::Decimal;
-
-use super::{AccountWorker, lock, now_ms};
-use crate::{
-    book::OrderBook,
-    broker::{self, BrokerError, Position},
-    journal::JournalWriteError,
-    order::{Order, OrderRequest},
+use std::{
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
 };
 
-impl AccountWorker {
-    /// Checks that the position covers a close-only order, and refuses the order if not. Returns
-    /// the broker error if the check could not be made.
-    pub(super) async fn check_position_covers_order(
-        &self,
-        order: &Order,
-    ) -> Result<Option<BrokerError>, JournalWriteError> {
-        let held = match self.fetch_held_quantity(&order.request.symbol).await {
-            Ok(held) => held,
-            Err(error) => {
-                self.order_book().on_position_check_failed(
-                    &order.id,
-                    error.user_message(),
-                    now_ms(),
-                );
-                return Ok(Some(error));
-            }
-        };
-        self.record_broker_success();
-        let external = self.external_open_order_quantity(&order.request);
-        let check = |book: &mut OrderBook| {
-            book.check_position_covers_order(&order.id, held, external, now_ms())
-        };
-        let is_refused = self.record_event_durably_if_any(&order.id, check).await?;
-        if !is_refused && !external.is_zero() {
-            // The external order may have ended since it was listed.
-            self.reconcile_signal.notify_one();
+use rust_decimal::Decimal;
+use tokio::time::timeout;
+
+use super::{
+    AccountVerification, OrderError, errors::BrokerConnection, health::RequestKind,
+    holdings::HoldingsLog, orders::OrderStore,
+};
+use crate::{
+    book::OrderBook,
+    broker::{self, AccountSnapshot, BrokerError, Position},
+    journal::JournalWriteError,
+    ledger::HoldingsSnapshot,
+    locks::lock,
+    order::Order,
+    timestamp::now_ms,
+};
+
+/// Time that a statement waits for current positions.
+const POSITION_FETCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Target by which log filters select errors of the holdings log.
+const HOLDINGS_LOG_TARGET: &str = "tidings_trader::account_worker::statement";
+
+/// Fetches an account's balances and positions, and records the positions.
+pub(crate) struct PositionTracker {
+    connection: Arc<BrokerConnection>,
+    orders: Arc<OrderStore>,
+    holdings_log: Mutex<HoldingsLog>,
+    /// Whether the account's key was deleted, so that no balances can be fetched.
+    is_disconnected: bool,
+}
+
+impl PositionTracker {
+    pub(super) fn new(
+        connection: &Arc<BrokerConnection>,
+        orders: &Arc<OrderStore>,
+        holdings_log: HoldingsLog,
+        is_disconnected: bool,
+    ) -> Self {
+        Self {
+            connection: connection.clone(),
+            orders: orders.clone(),
+            holdings_log: Mutex::new(holdings_log),
+            is_disconnected,
         }
-        Ok(None)
+    }
+
+    pub(crate) async fn fetch_account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
+        if let Some(reason) = self.connection.rate_limit_error() {
+            return Err(reason);
+        }
+        if self.is_disconnected {
+            return Err(BrokerError::RequestNotSent(
+                OrderError::AccountDisconnected.to_string(),
+            ));
+        }
+        let account_snapshot = self.connection.broker.fetch_account_snapshot().await;
+        self.connection
+            .update_health(RequestKind::Balances, &account_snapshot);
+        let account_snapshot = account_snapshot?;
+        self.record_positions(&account_snapshot.positions);
+        Ok(account_snapshot)
     }
 
     /// Checks whether the account still holds the shares of a stop order that has ended, and if so
@@ -61,28 +87,12 @@ impl AccountWorker {
         let (id, symbol) = (&order.id, &order.request.symbol);
         let check =
             |book: &mut OrderBook| book.on_ended_stop_position_check(id, quantity, held, now_ms());
-        if self.record_event_durably_if_any(id, check).await?
+        if self.orders.record_event_durably_if_any(id, check).await?
             && held.is_none_or(|held| !held.is_zero())
         {
-            tracing::error!(account = %self.account_name, "{quantity} {symbol} are unprotected: their stop {id} has ended");
+            tracing::error!(account = %self.connection.account_name, "{quantity} {symbol} are unprotected: their stop {id} has ended");
         }
         Ok(())
-    }
-
-    /// Returns the open quantity of external orders with the same stock and side.
-    pub(super) fn external_open_order_quantity(&self, request: &OrderRequest) -> Decimal {
-        let external = lock(&self.external_orders);
-        let same = external.iter().filter(|listed| {
-            let is_same_stock = listed.symbol == request.symbol && listed.instrument.is_tradable();
-            is_same_stock && listed.parsed_side() == Some(request.side)
-        });
-        let mut groups: HashMap<&str, Decimal> = HashMap::new();
-        for listed in same {
-            let group = listed.oco_group_id.as_ref().unwrap_or(&listed.report.id);
-            let largest = groups.entry(group).or_default();
-            *largest = (listed.quantity - listed.report.filled_quantity).max(*largest);
-        }
-        groups.into_values().sum()
     }
 
     /// Returns the quantity held of the US stock that orders for `symbol` trade, ignoring foreign
@@ -96,7 +106,7 @@ impl AccountWorker {
         if !positions.iter().any(|it| it.symbol == symbol) {
             return Ok(Decimal::ZERO);
         }
-        match self.broker.fetch_instrument_id(symbol).await {
+        match self.connection.broker.fetch_instrument_id(symbol).await {
             Ok(id) => Ok(broker::held_stock_quantity(
                 positions,
                 symbol,
@@ -116,6 +126,7 @@ impl AccountWorker {
     ) -> Result<(), BrokerError> {
         let is_absent = readable.iter().all(|it| it.symbol != symbol);
         let row = self
+            .connection
             .unreadable_positions()
             .find(|row| row.label.as_ref().map_or(is_absent, |it| it == symbol));
         row.map_or(Ok(()), |row| {
@@ -124,13 +135,55 @@ impl AccountWorker {
     }
 
     pub(super) async fn fetch_positions(&self) -> Result<Vec<Position>, BrokerError> {
-        let positions = self.broker.fetch_positions().await?;
+        let positions = self.connection.broker.fetch_positions().await?;
         self.record_positions(&positions);
         Ok(positions)
     }
 
-    async fn fetch_held_quantity(&self, symbol: &str) -> Result<Decimal, BrokerError> {
+    pub(super) async fn fetch_held_quantity(&self, symbol: &str) -> Result<Decimal, BrokerError> {
         self.held_us_stock_quantity(&self.fetch_positions().await?, symbol)
             .await
+    }
+
+    /// Records the positions that the broker has just reported.
+    pub(super) fn record_positions(&self, positions: &[Position]) {
+        // Until the account is confirmed, the positions may be another account's.
+        if self.connection.verification_status() != AccountVerification::Confirmed
+            || self.orders.is_closed()
+        {
+            return;
+        }
+        let stocks = positions.iter().filter(|it| it.instrument.is_tradable());
+        let stocks = stocks.map(|it| (it.symbol.clone(), Some(it.quantity)));
+        let unknown = self
+            .connection
+            .unreadable_positions()
+            .filter_map(|row| Some((row.label?, None)));
+        self.orders
+            .order_book()
+            .on_positions_reported(stocks.chain(unknown).collect(), now_ms());
+        // In the log, a position that cannot be read would look as if it were gone.
+        if self.connection.unreadable_positions().next().is_some() {
+            return;
+        }
+        let recorded = lock(&self.holdings_log).record_positions(positions, now_ms());
+        if let Err(error) = recorded {
+            tracing::error!(target: HOLDINGS_LOG_TARGET, account = %self.connection.account_name, "failed to store positions: {error}");
+        }
+    }
+
+    /// Fetches the current positions, which may reveal a split. Failures are ignored.
+    pub(crate) async fn refresh_positions(&self) {
+        if self.connection.verification_status() == AccountVerification::Confirmed
+            && self.connection.rate_limit_error().is_none()
+        {
+            let _ = timeout(POSITION_FETCH_TIMEOUT, self.fetch_positions()).await;
+        }
+    }
+
+    /// Returns all recorded positions, oldest first. Blocks on disk reads.
+    pub(super) fn read_holdings_history(&self) -> io::Result<Vec<HoldingsSnapshot>> {
+        let read_holdings = lock(&self.holdings_log).make_history_reader();
+        read_holdings()
     }
 }

@@ -3,19 +3,19 @@
 
 use std::{
     convert::Infallible,
-    fs, io,
     time::{Duration, Instant},
 };
 
 use tidings_common::backoff::Backoff;
 
 use super::{
-    AccountVerification, AccountWorker, MAX_RECONNECT_BACKOFF, RETRY_DELAY, RequestKind,
-    errors::PROBE_BACKOFF, files, lock, now_ms,
+    AccountVerification, AccountWorker, MAX_RECONNECT_BACKOFF, RETRY_DELAY, errors::PROBE_BACKOFF,
+    health::RequestKind,
 };
 use crate::{
     order::{ListedOrder, OrderStreamUpdate},
     settings::TradingEnvironment,
+    timestamp::now_ms,
 };
 
 /// Interval between reconciliation rounds.
@@ -25,26 +25,59 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
 const ROUNDS_PER_CLOSED_ORDER_CHECK: u32 = 10;
 
 impl AccountWorker {
+    /// Repeats the kinds of request that have failed, so that an idle account recovers with the broker.
+    pub(super) async fn probe_while_failing(&self) -> Infallible {
+        let is_failing = |kind| self.connection.is_failing(kind);
+        let mut backoff = PROBE_BACKOFF;
+        loop {
+            let Some(error) = self.connection.broker_error() else {
+                backoff.reset();
+                self.connection.wait_for_failure().await;
+                continue;
+            };
+            self.connection
+                .back_off_after_error(&error, backoff.next_delay())
+                .await;
+            // Open orders retry their own requests.
+            let is_stale =
+                is_failing(RequestKind::Order) && !self.orders.order_book().has_pending_requests();
+            if is_stale || is_failing(RequestKind::OrderList) {
+                let listed = self.connection.broker.list_orders(true).await;
+                self.connection
+                    .update_health(RequestKind::OrderList, &listed);
+                if is_stale && listed.is_ok() {
+                    self.connection.clear_error(RequestKind::Order);
+                }
+            }
+            if is_failing(RequestKind::Balances) {
+                // The result updates the health.
+                let _ = self.positions.fetch_account_snapshot().await;
+            }
+        }
+    }
+
     /// Verifies with the broker that the credentials match the configured account and environment.
     pub(super) async fn verify_account_identity(&self) {
         let mut backoff = PROBE_BACKOFF;
         let funds = loop {
-            match self.fetch_account_snapshot().await {
+            match self.positions.fetch_account_snapshot().await {
                 Ok(funds) => break funds,
                 Err(error) => {
-                    self.back_off_after_error(&error, backoff.next_delay())
+                    self.connection
+                        .back_off_after_error(&error, backoff.next_delay())
                         .await
                 }
             }
         };
-        let _ = self.account_number.set(funds.account_number.clone());
+        self.identity
+            .set_account_number(funds.account_number.clone());
         let is_live = self.account_settings.environment == TradingEnvironment::Live;
         // A key for the wrong environment must not bind the account name to its number.
         let configured = self.account_settings.broker_account_number.as_ref();
         let mismatched_number = configured.filter(|number| **number != funds.account_number);
         let is_expected = funds.is_live == is_live && mismatched_number.is_none();
         let other = is_expected
-            .then(|| self.bind_account_number(&funds.account_number))
+            .then(|| self.identity.bind_account_number(&funds.account_number))
             .flatten();
         let status = match (funds.is_live, is_live) {
             _ if other.is_some() => AccountVerification::CredentialsMismatch(format!(
@@ -72,23 +105,9 @@ impl AccountWorker {
         if let AccountVerification::CredentialsMismatch(reason) = &status {
             tracing::warn!(account = %self.account_name, "{reason}");
         }
-        *lock(&self.verification_status) = status;
-        self.record_positions(&funds.positions);
+        self.connection.set_verification_status(status);
+        self.positions.record_positions(&funds.positions);
         self.refresh_send_permission();
-    }
-
-    /// Binds the account name to a broker account number on first use. Returns the previously bound
-    /// number if it differs, or an I/O error's message.
-    fn bind_account_number(&self, number: &str) -> Option<String> {
-        match fs::read_to_string(&self.account_number_path) {
-            // An empty file counts as unbound.
-            Ok(before) if !before.is_empty() => (before != number).then_some(before),
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Some(error.to_string()),
-            _ => {
-                let written = files::write_atomic(&self.account_number_path, number.as_bytes());
-                written.err().map(|error| error.to_string())
-            }
-        }
     }
 
     pub(super) async fn consume_broker_update_stream(&self) -> Infallible {
@@ -97,24 +116,29 @@ impl AccountWorker {
         backoff.next_delay();
         loop {
             let on_update = |update: Option<OrderStreamUpdate<'_>>| {
-                self.order_book().is_stream_healthy = true;
+                self.orders.order_book().is_stream_healthy = true;
                 match update {
                     None => {
-                        self.order_book().schedule_poll_of_open_orders();
+                        self.orders.order_book().schedule_poll_of_open_orders();
                         // External orders may have changed too.
                         self.reconcile_signal.notify_one();
                     }
-                    Some(update) if self.order_book().on_stream_update(&update) => {}
+                    Some(update) if self.orders.order_book().on_stream_update(&update) => {}
                     Some(_) => self.reconcile_signal.notify_one(),
                 }
-                self.book_changed_signal.notify_waiters();
+                self.orders.book_changed_signal.notify_waiters();
             };
             let connected_at = Instant::now();
-            if let Err(error) = self.broker.stream_order_updates(&on_update).await {
+            if let Err(error) = self
+                .connection
+                .broker
+                .stream_order_updates(&on_update)
+                .await
+            {
                 tracing::debug!(account = %self.account_name, "polling without the stream: {error}");
             }
-            self.order_book().is_stream_healthy = false;
-            self.book_changed_signal.notify_waiters();
+            self.orders.order_book().is_stream_healthy = false;
+            self.orders.book_changed_signal.notify_waiters();
             if connected_at.elapsed() > MAX_RECONNECT_BACKOFF {
                 backoff.reset();
             }
@@ -129,12 +153,12 @@ impl AccountWorker {
         let mut is_due = true;
         let mut last_error = None;
         for round in 0_u32.. {
-            if self.verification_status() == AccountVerification::Confirmed {
+            if self.connection.verification_status() == AccountVerification::Confirmed {
                 is_due |= round.is_multiple_of(ROUNDS_PER_CLOSED_ORDER_CHECK)
-                    || self.order_book().has_recently_ended_order(now_ms());
+                    || self.orders.order_book().has_recently_ended_order(now_ms());
                 is_due = !self.run_reconciliation_round(is_due, &mut last_error).await;
                 if round.is_multiple_of(ROUNDS_PER_CLOSED_ORDER_CHECK) {
-                    self.refresh_trading_restriction().await;
+                    self.connection.refresh_trading_restriction().await;
                 }
             }
             let woken =
@@ -154,30 +178,30 @@ impl AccountWorker {
         last_error: &mut Option<String>,
     ) -> bool {
         let listed_at = now_ms();
-        let open = self.broker.list_orders(true).await;
-        self.update_health(RequestKind::OrderList, &open);
+        let open = self.connection.broker.list_orders(true).await;
+        self.connection.update_health(RequestKind::OrderList, &open);
         let Ok(mut listed) = open else {
             return false;
         };
         let external = {
-            let mut book = self.order_book();
+            let mut book = self.orders.order_book();
             book.reconcile_open_orders(&listed);
             book.filter_external_orders(listed.clone())
         };
         let has_fills = external
             .iter()
             .any(|order| !order.report.filled_quantity.is_zero());
-        *lock(&self.external_orders) = external;
-        self.book_changed_signal.notify_waiters();
+        self.orders.set_external_orders(external);
+        self.orders.book_changed_signal.notify_waiters();
         if !is_due && !has_fills {
             return true;
         }
-        let Ok(ended) = self.broker.list_orders(false).await else {
+        let Ok(ended) = self.connection.broker.list_orders(false).await else {
             return false;
         };
         self.reconcile_closed_orders(&ended);
         listed.extend(ended);
-        let recorded = self.sync_fills_from_broker(&listed, listed_at).await;
+        let recorded = self.fills.sync_fills_from_broker(&listed, listed_at).await;
         let error = recorded.as_ref().err().map(ToString::to_string);
         if let Some(error) = error.as_ref().filter(|_| last_error.is_none()) {
             tracing::warn!(account = %self.account_name, "{error}");
@@ -187,10 +211,10 @@ impl AccountWorker {
     }
 
     fn reconcile_closed_orders(&self, ended: &[ListedOrder]) {
-        let mut book = self.order_book();
+        let mut book = self.orders.order_book();
         for (id, event) in book.reconcile_closed_orders(ended, now_ms()) {
             // No need to wait: only a notification follows, and that waits for the journal.
-            drop(self.apply_and_journal_event(&mut book, &id, event));
+            drop(self.orders.apply_and_journal_event(&mut book, &id, event));
         }
     }
 }

@@ -2,21 +2,23 @@
 //! the broker.
 
 use std::{
-    sync::Mutex,
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
 use rust_decimal::Decimal;
 use tokio::{sync::MutexGuard, time::timeout};
 
-use super::{AccountWorker, lock, now_ms};
+use super::{errors::BrokerConnection, orders::OrderStore, positions::PositionTracker};
 use crate::{
     book::OrderBook,
     broker::{AccountSnapshot, BrokerError},
     journal::JournalWriteError,
-    limits::{LimitError, RiskCheckInputs, RiskCheckKind},
+    limits::{LimitError, RiskCheckInputs, RiskCheckKind, RiskLimits},
+    locks::lock,
     order::{OrderEvent, OrderRequest, OrderState},
     order_types::Side,
+    timestamp::now_ms,
 };
 
 /// Time for which cached account data is used.
@@ -28,28 +30,53 @@ const NO_BUYING_POWER_MESSAGE: &str = "insufficient buying power";
 /// Queue time after which an order's limits are checked again before it is sent.
 const RISK_RECHECK_AFTER_MS: u64 = 10_000;
 
-/// Cached account data, with fetch times.
-#[derive(Debug, Default)]
-pub(super) struct AccountCache {
+/// Checks orders against an account's limits and buying power.
+pub(crate) struct RiskChecker {
+    connection: Arc<BrokerConnection>,
+    orders: Arc<OrderStore>,
+    positions: Arc<PositionTracker>,
+    /// Held from an order's risk check until it is in the book, so that the next check includes it.
+    risk_check_lock: Arc<tokio::sync::Mutex<()>>,
+    risk_limits: RiskLimits,
+    /// Cached balances and positions, with the time of their request.
     last_snapshot: Mutex<Option<(Instant, AccountSnapshot)>>,
+    /// Cached sum of today's transfers, with its fetch time.
     net_deposits: Mutex<Option<(Instant, Decimal)>>,
 }
 
-impl AccountWorker {
+impl RiskChecker {
+    pub(super) fn new(
+        connection: &Arc<BrokerConnection>,
+        orders: &Arc<OrderStore>,
+        positions: &Arc<PositionTracker>,
+        risk_check_lock: &Arc<tokio::sync::Mutex<()>>,
+        risk_limits: RiskLimits,
+    ) -> Self {
+        Self {
+            connection: connection.clone(),
+            orders: orders.clone(),
+            positions: positions.clone(),
+            risk_check_lock: risk_check_lock.clone(),
+            risk_limits,
+            last_snapshot: Mutex::default(),
+            net_deposits: Mutex::default(),
+        }
+    }
+
     /// Returns the account snapshot, fetching it if the cached one is older than `max_age`.
     pub(crate) async fn cached_account_snapshot(
         &self,
         max_age: Duration,
     ) -> Result<AccountSnapshot, BrokerError> {
-        let known = lock(&self.account_cache.last_snapshot).clone();
+        let known = lock(&self.last_snapshot).clone();
         if let Some((at, funds)) = known
             && at.elapsed() < max_age
         {
             return Ok(funds);
         }
         let requested_at = Instant::now();
-        let funds = self.fetch_account_snapshot().await?;
-        *lock(&self.account_cache.last_snapshot) = Some((requested_at, funds.clone()));
+        let funds = self.positions.fetch_account_snapshot().await?;
+        *lock(&self.last_snapshot) = Some((requested_at, funds.clone()));
         Ok(funds)
     }
 
@@ -61,11 +88,11 @@ impl AccountWorker {
         request: &OrderRequest,
         role: RiskCheckKind,
     ) -> Result<(), LimitError> {
-        let limits = &self.account_settings.risk_limits;
+        let limits = &self.risk_limits;
         let needs = limits.required_broker_data(request, role);
         let mut known = RiskCheckInputs::default();
         // Balances from before the last fill lack its loss.
-        let last_fill_at = self.order_book().last_fill_at().unwrap_or_default();
+        let last_fill_at = self.orders.order_book().last_fill_at().unwrap_or_default();
         let since_fill = Duration::from_millis(now_ms().saturating_sub(last_fill_at + 1));
         let max_age = ACCOUNT_SNAPSHOT_TTL.min(since_fill);
         let fetch = async {
@@ -73,6 +100,7 @@ impl AccountWorker {
                 && let Ok(funds) = self.cached_account_snapshot(max_age).await
             {
                 let held = self
+                    .positions
                     .held_us_stock_quantity(&funds.positions, &request.symbol)
                     .await
                     .ok();
@@ -82,8 +110,9 @@ impl AccountWorker {
                     known.daily_pnl = self.fetch_todays_profit(&funds).await;
                 }
             }
-            if needs.needs_last_price && self.rate_limit_error().is_none() {
+            if needs.needs_last_price && self.connection.rate_limit_error().is_none() {
                 known.last_price = self
+                    .connection
                     .broker
                     .fetch_last_stock_price(&request.symbol)
                     .await
@@ -102,7 +131,6 @@ impl AccountWorker {
         request: &OrderRequest,
     ) -> Option<MutexGuard<'_, ()>> {
         match self
-            .account_settings
             .risk_limits
             .required_broker_data(request, RiskCheckKind::NewOrReplacedOrder)
             .needs_positions
@@ -114,13 +142,13 @@ impl AccountWorker {
 
     /// Returns the part of a position that is left for an order to close.
     fn closable_quantity(&self, id: &str, request: &OrderRequest, held: Decimal) -> Decimal {
-        let book = self.order_book();
+        let book = self.orders.order_book();
         let filled = book
             .find_order(id)
             .map_or(Decimal::ZERO, |order| order.filled_quantity);
         let free = book.closable_quantity(id, request, held, now_ms());
         drop(book);
-        let free = free - self.external_open_order_quantity(request);
+        let free = free - self.orders.external_open_order_quantity(request);
         // A close-only order gets its cover check at send time, when orders now being canceled have
         // ended.
         match request.is_close_only() {
@@ -132,12 +160,17 @@ impl AccountWorker {
     /// Returns today's profit, excluding deposits and withdrawals.
     async fn fetch_todays_profit(&self, funds: &AccountSnapshot) -> Option<Decimal> {
         let daily_pnl = funds.daily_pnl?;
-        let cached = *lock(&self.account_cache.net_deposits);
+        let cached = *lock(&self.net_deposits);
         let net_deposits = match cached.filter(|(at, _)| at.elapsed() < ACCOUNT_SNAPSHOT_TTL) {
             Some((_, amount)) => amount,
             None => {
-                let amount = self.broker.fetch_net_deposits_today().await.ok()?;
-                *lock(&self.account_cache.net_deposits) = Some((Instant::now(), amount));
+                let amount = self
+                    .connection
+                    .broker
+                    .fetch_net_deposits_today()
+                    .await
+                    .ok()?;
+                *lock(&self.net_deposits) = Some((Instant::now(), amount));
                 amount
             }
         };
@@ -147,7 +180,7 @@ impl AccountWorker {
     /// Rechecks an order just before it is sent, since prices and buying power may have changed.
     pub(super) async fn recheck_risk_before_send(&self, id: &str) -> Result<(), JournalWriteError> {
         let order = {
-            let book = self.order_book();
+            let book = self.orders.order_book();
             let order = book.find_order(id).filter(|order| {
                 order.state == OrderState::Queued
                     && !order.is_cancel_requested
@@ -184,7 +217,10 @@ impl AccountWorker {
             });
             is_same.then_some(OrderEvent::RefusedByTrader(reason))
         };
-        self.record_event_durably_if_any(id, refuse).await.map(drop)
+        self.orders
+            .record_event_durably_if_any(id, refuse)
+            .await
+            .map(drop)
     }
 
     /// Returns whether an order exceeds the buying power. A shortfall in cached data is confirmed
@@ -211,7 +247,7 @@ impl AccountWorker {
                     .zip(funds.buying_power)
                     .is_some_and(|(cost, power)| cost > power)
         };
-        let known = lock(&self.account_cache.last_snapshot).clone();
+        let known = lock(&self.last_snapshot).clone();
         if request.side == Side::Sell
             || !known.is_some_and(|(_, funds)| exceeds_buying_power(&funds))
         {

@@ -6,6 +6,7 @@ mod safety;
 use std::{
     collections::HashSet,
     fs,
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -17,8 +18,8 @@ use rust_decimal::Decimal;
 
 use super::*;
 use crate::{
-    broker::OrderUpdateCallback,
-    order::{BrokerOrderStatus, OrderReport},
+    broker::{AccountSnapshot, BrokerError, OrderUpdateCallback},
+    order::{BrokerOrderStatus, ListedOrder, Order, OrderReport, OrderRequest},
     order_types::{OrderType, Side},
     settings::Settings,
 };
@@ -118,6 +119,7 @@ async fn order_is_journaled_before_it_is_sent() {
         for number in 0..50 {
             let request = OrderRequest::new("AAPL", Side::Buy, OrderType::Market, 1);
             worker
+                .orders
                 .place_order(&number.to_string(), request)
                 .await
                 .unwrap();

@@ -16,8 +16,9 @@ impl Api {
     /// connected to its broker.
     pub(super) async fn account_with_portfolio(&self, name: &str) -> ApiResult {
         let worker = self.find_account_worker(name)?;
-        let snapshot = worker.fetch_account_snapshot().await;
-        let is_confirmed = worker.verification_status() == AccountVerification::Confirmed;
+        let snapshot = worker.positions.fetch_account_snapshot().await;
+        let is_confirmed =
+            worker.connection.verification_status() == AccountVerification::Confirmed;
         let mut response = self.account_status_json(worker);
         response["portfolio"] = match snapshot {
             Ok(snapshot) => notifier::portfolio_json(name, &snapshot),
@@ -49,7 +50,7 @@ impl Api {
 }
 
 fn account_summary_json(worker: &AccountWorker) -> Value {
-    let (status, last_error) = (worker.verification_status(), worker.last_error());
+    let (status, last_error) = (worker.connection.verification_status(), worker.last_error());
     let state = match &status {
         AccountVerification::Unconfirmed => "asked",
         AccountVerification::Disconnected => "disconnected",
@@ -69,14 +70,14 @@ fn account_summary_json(worker: &AccountWorker) -> Value {
         "broker": worker.account_settings.broker.name(),
         "environment": worker.account_settings.environment.name(),
         "state": state,
-        "hasTraded": worker.order_book().has_traded(),
-        "isShown": worker.has_gateway_latest_portfolio.load(Relaxed),
+        "hasTraded": worker.orders.order_book().has_traded(),
+        "isShown": worker.gateway.has_latest_portfolio.load(Relaxed),
         "limits": worker.account_settings.risk_limits.to_json(),
-        "flattening": worker.orders_blocked_by_flatten_reason().is_some(),
-        "flattenResult": worker.describe_unclosed_positions(),
+        "flattening": worker.flattener.orders_blocked_by_flatten_reason().is_some(),
+        "flattenResult": worker.flattener.describe_unclosed_positions(),
         "reason": reason,
-        "number": worker.account_number(),
-        "restriction": worker.trading_restriction(),
-        "unreadableRows": worker.unreadable_rows(),
+        "number": worker.identity.account_number(),
+        "restriction": worker.connection.trading_restriction(),
+        "unreadableRows": worker.connection.unreadable_rows(),
     })
 }

@@ -56,10 +56,14 @@ impl Api {
             }
             "GET" => (
                 StatusCode::OK,
-                worker.last_flatten_job().ok_or_else(no_flatten_job_error)?,
+                worker
+                    .flattener
+                    .last_flatten_job()
+                    .ok_or_else(no_flatten_job_error)?,
             ),
             "DELETE" => {
                 let job = worker
+                    .flattener
                     .abort_flatten()
                     .await
                     .map_err(|_| failed_write_error(worker))?;
@@ -67,7 +71,7 @@ impl Api {
             }
             _ => return Err(not_found_error("such route")),
         };
-        Ok((status, worker.flatten_job_json(&job)))
+        Ok((status, worker.flattener.flatten_job_json(&job)))
     }
 
     /// Starts canceling all orders of an account and, unless `cancel_only` is set, closing its
@@ -78,13 +82,17 @@ impl Api {
         options: FlattenRequest,
     ) -> Result<FlattenJob, ApiError> {
         ensure_account_connected(worker)?;
-        if let AccountVerification::CredentialsMismatch(reason) = worker.verification_status() {
+        if let AccountVerification::CredentialsMismatch(reason) =
+            worker.connection.verification_status()
+        {
             return Err(order_error_to_api_error(
                 worker,
                 OrderError::WrongAccount(reason),
             ));
         }
-        let job = worker.start_flatten_job(options.id.map(|id| id.0), options.cancel_only);
+        let job = worker
+            .flattener
+            .start_flatten_job(options.id.map(|id| id.0), options.cancel_only);
         job.map_err(|_| failed_write_error(worker))
     }
 

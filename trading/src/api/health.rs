@@ -121,7 +121,7 @@ impl Api {
             let name = &worker.account_name;
             self.discord
                 .notify_user(name, &format!("{name}: {}", notice.text));
-            worker.queue_notice(notice);
+            worker.notices.queue_notice(notice);
         }
     }
 
@@ -146,13 +146,12 @@ impl Api {
     /// Returns 200 if all connected accounts can execute orders, otherwise 503.
     pub(super) fn health_response(&self) -> (StatusCode, Value) {
         let is_healthy = |worker: &Arc<AccountWorker>| {
-            worker.verification_status() == AccountVerification::Confirmed
+            worker.connection.verification_status() == AccountVerification::Confirmed
                 && worker.last_error().is_none()
         };
-        let mut connected = self
-            .account_workers
-            .iter()
-            .filter(|worker| worker.verification_status() != AccountVerification::Disconnected);
+        let mut connected = self.account_workers.iter().filter(|worker| {
+            worker.connection.verification_status() != AccountVerification::Disconnected
+        });
         match connected.all(is_healthy) {
             true => (StatusCode::OK, json!({"status": "ok"})),
             false => (

@@ -75,7 +75,7 @@ impl IdOwners {
             .get(id)
             .is_some_and(|claim| claim.account_name != account);
         for worker in &self.workers {
-            let book = worker.order_book();
+            let book = worker.orders.order_book();
             let has_order = book.find_order(id).is_some();
             // A retry succeeds even if another account has the id too.
             if has_order && worker.account_name == account {

@@ -80,6 +80,7 @@ impl Api {
                 let (worker, _) = find()?;
                 let ManualOrderMatchBody { broker_order_id } = parse_body(request)?;
                 let order = worker
+                    .orders
                     .resolve_order_manually(id, broker_order_id)
                     .await
                     .map_err(|reason| order_error_to_api_error(worker, reason))?;
@@ -124,18 +125,19 @@ impl Api {
             .reserve(id, &worker.account_name)
             .map_err(|reason| order_error_to_api_error(worker, reason))?;
         let _turn = reservation.wait_for_earlier_requests().await;
-        let _admission = worker.lock_risk_checks_if_needed(&request).await;
+        let _admission = worker.risk.lock_risk_checks_if_needed(&request).await;
         // A retry has already passed these checks.
-        if worker.order_book().find_order(id).is_none() {
-            if let Some(reason) = worker.orders_blocked_by_flatten_reason() {
+        if worker.orders.order_book().find_order(id).is_none() {
+            if let Some(reason) = worker.flattener.orders_blocked_by_flatten_reason() {
                 return Err((StatusCode::CONFLICT, "flattening", reason));
             }
             worker
+                .risk
                 .check_risk_limits(id, &request, RiskCheckKind::NewOrReplacedOrder)
                 .await
                 .map_err(risk_limit_error)?;
         }
-        let placed = worker.place_order(id, request).await;
+        let placed = worker.orders.place_order(id, request).await;
         let order = placed.map_err(|reason| order_error_to_api_error(worker, reason))?;
         Ok((
             StatusCode::CREATED,
@@ -146,6 +148,7 @@ impl Api {
     pub(crate) async fn cancel_order(&self, worker: &AccountWorker, id: &str) -> ApiResult {
         ensure_account_connected(worker)?;
         let order = worker
+            .orders
             .cancel_order(id)
             .await
             .map_err(|_| failed_write_error(worker))?;
@@ -171,7 +174,7 @@ impl Api {
             quantity: terms.quantity,
             ..order.request.clone()
         };
-        let _admission = worker.lock_risk_checks_if_needed(&request).await;
+        let _admission = worker.risk.lock_risk_checks_if_needed(&request).await;
         if !order.state.is_final() && !order.is_redundant_replacement(&terms) {
             let role = if order.is_exit_leg {
                 RiskCheckKind::ExitPriceChange
@@ -179,11 +182,13 @@ impl Api {
                 RiskCheckKind::NewOrReplacedOrder
             };
             worker
+                .risk
                 .check_risk_limits(&order.id, &request, role)
                 .await
                 .map_err(risk_limit_error)?;
         }
         let order = worker
+            .orders
             .replace_order(&order.id, terms)
             .await
             .map_err(|reason| order_error_to_api_error(worker, reason))?;
@@ -254,7 +259,7 @@ pub(crate) fn find_order_among<'a>(
     id: &str,
 ) -> Result<Option<(&'a AccountWorker, Order)>, ApiError> {
     let mut found: Vec<_> = workers
-        .filter_map(|worker| Some((worker, worker.order_book().find_order(id)?.clone())))
+        .filter_map(|worker| Some((worker, worker.orders.order_book().find_order(id)?.clone())))
         .collect();
     ensure_single_owner(
         id,
@@ -304,7 +309,7 @@ pub(crate) fn list_orders(
     limit: usize,
 ) -> impl Iterator<Item = Value> {
     let orders: Vec<Order> = {
-        let book = worker.order_book();
+        let book = worker.orders.order_book();
         let mut orders: Vec<&Order> = book.orders().collect();
         orders.retain(|order| !is_open || !order.state.is_final());
         orders.sort_by_key(|order| std::cmp::Reverse(order.created_at));
@@ -313,7 +318,7 @@ pub(crate) fn list_orders(
     let orders = orders
         .into_iter()
         .map(|order| render_order_with_wait_reason(worker, &order));
-    let external = worker.external_orders().into_iter();
+    let external = worker.orders.external_orders().into_iter();
     orders.chain(
         external.map(|listed| order_json::render_external_order(&worker.account_name, &listed)),
     )

@@ -48,7 +48,7 @@ async fn build_statement_response(
         Some("csv") => true,
         Some(_) => return Err(bad_request_error("format must be json or csv")),
     };
-    worker.refresh_positions().await;
+    worker.positions.refresh_positions().await;
     let statement = tokio::task::spawn_blocking(move || worker.build_statement()).await;
     let mut statement = statement
         .unwrap_or_else(|error| Err(error.into()))

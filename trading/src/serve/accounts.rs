@@ -191,7 +191,7 @@ impl AccountSupervisor {
         match self
             .running_accounts
             .get(name)
-            .is_some_and(|it| it.worker.is_flattening())
+            .is_some_and(|it| it.worker.flattener.is_flattening())
         {
             true => Err(conflict_error(
                 "flattening",

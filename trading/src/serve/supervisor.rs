@@ -180,7 +180,7 @@ impl AccountSupervisor {
                 error = notifier.run(&task_worker) => error,
             };
             // A closed worker refuses writes, which is not a disk failure.
-            task_worker.is_closed().then_some(()).ok_or(error)
+            task_worker.orders.is_closed().then_some(()).ok_or(error)
         });
         let running = RunningAccount {
             worker,
@@ -214,13 +214,13 @@ impl AccountSupervisor {
         let Some(running) = self.running_accounts.remove(name) else {
             return;
         };
-        running.worker.close();
+        running.worker.orders.close();
         if let Some(oauth) = &running.oauth_account {
             oauth.login.disable_writes();
         }
         running.task_abort_handle.abort();
         let _ = running.task_stopped_receiver.await;
-        if running.worker.order_book().orders().next().is_some() {
+        if running.worker.orders.order_book().orders().next().is_some() {
             self.account_names_in_journal.insert(name.to_owned());
         }
     }

@@ -9,7 +9,7 @@ use std::{
 use rust_decimal::Decimal;
 
 use super::{
-    FlattenJob, ORDER_SEND_TIMEOUT_MS,
+    FlattenJob, Flattener, ORDER_SEND_TIMEOUT_MS,
     decide::{PositionCloseDecision, closing_order_id, decide_position_close},
     plan::PlannedPositionClose,
     stops::{SavedStopOrder, StopRestoreOutcome},
@@ -17,13 +17,14 @@ use super::{
     unreadable::UnreadablePositions,
 };
 use crate::{
-    account_worker::{AccountWorker, OrderError, now_ms},
+    account_worker::OrderError,
     broker::RowKind,
     instrument::Instrument,
     journal::JournalWriteError,
     order::{ListedOrder, Order, OrderRequest, OrderState},
     order_types::{OrderType, Side},
     settings::BrokerName,
+    timestamp::now_ms,
 };
 
 /// Interval between cancel attempts for an external order.
@@ -47,7 +48,7 @@ pub(super) enum FlattenStepStatus {
     JobFinished(Option<String>),
 }
 
-impl AccountWorker {
+impl Flattener {
     pub(super) async fn run_flatten_step(
         &self,
         job: &FlattenJob,
@@ -56,7 +57,7 @@ impl AccountWorker {
         // Non-protective orders can be canceled even if the positions cannot be fetched.
         for order in self.open_non_flatten_orders(job) {
             if job.is_cancel_only || !is_or_cancels_stop_order(&order) {
-                self.cancel_order(&order.id).await?;
+                self.orders.cancel_order(&order.id).await?;
             }
         }
         let AccountSurvey {
@@ -99,7 +100,7 @@ impl AccountWorker {
             ));
         };
         for order in &own {
-            self.cancel_order(&order.id).await?;
+            self.orders.cancel_order(&order.id).await?;
         }
         self.cancel_external_orders(&external, progress).await;
 
@@ -112,7 +113,7 @@ impl AccountWorker {
             .chain(external.iter().map(|it| (&it.report.id, &it.symbol))))
         .map(|(id, symbol)| format!("order {id} for {symbol} has not ended yet"))
         .collect();
-        let rows = self.broker.unreadable_rows().into_iter();
+        let rows = self.connection.broker.unreadable_rows().into_iter();
         let orders =
             rows.filter(|row| row.kind == RowKind::Order && row.listed_at >= job.started_at);
         let mut left =
@@ -179,7 +180,7 @@ impl AccountWorker {
                 }
             }
         }
-        let book = self.order_book();
+        let book = self.orders.order_book();
         let mut closing = book.unfinished_orders();
         if let Some(order) = closing.find(|order| job.is_closing_order(&order.id))
             && pending.is_empty()
@@ -199,15 +200,16 @@ impl AccountWorker {
         job: &FlattenJob,
     ) -> Result<Option<Vec<String>>, JournalWriteError> {
         let (Ok(listed), Ok(positions)) = (
-            self.broker.list_orders(true).await,
-            self.fetch_positions().await,
+            self.connection.broker.list_orders(true).await,
+            self.positions.fetch_positions().await,
         ) else {
             return Ok(None);
         };
-        let external = self.order_book().filter_external_orders(listed);
+        let external = self.orders.order_book().filter_external_orders(listed);
         let is_overdue = now_ms() > job.ended_at.unwrap_or_default() + CANCEL_TIMEOUT_MS;
         let is_saved = |id: &str| job.saved_stops.iter().any(|stop| stop.order_id == id);
-        let unreadable = UnreadablePositions::new(self.broker.unreadable_rows(), &positions);
+        let unreadable =
+            UnreadablePositions::new(self.connection.broker.unreadable_rows(), &positions);
         let (mut is_done, mut failed) = (true, Vec::from_iter(unreadable.unprotected_symbols(job)));
         for position in positions.iter().filter(|it| it.instrument.is_tradable()) {
             let symbol = &position.symbol;
@@ -238,12 +240,12 @@ impl AccountWorker {
 
     /// Returns whether the broker groups orders only if one of them is a stop.
     fn groups_have_stops(&self) -> bool {
-        self.account_settings.broker == BrokerName::Alpaca
+        self.broker_name == BrokerName::Alpaca
     }
 
     /// Returns the trader's own open orders that do not belong to the flatten job.
     fn open_non_flatten_orders(&self, job: &FlattenJob) -> Vec<Order> {
-        let book = self.order_book();
+        let book = self.orders.order_book();
         let open = book.unfinished_orders();
         let others = open.filter(|order| !order.id.starts_with(&job.order_id_prefix));
         others.cloned().collect()
@@ -275,7 +277,7 @@ impl AccountWorker {
                 reduces(&it.symbol, &it.instrument, it.parsed_side())
             });
         let stops: Vec<SavedStopOrder> = {
-            let book = self.order_book();
+            let book = self.orders.order_book();
             let own = own.filter_map(|order| SavedStopOrder::from_own_order(order, &book));
             own.chain(external).collect()
         };
@@ -295,7 +297,7 @@ impl AccountWorker {
 
     async fn cancel_external_orders(&self, orders: &[ListedOrder], progress: &mut FlattenProgress) {
         let unknown: HashSet<String> = {
-            let book = self.order_book();
+            let book = self.orders.order_book();
             let unknown = book
                 .orders()
                 .filter(|order| order.state == OrderState::SentUnconfirmed);
@@ -308,12 +310,12 @@ impl AccountWorker {
             if is_own || canceled_at.is_some_and(|at| at.elapsed() < CANCEL_RETRY_INTERVAL) {
                 continue;
             }
-            self.broker.wait_for_rate_limit().await;
-            if self.flatten_job_store.job_in_progress().is_none() {
+            self.connection.broker.wait_for_rate_limit().await;
+            if self.job_store.job_in_progress().is_none() {
                 return;
             }
             // The next listing shows the result.
-            let _ = self.broker.cancel_order(&order.report.id).await;
+            let _ = self.connection.broker.cancel_order(&order.report.id).await;
             progress
                 .cancel_time_by_order_id
                 .insert(order.report.id.clone(), Instant::now());
@@ -321,7 +323,7 @@ impl AccountWorker {
     }
 
     pub(super) fn orders_for_symbol(&self, symbol: &str) -> Vec<Order> {
-        let book = self.order_book();
+        let book = self.orders.order_book();
         let orders = book.orders().filter(|order| order.request.symbol == symbol);
         orders.cloned().collect()
     }
@@ -343,13 +345,14 @@ impl AccountWorker {
         // Aborting takes the same lock, so no order is placed after an abort.
         let _admission = self.risk_check_lock.lock().await;
         if self
-            .flatten_job_store
+            .job_store
             .job_in_progress()
             .is_none_or(|it| it.order_id_prefix != job.order_id_prefix)
         {
             return Ok("flattening was aborted".into());
         }
         match self
+            .orders
             .place_order(
                 &closing_order_id(&job.order_id_prefix, symbol, number),
                 request,

@@ -3,14 +3,15 @@
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 
-use super::{FlattenJob, ORDER_SEND_TIMEOUT_MS};
+use super::{FlattenJob, Flattener, ORDER_SEND_TIMEOUT_MS};
 use crate::{
-    account_worker::{AccountWorker, OrderError, now_ms},
+    account_worker::OrderError,
     book::OrderBook,
     broker::Position,
     journal::JournalWriteError,
     order::{ListedOrder, Order, OrderRequest, OrderState},
     order_types::{OrderType, Side, TimeInForce, stop_order_with_price},
+    timestamp::now_ms,
 };
 
 /// Time to wait for the broker to accept a restored stop.
@@ -177,7 +178,7 @@ impl FlattenJob {
     }
 }
 
-impl AccountWorker {
+impl Flattener {
     /// Restores a position's saved stops, up to the quantity held without another stop. Idempotent.
     /// `external` holds the open external orders.
     pub(super) async fn restore_stop_orders(
@@ -191,7 +192,7 @@ impl AccountWorker {
             |stop: &SavedStopOrder| stop.symbol == position.symbol && stop.side == side;
         let orders = self.orders_for_symbol(&position.symbol);
         let open: Vec<SavedStopOrder> = {
-            let book = self.order_book();
+            let book = self.orders.order_book();
             let own = orders
                 .iter()
                 .filter(|it| !it.state.is_final() && !it.id.starts_with(&job.order_id_prefix));
@@ -243,11 +244,12 @@ impl AccountWorker {
             };
             // A retry with another quantity is rejected as a duplicate id, and the first order
             // stands.
-            if let Err(OrderError::JournalWriteFailed(error)) = self.place_order(&id, request).await
+            if let Err(OrderError::JournalWriteFailed(error)) =
+                self.orders.place_order(&id, request).await
             {
                 return Err(error);
             }
-            states.push(self.order_book().find_order(&id).map_or(
+            states.push(self.orders.order_book().find_order(&id).map_or(
                 OrderState::RefusedByTrader,
                 |order| {
                     let is_overdue = now_ms() > order.created_at + STOP_RESTORE_TIMEOUT_MS;

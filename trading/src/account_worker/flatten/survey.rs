@@ -3,13 +3,12 @@
 use rust_decimal::Decimal;
 
 use super::{
-    FlattenJob,
+    FlattenJob, Flattener,
     plan::{PlannedPositionClose, plan_position_closes},
     step::FlattenProgress,
     unreadable::UnreadablePositions,
 };
 use crate::{
-    account_worker::AccountWorker,
     broker::{BrokerError, Position},
     order::ListedOrder,
     settings::BrokerName,
@@ -37,7 +36,7 @@ pub(super) enum SurveyError {
     Symbol(String, BrokerError),
 }
 
-impl AccountWorker {
+impl Flattener {
     /// Fetches the open external orders and the positions, and plans how much of each position to
     /// close. A cancel-only job plans only the positions that the trader cannot trade.
     pub(super) async fn fetch_orders_and_plan_closes(
@@ -45,11 +44,16 @@ impl AccountWorker {
         job: &FlattenJob,
         progress: &mut FlattenProgress,
     ) -> Result<AccountSurvey, SurveyError> {
-        let listed = self.broker.list_orders(true).await;
+        let listed = self.connection.broker.list_orders(true).await;
         let listed = listed.map_err(SurveyError::Orders)?;
-        let mut external = self.order_book().filter_external_orders(listed);
+        let mut external = self.orders.order_book().filter_external_orders(listed);
         for order in external.iter_mut().filter(|it| it.instrument.is_tradable()) {
-            match self.broker.fetch_instrument_id(&order.symbol).await {
+            match self
+                .connection
+                .broker
+                .fetch_instrument_id(&order.symbol)
+                .await
+            {
                 Ok(id) => order.instrument.mark_if_different_listing(id.as_deref()),
                 Err(error) => {
                     order.instrument.is_different_listing =
@@ -63,10 +67,11 @@ impl AccountWorker {
                 ..AccountSurvey::default()
             });
         }
-        let funds = self.fetch_account_snapshot().await;
+        let funds = self.positions.fetch_account_snapshot().await;
         let funds = funds.map_err(SurveyError::Positions)?;
         let mut positions = funds.positions;
-        let unreadable = UnreadablePositions::new(self.broker.unreadable_rows(), &positions);
+        let unreadable =
+            UnreadablePositions::new(self.connection.broker.unreadable_rows(), &positions);
         let mut error = None;
         for position in positions
             .iter_mut()
@@ -80,7 +85,7 @@ impl AccountWorker {
         if job.is_cancel_only {
             positions.retain(|it| !it.instrument.is_tradable());
         }
-        let lot = match self.account_settings.broker {
+        let lot = match self.broker_name {
             BrokerName::Alpaca => Decimal::new(1, 9),
             BrokerName::Schwab | BrokerName::Ibkr => Decimal::ONE,
         };
@@ -110,7 +115,7 @@ impl AccountWorker {
             .entry(symbol.clone())
             .or_default();
         if *failures < MAX_FAILED_SYMBOL_LOOKUPS {
-            match self.broker.fetch_instrument_id(symbol).await {
+            match self.connection.broker.fetch_instrument_id(symbol).await {
                 Ok(id) => instrument.mark_if_different_listing(id.as_deref()),
                 Err(BrokerError::Rejected(_)) => *failures = MAX_FAILED_SYMBOL_LOOKUPS,
                 Err(error) => {

@@ -2,9 +2,11 @@
 
 use super::*;
 use crate::{
+    account_worker::health::RequestKind,
     broker::{RowKind, UnreadableRow},
     fill::{Fill, FillPage},
-    order::NotificationKind,
+    locks::lock,
+    order::{NotificationKind, OrderState},
 };
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -131,7 +133,7 @@ impl Fixture {
             journal,
             broker: ScriptedBroker(Arc::new(Mutex::new(account))),
         };
-        lock(&fixture.open_worker().fill_log)
+        lock(&fixture.open_worker().fills.fill_log)
             .save_preexisting_fills(&[], now_ms() - 60 * DAY_MS)
             .unwrap();
         fixture
@@ -155,12 +157,19 @@ impl Fixture {
 
 async fn place_first(worker: &AccountWorker) {
     let request = OrderRequest::new("AAPL", Side::Buy, OrderType::Market, 10);
-    worker.place_order("first", request).await.unwrap();
+    worker.orders.place_order("first", request).await.unwrap();
 }
 
 async fn run_until_filled(worker: &AccountWorker) {
     worker.verify_account_identity().await;
-    while worker.order_book().find_order("first").unwrap().state != OrderState::Filled {
+    while worker
+        .orders
+        .order_book()
+        .find_order("first")
+        .unwrap()
+        .state
+        != OrderState::Filled
+    {
         Box::pin(worker.run_or_await_next_order_action())
             .await
             .unwrap();
@@ -168,15 +177,16 @@ async fn run_until_filled(worker: &AccountWorker) {
 }
 
 async fn sync_fills(worker: &AccountWorker) {
-    let listed = worker.broker.list_orders(false).await.unwrap();
+    let listed = worker.connection.broker.list_orders(false).await.unwrap();
     worker
+        .fills
         .sync_fills_from_broker(&listed, now_ms())
         .await
         .unwrap();
 }
 
 fn list_trades(worker: &AccountWorker) -> Vec<String> {
-    let trades = worker.make_ledger_reader()().unwrap().trades;
+    let trades = worker.ledger.make_ledger_reader()().unwrap().trades;
     trades
         .iter()
         .map(|it| format!("{} {} {}", it.id, it.quantity, it.cost.normalize()))
@@ -209,7 +219,7 @@ async fn repeated_request_announces_only_the_fills_that_are_new() {
         let worker = fixture.open_worker();
         sync_fills(&worker).await;
         assert_eq!(list_trades(&worker), trades);
-        let book = worker.order_book();
+        let book = worker.orders.order_book();
         let quantity = book.next_notification().map(|it| match it.kind {
             NotificationKind::Filled(fill) => fill.quantity,
             _ => panic!("{it:?}"),
@@ -232,10 +242,10 @@ async fn fill_of_an_archived_order_is_not_external() {
         .unwrap();
     let worker = fixture.open_worker();
     sync_fills(&worker).await;
-    assert_eq!(lock(&worker.fill_log).next_unnotified_trade(), None);
+    assert_eq!(lock(&worker.fills.fill_log).next_unnotified_trade(), None);
     // Earlier releases did log it.
-    let listed = worker.broker.list_orders(false).await.unwrap();
-    lock(&worker.fill_log)
+    let listed = worker.connection.broker.list_orders(false).await.unwrap();
+    lock(&worker.fills.fill_log)
         .add_trades_from_order_totals(&listed, now_ms(), true)
         .unwrap();
     assert_eq!(list_trades(&worker), ["first:10 10 1000"]);
@@ -246,11 +256,13 @@ async fn idle_account_is_in_trouble_until_the_broker_answers_again() {
     let fixture = Fixture::new(0, 0);
     let worker = fixture.open_worker();
     lock(&fixture.broker.0).error = Some(BrokerError::Rejected("invalid account".into()));
-    worker.fetch_account_snapshot().await.unwrap_err();
-    worker.record_broker_success();
+    worker.positions.fetch_account_snapshot().await.unwrap_err();
+    worker.connection.record_broker_success();
     assert_eq!(worker.last_error().unwrap(), "invalid account");
     // The last order has failed too, so it makes no further request.
-    worker.update_health(RequestKind::Order, &fixture.broker.report());
+    worker
+        .connection
+        .update_health(RequestKind::Order, &fixture.broker.report());
     lock(&fixture.broker.0).error = None;
     let recovered = async {
         while worker.last_error().is_some() {
@@ -269,9 +281,15 @@ async fn unreadable_position_is_not_taken_for_none() {
     let row = UnreadableRow::new(RowKind::Position, Some("AAPL".into()), &"no quantity");
     lock(&fixture.broker.0).unreadable_rows.push(row);
     let worker = fixture.open_worker();
-    assert!(worker.held_us_stock_quantity(&[], "AAPL").await.is_err());
+    assert!(
+        worker
+            .positions
+            .held_us_stock_quantity(&[], "AAPL")
+            .await
+            .is_err()
+    );
     assert_eq!(
-        worker.held_us_stock_quantity(&[], "MSFT").await,
+        worker.positions.held_us_stock_quantity(&[], "MSFT").await,
         Ok(Decimal::ZERO)
     );
 }
@@ -280,14 +298,17 @@ async fn unreadable_position_is_not_taken_for_none() {
 async fn account_that_awaits_its_login_counts_no_failure() {
     let fixture = Fixture::new(0, 0);
     let worker = fixture.open_worker();
-    worker.fetch_account_snapshot().await.unwrap();
+    worker.positions.fetch_account_snapshot().await.unwrap();
     let (problem, remedy) = ("not logged in".into(), "log in".into());
     for (error, success) in [
         (BrokerError::ManualActionRequired { problem, remedy }, 1.0),
         (BrokerError::Unauthorized("forbidden".into()), 0.5),
     ] {
         lock(&fixture.broker.0).error = Some(error);
-        worker.fetch_account_snapshot().await.unwrap_err();
-        assert_eq!(worker.metrics.to_json()["brokerSuccess"], success);
+        worker.positions.fetch_account_snapshot().await.unwrap_err();
+        assert_eq!(
+            worker.connection.metrics.to_json()["brokerSuccess"],
+            success
+        );
     }
 }

@@ -7,10 +7,11 @@ use rust_decimal::Decimal;
 
 use super::super::*;
 use crate::{
-    broker::{OrderUpdateCallback, Position},
+    broker::{AccountSnapshot, BrokerError, OrderUpdateCallback, Position},
     instrument::{AssetClass, Instrument},
     limits::RiskCheckKind,
-    order::{BrokerOrderStatus, OrderReport},
+    locks::lock,
+    order::{BrokerOrderStatus, ListedOrder, Order, OrderReport, OrderRequest},
     order_types::{OrderType, Side, limit_order_with_price, stop_order_with_price},
     settings::Settings,
 };
@@ -136,7 +137,7 @@ async fn run_test_with_worker(
     .unwrap();
     tokio::select! {
         error = Box::pin(worker.run()) => panic!("{error}"),
-        () = tokio::time::sleep(Duration::from_secs(90)) => panic!("{:?}", worker.last_flatten_job()),
+        () = tokio::time::sleep(Duration::from_secs(90)) => panic!("{:?}", worker.flattener.last_flatten_job()),
         () = test(&worker, &broker.0) => {}
     }
 }
@@ -191,9 +192,21 @@ fn build_account_with_stops(positions: Vec<Position>) -> FakeAccount {
 }
 
 async fn flatten_and_wait(worker: &AccountWorker, cancel_only: bool) -> String {
-    worker.start_flatten_job(None, cancel_only).unwrap();
-    wait_until(|| worker.orders_blocked_by_flatten_reason().is_none()).await;
-    worker.describe_unclosed_positions().unwrap_or_default()
+    worker
+        .flattener
+        .start_flatten_job(None, cancel_only)
+        .unwrap();
+    wait_until(|| {
+        worker
+            .flattener
+            .orders_blocked_by_flatten_reason()
+            .is_none()
+    })
+    .await;
+    worker
+        .flattener
+        .describe_unclosed_positions()
+        .unwrap_or_default()
 }
 
 #[tokio::test]
@@ -251,12 +264,19 @@ async fn stop_is_restored_if_close_fails_after_abort() {
     let mut state = build_account_with_stops(vec![build_stock_position("AAPL", 10)]);
     (state.withholds_order_responses, state.rejects_market_orders) = (true, true);
     run_test_with_worker("", state, async |worker, state| {
-        worker.start_flatten_job(None, false).unwrap();
+        worker.flattener.start_flatten_job(None, false).unwrap();
         wait_until(|| lock(state).sent_orders.len() == 1).await;
-        let job = worker.abort_flatten().await.unwrap().unwrap();
-        assert_eq!(worker.restore_stops_after_abort(&job).await.unwrap(), None);
+        let job = worker.flattener.abort_flatten().await.unwrap().unwrap();
+        assert_eq!(
+            worker
+                .flattener
+                .restore_stops_after_abort(&job)
+                .await
+                .unwrap(),
+            None
+        );
         lock(state).withholds_order_responses = false;
-        wait_until(|| worker.order_book().working_order_count() == 1).await;
+        wait_until(|| worker.orders.order_book().working_order_count() == 1).await;
         let stop = lock(state).sent_orders[1].clone();
         assert_eq!(
             (stop.order_type, stop.quantity),
@@ -273,13 +293,14 @@ async fn stops_are_restored_if_close_is_rejected() {
     state.rejects_market_orders = true;
     run_test_with_worker("", state, async |worker, state| {
         worker
+            .orders
             .place_order(
                 "own",
                 OrderRequest::new("AAPL", Side::Sell, stop_order_with_price(80), 4),
             )
             .await
             .unwrap();
-        wait_until(|| worker.order_book().working_order_count() == 1).await;
+        wait_until(|| worker.orders.order_book().working_order_count() == 1).await;
         let left = flatten_and_wait(worker, false).await;
         assert_eq!(
             left,
@@ -316,15 +337,15 @@ async fn abort_cancels_unsent_orders_and_restores_stops() {
         .for_each(|it| it.instrument.id = None);
     state.withholds_order_responses = true;
     run_test_with_worker("", state, async |worker, state| {
-        worker.start_flatten_job(None, false).unwrap();
+        worker.flattener.start_flatten_job(None, false).unwrap();
         wait_until(|| {
-            worker.order_book().unfinished_orders().count() == 2
+            worker.orders.order_book().unfinished_orders().count() == 2
                 && lock(state).sent_orders.len() == 1
         })
         .await;
-        worker.abort_flatten().await.unwrap();
+        worker.flattener.abort_flatten().await.unwrap();
         lock(state).withholds_order_responses = false;
-        wait_until(|| worker.order_book().working_order_count() == 2).await;
+        wait_until(|| worker.orders.order_book().working_order_count() == 2).await;
         let sent = lock(state).sent_orders.clone();
         let [closing, stop] = &sent[..] else {
             panic!("{sent:?}")
@@ -349,32 +370,36 @@ async fn closable_quantity_excludes_other_open_orders() {
         .iter_mut()
         .for_each(|it| it.quantity = 5.into());
     run_test_with_worker("no_symbols = ['GME']", state, async |worker, _| {
-        wait_until(|| worker.external_orders().len() == 2).await;
+        wait_until(|| worker.orders.external_orders().len() == 2).await;
         let sale = |quantity| OrderRequest {
             close_only: Some(false),
             ..OrderRequest::new("GME", Side::Sell, limit_order_with_price(101), quantity)
         };
         assert!(
             worker
+                .risk
                 .check_risk_limits("one", &sale(11), RiskCheckKind::NewOrReplacedOrder)
                 .await
                 .is_err()
         );
         assert_eq!(
             worker
+                .risk
                 .check_risk_limits("one", &sale(10), RiskCheckKind::NewOrReplacedOrder)
                 .await,
             Ok(())
         );
-        worker.place_order("one", sale(10)).await.unwrap();
+        worker.orders.place_order("one", sale(10)).await.unwrap();
         assert_eq!(
             worker
+                .risk
                 .check_risk_limits("one", &sale(10), RiskCheckKind::NewOrReplacedOrder)
                 .await,
             Ok(())
         );
         assert!(
             worker
+                .risk
                 .check_risk_limits("two", &sale(1), RiskCheckKind::NewOrReplacedOrder)
                 .await
                 .is_err()
@@ -398,6 +423,7 @@ async fn daily_loss_limit_ignores_deposits_and_rejects_without_data() {
         run_test_with_worker("day_loss = 1000", state, async |worker, _| {
             let purchase = OrderRequest::new("AAPL", Side::Buy, OrderType::Market, 1);
             let checked = worker
+                .risk
                 .check_risk_limits("one", &purchase, RiskCheckKind::NewOrReplacedOrder)
                 .await;
             assert_eq!(checked.is_err(), expected_error.is_some(), "{checked:?}");
