@@ -4,7 +4,8 @@ use std::{fmt::Display, path::PathBuf, sync::Arc};
 
 use hyper::{Request, StatusCode, body::Incoming};
 use percent_encoding::percent_decode_str;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 use tidings_common::{prometheus, reloadable::Reloadable};
 use tokio::sync::mpsc;
 
@@ -15,6 +16,7 @@ use crate::{
     journal::{self, Journal},
     metrics::Metrics,
     oauth::{LoginError, OAuthFlow},
+    responses::{HealthBody, HealthStatus, LoginFinishedBody, LoginStartedBody, to_json},
     settings::{ApiKeyScope, ApiKeys, AuthorizationResult, Secret},
 };
 
@@ -30,10 +32,13 @@ mod strict;
 mod trades;
 
 pub(crate) use accounts::{AccountChange, AccountChangeRequest};
+pub(crate) use flatten::{FlattenRequest, HaltRequest};
 use order_ids::OrderIds;
 pub(crate) use orders::{find_order_among, list_orders};
 pub(crate) use reload::{ReloadError, ReloadOutcome, ReloadReplySender};
-use requests::OAuthCallbackParams;
+pub(crate) use requests::{
+    ExitOrderPrices, ManualOrderMatchBody, NewOrderBody, OAuthCallbackParams, ReplaceOrderBody,
+};
 pub(crate) use strict::{CallerSuppliedId, deserialize_json_object};
 use strict::{parse_body, reject_unused_query_or_body};
 
@@ -58,7 +63,12 @@ pub(crate) struct Api {
 /// HTTP status, error code and message of a failed request.
 pub(crate) type ApiError = (StatusCode, &'static str, String);
 
-pub(crate) type ApiResult = Result<(StatusCode, Value), ApiError>;
+pub(crate) type ApiResult<T = Value> = Result<(StatusCode, T), ApiError>;
+
+/// Converts a typed body, so that routes with different bodies have one result type.
+fn with_json_body((status, body): (StatusCode, impl Serialize)) -> (StatusCode, Value) {
+    (status, to_json(body))
+}
 
 pub(crate) fn bad_request_error(message: impl Display) -> ApiError {
     (StatusCode::BAD_REQUEST, "bad_request", message.to_string())
@@ -167,8 +177,7 @@ impl Api {
                     .map(|(status, body)| http::json_response(status, &body)),
             };
             done.unwrap_or_else(|(status, code, message)| {
-                let error = json!({"error": {"code": code, "message": message}});
-                http::json_response(status, &error)
+                http::error_response(status, code, message)
             })
         });
         work.await.map_err(|_| ConnectionAborted)
@@ -180,14 +189,17 @@ impl Api {
         let path: Vec<_> = path.collect();
         let path: Vec<&str> = path.iter().map(|part| &**part).collect();
         if path == ["health"] {
-            return Ok(self.health_response());
+            let (code, status) = self.health();
+            return Ok((code, to_json(HealthBody { status })));
         }
         if path == ["health", "live"] {
-            return Ok((StatusCode::OK, json!({"status": "ok"})));
+            let status = HealthStatus::Ok;
+            return Ok((StatusCode::OK, to_json(HealthBody { status })));
         }
         if path == ["api", "health", "detailed"] || path == ["api", "v1", "health"] {
             self.authorize(request)?;
-            return Ok(self.detailed_health_response());
+            // Always respond with 200: the details are needed most when something is unhealthy.
+            return Ok((StatusCode::OK, to_json(self.detailed_health())));
         }
         if path == ["hook"] {
             return self.handle_hook(request).await;
@@ -202,7 +214,7 @@ impl Api {
                 let accounts = self
                     .account_workers
                     .iter()
-                    .map(|worker| self.account_status_json(worker))
+                    .map(|worker| to_json(self.account_status_json(worker)))
                     .collect();
                 Ok((StatusCode::OK, accounts))
             }
@@ -221,7 +233,7 @@ impl Api {
                     .oauth_flow
                     .start_login(&worker.account_name)
                     .map_err(login_error_to_api_error)?;
-                Ok((StatusCode::OK, json!({ "url": url })))
+                Ok((StatusCode::OK, to_json(LoginStartedBody { url })))
             }
             ("POST", ["login"]) => {
                 let callback: OAuthCallbackParams = parse_body(request)?;
@@ -234,11 +246,11 @@ impl Api {
                 let outcome = outcome.map_err(login_error_to_api_error)?;
                 let worker = self.find_account_worker(&outcome.account_name)?;
                 worker.on_broker_login();
-                let mut response = self.account_status_json(worker);
-                if !outcome.account_number_choices.is_empty() {
-                    response["choices"] = json!(outcome.account_number_choices);
-                }
-                Ok((StatusCode::OK, response))
+                let response = LoginFinishedBody {
+                    account: self.account_status_json(worker),
+                    choices: outcome.account_number_choices,
+                };
+                Ok((StatusCode::OK, to_json(response)))
             }
             ("POST", ["accounts", name, "orders"]) => self.handle_new_order(name, request).await,
             ("GET", ["accounts", name, "orders"]) => self.handle_order_list(name, request),

@@ -11,17 +11,17 @@ use std::{
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, header};
-use serde_json::{Value, json};
+use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::{sync::Notify, time::timeout};
 
-use crate::{client::HttpClient, locks::lock, settings::Secret};
+use crate::{client::HttpClient, locks::lock, responses::WebhookBody, settings::Secret};
+use response::PostOutcome;
 
 mod channels;
 mod response;
 
 pub(crate) use channels::DiscordChannels;
-use response::PostOutcome;
 
 /// Maximum number of messages waiting to be posted. The oldest is dropped first.
 const MAX_QUEUED_MESSAGES: usize = 100;
@@ -126,15 +126,15 @@ impl DiscordWebhook {
     }
 
     /// Returns the delivery counters and last error for the health report.
-    pub(crate) fn status_json(&self) -> Value {
+    pub(crate) fn status_json(&self) -> WebhookBody {
         let state = self.state();
-        json!({
-            "configured": state.url.is_some(),
-            "sent": state.sent_count,
-            "waiting": state.queued_messages.len(),
-            "dropped": state.dropped_count,
-            "trouble": state.last_error,
-        })
+        WebhookBody {
+            is_configured: state.url.is_some(),
+            sent: state.sent_count,
+            waiting: state.queued_messages.len(),
+            dropped: state.dropped_count,
+            last_error: state.last_error.clone(),
+        }
     }
 
     /// Posts queued messages. Never returns.
@@ -304,7 +304,7 @@ mod tests {
         first.record_post_outcome(&Secret::new(old), message, PostOutcome::WebhookDeleted);
         first.enqueue_message("ann", "three");
         assert!(first.state().queued_messages.is_empty());
-        assert_eq!(first.status_json()["dropped"], 3);
+        assert_eq!(first.status_json().dropped, 3);
         // The deletion is remembered across a restart.
         let again = build_webhook(dir.path(), old);
         again.enqueue_message("ann", "four");
@@ -313,6 +313,6 @@ mod tests {
         assert!(again.set_url(Some(Secret::new(new))));
         again.enqueue_message("ann", "five");
         assert_eq!(again.state().queued_messages.len(), 1);
-        assert!(again.status_json()["trouble"].is_null());
+        assert!(again.status_json().last_error.is_none());
     }
 }

@@ -3,8 +3,8 @@
 
 use hmac::{Hmac, KeyInit, Mac};
 use hyper::StatusCode;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use sha2::Sha256;
 
 use crate::{
@@ -13,8 +13,9 @@ use crate::{
         Api, ApiError, ApiResult, CallerSuppliedId, bad_request_error, deserialize_json_object,
         find_order_among, list_orders, not_found_error,
     },
-    http::HttpRequest,
+    http::{ErrorDetail, HttpRequest},
     order::Order,
+    responses::{FlattenJobBody, ListedOrderBody, OrderBody, to_json},
     timestamp::now_ms,
 };
 
@@ -44,6 +45,35 @@ struct CancelOrderArgs {
     account: Option<String>,
 }
 
+#[derive(Serialize)]
+struct HookResponse {
+    results: Vec<EventResult>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum EventResult {
+    Accepted { id: String, ack: [Ack; 1] },
+    Refused { id: String, refuse: ErrorDetail },
+}
+
+/// Argument of the acknowledgement that the client receives.
+#[derive(Serialize)]
+struct Ack {
+    ok: bool,
+    #[serde(flatten)]
+    data: AckData,
+}
+
+/// Result of an event, in a field that is named after the variant.
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum AckData {
+    Order(Box<OrderBody>),
+    Orders(Vec<ListedOrderBody>),
+    Accounts(Vec<FlattenJobBody>),
+}
+
 impl Api {
     /// Verifies the signature, handles each event, and returns an acknowledgement or refusal for
     /// each.
@@ -61,17 +91,24 @@ impl Api {
         let mut results = Vec::new();
         for event in payload.events {
             let result = match self.handle_hook_event(&event).await {
-                Ok(response) => json!({"id": event.id, "ack": [response]}),
-                Err((_, code, message)) => {
-                    json!({"id": event.id, "refuse": {"code": code, "message": message}})
-                }
+                Ok(data) => EventResult::Accepted {
+                    id: event.id,
+                    ack: [Ack { ok: true, data }],
+                },
+                Err((_, code, message)) => EventResult::Refused {
+                    id: event.id,
+                    refuse: ErrorDetail {
+                        code: code.into(),
+                        message,
+                    },
+                },
             };
             results.push(result);
         }
-        Ok((StatusCode::OK, json!({ "results": results })))
+        Ok((StatusCode::OK, to_json(HookResponse { results })))
     }
 
-    async fn handle_hook_event(&self, event: &HookEvent) -> Result<Value, ApiError> {
+    async fn handle_hook_event(&self, event: &HookEvent) -> Result<AckData, ApiError> {
         if event.args.len() > 1 {
             return Err(bad_request_error("an event takes one argument: an object"));
         }
@@ -90,7 +127,7 @@ impl Api {
                 let (_, order) = self
                     .place_order(worker, deserialize_json_object(argument)?)
                     .await?;
-                Ok(json!({"ok": true, "order": order}))
+                Ok(AckData::Order(order.into()))
             }
             "order:cancel" => {
                 let CancelOrderArgs {
@@ -100,7 +137,7 @@ impl Api {
                 let (worker, _) =
                     self.find_user_order_for_event(event, account.map(Value::from), &id)?;
                 let (_, order) = self.cancel_order(worker, &id).await?;
-                Ok(json!({"ok": true, "order": order}))
+                Ok(AckData::Order(order.into()))
             }
             "order:replace" => {
                 let id = take_field(&mut argument, "id");
@@ -110,12 +147,12 @@ impl Api {
                 let change = deserialize_json_object(argument)?;
                 let (worker, order) = self.find_user_order_for_event(event, named, &id)?;
                 let (_, order) = self.replace_order(worker, &order, &change).await?;
-                Ok(json!({"ok": true, "order": order}))
+                Ok(AckData::Order(order.into()))
             }
             "order:list" => {
                 let workers = self.account_workers_for_event(event, None);
                 let orders = workers.flat_map(|worker| list_orders(worker, true, usize::MAX));
-                Ok(json!({"ok": true, "orders": orders.collect::<Vec<_>>()}))
+                Ok(AckData::Orders(orders.collect()))
             }
             "order:flatten" => {
                 let named = take_field(&mut argument, "account");
@@ -126,10 +163,10 @@ impl Api {
                 let jobs = started
                     .iter()
                     .map(|(worker, it)| worker.flattener.flatten_job_json(it));
-                let jobs: Vec<Value> = jobs.collect();
+                let jobs: Vec<_> = jobs.collect();
                 match jobs.is_empty() {
                     true => Err(not_found_error("such account for this user")),
-                    false => Ok(json!({"ok": true, "accounts": jobs})),
+                    false => Ok(AckData::Accounts(jobs)),
                 }
             }
             other => Err(not_found_error(&format!(

@@ -12,7 +12,7 @@
 //! | `client` | HTTP client |
 //! | `fill`, `fees` | PURE: executions; fees |
 //! | `order`, `book` | PURE: order state machine and scheduling |
-//! | `order_json` | PURE: orders in JSON |
+//! | `responses`, `order_json` | PURE: the API's response bodies; orders as such bodies |
 //! | `limits` | PURE: per-account risk limits |
 //! | `ledger` | PURE: trades, their fees and realized profits |
 //! | `settings` | the settings file |
@@ -56,6 +56,7 @@ mod notifier;
 mod oauth;
 mod order;
 mod order_json;
+mod responses;
 mod serve;
 mod settings;
 

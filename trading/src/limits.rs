@@ -8,12 +8,12 @@ use std::fmt::Write;
 
 use rust_decimal::Decimal;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::{
-    json_fields::{self, JsonDecimal, decimal_to_json},
+    json_fields::{self, JsonDecimal},
     order::OrderRequest,
     order_types::{OrderType, Side, TrailingStopOffset},
+    responses::{Amount, LimitsBody},
 };
 
 /// Per-account risk limits, set in `accounts.NAME.limits`. Fields also accept the camelCase names
@@ -293,20 +293,17 @@ impl RiskLimits {
         ))
     }
 
-    /// Renders the limits as JSON, or `null` if none is set.
-    pub(crate) fn to_json(&self) -> Value {
-        if *self == Self::default() {
-            return Value::Null;
-        }
+    /// Renders the limits for the API, if any is set.
+    pub(crate) fn to_body(&self) -> Option<LimitsBody> {
         let number =
-            |number: Option<JsonDecimal>| number.map(|JsonDecimal(number)| decimal_to_json(number));
-        json!({
-            "orderShares": number(self.order_shares),
-            "orderValue": number(self.order_value),
-            "dayLoss": number(self.day_loss),
-            "pricePercent": number(self.price_percent),
-            "symbols": self.symbols,
-            "noSymbols": self.no_symbols,
+            |number: Option<JsonDecimal>| number.map(|JsonDecimal(number)| Amount::from(number));
+        (*self != Self::default()).then(|| LimitsBody {
+            order_shares: number(self.order_shares),
+            order_value: number(self.order_value),
+            day_loss: number(self.day_loss),
+            price_percent: number(self.price_percent),
+            symbols: self.symbols.clone(),
+            no_symbols: self.no_symbols.clone(),
         })
     }
 }

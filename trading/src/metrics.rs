@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use serde_json::{Value, json};
+use serde::Serialize;
 use tidings_common::{
     histogram::HistogramSnapshot,
     prometheus::{self, MetricsPage},
@@ -42,6 +42,18 @@ pub(crate) struct Metrics {
     send_latency_sum_ms: AtomicU64,
     /// Number of orders rejected by the broker or refused before being sent.
     refused_order_count: AtomicU64,
+}
+
+/// The figures that the health report shows.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct MetricsSummary {
+    pub(crate) broker_requests: u64,
+    /// Share of the requests that the broker answered.
+    pub(crate) broker_success: Option<f64>,
+    pub(crate) orders_sent: u64,
+    pub(crate) orders_refused: u64,
+    pub(crate) order_latency_p95_ms: Option<u64>,
 }
 
 impl Metrics {
@@ -81,20 +93,20 @@ impl Metrics {
         at.filter(|_| all > 0).map(|at| LATENCY_BUCKETS_MS[at])
     }
 
-    pub(crate) fn to_json(&self) -> Value {
+    pub(crate) fn summary(&self) -> MetricsSummary {
         let (broker_responses, broker_failures) = (
             self.broker_response_count.load(Relaxed),
             self.broker_failure_count.load(Relaxed),
         );
         let all = broker_responses + broker_failures;
         let sent: u64 = self.latency_bucket_counts().iter().sum();
-        json!({
-            "brokerRequests": all,
-            "brokerSuccess": (all > 0).then(|| broker_responses as f64 / all as f64),
-            "ordersSent": sent,
-            "ordersRefused": self.refused_order_count.load(Relaxed),
-            "orderLatencyP95Ms": self.latency_p95_ms(),
-        })
+        MetricsSummary {
+            broker_requests: all,
+            broker_success: (all > 0).then(|| broker_responses as f64 / all as f64),
+            orders_sent: sent,
+            orders_refused: self.refused_order_count.load(Relaxed),
+            order_latency_p95_ms: self.latency_p95_ms(),
+        }
     }
 
     /// Renders the metrics in Prometheus text format.
@@ -142,12 +154,12 @@ mod tests {
     #[tokio::test]
     async fn reports_p95_latency_and_histogram() {
         let metrics = Metrics::default();
-        assert_eq!(metrics.to_json()["orderLatencyP95Ms"], Value::Null);
+        assert_eq!(metrics.summary().order_latency_p95_ms, None);
         (0..95).for_each(|_| metrics.record_send_latency(7));
         (0..5).for_each(|_| metrics.record_send_latency(70_000));
         metrics.record_broker_response();
         metrics.record_broker_failure();
-        let body = metrics.to_json();
+        let body = serde_json::to_value(metrics.summary()).unwrap();
         assert_eq!(body["orderLatencyP95Ms"], 10);
         assert_eq!(body["brokerSuccess"], 0.5);
         let text = Arc::new(metrics).render_prometheus().await;

@@ -23,6 +23,7 @@ use crate::{
     json_fields::decimal_to_json,
     order::{Execution, NotificationKind, Order, OrderNotification},
     order_json::format_timestamp,
+    responses::{Amount, InstrumentBody, PortfolioBody, PositionBody, to_json},
     settings::GatewaySettings,
 };
 
@@ -192,7 +193,7 @@ impl Notifier {
                         worker,
                         "portfolio",
                         None,
-                        &portfolio_json(&worker.account_name, &funds),
+                        &to_json(portfolio_json(&worker.account_name, &funds)),
                     )
                     .await)
                     .is_ok(),
@@ -370,38 +371,32 @@ fn external_trade_json(account: &str, trade: &ExternalTrade) -> Value {
         "filled": decimal_to_json(trade.cumulative_quantity),
         "time": format_timestamp(trade.traded_at),
     });
-    trade.instrument.add_to_json(&mut body);
+    if let Some(instrument) = InstrumentBody::unless_us_stock(&trade.instrument) {
+        body["instrument"] = to_json(instrument);
+    }
     body
 }
 
 /// Renders an account's portfolio. Values that the broker did not report are `null`, not 0.
-pub(crate) fn portfolio_json(account: &str, funds: &AccountSnapshot) -> Value {
-    let position = |held: &Position| {
-        let mut position = json!({
-            "symbol": held.symbol,
-            "quantity": decimal_to_json(held.quantity),
-            "price": held.price.map(decimal_to_json),
-            "value": held.market_value.map(decimal_to_json),
-            "change": held.unrealized_pnl.map(decimal_to_json),
-        });
-        if let Some(currency) = &held.instrument.currency {
-            position["currency"] = json!(currency);
-        }
-        held.instrument.add_to_json(&mut position);
-        position
+pub(crate) fn portfolio_json(account: &str, funds: &AccountSnapshot) -> PortfolioBody {
+    let position = |held: &Position| PositionBody {
+        symbol: held.symbol.clone(),
+        quantity: Amount::from(held.quantity),
+        price: held.price.map(Amount::from),
+        value: held.market_value.map(Amount::from),
+        change: held.unrealized_pnl.map(Amount::from),
+        currency: held.instrument.currency.clone(),
+        instrument: InstrumentBody::unless_us_stock(&held.instrument),
     };
-    let mut portfolio_json = json!({
-        "account": account,
-        "cash": funds.cash.map(decimal_to_json),
-        "buyingPower": funds.buying_power.map(decimal_to_json),
-        "total": funds.total_value.map(decimal_to_json),
-        "dayChange": funds.daily_pnl.map(decimal_to_json),
-        "positions": funds.positions.iter().map(position).collect::<Vec<_>>(),
-    });
-    if let Some(currency) = &funds.currency {
-        portfolio_json["currency"] = json!(currency);
+    PortfolioBody {
+        account: account.to_owned(),
+        cash: funds.cash.map(Amount::from),
+        buying_power: funds.buying_power.map(Amount::from),
+        total: funds.total_value.map(Amount::from),
+        day_change: funds.daily_pnl.map(Amount::from),
+        positions: funds.positions.iter().map(position).collect::<Vec<_>>(),
+        currency: funds.currency.clone(),
     }
-    portfolio_json
 }
 
 #[cfg(test)]

@@ -1,53 +1,68 @@
 //! PURE: renders orders and their events as JSON for API responses.
 
 use rust_decimal::Decimal;
-use serde_json::{Value, json};
 
 use crate::{
     book::JournalRecord,
-    json_fields::decimal_to_json,
     order::{ListedOrder, Order, OrderEvent, OrderState},
     order_types::{OrderType, TrailingStopOffset},
+    responses::{Amount, ExternalOrderBody, InstrumentBody, OrderBody, OrderEventBody, OrderHead},
     timestamp,
 };
 
-pub(crate) fn render_order(account: &str, order: &Order) -> Value {
+pub(crate) fn render_order(account: &str, order: &Order) -> OrderBody {
     let request = &order.request;
     let price = (!order.filled_quantity.is_zero())
         .then(|| (order.filled_cost / order.filled_quantity).round_dp(6));
-    json!({
-        "id": order.id,
-        "account": account,
-        "symbol": request.symbol,
-        "side": request.side.name(),
-        "type": request.order_type.name(),
-        "quantity": decimal_to_json(request.quantity),
-        "limitPrice": request.order_type.limit_price().map(decimal_to_json),
-        "stopPrice": request.order_type.stop_price().map(decimal_to_json),
-        "trailAmount": match request.order_type.trail_offset() {
-            Some(TrailingStopOffset::Amount(amount)) => decimal_to_json(amount),
-            _ => Value::Null,
+    OrderBody {
+        head: OrderHead {
+            id: order.id.clone(),
+            account: account.to_owned(),
+            symbol: request.symbol.clone(),
+            side: request.side.name().to_owned(),
+            order_type: request.order_type.name().to_owned(),
+            quantity: Some(request.quantity.into()),
         },
-        "trailPercent": match request.order_type.trail_offset() {
-            Some(TrailingStopOffset::Percent(percent)) => decimal_to_json(percent),
-            _ => Value::Null,
+        limit_price: request.order_type.limit_price().map(Amount::from),
+        stop_price: request.order_type.stop_price().map(Amount::from),
+        trail_amount: match request.order_type.trail_offset() {
+            Some(TrailingStopOffset::Amount(amount)) => Some(amount.into()),
+            _ => None,
         },
-        "timeInForce": request.time_in_force.name(),
-        "takeProfit": request.bracket_exits.and_then(|exits| exits.take_profit.limit_price()).map(decimal_to_json),
-        "stopLoss": request.bracket_exits.map(|exits| exits.stop_loss).or(request.oco_stop).and_then(OrderType::stop_price).map(decimal_to_json),
-        "closeOnly": request.close_only,
-        "state": render_order_state(order.state),
-        "stateText": describe_order_state(order),
-        "filled": decimal_to_json(order.filled_quantity),
-        "price": price.map(decimal_to_json),
-        "reason": order.failure_reason,
-        "cancelWanted": order.is_cancel_requested,
-        "replaceWanted": order.pending_replacement.is_some(),
-        "brokerId": order.last_broker_report.as_ref().map(|report| &report.id),
-        "brokerStatus": order.last_broker_report.as_ref().map(|report| &report.raw_status),
-        "created": format_timestamp(order.created_at),
-        "updated": format_timestamp(order.updated_at),
-    })
+        trail_percent: match request.order_type.trail_offset() {
+            Some(TrailingStopOffset::Percent(percent)) => Some(percent.into()),
+            _ => None,
+        },
+        time_in_force: request.time_in_force.name().to_owned(),
+        take_profit: request
+            .bracket_exits
+            .and_then(|exits| exits.take_profit.limit_price())
+            .map(Amount::from),
+        stop_loss: request
+            .bracket_exits
+            .map(|exits| exits.stop_loss)
+            .or(request.oco_stop)
+            .and_then(OrderType::stop_price)
+            .map(Amount::from),
+        close_only: request.close_only,
+        state: order.state,
+        state_text: describe_order_state(order).to_owned(),
+        filled: Amount::from(order.filled_quantity),
+        price: price.map(Amount::from),
+        reason: order.failure_reason.clone(),
+        is_cancel_requested: order.is_cancel_requested,
+        is_replace_requested: order.pending_replacement.is_some(),
+        broker_id: order
+            .last_broker_report
+            .as_ref()
+            .map(|report| report.id.clone()),
+        broker_status: order
+            .last_broker_report
+            .as_ref()
+            .map(|report| report.raw_status.clone()),
+        created: format_timestamp(order.created_at),
+        updated: format_timestamp(order.updated_at),
+    }
 }
 
 /// Returns a human-readable description of an order's state. Programs should use `state`.
@@ -70,35 +85,38 @@ fn describe_order_state(order: &Order) -> &'static str {
 }
 
 /// Renders an order that was placed outside the trader.
-pub(crate) fn render_external_order(account: &str, listed: &ListedOrder) -> Value {
+pub(crate) fn render_external_order(account: &str, listed: &ListedOrder) -> ExternalOrderBody {
     let report = &listed.report;
     let price = (!report.filled_quantity.is_zero())
         .then(|| (report.filled_cost / report.filled_quantity).round_dp(6));
-    let mut order = json!({
-        "elsewhere": true,
-        "id": report.id,
-        "account": account,
-        "symbol": listed.symbol,
-        "side": listed.side,
-        "type": listed.order_type,
-        // A notional order has no quantity.
-        "quantity": listed.notional_amount.is_none().then(|| decimal_to_json(listed.quantity)),
-        "money": listed.notional_amount.map(decimal_to_json),
-        "limitPrice": listed.limit_price.map(decimal_to_json),
-        "stopPrice": listed.stop_price.map(decimal_to_json),
-        "timeInForce": listed.time_in_force,
-        "state": render_order_state(OrderState::Working),
-        "filled": decimal_to_json(report.filled_quantity),
-        "price": price.map(decimal_to_json),
-        "brokerId": report.id,
-        "brokerStatus": report.raw_status,
-    });
-    listed.instrument.add_to_json(&mut order);
-    order
+    ExternalOrderBody {
+        head: OrderHead {
+            id: report.id.clone(),
+            account: account.to_owned(),
+            symbol: listed.symbol.clone(),
+            side: listed.side.clone(),
+            order_type: listed.order_type.clone(),
+            quantity: listed
+                .notional_amount
+                .is_none()
+                .then(|| Amount::from(listed.quantity)),
+        },
+        is_external: true,
+        notional_amount: listed.notional_amount.map(Amount::from),
+        limit_price: listed.limit_price.map(Amount::from),
+        stop_price: listed.stop_price.map(Amount::from),
+        time_in_force: listed.time_in_force.clone(),
+        state: OrderState::Working,
+        filled: Amount::from(report.filled_quantity),
+        price: price.map(Amount::from),
+        broker_id: report.id.clone(),
+        broker_status: report.raw_status.clone(),
+        instrument: InstrumentBody::unless_us_stock(&listed.instrument),
+    }
 }
 
 /// Renders a journal event with a description of its evidence.
-pub(crate) fn render_journal_event(record: &JournalRecord) -> Value {
+pub(crate) fn render_journal_event(record: &JournalRecord) -> OrderEventBody {
     let entry = |name, proof: &str| (name, proof.to_owned());
     let (name, proof) = match &record.event {
         OrderEvent::Submitted(request) => {
@@ -177,11 +195,11 @@ pub(crate) fn render_journal_event(record: &JournalRecord) -> Value {
             format!("notification {id} was delivered to the gateway"),
         ),
     };
-    json!({"time": format_timestamp(record.recorded_at), "event": name, "proof": proof})
-}
-
-pub(crate) fn render_order_state(state: OrderState) -> Value {
-    serde_json::to_value(state).unwrap_or_default()
+    OrderEventBody {
+        time: format_timestamp(record.recorded_at),
+        event: name.to_owned(),
+        proof,
+    }
 }
 
 /// Formats Unix ms as a fixed-width RFC 3339 timestamp, which sorts chronologically.

@@ -12,7 +12,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::TokioIo;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::net::TcpListener;
 
@@ -60,6 +60,22 @@ pub enum RequestError {
     },
 }
 
+/// Body of the response to a failed request.
+#[derive(Deserialize, Serialize)]
+pub struct ErrorBody {
+    /// Cause of the failure.
+    pub error: ErrorDetail,
+}
+
+/// Cause of a failure.
+#[derive(Deserialize, Serialize)]
+pub struct ErrorDetail {
+    /// Stable name, for programs.
+    pub code: String,
+    /// Description, for people.
+    pub message: String,
+}
+
 impl HttpRequest {
     /// Reads a request. The inner error is the response for an oversized body.
     pub async fn read(
@@ -74,8 +90,11 @@ impl HttpRequest {
                 let discard = async { while let Some(Ok(_)) = body.frame().await {} };
                 let _ = tokio::time::timeout(Duration::from_secs(1), discard).await;
                 let message = format!("the body has more than {MAX_BODY_BYTES} bytes");
-                let error = serde_json::json!({"error": {"code": "too_large", "message": message}});
-                return Ok(Err(json_response(StatusCode::PAYLOAD_TOO_LARGE, &error)));
+                return Ok(Err(error_response(
+                    StatusCode::PAYLOAD_TOO_LARGE,
+                    "too_large",
+                    message,
+                )));
             }
             Err(_) => return Err(ConnectionAborted),
         };
@@ -157,6 +176,16 @@ fn build_response(
 pub fn json_response(status: StatusCode, body: &Value) -> HttpResponse {
     let json = [(CONTENT_TYPE, "application/json")];
     build_response(status, &json, body.to_string())
+}
+
+/// Builds a response with an [`ErrorBody`].
+pub fn error_response(status: StatusCode, code: &str, message: String) -> HttpResponse {
+    let error = ErrorDetail {
+        code: code.to_owned(),
+        message,
+    };
+    let body = serde_json::to_value(ErrorBody { error });
+    json_response(status, &body.expect("the body has only strings"))
 }
 
 /// Builds a 200 response with the given content type.

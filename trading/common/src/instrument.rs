@@ -5,9 +5,6 @@
 
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-
-use crate::json_fields::decimal_to_json;
 
 /// Currency of all orders that the trader sends.
 pub const USD: &str = "USD";
@@ -105,19 +102,6 @@ impl Instrument {
                 self.asset_class == other.asset_class || self.asset_class == AssetClass::Other
             }
             _ => false,
-        }
-    }
-
-    /// Adds an `instrument` field to the JSON of a position, order or trade, unless this is a US
-    /// stock.
-    pub fn add_to_json(&self, object: &mut Value) {
-        if !self.is_tradable() {
-            object["instrument"] = json!({
-                "id": self.id,
-                "assetClass": self.asset_class.name(),
-                "currency": self.currency,
-                "multiplier": self.contract_multiplier.map(decimal_to_json),
-            });
         }
     }
 }

@@ -1,7 +1,7 @@
 //! PURE: parsing and validation of the JSON fields of orders: numbers, prices, sides and types.
 
 use rust_decimal::{Decimal, prelude::ToPrimitive};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::order_types::{
@@ -47,7 +47,7 @@ pub enum FieldError {
 }
 
 /// Decimal that deserializes from a JSON number or string, since clients send both.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(try_from = "Value")]
 pub struct JsonDecimal(pub Decimal);
 

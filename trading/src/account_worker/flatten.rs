@@ -12,7 +12,6 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use self::{
@@ -28,6 +27,7 @@ use crate::{
     locks::lock,
     order::OrderState,
     order_json::{self, format_timestamp},
+    responses::{FlattenJobBody, FlattenState},
     settings::BrokerName,
     timestamp::now_ms,
 };
@@ -378,21 +378,26 @@ impl Flattener {
     }
 
     /// Renders a flatten job with its orders.
-    pub(crate) fn flatten_job_json(&self, job: &FlattenJob) -> Value {
+    pub(crate) fn flatten_job_json(&self, job: &FlattenJob) -> FlattenJobBody {
         let book = self.orders.order_book();
         let closing_orders = book
             .orders()
             .filter(|order| order.id.starts_with(&job.order_id_prefix));
-        json!({
-            "id": job.id,
-            "account": self.connection.account_name,
-            "cancelOnly": job.is_cancel_only,
-            "state": if job.ended_at.is_some() { "ended" } else { "working" },
-            "begun": format_timestamp(job.started_at),
-            "ended": job.ended_at.map(format_timestamp),
-            "reason": job.status_message,
-            "orders": closing_orders.map(|order| order_json::render_order(&self.connection.account_name, order)).collect::<Vec<_>>(),
-        })
+        FlattenJobBody {
+            id: job.id.clone(),
+            account: self.connection.account_name.clone(),
+            cancel_only: job.is_cancel_only,
+            state: match job.ended_at {
+                Some(_) => FlattenState::Ended,
+                None => FlattenState::Working,
+            },
+            started_at: format_timestamp(job.started_at),
+            ended_at: job.ended_at.map(format_timestamp),
+            reason: job.status_message.clone(),
+            orders: closing_orders
+                .map(|order| order_json::render_order(&self.connection.account_name, order))
+                .collect::<Vec<_>>(),
+        }
     }
 }
 

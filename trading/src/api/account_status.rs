@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use hyper::StatusCode;
-use serde_json::{Value, json};
 
 use super::{Api, ApiResult};
 use crate::{
     account_worker::{AccountVerification, AccountWorker, OrderError},
     notifier, order_json,
+    responses::{AccountBody, AccountState, AccountWithPortfolioBody, to_json},
 };
 
 impl Api {
@@ -19,65 +19,65 @@ impl Api {
         let snapshot = worker.positions.fetch_account_snapshot().await;
         let is_confirmed =
             worker.connection.verification_status() == AccountVerification::Confirmed;
-        let mut response = self.account_status_json(worker);
-        response["portfolio"] = match snapshot {
-            Ok(snapshot) => notifier::portfolio_json(name, &snapshot),
+        let mut account = self.account_status_json(worker);
+        let portfolio = match snapshot {
+            Ok(snapshot) => Some(notifier::portfolio_json(name, &snapshot)),
             Err(error) if is_confirmed && !error.needs_login() => {
                 return Err((StatusCode::BAD_GATEWAY, "broker", error.to_string()));
             }
             Err(error) => {
                 // The worker may not have met this error yet.
                 if is_confirmed {
-                    response["state"] = json!("trouble");
+                    account.state = AccountState::Trouble;
                 }
-                if response["reason"].is_null() {
-                    response["reason"] = json!(error.to_string());
-                }
-                Value::Null
+                account.reason.get_or_insert_with(|| error.to_string());
+                None
             }
         };
-        Ok((StatusCode::OK, response))
+        Ok((
+            StatusCode::OK,
+            to_json(AccountWithPortfolioBody { account, portfolio }),
+        ))
     }
 
     /// Renders an account's status, including when its broker login expires.
-    pub(crate) fn account_status_json(&self, worker: &AccountWorker) -> Value {
-        let mut body = account_summary_json(worker);
-        let ends = self.oauth_flow.login_expires_at(&worker.account_name);
-        body["loginEnds"] = json!(ends.map(order_json::format_timestamp));
-        body["discord"] = self.discord.account_status_json(&worker.account_name);
-        body
+    pub(crate) fn account_status_json(&self, worker: &AccountWorker) -> AccountBody {
+        let (status, last_error) = (worker.connection.verification_status(), worker.last_error());
+        let state = match &status {
+            AccountVerification::Unconfirmed => AccountState::Unconfirmed,
+            AccountVerification::Disconnected => AccountState::Disconnected,
+            AccountVerification::CredentialsMismatch(_) => AccountState::CredentialsMismatch,
+            AccountVerification::Confirmed if last_error.is_some() => AccountState::Trouble,
+            AccountVerification::Confirmed if worker.is_halted() => AccountState::Halted,
+            AccountVerification::Confirmed => AccountState::Ok,
+        };
+        let reason = match status {
+            AccountVerification::CredentialsMismatch(reason) => Some(reason),
+            AccountVerification::Disconnected => Some(OrderError::AccountDisconnected.to_string()),
+            AccountVerification::Unconfirmed | AccountVerification::Confirmed => last_error,
+        };
+        let has_traded = worker.orders.order_book().has_traded();
+        let login_expires_at = self.oauth_flow.login_expires_at(&worker.account_name);
+        AccountBody {
+            name: worker.account_name.clone(),
+            user: worker.account_settings.gateway_user.clone(),
+            broker: worker.account_settings.broker.name().to_owned(),
+            environment: worker.account_settings.environment.name().to_owned(),
+            state,
+            has_traded,
+            has_gateway_latest_portfolio: worker.gateway.has_latest_portfolio.load(Relaxed),
+            limits: worker.account_settings.risk_limits.to_body(),
+            is_flattening: worker
+                .flattener
+                .orders_blocked_by_flatten_reason()
+                .is_some(),
+            flatten_result: worker.flattener.describe_unclosed_positions(),
+            reason,
+            number: worker.identity.account_number().map(str::to_owned),
+            restriction: worker.connection.trading_restriction(),
+            unreadable_rows: worker.connection.unreadable_rows(),
+            login_expires_at: login_expires_at.map(order_json::format_timestamp),
+            discord: self.discord.account_status_json(&worker.account_name),
+        }
     }
-}
-
-fn account_summary_json(worker: &AccountWorker) -> Value {
-    let (status, last_error) = (worker.connection.verification_status(), worker.last_error());
-    let state = match &status {
-        AccountVerification::Unconfirmed => "asked",
-        AccountVerification::Disconnected => "disconnected",
-        AccountVerification::CredentialsMismatch(_) => "wrong",
-        AccountVerification::Confirmed if last_error.is_some() => "trouble",
-        AccountVerification::Confirmed if worker.is_halted() => "halted",
-        AccountVerification::Confirmed => "ok",
-    };
-    let reason = match status {
-        AccountVerification::CredentialsMismatch(reason) => Some(reason),
-        AccountVerification::Disconnected => Some(OrderError::AccountDisconnected.to_string()),
-        AccountVerification::Unconfirmed | AccountVerification::Confirmed => last_error,
-    };
-    json!({
-        "name": worker.account_name,
-        "user": worker.account_settings.gateway_user,
-        "broker": worker.account_settings.broker.name(),
-        "environment": worker.account_settings.environment.name(),
-        "state": state,
-        "hasTraded": worker.orders.order_book().has_traded(),
-        "isShown": worker.gateway.has_latest_portfolio.load(Relaxed),
-        "limits": worker.account_settings.risk_limits.to_json(),
-        "flattening": worker.flattener.orders_blocked_by_flatten_reason().is_some(),
-        "flattenResult": worker.flattener.describe_unclosed_positions(),
-        "reason": reason,
-        "number": worker.identity.account_number(),
-        "restriction": worker.connection.trading_restriction(),
-        "unreadableRows": worker.connection.unreadable_rows(),
-    })
 }

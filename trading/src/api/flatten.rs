@@ -2,8 +2,7 @@
 //! positions.
 
 use hyper::StatusCode;
-use serde::{Deserialize, Deserializer};
-use serde_json::json;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{
     Api, ApiError, ApiResult, bad_request_error, ensure_account_connected, failed_write_error,
@@ -12,29 +11,31 @@ use super::{
 use crate::{
     account_worker::{self, AccountVerification, AccountWorker, FlattenJob, HaltScope, OrderError},
     http::HttpRequest,
+    responses::{HaltBody, to_json},
 };
 
 /// Body of a flatten request.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct FlattenRequest {
-    id: Option<super::CallerSuppliedId>,
+    pub(crate) id: Option<super::CallerSuppliedId>,
     /// Whether to cancel orders only and keep the positions.
     #[serde(default)]
-    cancel_only: bool,
+    pub(crate) cancel_only: bool,
 }
 
 /// Body of a halt or resume request.
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-struct HaltRequest {
+pub(crate) struct HaltRequest {
     /// Account to halt or resume; all accounts if omitted. `null` is rejected, because it more
     /// likely comes from an unset variable in the caller.
     #[serde(default, deserialize_with = "not_null")]
-    account: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) account: Option<String>,
     #[serde(default)]
     #[serde(rename = "cancel")]
-    cancel_open_orders: bool,
+    pub(crate) cancel_open_orders: bool,
 }
 
 fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
@@ -71,7 +72,7 @@ impl Api {
             }
             _ => return Err(not_found_error("such route")),
         };
-        Ok((status, worker.flattener.flatten_job_json(&job)))
+        Ok((status, to_json(worker.flattener.flatten_job_json(&job))))
     }
 
     /// Starts canceling all orders of an account and, unless `cancel_only` is set, closing its
@@ -176,10 +177,12 @@ impl Api {
             .account_workers
             .iter()
             .filter(|it| it.is_halted_in_scope(HaltScope::SingleAccount));
-        let halted: Vec<&str> = halted.map(|worker| &*worker.account_name).collect();
-        let response =
-            json!({"halted": is_halted, "canceling": cancel_open_orders, "haltedAccounts": halted});
-        Ok((StatusCode::OK, response))
+        let response = HaltBody {
+            is_halted,
+            is_canceling: cancel_open_orders,
+            halted_accounts: halted.map(|it| it.account_name.clone()).collect(),
+        };
+        Ok((StatusCode::OK, to_json(response)))
     }
 }
 

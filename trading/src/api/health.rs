@@ -3,14 +3,16 @@
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
 use hyper::StatusCode;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tidings_common::reloadable::Reloadable;
 
-use super::Api;
+use super::{Api, FlattenRequest};
 use crate::{
     account_worker::{AccountVerification, AccountWorker, UserNotice},
     notifier::Notifier,
     order_json,
+    responses::{AccountBody, AccountState, DetailedHealthBody, HealthStatus, to_json},
     timestamp::now_ms,
 };
 
@@ -26,21 +28,49 @@ const LOGIN_REMINDER_DAYS: u64 = 2;
 /// Delay before the next status report after an admin command, which that report acknowledges.
 const ADMIN_COMMAND_ACK_DELAY: Duration = Duration::from_millis(100);
 
+/// Status report to the gateway.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StatusReport {
+    #[serde(flatten)]
+    health: DetailedHealthBody,
+    /// Number of accounts, including those that the report leaves out.
+    #[serde(rename = "accountsInAll")]
+    account_count: usize,
+    #[serde(rename = "obeys")]
+    accepts_commands: bool,
+    #[serde(rename = "obeyed")]
+    handled_ids: Vec<Value>,
+}
+
+/// The gateway's response to a status report.
+#[derive(Default, Deserialize)]
+struct StatusReply {
+    #[serde(rename = "wanted")]
+    commands: Vec<FlattenCommand>,
+}
+
+/// A flatten request from the admin page.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct FlattenCommand {
+    /// Id of the job, which the next report returns unchanged.
+    id: Value,
+    account: String,
+    /// Whether to keep the positions. A command that does not say is not run.
+    cancel_only: Option<bool>,
+}
+
 impl Api {
     /// Returns the health status together with metrics and the status of each account.
-    pub(super) fn detailed_health_response(&self) -> (StatusCode, Value) {
-        // Always respond with 200: the details are needed most when something is unhealthy.
-        let (_, mut body) = self.health_response();
-        for (name, value) in self.metrics.to_json().as_object().into_iter().flatten() {
-            body[name] = value.clone();
+    pub(super) fn detailed_health(&self) -> DetailedHealthBody {
+        let workers = self.account_workers.iter();
+        DetailedHealthBody {
+            status: self.health().1,
+            metrics: self.metrics.summary(),
+            discord: self.discord.operator.status_json(),
+            accounts: workers.map(|it| self.account_status_json(it)).collect(),
         }
-        body["discord"] = self.discord.operator.status_json();
-        body["accounts"] = self
-            .account_workers
-            .iter()
-            .map(|worker| self.account_status_json(worker))
-            .collect();
-        (StatusCode::OK, body)
     }
 
     /// Periodically sends the detailed health to the gateway for its admin page, and runs the admin
@@ -55,21 +85,22 @@ impl Api {
         loop {
             let api = shared.load_full();
             api.remind_of_login_expiry(&mut reminded);
-            let (_, mut body) = api.detailed_health_response();
-            if let Some(accounts) = body["accounts"].as_array_mut() {
-                shorten_for_status_report(accounts);
-            }
-            body["accountsInAll"] = json!(api.account_workers.len());
-            // A gateway that may place orders (it has the hook secret) may also flatten.
-            (body["obeys"], body["obeyed"]) =
-                (json!(api.hook_secret.is_some()), json!(handled_ids));
+            let mut health = api.detailed_health();
+            shorten_for_status_report(&mut health.accounts);
+            let body = to_json(StatusReport {
+                health,
+                account_count: api.account_workers.len(),
+                // A gateway that may place orders (it has the hook secret) may also flatten.
+                accepts_commands: api.hook_secret.is_some(),
+                handled_ids: handled_ids.clone(),
+            });
             // Errors are ignored: the next report supersedes this one, and older gateways lack the
             // route.
             if let Ok(response) = notifier.send_status_report(name, &body).await {
-                let command = response["wanted"].as_array().into_iter().flatten();
+                let reply = StatusReply::deserialize(response).unwrap_or_default();
                 // The settings may have been reloaded during the request.
                 let api = shared.load_full();
-                let command = command.filter(|_| api.hook_secret.is_some());
+                let command = reply.commands.iter().filter(|_| api.hook_secret.is_some());
                 handled_ids = command
                     .map(|command| api.start_flatten_from_admin_page(command))
                     .collect();
@@ -126,25 +157,21 @@ impl Api {
     }
 
     /// Starts a flatten requested from the admin page. Returns the command's id as acknowledgement.
-    fn start_flatten_from_admin_page(&self, command: &Value) -> Value {
-        let account = command["account"].as_str().unwrap_or_default();
+    fn start_flatten_from_admin_page(&self, command: &FlattenCommand) -> Value {
         let worker = self
             .account_workers
             .iter()
-            .find(|worker| worker.account_name == account);
-        let options = serde_json::from_value(json!({
-            "id": command["id"],
-            "cancelOnly": command["cancelOnly"],
-        }));
+            .find(|worker| worker.account_name == command.account);
+        let id = Option::deserialize(&command.id);
         // Errors are ignored: the admin page shows the resulting account status.
-        if let (Some(worker), Ok(options)) = (worker, options) {
-            let _ = self.start_flatten(worker, options);
+        if let (Some(worker), Ok(id), Some(cancel_only)) = (worker, id, command.cancel_only) {
+            let _ = self.start_flatten(worker, FlattenRequest { id, cancel_only });
         }
-        command["id"].clone()
+        command.id.clone()
     }
 
     /// Returns 200 if all connected accounts can execute orders, otherwise 503.
-    pub(super) fn health_response(&self) -> (StatusCode, Value) {
+    pub(super) fn health(&self) -> (StatusCode, HealthStatus) {
         let is_healthy = |worker: &Arc<AccountWorker>| {
             worker.connection.verification_status() == AccountVerification::Confirmed
                 && worker.last_error().is_none()
@@ -153,29 +180,24 @@ impl Api {
             worker.connection.verification_status() != AccountVerification::Disconnected
         });
         match connected.all(is_healthy) {
-            true => (StatusCode::OK, json!({"status": "ok"})),
-            false => (
-                StatusCode::SERVICE_UNAVAILABLE,
-                json!({"status": "trouble"}),
-            ),
+            true => (StatusCode::OK, HealthStatus::Ok),
+            false => (StatusCode::SERVICE_UNAVAILABLE, HealthStatus::Trouble),
         }
     }
 }
 
 /// Keeps the accounts that fit in a status report, unhealthy ones first, and the first unreadable
 /// row of each.
-fn shorten_for_status_report(accounts: &mut Vec<Value>) {
+fn shorten_for_status_report(accounts: &mut Vec<AccountBody>) {
     accounts.sort_by_key(|it| {
-        let is_healthy = it["state"] == "ok" && it["flattenResult"].is_null();
-        (is_healthy, it["unreadableRows"][0].is_null())
+        let is_healthy = it.state == AccountState::Ok && it.flatten_result.is_none();
+        (is_healthy, it.unreadable_rows.is_empty())
     });
     accounts.truncate(MAX_REPORTED_ACCOUNTS);
     let mut size = 0;
     accounts.retain_mut(|account| {
-        if let Some(rows) = account["unreadableRows"].as_array_mut() {
-            rows.truncate(1);
-        }
-        size += account.to_string().len();
+        account.unreadable_rows.truncate(1);
+        size += to_json(account).to_string().len();
         size <= MAX_REPORTED_ACCOUNTS_BYTES
     });
 }
@@ -186,13 +208,15 @@ mod tests {
 
     #[test]
     fn status_report_fits_despite_unreadable_rows() {
-        let mut accounts = vec![json!({"state": "ok", "unreadableRows": []})];
-        accounts.resize(
-            150,
-            json!({"state": "ok", "unreadableRows": ["x".repeat(2_000), "y"]}),
-        );
+        let account = |unreadable_rows| AccountBody {
+            state: AccountState::Ok,
+            unreadable_rows,
+            ..AccountBody::default()
+        };
+        let mut accounts = vec![account(vec![])];
+        accounts.resize_with(150, || account(vec!["x".repeat(2_000), "y".into()]));
         shorten_for_status_report(&mut accounts);
-        assert_eq!(accounts[0]["unreadableRows"].as_array().unwrap().len(), 1);
-        assert!(json!(accounts).to_string().len() < 256 << 10);
+        assert_eq!(accounts[0].unreadable_rows.len(), 1);
+        assert!(to_json(accounts).to_string().len() < 256 << 10);
     }
 }

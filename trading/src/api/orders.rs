@@ -3,14 +3,13 @@
 use std::{collections::BTreeSet, fmt::Display};
 
 use hyper::StatusCode;
-use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::{
     Api, ApiError, ApiResult, CallerSuppliedId, bad_request_error, ensure_account_connected,
     failed_write_error, not_found_error, order_error_to_api_error, parse_body,
     requests::{ManualOrderMatchBody, NewOrderBody, ReplaceOrderBody},
-    storage_error,
+    storage_error, with_json_body,
 };
 use crate::{
     account_worker::AccountWorker,
@@ -19,6 +18,7 @@ use crate::{
     limits::RiskCheckKind,
     order::{Order, OrderRequest},
     order_json,
+    responses::{ListedOrderBody, OrderBody, OrderHistoryBody, to_json},
 };
 
 /// Default number of orders in a list response.
@@ -32,7 +32,9 @@ impl Api {
         let mut new_order: NewOrderBody = parse_body(request)?;
         let new = || Uuid::from_u128(fastrand::u128(..)).to_string();
         new_order.id.get_or_insert_with(|| CallerSuppliedId(new()));
-        self.place_order(worker, new_order).await
+        self.place_order(worker, new_order)
+            .await
+            .map(with_json_body)
     }
 
     pub(super) fn handle_order_list(&self, account: &str, request: &HttpRequest) -> ApiResult {
@@ -47,7 +49,7 @@ impl Api {
             Some(_) => return Err(bad_request_error("state must be open or all")),
         };
         let orders = list_orders(self.find_account_worker(account)?, is_open, limit);
-        Ok((StatusCode::OK, orders.collect()))
+        Ok((StatusCode::OK, orders.map(to_json).collect()))
     }
 
     /// Serves `orders/{id}/{subpath}`, for the orders of one account or of all.
@@ -67,14 +69,15 @@ impl Api {
                 let (worker, order) = find()?;
                 Ok((
                     StatusCode::OK,
-                    render_order_with_wait_reason(worker, &order),
+                    to_json(render_order_with_wait_reason(worker, &order)),
                 ))
             }
-            ("DELETE", []) => self.cancel_order(find()?.0, id).await,
+            ("DELETE", []) => self.cancel_order(find()?.0, id).await.map(with_json_body),
             ("PATCH", []) => {
                 let (worker, order) = find()?;
                 self.replace_order(worker, &order, &parse_body(request)?)
                     .await
+                    .map(with_json_body)
             }
             ("POST", ["settle"]) => {
                 let (worker, _) = find()?;
@@ -87,10 +90,13 @@ impl Api {
                 let order = order.ok_or_else(|| not_found_error("such order"))?;
                 Ok((
                     StatusCode::OK,
-                    render_order_with_wait_reason(worker, &order),
+                    to_json(render_order_with_wait_reason(worker, &order)),
                 ))
             }
-            ("GET", ["story"]) => Ok((StatusCode::OK, self.order_history_json(account, id).await?)),
+            ("GET", ["story"]) => Ok((
+                StatusCode::OK,
+                to_json(self.order_history_json(account, id).await?),
+            )),
             _ => Err(not_found_error("such route")),
         }
     }
@@ -101,7 +107,7 @@ impl Api {
         &self,
         worker: &AccountWorker,
         new_order: NewOrderBody,
-    ) -> ApiResult {
+    ) -> ApiResult<OrderBody> {
         let request = new_order.to_order_request().map_err(bad_request_error)?;
         let Some(id) = new_order.id.as_ref().map(|id| &*id.0) else {
             let message = "an order id is required; reuse it when you retry the request";
@@ -145,7 +151,11 @@ impl Api {
         ))
     }
 
-    pub(crate) async fn cancel_order(&self, worker: &AccountWorker, id: &str) -> ApiResult {
+    pub(crate) async fn cancel_order(
+        &self,
+        worker: &AccountWorker,
+        id: &str,
+    ) -> ApiResult<OrderBody> {
         ensure_account_connected(worker)?;
         let order = worker
             .orders
@@ -164,7 +174,7 @@ impl Api {
         worker: &AccountWorker,
         order: &Order,
         change: &ReplaceOrderBody,
-    ) -> ApiResult {
+    ) -> ApiResult<OrderBody> {
         ensure_account_connected(worker)?;
         let terms = change
             .to_replace_request(order)
@@ -211,7 +221,11 @@ impl Api {
     }
 
     /// Returns an order and its event history, including for archived orders.
-    async fn order_history_json(&self, account: Option<&str>, id: &str) -> Result<Value, ApiError> {
+    async fn order_history_json(
+        &self,
+        account: Option<&str>,
+        id: &str,
+    ) -> Result<OrderHistoryBody, ApiError> {
         // An exit's history starts with its entry order.
         let entry = [".profit", ".loss"]
             .iter()
@@ -247,8 +261,8 @@ impl Api {
             }
         };
         let history = histories.last().into_iter().flatten();
-        let history: Vec<Value> = history.map(order_json::render_journal_event).collect();
-        Ok(json!({"order": order, "story": history}))
+        let events = history.map(order_json::render_journal_event).collect();
+        Ok(OrderHistoryBody { order, events })
     }
 }
 
@@ -294,10 +308,10 @@ fn risk_limit_error(reason: impl Display) -> ApiError {
 }
 
 /// Renders an order, with the reason why it is waiting, if any.
-fn render_order_with_wait_reason(worker: &AccountWorker, order: &Order) -> Value {
+fn render_order_with_wait_reason(worker: &AccountWorker, order: &Order) -> OrderBody {
     let mut order_response = order_json::render_order(&worker.account_name, order);
     if let Some(reason) = worker.order_wait_reason(order) {
-        order_response["reason"] = json!(reason);
+        order_response.reason = Some(reason);
     }
     order_response
 }
@@ -307,7 +321,7 @@ pub(crate) fn list_orders(
     worker: &AccountWorker,
     is_open: bool,
     limit: usize,
-) -> impl Iterator<Item = Value> {
+) -> impl Iterator<Item = ListedOrderBody> {
     let orders: Vec<Order> = {
         let book = worker.orders.order_book();
         let mut orders: Vec<&Order> = book.orders().collect();
@@ -319,7 +333,9 @@ pub(crate) fn list_orders(
         .into_iter()
         .map(|order| render_order_with_wait_reason(worker, &order));
     let external = worker.orders.external_orders().into_iter();
-    orders.chain(
-        external.map(|listed| order_json::render_external_order(&worker.account_name, &listed)),
-    )
+    let external =
+        external.map(|listed| order_json::render_external_order(&worker.account_name, &listed));
+    orders
+        .map(ListedOrderBody::Own)
+        .chain(external.map(ListedOrderBody::External))
 }

@@ -1,18 +1,20 @@
 //! Route that requests a settings reload.
 
 use hyper::StatusCode;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::{Api, ApiError, ApiResult};
-use crate::settings::SettingsError;
+use crate::{responses::to_json, settings::SettingsError};
 
 /// Result of a successful reload.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct ReloadOutcome {
     /// Changed settings that are now in effect.
+    #[serde(rename = "applied")]
     pub(crate) applied_settings: Vec<String>,
     /// Changed settings that take effect only after a restart.
+    #[serde(rename = "restart")]
     pub(crate) settings_needing_restart: Vec<String>,
 }
 
@@ -43,14 +45,8 @@ impl Api {
         })?;
         let stopping = |_| Err(ReloadError::ShuttingDown);
         let reloaded = reply_rx.await.unwrap_or_else(stopping);
-        let ReloadOutcome {
-            applied_settings,
-            settings_needing_restart,
-        } = reloaded
+        let outcome = reloaded
             .map_err(|reason| failed(StatusCode::UNPROCESSABLE_ENTITY, reason.to_string()))?;
-        Ok((
-            StatusCode::OK,
-            json!({"applied": applied_settings, "restart": settings_needing_restart}),
-        ))
+        Ok((StatusCode::OK, to_json(outcome)))
     }
 }

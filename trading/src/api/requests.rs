@@ -1,7 +1,7 @@
 //! Request bodies for placing and replacing orders, and their validation.
 
 use rust_decimal::Decimal;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     json_fields::{self, FieldError, JsonDecimal, PriceField},
@@ -51,43 +51,43 @@ pub(super) enum OrderBodyError {
 }
 
 /// Body of a request to place an order.
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct NewOrderBody {
-    pub(super) id: Option<super::CallerSuppliedId>,
-    symbol: String,
-    side: String,
+    pub(crate) id: Option<super::CallerSuppliedId>,
+    pub(crate) symbol: String,
+    pub(crate) side: String,
     #[serde(rename = "type")]
-    order_type: String,
-    quantity: JsonDecimal,
-    limit_price: Option<JsonDecimal>,
-    stop_price: Option<JsonDecimal>,
-    time_in_force: Option<String>,
-    take_profit: Option<ExitOrderPrices>,
-    stop_loss: Option<ExitOrderPrices>,
+    pub(crate) order_type: String,
+    pub(crate) quantity: JsonDecimal,
+    pub(crate) limit_price: Option<JsonDecimal>,
+    pub(crate) stop_price: Option<JsonDecimal>,
+    pub(crate) time_in_force: Option<String>,
+    pub(crate) take_profit: Option<ExitOrderPrices>,
+    pub(crate) stop_loss: Option<ExitOrderPrices>,
     /// Stop that forms a one-cancels-other (OCO) pair with this limit order.
     #[serde(rename = "orStop")]
-    oco_stop: Option<ExitOrderPrices>,
+    pub(crate) oco_stop: Option<ExitOrderPrices>,
     /// Distance of a trailing stop from the best price.
-    trail_amount: Option<JsonDecimal>,
-    trail_percent: Option<JsonDecimal>,
+    pub(crate) trail_amount: Option<JsonDecimal>,
+    pub(crate) trail_percent: Option<JsonDecimal>,
     /// Whether the order may only reduce a position.
-    close_only: Option<bool>,
+    pub(crate) close_only: Option<bool>,
     /// Seconds within which the order must be sent.
     #[serde(rename = "validFor")]
-    valid_for_secs: Option<u64>,
+    pub(crate) valid_for_secs: Option<u64>,
 }
 
 /// Body of a request to replace an order.
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct ReplaceOrderBody {
-    quantity: Option<JsonDecimal>,
-    limit_price: Option<JsonDecimal>,
-    stop_price: Option<JsonDecimal>,
+    pub(crate) quantity: Option<JsonDecimal>,
+    pub(crate) limit_price: Option<JsonDecimal>,
+    pub(crate) stop_price: Option<JsonDecimal>,
     /// Seconds within which the replacement must be sent.
     #[serde(rename = "validFor")]
-    valid_for_secs: Option<u64>,
+    pub(crate) valid_for_secs: Option<u64>,
 }
 
 impl ReplaceOrderBody {
@@ -149,16 +149,16 @@ fn compute_send_deadline(valid_for: Option<u64>) -> Result<u64, OrderBodyError> 
 }
 
 /// Parameters of the broker's OAuth redirect.
-#[derive(Deserialize)]
-pub(super) struct OAuthCallbackParams {
-    pub(super) state: String,
+#[derive(Deserialize, Serialize)]
+pub(crate) struct OAuthCallbackParams {
+    pub(crate) state: String,
     #[serde(rename = "code")]
-    pub(super) authorization_code: Option<String>,
+    pub(crate) authorization_code: Option<String>,
     /// The broker's error, if there is no code.
-    pub(super) error: Option<String>,
+    pub(crate) error: Option<String>,
     /// Broker account number to use, if the login has several accounts.
     #[serde(rename = "number")]
-    pub(super) account_number: Option<String>,
+    pub(crate) account_number: Option<String>,
 }
 
 impl OAuthCallbackParams {
@@ -169,22 +169,22 @@ impl OAuthCallbackParams {
 }
 
 /// Body of `POST …/settle`, which manually matches an order with a broker order.
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct ManualOrderMatchBody {
+pub(crate) struct ManualOrderMatchBody {
     /// The broker's id for the order. The field is required; `null` means that the broker does not
     /// have the order.
     #[serde(deserialize_with = "Option::deserialize")]
     #[serde(rename = "brokerId")]
-    pub(super) broker_order_id: Option<String>,
+    pub(crate) broker_order_id: Option<String>,
 }
 
 /// Prices of a take-profit or stop-loss order.
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct ExitOrderPrices {
-    limit_price: Option<JsonDecimal>,
-    stop_price: Option<JsonDecimal>,
+pub(crate) struct ExitOrderPrices {
+    pub(crate) limit_price: Option<JsonDecimal>,
+    pub(crate) stop_price: Option<JsonDecimal>,
 }
 
 impl NewOrderBody {

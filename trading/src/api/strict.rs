@@ -3,7 +3,7 @@
 
 use hyper::Method;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{ApiError, bad_request_error};
 use crate::http::HttpRequest;
@@ -23,7 +23,7 @@ pub(super) fn parse_body<T: DeserializeOwned>(request: &HttpRequest) -> Result<T
 /// Parses the argument of a hook event. `null` counts as an empty object.
 pub(crate) fn deserialize_json_object<T: DeserializeOwned>(value: Value) -> Result<T, ApiError> {
     let object = match value {
-        Value::Null => json!({}),
+        Value::Null => Value::Object(serde_json::Map::new()),
         Value::Object(_) => value,
         _ => return Err(bad_request_error(EXPECTED_OBJECT_MESSAGE)),
     };
@@ -49,7 +49,7 @@ pub(super) fn reject_unused_query_or_body(request: &HttpRequest) -> Result<(), A
 }
 
 /// Id of an order or a flatten job. A JSON integer is accepted as its decimal digits.
-#[derive(Clone, Debug, serde::Deserialize)]
+#[derive(Clone, Debug, serde::Deserialize, serde::Serialize)]
 pub(crate) struct CallerSuppliedId(
     #[serde(deserialize_with = "tidings_common::id::deserialize")] pub(crate) String,
 );

@@ -7,7 +7,11 @@ use std::{
 
 use clap::{Args, Subcommand};
 use hyper::Method;
-use serde_json::{Value, json};
+use serde::{
+    Serialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
+use serde_json::Value;
 use tidings_common::{
     secret::{self, SecretFile},
     text_file::redact_path,
@@ -15,7 +19,11 @@ use tidings_common::{
 
 use super::{
     CliError, ConfigArg, USAGE_ERROR_EXIT_CODE,
-    api_client::{encode_path_segment, format_json_value, format_order, send_api_request},
+    api_client::{encode_path_segment, format_listed_order, send_api_request},
+};
+use crate::responses::{
+    AccountBody, AccountState, DisconnectedAccountBody, RemovedAccountBody, UnfinishedOrders,
+    state_name, to_json,
 };
 
 #[derive(Subcommand)]
@@ -110,11 +118,59 @@ pub(super) struct AddAccountArgs {
     discord_url_file: Option<PathBuf>,
 }
 
+/// Request fields of a broker key.
+#[derive(Default, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct BrokerKeyFields {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secret: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    login: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    number: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ip: Option<String>,
+}
+
+/// Body of a request to add an account.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NewAccountFields {
+    #[serde(flatten)]
+    key: BrokerKeyFields,
+    name: String,
+    broker: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<String>,
+    environment: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    url: Option<String>,
+    oauth: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    redirect: Option<String>,
+    /// Risk limits as the user typed them. The trader validates them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limits: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    discord_url: Option<String>,
+}
+
+/// Body of a request to set a webhook or, with `null`, to remove it.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct WebhookFields {
+    discord_url: Option<String>,
+}
+
 pub(super) async fn run_account_command(command: AccountCommand) -> Result<(), CliError> {
     match command {
         AccountCommand::List(ConfigArg { config }) => {
-            let accounts = send_api_request(&config, Method::GET, "accounts", None).await?;
-            let accounts = accounts.as_array().map(Vec::as_slice).unwrap_or_default();
+            let accounts: Vec<AccountBody> =
+                send_api_request(&config, Method::GET, "accounts", None).await?;
             accounts.iter().for_each(print_account);
             if accounts.is_empty() {
                 outln!("no accounts; add one with `tidings-trader account add`");
@@ -122,14 +178,14 @@ pub(super) async fn run_account_command(command: AccountCommand) -> Result<(), C
         }
         AccountCommand::Add(options) => add_account(*options).await?,
         AccountCommand::Rekey { account, key } => {
-            let fields = remove_null_fields(key.to_request_fields()?);
-            if fields == json!({}) {
+            let fields = key.to_request_fields()?;
+            if fields == BrokerKeyFields::default() {
                 let message = "specify the new key with --key and --secret-file";
                 return Err(CliError(USAGE_ERROR_EXIT_CODE, message.into()));
             }
             print_account(
                 &account
-                    .send_account_request(Method::PATCH, "", Some(fields))
+                    .send_account_request(Method::PATCH, "", Some(to_json(fields)))
                     .await?,
             );
         }
@@ -139,26 +195,26 @@ pub(super) async fn run_account_command(command: AccountCommand) -> Result<(), C
             remove,
         } => {
             let url = read_secret_option("--url-file", url_file.as_deref())?;
-            let fields = json!({ "discordUrl": url });
+            let fields = WebhookFields { discord_url: url };
             account
-                .send_account_request(Method::PATCH, "", Some(fields))
+                .send_account_request::<IgnoredAny>(Method::PATCH, "", Some(to_json(fields)))
                 .await?;
             let verb = if remove { "removed" } else { "set" };
             outln!("{verb} the Discord webhook of {}", account.name);
         }
         AccountCommand::Disconnect(account) => {
-            let response = account
+            let response: DisconnectedAccountBody = account
                 .send_account_request(Method::POST, "/disconnect", None)
                 .await?;
             outln!("{} is disconnected", account.name);
-            print_canceled_and_open_orders(&response);
+            print_canceled_and_open_orders(&response.orders);
         }
         AccountCommand::Remove(account) => {
-            let response = account
+            let response: RemovedAccountBody = account
                 .send_account_request(Method::DELETE, "", None)
                 .await?;
             outln!("removed account {}", account.name);
-            print_canceled_and_open_orders(&response);
+            print_canceled_and_open_orders(&response.orders);
         }
     }
     Ok(())
@@ -167,24 +223,22 @@ pub(super) async fn run_account_command(command: AccountCommand) -> Result<(), C
 async fn add_account(options: AddAccountArgs) -> Result<(), CliError> {
     let AccountArgs { name, config } = &options.account;
     let needs_login = options.oauth || options.broker == "schwab";
-    let mut fields = options.key.to_request_fields()?;
+    let key = options.key.to_request_fields()?;
     let discord_url =
         read_secret_option("--discord-url-file", options.discord_url_file.as_deref())?;
-    for (field, value) in [
-        ("name", json!(name)),
-        ("broker", json!(options.broker)),
-        ("user", json!(options.user)),
-        ("environment", json!(options.environment)),
-        ("url", json!(options.url)),
-        ("oauth", json!(options.oauth)),
-        ("redirect", json!(options.redirect)),
-        ("limits", json!(options.limits)),
-        ("discordUrl", json!(discord_url)),
-    ] {
-        fields[field] = value;
-    }
-    let fields = Some(remove_null_fields(fields));
-    send_api_request(&config.config, Method::POST, "accounts", fields).await?;
+    let fields = Some(to_json(NewAccountFields {
+        key,
+        name: name.clone(),
+        broker: options.broker,
+        user: options.user,
+        environment: options.environment,
+        url: options.url,
+        oauth: options.oauth,
+        redirect: options.redirect,
+        limits: options.limits.filter(|limits| !limits.is_null()),
+        discord_url,
+    }));
+    send_api_request::<IgnoredAny>(&config.config, Method::POST, "accounts", fields).await?;
     match needs_login {
         true => outln!("added account {name}; to log in, run `tidings-trader login {name}`"),
         false => {
@@ -197,27 +251,28 @@ async fn add_account(options: AddAccountArgs) -> Result<(), CliError> {
 }
 
 impl AccountArgs {
-    async fn send_account_request(
+    async fn send_account_request<T: DeserializeOwned>(
         &self,
         method: Method,
         suffix: &str,
         body: Option<Value>,
-    ) -> Result<Value, CliError> {
+    ) -> Result<T, CliError> {
         let path = format!("accounts/{}{suffix}", encode_path_segment(&self.name));
         send_api_request(&self.config.config, method, &path, body).await
     }
 }
 
 impl BrokerKeyArgs {
-    fn to_request_fields(&self) -> Result<Value, CliError> {
+    fn to_request_fields(&self) -> Result<BrokerKeyFields, CliError> {
         let secret = read_secret_option("--secret-file", self.secret_file.as_deref())?;
-        Ok(json!({
-            "key": self.key,
-            "secret": secret,
-            "keyId": self.key_id,
-            "login": self.login,
-            "number": self.number, "ip": self.ip,
-        }))
+        Ok(BrokerKeyFields {
+            key: self.key.clone(),
+            secret,
+            key_id: self.key_id.clone(),
+            login: self.login.clone(),
+            number: self.number.clone(),
+            ip: self.ip.clone(),
+        })
     }
 }
 
@@ -237,33 +292,28 @@ fn read_secret_option(option: &str, path: Option<&Path>) -> Result<Option<String
     Ok(Some(file.text))
 }
 
-fn remove_null_fields(mut object: Value) -> Value {
-    if let Some(fields) = object.as_object_mut() {
-        fields.retain(|_, value| !value.is_null());
-    }
-    object
-}
-
-fn print_account(account: &Value) {
-    let [name, user, broker, environment, state] =
-        ["name", "user", "broker", "environment", "state"]
-            .map(|field| format_json_value(&account[field]));
-    let state = match (account["reason"].as_str(), &*state) {
+fn print_account(account: &AccountBody) {
+    let AccountBody {
+        name,
+        user,
+        broker,
+        environment,
+        ..
+    } = account;
+    let state = state_name(account.state);
+    let state = match (&account.reason, account.state) {
         (Some(reason), _) => format!("{state} ({reason})"),
-        (None, "asked") => "waiting for the broker".into(),
+        (None, AccountState::Unconfirmed) => "waiting for the broker".into(),
         (None, _) => state,
     };
     outln!("{name}  user {user}, {broker}, {environment}: {state}");
 }
 
-fn print_canceled_and_open_orders(response: &Value) {
-    for id in response["canceledOrders"].as_array().into_iter().flatten() {
-        outln!(
-            "canceled before it was sent: {}",
-            id.as_str().unwrap_or_default()
-        );
+fn print_canceled_and_open_orders(orders: &UnfinishedOrders) {
+    for id in &orders.canceled_order_ids {
+        outln!("canceled before it was sent: {id}");
     }
-    for order in response["openOrders"].as_array().into_iter().flatten() {
-        outln!("still open at the broker: {}", format_order(order));
+    for order in &orders.open_at_broker {
+        outln!("still open at the broker: {}", format_listed_order(order));
     }
 }

@@ -15,11 +15,23 @@ use http_body_util::BodyExt;
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rust_decimal::Decimal;
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::{CliError, ConfigArg};
 use crate::{
+    api::{
+        CallerSuppliedId, ExitOrderPrices, ManualOrderMatchBody, NewOrderBody, OAuthCallbackParams,
+        ReloadOutcome, ReplaceOrderBody,
+    },
     client::{HttpClient, TransportError},
+    http::ErrorBody,
+    json_fields::JsonDecimal,
+    order::OrderState,
+    responses::{
+        Amount, ListedOrderBody, LoginFinishedBody, LoginStartedBody, OrderBody, OrderEventBody,
+        OrderHead, OrderHistoryBody, state_name, to_json,
+    },
     settings::Settings,
 };
 
@@ -162,7 +174,12 @@ pub(super) async fn run_order_command(order: OrderCommand) -> Result<(), CliErro
             stop,
             config,
         } => {
-            let args = json!({"quantity": quantity, "limitPrice": limit, "stopPrice": stop});
+            let args = to_json(ReplaceOrderBody {
+                quantity: quantity.map(JsonDecimal),
+                limit_price: limit.map(JsonDecimal),
+                stop_price: stop.map(JsonDecimal),
+                valid_for_secs: None,
+            });
             send_order_command(&config, Method::PATCH, &order.api_path(), Some(args)).await
         }
         OrderCommand::Settle {
@@ -171,7 +188,9 @@ pub(super) async fn run_order_command(order: OrderCommand) -> Result<(), CliErro
             config,
         } => {
             let path = format!("{}/settle", order.api_path());
-            let settled = json!({ "brokerId": broker_id });
+            let settled = to_json(ManualOrderMatchBody {
+                broker_order_id: broker_id,
+            });
             send_order_command(&config, Method::POST, &path, Some(settled)).await
         }
         OrderCommand::List {
@@ -184,11 +203,11 @@ pub(super) async fn run_order_command(order: OrderCommand) -> Result<(), CliErro
                 "accounts/{}/orders?state={state}",
                 encode_path_segment(&account)
             );
-            let orders = send_api_request(&config.config, Method::GET, &path, None).await?;
-            let orders = orders.as_array().map(Vec::as_slice).unwrap_or_default();
+            let orders: Vec<ListedOrderBody> =
+                send_api_request(&config.config, Method::GET, &path, None).await?;
             orders
                 .iter()
-                .for_each(|order| outln!("{}", format_order(order)));
+                .for_each(|order| outln!("{}", format_listed_order(order)));
             if orders.is_empty() && !all {
                 outln!("no open orders; use --all to include finished ones");
             }
@@ -218,38 +237,46 @@ async fn place_order(side: &str, args: OrderArgs) -> Result<(), CliError> {
         (None, Some(_)) => "stop",
         (Some(_), Some(_)) => "stop_limit",
     };
-    let body = json!({
-        "id": args.id,
-        "symbol": args.symbol,
-        "side": side,
-        "type": kind,
-        "quantity": args.quantity,
-        "limitPrice": args.limit,
-        "stopPrice": args.stop,
-        "trailAmount": args.trail,
-        "trailPercent": args.trail_percent,
-        "orStop": args.or_stop.map(|price| json!({ "stopPrice": price })),
-        "closeOnly": args.may_open.then_some(false),
-        "timeInForce": args.time,
-        "takeProfit": args.take_profit.map(|price| json!({ "limitPrice": price })),
-        "stopLoss": args.stop_loss.map(|price| json!({ "stopPrice": price })),
-        "validFor": args.valid_for,
+    let stop_at = |price| ExitOrderPrices {
+        limit_price: None,
+        stop_price: Some(JsonDecimal(price)),
+    };
+    let body = to_json(NewOrderBody {
+        id: args.id.map(CallerSuppliedId),
+        symbol: args.symbol,
+        side: side.into(),
+        order_type: kind.into(),
+        quantity: JsonDecimal(args.quantity),
+        limit_price: args.limit.map(JsonDecimal),
+        stop_price: args.stop.map(JsonDecimal),
+        trail_amount: args.trail.map(JsonDecimal),
+        trail_percent: args.trail_percent.map(JsonDecimal),
+        oco_stop: args.or_stop.map(stop_at),
+        close_only: args.may_open.then_some(false),
+        time_in_force: Some(args.time),
+        take_profit: args.take_profit.map(|price| ExitOrderPrices {
+            limit_price: Some(JsonDecimal(price)),
+            stop_price: None,
+        }),
+        stop_loss: args.stop_loss.map(stop_at),
+        valid_for_secs: args.valid_for,
     });
     let path = format!("accounts/{}/orders", encode_path_segment(&args.account));
     let config = &args.config.config;
-    let mut order = send_api_request(config, Method::POST, &path, Some(body)).await?;
-    let path = format!(
-        "{path}/{}",
-        encode_path_segment(order["id"].as_str().unwrap_or_default())
-    );
+    let mut order: OrderBody = send_api_request(config, Method::POST, &path, Some(body)).await?;
+    let path = format!("{path}/{}", encode_path_segment(&order.head.id));
     let until = Instant::now() + Duration::from_secs(args.wait.unwrap_or_default());
-    let is = |order: &Value, states: &[&str]| states.iter().any(|state| order["state"] == *state);
-    while is(&order, &["queued", "unknown", "working"]) && Instant::now() < until {
+    let pending = [
+        OrderState::Queued,
+        OrderState::SentUnconfirmed,
+        OrderState::Working,
+    ];
+    while pending.contains(&order.state) && Instant::now() < until {
         tokio::time::sleep(ORDER_POLL_INTERVAL).await;
         order = send_api_request(config, Method::GET, &path, None).await?;
     }
     outln!("{}", format_order(&order));
-    match args.wait.is_some() && !is(&order, &["filled"]) {
+    match args.wait.is_some() && order.state != OrderState::Filled {
         true => Err("the order is not filled".to_owned().into()),
         false => Ok(()),
     }
@@ -259,11 +286,8 @@ async fn place_order(side: &str, args: OrderArgs) -> Result<(), CliError> {
 /// pastes.
 pub(super) async fn run_login_command(config: &Path, account: &str) -> Result<(), CliError> {
     let path = format!("accounts/{}/login", encode_path_segment(account));
-    let started = send_api_request(config, Method::POST, &path, None).await?;
-    outln!(
-        "Log in here:\n\n  {}\n",
-        started["url"].as_str().unwrap_or_default()
-    );
+    let started: LoginStartedBody = send_api_request(config, Method::POST, &path, None).await?;
+    outln!("Log in here:\n\n  {}\n", started.url);
     outln!("Then paste the URL that you are redirected to, even if that page fails to load:");
     let mut line = String::new();
     std::io::stdin()
@@ -279,14 +303,16 @@ pub(super) async fn run_login_command(config: &Path, account: &str) -> Result<()
         let message = "that is not the redirect URL: it must contain `state=`";
         return Err(message.to_owned().into());
     };
-    let callback = json!({
-        "state": state,
-        "code": parts.get("code"),
-        "error": parts.get("error"),
+    let callback = to_json(OAuthCallbackParams {
+        state: state.clone(),
+        authorization_code: parts.get("code").cloned(),
+        error: parts.get("error").cloned(),
+        account_number: None,
     });
-    let account = send_api_request(config, Method::POST, "login", Some(callback)).await?;
-    let name = format_json_value(&account["name"]);
-    match account["loginEnds"].as_str() {
+    let LoginFinishedBody { account, .. } =
+        send_api_request(config, Method::POST, "login", Some(callback)).await?;
+    let name = account.name;
+    match account.login_expires_at {
         Some(ends) => outln!("{name} is logged in until {ends}"),
         None => outln!("{name} is logged in"),
     }
@@ -298,89 +324,99 @@ pub(super) async fn print_order_history(
     config: &Path,
     order: &OrderSelector,
 ) -> Result<(), CliError> {
-    let response = send_api_request(
+    let response: OrderHistoryBody = send_api_request(
         config,
         Method::GET,
         &format!("{}/story", order.api_path()),
         None,
     )
     .await?;
-    outln!("{}", format_order(&response["order"]));
-    for event in response["story"].as_array().into_iter().flatten() {
-        let text = |name: &str| event[name].as_str().unwrap_or_default().to_owned();
-        outln!(
-            "  {:<24}  {:<10}  {}",
-            text("time"),
-            text("event"),
-            text("proof")
-        );
+    outln!("{}", format_order(&response.order));
+    for OrderEventBody { time, event, proof } in response.events {
+        outln!("  {time:<24}  {event:<10}  {proof}");
     }
     Ok(())
 }
 
 /// Makes the running trader reload its settings.
 pub(super) async fn run_reload_command(config: &Path) -> Result<(), CliError> {
-    let response = send_api_request(config, Method::POST, "reload", None).await?;
-    let list = |name: &str| {
-        let keys = response[name].as_array().into_iter().flatten();
-        let keys: Vec<&str> = keys.filter_map(Value::as_str).collect();
-        keys.join(", ")
-    };
-    match list("applied") {
+    let response: ReloadOutcome = send_api_request(config, Method::POST, "reload", None).await?;
+    match response.applied_settings.join(", ") {
         none if none.is_empty() => outln!("no reloadable setting has changed"),
         keys => outln!("applied: {keys}"),
     }
-    match list("restart") {
+    match response.settings_needing_restart.join(", ") {
         none if none.is_empty() => {}
         keys => outln!("changed, but requires a restart: {keys}"),
     }
     Ok(())
 }
 
-/// Formats a JSON value for display.
-pub(super) fn format_json_value(value: &Value) -> String {
-    match value {
-        Value::String(display_text) => display_text.clone(),
-        Value::Null => String::new(),
-        other => other.to_string().trim_end_matches(".0").to_owned(),
-    }
+/// Formats an amount after `label`, or nothing if there is none.
+pub(super) fn format_amount(label: &str, amount: Option<Amount>) -> String {
+    amount.map_or_else(String::new, |amount| format!("{label}{amount}"))
 }
 
 /// Formats an order as one line.
-pub(super) fn format_order(order: &Value) -> String {
-    let text = |name: &str| format_json_value(&order[name]);
-    let mut order_line = format!(
-        "{}  {} {} {} {}",
-        text("id"),
-        text("side"),
-        text("quantity"),
-        text("symbol"),
-        text("type")
+pub(super) fn format_order(order: &OrderBody) -> String {
+    let terms = format_order_terms(
+        &order.head,
+        order.stop_price,
+        order.limit_price,
+        order.price,
     );
-    for (name, word) in [
-        ("stopPrice", "from"),
-        ("limitPrice", "at"),
-        ("price", "filled at"),
-        ("money", "for"),
-    ] {
-        if !order[name].is_null() {
-            order_line += &format!(", {word} {}", text(name));
+    let name = state_name(order.state);
+    let state = match order.state {
+        OrderState::SentUnconfirmed => "sent, not confirmed yet".to_owned(),
+        OrderState::Queued | OrderState::Working if order.is_cancel_requested => {
+            format!("{name}, to be canceled")
         }
-    }
-    let state = match text("state").as_str() {
-        "unknown" => "sent, not confirmed yet".to_owned(),
-        state @ ("queued" | "working") if order["cancelWanted"] == true => {
-            format!("{state}, to be canceled")
-        }
-        state if order["replaceWanted"] == true => format!("{state}, to be replaced"),
-        state if order["elsewhere"] == true => format!("{state}, placed externally"),
-        state => state.replace('_', " "),
+        _ if order.is_replace_requested => format!("{name}, to be replaced"),
+        _ => name.replace('_', " "),
     };
-    order_line += &format!(": {state}, {} filled", text("filled"));
-    if !order["reason"].is_null() {
-        order_line += &format!(" ({})", text("reason"));
+    let line = format!("{terms}: {state}, {} filled", order.filled);
+    match &order.reason {
+        Some(reason) => format!("{line} ({reason})"),
+        None => line,
     }
-    order_line
+}
+
+/// Formats an own or external order as one line.
+pub(super) fn format_listed_order(order: &ListedOrderBody) -> String {
+    match order {
+        ListedOrderBody::Own(order) => format_order(order),
+        ListedOrderBody::External(order) => format!(
+            "{}{}: {}, placed externally, {} filled",
+            format_order_terms(
+                &order.head,
+                order.stop_price,
+                order.limit_price,
+                order.price
+            ),
+            format_amount(", for ", order.notional_amount),
+            state_name(order.state),
+            order.filled
+        ),
+    }
+}
+
+fn format_order_terms(
+    head: &OrderHead,
+    stop_price: Option<Amount>,
+    limit_price: Option<Amount>,
+    fill_price: Option<Amount>,
+) -> String {
+    format!(
+        "{}  {} {} {} {}{}{}{}",
+        head.id,
+        head.side,
+        format_amount("", head.quantity),
+        head.symbol,
+        head.order_type,
+        format_amount(", from ", stop_price),
+        format_amount(", at ", limit_price),
+        format_amount(", filled at ", fill_price)
+    )
 }
 
 /// Percent-encodes a URL path segment.
@@ -388,12 +424,12 @@ pub(super) fn encode_path_segment(id: &str) -> String {
     utf8_percent_encode(id, NON_ALPHANUMERIC).to_string()
 }
 
-pub(super) async fn send_api_request(
+pub(super) async fn send_api_request<T: DeserializeOwned>(
     config: &Path,
     method: Method,
     path: &str,
     body: Option<Value>,
-) -> Result<Value, CliError> {
+) -> Result<T, CliError> {
     let (listen, key) = Settings::load_api_address_and_key(config)?;
     let url = format!("http://{listen}/api/v1/{path}");
     let login = [("Authorization", &*format!("Bearer {}", key.expose()))];
@@ -401,7 +437,8 @@ pub(super) async fn send_api_request(
     let response = client.send_json(method, &url, &login, body.as_ref()).await;
     let response = response.map_err(|error| connection_error_message(listen, &error))?;
     match response.status.is_success() {
-        true => Ok(response.json()),
+        true => serde_json::from_value(response.json())
+            .map_err(|error| format!("failed to read the trader's response: {error}").into()),
         false => Err(parse_api_error(&response.body)),
     }
 }
@@ -439,7 +476,8 @@ fn connection_error_message(listen: SocketAddr, error: &TransportError) -> Strin
 }
 
 fn parse_api_error(body: &[u8]) -> CliError {
-    let body: Value = serde_json::from_slice(body).unwrap_or_default();
-    let message = body["error"]["message"].as_str();
-    message.unwrap_or("the request failed").to_owned().into()
+    let message = serde_json::from_slice(body).map(|body: ErrorBody| body.error.message);
+    message
+        .unwrap_or_else(|_| "the request failed".to_owned())
+        .into()
 }

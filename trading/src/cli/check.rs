@@ -4,16 +4,13 @@ use std::{collections::BTreeSet, path::Path};
 
 use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode, Uri};
-use serde_json::Value;
 
-use super::{
-    CliError,
-    api_client::{format_json_value, send_api_request},
-};
+use super::{CliError, api_client::send_api_request};
 use crate::{
     account_store::AccountStore,
     broker::{Broker, BrokerError, logins::SharedLogins},
     client::{HttpClient, TransportError},
+    responses::{AccountBody, AccountState, state_name},
     serve::build_broker,
     settings::{AccountSettings, GatewaySettings, Settings, SettingsError, TradingEnvironment},
 };
@@ -53,7 +50,10 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
         return Err(SettingsError::DuplicateAccount(name.clone()).into());
     }
     stored.retain(|_, account| !account.is_disconnected);
+    // A trader that responds is running, even if its response cannot be read.
     let running = send_api_request(config, Method::GET, "accounts", None).await;
+    let running =
+        running.map(|list| serde_json::from_value::<Vec<AccountBody>>(list).unwrap_or_default());
     let mut shared_logins = SharedLogins::default();
     let checks = settings
         .accounts
@@ -62,8 +62,8 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
         .map(|(name, account)| {
             let (dir, key) = (&*settings.data_dir, settings.token_encryption_key.as_ref());
             let (broker, oauth_account) = build_broker(&client, name, account, dir, key);
-            let mut listed = running.iter().filter_map(Value::as_array).flatten();
-            let listed = listed.find(|status| status["name"] == **name);
+            let mut listed = running.iter().flatten();
+            let listed = listed.find(|status| status.name == *name);
             // Joining may write login files, which a running trader owns.
             if let (Some(oauth), Err(_)) = (&oauth_account, &running) {
                 shared_logins.join(account, &oauth.login);
@@ -105,9 +105,9 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
         "gateway: {}",
         gateway.map_or_else(|reason| format!("NOT GOOD: {reason}"), |()| "good".into())
     );
-    let accounts = running.iter().filter_map(Value::as_array).flatten();
-    let halted = accounts.filter(|it| it["state"] == "halted");
-    let halted: Vec<&str> = halted.filter_map(|it| it["name"].as_str()).collect();
+    let accounts = running.iter().flatten();
+    let halted = accounts.filter(|it| it.state == AccountState::Halted);
+    let halted: Vec<&str> = halted.map(|it| it.name.as_str()).collect();
     if !halted.is_empty() {
         let names = halted.join(", ");
         outln!("halted: no new orders are sent for {names} until `tidings-trader resume`");
@@ -122,9 +122,8 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
 }
 
 /// Lists the rows that this check or, according to `status`, the running trader could not read.
-fn list_unreadable_rows(broker: &dyn Broker, status: Option<&Value>) -> BTreeSet<String> {
-    let reported = status.and_then(|status| status["unreadableRows"].as_array());
-    let reported = reported.into_iter().flatten().map(format_json_value);
+fn list_unreadable_rows(broker: &dyn Broker, status: Option<&AccountBody>) -> BTreeSet<String> {
+    let reported = status.into_iter().flat_map(|it| it.unreadable_rows.clone());
     broker
         .unreadable_rows()
         .iter()
@@ -134,17 +133,20 @@ fn list_unreadable_rows(broker: &dyn Broker, status: Option<&Value>) -> BTreeSet
 }
 
 /// Returns an account's status from the running trader, or `None` if none is running.
-async fn fetch_account_status_from_trader(config: &Path, name: &str) -> Option<Value> {
+async fn fetch_account_status_from_trader(config: &Path, name: &str) -> Option<AccountBody> {
     // This route queries the broker. If that fails, the account list has the reason.
     let fresh = send_api_request(config, Method::GET, &format!("accounts/{name}"), None).await;
     if let Ok(status) = fresh {
-        return Some(status);
+        return Some(serde_json::from_value(status).unwrap_or_default());
     }
     let all = send_api_request(config, Method::GET, "accounts", None)
         .await
         .ok()?;
-    let mut all = all.as_array()?.iter();
-    all.find(|account| account["name"] == name).cloned()
+    match serde_json::from_value::<Vec<AccountBody>>(all) {
+        Ok(all) => all.into_iter().find(|account| account.name == name),
+        // The trader is running, so its token must not be refreshed here.
+        Err(_) => Some(AccountBody::default()),
+    }
 }
 
 /// Checks an account by querying its broker directly.
@@ -184,18 +186,18 @@ async fn check_account_at_broker(
 }
 
 /// Checks an account's status as reported by the running trader.
-fn check_reported_account_status(account: &Value) -> Result<String, CheckError> {
-    let text = |name: &str| account[name].as_str();
-    let number = text("number").unwrap_or_default();
-    match (text("state"), text("restriction")) {
-        (Some("ok" | "halted"), Some(reason)) => {
+fn check_reported_account_status(account: &AccountBody) -> Result<String, CheckError> {
+    let number = account.number.as_deref().unwrap_or_default();
+    let state = state_name(account.state);
+    match (account.state, &account.restriction) {
+        (AccountState::Ok | AccountState::Halted, Some(reason)) => {
             Err(CheckError::Restricted(number.into(), reason.into()))
         }
-        (Some(state @ ("ok" | "halted")), None) => Ok(format!(
+        (AccountState::Ok | AccountState::Halted, None) => Ok(format!(
             "{number}, {state} (reported by the running trader)"
         )),
         _ => {
-            let reason = account["reason"].as_str();
+            let reason = account.reason.as_deref();
             Err(CheckError::NotReady(
                 reason.unwrap_or("the broker has not responded yet").into(),
             ))

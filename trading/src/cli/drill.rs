@@ -11,12 +11,21 @@ use std::{
 
 use hyper::Method;
 use rust_decimal::Decimal;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::process::{Child, Command};
 use uuid::Uuid;
 
 use super::{CliError, api_client::send_api_request};
-use crate::{broker::AccountSnapshot, client::HttpClient, serve::build_broker, settings::Settings};
+use crate::{
+    api::{CallerSuppliedId, NewOrderBody},
+    broker::AccountSnapshot,
+    client::HttpClient,
+    json_fields::JsonDecimal,
+    order::OrderState,
+    responses::{OrderBody, state_name, to_json},
+    serve::build_broker,
+    settings::Settings,
+};
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const TRADER_KILLS_PER_ORDER: u32 = 5;
@@ -54,7 +63,7 @@ impl TraderProcess {
         method: Method,
         path: &str,
         body: Option<Value>,
-    ) -> Result<Value, CliError> {
+    ) -> Result<OrderBody, CliError> {
         let started_at = Instant::now();
         loop {
             match send_api_request(&self.settings_path, method.clone(), path, body.clone()).await {
@@ -146,8 +155,23 @@ async fn buy_and_sell_with_crashes(
     let path = format!("accounts/{account}/orders");
     for (side, expected) in [("buy", Decimal::ONE), ("sell", Decimal::ZERO)] {
         let id = format!("{id}-{side}");
-        let order = json!({"id": id, "symbol": symbol, "side": side, "type": "market", "quantity": 1,
-                           "validFor": 600});
+        let order = to_json(NewOrderBody {
+            id: Some(CallerSuppliedId(id.clone())),
+            symbol: symbol.into(),
+            side: side.into(),
+            order_type: "market".into(),
+            quantity: JsonDecimal(Decimal::ONE),
+            valid_for_secs: Some(600),
+            limit_price: None,
+            stop_price: None,
+            time_in_force: None,
+            take_profit: None,
+            stop_loss: None,
+            oco_stop: None,
+            trail_amount: None,
+            trail_percent: None,
+            close_only: None,
+        });
         trader
             .request_with_retry(Method::POST, &path, Some(order))
             .await?;
@@ -161,9 +185,10 @@ async fn buy_and_sell_with_crashes(
             let order = trader
                 .request_with_retry(Method::GET, &format!("orders/{id}"), None)
                 .await?;
-            match order["state"].as_str() {
-                Some("filled") if order["filled"] == 1.0 => break,
-                Some(state) if started_at.elapsed() > STEP_TIMEOUT => {
+            match order.state {
+                OrderState::Filled if order.filled == Decimal::ONE.into() => break,
+                state if started_at.elapsed() > STEP_TIMEOUT => {
+                    let state = state_name(state);
                     return Err(format!(
                         "✗ {side}: the order is still {state}; see `tidings-trader why`"
                     )

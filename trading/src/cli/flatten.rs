@@ -7,11 +7,15 @@ use std::{
 
 use clap::Args;
 use hyper::Method;
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
 
 use super::{
     CliError, ConfigArg,
     api_client::{encode_path_segment, format_order, send_api_request},
+};
+use crate::{
+    api::{FlattenRequest, HaltRequest},
+    responses::{FlattenJobBody, FlattenState, HaltBody, to_json},
 };
 
 const STATUS_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,8 +47,12 @@ pub(super) async fn run_flatten_command(options: FlattenArgs) -> Result<(), CliE
         outln!("{}", format_flatten_status(&status));
         return Ok(());
     }
-    let body = json!({ "cancelOnly": options.cancel_only });
-    let mut status = send_api_request(config, Method::POST, &path, Some(body)).await?;
+    let body = to_json(FlattenRequest {
+        id: None,
+        cancel_only: options.cancel_only,
+    });
+    let mut status: FlattenJobBody =
+        send_api_request(config, Method::POST, &path, Some(body)).await?;
     let until = Instant::now() + Duration::from_secs(options.wait);
     let mut last = String::new();
     loop {
@@ -53,18 +61,18 @@ pub(super) async fn run_flatten_command(options: FlattenArgs) -> Result<(), CliE
             outln!("{text}");
             last = text;
         }
-        if status["state"] == "ended" || Instant::now() >= until {
+        if status.state == FlattenState::Ended || Instant::now() >= until {
             break;
         }
         tokio::time::sleep(STATUS_POLL_INTERVAL).await;
         status = send_api_request(config, Method::GET, &path, None).await?;
     }
-    for order in status["orders"].as_array().into_iter().flatten() {
+    for order in &status.orders {
         outln!("{}", format_order(order));
     }
-    match (status["state"].as_str(), status["reason"].as_str()) {
-        (Some("ended"), None) => Ok(()),
-        (Some("ended"), Some(left)) => Err(left.to_owned().into()),
+    match (status.state, &status.reason) {
+        (FlattenState::Ended, None) => Ok(()),
+        (FlattenState::Ended, Some(left)) => Err(left.to_owned().into()),
         _ => {
             let account = &options.account;
             let reason = format!(
@@ -76,14 +84,14 @@ pub(super) async fn run_flatten_command(options: FlattenArgs) -> Result<(), CliE
     }
 }
 
-fn format_flatten_status(status: &Value) -> String {
-    let what = match status["cancelOnly"].as_bool() {
-        Some(true) => "all orders canceled",
-        _ => "all orders canceled, all positions closed",
+fn format_flatten_status(status: &FlattenJobBody) -> String {
+    let what = match status.cancel_only {
+        true => "all orders canceled",
+        false => "all orders canceled, all positions closed",
     };
-    match (status["state"].as_str(), status["reason"].as_str()) {
-        (Some("ended"), None) => what.to_owned(),
-        (Some("ended"), Some(left)) => format!("ended: {left}"),
+    match (status.state, &status.reason) {
+        (FlattenState::Ended, None) => what.to_owned(),
+        (FlattenState::Ended, Some(left)) => format!("ended: {left}"),
         (_, Some(waits)) => format!("in progress: {waits}"),
         _ => "in progress".to_owned(),
     }
@@ -95,9 +103,14 @@ pub(super) async fn run_halt_command(
     account: Option<String>,
     cancel: bool,
 ) -> Result<(), CliError> {
-    let (mut body, option) = account_selector_body_and_flag(account);
-    body["cancel"] = json!(cancel);
-    send_api_request(config, Method::POST, "halt", Some(body)).await?;
+    let option = account
+        .as_ref()
+        .map_or_else(String::new, |name| format!(" --account {name}"));
+    let body = to_json(HaltRequest {
+        account,
+        cancel_open_orders: cancel,
+    });
+    send_api_request::<IgnoredAny>(config, Method::POST, "halt", Some(body)).await?;
     outln!(
         "no new orders are sent until `tidings-trader resume{option}`; queued orders fail when \
          their deadline passes"
@@ -120,25 +133,14 @@ pub(super) async fn run_resume_command(
     config: &Path,
     account: Option<String>,
 ) -> Result<(), CliError> {
-    let response = send_api_request(
-        config,
-        Method::POST,
-        "resume",
-        Some(account_selector_body_and_flag(account).0),
-    )
-    .await?;
+    let body = to_json(HaltRequest {
+        account,
+        cancel_open_orders: false,
+    });
+    let response: HaltBody = send_api_request(config, Method::POST, "resume", Some(body)).await?;
     outln!("resumed: new orders are sent");
-    let halted = response["haltedAccounts"].as_array().into_iter().flatten();
-    for name in halted.filter_map(Value::as_str) {
+    for name in response.halted_accounts {
         outln!("{name} stays halted until `tidings-trader resume --account {name}`");
     }
     Ok(())
-}
-
-/// Returns the request body and command-line option that select one account or all.
-fn account_selector_body_and_flag(account: Option<String>) -> (Value, String) {
-    match account {
-        Some(name) => (json!({ "account": name }), format!(" --account {name}")),
-        None => (json!({}), String::new()),
-    }
 }

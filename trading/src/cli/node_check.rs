@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, env, path::PathBuf, process::Stdio};
 
-use serde_json::Value;
+use serde::Deserialize;
 use tokio::process::Command;
 
 const GATEWAY_EXECUTABLE_NAME: &str = "tidings";
@@ -24,6 +24,21 @@ enum DoctorError {
     InvalidReport,
 }
 
+/// The part of the output of `tidings doctor --json` that the check reads.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct DoctorReport {
+    findings: Vec<Finding>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Finding {
+    about: String,
+    mark: String,
+    what: String,
+}
+
 /// Result of checking one of the gateway's environment variables.
 pub(super) struct EnvVarCheckResult {
     pub(super) report_label: &'static str,
@@ -42,7 +57,7 @@ pub(super) async fn check_gateway_env_vars(
         .filter_map(|(name, ..)| Some((*name, variables.get(*name).filter(|it| !it.is_empty())?)))
         .collect();
     let report = match given.is_empty() {
-        true => Ok(Value::Null),
+        true => Ok(DoctorReport::default()),
         false => run_doctor_command(&given).await,
     };
     let found = CHECKED_ENV_VARS.iter().map(|(name, report_label, about)| {
@@ -61,7 +76,7 @@ pub(super) async fn check_gateway_env_vars(
 }
 
 /// Runs `tidings doctor` with the `given` environment variables and a nonexistent data directory.
-async fn run_doctor_command(given: &[(&str, &String)]) -> Result<Value, DoctorError> {
+async fn run_doctor_command(given: &[(&str, &String)]) -> Result<DoctorReport, DoctorError> {
     let sibling = env::current_exe().map(|path| path.with_file_name(GATEWAY_EXECUTABLE_NAME));
     let path = env::var_os("PATH").unwrap_or_default();
     let others = env::split_paths(&path).map(|dir| dir.join(GATEWAY_EXECUTABLE_NAME));
@@ -82,14 +97,12 @@ async fn run_doctor_command(given: &[(&str, &String)]) -> Result<Value, DoctorEr
 
 /// Returns whether the subject `about` passed in a `tidings doctor` report, with a detail message.
 /// A subject without a finding passes, unless the settings are invalid.
-fn parse_doctor_finding(report: &Value, about: &str) -> (Option<bool>, String) {
-    let all = report["findings"].as_array().into_iter().flatten();
-    let finding_for = |about: &str| all.clone().find(|it| it["about"] == about);
+fn parse_doctor_finding(report: &DoctorReport, about: &str) -> (Option<bool>, String) {
+    let finding_for = |about: &str| report.findings.iter().find(|it| it.about == about);
     match (finding_for(about), finding_for("settings")) {
         (Some(found), _) => {
-            let text = found["what"].as_str().unwrap_or_default();
-            let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-            (Some(found["mark"] != "problem"), text)
+            let text = found.what.split_whitespace().collect::<Vec<_>>().join(" ");
+            (Some(found.mark != "problem"), text)
         }
         (None, None) => (Some(true), "accepted by the node".into()),
         (None, Some(_)) => (None, "the settings are invalid".into()),
@@ -104,7 +117,10 @@ mod tests {
 
     #[test]
     fn check_without_doctor_finding_passes_unless_settings_are_invalid() {
-        let finding = |about: &str, mark: &str| json!({"findings": [{"about": about, "mark": mark, "what": "a\n  b"}]});
+        let finding = |about: &str, mark: &str| {
+            let report = json!({"findings": [{"about": about, "mark": mark, "what": "a\n  b"}]});
+            DoctorReport::deserialize(report).unwrap()
+        };
         let wrong = finding("settings", "problem");
         assert_eq!(
             parse_doctor_finding(&wrong, "settings"),

@@ -3,17 +3,17 @@
 use std::path::Path;
 
 use hyper::Method;
-use serde_json::Value;
 
 use super::{CliError, api_client::send_api_request};
+use crate::responses::{AccountBody, AccountState};
 
 /// Prints a checklist of setup steps, with a hint for each incomplete one.
 pub(super) async fn print_onboarding_checklist(config: &Path, user: &str) -> Result<(), CliError> {
-    let accounts = send_api_request(config, Method::GET, "accounts", None).await?;
-    let accounts = accounts.as_array().map(Vec::as_slice).unwrap_or_default();
-    let user_accounts: Vec<&Value> = accounts
+    let accounts: Vec<AccountBody> =
+        send_api_request(config, Method::GET, "accounts", None).await?;
+    let user_accounts: Vec<&AccountBody> = accounts
         .iter()
-        .filter(|account| account["user"] == user)
+        .filter(|account| account.user == user)
         .collect();
     if user_accounts.is_empty() {
         return Err(format!(
@@ -31,29 +31,30 @@ pub(super) async fn print_onboarding_checklist(config: &Path, user: &str) -> Res
         }
     };
     for account in user_accounts {
-        let name = account["name"].as_str().unwrap_or_default();
-        outln!(
-            "{name} ({})",
-            account["environment"].as_str().unwrap_or_default()
-        );
-        let reason = account["reason"]
-            .as_str()
+        let name = &account.name;
+        outln!("{name} ({})", account.environment);
+        let reason = account
+            .reason
+            .as_deref()
             .unwrap_or("the broker has not responded yet");
-        let is_connected = ["ok", "halted"]
-            .iter()
-            .any(|state| account["state"] == *state);
+        let is_connected = matches!(account.state, AccountState::Ok | AccountState::Halted);
         step(is_connected, "connected to the broker", reason);
         let order = format!("tidings-trader order buy 1 AAPL --account {name}");
-        step(account["hasTraded"] == true, "first trade", &order);
+        step(account.has_traded, "first trade", &order);
         let wait = "it is sent within a minute, if the node accepts it";
-        step(account["isShown"] == true, "portfolio in sync", wait);
-        let discord = &account["discord"];
-        let last_error = discord["trouble"]
-            .as_str()
+        step(
+            account.has_gateway_latest_portfolio,
+            "portfolio in sync",
+            wait,
+        );
+        let discord = &account.discord;
+        let last_error = discord
+            .last_error
+            .as_deref()
             .unwrap_or("no message has been sent yet");
-        match discord["configured"] == true {
+        match discord.is_configured {
             true => {
-                let works = discord["sent"].as_u64() > Some(0) && discord["trouble"].is_null();
+                let works = discord.sent > 0 && discord.last_error.is_none();
                 step(works, "Discord", last_error);
             }
             false => outln!("  – Discord: discord_url is not set"),

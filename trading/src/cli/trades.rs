@@ -1,12 +1,12 @@
 //! The `trades` command, which lists trades or exports them as CSV.
 
 use clap::Args;
-use serde_json::Value;
 
 use super::{
     CliError, ConfigArg,
-    api_client::{download_response_body, encode_path_segment, format_json_value},
+    api_client::{download_response_body, encode_path_segment, format_amount},
 };
+use crate::responses::StatementBody;
 
 #[derive(Args)]
 pub(super) struct TradesArgs {
@@ -37,44 +37,36 @@ pub(super) async fn run_trades_command(options: TradesArgs) -> Result<(), CliErr
     }
     let mut body = Vec::new();
     download_response_body(config, &path, &mut body).await?;
-    let found: Value = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
-    for trade in found["trades"].as_array().into_iter().flatten() {
-        let part = |name: &str| format_json_value(&trade[name]);
-        let profit = match &trade["profit"] {
-            Value::Null => String::new(),
-            profit => format!(", profit {}", format_json_value(profit)),
-        };
-        let fee = match &trade["fee"] {
-            Value::Null => String::new(),
-            fee => format!(", fee {}", format_json_value(fee)),
-        };
-        let external = if trade["elsewhere"] == true {
+    let found: StatementBody = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+    for trade in found.trades {
+        let profit = format_amount(", profit ", trade.profit);
+        let fee = format_amount(", fee ", trade.fee);
+        let external = if trade.is_external {
             ", placed externally"
         } else {
             ""
         };
-        let note = trade["note"].as_str().map(|note| format!(" ({note})"));
+        let note = trade.note.map(|note| format!(" ({note})"));
         let note = note.unwrap_or_default();
         outln!(
             "{}  {} {} {} at {}{profit}{fee}{external}{note}",
-            part("date"),
-            part("side"),
-            part("quantity"),
-            part("symbol"),
-            part("price")
+            trade.date,
+            trade.side,
+            trade.quantity,
+            trade.symbol,
+            trade.price
         );
     }
-    for charge in found["charges"].as_array().into_iter().flatten() {
-        let part = |name: &str| format_json_value(&charge[name]);
-        outln!("{}  fee {} ({})", part("date"), part("fee"), part("kind"));
+    for charge in found.charges {
+        outln!("{}  fee {} ({})", charge.date, charge.fee, charge.kind);
     }
-    outln!("total profit: {}", format_json_value(&found["profit"]));
-    if let Some(count @ 1..) = found["unknownProfits"].as_u64() {
+    outln!("total profit: {}", format_amount("", found.totals.profit));
+    if let count @ 1.. = found.totals.unknown_profits {
         outln!("trades with unknown profit, not included in the total: {count}");
     }
-    match &found["netProfit"] {
-        Value::Null => outln!("after fees: unknown, because the broker has not reported all fees"),
-        net => outln!("after fees: {}", format_json_value(net)),
+    match found.totals.net_profit {
+        None => outln!("after fees: unknown, because the broker has not reported all fees"),
+        Some(net) => outln!("after fees: {net}"),
     }
     Ok(())
 }

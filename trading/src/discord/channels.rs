@@ -7,11 +7,10 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::DiscordWebhook;
-use crate::{client::HttpClient, locks::lock, settings::Secret};
+use crate::{client::HttpClient, locks::lock, responses::AccountDiscordBody, settings::Secret};
 
 pub(crate) struct DiscordChannels {
     /// Webhook that receives the messages of all accounts.
@@ -88,15 +87,15 @@ impl DiscordChannels {
     }
 
     /// Describes the delivery of an account's messages to its own webhook, or else the operator's.
-    pub(crate) fn account_status_json(&self, account: &str) -> Value {
+    pub(crate) fn account_status_json(&self, account: &str) -> AccountDiscordBody {
         let own = self.own_webhook(account);
         let state = own.as_deref().unwrap_or(&self.operator).state();
-        json!({
-            "configured": state.url.is_some(),
-            "own": own.is_some(),
-            "sent": state.sent_count_by_account.get(account).unwrap_or(&0),
-            "trouble": state.last_error,
-        })
+        AccountDiscordBody {
+            is_configured: state.url.is_some(),
+            has_own_webhook: own.is_some(),
+            sent: *state.sent_count_by_account.get(account).unwrap_or(&0),
+            last_error: state.last_error.clone(),
+        }
     }
 
     /// Returns an account's webhook, unless it is also the operator's and would get messages twice.

@@ -3,14 +3,14 @@
 use std::io::{self, Write};
 
 use rust_decimal::Decimal;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{AccountStatement, LedgerEntry, Trade, new_york_date};
 use crate::{
     fees::{BrokerCharge, ChargeKind, TradeFee},
     instrument::AssetClass,
-    json_fields::decimal_to_json,
     order_json::format_timestamp,
+    responses::{Amount, ChargeBody, InstrumentBody, TotalsBody, TradeBody, to_json},
 };
 
 /// CSV header. Consumers rely on column positions, so add new columns at the end.
@@ -52,26 +52,25 @@ impl LedgerEntry {
     }
 }
 
-fn ledger_entry_json(entry: &LedgerEntry) -> Value {
+fn ledger_entry_json(entry: &LedgerEntry) -> TradeBody {
     let trade = &entry.trade;
-    let mut row = json!({
-        "tradeId": trade.id,
-        "orderId": trade.order_id,
-        "time": format_timestamp(trade.traded_at),
-        "date": new_york_date(trade.traded_at).to_string(),
-        "symbol": trade.symbol,
-        "side": trade.side.name(),
-        "quantity": decimal_to_json(trade.quantity),
-        "price": decimal_to_json(rounded_price(trade)),
-        "amount": trade_notional_value(trade).map(decimal_to_json),
-        "profit": entry.realized_pnl.map(decimal_to_json),
-        "elsewhere": trade.is_from_external_order,
-        "fee": entry.reported_fee().map(decimal_to_json),
-        "netProfit": entry.trade_net_pnl().map(decimal_to_json),
-        "note": entry.unknown_pnl_reason.map(|reason| reason.to_string()),
-    });
-    trade.instrument.add_to_json(&mut row);
-    row
+    TradeBody {
+        trade_id: trade.id.clone(),
+        order_id: trade.order_id.clone(),
+        time: format_timestamp(trade.traded_at),
+        date: new_york_date(trade.traded_at).to_string(),
+        symbol: trade.symbol.clone(),
+        side: trade.side.name().to_owned(),
+        quantity: Amount::from(trade.quantity),
+        price: Amount::from(rounded_price(trade)),
+        amount: trade_notional_value(trade).map(Amount::from),
+        profit: entry.realized_pnl.map(Amount::from),
+        is_external: trade.is_from_external_order,
+        fee: entry.reported_fee().map(Amount::from),
+        net_profit: entry.trade_net_pnl().map(Amount::from),
+        note: entry.unknown_pnl_reason.map(|reason| reason.to_string()),
+        instrument: InstrumentBody::unless_us_stock(&trade.instrument),
+    }
 }
 
 /// Returns the type, symbol and amount of an account-level charge, or `None` for a per-trade fee.
@@ -89,25 +88,25 @@ fn charge_type_symbol_and_amount(charge: &BrokerCharge) -> Option<(&str, Option<
 impl AccountStatement {
     /// Writes the totals, trades and account-level charges as JSON.
     pub(crate) fn write_json(&self, out: &mut impl Write) -> io::Result<()> {
-        let totals = self.totals_json().to_string();
+        let totals = serde_json::to_string(&self.totals_json())?;
         write!(out, "{},\"trades\":", &totals[..totals.len() - 1])?;
         write_json_array(out, self.entries.iter().map(ledger_entry_json))?;
         out.write_all(b",\"charges\":")?;
         let charges = self.charges.iter().filter_map(|charge| {
             let (kind, symbol, fee) = charge_type_symbol_and_amount(charge)?;
-            Some(json!({
-                "chargeId": charge.id,
-                "date": new_york_date(charge.charged_at).to_string(),
-                "kind": kind,
-                "symbol": symbol,
-                "fee": decimal_to_json(fee),
-            }))
+            Some(ChargeBody {
+                charge_id: charge.id.clone(),
+                date: new_york_date(charge.charged_at).to_string(),
+                kind: kind.to_owned(),
+                symbol: symbol.map(str::to_owned),
+                fee: Amount::from(fee),
+            })
         });
         write_json_array(out, charges)?;
         out.write_all(b"}")
     }
 
-    fn totals_json(&self) -> Value {
+    fn totals_json(&self) -> TotalsBody {
         let (entries, charges) = (self.entries.iter(), self.charges.iter());
         let account_fees = sum_if_all_known(
             charges
@@ -121,12 +120,14 @@ impl AccountStatement {
         let closing = entries.clone().filter(|entry| entry.realized_pnl.is_some());
         let net = closing.clone().map(|entry| entry.net_pnl);
         let net = fee.and(sum_if_all_known(net.chain([account_fees.map(|fee| -fee)])));
-        json!({
-            "profit": sum_if_all_known(closing.map(|entry| entry.realized_pnl)).map(decimal_to_json),
-            "unknownProfits": entries.filter(|entry| entry.unknown_pnl_reason.is_some()).count(),
-            "fee": fee.map(decimal_to_json),
-            "netProfit": net.map(decimal_to_json),
-        })
+        TotalsBody {
+            profit: sum_if_all_known(closing.map(|entry| entry.realized_pnl)).map(Amount::from),
+            unknown_profits: entries
+                .filter(|entry| entry.unknown_pnl_reason.is_some())
+                .count(),
+            fee: fee.map(Amount::from),
+            net_profit: net.map(Amount::from),
+        }
     }
 
     /// Writes RFC 4180 CSV. A day's charges follow its trades.
@@ -195,9 +196,12 @@ impl AccountStatement {
     }
 }
 
-fn write_json_array(out: &mut impl Write, rows: impl Iterator<Item = Value>) -> io::Result<()> {
+fn write_json_array(
+    out: &mut impl Write,
+    rows: impl Iterator<Item = impl Serialize>,
+) -> io::Result<()> {
     out.write_all(b"[")?;
-    for (index, row) in rows.enumerate() {
+    for (index, row) in rows.map(to_json).enumerate() {
         write!(out, "{}{row}", if index == 0 { "" } else { "," })?;
     }
     out.write_all(b"]")
@@ -250,6 +254,8 @@ fn escape_csv_field(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::{super::tests::build_trade, *};
     use crate::order_types::Side;
 

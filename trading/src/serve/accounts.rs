@@ -3,7 +3,6 @@
 use std::{fmt::Display, io};
 
 use hyper::StatusCode;
-use serde_json::{Value, json};
 
 use super::AccountSupervisor;
 use crate::{
@@ -11,25 +10,11 @@ use crate::{
     api::{AccountChange, ApiError, ApiResult, bad_request_error, list_orders, not_found_error},
     broker::logins,
     files,
+    responses::{
+        AccountBody, DisconnectedAccountBody, RemovedAccountBody, UnfinishedOrders, to_json,
+    },
     settings::{AccountSettings, SettingsError},
 };
-
-/// Unfinished orders of an account that was disconnected or removed.
-#[derive(Default)]
-pub(super) struct UnfinishedOrders {
-    /// Orders that stay open at the broker.
-    open_at_broker: Vec<Value>,
-    /// Ids of unsent orders, which were canceled.
-    canceled_order_ids: Vec<String>,
-}
-
-impl UnfinishedOrders {
-    fn add_to_response(self, mut response: Value) -> Value {
-        response["openOrders"] = self.open_at_broker.into();
-        response["canceledOrders"] = self.canceled_order_ids.into();
-        response
-    }
-}
 
 impl AccountSupervisor {
     pub(super) async fn handle_account_command(
@@ -142,8 +127,11 @@ impl AccountSupervisor {
         };
         self.restart_account(name, account).await?;
         deleted.map_err(storage_error)?;
-        let (status, body) = self.account_status_response(StatusCode::OK, name)?;
-        Ok((status, remaining.add_to_response(body)))
+        let body = DisconnectedAccountBody {
+            account: self.account_status(name)?,
+            orders: remaining,
+        };
+        Ok((StatusCode::OK, to_json(body)))
     }
 
     async fn remove_account(&mut self, name: &str) -> ApiResult {
@@ -153,10 +141,11 @@ impl AccountSupervisor {
         self.publish_api_state();
         self.account_store().remove(name).map_err(storage_error)?;
         logins::delete_login(&self.settings.data_dir, name).map_err(storage_error)?;
-        let body = remaining
-            .map_err(storage_error)?
-            .add_to_response(json!({"name": name}));
-        Ok((StatusCode::OK, body))
+        let body = RemovedAccountBody {
+            name: name.to_owned(),
+            orders: remaining.map_err(storage_error)?,
+        };
+        Ok((StatusCode::OK, to_json(body)))
     }
 
     /// Stops an account's worker and cancels its unsent orders, flatten job and pending logins, so
@@ -175,7 +164,7 @@ impl AccountSupervisor {
             .wait_until_flushed()
             .await
             .map_err(io::Error::other)?;
-        let open_at_broker: Vec<Value> = list_orders(&worker, true, usize::MAX).collect();
+        let open_at_broker: Vec<_> = list_orders(&worker, true, usize::MAX).collect();
         if !open_at_broker.is_empty() {
             let count = open_at_broker.len();
             tracing::warn!(account = %name, "orders left open at the broker, unmonitored: {count}");
@@ -247,11 +236,12 @@ impl AccountSupervisor {
     }
 
     fn account_status_response(&self, status: StatusCode, name: &str) -> ApiResult {
+        Ok((status, to_json(self.account_status(name)?)))
+    }
+
+    fn account_status(&self, name: &str) -> Result<AccountBody, ApiError> {
         let api = self.api.load();
-        Ok((
-            status,
-            api.account_status_json(api.find_account_worker(name)?),
-        ))
+        Ok(api.account_status_json(api.find_account_worker(name)?))
     }
 
     fn account_store(&self) -> AccountStore {

@@ -307,8 +307,8 @@ async fn account_that_awaits_its_login_counts_no_failure() {
         lock(&fixture.broker.0).error = Some(error);
         worker.positions.fetch_account_snapshot().await.unwrap_err();
         assert_eq!(
-            worker.connection.metrics.to_json()["brokerSuccess"],
-            success
+            worker.connection.metrics.summary().broker_success,
+            Some(success)
         );
     }
 }
