@@ -10,10 +10,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use tidings_common::files;
 
 use crate::{
     cipher::Cipher,
-    files,
     settings::{AccountRequest, AccountSettings, Settings, SettingsError},
 };
 

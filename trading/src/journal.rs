@@ -19,9 +19,10 @@ use std::{
 };
 
 use rustix::fs::{FlockOperation, flock};
+use tidings_common::files::sync_dir;
 use tokio::sync::{oneshot, watch};
 
-use crate::{book::JournalRecord, files::sync_dir};
+use crate::book::JournalRecord;
 
 mod snapshot;
 

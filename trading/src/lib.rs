@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `clock` | broker clock skew |
 //! | `log`, `metrics` | logging to standard error; metrics |
-//! | `files` | crash-safe small files |
+//! | `json_lines` | crash-safe, append-only files |
 //! | `client` | HTTP client |
 //! | `fill`, `fees` | PURE: executions; fees |
 //! | `order`, `book` | PURE: order state machine and scheduling |
@@ -43,10 +43,10 @@ mod client;
 mod clock;
 mod discord;
 mod fees;
-mod files;
 mod fill;
 mod hook;
 mod journal;
+mod json_lines;
 mod ledger;
 mod limits;
 mod log;

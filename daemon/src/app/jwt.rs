@@ -18,8 +18,12 @@ mod token;
 use std::sync::{Arc, Once};
 
 use jsonwebtoken::{AlgorithmFamily, dangerous::insecure_decode_claims};
+use key::VerificationKey;
+use key_set::KeySet;
 use serde_json::value::RawValue;
+use tidings_common::bearer::parse_bearer_token;
 use tidings_storage::Store;
+use token::SignedToken;
 
 use super::accounts::is_valid_user_id;
 use crate::{
@@ -27,9 +31,6 @@ use crate::{
     config::JwtSettings,
     login::{ExternalLogin, device_logout_key},
 };
-use key::VerificationKey;
-use key_set::KeySet;
-use token::SignedToken;
 
 /// Maximum size of a token. Those of Entra reach 10 KiB with many groups.
 pub(crate) const MAX_TOKEN_BYTES: usize = 32 << 10;
@@ -390,10 +391,7 @@ pub(crate) fn unverified_claims(token: &str) -> Option<Box<RawValue>> {
 
 /// Removes the scheme `Bearer`, in any case, from the start of a token.
 pub(crate) fn strip_bearer_scheme(text: &str) -> &str {
-    match text.trim().split_once(' ') {
-        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim_start(),
-        _ => text.trim(),
-    }
+    parse_bearer_token(text.trim()).unwrap_or(text.trim())
 }
 
 /// Of the outcomes with two keys, returns the one that says more about the token.

@@ -73,18 +73,25 @@ mod trading_routes;
 
 use std::{collections::BTreeMap, panic::AssertUnwindSafe, path::PathBuf, sync::Arc};
 
+use authorize::{CallerConnection, Principal};
 use bytes::Bytes;
+use detached::SpawnOnDropFuture;
+use emit_command::{IDEMPOTENCY_KEY_HEADER, validate_idempotency_key};
+use error::ApiError;
 use futures_util::FutureExt;
 use hyper::{HeaderMap, Request, body::Incoming, header::AUTHORIZATION, http::request::Parts};
+use idempotency::IdempotencyCache;
+use query::Query;
+use tidings_common::bearer::parse_bearer_token;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{body_budget::BodyMemoryBudget, public_state::AccessPolicy};
-use crate::app::logins::Logins;
 use crate::{
     app::{
         accounts::Accounts,
         keys::{ApiCaller, ApiKeyError, Scope},
+        logins::Logins,
     },
     clock::now_ms,
     config::{Channel, Config},
@@ -93,12 +100,6 @@ use crate::{
     prometheus,
     reloadable::Reloadable,
 };
-use authorize::{CallerConnection, Principal};
-use detached::SpawnOnDropFuture;
-use emit_command::{IDEMPOTENCY_KEY_HEADER, validate_idempotency_key};
-use error::ApiError;
-use idempotency::IdempotencyCache;
-use query::Query;
 pub(super) use response::JsonResponse;
 use response::Response;
 use routes::{Operation, PathParams, Route};
@@ -339,12 +340,6 @@ async fn authenticate_api_key(
         .and_then(parse_bearer_token)
         .ok_or(ApiKeyError::Unauthorized)?;
     api.accounts.api_keys().verify(token, now_ms()).await
-}
-
-/// Extracts the token from `Bearer TOKEN` (RFC 6750). The scheme is case-insensitive.
-fn parse_bearer_token(header: &str) -> Option<&str> {
-    let (scheme, token) = header.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
 /// Calls the handler for `operation`.

@@ -14,6 +14,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
+use tidings_common::bearer::parse_bearer_token;
 use tokio::net::TcpListener;
 
 mod stream;
@@ -114,7 +115,7 @@ impl HttpRequest {
 
     /// Returns the token from `Authorization: Bearer …`.
     pub fn bearer_token(&self) -> Option<&str> {
-        self.header("authorization")?.strip_prefix("Bearer ")
+        parse_bearer_token(self.header("authorization")?)
     }
 
     /// Returns the raw body.

@@ -20,11 +20,12 @@ use std::{
 
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
+use tidings_common::files;
 
 use crate::{
-    files,
     fill::Fill,
     instrument::Instrument,
+    json_lines::{append_json_lines, read_json_lines},
     ledger::{Trade, new_york_date},
     order::{FillTotals, ListedOrder, OrderReport},
     order_types::Side,
@@ -140,7 +141,7 @@ impl FillLogPaths {
 
     pub(super) fn read_external_trades(&self) -> io::Result<Vec<Trade>> {
         let (mut trades, mut ids) = (Vec::new(), HashSet::new());
-        files::read_json_lines(&self.trades_file, |trade: ExternalTrade| {
+        read_json_lines(&self.trades_file, |trade: ExternalTrade| {
             // Earlier releases could write a trade twice after a crash.
             if ids.insert(trade.trade_id()) {
                 trades.push(Trade {
@@ -162,7 +163,7 @@ impl FillLogPaths {
     }
 
     pub(super) fn read_fills(&self, visit: impl FnMut(Fill)) -> io::Result<()> {
-        files::read_json_lines(&self.fills_file, visit)
+        read_json_lines(&self.fills_file, visit)
     }
 }
 
@@ -222,7 +223,7 @@ impl FillLog {
         let log_start_ms =
             written_ms.clamp(now_ms.saturating_sub(POST_UPGRADE_FILL_LOOKBACK_MS), now_ms);
         let mut notified_trade_count = 0;
-        files::read_json_lines(&self.paths.trades_file, |_: ExternalTrade| {
+        read_json_lines(&self.paths.trades_file, |_: ExternalTrade| {
             notified_trade_count += 1
         })?;
         let cursor = FillCursor {
@@ -236,7 +237,7 @@ impl FillLog {
 
     fn load_trades_and_fills(&mut self, cursor: FillCursor) -> io::Result<()> {
         let mut count = 0;
-        files::read_json_lines(&self.paths.trades_file, |trade: ExternalTrade| {
+        read_json_lines(&self.paths.trades_file, |trade: ExternalTrade| {
             if trade.traded_at + MAX_ORDER_LIFETIME_MS > cursor.read_until_ms {
                 let totals = self
                     .totals_by_order_id
@@ -380,7 +381,7 @@ impl FillLog {
             }
         }
         self.add_trades(trades)?;
-        files::append_json_lines(&self.paths.fills_file, fills.iter().map(|(fill, _)| fill))?;
+        append_json_lines(&self.paths.fills_file, fills.iter().map(|(fill, _)| fill))?;
         let changed = changed.into_iter();
         self.totals_by_order_id
             .extend(changed.map(|(order, totals)| (order.to_owned(), totals)));
@@ -452,7 +453,7 @@ impl FillLog {
     }
 
     fn add_trades(&mut self, trades: Vec<ExternalTrade>) -> io::Result<()> {
-        files::append_json_lines(&self.paths.trades_file, &trades)?;
+        append_json_lines(&self.paths.trades_file, &trades)?;
         for trade in trades {
             let totals = self
                 .totals_by_order_id

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use tidings_common::backoff::Backoff;
+use tidings_common::{backoff::Backoff, files};
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
@@ -20,7 +20,7 @@ use super::{AccountVerification, errors::BrokerConnection, ledger_source::Ledger
 use crate::{
     broker::BrokerError,
     fees::{BrokerCharge, RecordedAccountFees},
-    files,
+    json_lines::{append_json_lines, read_json_lines},
     timestamp::now_ms,
 };
 
@@ -59,7 +59,7 @@ impl FeeLog {
     /// Loads all charges, keyed by broker id.
     fn load_charges(&self) -> io::Result<BTreeMap<String, BrokerCharge>> {
         let mut charges = BTreeMap::new();
-        files::read_json_lines(&self.charges_path, |charge: BrokerCharge| {
+        read_json_lines(&self.charges_path, |charge: BrokerCharge| {
             charges.insert(charge.id.clone(), charge);
         })?;
         Ok(charges)
@@ -78,7 +78,7 @@ impl FeeLog {
                 known.insert(charge.id.clone(), charge);
             }
         }
-        files::append_json_lines(&self.charges_path, new)?;
+        append_json_lines(&self.charges_path, new)?;
         files::write_atomic(&self.last_poll_time_path, now.to_string().as_bytes())
     }
 }

@@ -12,6 +12,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use tidings_common::files;
 use tokio::sync::Notify;
 
 use self::{
@@ -22,7 +23,6 @@ use super::{
     AccountVerification, errors::BrokerConnection, orders::OrderStore, positions::PositionTracker,
 };
 use crate::{
-    files,
     journal::JournalWriteError,
     locks::lock,
     order::OrderState,

@@ -6,8 +6,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use tidings_common::files;
+
 use super::AccountWorker;
-use crate::files;
 
 /// Scope of a halt. The two scopes are independent: lifting one leaves the other in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

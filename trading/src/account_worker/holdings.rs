@@ -11,7 +11,7 @@ use rust_decimal::Decimal;
 
 use crate::{
     broker::Position,
-    files,
+    json_lines::{append_json_lines, read_json_lines},
     ledger::{HoldingsSnapshot, MAX_POSITION_LAG_MS},
 };
 
@@ -69,11 +69,11 @@ impl HoldingsLog {
             !is_settled && reported_at > self.last_full_snapshot_at_ms + MAX_POSITION_LAG_MS;
         match changes.filter(|_| !is_due) {
             None => {
-                files::append_json_lines(&self.path, [&now])?;
+                append_json_lines(&self.path, [&now])?;
                 self.last_full_snapshot_at_ms = reported_at;
             }
             Some(changes) if changes.shares_by_symbol.is_empty() => {}
-            Some(changes) => files::append_json_lines(&self.path, [&changes])?,
+            Some(changes) => append_json_lines(&self.path, [&changes])?,
         }
         self.latest_holdings = Some(now);
         Ok(())
@@ -86,7 +86,7 @@ impl HoldingsLog {
         let (path, latest) = (self.path.clone(), self.latest_holdings.clone());
         move || {
             let mut all = Vec::from_iter(latest);
-            files::read_json_lines(&path, |holdings| all.push(holdings))?;
+            read_json_lines(&path, |holdings| all.push(holdings))?;
             all.sort_by_key(|holdings| holdings.reported_at);
             Ok(all)
         }

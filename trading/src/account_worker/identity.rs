@@ -6,7 +6,7 @@ use std::{
     sync::OnceLock,
 };
 
-use crate::files;
+use tidings_common::files;
 
 /// The broker account that an account name stands for.
 pub(crate) struct AccountIdentity {

@@ -7,9 +7,10 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use tidings_common::files;
 
 use super::BrokerError;
-use crate::{cipher::Cipher, files, locks::lock, settings::Secret, timestamp::now_ms};
+use crate::{cipher::Cipher, locks::lock, settings::Secret, timestamp::now_ms};
 
 mod sharing;
 

@@ -3,13 +3,13 @@
 use std::{fmt::Display, io};
 
 use hyper::StatusCode;
+use tidings_common::files;
 
 use super::AccountSupervisor;
 use crate::{
     account_store::{AccountJsonFields, AccountStore, StoredAccount},
     api::{AccountChange, ApiError, ApiResult, bad_request_error, list_orders, not_found_error},
     broker::logins,
-    files,
     responses::{
         AccountBody, DisconnectedAccountBody, RemovedAccountBody, UnfinishedOrders, to_json,
     },

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use tidings_common::reloadable::Reloadable;
+use tidings_common::{files, reloadable::Reloadable};
 use tokio::{
     sync::{mpsc, oneshot},
     task::{AbortHandle, JoinSet},
@@ -22,7 +22,6 @@ use crate::{
     broker::logins::SharedLogins,
     client::HttpClient,
     discord::DiscordChannels,
-    files,
     journal::{Journal, JournalWriteError},
     notifier::Notifier,
     oauth::{OAuthAccount, OAuthFlow, PendingLogins},

@@ -1,4 +1,5 @@
 use fastrand::Rng;
+use tidings_common::files;
 
 use super::*;
 use crate::order::OrderReport;

@@ -1,38 +1,14 @@
-//! Crash-safe helpers for small files: atomic replacement and append-only JSON lines.
+//! Crash-safe, append-only files of JSON lines.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{File, OpenOptions},
     io::{self, BufRead, BufReader, Write},
     os::unix::fs::OpenOptionsExt,
     path::Path,
 };
 
 use serde::{Serialize, de::DeserializeOwned};
-
-/// Reads a file. Returns `None` if it does not exist.
-pub(crate) fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => read.map(Some),
-    }
-}
-
-/// Atomically and durably replaces a file. Only the owner can read it.
-pub(crate) fn write_atomic(path: &Path, content: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(&new)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&new, path)?;
-    sync_dir(path.parent().unwrap_or(Path::new(".")))
-}
-
-/// Fsyncs a directory, which makes the creation, renaming or removal of its files durable.
-pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
-}
+use tidings_common::files::sync_parent_dir;
 
 /// Appends one line of JSON per value, and fsyncs. Each line starts with a newline, so a line torn
 /// by a crash does not corrupt the next.
@@ -55,7 +31,7 @@ pub(crate) fn append_json_lines<T: Serialize>(
     // Roll back, since the caller will append the values again.
     written.inspect_err(|_| drop(file.set_len(length)))?;
     match length {
-        0 => sync_dir(path.parent().unwrap_or(Path::new("."))),
+        0 => sync_parent_dir(path),
         _ => Ok(()),
     }
 }
@@ -75,12 +51,4 @@ pub(crate) fn read_json_lines<T: DeserializeOwned>(
         }
     }
     Ok(())
-}
-
-/// Durably removes a file, if it exists.
-pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| sync_dir(path.parent().unwrap_or(Path::new(".")))),
-    }
 }
