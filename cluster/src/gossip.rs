@@ -6,12 +6,7 @@
 //! A gossip exchange consists of `Syn`, `SynAck` and `Ack`. When nothing has changed, the `Ack` is
 //! omitted, and only one of two nodes needs to send a `Syn`.
 
-use std::{
-    collections::HashMap,
-    net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -19,6 +14,7 @@ use chitchat::{
     ChitchatMessage, Serializable,
     transport::{Socket, Transport},
 };
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::net::ClusterCore;
@@ -51,7 +47,6 @@ impl Transport for GossipTransport {
         let incoming_messages = self
             .incoming_messages
             .lock()
-            .unwrap_or_else(PoisonError::into_inner)
             .take()
             .ok_or_else(|| anyhow::anyhow!("the gossip transport is already open"))?;
         Ok(Box::new(GossipSocket {

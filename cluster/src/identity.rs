@@ -5,10 +5,11 @@
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
+use parking_lot::Mutex;
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair,
     KeyUsagePurpose,
@@ -63,10 +64,7 @@ impl TlsIdentity {
 
     /// Returns the certificate for a handshake at `now`.
     fn certificate_at(&self, now: SystemTime) -> Arc<CertifiedKey> {
-        let mut latest = self
-            .latest_certificate
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.latest_certificate.lock();
         let (certificate, issued_at) = &mut *latest;
         if !(*issued_at..*issued_at + CERT_REUSE_PERIOD).contains(&now) {
             *issued_at = now;

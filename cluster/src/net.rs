@@ -40,7 +40,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -48,6 +48,7 @@ use std::{
 
 use bytes::Bytes;
 use chitchat::ChitchatMessage;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -250,16 +251,12 @@ impl ClusterCore {
     }
 
     fn received_stats_by_peer(&self) -> MutexGuard<'_, HashMap<Arc<str>, ReceivedFrameStats>> {
-        self.received_stats_by_peer
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.received_stats_by_peer.lock()
     }
 
     /// Locks the departed nodes. No other lock may be taken while the guard is held.
     pub(crate) fn departed_nodes(&self) -> MutexGuard<'_, DepartedNodes> {
-        self.departed_nodes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.departed_nodes.lock()
     }
 
     /// Asks the driver to tick the state machine soon, because it has time-dependent work.
@@ -271,9 +268,7 @@ impl ClusterCore {
     pub(crate) fn state_machine(&self) -> MutexGuard<'_, Node> {
         // After a panic, the next snapshots repair any partial update. That is better than a dead
         // node.
-        self.state_machine
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.state_machine.lock()
     }
 
     /// Returns the milliseconds since startup.
@@ -454,12 +449,12 @@ impl ClusterCore {
         is_sent
     }
 
-    fn read_lock_links(&self) -> std::sync::RwLockReadGuard<'_, LinkTable> {
-        self.links.read().unwrap_or_else(PoisonError::into_inner)
+    fn read_lock_links(&self) -> parking_lot::RwLockReadGuard<'_, LinkTable> {
+        self.links.read()
     }
 
-    fn write_lock_links(&self) -> std::sync::RwLockWriteGuard<'_, LinkTable> {
-        self.links.write().unwrap_or_else(PoisonError::into_inner)
+    fn write_lock_links(&self) -> parking_lot::RwLockWriteGuard<'_, LinkTable> {
+        self.links.write()
     }
 }
 

@@ -11,7 +11,7 @@
 //! | `bearer` | common | PURE: the `Bearer` scheme of `Authorization` |
 //! | `dial` | common | outgoing connections (Happy Eyeballs) |
 //! | `histogram`, `prometheus` | common | latency histograms; Prometheus text format |
-//! | `reloadable`, `locks` | common | values swapped on reload; locks that ignore poisoning |
+//! | `reloadable`, `locks` | common | values swapped on reload; striped locks |
 //! | `tail` | common | records activity for `tidings tail` |
 //! | `log_throttle`, `rejection_log` | common | rate-limited logging, also of rejected clients |
 //! | `memory` | common | counters of the memory in use, by purpose |

@@ -20,11 +20,10 @@ mod pubsub;
 mod resp;
 mod session;
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use client::{ClientConnection, MAX_CONCURRENT_LARGE_COMMANDS};
+use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -37,11 +36,9 @@ use crate::{
     accept_limit::{ConnectionPermit, accept_loop},
     app::keys::ApiKeys,
     hub::LocalNode,
-    locks::lock,
     relay::ClusterRelay,
     utf8::truncate_utf8,
 };
-use client::{ClientConnection, MAX_CONCURRENT_LARGE_COMMANDS};
 pub(crate) use pubsub::PubSubServer;
 use resp::Reply;
 
@@ -59,7 +56,7 @@ impl PublishErrorLog {
         const LOG_INTERVAL: Duration = Duration::from_secs(1);
         /// Maximum logged length of a failure's reason, which may quote client input.
         const MAX_REASON_BYTES: usize = 300;
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         let (last, others) = &mut *state;
         if last.is_some_and(|last| last.elapsed() < LOG_INTERVAL) {
             *others += 1;

@@ -12,12 +12,23 @@ pub(crate) mod tests;
 pub(crate) mod thread;
 mod watchdog;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::mpsc::{Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{Builder, JoinHandle};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{
+        Arc,
+        mpsc::{Sender, channel},
+    },
+    thread::{Builder, JoinHandle},
+};
 
+use diagnosis::Diagnosis;
+use disk_probe::DiskProbe;
+use parking_lot::Mutex;
+use revoked_users::RevokedUsers;
+use session_cache::SessionCache;
+use thread::{CallContext, QueuedCall, StorageCallKind};
 use tokio::sync::{Semaphore, oneshot};
+use watchdog::WatchdogHandle;
 
 use crate::{
     BoxFuture,
@@ -29,12 +40,6 @@ use crate::{
     health::{StorageFault, StorageHealth},
     open::{self, OpenReport, StoreConfig},
 };
-use diagnosis::Diagnosis;
-use disk_probe::DiskProbe;
-use revoked_users::RevokedUsers;
-use session_cache::SessionCache;
-use thread::{CallContext, QueuedCall, StorageCallKind};
-use watchdog::WatchdogHandle;
 
 /// Maximum calls in flight, counted separately for calls that wait for sled and for the others.
 /// Further calls wait (backpressure).
@@ -258,12 +263,7 @@ impl Store {
     pub async fn close(&self) -> Result<(), StoreError> {
         self.call_storage_thread(StorageCallKind::Close, |_| Ok(()))
             .await?;
-        let thread = self
-            .shared
-            .storage_thread
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let thread = self.shared.storage_thread.lock().take();
         if let Some(thread) = thread {
             // The reply was the thread's last action, so this does not block. The thread catches
             // its own panics.

@@ -1,16 +1,16 @@
 //! A mock webhook server with scripted responses and fault injection.
 
-use std::{
-    convert::Infallible,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use http_body_util::{BodyExt, Full};
 use hyper::{
-    Request, Response, body::Bytes, body::Incoming, server::conn::http1, service::service_fn,
+    Request, Response,
+    body::{Bytes, Incoming},
+    server::conn::http1,
+    service::service_fn,
 };
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, task::JoinSet};
 
@@ -114,23 +114,23 @@ impl MockWebhookServer {
 
     /// Responds to the next `times` requests with `status`.
     pub fn fail_next_requests(&self, status: u16, times: usize) {
-        let mut faults = lock(&self.state.injected_faults);
+        let mut faults = self.state.injected_faults.lock();
         (faults.0, faults.1) = (status, times);
     }
 
     /// Delays every later response by `delay`.
     pub fn set_response_delay(&self, delay: Duration) {
-        lock(&self.state.injected_faults).2 = delay;
+        self.state.injected_faults.lock().2 = delay;
     }
 
     /// Delays every later response by `delay` for each event in the request.
     pub fn set_per_event_delay(&self, delay: Duration) {
-        *lock(&self.state.per_event_delay) = delay;
+        *self.state.per_event_delay.lock() = delay;
     }
 
     /// Returns all requests received, including those answered with an error.
     pub fn received_requests(&self) -> Vec<RecordedWebhookRequest> {
-        lock(&self.state.requests).clone()
+        self.state.requests.lock().clone()
     }
 
     /// Returns all events received, including those answered with an error.
@@ -177,14 +177,14 @@ async fn handle_request(
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
     let parsed: Value = serde_json::from_slice(&body).expect("hook request is not JSON");
     let events = parsed["events"].as_array().cloned().unwrap_or_default();
-    lock(&state.requests).push(RecordedWebhookRequest {
+    state.requests.lock().push(RecordedWebhookRequest {
         path,
         signature,
         body,
         events: events.clone(),
     });
     let (status, delay) = {
-        let mut faults = lock(&state.injected_faults);
+        let mut faults = state.injected_faults.lock();
         let status = match faults.1 {
             0 => 200,
             _ => faults.0,
@@ -192,7 +192,7 @@ async fn handle_request(
         faults.1 = faults.1.saturating_sub(1);
         (status, faults.2)
     };
-    let per_event_delay = *lock(&state.per_event_delay);
+    let per_event_delay = *state.per_event_delay.lock();
     tokio::time::sleep(delay + per_event_delay * events.len() as u32).await;
     let results = events.iter().filter_map(|event| {
         let mut result = (state.responder)(event);
@@ -207,8 +207,4 @@ async fn handle_request(
         .header("Location", "/elsewhere")
         .body(Full::from(body.to_string()));
     Ok(response.expect("failed to build the response"))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

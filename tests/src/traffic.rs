@@ -1,17 +1,20 @@
 //! Background traffic for cluster tests: several nodes emit numbered events, and readers check that
 //! each arrives exactly once, in order per emitter and room.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::{
+    sync::watch,
+    task::JoinHandle,
+    time::{MissedTickBehavior, interval},
+};
 
-use crate::node::API_KEY;
-use crate::raw_http::RawHttpClient;
-use crate::{DEFAULT_TIMEOUT, RunningCluster, SioClient};
+use crate::{DEFAULT_TIMEOUT, RunningCluster, SioClient, node::API_KEY, raw_http::RawHttpClient};
 
 /// Number of rooms that events go to in turn. Each has one reader per reading node.
 const ROOM_COUNT: usize = 6;
@@ -154,7 +157,7 @@ impl RoomSubscriber {
     }
 
     fn progress(&self) -> MutexGuard<'_, SubscriberProgress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progress.lock()
     }
 }
 
@@ -169,7 +172,7 @@ async fn track_received_events(mut client: SioClient, progress: Arc<Mutex<Subscr
         let event = client.next_event().await;
         let number = |at: usize| event.args[0][at].as_u64().expect("a number");
         let (emitter, number) = (number(0) as usize, number(1));
-        let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut progress = progress.lock();
         let next = progress.next_seq_by_emitter[emitter];
         if number < next {
             progress.duplicate_events += 1;

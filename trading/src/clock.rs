@@ -2,12 +2,11 @@
 //! Virtual machines and suspended hosts can be seconds or more behind, and broker timestamps are
 //! compared with local ones.
 
-use std::sync::Mutex;
-
 use hyper::{HeaderMap, header::DATE};
+use parking_lot::Mutex;
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 
-use crate::{locks::lock, timestamp::now_ms};
+use crate::timestamp::now_ms;
 
 /// Resolution of the `Date` header.
 const MS_PER_SECOND: i64 = 1_000;
@@ -26,14 +25,14 @@ impl BrokerClock {
     pub(crate) fn update_from_date_header(&self, headers: &HeaderMap, sent_at: u64) {
         if let Some(date) = parse_date_header_ms(headers) {
             let observed = ClockSkewBounds::from_date_header(date, sent_at as i64, now_ms() as i64);
-            let mut known = lock(&self.0);
+            let mut known = self.0.lock();
             *known = Some(known.map_or(observed, |known| known.intersect(observed)));
         }
     }
 
     /// Converts a local Unix time in ms to the broker's clock.
     pub(crate) fn to_broker_time(&self, local_ms: u64) -> u64 {
-        let known = lock(&self.0);
+        let known = self.0.lock();
         local_ms.saturating_add_signed(known.map_or(0, ClockSkewBounds::estimated_skew_ms))
     }
 

@@ -4,19 +4,19 @@ use std::{
     collections::{HashMap, VecDeque},
     fs,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, header};
+use parking_lot::{Mutex, MutexGuard};
+use response::PostOutcome;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use tokio::{sync::Notify, time::timeout};
 
-use crate::{client::HttpClient, locks::lock, responses::WebhookBody, settings::Secret};
-use response::PostOutcome;
+use crate::{client::HttpClient, responses::WebhookBody, settings::Secret};
 
 mod channels;
 mod response;
@@ -227,7 +227,7 @@ impl DiscordWebhook {
     }
 
     fn state(&self) -> MutexGuard<'_, WebhookState> {
-        lock(&self.state)
+        self.state.lock()
     }
 }
 

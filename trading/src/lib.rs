@@ -60,5 +60,4 @@ mod responses;
 mod serve;
 mod settings;
 
-use tidings_common::locks;
 use tidings_trading_common::{hours, http, instrument, json_fields, order_types, timestamp};

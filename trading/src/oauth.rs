@@ -3,17 +3,17 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tidings_common::random;
 use uuid::Uuid;
 
 use crate::{
     broker::{BrokerError, Credentials, logins::BrokerLogin},
     client::HttpClient,
-    locks::lock,
     timestamp::now_ms,
 };
 
@@ -77,7 +77,9 @@ pub(crate) struct PendingLogins(Arc<Mutex<BTreeMap<String, PendingLogin>>>);
 impl PendingLogins {
     /// Cancels an account's pending logins.
     pub(crate) fn cancel_for_account(&self, account: &str) {
-        lock(&self.0).retain(|_, pending| pending.account_name != account);
+        self.0
+            .lock()
+            .retain(|_, pending| pending.account_name != account);
     }
 }
 
@@ -247,6 +249,6 @@ impl OAuthFlow {
     }
 
     fn pending_logins(&self) -> MutexGuard<'_, BTreeMap<String, PendingLogin>> {
-        lock(&self.pending_logins.0)
+        self.pending_logins.0.lock()
     }
 }

@@ -4,12 +4,13 @@
 use std::{
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     thread,
 };
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::wire::{BufferedStream, send_text_frame};
@@ -122,15 +123,12 @@ impl FakeServer {
         let event: Value = serde_json::from_str(&format!("[{event}")).unwrap();
         let is_subscribing = event[0] == "subscribe:bench";
         if is_subscribing {
-            self.subscribers
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(Subscriber {
-                    stream: stream.try_clone().unwrap(),
-                    rooms: event[1].clone(),
-                    event_count: 0,
-                    delayed_packet: None,
-                });
+            self.subscribers.lock().push(Subscriber {
+                stream: stream.try_clone().unwrap(),
+                rooms: event[1].clone(),
+                event_count: 0,
+                delayed_packet: None,
+            });
         }
         match self.fault {
             Fault::RejectProbes if !is_subscribing => Some(format!(r#"43{id}[{{"ok":false}}]"#)),
@@ -179,10 +177,7 @@ impl FakeServer {
 
     /// Delivers the emits, and returns whether to report success to the caller.
     fn deliver_emits(&self, items: &[Value]) -> bool {
-        let mut subscribers = self
-            .subscribers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut subscribers = self.subscribers.lock();
         let mut is_accepted = true;
         for (position, item) in items.iter().enumerate() {
             let room = &item["symbol"];

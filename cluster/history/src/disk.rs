@@ -7,11 +7,12 @@
 
 use std::{
     future::poll_fn,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::Poll,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tidings_cluster::BoxFuture;
 use tidings_common::backoff::Backoff;
 
@@ -51,13 +52,13 @@ pub(super) struct DiskHealth(Mutex<[Option<StorageFailure>; 2]>);
 impl DiskHealth {
     /// Returns the failure that has lasted longest, if any.
     pub(super) fn oldest_failure(&self) -> Option<StorageFailure> {
-        let failure = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let failure = self.0.lock();
         let force = failure.iter().flatten();
         force.min_by_key(|it| it.failing_since).cloned()
     }
 
     fn record_write_result(&self, index: usize, error: Option<&HistoryStoreError>) {
-        let mut failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.0.lock();
         let old = failures[index].take();
         failures[index] = error.map(|error| StorageFailure {
             failing_since: old.map_or_else(Instant::now, |old| old.failing_since),

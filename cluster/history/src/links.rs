@@ -3,12 +3,10 @@
 //! Each frame starts with a kind byte. The first frame on a link carries the sender's persistent
 //! node id, which gossip may not have delivered yet.
 
-use std::{
-    io,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{io, sync::Arc};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use tidings_cluster::{
     encode_length_prefixed,
     extension::{FrameListener, ProtocolExtension},
@@ -70,20 +68,14 @@ impl HistoryLinkExtension {
 
     /// Sets the state with which new links are greeted.
     pub(crate) fn set_local_gossip_state(&self, local_state: NodeGossipState) {
-        *self
-            .local_gossip_state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = local_state;
+        *self.local_gossip_state.lock() = local_state;
     }
 }
 
 impl ProtocolExtension for HistoryLinkExtension {
     /// Sends this node's id and current claims. Later changes follow through the send queue.
     fn initial_frames(&self) -> Vec<Bytes> {
-        let local_state = self
-            .local_gossip_state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let local_state = self.local_gossip_state.lock();
         let owned = local_state
             .slot_claims
             .iter()

@@ -1,7 +1,8 @@
 //! Status and metrics of recoverable rooms.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::{Mutex, MutexGuard};
 
 pub use crate::slots::OwnedSlotStatus;
 use crate::slots::{EpochId, Evictions, NodeId, SlotNo};
@@ -102,7 +103,7 @@ pub(super) struct SharedStats(Mutex<HistoryStats>);
 
 impl SharedStats {
     pub(super) fn lock(&self) -> MutexGuard<'_, HistoryStats> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

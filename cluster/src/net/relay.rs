@@ -10,12 +10,13 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quinn::RecvStream;
 
 use super::{
@@ -68,9 +69,7 @@ impl PacketRelay {
     }
 
     fn peer_paths(&self) -> MutexGuard<'_, PeerPaths> {
-        self.peer_paths
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.peer_paths.lock()
     }
 
     fn probe_token(&self, peer: &str) -> u64 {

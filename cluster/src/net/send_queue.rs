@@ -3,12 +3,10 @@
 //! On overflow the oldest frames are dropped: a slow peer must neither use unbounded memory nor
 //! block senders, and the newest frames are the most valuable.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Maximum size of a chunk of coalesced frames.
@@ -131,8 +129,8 @@ impl SendQueue {
         Some(chunk.freeze())
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, QueueState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, QueueState> {
+        self.state.lock()
     }
 }
 

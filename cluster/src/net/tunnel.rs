@@ -9,7 +9,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     num::NonZeroU16,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     task::{Context, Poll},
@@ -17,6 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
+use parking_lot::{Mutex, MutexGuard};
 use quinn::udp::{RecvMeta, Transmit};
 
 use super::send_queue::SendQueue;
@@ -247,7 +248,7 @@ impl RelayRoute {
 
 impl<T> MutexWithEmptyFlag<T> {
     fn lock(&self) -> MutexGuard<'_, T> {
-        self.items.lock().unwrap_or_else(PoisonError::into_inner)
+        self.items.lock()
     }
 
     fn lock_if_non_empty(&self) -> Option<MutexGuard<'_, T>> {

@@ -7,14 +7,13 @@ use std::{
     borrow::Borrow,
     collections::{BTreeMap, HashMap},
     hash::Hash,
-    sync::{Arc, Mutex, MutexGuard, Weak},
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
-use crate::{
-    locks::lock,
-    memory::{MemoryCharge, MemoryUse},
-};
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::memory::{MemoryCharge, MemoryUse};
 
 /// Reference counts and allocator rounding of a typical key and value.
 const ALLOCATION_OVERHEAD_BYTES: usize = 48;
@@ -174,13 +173,13 @@ impl<K: Clone + Eq + Hash + Send + 'static, V: Send + 'static> SharedExpiringMap
 
     /// Locks the map.
     pub fn lock(&self) -> MutexGuard<'_, ExpiringMap<K, V>> {
-        lock(&self.0)
+        self.0.lock()
     }
 
     fn register(limits: MapLimits, is_disposable: bool) -> Self {
         let shared = Arc::new(Mutex::new(ExpiringMap::new(limits)));
         let map = Arc::downgrade(&shared);
-        let mut registrations = lock(&SHARED_MAPS);
+        let mut registrations = SHARED_MAPS.lock();
         registrations.retain(|it| it.map.strong_count() > 0);
         registrations.push(Registration { map, is_disposable });
         Self(shared)
@@ -189,17 +188,17 @@ impl<K: Clone + Eq + Hash + Send + 'static, V: Send + 'static> SharedExpiringMap
 
 impl<K: Clone + Eq + Hash + Send, V: Send> ErasedMap for Mutex<ExpiringMap<K, V>> {
     fn remove_expired(&self, now: Instant) {
-        lock(self).remove_expired(now);
+        self.lock().remove_expired(now);
     }
 
     fn clear(&self) {
-        lock(self).clear();
+        self.lock().clear();
     }
 }
 
 /// Removes the expired entries of every [`SharedExpiringMap`] in the process.
 pub fn sweep_shared_maps(now: Instant) {
-    let registrations = lock(&SHARED_MAPS).clone();
+    let registrations = SHARED_MAPS.lock().clone();
     for map in registrations.iter().filter_map(|it| it.map.upgrade()) {
         map.remove_expired(now);
     }
@@ -207,7 +206,7 @@ pub fn sweep_shared_maps(now: Instant) {
 
 /// Empties every [disposable](SharedExpiringMap::disposable) map in the process.
 pub fn clear_disposable_maps() {
-    let registrations = lock(&SHARED_MAPS).clone();
+    let registrations = SHARED_MAPS.lock().clone();
     let disposable = registrations.iter().filter(|it| it.is_disposable);
     for map in disposable.filter_map(|it| it.map.upgrade()) {
         map.clear();

@@ -3,10 +3,9 @@
 //!
 //! A client that floods the node can neither flood the log nor make it use more memory.
 
-use std::sync::{
-    Mutex,
-    atomic::{AtomicU64, Ordering::Relaxed},
-};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use parking_lot::Mutex;
 
 use crate::utf8::truncate_utf8;
 
@@ -58,7 +57,7 @@ impl LogThrottle {
             return Some(self.take_summary(truncate_example(&example())));
         }
         // If another thread holds the lock, its example will do.
-        if let Ok(mut stored) = self.example_message.try_lock()
+        if let Some(mut stored) = self.example_message.try_lock()
             && stored.is_none()
         {
             *stored = Some(truncate_example(&example()));
@@ -90,11 +89,7 @@ impl LogThrottle {
     }
 
     fn take_summary(&self, example: String) -> LogSummary {
-        let stored = self
-            .example_message
-            .try_lock()
-            .ok()
-            .and_then(|mut it| it.take());
+        let stored = self.example_message.try_lock().and_then(|mut it| it.take());
         LogSummary {
             occurrence_count: self.occurrence_count.swap(0, Relaxed).max(1),
             example_message: match example.is_empty() {

@@ -3,11 +3,13 @@
 //! One hash needs 19 MiB and tens of milliseconds of CPU. Hashing therefore runs on blocking
 //! threads, with limited concurrency and a bounded queue.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use argon2::password_hash::phc::PasswordHash;
-use argon2::password_hash::{Error as HashError, PasswordHasher};
-use argon2::{Algorithm, Argon2, Block, Params, Version};
+use argon2::{
+    Algorithm, Argon2, Block, Params, Version,
+    password_hash::{Error as HashError, PasswordHasher, phc::PasswordHash},
+};
+use parking_lot::{Mutex, MutexGuard};
 use subtle::ConstantTimeEq as _;
 use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError};
 
@@ -177,7 +179,7 @@ impl BufferPool {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Vec<Block>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -302,9 +304,7 @@ mod tests {
         for is_match in futures_util::future::join_all(checks).await {
             assert!(is_match.unwrap());
         }
-        assert!(
-            (1..=MAX_RUNNING_HASHES).contains(&passwords.argon2_buffers.0.lock().unwrap().len())
-        );
+        assert!((1..=MAX_RUNNING_HASHES).contains(&passwords.argon2_buffers.0.lock().len()));
     }
 
     #[tokio::test]

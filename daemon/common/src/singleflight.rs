@@ -4,16 +4,10 @@
 //! Results are not kept. A caller with a cache fills it before [`Leader::finish`], so that a key
 //! stays in flight until it is cached.
 
-use std::{
-    borrow::Borrow,
-    collections::HashMap,
-    hash::Hash,
-    sync::{Arc, Mutex},
-};
+use std::{borrow::Borrow, collections::HashMap, hash::Hash, sync::Arc};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
-
-use crate::locks::lock;
 
 /// The requests in flight, by key. Clones share them.
 #[derive(Clone, Debug)]
@@ -58,12 +52,12 @@ impl<K, V> Default for Singleflight<K, V> {
 impl<K: Clone + Eq + Hash, V> Singleflight<K, V> {
     /// Joins the request for `key`, or begins one.
     pub fn join(&self, key: K) -> Role<K, V> {
-        self.join_locked(&mut lock(&self.0), key)
+        self.join_locked(&mut self.0.lock(), key)
     }
 
     /// Like [`Self::join`], but returns `None` instead of exceeding `max_keys` requests.
     pub fn try_join(&self, key: K, max_keys: usize) -> Option<Role<K, V>> {
-        let mut flights = lock(&self.0);
+        let mut flights = self.0.lock();
         let fits = flights.len() < max_keys || flights.contains_key(&key);
         fits.then(|| self.join_locked(&mut flights, key))
     }
@@ -74,13 +68,13 @@ impl<K: Clone + Eq + Hash, V> Singleflight<K, V> {
     where
         K: Borrow<Q>,
     {
-        let mut flights = lock(&self.0);
+        let mut flights = self.0.lock();
         flights.get_mut(key).map(|it| it.is_stale = true).is_some()
     }
 
     /// Marks all requests in flight as stale.
     pub fn mark_all_stale(&self) {
-        for flight in lock(&self.0).values_mut() {
+        for flight in self.0.lock().values_mut() {
             flight.is_stale = true;
         }
     }
@@ -140,13 +134,13 @@ impl<K: Eq + Hash, V> Leader<K, V> {
 
     fn free_key(&mut self) {
         if let Some(key) = self.key.take() {
-            lock(&self.flights.0).remove(&key);
+            self.flights.0.lock().remove(&key);
         }
     }
 
     /// Checks and frees under one lock, so that no mark is accepted and then ignored.
     fn free_key_unless_stale(&mut self) -> bool {
-        let mut flights = lock(&self.flights.0);
+        let mut flights = self.flights.0.lock();
         let flight = self.key.as_ref().and_then(|key| flights.get_mut(key));
         if flight.is_some_and(|it| std::mem::take(&mut it.is_stale)) {
             return false;
@@ -199,7 +193,7 @@ mod tests {
         let waiters = ['a', 'b', 'a'].map(|key| follow(&flights, key));
         a.finish(1);
         b.finish(2);
-        assert!(lock(&flights.0).is_empty());
+        assert!(flights.0.lock().is_empty());
         for (waiter, expected) in waiters.into_iter().zip([1, 2, 1]) {
             assert_eq!(waiter.wait().await, Some(expected));
         }
@@ -224,7 +218,7 @@ mod tests {
         let (leader, waiter) = (lead(&flights, 'a'), follow(&flights, 'a'));
         drop(leader);
         assert_eq!(waiter.wait().await, None);
-        assert!(lock(&flights.0).is_empty());
+        assert!(flights.0.lock().is_empty());
     }
 
     #[test]

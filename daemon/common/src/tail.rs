@@ -16,15 +16,12 @@ mod redact;
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, RwLock,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
-use crate::locks::{lock, read, write};
 pub use line::{Filter, Kind, Line};
+use parking_lot::{Mutex, RwLock};
 
 /// Maximum number of simultaneous watches.
 pub const MAX_WATCHES: usize = 16;
@@ -63,7 +60,8 @@ pub fn is_watched() -> bool {
 
 /// Returns whether a watch is running with this filter.
 pub fn has_watch(id: &str, filter: &Filter) -> bool {
-    read(&WATCHES)
+    WATCHES
+        .read()
         .get(id)
         .is_some_and(|watch| watch.filter == *filter)
 }
@@ -78,8 +76,8 @@ pub fn record(matches: impl Fn(&Filter) -> bool, build: impl Fn(&Filter) -> Line
 
 #[cold]
 fn record_in_watches(matches: &dyn Fn(&Filter) -> bool, build: &dyn Fn(&Filter) -> Line) {
-    for watch in read(&WATCHES).values().filter(|it| matches(&it.filter)) {
-        let mut buffer = lock(&watch.buffer);
+    for watch in WATCHES.read().values().filter(|it| matches(&it.filter)) {
+        let mut buffer = watch.buffer.lock();
         if buffer.bytes >= MAX_BUFFER_BYTES {
             buffer.dropped_count += 1;
             continue;
@@ -87,7 +85,7 @@ fn record_in_watches(matches: &dyn Fn(&Filter) -> bool, build: &dyn Fn(&Filter) 
         drop(buffer);
         let mut line = build(&watch.filter);
         let bytes = line.truncate_and_measure();
-        let mut buffer = lock(&watch.buffer);
+        let mut buffer = watch.buffer.lock();
         buffer.bytes += bytes;
         buffer.lines.push(line);
     }
@@ -114,11 +112,11 @@ pub fn poll(id: &str, filter: &Filter, node: &str) -> Option<Vec<Line>> {
 }
 
 fn take_buffer(id: &str, filter: &Filter) -> Option<Buffer> {
-    let mut watches = write(&WATCHES);
+    let mut watches = WATCHES.write();
     if let Some(watch) = watches.get_mut(id) {
         watch.polled_at = Instant::now();
         watch.filter.clone_from(filter);
-        return Some(std::mem::take(&mut *lock(&watch.buffer)));
+        return Some(std::mem::take(&mut *watch.buffer.lock()));
     }
     if watches.len() >= MAX_WATCHES {
         return None;
@@ -142,7 +140,7 @@ fn take_buffer(id: &str, filter: &Filter) -> Option<Buffer> {
 /// The delay lets an emit's deliveries be added to its line.
 pub fn settle(id: &str, fresh: Vec<Line>) -> Vec<Line> {
     let swap = |lines: Vec<Line>| {
-        let mut watches = write(&WATCHES);
+        let mut watches = WATCHES.write();
         watches
             .get_mut(id)
             .map(|watch| std::mem::replace(&mut watch.held_lines, lines))
@@ -155,7 +153,7 @@ pub fn settle(id: &str, fresh: Vec<Line>) -> Vec<Line> {
 /// Ends the watches that are no longer polled. Call this about once a second.
 pub fn expire_watches(now: Instant) {
     if is_watched() {
-        let mut watches = write(&WATCHES);
+        let mut watches = WATCHES.write();
         watches.retain(|_, watch| now.duration_since(watch.polled_at) < IDLE_TIMEOUT);
         IS_WATCHED.store(!watches.is_empty(), Relaxed);
     }

@@ -18,16 +18,19 @@ mod subscriptions;
 mod wire;
 
 use std::{
-    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use commands::RequestHandler;
 use futures_util::{
     SinkExt, StreamExt,
     future::Either,
     stream::{FuturesUnordered, SplitStream},
 };
+use parking_lot::Mutex;
+use read_buffer::ReadBufferShrinker;
 use tidings_common::memory::MemoryUse;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -50,7 +53,6 @@ use crate::{
         linked_servers::{LinkThread, NonShardThread},
     },
     linked_servers::{LinkedServer, ServerInfo},
-    locks::lock,
     protocol::frame::MAX_CLOSE_REASON_BYTES,
     relay::{ClusterRelay, linked_servers::InterServerMessage},
     shard::{
@@ -59,8 +61,6 @@ use crate::{
     },
     utf8::truncate_utf8,
 };
-use commands::RequestHandler;
-use read_buffer::ReadBufferShrinker;
 pub use streams::StreamConnection;
 pub use wire::{HelloMessage, PublicEndpoint};
 use wire::{LinkedServerRequest, PROTOCOL_VERSION, ReadyMessage};
@@ -296,7 +296,7 @@ impl ServerLink {
                 let Some(Ok(message)) = incoming.next().await else {
                     return CloseReason::ConnectionEnded;
                 };
-                *lock(&last_received_at) = Instant::now();
+                *last_received_at.lock() = Instant::now();
                 buffer_shrinker.on_message(&message);
                 let Message::Binary(bytes) = message else {
                     continue;
@@ -341,7 +341,7 @@ async fn wait_for_close_reason(
 ) -> CloseReason {
     let silent = async {
         loop {
-            let since = *lock(&last_received_at);
+            let since = *last_received_at.lock();
             match idle_timeout.checked_sub(since.elapsed()) {
                 Some(left) if !left.is_zero() => tokio::time::sleep(left).await,
                 _ => return,

@@ -36,28 +36,24 @@ pub mod verdict;
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, RwLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use client_options::ClientOptions;
+use message::{ClientNumber, ConnectionInfo, MessageToServer, Packet, RoomEvent};
+use options::OptionCaps;
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use queue::MessageQueue;
+use reports::PendingReports;
 use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{
-    connection_options::ConnectionOptions,
-    event::AckReport,
-    histogram::Histogram,
-    locks::{lock, read, write},
-};
-use client_options::ClientOptions;
-use message::{ClientNumber, ConnectionInfo, MessageToServer, Packet, RoomEvent};
-use options::OptionCaps;
-use queue::MessageQueue;
-use reports::PendingReports;
+use crate::{connection_options::ConnectionOptions, event::AckReport, histogram::Histogram};
 pub use selector::SERVER_ID_HEADER;
 use selector::ServerSelector;
 use subscriptions::RoomSubscriptions;
@@ -241,12 +237,12 @@ impl LinkedServer {
 
     /// Returns the id for a request whose reports go to `report_tx`.
     pub(crate) fn request_reports(&self, report_tx: mpsc::UnboundedSender<AckReport>) -> u64 {
-        lock(&self.pending_reports).register(report_tx)
+        self.pending_reports.lock().register(report_tx)
     }
 
     /// Passes one of the server's reports to the request that waits for it.
     pub(crate) fn deliver_report(&self, request_id: u64, report: AckReport) {
-        lock(&self.pending_reports).deliver(request_id, report);
+        self.pending_reports.lock().deliver(request_id, report);
     }
 
     /// Queues a message that a lost server did not acknowledge.
@@ -326,7 +322,7 @@ impl LinkedServer {
     }
 
     fn message_queue(&self) -> MutexGuard<'_, MessageQueue> {
-        lock(&self.message_queue)
+        self.message_queue.lock()
     }
 }
 
@@ -357,7 +353,7 @@ impl LinkedServers {
     /// Registers a newly linked server. It gets clients only after `mark_accepting_clients`.
     pub fn register(&self, info: ServerInfo) -> Arc<LinkedServer> {
         if let Some(path) = &info.url_path {
-            let mut paths = write(&self.known_url_paths);
+            let mut paths = self.known_url_paths.write();
             if paths.len() < MAX_KNOWN_URL_PATHS {
                 paths.insert(path.clone());
             }
@@ -365,7 +361,7 @@ impl LinkedServers {
         self.has_delivering_server
             .fetch_or(info.delivers_events, Relaxed);
         let server = LinkedServer::new(self.next_server_id.fetch_add(1, Relaxed), info);
-        write(&self.connected_servers).push(server.clone());
+        self.connected_servers.write().push(server.clone());
         server
     }
 
@@ -386,29 +382,31 @@ impl LinkedServers {
     pub fn is_known_url_path(&self, path: &str) -> bool {
         let path = selector::trim_trailing_slash(path);
         let serves_path = |it: &Arc<LinkedServer>| it.info.url_path.as_deref() == Some(path);
-        read(&self.known_url_paths).contains(path)
-            || read(&self.connected_servers).iter().any(serves_path)
+        self.known_url_paths.read().contains(path)
+            || self.connected_servers.read().iter().any(serves_path)
     }
 
     /// Marks a server as lost, which triggers failover of its clients.
     pub fn mark_lost(&self, server: &Arc<LinkedServer>) {
         let _ = server.link_lost_at.set(Instant::now());
         server.pending_connect_verdicts.cancel_all();
-        lock(&server.pending_reports).close();
+        server.pending_reports.lock().close();
         if !server.supports_failover() {
             server.message_queue().remove_matching(|_| true);
         }
         if server.accepts_clients.load(Relaxed) {
             self.client_options.remember(server);
         }
-        write(&self.connected_servers).retain(|other| !Arc::ptr_eq(other, server));
+        self.connected_servers
+            .write()
+            .retain(|other| !Arc::ptr_eq(other, server));
         self.lost_servers().push(server.clone());
         self.availability_changed.notify_one();
     }
 
     /// Returns the servers whose link is up.
     pub fn connected_servers(&self) -> Vec<Arc<LinkedServer>> {
-        read(&self.connected_servers).clone()
+        self.connected_servers.read().clone()
     }
 
     /// Returns the number of clients that are waiting for a server.
@@ -472,7 +470,7 @@ impl LinkedServers {
 
     /// Returns the servers that accept clients.
     fn servers_accepting_clients(&self) -> Vec<Arc<LinkedServer>> {
-        let linked = read(&self.connected_servers);
+        let linked = self.connected_servers.read();
         let accepting = linked.iter().filter(|it| it.accepts_clients.load(Relaxed));
         accepting.cloned().collect()
     }
@@ -526,6 +524,6 @@ impl LinkedServers {
     }
 
     fn lost_servers(&self) -> MutexGuard<'_, Vec<Arc<LinkedServer>>> {
-        lock(&self.lost_servers)
+        self.lost_servers.lock()
     }
 }

@@ -2,17 +2,15 @@
 //! was shed. [`tidings_common::memory`] has the counters that are compared with it.
 
 use std::{
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tidings_common::{log_throttle::LogThrottle, memory::MemoryUse};
 use tokio::sync::Notify;
 
-use crate::{clock::now_ms, locks::lock};
+use crate::clock::now_ms;
 
 /// Time after the last shedding for which the node still reports it.
 const REPORT_DURATION: Duration = Duration::from_secs(10);
@@ -88,7 +86,7 @@ impl MemoryBudget {
 
     /// Counts one action, and logs each kind at most once a minute.
     pub fn record(&self, action: ShedAction) {
-        *lock(&self.last_shed_at) = Some(Instant::now());
+        *self.last_shed_at.lock() = Some(Instant::now());
         let (count, log) = &self.shed_counts[action as usize];
         count.fetch_add(1, Relaxed);
         if let Some(summary) = log.record_occurrence(now_ms(), String::new) {
@@ -112,7 +110,10 @@ impl MemoryBudget {
     /// Returns whether the node has just shed load, or would reject a new client.
     pub fn is_shedding(&self) -> bool {
         self.requires(ShedAction::RejectClient)
-            || lock(&self.last_shed_at).is_some_and(|at| at.elapsed() < REPORT_DURATION)
+            || self
+                .last_shed_at
+                .lock()
+                .is_some_and(|at| at.elapsed() < REPORT_DURATION)
     }
 
     /// Ends a `wait_for_pressure` if clients must be closed. Queues can fill faster than a timer

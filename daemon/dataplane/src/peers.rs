@@ -27,12 +27,14 @@ pub mod server_directory;
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
 
+use changed_values::ChangedValues;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tidings_cluster::{
     Cluster, Peer,
     proto::{NodeLifecycle, RoomKey},
@@ -44,9 +46,7 @@ use crate::{
     clock::now_ms,
     cursor::room,
     ids::{NodeBootHash, NodeNameHash, node_boot_hash, node_name_hash},
-    locks::{read, write},
 };
-use changed_values::ChangedValues;
 pub use clock::ClusterClock;
 use first_members::LatestValueFetchQueue;
 pub(crate) use first_members::NamespacedRoom;
@@ -246,10 +246,7 @@ impl Peers {
     pub(crate) fn on_peer_up(&self, peer: Peer) -> CancellationToken {
         self.server_directory
             .update(|it| it.add_peer(&peer, Instant::now()));
-        let mut live = self
-            .live_peers
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut live = self.live_peers.write();
         let tag = node_boot_hash(&peer.name, peer.generation);
         live.name_by_boot_hash.retain(|_, name| *name != peer.name);
         live.name_by_boot_hash.insert(tag, peer.name.clone());
@@ -272,7 +269,7 @@ impl Peers {
         recoverable_rooms: Option<Vec<RoomPattern>>,
         forwarding_epoch: Option<(u64, u64)>,
     ) {
-        let mut live = write(&self.live_peers);
+        let mut live = self.live_peers.write();
         let Some(peer) = live.by_name.get_mut(name) else {
             return;
         };
@@ -288,10 +285,7 @@ impl Peers {
     pub(crate) fn on_peer_down(&self, name: &str) {
         self.server_directory
             .update(|it| it.remove_peer(name, Instant::now()));
-        let mut live = self
-            .live_peers
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut live = self.live_peers.write();
         live.name_by_boot_hash.retain(|_, other| **other != *name);
         live.by_name.remove(name);
         self.room_classes_mut().remove_peer(name, now_ms());
@@ -300,17 +294,15 @@ impl Peers {
     }
 
     pub(crate) fn room_classes(&self) -> RwLockReadGuard<'_, PeerRoomClasses> {
-        read(&self.room_classes)
+        self.room_classes.read()
     }
 
     pub(crate) fn room_classes_mut(&self) -> RwLockWriteGuard<'_, PeerRoomClasses> {
-        write(&self.room_classes)
+        self.room_classes.write()
     }
 
     fn live_peers(&self) -> RwLockReadGuard<'_, LivePeers> {
-        self.live_peers
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.live_peers.read()
     }
 }
 

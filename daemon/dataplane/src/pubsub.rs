@@ -14,19 +14,17 @@ mod subscriptions;
 use std::{
     collections::HashMap,
     sync::{
-        Arc, RwLock,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use tidings_common::memory::MemoryUse;
 
-use crate::{
-    locks::read,
-    peers::{Peers, frame::FrameDecodeError},
-};
+use crate::peers::{Peers, frame::FrameDecodeError};
 pub use message::Message;
 use message::{ANY_CHANNEL_ROOM, INTEREST_NAMESPACE, channel_room};
 pub use subscriptions::{SubscribeError, Subscriptions};
@@ -114,7 +112,8 @@ impl PubSub {
 
     /// Returns the number of subscriptions on this node.
     pub fn subscription_count(&self) -> usize {
-        read(&self.tables)
+        self.tables
+            .read()
             .iter()
             .flat_map(HashMap::values)
             .map(Vec::len)
@@ -129,7 +128,7 @@ impl PubSub {
 
     /// Returns the number of each channel's subscribers on this node.
     pub(crate) fn count_subscribers(&self, is_sharded: bool, channels: &[Vec<u8>]) -> Vec<usize> {
-        let table = &read(&self.tables)[SubscriptionKind::of_channel(is_sharded) as usize];
+        let table = &self.tables.read()[SubscriptionKind::of_channel(is_sharded) as usize];
         channels
             .iter()
             .map(|it| table.get(&it[..]).map_or(0, Vec::len))
@@ -147,7 +146,7 @@ impl PubSub {
             // The payload is a slice of a read buffer.
             message.payload = MemoryUse::BackendQueues.charge_buffer(message.payload.to_vec());
         }
-        let tables = read(&self.tables);
+        let tables = self.tables.read();
         let mut count = 0;
         let mut send = |subscribers: &[Arc<dyn Subscriber>], pattern: Option<&[u8]>| {
             subscribers

@@ -3,13 +3,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
-
-use crate::locks::lock;
 
 /// Minimum time that a connection gets to send its first byte before it can be evicted.
 const MIN_IDLE_BEFORE_EVICTION: Duration = Duration::from_secs(1);
@@ -37,7 +36,7 @@ impl IdleConnections {
     /// Registers a newly accepted connection.
     pub(super) fn register(&self, now: Instant) -> IdleConnectionGuard {
         let (evict_tx, evict_rx) = oneshot::channel();
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.last_id += 1;
         let id = state.last_id;
         state.connections_by_id.insert(id, (now, evict_tx));
@@ -52,7 +51,7 @@ impl IdleConnections {
     /// Evicts the oldest connection, unless it was accepted only recently. Returns whether one was
     /// evicted.
     pub(super) fn evict_oldest(&self, now: Instant) -> bool {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         let oldest = state.connections_by_id.first_entry();
         let oldest = oldest.filter(|oldest| {
             now.saturating_duration_since(oldest.get().0) >= MIN_IDLE_BEFORE_EVICTION
@@ -73,7 +72,7 @@ impl IdleConnectionGuard {
 
 impl Drop for IdleConnectionGuard {
     fn drop(&mut self) {
-        lock(&self.connections.0).connections_by_id.remove(&self.id);
+        self.connections.0.lock().connections_by_id.remove(&self.id);
     }
 }
 

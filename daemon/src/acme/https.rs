@@ -4,7 +4,7 @@ use std::{
     future::Future,
     path::Path,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -15,6 +15,7 @@ use hyper::{
     header::{HeaderValue, RETRY_AFTER},
 };
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
@@ -26,7 +27,6 @@ use super::{
 use crate::{
     config,
     http_client::{HttpError, PoolConfig, PooledClient, ProxyChoice},
-    locks::lock,
     tls,
 };
 
@@ -78,7 +78,7 @@ impl HttpsClient {
     /// Returns the `Retry-After` delay and resource expiry of the CA's last response. Assumes that
     /// requests are made one at a time.
     pub(super) fn last_response_metadata(&self) -> CaResponseMetadata {
-        *lock(&self.last_response_metadata)
+        *self.last_response_metadata.lock()
     }
 }
 
@@ -90,7 +90,7 @@ impl HttpClient for HttpsClient {
         let https = self.clone();
         Box::pin(async move {
             let host = request.uri().host().unwrap_or_default().to_owned();
-            *lock(&https.last_response_metadata) = CaResponseMetadata::default();
+            *https.last_response_metadata.lock() = CaResponseMetadata::default();
             let (head, body) = request.into_parts();
             let Ok(body) = body.collect().await;
             let request = Request::from_parts(head, Full::new(body.to_bytes()));
@@ -112,7 +112,7 @@ impl HttpClient for HttpsClient {
                 }
             };
             let hints = CaResponseMetadata::from_response(&response, SystemTime::now());
-            *lock(&https.last_response_metadata) = hints;
+            *https.last_response_metadata.lock() = hints;
             let response = normalize_response(host, response, hints.retry_after_secs);
             let response = response.map_err(|error| instant_acme::Error::Other(error))?;
             Ok(BytesResponse::from(response.map(Full::new)))

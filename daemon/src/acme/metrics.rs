@@ -1,9 +1,11 @@
 //! ACME status for health checks and metrics.
 
-use std::{fmt, sync::Mutex};
+use std::fmt;
+
+use parking_lot::Mutex;
 
 use super::{schedule::RetryState, store::StoredOrder};
-use crate::{app::accounts::format_rfc3339, locks::lock};
+use crate::app::accounts::format_rfc3339;
 
 /// Progress of a pending order. `Display` describes the step that the CA has yet to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +69,7 @@ impl AcmeMetrics {
     /// Records the pending order's progress. Returns whether the caller should log it, which is
     /// once per order state and only if `is_slow`.
     pub(super) fn record_pending_order(&self, pending: PendingOrder, is_slow: bool) -> bool {
-        let mut status = lock(&self.0);
+        let mut status = self.0.lock();
         status.pending_order = Some(pending);
         let is_new = is_slow && status.last_logged_order != Some(pending);
         if is_new {
@@ -77,20 +79,20 @@ impl AcmeMetrics {
     }
 
     pub(super) fn clear_pending_order(&self) {
-        lock(&self.0).pending_order = None;
+        self.0.lock().pending_order = None;
     }
 
     /// Clears the last error because the order is making progress again.
     pub(super) fn clear_last_error(&self) {
-        lock(&self.0).last_error = None;
+        self.0.lock().last_error = None;
     }
 
     pub(super) fn set_renewal_explanation_url(&self, url: Option<&str>) {
-        lock(&self.0).renewal_explanation_url = url.map(str::to_owned);
+        self.0.lock().renewal_explanation_url = url.map(str::to_owned);
     }
 
     pub(super) fn record_certificate_issued(&self) {
-        let mut status = lock(&self.0);
+        let mut status = self.0.lock();
         status.issued_certificate_count += 1;
         status.consecutive_failures = 0;
         status.last_error = None;
@@ -98,17 +100,17 @@ impl AcmeMetrics {
     }
 
     pub(super) fn record_failure(&self, failures: u32, message: String) {
-        let mut status = lock(&self.0);
+        let mut status = self.0.lock();
         status.failed_attempt_count += 1;
         status.consecutive_failures = failures;
         status.last_error = Some(message);
     }
 
     pub(super) fn set_next_attempt_at(&self, next: i64) {
-        lock(&self.0).next_attempt_at = next;
+        self.0.lock().next_attempt_at = next;
     }
 
     pub(super) fn status(&self) -> AcmeStatus {
-        lock(&self.0).clone()
+        self.0.lock().clone()
     }
 }

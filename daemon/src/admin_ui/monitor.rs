@@ -6,10 +6,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use serde_json::{json, value::RawValue};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -27,7 +28,6 @@ use crate::{
     event::{EmitRequest, Event},
     handler::{BoxFuture, Effect},
     hub::LocalNode,
-    locks::lock,
     protocol::reason::Transport,
     relay::{AdminUiView, ClusterQueries},
     shard::state::ShardState,
@@ -169,7 +169,7 @@ fn truncate_socket_list(
 
 /// Runs the monitor task for the lifetime of the node.
 pub(crate) async fn run_monitor(local: Arc<LocalNode>, monitor: Arc<AdminUiMonitor>) {
-    let taken = lock(&monitor.receivers_for_monitor_task).take();
+    let taken = monitor.receivers_for_monitor_task.lock().take();
     let Some((mut snapshot_requests, mut notes)) = taken else {
         return;
     };

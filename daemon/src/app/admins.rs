@@ -11,18 +11,19 @@
 mod lockout;
 mod sessions;
 
-use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::{net::IpAddr, sync::Arc};
 
+use parking_lot::Mutex;
 use tidings_storage::{AccountTable, Store, StoreError, User};
 
 use super::accounts::{
     AccountError, UserView, invalid_argument_error, is_valid_user_id, validate_user_id,
 };
-use crate::clock::now_ms;
-use crate::locks::lock;
-use crate::passwords::{PasswordHashingPool, STRONG_PASSWORD_LENGTH_RANGE};
-use crate::relay::Replicator;
+use crate::{
+    clock::now_ms,
+    passwords::{PasswordHashingPool, STRONG_PASSWORD_LENGTH_RANGE},
+    relay::Replicator,
+};
 pub use lockout::Lockout;
 use lockout::LoginLockouts;
 use sessions::AdminSessionTable;
@@ -128,8 +129,8 @@ impl AdminAccounts {
     /// node. Returns the number of sessions revoked.
     pub(super) fn reset_sessions_and_lockout(&self, name: &str) -> usize {
         // Failed guesses at the old password must not lock out the new one.
-        lock(&self.0.lockouts).clear_name_failures(name);
-        lock(&self.0.sessions).end_sessions_of_admin(name)
+        self.0.lockouts.lock().clear_name_failures(name);
+        self.0.sessions.lock().end_sessions_of_admin(name)
     }
 
     async fn replicate_admin(&self, name: &str) {
@@ -163,14 +164,18 @@ impl AdminAccounts {
         }
         // All invalid names share one lockout.
         let lockout_key = if is_valid_user_id(name) { name } else { "" };
-        let attempt = lock(&self.0.lockouts).try_begin_login_attempt(lockout_key, from, now_ms);
+        let attempt = self
+            .0
+            .lockouts
+            .lock()
+            .try_begin_login_attempt(lockout_key, from, now_ms);
         attempt.map_err(LoginError::LockedOut)?;
         let result = self.verify_and_open_session(name, password, now_ms).await;
         match &result {
-            Ok(_) => lock(&self.0.lockouts).record_success(lockout_key, from),
+            Ok(_) => self.0.lockouts.lock().record_success(lockout_key, from),
             Err(AccountError::WrongCredentials) => {}
             // The password was not checked, so the attempt does not count.
-            Err(_) => lock(&self.0.lockouts).uncount_attempt(lockout_key, from),
+            Err(_) => self.0.lockouts.lock().uncount_attempt(lockout_key, from),
         }
         Ok(result?)
     }
@@ -186,9 +191,9 @@ impl AdminAccounts {
         if !self.0.password_hashing_pool.verify(password, hash).await? {
             return Err(AccountError::WrongCredentials);
         }
-        let opened = lock(&self.0.sessions).open_session(name, now_ms);
+        let opened = self.0.sessions.lock().open_session(name, now_ms);
         if self.find_account(name).await? != admin {
-            lock(&self.0.sessions).end_session(&opened.token);
+            self.0.sessions.lock().end_session(&opened.token);
             return Err(AccountError::WrongCredentials);
         }
         Ok(opened)
@@ -201,17 +206,17 @@ impl AdminAccounts {
 
     /// Returns the session for `token`, unless it has expired.
     pub fn find_session(&self, token: &str, now_ms: u64) -> Option<AdminSession> {
-        lock(&self.0.sessions).find(token, now_ms)
+        self.0.sessions.lock().find(token, now_ms)
     }
 
     /// Resets the session's idle timeout, up to its maximum lifetime.
     pub fn renew_session(&self, token: &str, now_ms: u64) -> Option<AdminSession> {
-        lock(&self.0.sessions).renew(token, now_ms)
+        self.0.sessions.lock().renew(token, now_ms)
     }
 
     /// Ends a session and returns the name of its admin.
     pub fn logout(&self, token: &str) -> Option<Arc<str>> {
-        lock(&self.0.sessions).end_session(token)
+        self.0.sessions.lock().end_session(token)
     }
 
     async fn validate_and_hash_password(&self, password: &str) -> Result<String, AccountError> {

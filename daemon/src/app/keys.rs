@@ -14,17 +14,20 @@ use crate::{
         RetryAfter,
         window::{RateLimitDecision, SlidingWindow},
     },
-    locks::lock,
     passwords::PasswordHashingPool,
     random,
     relay::{Replicator, SessionLookupError},
     reloadable::Reloadable,
 };
 pub use scopes::{Scope, Scopes};
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock},
+};
+
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock};
 use subtle::ConstantTimeEq;
 use tidings_storage::{AccountTable, ApiKey, Store};
 
@@ -228,7 +231,7 @@ impl ApiKeys {
 
     /// Fast path: checks a secret against the cache. Returns `None` if the key is not cached.
     fn verify_cached(&self, id: &str, secret: &str) -> Option<Result<ApiCaller, ApiKeyError>> {
-        let cache = lock(&self.0.cache);
+        let cache = self.0.cache.lock();
         let (expected, caller) = cache.verified_keys.get(id)?;
         let expected = constant_time_eq(expected, &secret_fingerprint(secret));
         Some(if expected {
@@ -283,7 +286,7 @@ impl ApiKeys {
     }
 
     fn rate_limit_hash_attempt(&self, id: &str, now_ms: u64) -> Result<(), ApiKeyError> {
-        let mut cache = lock(&self.0.cache);
+        let mut cache = self.0.cache.lock();
         let window = cache.hash_attempts_by_key.entry(id.to_owned()).or_default();
         match window.try_record_hit(now_ms, MAX_HASH_CHECKS_PER_MINUTE) {
             RateLimitDecision::Allowed { .. } => Ok(()),
@@ -294,7 +297,7 @@ impl ApiKeys {
     }
 
     fn cache_verified_key(&self, id: &str, secret: &str, caller: ApiCaller) {
-        let mut cache = lock(&self.0.cache);
+        let mut cache = self.0.cache.lock();
         cache.hash_attempts_by_key.remove(id);
         cache
             .verified_keys
@@ -303,7 +306,7 @@ impl ApiKeys {
 
     /// Removes a key from the cache.
     pub(super) fn evict_from_cache(&self, id: &str) {
-        let mut cache = lock(&self.0.cache);
+        let mut cache = self.0.cache.lock();
         cache.hash_attempts_by_key.remove(id);
         cache.verified_keys.remove(id);
     }

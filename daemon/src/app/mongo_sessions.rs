@@ -19,19 +19,20 @@ mod watch;
 
 use std::{
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 use tidings_mongo::{MongoSessionError, MongoSessions, SessionChange, session::StoredSession};
 use tidings_storage::{CachedMongoSession, Session, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::accounts::is_valid_user_id;
-use crate::{clock::now_ms, locks::lock, shard::target::NewUserByEndedSession};
+use crate::{clock::now_ms, shard::target::NewUserByEndedSession};
 pub use metrics::LogoutDetectionMode;
 pub(crate) use metrics::SessionCacheMetrics;
 use refresh_queue::SessionRefreshQueue;
@@ -173,7 +174,7 @@ impl MongoSessionCache {
 
     /// Returns how ended sessions are currently detected.
     pub fn watch_mode(&self) -> LogoutDetectionMode {
-        lock(&self.0.watch_mode).clone()
+        self.0.watch_mode.lock().clone()
     }
 
     /// Reads and caches a session, sharing the read among concurrent callers. Unless

@@ -12,10 +12,11 @@ pub(super) mod transfer;
 
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tidings_storage::{ConnectionRecord as StoredConnection, RowChange};
 use tokio::sync::{Notify, oneshot};
@@ -328,7 +329,7 @@ impl ConnectionTracker {
     /// Locks the tracker. Hold the guard while queueing connect and disconnect events, to keep them
     /// in order.
     pub(super) fn state(&self) -> MutexGuard<'_, TrackerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

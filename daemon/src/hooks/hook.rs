@@ -2,12 +2,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Instant,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::value::{RawValue, to_raw_value};
 use tidings_common::memory::{MemoryCharge, MemoryUse};
 use tokio::sync::{Notify, oneshot};
@@ -408,11 +409,11 @@ impl Hook {
     }
 
     pub(super) fn queue(&self) -> MutexGuard<'_, HookEventQueue<QueuedEvent>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     pub(super) fn batching(&self) -> MutexGuard<'_, AdaptiveBatching> {
-        self.batching.lock().unwrap_or_else(PoisonError::into_inner)
+        self.batching.lock()
     }
 }
 

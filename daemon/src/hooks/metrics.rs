@@ -1,13 +1,14 @@
 //! Metrics and failure logging of a hook.
 
-use std::sync::{Mutex, atomic::AtomicU64};
+use std::sync::atomic::AtomicU64;
+
+use parking_lot::Mutex;
 
 use super::{
     client::HookError,
     outage::{OutageLogEntry, OutageTracker},
 };
 use crate::histogram::Histogram;
-use crate::locks::lock;
 
 /// Counters, latency and error state of one hook.
 #[derive(Default)]
@@ -37,14 +38,16 @@ struct OutageTrackers {
 impl HookMetrics {
     /// Returns the error of the latest request, if it failed.
     pub(crate) fn last_error(&self) -> Option<HookError> {
-        lock(&self.last_error).clone()
+        self.last_error.lock().clone()
     }
 
     /// Records the result of a request, and logs when the hook starts or stops failing.
     pub(super) fn record_request(&self, url: &str, error: Option<&HookError>) {
-        *lock(&self.last_error) = error.cloned();
+        *self.last_error.lock() = error.cloned();
         let failure = error.map(ToString::to_string);
-        let line = lock(&self.outage_trackers)
+        let line = self
+            .outage_trackers
+            .lock()
             .http_requests
             .record_attempt(failure);
         match line {
@@ -56,7 +59,9 @@ impl HookMetrics {
 
     /// Records the result of an emit that a response requested.
     pub(super) fn record_emit_action_result(&self, url: &str, error: Option<String>) {
-        let line = lock(&self.outage_trackers)
+        let line = self
+            .outage_trackers
+            .lock()
             .emit_actions
             .record_attempt(error);
         if let Some(OutageLogEntry::Started(error)) = line {
@@ -66,7 +71,9 @@ impl HookMetrics {
 
     /// Records the result of persisting connection records.
     pub(super) fn record_store_write(&self, url: &str, error: Option<String>) {
-        let line = lock(&self.outage_trackers)
+        let line = self
+            .outage_trackers
+            .lock()
             .store_writes
             .record_attempt(error);
         if let Some(OutageLogEntry::Started(error)) = line {
@@ -79,7 +86,7 @@ impl HookMetrics {
     /// dropped unreported.
     pub(super) fn log_failure_summary(&self, url: &str, lost: u64) {
         let (requests, emits, writes) = {
-            let mut outages = lock(&self.outage_trackers);
+            let mut outages = self.outage_trackers.lock();
             (
                 outages.http_requests.take_summary(),
                 outages.emit_actions.take_summary(),

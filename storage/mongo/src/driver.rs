@@ -40,14 +40,21 @@ mod types;
 mod uri;
 mod uri_options;
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
 
-use mongodb::bson::{Document, Timestamp, doc};
-use mongodb::error::ErrorKind;
-use mongodb::options::{ClientOptions, ReadPreference, SelectionCriteria};
-use mongodb::{Client, Database};
+use mongodb::{
+    Client, Database,
+    bson::{Document, Timestamp, doc},
+    error::ErrorKind,
+    options::{ClientOptions, ReadPreference, SelectionCriteria},
+};
+use parking_lot::{Mutex, MutexGuard};
 use tidings_common::backoff::RequestQueue;
 use tidings_storage::BoxFuture;
 use tokio::sync::{OnceCell, Semaphore};
@@ -299,7 +306,7 @@ impl Mongo {
         let ordinary = self.0.client.get().map_or(0, |it| it.queue.in_flight());
         let in_flight_count =
             ordinary + MAX_PRIORITY_OPERATIONS - self.0.priority_permits.available_permits();
-        let metrics = *lock_ignoring_poison(&self.0.metrics);
+        let metrics = *self.0.metrics.lock();
         MongoMetrics {
             in_flight_count,
             ..metrics
@@ -307,7 +314,7 @@ impl Mongo {
     }
 
     fn record_outcome_metrics(&self, outcome: Result<(), &MongoError>) {
-        lock_ignoring_poison(&self.0.metrics).record_outcome(outcome);
+        self.0.metrics.lock().record_outcome(outcome);
     }
 
     /// Returns the database's name.
@@ -382,14 +389,8 @@ impl Mongo {
     }
 
     fn health_tracker(&self) -> MutexGuard<'_, HealthTracker> {
-        lock_ignoring_poison(&self.0.health_tracker)
+        self.0.health_tracker.lock()
     }
-}
-
-/// Locks `lock`, ignoring poisoning: the guarded values are consistent between any two of their
-/// calls.
-fn lock_ignoring_poison<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
-    lock.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Measures how long a replica set's majority has been stalled, from the primary's `hello`

@@ -1,14 +1,18 @@
 //! File lock that keeps two processes from opening the same store. sled has a lock too, but its
 //! error cannot be told apart from others.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Seek, Write};
-use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::{
+    fs::{File, OpenOptions},
+    io::{self, Read, Seek, Write},
+    path::Path,
+    time::{Duration, Instant},
+};
 
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
+use parking_lot::{Mutex, MutexGuard};
+use rustix::{
+    fs::{FlockOperation, flock},
+    io::Errno,
+};
 
 /// Time for which sled's background threads may keep its log locked after the last handle is
 /// dropped.
@@ -53,7 +57,7 @@ impl StoreLock {
     /// Serializes writes to the slot table and roster files within this process, while the guard is
     /// held.
     pub(crate) fn lock_cluster_state_files(&self) -> MutexGuard<'_, File> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

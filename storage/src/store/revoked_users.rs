@@ -2,7 +2,8 @@
 //! thread. Tokens are not stored, so this is what a connecting client's token is checked against.
 
 use std::collections::HashMap;
-use std::sync::{PoisonError, RwLock};
+
+use parking_lot::RwLock;
 
 use crate::embedded::revocations::Revocation;
 
@@ -30,7 +31,7 @@ impl RevokedUsers {
     /// is withdrawn even if the write fails.
     pub(super) fn record(&self, revocation: &Revocation) {
         if revocation.session_id.is_none() {
-            let mut users = self.0.write().unwrap_or_else(PoisonError::into_inner);
+            let mut users = self.0.write();
             let logout = users.entry(revocation.user.clone()).or_default();
             logout.revoked_ms = logout.revoked_ms.max(revocation.revoked_ms);
             logout.expires_ms = logout.expires_ms.max(revocation.expires_ms);
@@ -39,7 +40,7 @@ impl RevokedUsers {
 
     /// Forgets a user whose row has expired, unless a later revocation is about to be written.
     pub(super) fn remove_if_expired(&self, user: &str, now_ms: u64) {
-        let mut users = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut users = self.0.write();
         if users.get(user).is_some_and(|it| it.expires_ms <= now_ms) {
             users.remove(user);
             let capacity = 2 * users.len();
@@ -48,11 +49,11 @@ impl RevokedUsers {
     }
 
     pub(super) fn revoked_at_ms(&self, user: &str) -> Option<u64> {
-        let users = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let users = self.0.read();
         users.get(user).map(|logout| logout.revoked_ms)
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).len() * ENTRY_BYTES
+        self.0.read().len() * ENTRY_BYTES
     }
 }

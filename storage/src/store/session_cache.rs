@@ -8,9 +8,12 @@
 //! session is never found here after the call that removed it. An expired session is found until
 //! the next sweep, so callers must check the expiry.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{
+    collections::HashMap,
+    hash::{BuildHasher, RandomState},
+};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::embedded::CacheableSession;
 
@@ -164,7 +167,7 @@ impl<T: CacheableSession> SessionCache<T> {
     }
 
     pub(crate) fn remove_expired(&self, now_ms: u64) {
-        for mut stripe in self.stripes.iter().map(lock_stripe) {
+        for mut stripe in self.stripes.iter().map(Mutex::lock) {
             stripe.recent_entries.remove_expired(now_ms);
             stripe.older_entries.remove_expired(now_ms);
         }
@@ -172,7 +175,7 @@ impl<T: CacheableSession> SessionCache<T> {
 
     /// Returns the estimated memory of the cache.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let stripes = self.stripes.iter().map(lock_stripe);
+        let stripes = self.stripes.iter().map(Mutex::lock);
         stripes
             .map(|it| it.recent_entries.bytes + it.older_entries.bytes)
             .sum()
@@ -181,12 +184,12 @@ impl<T: CacheableSession> SessionCache<T> {
     /// Empties the cache and frees its memory.
     pub(crate) fn clear(&self) {
         for stripe in &self.stripes {
-            *lock_stripe(stripe) = CacheStripe::default();
+            *stripe.lock() = CacheStripe::default();
         }
     }
 
     fn lock_stripe_for(&self, id: &str) -> MutexGuard<'_, CacheStripe<T>> {
-        lock_stripe(&self.stripes[self.hasher.hash_one(id) as usize % LOCK_STRIPE_COUNT])
+        self.stripes[self.hasher.hash_one(id) as usize % LOCK_STRIPE_COUNT].lock()
     }
 }
 
@@ -196,10 +199,6 @@ fn entry_bytes<T: CacheableSession>(session: &T) -> usize {
         + ALLOCATION_OVERHEAD_BYTES
         + session.key().len()
         + session.heap_bytes()
-}
-
-fn lock_stripe<T>(stripe: &Mutex<CacheStripe<T>>) -> MutexGuard<'_, CacheStripe<T>> {
-    stripe.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -216,7 +215,7 @@ mod tests {
             cache
                 .stripes
                 .iter()
-                .all(|it| lock_stripe(it).older_entries.sessions.is_empty())
+                .all(|it| it.lock().older_entries.sessions.is_empty())
         );
     }
 
@@ -232,7 +231,7 @@ mod tests {
         }
         assert!(cache.find("0").is_none());
         let len = |stripe: &Mutex<CacheStripe<Session>>| {
-            let stripe = lock_stripe(stripe);
+            let stripe = stripe.lock();
             stripe.recent_entries.sessions.len() + stripe.older_entries.sessions.len()
         };
         assert!(cache.stripes.iter().map(len).sum::<usize>() <= MAX_CACHED_SESSIONS);

@@ -16,7 +16,7 @@ use tidings_common::files::sync_parent_dir;
 use crate::{
     embedded::{trees::StoreTables, writer::CommitCallback},
     error::{StoreError, catch_panic},
-    files::{self, LastRunState, StorePaths, free_disk_bytes},
+    files::{LastRunState, StorePaths, free_disk_bytes},
     health::StorageHealth,
     open::{
         OpenedStore,

@@ -3,13 +3,12 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Mutex, MutexGuard},
     time::{Duration, Instant, SystemTime},
 };
 
 use fastrand::Rng;
+use parking_lot::{Mutex, MutexGuard};
 use rust_decimal::Decimal;
-use tidings_common::locks::lock;
 use tokio::sync::broadcast::{Receiver, Sender, error::RecvError};
 
 use super::{
@@ -83,7 +82,7 @@ impl SimulatedExchange {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, ExchangeState> {
-        lock(&self.0)
+        self.0.lock()
     }
 
     /// Moves prices, matches orders and publishes updates on every tick. Never returns.

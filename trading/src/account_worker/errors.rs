@@ -1,11 +1,8 @@
 //! Tracks the broker errors and restrictions that delay orders, and words them for users.
 
-use std::{
-    convert::Infallible,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tidings_common::backoff::Backoff;
 use tokio::sync::Notify;
 
@@ -15,7 +12,6 @@ use super::{
 };
 use crate::{
     broker::{Broker, BrokerError, RowKind, UnreadableRow},
-    locks::lock,
     metrics::Metrics,
 };
 
@@ -58,7 +54,7 @@ impl BrokerConnection {
     }
 
     pub(crate) fn verification_status(&self) -> AccountVerification {
-        lock(&self.verification_status).clone()
+        self.verification_status.lock().clone()
     }
 
     /// Returns an error if the broker is currently rate-limiting the account.
@@ -88,14 +84,14 @@ impl BrokerConnection {
         if !matches!(error, BrokerError::ManualActionRequired { .. }) {
             self.metrics.record_broker_failure();
         }
-        if lock(&self.health).record_error(kind, error) {
+        if self.health.lock().record_error(kind, error) {
             tracing::warn!(account = %self.account_name, "{error}");
         }
         self.probe_signal.notify_one();
     }
 
     pub(super) fn clear_error(&self, kind: RequestKind) {
-        if lock(&self.health).record_success(kind) {
+        if self.health.lock().record_success(kind) {
             tracing::info!(account = %self.account_name, "requests to the broker have recovered");
         }
     }
@@ -109,7 +105,7 @@ impl BrokerConnection {
     pub(super) async fn back_off_after_error(&self, error: &BrokerError, delay: Duration) {
         let delay = match error {
             BrokerError::RateLimited(delay) => *delay,
-            BrokerError::Unauthorized(_) => lock(&self.health).refused_key_backoff.next_delay(),
+            BrokerError::Unauthorized(_) => self.health.lock().refused_key_backoff.next_delay(),
             BrokerError::ManualActionRequired { .. } => RETRY_DELAY * 10,
             _ => delay,
         };
@@ -151,14 +147,14 @@ impl BrokerConnection {
 
     /// Returns the trading restriction that the broker last reported.
     pub(crate) fn trading_restriction(&self) -> Option<String> {
-        lock(&self.trading_restriction).clone()
+        self.trading_restriction.lock().clone()
     }
 
     pub(super) async fn refresh_trading_restriction(&self) {
         let Ok(found) = self.broker.fetch_trading_restriction().await else {
             return;
         };
-        let before = std::mem::replace(&mut *lock(&self.trading_restriction), found.clone());
+        let before = std::mem::replace(&mut *self.trading_restriction.lock(), found.clone());
         match found {
             Some(reason) if before.as_ref() != Some(&reason) => {
                 tracing::warn!(account = %self.account_name, "the broker has restricted the account: {reason}");
@@ -172,8 +168,8 @@ impl BrokerConnection {
 
     /// Clears login errors, and wakes the requests that wait for a login.
     pub(super) fn record_login(&self) {
-        lock(&self.health).clear_login_errors();
-        let mut status = lock(&self.verification_status);
+        self.health.lock().clear_login_errors();
+        let mut status = self.verification_status.lock();
         if *status == AccountVerification::Disconnected {
             *status = AccountVerification::Unconfirmed;
         }
@@ -182,16 +178,16 @@ impl BrokerConnection {
     }
 
     pub(super) fn set_verification_status(&self, status: AccountVerification) {
-        *lock(&self.verification_status) = status;
+        *self.verification_status.lock() = status;
     }
 
     /// Returns the latest error among the kinds of request that are failing.
     pub(super) fn last_request_error(&self) -> Option<BrokerError> {
-        lock(&self.health).error().cloned()
+        self.health.lock().error().cloned()
     }
 
     pub(super) fn is_failing(&self, kind: RequestKind) -> bool {
-        lock(&self.health).is_failing(kind)
+        self.health.lock().is_failing(kind)
     }
 
     pub(super) async fn wait_for_failure(&self) {

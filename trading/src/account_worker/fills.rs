@@ -3,9 +3,10 @@
 use std::{
     collections::{HashMap, HashSet},
     io,
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{
@@ -13,8 +14,7 @@ use super::{
     ledger_source::LedgerSource, orders::OrderStore,
 };
 use crate::{
-    book::OrderOrigin, broker::BrokerError, fill::Fill, locks::lock, order::ListedOrder,
-    timestamp::now_ms,
+    book::OrderOrigin, broker::BrokerError, fill::Fill, order::ListedOrder, timestamp::now_ms,
 };
 
 /// Time by which the fill cursor trails the present while there are no fills, to allow for any
@@ -107,10 +107,12 @@ impl FillTracker {
         let is_external =
             |order: &&ListedOrder| origins[&*order.report.id] == OrderOrigin::External;
         let mut external: Vec<ListedOrder> = listed.iter().filter(is_external).cloned().collect();
-        lock(&self.fill_log).save_preexisting_fills(&external, listed_at)?;
+        self.fill_log
+            .lock()
+            .save_preexisting_fills(&external, listed_at)?;
         let unlogged = external
             .iter()
-            .filter(|it| lock(&self.fill_log).has_unlogged_fills(&it.report));
+            .filter(|it| self.fill_log.lock().has_unlogged_fills(&it.report));
         let oldest_ms = unlogged.filter_map(|it| it.report.filled_at).min();
         let mut archived = ArchivedOrders::default();
         archived.load_if_needed(&self.ledger, oldest_ms).await?;
@@ -122,7 +124,7 @@ impl FillTracker {
             !archived.contains(&it.report.id)
                 && !self.orders.order_book().is_own_order(&it.report.id, None)
         });
-        lock(&self.fill_log).add_trades_from_order_totals(
+        self.fill_log.lock().add_trades_from_order_totals(
             &external,
             now_ms(),
             is_complete.is_ok(),
@@ -141,7 +143,9 @@ impl FillTracker {
         origins: &HashMap<&str, OrderOrigin>,
         archived: &mut ArchivedOrders,
     ) -> Result<bool, FillSyncError> {
-        let Some(from_ms) = lock(&self.fill_log)
+        let Some(from_ms) = self
+            .fill_log
+            .lock()
             .next_read_start_ms(self.connection.broker.max_fill_listing_delay_ms())
         else {
             return Ok(false);
@@ -163,7 +167,7 @@ impl FillTracker {
             let mut ids = HashSet::new();
             fills.retain(|fill| ids.insert(fill.id.clone()));
             newest_ms = newest_ms.max(fills.last().map_or(0, |fill| fill.executed_at));
-            fills.retain(|fill| !fill.quantity.is_zero() && lock(&self.fill_log).is_new_fill(fill));
+            fills.retain(|fill| !fill.quantity.is_zero() && self.fill_log.lock().is_new_fill(fill));
             archived
                 .load_if_needed(&self.ledger, fills.first().map(|it| it.executed_at))
                 .await?;
@@ -173,7 +177,7 @@ impl FillTracker {
             token = page.next_page_token;
             if token.is_none() {
                 let read_until_ms = undecided_ms.unwrap_or(newest_ms).min(started_ms);
-                lock(&self.fill_log).advance_cursor(read_until_ms)?;
+                self.fill_log.lock().advance_cursor(read_until_ms)?;
                 return Ok(undecided_ms.is_none());
             }
         }
@@ -217,14 +221,14 @@ impl FillTracker {
                 origin == OrderOrigin::External && !archived.contains(&fill.broker_order_id);
             decided.push((fill, is_external));
         }
-        lock(&self.fill_log).add_fills(&decided)?;
+        self.fill_log.lock().add_fills(&decided)?;
         Ok(undecided_ms)
     }
 
     /// Waits for an external trade that the user has not been notified of.
     pub(crate) async fn next_external_trade(&self) -> ExternalTrade {
         loop {
-            let next = lock(&self.fill_log).next_unnotified_trade().cloned();
+            let next = self.fill_log.lock().next_unnotified_trade().cloned();
             match next {
                 Some(trade) => return trade,
                 None => self.external_trade_signal.notified().await,
@@ -234,7 +238,7 @@ impl FillTracker {
 
     pub(crate) fn mark_external_trade_notified(&self) {
         self.fees.notify_of_new_trade();
-        let stored = lock(&self.fill_log).mark_oldest_trade_notified();
+        let stored = self.fill_log.lock().mark_oldest_trade_notified();
         if let Err(error) = stored {
             tracing::error!(account = %self.connection.account_name, "failed to store a notification, so it may be sent again: {error}");
         }

@@ -7,10 +7,11 @@ use std::{
     convert::Infallible,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidings_common::files;
 use tokio::sync::Notify;
@@ -24,7 +25,6 @@ use super::{
 };
 use crate::{
     journal::JournalWriteError,
-    locks::lock,
     order::OrderState,
     order_json::{self, format_timestamp},
     responses::{FlattenJobBody, FlattenState},
@@ -109,20 +109,22 @@ impl FlattenJobStore {
 
     /// Returns the id prefix of the orders that are sent even while the account is halted.
     pub(super) fn order_id_prefix(&self) -> Option<String> {
-        lock(&self.latest_job)
+        self.latest_job
+            .lock()
             .as_ref()
             .map(|job| job.order_id_prefix.clone())
     }
 
     fn job_in_progress(&self) -> Option<FlattenJob> {
-        lock(&self.latest_job)
+        self.latest_job
+            .lock()
             .clone()
             .filter(|job| job.ended_at.is_none())
     }
 
     /// Writes a job to disk, and only then makes it current.
     fn save_as_latest_job(&self, job: &FlattenJob) -> io::Result<()> {
-        let mut last = lock(&self.latest_job);
+        let mut last = self.latest_job.lock();
         self.write_job_file(job)?;
         *last = Some(job.clone());
         Ok(())
@@ -170,7 +172,7 @@ impl Flattener {
         id: Option<String>,
         is_cancel_only: bool,
     ) -> io::Result<FlattenJob> {
-        let last = lock(&self.job_store.latest_job).clone();
+        let last = self.job_store.latest_job.lock().clone();
         let stops = last
             .as_ref()
             .map(|it| it.unrestored_stop_orders(&self.orders.order_book()))
@@ -201,7 +203,7 @@ impl Flattener {
         };
         {
             // Under the lock, so that removing the account either sees the job or prevents it.
-            let mut stored = lock(&self.job_store.latest_job);
+            let mut stored = self.job_store.latest_job.lock();
             if self.orders.is_closed() {
                 return Err(io::Error::other(JournalWriteError));
             }
@@ -251,7 +253,7 @@ impl Flattener {
         job: &FlattenJob,
         change: impl FnOnce(&mut FlattenJob),
     ) -> Option<FlattenJob> {
-        let mut last = lock(&self.job_store.latest_job);
+        let mut last = self.job_store.latest_job.lock();
         let is_current = |it: &&mut FlattenJob| {
             it.order_id_prefix == job.order_id_prefix && !self.orders.is_closed()
         };
@@ -300,7 +302,7 @@ impl Flattener {
     }
 
     pub(crate) fn last_flatten_job(&self) -> Option<FlattenJob> {
-        lock(&self.job_store.latest_job).clone()
+        self.job_store.latest_job.lock().clone()
     }
 
     /// Describes the positions and orders that the last flatten job left open, for a day after it

@@ -1,8 +1,8 @@
 //! Tracks whether an account's notifications and portfolio reach the gateway.
 
-use std::sync::{Mutex, atomic::AtomicBool};
+use std::sync::atomic::AtomicBool;
 
-use crate::locks::lock;
+use parking_lot::Mutex;
 
 /// Target by which log filters select these messages.
 const LOG_TARGET: &str = "tidings_trader::account_worker";
@@ -29,7 +29,7 @@ impl GatewayStatus {
     /// when notifications start or stop failing.
     pub(crate) fn set_notification_error(&self, error: Option<String>) {
         let had_error =
-            std::mem::replace(&mut *lock(&self.last_notification_error), error.clone()).is_some();
+            std::mem::replace(&mut *self.last_notification_error.lock(), error.clone()).is_some();
         match error {
             Some(reason) if !had_error => {
                 tracing::warn!(target: LOG_TARGET, account = %self.account_name, "failed to notify the user: {reason}")
@@ -42,6 +42,6 @@ impl GatewayStatus {
     }
 
     pub(super) fn notification_error(&self) -> Option<String> {
-        lock(&self.last_notification_error).clone()
+        self.last_notification_error.lock().clone()
     }
 }

@@ -1,18 +1,14 @@
 //! Tracks market hours, and explains why an order is waiting.
 
-use std::{
-    convert::Infallible,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use time::OffsetDateTime;
 use tokio::time::sleep;
 
 use super::{AccountWorker, errors::BrokerConnection};
 use crate::{
     hours::MarketHours,
-    locks::lock,
     order::{Order, OrderState},
     order_types::TimeInForce,
     timestamp::now_ms,
@@ -53,7 +49,7 @@ impl MarketHoursCache {
                     .flatten(),
             };
             if hours.is_some() {
-                *lock(&self.hours) = hours;
+                *self.hours.lock() = hours;
             }
             let until = hours.and_then(MarketHours::next_open_or_close);
             let left = until.map(|until| (until - OffsetDateTime::now_utc()).unsigned_abs());
@@ -71,7 +67,7 @@ impl MarketHoursCache {
 
     /// Returns a message about the next open, if the market is closed.
     fn market_closed_reason(&self) -> Option<String> {
-        let hours = *lock(&self.hours);
+        let hours = *self.hours.lock();
         hours?.market_closed_message(OffsetDateTime::now_utc())
     }
 }

@@ -3,14 +3,14 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     convert::Infallible,
-    sync::Mutex,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};
 
 use super::AccountWorker;
-use crate::{locks::lock, order::Order, timestamp::now_ms};
+use crate::{order::Order, timestamp::now_ms};
 
 /// Interval between checks for waiting orders.
 const WAITING_ORDER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ pub(crate) struct NoticeQueue {
 impl NoticeQueue {
     /// Queues a notice for the user.
     pub(crate) fn queue_notice(&self, notice: UserNotice) {
-        let mut queue = lock(&self.pending_notices);
+        let mut queue = self.pending_notices.lock();
         if queue.len() == MAX_QUEUED_NOTICES {
             queue.pop_front();
         }
@@ -54,7 +54,7 @@ impl NoticeQueue {
 
     pub(crate) async fn next_notice(&self) -> UserNotice {
         loop {
-            let next = lock(&self.pending_notices).pop_front();
+            let next = self.pending_notices.lock().pop_front();
             match next {
                 Some(notice) => return notice,
                 None => self.new_notice_signal.notified().await,

@@ -3,12 +3,13 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
 };
 
 use futures_util::future::Either;
+use parking_lot::{Mutex, MutexGuard};
 use rust_decimal::Decimal;
 use tokio::sync::Notify;
 
@@ -16,7 +17,6 @@ use super::{AccountVerification, OrderError, errors::BrokerConnection, external_
 use crate::{
     book::{JournalRecord, OrderBook},
     journal::{Journal, JournalWriteError},
-    locks::lock,
     order::{
         ListedOrder, Order, OrderEvent, OrderNotification, OrderRequest, OrderState, ReplaceRequest,
     },
@@ -57,7 +57,7 @@ impl OrderStore {
     }
 
     pub(crate) fn order_book(&self) -> MutexGuard<'_, OrderBook> {
-        lock(&self.order_book)
+        self.order_book.lock()
     }
 
     /// Journals a new order. Idempotent: the same id and request return the existing order.
@@ -171,7 +171,7 @@ impl OrderStore {
 
     /// Returns the open orders that were placed outside the trader.
     pub(crate) fn external_orders(&self) -> Vec<ListedOrder> {
-        lock(&self.external_orders).clone()
+        self.external_orders.lock().clone()
     }
 
     /// Waits for the next order notification, and returns it once its event is durable.
@@ -214,7 +214,7 @@ impl OrderStore {
             return Either::Left(std::future::ready(Err(JournalWriteError)));
         }
         if let OrderEvent::ReportedByBroker(report) = &mut event {
-            lock(&self.fill_log).mark_external_fills(report);
+            self.fill_log.lock().mark_external_fills(report);
         }
         let record = JournalRecord {
             recorded_at: now_ms(),
@@ -274,7 +274,7 @@ impl OrderStore {
 
     /// Returns the open quantity of external orders with the same stock and side.
     pub(super) fn external_open_order_quantity(&self, request: &OrderRequest) -> Decimal {
-        let external = lock(&self.external_orders);
+        let external = self.external_orders.lock();
         let same = external.iter().filter(|listed| {
             let is_same_stock = listed.symbol == request.symbol && listed.instrument.is_tradable();
             is_same_stock && listed.parsed_side() == Some(request.side)
@@ -300,7 +300,7 @@ impl OrderStore {
     }
 
     pub(super) fn set_external_orders(&self, orders: Vec<ListedOrder>) {
-        *lock(&self.external_orders) = orders;
+        *self.external_orders.lock() = orders;
     }
 
     /// Cancels the unsent orders and closes the store, under one lock. Returns their ids.

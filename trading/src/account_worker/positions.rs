@@ -1,11 +1,8 @@
 //! Reads the positions at the broker, against which closing orders and stops are checked.
 
-use std::{
-    io,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use rust_decimal::Decimal;
 use tokio::time::timeout;
 
@@ -18,7 +15,6 @@ use crate::{
     broker::{self, AccountSnapshot, BrokerError, Position},
     journal::JournalWriteError,
     ledger::HoldingsSnapshot,
-    locks::lock,
     order::Order,
     timestamp::now_ms,
 };
@@ -166,7 +162,10 @@ impl PositionTracker {
         if self.connection.unreadable_positions().next().is_some() {
             return;
         }
-        let recorded = lock(&self.holdings_log).record_positions(positions, now_ms());
+        let recorded = self
+            .holdings_log
+            .lock()
+            .record_positions(positions, now_ms());
         if let Err(error) = recorded {
             tracing::error!(target: HOLDINGS_LOG_TARGET, account = %self.connection.account_name, "failed to store positions: {error}");
         }
@@ -183,7 +182,7 @@ impl PositionTracker {
 
     /// Returns all recorded positions, oldest first. Blocks on disk reads.
     pub(super) fn read_holdings_history(&self) -> io::Result<Vec<HoldingsSnapshot>> {
-        let read_holdings = lock(&self.holdings_log).make_history_reader();
+        let read_holdings = self.holdings_log.lock().make_history_reader();
         read_holdings()
     }
 }

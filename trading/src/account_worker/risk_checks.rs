@@ -2,10 +2,11 @@
 //! the broker.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use rust_decimal::Decimal;
 use tokio::{sync::MutexGuard, time::timeout};
 
@@ -15,7 +16,6 @@ use crate::{
     broker::{AccountSnapshot, BrokerError},
     journal::JournalWriteError,
     limits::{LimitError, RiskCheckInputs, RiskCheckKind, RiskLimits},
-    locks::lock,
     order::{OrderEvent, OrderRequest, OrderState},
     order_types::Side,
     timestamp::now_ms,
@@ -68,7 +68,7 @@ impl RiskChecker {
         &self,
         max_age: Duration,
     ) -> Result<AccountSnapshot, BrokerError> {
-        let known = lock(&self.last_snapshot).clone();
+        let known = self.last_snapshot.lock().clone();
         if let Some((at, funds)) = known
             && at.elapsed() < max_age
         {
@@ -76,7 +76,7 @@ impl RiskChecker {
         }
         let requested_at = Instant::now();
         let funds = self.positions.fetch_account_snapshot().await?;
-        *lock(&self.last_snapshot) = Some((requested_at, funds.clone()));
+        *self.last_snapshot.lock() = Some((requested_at, funds.clone()));
         Ok(funds)
     }
 
@@ -160,7 +160,7 @@ impl RiskChecker {
     /// Returns today's profit, excluding deposits and withdrawals.
     async fn fetch_todays_profit(&self, funds: &AccountSnapshot) -> Option<Decimal> {
         let daily_pnl = funds.daily_pnl?;
-        let cached = *lock(&self.net_deposits);
+        let cached = *self.net_deposits.lock();
         let net_deposits = match cached.filter(|(at, _)| at.elapsed() < ACCOUNT_SNAPSHOT_TTL) {
             Some((_, amount)) => amount,
             None => {
@@ -170,7 +170,7 @@ impl RiskChecker {
                     .fetch_net_deposits_today()
                     .await
                     .ok()?;
-                *lock(&self.net_deposits) = Some((Instant::now(), amount));
+                *self.net_deposits.lock() = Some((Instant::now(), amount));
                 amount
             }
         };
@@ -247,7 +247,7 @@ impl RiskChecker {
                     .zip(funds.buying_power)
                     .is_some_and(|(cost, power)| cost > power)
         };
-        let known = lock(&self.last_snapshot).clone();
+        let known = self.last_snapshot.lock().clone();
         if request.side == Side::Sell
             || !known.is_some_and(|(_, funds)| exceeds_buying_power(&funds))
         {

@@ -1,15 +1,11 @@
 //! Keeps order ids unique across accounts, from the arrival of a request until its order is in a
 //! book.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::HashMap, sync::Arc};
 
-use crate::{
-    account_worker::{AccountWorker, OrderError},
-    locks::lock,
-};
+use parking_lot::Mutex;
+
+use crate::account_worker::{AccountWorker, OrderError};
 
 /// The order ids in use. Its lock is taken before any book's.
 #[derive(Default)]
@@ -40,7 +36,7 @@ pub(super) struct IdReservation<'a> {
 
 impl OrderIds {
     pub(crate) fn set_workers(&self, workers: Vec<Arc<AccountWorker>>) {
-        lock(&self.0).workers = workers;
+        self.0.lock().workers = workers;
     }
 
     /// Reserves an id. Fails if it belongs to another account's order or request, or to a flatten
@@ -50,7 +46,7 @@ impl OrderIds {
         id: &'a str,
         account: &str,
     ) -> Result<IdReservation<'a>, OrderError> {
-        let mut owners = lock(&self.0);
+        let mut owners = self.0.lock();
         if !owners.is_available(id, account) {
             return Err(OrderError::DuplicateOrderId);
         }
@@ -97,7 +93,7 @@ impl IdReservation<'_> {
 
 impl Drop for IdReservation<'_> {
     fn drop(&mut self) {
-        let claims = &mut lock(&self.ids.0).claims;
+        let claims = &mut self.ids.0.lock().claims;
         match claims.get_mut(self.id) {
             Some(claim) if claim.request_count > 1 => claim.request_count -= 1,
             _ => drop(claims.remove(self.id)),
@@ -118,6 +114,6 @@ mod tests {
         assert!(ids.reserve("signal", "bob").is_err());
         drop(retry);
         assert!(ids.reserve("signal", "bob").is_ok());
-        assert!(lock(&ids.0).claims.is_empty());
+        assert!(ids.0.lock().claims.is_empty());
     }
 }

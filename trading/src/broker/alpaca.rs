@@ -4,7 +4,7 @@ use std::{
     collections::HashSet,
     num::NonZeroU32,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -13,6 +13,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use hyper::Method;
+use parking_lot::Mutex;
 use rust_decimal::Decimal;
 use serde_json::Value;
 use time::Date;
@@ -35,7 +36,6 @@ use crate::{
     fill::FillPage,
     hours::MarketHours,
     http::SIMULATED_EXCHANGE_HEADER,
-    locks::lock,
     order::{ListedOrder, Order, OrderReport},
     order_types::OrderType,
 };
@@ -160,7 +160,7 @@ impl AlpacaBroker {
 
     async fn fetch_account(&self) -> Result<AccountRow, BrokerError> {
         let account = AccountRow::parse(&self.fetch("/v2/account").await?)?;
-        *lock(&self.last_account) = Some(account.clone());
+        *self.last_account.lock() = Some(account.clone());
         Ok(account)
     }
 }

@@ -108,7 +108,7 @@ pub(crate) struct IbkrBroker {
     /// The account's base currency.
     base_currency: Mutex<Option<String>>,
     /// Today's profit or loss, and the time of the last message on the stream that reported it.
-    daily_pnl: std::sync::Mutex<Option<(Decimal, Instant)>>,
+    daily_pnl: parking_lot::Mutex<Option<(Decimal, Instant)>>,
     unreadable_rows: UnreadableRows,
 }
 
@@ -128,7 +128,7 @@ impl IbkrBroker {
             contract_ids_by_symbol: Mutex::default(),
             order_lookup_cache: OrderLookupCache::default(),
             base_currency: Mutex::default(),
-            daily_pnl: std::sync::Mutex::default(),
+            daily_pnl: parking_lot::Mutex::default(),
             unreadable_rows: UnreadableRows::default(),
         }
     }

@@ -3,14 +3,15 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, OnceLock},
+    sync::OnceLock,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tidings_common::files;
 
 use super::BrokerError;
-use crate::{cipher::Cipher, locks::lock, settings::Secret, timestamp::now_ms};
+use crate::{cipher::Cipher, settings::Secret, timestamp::now_ms};
 
 mod sharing;
 
@@ -135,7 +136,7 @@ impl BrokerLogin {
 
     /// Records that the broker rejected the token, and returns the error to report.
     pub(crate) fn mark_token_revoked(&self, reason: &str) -> BrokerError {
-        lock(&self.revoked_at).get_or_insert_with(now_ms);
+        self.revoked_at.lock().get_or_insert_with(now_ms);
         BrokerError::ManualActionRequired {
             problem: "the login at the broker has ended, log in again".into(),
             remedy: format!("{} ({reason})", self.login_instructions()),
@@ -153,12 +154,12 @@ impl BrokerLogin {
     pub(crate) fn expires_at(&self) -> Option<u64> {
         let logged_in_at = self.stored_login().as_ref()?.logged_in_at;
         let expiry = self.lifetime_ms.map(|lifetime| logged_in_at + lifetime);
-        expiry.into_iter().chain(*lock(&self.revoked_at)).min()
+        expiry.into_iter().chain(*self.revoked_at.lock()).min()
     }
 
     /// Records that the broker accepted the token.
     pub(crate) fn mark_token_valid(&self) {
-        *lock(&self.revoked_at) = None;
+        *self.revoked_at.lock() = None;
     }
 
     /// Stores the token of a new login that gives access to `account_numbers`, and shares it.
@@ -227,7 +228,7 @@ impl BrokerLogin {
 
     /// Disables writes. Once this returns, no login or refresh in flight can write the file.
     pub(crate) fn disable_writes(&self) {
-        *lock(&self.are_writes_disabled) = true;
+        *self.are_writes_disabled.lock() = true;
     }
 
     /// Atomically replaces the login with the result of `change`, if there is one.
@@ -235,7 +236,7 @@ impl BrokerLogin {
         &self,
         change: impl FnOnce(Option<StoredLogin>) -> Option<StoredLogin>,
     ) -> io::Result<()> {
-        let is_closed = lock(&self.are_writes_disabled);
+        let is_closed = self.are_writes_disabled.lock();
         if *is_closed {
             return Err(io::Error::other(
                 "the account was changed or removed during the login",
@@ -259,7 +260,7 @@ impl BrokerLogin {
     }
 
     fn stored_login(&self) -> MutexGuard<'_, Option<StoredLogin>> {
-        lock(&self.stored_login)
+        self.stored_login.lock()
     }
 }
 

@@ -1,11 +1,10 @@
 //! Client-side rate limiter for broker requests.
 
-use std::{num::NonZeroU32, sync::Mutex, time::Duration};
+use std::{num::NonZeroU32, time::Duration};
 
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-
-use crate::locks::lock;
 
 /// Ratio of a window's request quota to the burst size. The remaining requests are spread evenly,
 /// so that none of the broker's windows is exceeded.
@@ -66,12 +65,12 @@ impl RequestRateLimiter {
 
     /// Returns the remaining pause imposed by the broker, if any.
     pub(super) fn remaining_pause(&self) -> Option<Duration> {
-        let remaining = (*lock(&self.paused_until))?.saturating_duration_since(Instant::now());
+        let remaining = (*self.paused_until.lock())?.saturating_duration_since(Instant::now());
         (!remaining.is_zero()).then_some(remaining)
     }
 
     /// Blocks requests for the given time, after a rate-limit response.
     pub(super) fn pause_requests(&self, pause: Duration) {
-        *lock(&self.paused_until) = Some(Instant::now() + pause);
+        *self.paused_until.lock() = Some(Instant::now() + pause);
     }
 }

@@ -1,10 +1,11 @@
 //! Keeps the rows of a broker's lists that could not be read, for the log and the API.
 
-use std::{fmt, sync::Mutex};
+use std::fmt;
 
+use parking_lot::Mutex;
 use tidings_common::log_line::escape_truncated;
 
-use crate::{locks::lock, timestamp::now_ms};
+use crate::timestamp::now_ms;
 
 /// Maximum number of rows of each kind that an account keeps.
 const MAX_ROWS_PER_KIND: usize = 100;
@@ -67,7 +68,7 @@ impl UnreadableRows {
     /// Records the unreadable rows of one list. A list of positions must be complete, because it
     /// replaces the last one.
     pub(super) fn record(&self, kind: RowKind, new: Vec<UnreadableRow>) {
-        let mut rows = lock(&self.0);
+        let mut rows = self.0.lock();
         let mut same_kind: Vec<_> = rows.extract_if(.., |row| row.kind == kind).collect();
         same_kind.retain(|row| kind != RowKind::Position && !new.contains(row));
         same_kind.extend(new);
@@ -76,6 +77,6 @@ impl UnreadableRows {
     }
 
     pub(crate) fn to_vec(&self) -> Vec<UnreadableRow> {
-        lock(&self.0).clone()
+        self.0.lock().clone()
     }
 }

@@ -4,13 +4,14 @@
 use std::{
     collections::HashMap,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::DiscordWebhook;
-use crate::{client::HttpClient, locks::lock, responses::AccountDiscordBody, settings::Secret};
+use crate::{client::HttpClient, responses::AccountDiscordBody, settings::Secret};
 
 pub(crate) struct DiscordChannels {
     /// Webhook that receives the messages of all accounts.
@@ -38,7 +39,7 @@ impl DiscordChannels {
 
     /// Sets or removes an account's webhook. Messages that wait for a former one are dropped.
     pub(crate) fn set_account_url(&self, account: &str, url: Option<&Secret>) {
-        let mut channels = lock(&self.accounts);
+        let mut channels = self.accounts.lock();
         let Some(url) = url else {
             channels.remove(account);
             return;
@@ -68,7 +69,7 @@ impl DiscordChannels {
 
     /// Drops the webhooks and counters of the accounts that no longer exist.
     pub(crate) fn retain_accounts(&self, exists: impl Fn(&str) -> bool) {
-        lock(&self.accounts).retain(|name, _| exists(name));
+        self.accounts.lock().retain(|name, _| exists(name));
         self.operator
             .state()
             .sent_count_by_account
@@ -100,7 +101,7 @@ impl DiscordChannels {
 
     /// Returns an account's webhook, unless it is also the operator's and would get messages twice.
     fn own_webhook(&self, account: &str) -> Option<Arc<DiscordWebhook>> {
-        let channels = lock(&self.accounts);
+        let channels = self.accounts.lock();
         let channel = channels.get(account)?;
         (self.operator.state().url.as_ref() != Some(&channel.url)).then(|| channel.webhook.clone())
     }

@@ -1,25 +1,31 @@
 //! Test harness: an in-memory store, and nodes that run on it.
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
-use tokio::runtime::Runtime;
-use tokio::sync::mpsc;
-
-use super::relay::UdpRelay;
-use crate::slots::rows::{RowChanges, decode_membership, memory::InMemoryRowStore};
-use crate::slots::{Entry, EntryBody, LogLimits, NodeId, RoomLimitsFn, SlotNo};
-use crate::{
-    AppendReceipt, History, HistoryConfig, HistoryError, HistoryEvent, HistoryStats, HistoryStore,
-    HistoryStoreError, RoomSubscription, default_room_to_slot_fn,
-};
+use parking_lot::Mutex;
 use tidings_cluster::{
     ApplicationCallbacks, BoxFuture, ClientTunnel, Cluster, ClusterEvent, ClusterKey, Config, Peer,
     StartError,
+};
+use tokio::{runtime::Runtime, sync::mpsc};
+
+use super::relay::UdpRelay;
+use crate::{
+    AppendReceipt, History, HistoryConfig, HistoryError, HistoryEvent, HistoryStats, HistoryStore,
+    HistoryStoreError, RoomSubscription, default_room_to_slot_fn,
+    slots::{
+        Entry, EntryBody, LogLimits, NodeId, RoomLimitsFn, SlotNo,
+        rows::{RowChanges, decode_membership, memory::InMemoryRowStore},
+    },
 };
 
 /// The contents of a `MemoryStore`.
@@ -55,7 +61,7 @@ impl MemoryStore {
         if self.should_fail_writes.load(Relaxed) {
             return Err(HistoryStoreError("the disk is full".into()));
         }
-        write(&mut self.contents.lock().unwrap());
+        write(&mut self.contents.lock());
         Ok(())
     }
 }
@@ -304,7 +310,7 @@ impl Host {
 
     /// Returns the stored voters and forgotten ids.
     pub(super) fn stored_voters_and_forgotten_ids(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
-        let contents = self.disk.contents.lock().unwrap();
+        let contents = self.disk.contents.lock();
         let stored =
             decode_membership(contents.encoded_membership.as_deref().unwrap_or_default()).unwrap();
         (stored.voters, stored.forgotten_nodes)
@@ -313,7 +319,7 @@ impl Host {
     /// Starts the node from its stored state.
     pub(super) fn start(&mut self, cluster: Option<Cluster>) -> Node {
         self.boot_number += 1;
-        let contents = self.disk.contents.lock().unwrap();
+        let contents = self.disk.contents.lock();
         let stored_slots = contents
             .rows
             .load_slots(contents.promise_table.as_deref())

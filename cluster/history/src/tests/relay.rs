@@ -1,9 +1,12 @@
 //! A UDP relay in front of a node, for simulating partitions.
 
-use std::collections::{HashMap, HashSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::{
+    collections::{HashMap, HashSet},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
 
+use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 
 const MAX_PACKET_BYTES: usize = 64 << 10;
@@ -36,16 +39,16 @@ impl UdpRelay {
 
     /// Drops all packets between the node and the peer that listens at `other`.
     pub(super) fn block_peer(&self, other: SocketAddr) {
-        self.blocked_peers.lock().unwrap().insert(other);
+        self.blocked_peers.lock().insert(other);
     }
 
     /// Unblocks all peers.
     pub(super) fn unblock_all_peers(&self) {
-        self.blocked_peers.lock().unwrap().clear();
+        self.blocked_peers.lock().clear();
     }
 
     fn is_peer_allowed(&self, other: SocketAddr) -> bool {
-        !self.blocked_peers.lock().unwrap().contains(&other)
+        !self.blocked_peers.lock().contains(&other)
     }
 
     async fn run(self: Arc<Self>) {

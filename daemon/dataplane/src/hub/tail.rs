@@ -1,10 +1,8 @@
 //! Reports emits to `tidings tail`, and logs those to rooms that nobody can be expected in.
 
-use std::{
-    sync::{LazyLock, Mutex},
-    time::Instant,
-};
+use std::{sync::LazyLock, time::Instant};
 
+use parking_lot::Mutex;
 use tidings_history::slots::MULTI_ROOM_ID_SUFFIX;
 
 use super::{EmitError, dedup::PARTLY_RECOVERABLE_KEY_PREFIX};
@@ -12,7 +10,6 @@ use crate::{
     admin_events::{TokenBucket, truncated_event_json},
     event::{EmitRequest, EmitTrace, EncodedEvent, Event, NamespaceId, RoomClass},
     ids,
-    locks::lock,
     shard::context::DataPlane,
     tail::{self, Filter, Kind, Line},
 };
@@ -170,7 +167,7 @@ fn is_unknown_room(
 
 fn log_unknown_room(request: &EmitRequest, room: &str) {
     let suppressed = {
-        let (bucket, suppressed) = &mut *lock(&UNKNOWN_ROOM_THROTTLE);
+        let (bucket, suppressed) = &mut *UNKNOWN_ROOM_THROTTLE.lock();
         if bucket.take_up_to(1, Instant::now()) == 0 {
             *suppressed += 1;
             return;

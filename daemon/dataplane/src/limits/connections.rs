@@ -6,14 +6,14 @@
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::Mutex,
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 use super::{IpPrefix, LimitKind, RateLimiter, RetryAfter, try_count_request, window::WINDOW_MS};
 use crate::{
     clock::now_ms,
-    locks::lock,
     rejection_log::{Cause, log_rejection},
 };
 
@@ -101,7 +101,7 @@ impl RateLimiter {
 
 impl WaitingHandshakes {
     fn try_acquire(&self, prefix: IpPrefix) -> Option<WaitPermit<'_>> {
-        let mut counts = lock(&self.0);
+        let mut counts = self.0.lock();
         let count = counts.get(&prefix).copied().unwrap_or(0);
         if count >= MAX_WAITING_PER_ADDRESS || counts.values().sum::<usize>() >= MAX_WAITING {
             return None;
@@ -114,7 +114,7 @@ impl WaitingHandshakes {
 impl Drop for WaitPermit<'_> {
     fn drop(&mut self) {
         let Self(WaitingHandshakes(counts), prefix) = self;
-        let mut counts = lock(counts);
+        let mut counts = counts.lock();
         if let Some(count @ 2..) = counts.remove(prefix) {
             counts.insert(*prefix, count - 1);
         }

@@ -3,14 +3,19 @@
 //! Peers receive only the count, with a TTL that is refreshed while the user has subscriptions. A
 //! room that a user is in on two nodes therefore counts twice.
 
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+
 use super::{
     sync::{CountUpdate, ttls_to_expiry_times},
     window::{RemoteHits, sum_remote_hits},
 };
-use crate::locks::{StripedLocks, lock};
-use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard};
-use tokio::sync::Notify;
+use crate::locks::StripedLocks;
 
 pub(super) const LOCK_STRIPE_COUNT: usize = 16;
 /// Lifetime of a count on peers, and so the time for which a dead node's subscriptions still count.
@@ -136,7 +141,7 @@ impl SubscriptionCounts {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        let stripes = self.lock_stripes.stripes.iter().map(lock);
+        let stripes = self.lock_stripes.stripes.iter().map(Mutex::lock);
         stripes
             .map(|it| it.users.len() * USER_BYTES + it.subscription_count * SUBSCRIPTION_BYTES)
             .sum()
@@ -145,7 +150,7 @@ impl SubscriptionCounts {
     /// Starts tracking changes for peers, beginning with all current users.
     pub(super) fn enable_peer_sync(&self) {
         for stripe in &self.lock_stripes.stripes {
-            let mut stripe = lock(stripe);
+            let mut stripe = stripe.lock();
             if stripe.unsynced_users.is_none() {
                 stripe.unsynced_users = Some(stripe.users.keys().cloned().collect());
             }
@@ -154,7 +159,7 @@ impl SubscriptionCounts {
 
     /// Marks all users of one stripe for resending.
     pub(super) fn mark_stripe_for_resend(&self, stripe: usize) {
-        let mut guard = lock(&self.lock_stripes.stripes[stripe % LOCK_STRIPE_COUNT]);
+        let mut guard = self.lock_stripes.stripes[stripe % LOCK_STRIPE_COUNT].lock();
         let SubscriptionStripe {
             users,
             unsynced_users,
@@ -168,7 +173,7 @@ impl SubscriptionCounts {
     /// Appends the counts that peers do not have yet to `updates`.
     pub(super) fn take_unsynced_counts(&self, kind: u8, updates: &mut Vec<CountUpdate>) {
         for stripe in &self.lock_stripes.stripes {
-            let mut guard = lock(stripe);
+            let mut guard = stripe.lock();
             let SubscriptionStripe {
                 users,
                 unsynced_users,
@@ -209,11 +214,11 @@ impl SubscriptionCounts {
     #[cfg(test)]
     pub(super) fn user_count(&self) -> usize {
         let stripes = self.lock_stripes.stripes.iter();
-        stripes.map(|stripe| lock(stripe).users.len()).sum()
+        stripes.map(|stripe| stripe.lock().users.len()).sum()
     }
 
     fn lock_stripe(&self, user: &str) -> MutexGuard<'_, SubscriptionStripe> {
-        lock(self.lock_stripes.stripe_for_key(user))
+        self.lock_stripes.stripe_for_key(user).lock()
     }
 }
 

@@ -1,18 +1,25 @@
 //! A lock-striped map from keys to sliding windows, bounded by [`MAX_KEYS`].
 
+use std::{
+    borrow::Borrow,
+    collections::HashMap,
+    fmt::Debug,
+    hash::Hash,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use parking_lot::{Mutex, MutexGuard};
+use tidings_storage::CounterRow;
+use tokio::sync::Notify;
+
 use super::{
     sync::{CountUpdate, ttls_to_expiry_times},
     window::{RemoteHits, SlidingWindow, sum_remote_hits},
 };
-use crate::locks::{StripedLocks, lock};
-use std::borrow::Borrow;
-use std::collections::HashMap;
-use std::fmt::Debug;
-use std::hash::Hash;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
-use tidings_storage::CounterRow;
-use tokio::sync::Notify;
+use crate::locks::StripedLocks;
 
 /// Capacity of one table, about 30 MB. A full table evicts a comparatively idle key, so an attacker
 /// who invents keys can reset other counts but cannot exhaust memory.
@@ -116,11 +123,11 @@ impl<K: TableKey> SlidingWindowTable<K> {
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         let stripes = self.lock_stripes.stripes.iter();
-        stripes.map(|stripe| lock(stripe).windows.len()).sum()
+        stripes.map(|stripe| stripe.lock().windows.len()).sum()
     }
 
     fn lock_stripe(&self, key: &K::Borrowed) -> MutexGuard<'_, WindowStripe<K>> {
-        lock(self.lock_stripes.stripe_for_key(key))
+        self.lock_stripes.stripe_for_key(key).lock()
     }
 }
 
@@ -157,7 +164,7 @@ impl<K: TableKey> ErasedWindowTable for SlidingWindowTable<K> {
     }
 
     fn memory_bytes(&self) -> usize {
-        let stripes = self.lock_stripes.stripes.iter().map(lock);
+        let stripes = self.lock_stripes.stripes.iter().map(Mutex::lock);
         let slot_bytes = size_of::<(K, WindowEntry)>();
         stripes
             .map(|it| it.windows.capacity() * slot_bytes + it.windows.len() * ENTRY_HEAP_BYTES)
@@ -166,10 +173,12 @@ impl<K: TableKey> ErasedWindowTable for SlidingWindowTable<K> {
 
     fn take_changed_windows(&self, now_ms: u64, rows: &mut Vec<CounterRow>) {
         for stripe in &self.lock_stripes.stripes {
-            lock(stripe).take_changed_windows(self.key_prefix, rows);
+            stripe.lock().take_changed_windows(self.key_prefix, rows);
         }
         let turn = self.next_stripe_to_sweep.fetch_add(1, Ordering::Relaxed);
-        lock(&self.lock_stripes.stripes[turn % LOCK_STRIPE_COUNT]).remove_idle_keys(now_ms);
+        self.lock_stripes.stripes[turn % LOCK_STRIPE_COUNT]
+            .lock()
+            .remove_idle_keys(now_ms);
     }
 
     fn mark_changed(&self, name: &[u8]) -> bool {
@@ -187,7 +196,7 @@ impl<K: TableKey> ErasedWindowTable for SlidingWindowTable<K> {
 
     fn enable_peer_sync(&self) {
         for stripe in &self.lock_stripes.stripes {
-            let mut guard = lock(stripe);
+            let mut guard = stripe.lock();
             let WindowStripe {
                 windows,
                 unsynced_keys,
@@ -202,7 +211,9 @@ impl<K: TableKey> ErasedWindowTable for SlidingWindowTable<K> {
 
     fn take_unsynced_counts(&self, now_ms: u64, updates: &mut Vec<CountUpdate>) {
         for stripe in &self.lock_stripes.stripes {
-            lock(stripe).take_unsynced_counts(self.key_prefix, now_ms, updates);
+            stripe
+                .lock()
+                .take_unsynced_counts(self.key_prefix, now_ms, updates);
         }
     }
 

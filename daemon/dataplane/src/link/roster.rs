@@ -1,13 +1,13 @@
 //! A link's entry in the directory of servers, and the updates that its server gets.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio_util::task::{AbortOnDropHandle, task_tracker::TaskTrackerToken};
 
 use crate::{
     hub::LocalNode,
     linked_servers::{LinkedServer, message::MessageToServer},
-    locks::lock,
     peers::server_directory::{ListedServer, ServerRoster},
 };
 
@@ -89,7 +89,7 @@ impl Drop for DirectoryEntry {
 
 impl SentRoster {
     fn update(&self, node: &LocalNode, server: &LinkedServer) {
-        let mut sent = lock(&self.0);
+        let mut sent = self.0.lock();
         let roster = node
             .peers
             .server_directory

@@ -3,22 +3,20 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 use super::{
     LinkedServer, LinkedServers,
     options::{OptionCaps, OptionLimits, RequestedOptions},
     selector::ServerSelector,
 };
-use crate::{
-    connection_options::ConnectionOptions,
-    handler::Handshake,
-    locks::{lock, read, write},
-};
+use crate::{connection_options::ConnectionOptions, handler::Handshake};
 
 /// Maximum number of applications whose options are remembered; the oldest is forgotten first.
 const MAX_REMEMBERED_APPLICATIONS: usize = 64;
@@ -51,16 +49,16 @@ impl ClientOptions {
     /// A stand-in holds them, so that the server's queue can be freed.
     pub(super) fn remember(&self, server: &LinkedServer) {
         let stand_in = LinkedServer::new(server.local_id, server.info.clone());
-        *write(&stand_in.client_options) = server.client_options();
+        *stand_in.client_options.write() = server.client_options();
         let _ = stand_in.link_lost_at.set(Instant::now());
-        let mut servers = lock(&self.remembered_servers);
+        let mut servers = self.remembered_servers.lock();
         servers.retain(|other| other.info.application_name != server.info.application_name);
         servers.push_front(stand_in);
         servers.truncate(MAX_REMEMBERED_APPLICATIONS);
     }
 
     fn remembered_servers(&self) -> Vec<Arc<LinkedServer>> {
-        let mut servers = lock(&self.remembered_servers);
+        let mut servers = self.remembered_servers.lock();
         let is_recent = |at: Instant| at.elapsed() < REMEMBERED_OPTIONS_TTL;
         servers.retain(|server| server.link_lost_at().is_some_and(is_recent));
         servers.iter().cloned().collect()
@@ -70,7 +68,7 @@ impl ClientOptions {
 impl LinkedServer {
     /// Returns the options for the server's clients, or `None` if they are the node's settings.
     fn client_options(&self) -> Option<Arc<ConnectionOptions>> {
-        read(&self.client_options).clone()
+        self.client_options.read().clone()
     }
 }
 
@@ -97,7 +95,7 @@ impl LinkedServers {
         self.client_options
             .has_overrides
             .fetch_or(options.is_some(), Relaxed);
-        *write(&server.client_options) = options;
+        *server.client_options.write() = options;
     }
 
     /// Returns the options for a client that is connecting.

@@ -3,15 +3,15 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, RwLock,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
+use parking_lot::RwLock;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::LinkedServer;
-use crate::locks::{read, write};
 
 /// A task that keeps this node subscribed to the feed of a recoverable room.
 pub(crate) type FeedTask = AbortOnDropHandle<()>;
@@ -42,7 +42,7 @@ impl RoomSubscriptions {
         server: &Arc<LinkedServer>,
         start_feed: impl FnOnce() -> Option<FeedTask>,
     ) {
-        let mut namespaces = write(&self.rooms);
+        let mut namespaces = self.rooms.write();
         let rooms = namespaces.entry(namespace.to_owned()).or_default();
         let room = rooms.entry(room.clone()).or_insert_with(|| SubscribedRoom {
             servers: Vec::with_capacity(1),
@@ -53,7 +53,7 @@ impl RoomSubscriptions {
     }
 
     pub(crate) fn remove(&self, namespace: &str, room: &str, server: &LinkedServer) {
-        let mut namespaces = write(&self.rooms);
+        let mut namespaces = self.rooms.write();
         let Some(rooms) = namespaces.get_mut(namespace) else {
             return;
         };
@@ -76,7 +76,7 @@ impl RoomSubscriptions {
         room: &str,
         start_feed: impl FnOnce() -> Option<FeedTask>,
     ) {
-        let mut namespaces = write(&self.rooms);
+        let mut namespaces = self.rooms.write();
         let rooms = namespaces.get_mut(namespace);
         if let Some(room) = rooms.and_then(|rooms| rooms.get_mut(room)) {
             room.feed_task = start_feed();
@@ -85,7 +85,7 @@ impl RoomSubscriptions {
 
     /// Returns whether any server has subscribed to a room of the namespace.
     pub(crate) fn has_namespace(&self, namespace: &str) -> bool {
-        self.has_rooms.load(Relaxed) && read(&self.rooms).contains_key(namespace)
+        self.has_rooms.load(Relaxed) && self.rooms.read().contains_key(namespace)
     }
 
     /// Returns the servers that have subscribed to any of `rooms`, each once.
@@ -98,7 +98,7 @@ impl RoomSubscriptions {
         if !self.has_rooms.load(Relaxed) {
             return subscribers;
         }
-        let namespaces = read(&self.rooms);
+        let namespaces = self.rooms.read();
         let Some(subscribed) = namespaces.get(namespace) else {
             return subscribers;
         };
@@ -136,6 +136,6 @@ mod tests {
             subscriptions.remove("/", room, server);
         }
         assert!(ids("/", &["x", "y"]).is_empty());
-        assert!(read(&subscriptions.rooms).is_empty());
+        assert!(subscriptions.rooms.read().is_empty());
     }
 }

@@ -2,13 +2,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// A linked server's decision on a connecting client.
@@ -58,9 +56,6 @@ impl PendingConnectVerdicts {
         &self,
         act: impl FnOnce(&mut HashMap<u64, oneshot::Sender<ConnectVerdict>>) -> T,
     ) -> T {
-        act(&mut self
-            .verdict_senders
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.verdict_senders.lock())
     }
 }

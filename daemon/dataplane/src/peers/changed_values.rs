@@ -1,14 +1,12 @@
 //! The conflated rooms for which this node has lately accepted a value. Peers without members do
 //! not get the value, but must learn that the one in their cache is outdated.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::HashMap, sync::Arc};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::{event::NamespaceId, locks::lock};
+use crate::event::NamespaceId;
 
 /// Maximum memory of the changes. Further ones are counted, and peers keep their outdated values.
 const MAX_BYTES: usize = 8 << 20;
@@ -42,7 +40,7 @@ impl ChangedValues {
         version: u64,
     ) {
         let key = (namespace, room.clone(), series.map(Arc::from));
-        let mut batch = lock(&self.batch);
+        let mut batch = self.batch.lock();
         if batch.bytes == 0 {
             self.first_change.notify_one();
         }
@@ -61,6 +59,6 @@ impl ChangedValues {
     }
 
     pub(crate) fn take(&self) -> ChangeBatch {
-        std::mem::take(&mut *lock(&self.batch))
+        std::mem::take(&mut *self.batch.lock())
     }
 }

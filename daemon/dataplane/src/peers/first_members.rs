@@ -1,8 +1,9 @@
 //! Queue of conflated rooms that just got their first member on this node. Peers send no values for
 //! rooms without members, so the latest value must be fetched.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
 /// Maximum number of queued rooms. On overflow, all rooms are refreshed.
@@ -53,7 +54,7 @@ impl LatestValueFetchQueue {
 
     /// Takes the receiving end. Returns `None` after the first call.
     pub(crate) fn take_receiver(&self) -> Option<mpsc::Receiver<NamespacedRoom>> {
-        let mut receiver = self.receiver.lock().ok()?;
+        let mut receiver = self.receiver.lock();
         receiver.take()
     }
 }

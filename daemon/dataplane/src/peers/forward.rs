@@ -15,7 +15,6 @@ use super::{
 use crate::{
     event::{BROADCAST_ROOM, EVERYWHERE_MARKER, EmitRequest},
     ids::node_name_hash_of_socket_id,
-    locks::lock,
 };
 
 /// Options for forwarding an emit to peers.
@@ -89,7 +88,9 @@ impl Peers {
 
     /// Records a commit in a room with members on `peers`, just before its emitter gets the result.
     pub(crate) fn record_recent_commit(&self, dependency: EmitDependency, peers: u64) {
-        lock(&self.recent_commits).add(dependency, peers, Instant::now());
+        self.recent_commits
+            .lock()
+            .add(dependency, peers, Instant::now());
     }
 
     /// Calls `send` with the dependencies in `after` plus the recent commits that `peers` do not
@@ -100,7 +101,7 @@ impl Peers {
         after: &[EmitDependency],
         send: impl FnOnce(&[EmitDependency]),
     ) {
-        let mut commits = lock(&self.recent_commits);
+        let mut commits = self.recent_commits.lock();
         if commits.is_empty() {
             drop(commits);
             return send(after);

@@ -1,12 +1,9 @@
 //! Numbers the events and messages for linked servers that start on this node. A server that gets
 //! them on two links, while it moves from one to the other, drops the duplicates by these numbers.
 
-use std::sync::Mutex;
-
 use bytes::{Buf, BufMut};
+use parking_lot::Mutex;
 use serde::Serialize;
-
-use crate::locks::lock;
 
 /// A random id of one run of a node, and a number that increases during that run. Both fit a
 /// JavaScript number.
@@ -36,7 +33,7 @@ impl Default for Sequencer {
 impl Sequencer {
     /// Calls `send` under a lock, so that every queue gets the numbers in order.
     pub(crate) fn send<T>(&self, send: impl FnOnce(SequenceNumber) -> T) -> T {
-        let mut last = lock(&self.0);
+        let mut last = self.0.lock();
         last.1 += 1;
         send(*last)
     }

@@ -11,7 +11,6 @@ use super::{
     MAX_CHANNEL_BYTES, PubSub, Subscriber, SubscriptionKind,
     message::{INTEREST_NAMESPACE, channel_room, pattern_room},
 };
-use crate::locks::{read, write};
 
 const MAX_PATTERN_BYTES: usize = 1 << 10;
 
@@ -94,7 +93,7 @@ impl Subscriptions {
         {
             return Err(SubscribeError::TooManySubscriptions);
         }
-        let table = &read(&self.pubsub.tables)[kind as usize];
+        let table = &self.pubsub.tables.read()[kind as usize];
         if is_pattern
             && table.len() + names.filter(|it| !table.contains_key(*it)).count() > MAX_PATTERNS
         {
@@ -110,7 +109,7 @@ impl Subscriptions {
             return 0;
         }
         self.charge.set(self.charge.bytes() + memory_bytes(name));
-        write(&self.pubsub.tables)[kind as usize]
+        self.pubsub.tables.write()[kind as usize]
             .entry(key)
             .or_default()
             .push(self.subscriber.clone());
@@ -128,7 +127,7 @@ impl Subscriptions {
         self.pubsub
             .peers
             .announce_room_is_empty(INTEREST_NAMESPACE, &interest_room(kind, name));
-        let table = &mut write(&self.pubsub.tables)[kind as usize];
+        let table = &mut self.pubsub.tables.write()[kind as usize];
         if let Some(subscribers) = table.get_mut(name) {
             subscribers.retain(|it| !Arc::ptr_eq(it, &self.subscriber));
             if subscribers.is_empty() {

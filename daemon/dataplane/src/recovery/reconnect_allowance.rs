@@ -4,16 +4,17 @@ use std::{
     collections::{HashMap, VecDeque},
     net::IpAddr,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tidings_common::expiring_map::shrink_if_sparse;
 use tidings_storage::{Store, StoreError};
 
-use crate::{clock::now_ms, locks::lock};
+use crate::clock::now_ms;
 
 /// Recoveries per user and minute that do not count against the address's limit.
 const LIMIT_EXEMPT_RECOVERIES_PER_MINUTE: u32 = 30;
@@ -45,7 +46,7 @@ impl ReconnectLimitExemptions {
     /// exempts a whole office after a restart, but not a client in a reconnect loop.
     pub(crate) fn try_exempt_recovery(&self, user: &Arc<str>) -> bool {
         let minute = now_ms() / 60_000;
-        let mut free = lock(&self.recoveries_this_minute);
+        let mut free = self.recoveries_this_minute.lock();
         if free.0 != minute {
             *free = (minute, HashMap::new());
         }
@@ -57,7 +58,7 @@ impl ReconnectLimitExemptions {
     /// Grants `ip` one reconnect within `window`, after it lost a recoverable connection.
     pub(crate) fn grant_exemption(&self, ip: IpAddr, window: Duration) {
         let until = now_ms() + window.as_millis() as u64;
-        let mut expected = lock(&self.exemption_expiries_by_ip);
+        let mut expected = self.exemption_expiries_by_ip.lock();
         if expected.len() < MAX_TRACKED_ADDRESSES || expected.contains_key(&ip) {
             let times = expected.entry(ip).or_default();
             times.push_back(until);
@@ -109,7 +110,7 @@ impl ReconnectLimitExemptions {
         if self.orphaned_client_deadline_ms.load(Relaxed) <= now_ms() {
             return false;
         }
-        let mut unknown_attempts = lock(&self.orphaned_client_attempts_by_ip);
+        let mut unknown_attempts = self.orphaned_client_attempts_by_ip.lock();
         if unknown_attempts.len() >= MAX_TRACKED_ADDRESSES && !unknown_attempts.contains_key(&ip) {
             return false;
         }
@@ -120,7 +121,7 @@ impl ReconnectLimitExemptions {
 
     fn try_exempt_lost_connection(&self, ip: IpAddr) -> bool {
         let now = now_ms();
-        let mut expected = lock(&self.exemption_expiries_by_ip);
+        let mut expected = self.exemption_expiries_by_ip.lock();
         let Some(times) = expected.get_mut(&ip) else {
             return false;
         };
@@ -137,17 +138,17 @@ impl ReconnectLimitExemptions {
     /// Removes expired allowances and the counts of past minutes.
     pub fn remove_expired(&self) {
         let now = now_ms();
-        let mut expiries = lock(&self.exemption_expiries_by_ip);
+        let mut expiries = self.exemption_expiries_by_ip.lock();
         expiries.retain(|_, times| times.back().is_some_and(|until| *until > now));
         shrink_if_sparse(&mut expiries);
         drop(expiries);
-        let mut recoveries = lock(&self.recoveries_this_minute);
+        let mut recoveries = self.recoveries_this_minute.lock();
         if recoveries.0 < now / 60_000 {
             recoveries.1 = HashMap::new();
         }
         drop(recoveries);
         if self.orphaned_client_deadline_ms.load(Relaxed) <= now {
-            *lock(&self.orphaned_client_attempts_by_ip) = HashMap::new();
+            *self.orphaned_client_attempts_by_ip.lock() = HashMap::new();
         }
     }
 }
@@ -200,9 +201,9 @@ mod tests {
         let allowance = ReconnectLimitExemptions::default();
         allowance.grant_exemption(CLIENT_IP, Duration::ZERO);
         allowance.try_exempt_recovery(&"ann".into());
-        lock(&allowance.recoveries_this_minute).0 -= 1;
+        allowance.recoveries_this_minute.lock().0 -= 1;
         allowance.remove_expired();
-        assert_eq!(lock(&allowance.recoveries_this_minute).1.capacity(), 0);
-        assert_eq!(lock(&allowance.exemption_expiries_by_ip).capacity(), 0);
+        assert_eq!(allowance.recoveries_this_minute.lock().1.capacity(), 0);
+        assert_eq!(allowance.exemption_expiries_by_ip.lock().capacity(), 0);
     }
 }

@@ -3,10 +3,11 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tidings_common::memory::{MemoryCharge, MemoryUse};
 use tidings_history::slots::{Entry, EntryBody};
 
@@ -20,7 +21,6 @@ use crate::{
         slot::{LogOffset, Position, SlotNo},
     },
     event::{BROADCAST_ROOM, EncodedEvent, ExtraArgs, split_exclusions},
-    locks::lock,
     protocol::frame::{OutgoingFrame, total_websocket_len},
 };
 
@@ -96,7 +96,7 @@ impl ReplayFormat {
 
 impl ReplayCache {
     pub(super) fn get(&self, slot: SlotNo, position: Position) -> Option<Arc<MissedEvent>> {
-        lock(&self.0).get(&(slot, position))?.upgrade()
+        self.0.lock().get(&(slot, position))?.upgrade()
     }
 
     /// Returns the shared copy of an event's log entry, and encodes it if there is none.
@@ -135,7 +135,7 @@ impl ReplayCache {
             charge: MemoryUse::ClientQueues.charge(EVENT_OVERHEAD_BYTES + exclusion_bytes),
         });
         // Another client may have encoded it meanwhile. `event` is dropped after the lock.
-        let mut events = lock(&self.0);
+        let mut events = self.0.lock();
         let known = events.entry((slot, event.entry.position)).or_default();
         let shared = known.upgrade().unwrap_or_else(|| event.clone());
         *known = Arc::downgrade(&shared);
@@ -174,7 +174,7 @@ impl MissedEvent {
 
 impl Drop for MissedEvent {
     fn drop(&mut self) {
-        let (mut events, key) = (lock(&self.cache.0), (self.slot, self.entry.position));
+        let (mut events, key) = (self.cache.0.lock(), (self.slot, self.entry.position));
         if events.get(&key).is_some_and(|it| it.strong_count() == 0) {
             events.remove(&key);
         }
@@ -267,8 +267,8 @@ mod tests {
             None,
         )
         .take_frames(3);
-        assert_eq!(lock(&cache.0).len(), 2);
+        assert_eq!(cache.0.lock().len(), 2);
         drop(frames);
-        assert!(lock(&cache.0).is_empty());
+        assert!(cache.0.lock().is_empty());
     }
 }

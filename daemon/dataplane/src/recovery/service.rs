@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, HashSet},
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -14,6 +14,7 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared, join_all},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tidings_history::{
     AppendReceipt, History, HistoryError, PendingSubscription, RecordWriteReceipt, RecoveredState,
     RecoveryOutcome,
@@ -38,12 +39,14 @@ use super::{
     },
 };
 use crate::{
-    cursor::progress::{CatchUpProgress, ClientOffset},
-    cursor::{room, slot::SlotNo},
+    cursor::{
+        progress::{CatchUpProgress, ClientOffset},
+        room,
+        slot::SlotNo,
+    },
     event::{EmitRequest, exclude_served_room},
     handler::{AdmittedClient, ConnectError},
     ids,
-    locks::lock,
     memory_budget::MemoryBudget,
     protocol::reason::Reason,
 };
@@ -523,7 +526,7 @@ impl RecoveryService {
     }
 
     fn ended_private_session_ids(&self) -> MutexGuard<'_, HashSet<Arc<str>>> {
-        lock(&self.ended_private_session_ids)
+        self.ended_private_session_ids.lock()
     }
 
     /// Releases a record: keeps it for the recovery window, or deletes it.
@@ -554,7 +557,7 @@ impl RecoveryService {
             }
         };
         if let Err(HistoryError::SlotUnavailable) = done {
-            return lock(&self.record_releases_to_retry).push(release);
+            return self.record_releases_to_retry.lock().push(release);
         }
         // Any other result is final: done, taken over by another connection, or never written.
         if !keep_for_recovery {
@@ -564,7 +567,7 @@ impl RecoveryService {
 
     /// Retries the releases that failed. Called every few seconds.
     pub async fn retry_record_releases(&self) {
-        let pending_releases = std::mem::take(&mut *lock(&self.record_releases_to_retry));
+        let pending_releases = std::mem::take(&mut *self.record_releases_to_retry.lock());
         self.release_recovery_records(pending_releases).await;
     }
 

@@ -5,12 +5,10 @@
 
 mod collector;
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 use super::{
@@ -25,7 +23,6 @@ use crate::{
         order::EmitOrderTracker,
         publish::{AckProgress, PendingAcks},
     },
-    locks::lock,
     peers::{ForwardOptions, frame::RemoteAckRequest},
 };
 pub(super) use collector::PeerAckCollector;
@@ -162,7 +159,7 @@ impl PendingClusterAcks {
         let counts = Mutex::new((self.local_acks.len() + 1, 0));
         let report = |progress| match progress {
             AckProgress::RecipientCount(count) => {
-                let (awaited, total) = &mut *lock(&counts);
+                let (awaited, total) = &mut *counts.lock();
                 (*awaited, *total) = (*awaited - 1, *total + count);
                 if *awaited == 0 {
                     on_progress(AckProgress::RecipientCount(*total));
@@ -208,11 +205,11 @@ impl PendingClusterAcks {
         let responses = Mutex::new(Vec::new());
         let on_progress = |progress| {
             if let AckProgress::ClientAcked(ack) = progress {
-                lock(&responses).push(ack);
+                responses.lock().push(ack);
             }
         };
         let (unacked_socket_ids, unresponsive) = self.for_each_ack(true, on_progress).await;
-        let responses = std::mem::take(&mut *lock(&responses));
+        let responses = std::mem::take(&mut *responses.lock());
         (
             AckResponses {
                 responses,

@@ -10,11 +10,12 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tidings_common::{
     log_throttle::LogThrottle,
     memory::{MemoryCharge, MemoryTransfer, MemoryUse},
@@ -24,7 +25,7 @@ use super::RoomRegistry;
 use crate::{
     clock::now_ms,
     event::{DeliveryMode, EncodedEmit, Event, MAX_VALUES_PER_ROOM, NamespaceId},
-    locks::{StripedLocks, lock},
+    locks::StripedLocks,
 };
 
 const STRIPE_COUNT: usize = 64;
@@ -181,7 +182,7 @@ impl LatestValues {
     /// Returns the values of all rooms.
     pub(crate) fn list(&self) -> Vec<LatestValue> {
         let mut values = Vec::new();
-        for stripe in self.stripes.stripes.iter().map(lock) {
+        for stripe in self.stripes.stripes.iter().map(Mutex::lock) {
             values.extend(
                 stripe
                     .values_by_room
@@ -202,7 +203,7 @@ impl LatestValues {
     }
 
     fn lock_stripe(&self, room: &str) -> MutexGuard<'_, LatestValueStripe> {
-        lock(self.stripes.stripe_for_key(room))
+        self.stripes.stripe_for_key(room).lock()
     }
 
     fn store(
@@ -313,7 +314,7 @@ impl LatestValues {
     /// Evicts the values of all rooms without members.
     pub(super) fn evict_unused(&self, rooms: &RoomRegistry) {
         for stripe in &self.stripes.stripes {
-            self.evict_where(&mut lock(stripe), |value| {
+            self.evict_where(&mut stripe.lock(), |value| {
                 is_unused(&value.encoded_emit, rooms)
             });
         }
@@ -324,7 +325,7 @@ impl LatestValues {
         let mut fruitless_visits = 0;
         while self.total_bytes.load(Relaxed) > target_bytes && fruitless_visits < STRIPE_COUNT {
             let turn = self.eviction_turn.fetch_add(1, Relaxed);
-            let mut stripe = lock(&self.stripes.stripes[turn % STRIPE_COUNT]);
+            let mut stripe = self.stripes.stripes[turn % STRIPE_COUNT].lock();
             let values = stripe
                 .values_by_room
                 .values()

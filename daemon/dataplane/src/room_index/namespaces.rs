@@ -3,10 +3,9 @@
 //! Configured namespaces are few and permanent. Dynamic ones are reference-counted by their
 //! sockets, so that names invented by clients cannot exhaust memory.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
-};
+use std::{collections::HashMap, sync::Arc};
+
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::event::NamespaceId;
 
@@ -96,11 +95,11 @@ impl Namespaces {
     }
 
     fn read_lock(&self) -> RwLockReadGuard<'_, NamespaceTable> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     fn write_lock(&self) -> RwLockWriteGuard<'_, NamespaceTable> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 }
 

@@ -17,15 +17,16 @@ mod view;
 use std::{
     cmp::Ordering,
     hash::{Hash, Hasher},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Instant,
 };
 
+use local_users::LocalUsers;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::claims::Claims;
-use local_users::LocalUsers;
 pub(crate) use local_users::{PeerSyncProgress, PresenceChangePage};
 pub(crate) use view::PresenceEvent;
 use view::{BatchInterval, PresenceView};
@@ -168,7 +169,7 @@ impl Presence {
     }
 
     fn state(&self) -> MutexGuard<'_, PresenceState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -3,15 +3,11 @@
 //! Written when a shard gains its first or loses its last member of a room; read once per emit. In
 //! a cluster, the node's first and last member also announce and withdraw its interest to peers.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, RwLock},
-};
+use std::{collections::HashMap, sync::Arc};
 
-use crate::{
-    event::NamespaceId,
-    locks::{StripedLocks, read, write},
-};
+use parking_lot::RwLock;
+
+use crate::{event::NamespaceId, locks::StripedLocks};
 
 type RoomsByNamespace = HashMap<NamespaceId, HashMap<Arc<str>, RoomEntry>>;
 
@@ -40,7 +36,7 @@ impl RoomRegistry {
         shard: usize,
         announce: impl FnOnce() -> u64,
     ) {
-        let mut rooms = write(self.0.stripe_for_key(&**room));
+        let mut rooms = self.0.stripe_for_key(&**room).write();
         let names = rooms.entry(namespace).or_default();
         let members = names.entry(room.clone()).or_default();
         if members.shard_mask == 0 {
@@ -57,7 +53,7 @@ impl RoomRegistry {
         shard: usize,
         withdraw: impl FnOnce(),
     ) {
-        let mut rooms = write(self.0.stripe_for_key(room));
+        let mut rooms = self.0.stripe_for_key(room).write();
         let Some(names) = rooms.get_mut(&namespace) else {
             return;
         };
@@ -84,7 +80,7 @@ impl RoomRegistry {
     }
 
     fn room_entry(&self, namespace: NamespaceId, room: &str) -> RoomEntry {
-        let rooms = read(self.0.stripe_for_key(room));
+        let rooms = self.0.stripe_for_key(room).read();
         let members = rooms.get(&namespace).and_then(|names| names.get(room));
         members.copied().unwrap_or_default()
     }
@@ -93,7 +89,7 @@ impl RoomRegistry {
     pub(crate) fn rooms(&self) -> impl Iterator<Item = (NamespaceId, Arc<str>)> + Send {
         self.0.stripes.iter().flat_map(|stripe| {
             let mut rooms = Vec::new();
-            for (namespace, names) in &*read(stripe) {
+            for (namespace, names) in &*stripe.read() {
                 rooms.extend(names.keys().map(|room| (*namespace, room.clone())));
             }
             rooms
@@ -102,7 +98,7 @@ impl RoomRegistry {
 
     /// Returns the number of non-empty rooms on this node.
     pub fn len(&self) -> usize {
-        let stripes = self.0.stripes.iter().map(read);
+        let stripes = self.0.stripes.iter().map(RwLock::read);
         stripes
             .map(|rooms| rooms.values().map(HashMap::len).sum::<usize>())
             .sum()
@@ -130,7 +126,7 @@ mod tests {
         assert_eq!((registry.shard_mask(0, "a"), registry.len()), (0, 0));
         assert_eq!(withdrawn, 1);
         assert!(
-            registry.0.stripes.iter().all(|it| read(it).is_empty()),
+            registry.0.stripes.iter().all(|it| it.read().is_empty()),
             "the namespace is freed"
         );
     }

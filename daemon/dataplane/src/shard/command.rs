@@ -2,10 +2,11 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::{
@@ -13,7 +14,6 @@ use crate::{
     event::EncodedEmit,
     handler::{Effect, EffectSender},
     linked_servers::message::{ClientCommand, ClientNumber},
-    locks::lock,
     protocol::{
         poll_response::{PollResponse, PostResponse},
         reason::Transport,
@@ -160,7 +160,7 @@ impl ShardHandle {
 
     /// Sends a command that runs after the shard's current flush, however full the mailbox is.
     pub(crate) fn send_urgent(&self, command: Command) {
-        lock(&self.urgent_commands).push(command);
+        self.urgent_commands.lock().push(command);
         self.loop_waker.notify_one();
     }
 
@@ -203,7 +203,7 @@ impl ShardHandle {
     }
 
     pub(super) fn take_urgent_commands(&self) -> Vec<Command> {
-        std::mem::take(&mut lock(&self.urgent_commands))
+        std::mem::take(&mut self.urgent_commands.lock())
     }
 
     /// Returns the number of connections and streams, including those still in the mailbox.

@@ -3,12 +3,14 @@
 use std::{
     collections::HashSet,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
-use crate::{event::EncodedEmit, event::NamespaceId, locks::lock};
+use parking_lot::Mutex;
+
+use crate::event::{EncodedEmit, NamespaceId};
 
 /// A set that a shard writes and emitters read. It is empty unless most of the shard's clients
 /// lag, and is cleared at each sweep.
@@ -21,20 +23,20 @@ pub(crate) struct LaggingRooms {
 
 impl LaggingRooms {
     pub(super) fn insert_rooms_of(&self, emit: &EncodedEmit) {
-        lock(&self.rooms).extend(rooms_of(emit));
+        self.rooms.lock().extend(rooms_of(emit));
         self.has_rooms.store(true, Relaxed);
     }
 
     pub(super) fn clear(&self) {
         if self.has_rooms.load(Relaxed) {
             self.has_rooms.store(false, Relaxed);
-            *lock(&self.rooms) = HashSet::new();
+            *self.rooms.lock() = HashSet::new();
         }
     }
 
     pub(crate) fn contains_room_of(&self, emit: &EncodedEmit) -> bool {
         self.has_rooms.load(Relaxed) && {
-            let rooms = lock(&self.rooms);
+            let rooms = self.rooms.lock();
             rooms_of(emit).any(|room| rooms.contains(&room))
         }
     }

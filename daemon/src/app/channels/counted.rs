@@ -2,10 +2,10 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
-use crate::locks::lock;
+use parking_lot::Mutex;
 
 /// The subscriptions of each socket that count against the per-user subscription limit.
 ///
@@ -30,7 +30,7 @@ enum SubscriptionState {
 impl QuotaSubscriptions {
     /// Records a confirmed subscription. Returns `true` if it was not counted before.
     pub(super) fn add_confirmed(&self, socket: &Arc<str>, room: &Arc<str>) -> bool {
-        let mut sockets = lock(&self.0);
+        let mut sockets = self.0.lock();
         let rooms = sockets.entry(socket.clone()).or_default();
         let previous = rooms.insert(room.clone(), SubscriptionState::Confirmed);
         previous.is_none()
@@ -39,7 +39,7 @@ impl QuotaSubscriptions {
     /// Records a subscription that stays tentative until the request with id `claim` gets its
     /// snapshot. Returns `true` if the subscription was not counted before.
     pub(super) fn add_tentative(&self, socket: &Arc<str>, room: &Arc<str>, claim: u64) -> bool {
-        let mut sockets = lock(&self.0);
+        let mut sockets = self.0.lock();
         let rooms = sockets.entry(socket.clone()).or_default();
         let is_new = !rooms.contains_key(room);
         let state = rooms
@@ -53,7 +53,7 @@ impl QuotaSubscriptions {
 
     /// Confirms a tentative subscription after its request succeeded.
     pub(super) fn confirm_tentative(&self, socket: &str, room: &str, claim: u64) {
-        let mut sockets = lock(&self.0);
+        let mut sockets = self.0.lock();
         let rooms = sockets.get_mut(socket);
         if let Some(state) = rooms.and_then(|rooms| rooms.get_mut(room))
             && matches!(state, SubscriptionState::Tentative(ids) if ids.contains(&claim))
@@ -65,7 +65,7 @@ impl QuotaSubscriptions {
     /// Withdraws the failed request with id `claim` from a subscription. Returns `true` if this
     /// removed the subscription, because it was unconfirmed and no other request is pending.
     pub(super) fn cancel_tentative(&self, socket: &str, room: &str, claim: u64) -> bool {
-        let mut sockets = lock(&self.0);
+        let mut sockets = self.0.lock();
         let Some(rooms) = sockets.get_mut(socket) else {
             return false;
         };
@@ -81,14 +81,15 @@ impl QuotaSubscriptions {
 
     /// Removes a subscription. Returns `true` if it was counted.
     pub(super) fn remove(&self, socket: &str, room: &str) -> bool {
-        lock(&self.0)
+        self.0
+            .lock()
             .get_mut(socket)
             .is_some_and(|rooms| rooms.remove(room).is_some())
     }
 
     /// Removes all subscriptions of a socket and returns their rooms.
     pub(super) fn remove_socket(&self, socket: &str) -> Vec<Arc<str>> {
-        let rooms = lock(&self.0).remove(socket).unwrap_or_default();
+        let rooms = self.0.lock().remove(socket).unwrap_or_default();
         rooms.into_keys().collect()
     }
 }

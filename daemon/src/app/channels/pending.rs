@@ -1,12 +1,9 @@
 //! Tracks subscriptions that await a hook's authorization, so that a room the client unsubscribes
 //! from in the meantime is not joined.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::HashMap, sync::Arc};
 
-use crate::locks::lock;
+use parking_lot::Mutex;
 
 /// Pending subscriptions of all sockets. Cheap to clone.
 #[derive(Clone, Default)]
@@ -32,7 +29,7 @@ pub(super) struct PendingSubscriptionGuard {
 impl PendingSubscriptions {
     /// Registers a pending subscription for `socket`.
     pub(super) fn register(&self, socket: &Arc<str>) -> PendingSubscriptionGuard {
-        let mut sockets = lock(&self.0);
+        let mut sockets = self.0.lock();
         let entry = sockets.entry(socket.clone()).or_default();
         entry.subscriptions_awaiting_hook += 1;
         PendingSubscriptionGuard {
@@ -48,7 +45,7 @@ impl PendingSubscriptions {
         socket: &str,
         rooms: impl Iterator<Item = &'a Arc<str>>,
     ) {
-        if let Some(entry) = lock(&self.0).get_mut(socket) {
+        if let Some(entry) = self.0.lock().get_mut(socket) {
             entry.unsubscribed_rooms.extend(rooms.cloned());
         }
     }
@@ -57,7 +54,7 @@ impl PendingSubscriptions {
 impl PendingSubscriptionGuard {
     /// Returns whether the client unsubscribed from `room` after this subscription began.
     pub(super) fn has_unsubscribed_from(&self, room: &Arc<str>) -> bool {
-        let sockets = lock(&self.registry.0);
+        let sockets = self.registry.0.lock();
         let entry = sockets.get(&self.socket_id);
         entry.is_some_and(|entry| {
             entry.unsubscribed_rooms[self.unsubscribed_count_at_start..].contains(room)
@@ -67,7 +64,7 @@ impl PendingSubscriptionGuard {
 
 impl Drop for PendingSubscriptionGuard {
     fn drop(&mut self) {
-        let mut sockets = lock(&self.registry.0);
+        let mut sockets = self.registry.0.lock();
         if let Some(entry) = sockets.get_mut(&self.socket_id) {
             entry.subscriptions_awaiting_hook -= 1;
             if entry.subscriptions_awaiting_hook == 0 {
@@ -93,6 +90,6 @@ mod tests {
         assert!(first.has_unsubscribed_from(&room) && !second.has_unsubscribed_from(&room));
         drop(first);
         drop(second);
-        assert!(lock(&pending.0).is_empty());
+        assert!(pending.0.lock().is_empty());
     }
 }

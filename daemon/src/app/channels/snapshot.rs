@@ -2,17 +2,17 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use tidings_mongo::{FieldValue, FindError, FindQuery, Mongo, MongoError};
 
 use super::params::{EventError, Subscription};
 use crate::config::{Channel, FilterCondition, SnapshotQuery, StoredList, USER_TEMPLATE_VARIABLE};
-use crate::locks::lock;
 
 /// Name of a snapshot query in health reports.
 const SNAPSHOT_QUERY_LABEL: &str = "read a snapshot";
@@ -69,7 +69,10 @@ impl SnapshotReader {
     /// operator must fix it.
     fn log_read_error(&self, collection: &str, error: &MongoError) {
         let is_new = error.code() == Some(MONGO_UNAUTHORIZED_CODE)
-            && lock(&self.collections_logged_as_denied).insert(collection.to_owned());
+            && self
+                .collections_logged_as_denied
+                .lock()
+                .insert(collection.to_owned());
         match is_new {
             true => tracing::warn!(
                 collection,

@@ -1,9 +1,11 @@
-use super::{ApiCaller, ApiKeyError, ApiKeys, Scope, Scopes};
-use crate::{app::accounts::AccountError, locks::lock, passwords::PasswordHashingPool};
-use clap::ValueEnum;
 use std::time::Duration;
+
+use clap::ValueEnum;
 use tempfile::TempDir;
 use tidings_storage::{Store, StoreConfig};
+
+use super::{ApiCaller, ApiKeyError, ApiKeys, Scope, Scopes};
+use crate::{app::accounts::AccountError, passwords::PasswordHashingPool};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 
@@ -101,7 +103,7 @@ async fn key_revoked_during_verification_is_not_cached() {
         keys.revoke(&new.metadata.id).await.unwrap();
     };
     let _ = tokio::join!(keys.verify(&new.token, NOW_MS), revoke);
-    assert!(lock(&keys.0.cache).verified_keys.is_empty());
+    assert!(keys.0.cache.lock().verified_keys.is_empty());
     assert!(is_unauthorized(&keys, &new.token).await);
 }
 
@@ -123,7 +125,7 @@ async fn hashing_wrong_secrets_is_rate_limited() {
     for _ in 0..1_000 {
         assert!(is_unauthorized(&keys, &wrong).await);
     }
-    assert!(lock(&keys.0.cache).hash_attempts_by_key.is_empty());
+    assert!(keys.0.cache.lock().hash_attempts_by_key.is_empty());
 }
 
 #[tokio::test]

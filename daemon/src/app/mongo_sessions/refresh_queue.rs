@@ -3,14 +3,12 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    sync::Mutex,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tidings_common::backoff::Backoff;
 use tokio::sync::Notify;
-
-use crate::locks::lock;
 
 /// Queue capacity. On overflow, the sessions of all connected clients are scanned instead.
 const MAX_QUEUED_SESSIONS: usize = 10_000;
@@ -48,7 +46,7 @@ struct PendingRefresh {
 impl SessionRefreshQueue {
     /// Queues a changed session.
     pub(super) fn enqueue_session(&self, document: &str) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some(entry) = state.entries_by_document_id.get_mut(document) {
             entry.has_changed_during_read = entry.is_being_read;
         } else if state.entries_by_document_id.len() >= MAX_QUEUED_SESSIONS {
@@ -62,13 +60,13 @@ impl SessionRefreshQueue {
 
     /// Returns whether the session's cached copy awaits a refresh.
     pub(super) fn is_refresh_pending(&self, document: &str) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.pending_full_scan_id.is_some() || state.entries_by_document_id.contains_key(document)
     }
 
     /// Returns the next session that is due and marks it as in flight.
     pub(super) fn pop_due_session(&self, now: Instant) -> Option<String> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.due_document_ids.is_empty() {
             state.requeue_due_retries(now);
         }
@@ -85,7 +83,7 @@ impl SessionRefreshQueue {
 
     /// Records the result of a read. A failed read is retried with backoff.
     pub(super) fn record_read_result(&self, document: &str, succeeded: bool, now: Instant) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(entry) = state.entries_by_document_id.get_mut(document) else {
             return;
         };
@@ -103,12 +101,12 @@ impl SessionRefreshQueue {
     /// Returns the id to pass to [`SessionRefreshQueue::complete_full_scan`] if a full scan is
     /// needed.
     pub(super) fn pending_full_scan_id(&self) -> Option<u64> {
-        lock(&self.state).pending_full_scan_id
+        self.state.lock().pending_full_scan_id
     }
 
     /// Marks a full scan as done, unless the queue has overflowed again since it was requested.
     pub(super) fn complete_full_scan(&self, request_id: u64) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.pending_full_scan_id == Some(request_id) {
             state.pending_full_scan_id = None;
         }

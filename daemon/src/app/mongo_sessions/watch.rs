@@ -11,12 +11,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::{StreamExt, stream, stream::FuturesUnordered};
+use futures_util::{
+    StreamExt,
+    stream::{self, FuturesUnordered},
+};
 use tidings_mongo::{MongoError, ResumePoint, SessionChange, SessionWatchError};
 use tokio::sync::mpsc;
 
 use super::{LogoutDetectionMode, MongoSessionCache, SessionUpdate};
-use crate::{clock::now_ms, hub::Hub, locks::lock, shard::target::NewUserByEndedSession};
+use crate::{clock::now_ms, hub::Hub, shard::target::NewUserByEndedSession};
 
 /// Delay before retrying after a MongoDB error.
 const MONGO_ERROR_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -36,7 +39,7 @@ const SCAN_BATCH_SIZE: usize = 1000;
 impl MongoSessionCache {
     /// Watches for ended sessions for the lifetime of the node.
     pub(crate) async fn watch_ended_sessions(&self, hub: Arc<Hub>) {
-        let updates = lock(&self.0.update_channel.1).take();
+        let updates = self.0.update_channel.1.lock().take();
         // Only the first caller becomes the watcher.
         let Some(updates) = updates else { return };
         // None of these returns.
@@ -86,7 +89,7 @@ impl MongoSessionCache {
                 tokio::time::sleep(MONGO_ERROR_RETRY_DELAY).await;
             }
         }
-        *lock(&self.0.watch_mode) = LogoutDetectionMode::ChangeStream;
+        *self.0.watch_mode.lock() = LogoutDetectionMode::ChangeStream;
         let mut last_scan_at = Instant::now();
         let error = loop {
             match stream.next().await {
@@ -104,7 +107,7 @@ impl MongoSessionCache {
                     // The stream has caught up.
                     self.0.change_stream_opened_at_ms.store(now_ms(), Relaxed);
                     self.scan_connected_sessions(hub).await;
-                    *lock(&self.0.watch_mode) = LogoutDetectionMode::ChangeStream;
+                    *self.0.watch_mode.lock() = LogoutDetectionMode::ChangeStream;
                 }
                 Ok(None) => {}
                 Ok(Some(change)) => {
@@ -125,7 +128,7 @@ impl MongoSessionCache {
 
     fn mark_waiting_for_mongo(&self) {
         self.0.change_stream_opened_at_ms.store(0, Relaxed);
-        *lock(&self.0.watch_mode) = LogoutDetectionMode::WaitingForMongo;
+        *self.0.watch_mode.lock() = LogoutDetectionMode::WaitingForMongo;
     }
 
     fn invalidate_in_flight_reads(&self, change: &SessionChange) {
@@ -165,7 +168,7 @@ impl MongoSessionCache {
             },
             None => LogoutDetectionMode::WaitingForMongo,
         };
-        *lock(&self.0.watch_mode) = mode;
+        *self.0.watch_mode.lock() = mode;
     }
 
     /// Checks the sessions of all connected clients against MongoDB. Returns their number, or

@@ -3,8 +3,9 @@
 //! The node cannot connect to a trader. An admin's command is included in the response to each of
 //! the trader's reports until the trader acknowledges it.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -12,7 +13,6 @@ use super::{
     PrivateApi, emit::ApiResult, error::ApiError, fields::JsonBodyFields, response::JsonResponse,
 };
 use crate::clock::now_ms;
-use crate::locks::lock;
 
 /// Maximum number of traders.
 const MAX_TRADERS: usize = 16;
@@ -83,7 +83,7 @@ impl TraderRegistry {
         report: Value,
         now: u64,
     ) -> Option<Vec<ClosePositionsCommand>> {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         all.retain(|_, it| now.saturating_sub(it.reported_at_ms) < STATUS_REPORT_TTL_MS);
         if all.len() >= MAX_TRADERS && !all.contains_key(name) {
             return None;
@@ -107,7 +107,7 @@ impl TraderRegistry {
         cancel_orders_only: bool,
         now: u64,
     ) -> Result<String, ApiError> {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         let trader = all
             .get_mut(name)
             .filter(|it| now.saturating_sub(it.reported_at_ms) < COMMAND_TTL_MS);
@@ -134,7 +134,7 @@ impl TraderRegistry {
     }
 
     fn unexpired_reports(&self, now: u64) -> Vec<ReportBody> {
-        let all = lock(&self.0);
+        let all = self.0.lock();
         let live = all
             .iter()
             .filter(|(_, it)| now.saturating_sub(it.reported_at_ms) < STATUS_REPORT_TTL_MS);

@@ -1,16 +1,13 @@
 //! The unsent replies and messages of one pub/sub connection, in order.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex},
-};
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tidings_common::memory::{MemoryCharge, MemoryUse};
 use tokio::sync::Notify;
 
 use crate::{
-    locks::lock,
     memory_budget::{MemoryBudget, ShedAction},
     pubsub::{MIN_SHARED_PAYLOAD_BYTES, Message, Subscriber},
     redis::resp::{Reply, write_push_header},
@@ -89,7 +86,7 @@ impl Outbox {
 
     /// Sets the protocol version and the limit for what follows.
     pub(super) fn configure(&self, uses_resp3: bool, max_bytes: usize) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         (state.uses_resp3, state.max_bytes) = (uses_resp3, max_bytes);
     }
 
@@ -99,7 +96,7 @@ impl Outbox {
 
     /// Holds back the queued output until all nodes know of a subscription.
     pub(super) fn hold_until_confirmed(&self, interest_seq: u64) {
-        if let Some(chunk) = lock(&self.state).chunks.front_mut() {
+        if let Some(chunk) = self.state.lock().chunks.front_mut() {
             chunk.interest_seq = chunk.interest_seq.max(interest_seq);
         }
     }
@@ -113,7 +110,7 @@ impl Outbox {
     pub(super) async fn next_chunk(&self) -> Option<Chunk> {
         loop {
             {
-                let mut state = lock(&self.state);
+                let mut state = self.state.lock();
                 let chunk = state.chunks.pop_front();
                 state.queued_bytes -= chunk.as_ref().map_or(0, Chunk::len);
                 if chunk.is_some() || state.is_closed {
@@ -130,7 +127,7 @@ impl Outbox {
     }
 
     fn push(&self, write: impl FnOnce(&mut State)) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.is_closed {
             return;
         }

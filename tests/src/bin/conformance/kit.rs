@@ -3,7 +3,7 @@
 //! Every non-volatile event is recoverable: the namespace and each socket id are rooms.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -11,6 +11,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Response, StatusCode, header::CONTENT_TYPE};
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json, value::RawValue};
 use tidings::{
     event::{EmitRequest, Event, RoomClass},
@@ -131,7 +132,7 @@ impl ApplicationHandler for ControlApiHandler {
                 &json!({ "server": std::process::id(), "got": args }),
             ));
         }
-        let mut events = lock(&self.recorded_events.server_events);
+        let mut events = self.recorded_events.server_events.lock();
         if events.len() < MAX_RECORDED_ENTRIES {
             events.push(json!({ "event": event, "args": args }));
         }
@@ -142,7 +143,7 @@ impl ApplicationHandler for ControlApiHandler {
         let at = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
-        let mut disconnects = lock(&self.recorded_events.disconnects);
+        let mut disconnects = self.recorded_events.disconnects.lock();
         if disconnects.len() < MAX_RECORDED_ENTRIES {
             disconnects.push(json!({
                 "nsp": &**socket.namespace,
@@ -263,9 +264,9 @@ async fn run_control_operation(
                 .map_or(0, |cluster| cluster.live_peer_names().len());
             Ok(json!(1 + peers))
         }
-        "gone" => Ok(Value::Array(lock(&recordings.disconnects).clone())),
+        "gone" => Ok(Value::Array(recordings.disconnects.lock().clone())),
         "server-side-emit" => emit_server_side_event(node, body).await,
-        "server-side-got" => Ok(Value::Array(lock(&recordings.server_events).clone())),
+        "server-side-got" => Ok(Value::Array(recordings.server_events.lock().clone())),
         other => Err(format!("unknown operation {other}")),
     }
 }
@@ -286,10 +287,6 @@ async fn emit_server_side_event(node: &Node, body: &Map<String, Value>) -> Resul
     }
     let err = (!found.unresponsive_peers.is_empty()).then_some("operation has timed out");
     Ok(json!({ "err": err, "responses": found.merged_value }))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn emit_with_ack(

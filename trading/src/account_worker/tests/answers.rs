@@ -5,7 +5,6 @@ use crate::{
     account_worker::health::RequestKind,
     broker::{RowKind, UnreadableRow},
     fill::{Fill, FillPage},
-    locks::lock,
     order::{NotificationKind, OrderState},
 };
 
@@ -26,7 +25,7 @@ struct ScriptedBroker(Arc<Mutex<Account>>);
 
 impl ScriptedBroker {
     fn report(&self) -> Result<OrderReport, BrokerError> {
-        let account = lock(&self.0);
+        let account = self.0.lock();
         let report = OrderReport {
             id: "b1".into(),
             status: if account.filled_quantity == 10 {
@@ -48,7 +47,7 @@ impl Broker for ScriptedBroker {
     async fn wait_for_rate_limit(&self) {}
 
     async fn send_order(&self, _: &Order) -> Result<OrderReport, BrokerError> {
-        lock(&self.0).send_count += 1;
+        self.0.lock().send_count += 1;
         Err(BrokerError::DuplicateClientId)
     }
 
@@ -104,7 +103,7 @@ impl Broker for ScriptedBroker {
     }
 
     fn unreadable_rows(&self) -> Vec<UnreadableRow> {
-        lock(&self.0).unreadable_rows.clone()
+        self.0.lock().unreadable_rows.clone()
     }
 
     async fn stream_order_updates(&self, _: &OrderUpdateCallback<'_>) -> Result<(), BrokerError> {
@@ -133,7 +132,11 @@ impl Fixture {
             journal,
             broker: ScriptedBroker(Arc::new(Mutex::new(account))),
         };
-        lock(&fixture.open_worker().fills.fill_log)
+        fixture
+            .open_worker()
+            .fills
+            .fill_log
+            .lock()
             .save_preexisting_fills(&[], now_ms() - 60 * DAY_MS)
             .unwrap();
         fixture
@@ -200,7 +203,7 @@ async fn stored_order_is_recognized_instead_of_sent() {
     let worker = fixture.open_worker();
     sync_fills(&worker).await;
     run_until_filled(&worker).await;
-    assert_eq!(lock(&fixture.broker.0).send_count, 0);
+    assert_eq!(fixture.broker.0.lock().send_count, 0);
     assert_eq!(list_trades(&worker), ["first:10 10 1000"]);
 }
 
@@ -213,7 +216,7 @@ async fn repeated_request_announces_only_the_fills_that_are_new() {
         let fixture = Fixture::new(announced, 0);
         let worker = fixture.open_worker();
         sync_fills(&worker).await;
-        lock(&fixture.broker.0).filled_quantity = 10;
+        fixture.broker.0.lock().filled_quantity = 10;
         place_first(&worker).await;
         run_until_filled(&worker).await;
         let worker = fixture.open_worker();
@@ -242,10 +245,13 @@ async fn fill_of_an_archived_order_is_not_external() {
         .unwrap();
     let worker = fixture.open_worker();
     sync_fills(&worker).await;
-    assert_eq!(lock(&worker.fills.fill_log).next_unnotified_trade(), None);
+    assert_eq!(worker.fills.fill_log.lock().next_unnotified_trade(), None);
     // Earlier releases did log it.
     let listed = worker.connection.broker.list_orders(false).await.unwrap();
-    lock(&worker.fills.fill_log)
+    worker
+        .fills
+        .fill_log
+        .lock()
         .add_trades_from_order_totals(&listed, now_ms(), true)
         .unwrap();
     assert_eq!(list_trades(&worker), ["first:10 10 1000"]);
@@ -255,7 +261,7 @@ async fn fill_of_an_archived_order_is_not_external() {
 async fn idle_account_is_in_trouble_until_the_broker_answers_again() {
     let fixture = Fixture::new(0, 0);
     let worker = fixture.open_worker();
-    lock(&fixture.broker.0).error = Some(BrokerError::Rejected("invalid account".into()));
+    fixture.broker.0.lock().error = Some(BrokerError::Rejected("invalid account".into()));
     worker.positions.fetch_account_snapshot().await.unwrap_err();
     worker.connection.record_broker_success();
     assert_eq!(worker.last_error().unwrap(), "invalid account");
@@ -263,7 +269,7 @@ async fn idle_account_is_in_trouble_until_the_broker_answers_again() {
     worker
         .connection
         .update_health(RequestKind::Order, &fixture.broker.report());
-    lock(&fixture.broker.0).error = None;
+    fixture.broker.0.lock().error = None;
     let recovered = async {
         while worker.last_error().is_some() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -279,7 +285,7 @@ async fn idle_account_is_in_trouble_until_the_broker_answers_again() {
 async fn unreadable_position_is_not_taken_for_none() {
     let fixture = Fixture::new(0, 0);
     let row = UnreadableRow::new(RowKind::Position, Some("AAPL".into()), &"no quantity");
-    lock(&fixture.broker.0).unreadable_rows.push(row);
+    fixture.broker.0.lock().unreadable_rows.push(row);
     let worker = fixture.open_worker();
     assert!(
         worker
@@ -304,7 +310,7 @@ async fn account_that_awaits_its_login_counts_no_failure() {
         (BrokerError::ManualActionRequired { problem, remedy }, 1.0),
         (BrokerError::Unauthorized("forbidden".into()), 0.5),
     ] {
-        lock(&fixture.broker.0).error = Some(error);
+        fixture.broker.0.lock().error = Some(error);
         worker.positions.fetch_account_snapshot().await.unwrap_err();
         assert_eq!(
             worker.connection.metrics.summary().broker_success,

@@ -10,7 +10,6 @@ use crate::{
     broker::{AccountSnapshot, BrokerError, OrderUpdateCallback, Position},
     instrument::{AssetClass, Instrument},
     limits::RiskCheckKind,
-    locks::lock,
     order::{BrokerOrderStatus, ListedOrder, Order, OrderReport, OrderRequest},
     order_types::{OrderType, Side, limit_order_with_price, stop_order_with_price},
     settings::Settings,
@@ -38,9 +37,9 @@ impl Broker for FakeBroker {
     async fn wait_for_rate_limit(&self) {}
 
     async fn send_order(&self, order: &Order) -> Result<OrderReport, BrokerError> {
-        lock(&self.0).sent_orders.push(order.request.clone());
-        wait_until(|| !lock(&self.0).withholds_order_responses).await;
-        if order.request.order_type == OrderType::Market && lock(&self.0).rejects_market_orders {
+        self.0.lock().sent_orders.push(order.request.clone());
+        wait_until(|| !self.0.lock().withholds_order_responses).await;
+        if order.request.order_type == OrderType::Market && self.0.lock().rejects_market_orders {
             return Err(BrokerError::Rejected("the stock is halted".into()));
         }
         let id = order.id.clone();
@@ -55,7 +54,7 @@ impl Broker for FakeBroker {
         order: &Order,
         _: &HashSet<String>,
     ) -> Result<Option<OrderReport>, BrokerError> {
-        let status = match lock(&self.0).canceled_order_ids.contains(&order.id) {
+        let status = match self.0.lock().canceled_order_ids.contains(&order.id) {
             true => BrokerOrderStatus::Canceled,
             false => BrokerOrderStatus::Open,
         };
@@ -70,14 +69,14 @@ impl Broker for FakeBroker {
     }
 
     async fn cancel_order(&self, id: &str) -> Result<(), BrokerError> {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.external_orders.retain(|order| order.report.id != id);
         state.canceled_order_ids.push(id.to_owned());
         Ok(())
     }
 
     async fn fetch_account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
-        Ok(lock(&self.0).account_snapshot.clone())
+        Ok(self.0.lock().account_snapshot.clone())
     }
 
     async fn fetch_instrument_id(&self, _: &str) -> Result<Option<String>, BrokerError> {
@@ -85,7 +84,7 @@ impl Broker for FakeBroker {
     }
 
     async fn fetch_net_deposits_today(&self) -> Result<Decimal, BrokerError> {
-        Ok(lock(&self.0).net_deposits)
+        Ok(self.0.lock().net_deposits)
     }
 
     async fn ping(&self) -> Result<(), BrokerError> {
@@ -93,7 +92,7 @@ impl Broker for FakeBroker {
     }
 
     async fn list_orders(&self, is_open: bool) -> Result<Vec<ListedOrder>, BrokerError> {
-        let external = lock(&self.0).external_orders.clone();
+        let external = self.0.lock().external_orders.clone();
         Ok(if is_open { external } else { Vec::new() })
     }
 
@@ -234,7 +233,7 @@ async fn unclosable_position_keeps_its_stop() {
             left.contains("100 AAPL are still held: they cover"),
             "{left}"
         );
-        let state = lock(state);
+        let state = state.lock();
         assert_eq!(
             (&state.sent_orders[..], &state.canceled_order_ids[..]),
             (&[][..], &["purchase".to_owned()][..])
@@ -254,7 +253,7 @@ async fn cancel_only_flatten_keeps_stop_order_of_foreign_listing() {
             flatten_and_wait(worker, true).await,
             "order stop VUSD stays open because it protects VUSD"
         );
-        assert_eq!(lock(state).canceled_order_ids, ["stop AAPL"]);
+        assert_eq!(state.lock().canceled_order_ids, ["stop AAPL"]);
     })
     .await;
 }
@@ -265,7 +264,7 @@ async fn stop_is_restored_if_close_fails_after_abort() {
     (state.withholds_order_responses, state.rejects_market_orders) = (true, true);
     run_test_with_worker("", state, async |worker, state| {
         worker.flattener.start_flatten_job(None, false).unwrap();
-        wait_until(|| lock(state).sent_orders.len() == 1).await;
+        wait_until(|| state.lock().sent_orders.len() == 1).await;
         let job = worker.flattener.abort_flatten().await.unwrap().unwrap();
         assert_eq!(
             worker
@@ -275,9 +274,9 @@ async fn stop_is_restored_if_close_fails_after_abort() {
                 .unwrap(),
             None
         );
-        lock(state).withholds_order_responses = false;
+        state.lock().withholds_order_responses = false;
         wait_until(|| worker.orders.order_book().working_order_count() == 1).await;
-        let stop = lock(state).sent_orders[1].clone();
+        let stop = state.lock().sent_orders[1].clone();
         assert_eq!(
             (stop.order_type, stop.quantity),
             (stop_order_with_price(90), 10.into())
@@ -306,7 +305,7 @@ async fn stops_are_restored_if_close_is_rejected() {
             left,
             "10 AAPL are still held: the stock is halted (their stop was restored)"
         );
-        let sent = lock(state).sent_orders.clone();
+        let sent = state.lock().sent_orders.clone();
         let stops = sent[1..]
             .iter()
             .filter(|it| it.order_type != OrderType::Market);
@@ -340,13 +339,13 @@ async fn abort_cancels_unsent_orders_and_restores_stops() {
         worker.flattener.start_flatten_job(None, false).unwrap();
         wait_until(|| {
             worker.orders.order_book().unfinished_orders().count() == 2
-                && lock(state).sent_orders.len() == 1
+                && state.lock().sent_orders.len() == 1
         })
         .await;
         worker.flattener.abort_flatten().await.unwrap();
-        lock(state).withholds_order_responses = false;
+        state.lock().withholds_order_responses = false;
         wait_until(|| worker.orders.order_book().working_order_count() == 2).await;
-        let sent = lock(state).sent_orders.clone();
+        let sent = state.lock().sent_orders.clone();
         let [closing, stop] = &sent[..] else {
             panic!("{sent:?}")
         };

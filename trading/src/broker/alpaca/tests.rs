@@ -220,7 +220,7 @@ async fn mutated_responses_never_panic() {
     ]);
     let random = Mutex::new(fastrand::Rng::with_seed(69));
     let broker = serve(Arc::new(move |request| {
-        let mut random = lock(&random);
+        let mut random = random.lock();
         let mut mutated = || {
             let mut row = row(json!({"order_class": "bracket"}));
             for field in row.as_object_mut().unwrap().values_mut() {

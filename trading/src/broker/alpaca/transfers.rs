@@ -11,7 +11,6 @@ use crate::{
         response::{Rows, required},
     },
     hours::to_new_york_time,
-    locks::lock,
 };
 
 /// Request path for the newest cash deposits, withdrawals, journal entries and account transfers.
@@ -20,7 +19,7 @@ const TRANSFERS_PATH: &str =
 
 impl AlpacaBroker {
     pub(super) async fn fetch_net_deposits(&self) -> Result<Decimal, BrokerError> {
-        let known = lock(&self.last_account).clone();
+        let known = self.last_account.lock().clone();
         let account = match known {
             Some(account) => account,
             None => self.fetch_account().await?,
@@ -30,7 +29,7 @@ impl AlpacaBroker {
             &account,
             &rows,
             OffsetDateTime::now_utc(),
-            &mut lock(&self.unlisted_funding),
+            &mut self.unlisted_funding.lock(),
         )
     }
 }

@@ -31,7 +31,6 @@ use super::{
 use crate::{
     broker::{rate_limit::Permit, response::required},
     client::{ClientResponse, HttpClient, WebSocket},
-    locks::lock,
 };
 
 /// Time to wait for a new session to become authenticated.
@@ -51,7 +50,7 @@ pub(super) struct IbkrClient {
     /// invalidates an open confirmation prompt.
     order_confirmation_lock: RwLock<()>,
     /// Account selected in the session, if the login has several.
-    selected_account: std::sync::Mutex<Option<String>>,
+    selected_account: parking_lot::Mutex<Option<String>>,
     /// Account that every new session must be switched to.
     traded_account: OnceLock<String>,
     /// Whether this session has listed the portfolio accounts, which must precede other portfolio
@@ -106,7 +105,7 @@ impl IbkrClient {
             session_state: Mutex::default(),
             opened_session_count: AtomicU32::new(0),
             order_confirmation_lock: RwLock::default(),
-            selected_account: std::sync::Mutex::default(),
+            selected_account: parking_lot::Mutex::default(),
             has_listed_portfolio_accounts: AtomicBool::new(false),
             portfolios: EndpointRateLimiter::default(),
             traded_account: OnceLock::new(),
@@ -188,7 +187,7 @@ impl IbkrClient {
     /// Fetches the accounts of the login.
     pub(super) async fn fetch_accounts(&self) -> Result<LoginAccounts, BrokerError> {
         let accounts: LoginAccounts = parse_fields(&self.get("/iserver/accounts").await?);
-        *lock(&self.selected_account) = accounts.selected_among_several();
+        *self.selected_account.lock() = accounts.selected_among_several();
         Ok(accounts)
     }
 
@@ -196,14 +195,14 @@ impl IbkrClient {
     /// default one.
     pub(super) async fn select_account(&self, account: &str) -> Result<(), BrokerError> {
         self.traded_account.get_or_init(|| account.to_owned());
-        let selected = lock(&self.selected_account).clone();
+        let selected = self.selected_account.lock().clone();
         if selected.is_none_or(|selected| selected == account) {
             return Ok(());
         }
         let body = json!({ "acctId": account });
         self.request(Permit::Wait, Method::POST, "/iserver/account", &body)
             .await?;
-        *lock(&self.selected_account) = Some(account.to_owned());
+        *self.selected_account.lock() = Some(account.to_owned());
         Ok(())
     }
 
@@ -284,7 +283,7 @@ impl IbkrClient {
         };
         let accounts = request(Method::GET, "/iserver/accounts", Value::Null).await?;
         let selected = parse_fields::<LoginAccounts>(&accounts).selected_among_several();
-        lock(&self.selected_account).clone_from(&selected);
+        self.selected_account.lock().clone_from(&selected);
         if let Some(traded) = self.traded_account.get()
             && selected.is_some_and(|selected| selected != *traded)
         {
@@ -294,7 +293,7 @@ impl IbkrClient {
                 json!({ "acctId": traded }),
             )
             .await?;
-            *lock(&self.selected_account) = Some(traded.clone());
+            *self.selected_account.lock() = Some(traded.clone());
         }
         Ok(())
     }

@@ -2,11 +2,12 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use hyper::Method;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::{
@@ -19,7 +20,6 @@ use super::{
 };
 use crate::{
     broker::{BrokerError, rate_limit::Permit, response::ParseError},
-    locks::lock,
     order::{MAX_REQUEST_IN_FLIGHT_MS, Order, OrderReport},
     timestamp::now_ms,
 };
@@ -53,16 +53,20 @@ pub(super) struct OrderLookupCache {
 impl OrderLookupCache {
     /// Records why exits of an entry order were rejected.
     pub(super) fn record_exit_rejections(&self, entry: String, reasons: Vec<String>) {
-        lock(&self.exit_rejections_by_entry_id).insert(entry, reasons);
+        self.exit_rejections_by_entry_id
+            .lock()
+            .insert(entry, reasons);
     }
 
     pub(super) fn record_stream_update(&self) {
-        *lock(&self.last_stream_update) = Some(Instant::now());
+        *self.last_stream_update.lock() = Some(Instant::now());
     }
 
     /// Returns the maximum age of an order list that includes the changes reported by the stream.
     fn max_current_list_age(&self) -> Duration {
-        lock(&self.last_stream_update).map_or(ORDER_LIST_TTL, |at| at.elapsed().min(ORDER_LIST_TTL))
+        self.last_stream_update
+            .lock()
+            .map_or(ORDER_LIST_TTL, |at| at.elapsed().min(ORDER_LIST_TTL))
     }
 
     /// Drops the cached order list after an order has changed.
@@ -131,7 +135,7 @@ impl IbkrBroker {
             let response = self.client.get(&path).await?;
             let trades = Arc::new(TradeList::parse(&response, account, &self.unreadable_rows)?);
             let session = self.client.session_generation();
-            let before = lock(&cache.last_trade_fetch_session).replace(session);
+            let before = cache.last_trade_fetch_session.lock().replace(session);
             if !trades.rows.is_empty() || before == Some(session) {
                 *last = Some((requested_at, trades.clone()));
                 return Ok(trades);
@@ -218,7 +222,10 @@ impl IbkrBroker {
                 ),
                 None => (None, Permit::Prepaid),
             };
-        let leg_errors = lock(&self.order_lookup_cache.exit_rejections_by_entry_id)
+        let leg_errors = self
+            .order_lookup_cache
+            .exit_rejections_by_entry_id
+            .lock()
             .get(&order_to_find.client_id())
             .cloned();
         let mut evidence = OrderLookupResponses {
@@ -233,7 +240,9 @@ impl IbkrBroker {
         loop {
             match evidence.determine_result()? {
                 OrderLookupResult::Found(report) => {
-                    lock(&self.order_lookup_cache.exit_rejections_by_entry_id)
+                    self.order_lookup_cache
+                        .exit_rejections_by_entry_id
+                        .lock()
                         .remove(&order_to_find.client_id());
                     return self
                         .refresh_oco_stop_report(order_to_find, report)

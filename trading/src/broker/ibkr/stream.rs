@@ -18,7 +18,6 @@ use super::{
 };
 use crate::{
     broker::{BrokerError, OrderUpdateCallback, response::parse_body},
-    locks::lock,
     order::OrderStreamUpdate,
 };
 
@@ -65,7 +64,7 @@ enum StreamAction {
 impl IbkrBroker {
     /// Returns today's profit or loss, unless the stream has stopped updating it.
     pub(super) fn current_daily_pnl(&self) -> Option<Decimal> {
-        let (amount, confirmed_at) = (*lock(&self.daily_pnl))?;
+        let (amount, confirmed_at) = (*self.daily_pnl.lock())?;
         (confirmed_at.elapsed() < DAILY_PNL_TTL).then_some(amount)
     }
 
@@ -110,7 +109,7 @@ impl IbkrBroker {
                     _ => {}
                 }
                 if let Some(amount) = daily_pnl {
-                    *lock(&self.daily_pnl) = Some((amount, Instant::now()));
+                    *self.daily_pnl.lock() = Some((amount, Instant::now()));
                 }
             }
             if Instant::now() >= keepalive_at {

@@ -9,7 +9,7 @@ use super::{
     orders::tests::{build_market_order, mark_order_open_at_broker},
     *,
 };
-use crate::{http, locks::lock, order::BrokerOrderStatus};
+use crate::{http, order::BrokerOrderStatus};
 
 mod parsing;
 
@@ -22,7 +22,7 @@ type Reply = (&'static str, u16, Value);
 
 struct ScriptedBroker {
     broker: IbkrBroker,
-    requested_paths: Arc<std::sync::Mutex<Vec<String>>>,
+    requested_paths: Arc<parking_lot::Mutex<Vec<String>>>,
 }
 
 impl ScriptedBroker {
@@ -44,10 +44,10 @@ impl ScriptedBroker {
                 replies.push((path, 200, body));
             }
         }
-        let requested_paths = Arc::<std::sync::Mutex<Vec<String>>>::default();
+        let requested_paths = Arc::<parking_lot::Mutex<Vec<String>>>::default();
         let paths = requested_paths.clone();
         let respond = move |request: hyper::Request<_>| {
-            let (path, mut paths) = (request.uri().path(), lock(&paths));
+            let (path, mut paths) = (request.uri().path(), paths.lock());
             paths.push(path.to_owned());
             let count = paths.iter().filter(|it| *it == path).count();
             let reply = replies.iter().filter(|it| it.0 == path).take(count).last();
@@ -70,7 +70,8 @@ impl ScriptedBroker {
     }
 
     fn request_count(&self, path: &str) -> usize {
-        lock(&self.requested_paths)
+        self.requested_paths
+            .lock()
             .iter()
             .filter(|it| *it == path)
             .count()
@@ -211,7 +212,7 @@ async fn new_session_selects_account_and_takes_permit_for_each_request() {
     let started_at = Instant::now();
     let ibkr = ScriptedBroker::start_with_rate(&replies, 600).await;
     ibkr.broker.list_orders(true).await.unwrap();
-    let paths = lock(&ibkr.requested_paths);
+    let paths = ibkr.requested_paths.lock();
     assert_eq!(
         paths[3..],
         [INIT, "/iserver/accounts", "/iserver/account", ORDERS]
@@ -227,7 +228,7 @@ async fn rate_limit_during_session_setup_stops_all_requests() {
             ibkr.poll_open_order().await,
             Err(BrokerError::RateLimited(_))
         ));
-        assert_eq!(lock(&ibkr.requested_paths).last().unwrap(), INIT);
+        assert_eq!(ibkr.requested_paths.lock().last().unwrap(), INIT);
     }
     assert_eq!(ibkr.request_count(INIT), 1);
 }
@@ -249,7 +250,7 @@ async fn stream_does_not_start_without_session() {
 async fn daily_pnl_expires_without_its_stream() {
     let ibkr = ScriptedBroker::start(&[]).await;
     for (age, expected) in [(0, Some(Decimal::ONE)), (61, None)] {
-        *lock(&ibkr.broker.daily_pnl) =
+        *ibkr.broker.daily_pnl.lock() =
             Some((Decimal::ONE, Instant::now() - Duration::from_secs(age)));
         assert_eq!(ibkr.broker.current_daily_pnl(), expected);
     }

@@ -8,18 +8,16 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{BrokerLogin, StoredLogin, is_disconnected};
-use crate::{
-    locks::lock,
-    settings::{AccountSettings, BrokerName},
-};
+use crate::settings::{AccountSettings, BrokerName};
 
 #[cfg(test)]
 mod tests;
@@ -81,7 +79,7 @@ impl SharedLogins {
             configured_account_number: account.broker_account_number.clone(),
             has_received_login: AtomicBool::new(false),
         });
-        lock(group).push(Arc::downgrade(login));
+        group.lock().push(Arc::downgrade(login));
         let siblings = login.siblings();
         siblings
             .iter()
@@ -136,11 +134,11 @@ impl BrokerLogin {
         let Some(member) = self.membership.get() else {
             return Vec::new();
         };
-        let mut group = lock(&member.group);
+        let mut group = member.group.lock();
         group.retain(|login| {
             login
                 .upgrade()
-                .is_some_and(|login| !*lock(&login.are_writes_disabled))
+                .is_some_and(|login| !*login.are_writes_disabled.lock())
         });
         let logins = group.iter().filter_map(Weak::upgrade);
         logins

@@ -1,12 +1,13 @@
 //! HTTP client for Schwab, which refreshes access tokens as needed.
 
 use std::{
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hyper::{Method, StatusCode};
+use parking_lot::Mutex;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -25,7 +26,6 @@ use crate::{
     },
     client::{ClientResponse, HttpClient},
     clock::BrokerClock,
-    locks::lock,
     timestamp::now_ms,
 };
 
@@ -101,7 +101,7 @@ impl SchwabClient {
     /// Returns the session of the account's current login.
     pub(super) fn session(&self) -> Result<Arc<LoginSession>, BrokerError> {
         let token = self.login.token()?;
-        let mut session = lock(&self.session);
+        let mut session = self.session.lock();
         session.take_if(|session| !session.has_refresh_token(&token));
         Ok(session
             .get_or_insert_with(|| LoginSession::join(&self.base_url, &self.credentials, &token))
@@ -114,7 +114,7 @@ impl SchwabClient {
         configured_number: Option<&str>,
     ) -> Result<String, BrokerError> {
         let _lookup = self.account_lookup.lock().await;
-        let known = lock(&self.account_hash).clone();
+        let known = self.account_hash.lock().clone();
         let hash = match known {
             Some(hash) => hash,
             None => self.fetch_account_hash(configured_number).await?,
@@ -144,7 +144,7 @@ impl SchwabClient {
             "accountNumber",
         )?;
         self.account_number.get_or_init(|| number);
-        *lock(&self.account_hash) = Some(hash.clone());
+        *self.account_hash.lock() = Some(hash.clone());
         Ok(hash)
     }
 
@@ -238,7 +238,7 @@ impl SchwabClient {
                     }
                     if is_unknown_account(&response) {
                         // Schwab does not promise that a hash stays the same.
-                        *lock(&self.account_hash) = None;
+                        *self.account_hash.lock() = None;
                     }
                     return Ok(response);
                 }

@@ -3,11 +3,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
-use crate::locks::lock;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Time for which the first appearance of an order is remembered.
 const SEEN_ORDER_RETENTION_PERIOD: Duration = Duration::from_secs(2 * 24 * 3_600);
@@ -115,7 +114,7 @@ impl SeenOrders {
     }
 
     fn lock_state(&self) -> MutexGuard<'_, SeenOrdersState> {
-        lock(&self.0)
+        self.0.lock()
     }
 }
 

@@ -3,12 +3,14 @@
 
 use std::{
     mem,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
     time::Instant,
 };
 
+use parking_lot::Mutex;
+
 use super::stream::Connection;
-use crate::{broker::Credentials, locks::lock};
+use crate::broker::Credentials;
 
 /// Sessions in use. They are found by refresh token, because an account can change its login.
 static SESSIONS: Mutex<Vec<Weak<LoginSession>>> = Mutex::new(Vec::new());
@@ -28,7 +30,7 @@ impl LoginSession {
     /// Returns the session of a login, and creates it if no other account uses the login.
     pub(super) fn join(url: &str, credentials: &Credentials, refresh_token: &str) -> Arc<Self> {
         let application = [url, &credentials.key, &credentials.secret];
-        let mut sessions = lock(&SESSIONS);
+        let mut sessions = SESSIONS.lock();
         sessions.retain(|session| session.strong_count() > 0);
         let existing = sessions.iter().filter_map(Weak::upgrade).find(|session| {
             session.application == application && session.has_refresh_token(refresh_token)
@@ -46,11 +48,11 @@ impl LoginSession {
     }
 
     pub(super) fn has_refresh_token(&self, token: &str) -> bool {
-        lock(&self.refresh_tokens).iter().any(|own| own == token)
+        self.refresh_tokens.lock().iter().any(|own| own == token)
     }
 
     pub(super) fn rotate_refresh_token(&self, new: &str) {
-        let [current, previous] = &mut *lock(&self.refresh_tokens);
+        let [current, previous] = &mut *self.refresh_tokens.lock();
         *previous = mem::replace(current, new.to_owned());
     }
 }

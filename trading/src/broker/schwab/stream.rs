@@ -27,7 +27,6 @@ use crate::{
         rate_limit::Permit,
         response::{id, lenient, parse_body, required},
     },
-    locks::lock,
     order::OrderStreamUpdate,
 };
 
@@ -244,7 +243,7 @@ pub(super) async fn stream_updates(
 
 /// Returns the login's connection, and whether it is new, in which case the caller must run it.
 fn join_connection(session: &LoginSession) -> (Arc<Connection>, bool) {
-    let mut current = lock(&session.connection);
+    let mut current = session.connection.lock();
     if let Some(connection) = current.upgrade() {
         return (connection, false);
     }

@@ -1,15 +1,13 @@
 //! Tests of the client against scripted responses on loopback.
 
-use std::sync::Mutex;
-
 use hyper::StatusCode;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::*;
 use crate::{
     http::{self, HttpRequest},
-    locks::lock,
     order::OrderRequest,
     order_types::{Side, limit_order_with_price},
     timestamp::now_ms,
@@ -39,7 +37,7 @@ impl Scripted {
             let (respond, seen) = (respond.clone(), seen.clone());
             async move {
                 let request = HttpRequest::read(request).await?.unwrap();
-                lock(&seen).push(request.path.clone());
+                seen.lock().push(request.path.clone());
                 let (status, body) = match request.path.rsplit('/').next().unwrap() {
                     "token" => (200, json!({"access_token": "a"})),
                     "accountNumbers" => (200, json!([{"accountNumber": "1", "hashValue": "H"}])),
@@ -59,7 +57,8 @@ impl Scripted {
     }
 
     fn count(&self, suffix: &str) -> usize {
-        lock(&self.paths)
+        self.paths
+            .lock()
             .iter()
             .filter(|path| path.ends_with(suffix))
             .count()

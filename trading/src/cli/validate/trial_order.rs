@@ -2,20 +2,17 @@
 
 use std::{
     collections::HashSet,
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use rust_decimal::Decimal;
 use uuid::Uuid;
 
 use super::stop_signal::StopSignal;
 use crate::{
     broker::{Broker, BrokerError},
-    locks::lock,
     order::{BrokerOrderStatus, Order, OrderReport, OrderRequest, ReplaceRequest},
     order_types::{BracketExits, OrderType, Side, limit_order_with_price, stop_order_with_price},
     timestamp::now_ms,
@@ -207,7 +204,7 @@ impl<'a> TrialOrderRunner<'a> {
         order.sent_at = now_ms();
         self.broker.wait_for_rate_limit().await;
         self.ensure_not_stopped()?;
-        lock(&self.sent_orders).push(order.clone());
+        self.sent_orders.lock().push(order.clone());
         let report = self.broker.send_order(&order).await;
         let is_indeterminate = |error| {
             matches!(
@@ -217,11 +214,11 @@ impl<'a> TrialOrderRunner<'a> {
         };
         if report.as_ref().is_err_and(|error| !is_indeterminate(error)) {
             // The order certainly was not placed.
-            lock(&self.sent_orders).pop();
+            self.sent_orders.lock().pop();
         }
         let report = report?;
         order.last_broker_report = Some(report);
-        if let Some(last) = lock(&self.sent_orders).last_mut() {
+        if let Some(last) = self.sent_orders.lock().last_mut() {
             last.last_broker_report
                 .clone_from(&order.last_broker_report);
         }
@@ -231,7 +228,7 @@ impl<'a> TrialOrderRunner<'a> {
     /// Cancels open orders and sells any remaining shares. Returns a summary.
     pub(super) async fn clean_up(&self) -> String {
         self.is_cleaning_up.store(true, Relaxed);
-        let sent = lock(&self.sent_orders).clone();
+        let sent = self.sent_orders.lock().clone();
         let (mut held, mut leftovers) = (Decimal::ZERO, Vec::new());
         for order in &sent {
             let is_over = |report: &OrderReport| !report.is_open();

@@ -4,11 +4,11 @@ use std::{
     future::poll_fn,
     mem::{self, MaybeUninit},
     pin::Pin,
-    sync::Mutex,
     task::{Poll, ready},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWriteExt, Interest, ReadBuf},
     net::{
@@ -19,7 +19,6 @@ use tokio::{
 };
 
 use super::frame::Frame;
-use crate::locks::lock;
 
 /// The credit with which each direction of a stream starts.
 const WINDOW_BYTES: usize = 256 << 10;
@@ -71,7 +70,7 @@ impl Bridge {
 
     /// Queues bytes for the shard. Returns `false` if they exceed the server's credit.
     pub(super) fn push_input(&self, bytes: &[u8]) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(credit) = state.input_credit.checked_sub(bytes.len()) else {
             return false;
         };
@@ -82,12 +81,12 @@ impl Bridge {
     }
 
     pub(super) fn end_input(&self) {
-        lock(&self.state).is_input_ended = true;
+        self.state.lock().is_input_ended = true;
         self.input_changed.notify_one();
     }
 
     pub(super) fn add_output_credit(&self, bytes: u32) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.output_credit = state.output_credit.saturating_add(bytes as usize);
         self.output_credit_changed.notify_one();
     }
@@ -122,7 +121,7 @@ impl Bridge {
         let mut consumed = 0;
         loop {
             let (input, is_ended) = {
-                let mut state = lock(&self.state);
+                let mut state = self.state.lock();
                 (mem::take(&mut state.input), state.is_input_ended)
             };
             if socket.write_all(&input).await.is_err() || is_ended {
@@ -132,7 +131,7 @@ impl Bridge {
             consumed += input.len();
             drop(input);
             if consumed >= WINDOW_BYTES / 2 {
-                lock(&self.state).input_credit += consumed;
+                self.state.lock().input_credit += consumed;
                 self.send(Frame::Credit(mem::take(&mut consumed) as u32))
                     .await;
             }
@@ -143,7 +142,7 @@ impl Bridge {
     /// Without credit the socket is not read, so the shard sees a slow reader.
     async fn copy_output(&self, mut socket: ReadHalf<'_>) {
         loop {
-            if lock(&self.state).output_credit == 0 {
+            if self.state.lock().output_credit == 0 {
                 // Boxed, because few streams ever need it.
                 if Box::pin(self.wait_for_credit(&socket)).await {
                     continue;
@@ -176,11 +175,11 @@ impl Bridge {
         poll_fn(|cx| {
             // On the stack, so that an idle stream has no buffer.
             let mut buffer = [MaybeUninit::uninit(); MAX_PAYLOAD_BYTES];
-            let limit = lock(&self.state).output_credit.min(MAX_PAYLOAD_BYTES);
+            let limit = self.state.lock().output_credit.min(MAX_PAYLOAD_BYTES);
             let mut buffer = ReadBuf::uninit(&mut buffer[..limit]);
             let read = ready!(Pin::new(&mut *socket).poll_read(cx, &mut buffer));
             let bytes = buffer.filled();
-            lock(&self.state).output_credit -= bytes.len();
+            self.state.lock().output_credit -= bytes.len();
             let has_data = read.is_ok() && !bytes.is_empty();
             Poll::Ready(has_data.then(|| Frame::Data(bytes).encode(self.id)))
         })

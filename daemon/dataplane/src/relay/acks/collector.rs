@@ -1,13 +1,10 @@
 //! Collects the acknowledgements of forwarded emits, until the emitting peer requests them. The
 //! request may arrive before the emit.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::mpsc::{self, UnboundedReceiver, UnboundedSender},
@@ -20,7 +17,6 @@ use crate::{
         AckResponses, LocalNode,
         publish::{AckProgress, PendingAcks},
     },
-    locks::lock,
 };
 
 /// Time that a peer is allowed beyond the emit's own timeout.
@@ -54,7 +50,7 @@ struct CollectionGuard<'a>(&'a PeerAckCollector, &'a CollectionKey);
 
 impl Drop for CollectionGuard<'_> {
     fn drop(&mut self) {
-        lock(&self.0.0).remove(self.1);
+        self.0.0.lock().remove(self.1);
     }
 }
 
@@ -96,7 +92,7 @@ impl PeerAckCollector {
         key: CollectionKey,
         pending: Option<PendingAcks>,
     ) {
-        let mut collections = lock(&self.0);
+        let mut collections = self.0.lock();
         let sender = match collections.remove(&key) {
             Some(Collection::AwaitingEmit(sender)) => sender,
             _ => {
@@ -122,7 +118,7 @@ impl PeerAckCollector {
             let _ = sender.send(CollectionUpdate::Ended(missing));
             drop(blocker);
             tokio::time::sleep(PEER_ACK_GRACE_PERIOD).await;
-            lock(&collections).remove(&key);
+            collections.lock().remove(&key);
         });
     }
 
@@ -135,7 +131,7 @@ impl PeerAckCollector {
         allows_partial: bool,
     ) -> CollectedAcks {
         let mut receiver = {
-            let mut collections = lock(&self.0);
+            let mut collections = self.0.lock();
             match collections.remove(&key) {
                 Some(Collection::AwaitingRequest(receiver)) => receiver,
                 _ => {
@@ -168,7 +164,9 @@ impl PeerAckCollector {
         drop(guard);
         collected.has_more = allows_partial && !collected.responses.is_empty();
         if collected.has_more {
-            lock(&self.0).insert(key, Collection::AwaitingRequest(receiver));
+            self.0
+                .lock()
+                .insert(key, Collection::AwaitingRequest(receiver));
         }
         collected
     }
@@ -195,6 +193,6 @@ mod tests {
         let collector = PeerAckCollector::default();
         let request = collector.wait_for_acks(("peer".into(), 1), Duration::from_secs(60), true);
         assert!(futures_util::FutureExt::now_or_never(request).is_none());
-        assert!(lock(&collector.0).is_empty());
+        assert!(collector.0.lock().is_empty());
     }
 }
