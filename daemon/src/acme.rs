@@ -40,21 +40,22 @@ use std::{
     time::Duration,
 };
 
-use rustls::sign::CertifiedKey;
-use tokio::sync::Notify;
-
-use crate::{
-    backup,
-    clock::now_ms,
-    config, random,
-    tls::{self, ServerCert, ValidityPeriod},
-};
 use acme_error::AcmeError;
 use cert_resolver::{CertResolver, ChallengeCertificates};
 use certificate::IssuedCertificate;
 use metrics::AcmeMetrics;
+use rustls::sign::CertifiedKey;
 use schedule::{RetryState, ari::RenewalInfoState};
 use store::AcmeStore;
+use tidings_common::{
+    clock::now_ms,
+    random,
+    tls::{self, ServerCert, ValidityPeriod},
+};
+use tidings_config as config;
+use tokio::sync::Notify;
+
+use crate::backup;
 
 pub(crate) use cert_resolver::ACME_TLS_ALPN;
 pub(crate) use metrics::{AcmeStatus, PendingOrder};

@@ -9,14 +9,14 @@ use std::{
     path::Path,
 };
 
-use crate::files::{self, ignore_not_found};
+use tidings_common::files::{self, ignore_not_found};
 
 /// Subdirectory of the data directory that holds the ACME state.
 pub const ACME_DIR: &str = "acme";
 
 /// Store key of the node's id in the recovery history. A restore omits it, so that the node picks a
 /// new id.
-pub use crate::recovery::store_adapter::NODE_ID_KEY;
+pub use tidings_dataplane::recovery::store_adapter::NODE_ID_KEY;
 
 /// Reads the files that a backup includes besides the store (the ACME state). Returns each file's
 /// name in the backup and its contents.

@@ -18,17 +18,21 @@
 //! | `service` | runs root's commands as the systemd service |
 //! | `output` | table formatting |
 
-use std::ffi::OsString;
-use std::io::{self, Write};
-use std::path::Path;
-use std::process::ExitCode;
+use std::{
+    ffi::OsString,
+    io::{self, Write},
+    path::Path,
+    process::ExitCode,
+};
 
 use clap::{CommandFactory, FromArgMatches};
+use tidings_common::passwords;
+use tidings_config as config;
+use tidings_config::{Config, ConfigError};
 
 use crate::{
     app::admin_rpc::{self, AccountKind, response::EmptyBody},
-    config::{self, Config, ConfigError},
-    lifecycle, passwords,
+    lifecycle,
 };
 
 mod admin;
@@ -98,7 +102,7 @@ fn run_command(command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Check(settings) => {
             let config = load_config(settings.config.as_deref())?;
-            crate::tls::load_server_cert(config.tls.as_ref())?;
+            tidings_common::tls::load_server_cert(config.tls.as_ref())?;
             token::load_verifier(&config)?;
             print_output(&config::summarize_config(&config))
         }
@@ -162,7 +166,7 @@ enum CliError {
     InvalidConfig(#[from] ConfigError),
     /// The TLS certificate cannot be loaded.
     #[error(transparent)]
-    LoadCertificate(#[from] crate::tls::TlsError),
+    LoadCertificate(#[from] tidings_common::tls::TlsError),
     /// The settings for tokens are missing, or a key in them cannot be used.
     #[error("{0}")]
     InvalidTokenSettings(String),

@@ -11,6 +11,8 @@ pub mod trader;
 use std::{collections::BTreeSet, io::Write, net::SocketAddr, path::Path, time::Duration};
 
 use serde_json::{Value, value::to_raw_value};
+use tidings_common::clock::now_ms;
+use tidings_dataplane::event::{EmitRequest, Event};
 
 use self::{
     market::{Market, MarketEvent, is_stock},
@@ -18,8 +20,6 @@ use self::{
 };
 use crate::{
     app::accounts::{AccountError, Accounts},
-    clock::now_ms,
-    event::{EmitRequest, Event},
     gateway::Gateway,
 };
 

@@ -42,34 +42,39 @@ use settings::{
 };
 pub use settings::{open_file_limit, open_mongo};
 
-use crate::{
-    acme::AcmeManager,
-    admin_ui::{self, AdminUiMonitor},
-    app::mongo_sessions::MongoSessionCache,
+use tidings_common::{
     clock::now_ms,
-    config::{Channel, Config},
+    reloadable::Reloadable,
+    tls::{self, CertificateHolder, ServerCert, TlsError},
+};
+use tidings_config::{Channel, Config};
+use tidings_dataplane::{
     handler::{ApplicationHandler, BoxFuture},
-    hooks::Hooks,
-    http::{
-        public::AppRoutes,
-        public_state::{AccessPolicy, PublicListenerState},
-    },
     hub::{Hub, LocalNode, feed},
     ids::IdGenerator,
     limits::RateLimiter,
     link,
     linked_servers::LinkedServers,
-    node::Node,
     recovery::service::RecoveryService,
     relay::{AccountObserver, AdminUiView, ClusterRelay, ClusterServices},
-    reloadable::Reloadable,
     room_index::RoomIndex,
     shard::{
         context::{DataPlane, NodePhase, NodeStatus},
         jobs::JOB_QUEUE_CAPACITY,
         thread::{self, ServeStreamFn},
     },
-    tls::{self, CertificateHolder, ServerCert, TlsError},
+};
+
+use crate::{
+    acme::AcmeManager,
+    admin_ui::{self, AdminUiMonitor},
+    app::mongo_sessions::MongoSessionCache,
+    hooks::Hooks,
+    http::{
+        public::AppRoutes,
+        public_state::{AccessPolicy, PublicListenerState},
+    },
+    node::Node,
 };
 
 /// Capacity of the queue of emits from handlers to the hub.
@@ -198,7 +203,7 @@ pub struct Gateway {
     /// Tasks that need only the links to peers, and stop just before those.
     late_tasks: TaskTracker,
     late_shutdown_token: CancellationToken,
-    drain: crate::config::DrainSettings,
+    drain: tidings_config::DrainSettings,
     channels: Reloadable<BTreeMap<String, Channel>>,
     access_policy: Reloadable<AccessPolicy>,
 }
@@ -285,8 +290,11 @@ where
     let started = cluster::start(config, &store, generation, relay.clone()).await?;
     let (cluster, peer_tracking) = started.unzip();
     let memory_budget = Arc::new(memory::create_budget(config));
-    crate::recovery::store_adapter::shrink_stored_history(&store, memory_budget.limit_bytes())
-        .await?;
+    tidings_dataplane::recovery::store_adapter::shrink_stored_history(
+        &store,
+        memory_budget.limit_bytes(),
+    )
+    .await?;
     let rooms = history::start(
         config,
         channels.clone(),
@@ -560,5 +568,5 @@ fn box_future(work: impl Future<Output = ()> + Send + 'static) -> BoxFuture<()> 
 }
 
 fn random_u64() -> u64 {
-    u64::from_ne_bytes(crate::random::bytes())
+    u64::from_ne_bytes(tidings_common::random::bytes())
 }

@@ -40,21 +40,18 @@ use std::{
     time::Duration,
 };
 
-use serde_json::value::RawValue;
-use tidings_storage::Store;
-use tokio::sync::{Semaphore, oneshot};
-
-use crate::{
-    config,
-    handler::{Effect, SocketContext, SocketView},
-    protocol::reason::Reason,
-};
 pub(crate) use client::HookError;
 use connections::NamespacedUserId;
 use hook::QueuedEvent;
 pub(crate) use hook::{Hook, HookRequest, HookResult};
 pub(crate) use queue::QueueFull;
 pub(crate) use response::{HookRejection, HookResponse};
+use serde_json::value::RawValue;
+use tidings_config as config;
+use tidings_dataplane::handler::{Effect, SocketContext, SocketView};
+use tidings_protocol::reason::Reason;
+use tidings_storage::Store;
+use tokio::sync::{Semaphore, oneshot};
 
 /// Names of the hook events for a client's connect and disconnect.
 const CONNECT_EVENT_NAME: &str = "connect";

@@ -81,15 +81,7 @@ mod streams;
 #[cfg(test)]
 mod test_table;
 
-use tidings_common::{
-    claims, clock, files, histogram, http_client, json_object, locks, prometheus, rejection_log,
-    utf8,
-};
 pub use tidings_common::{cookies, dial, passwords, random, reloadable, tls};
 pub use tidings_config as config;
-use tidings_dataplane::{
-    admin_events, compression, connection_options, ids, link, linked_servers, memory_budget,
-    pubsub, room_index, transport,
-};
 pub use tidings_dataplane::{cursor, event, handler, hub, limits, login, recovery, relay, shard};
 pub use tidings_protocol as protocol;

@@ -31,44 +31,41 @@ use std::{
     sync::Arc,
 };
 
-use tidings_common::log_line::escape;
+use log_format::LineWriter;
+use redis_listeners::RedisListeners;
+use reload::ConfigReloader;
+use shutdown::ShutdownCause;
+use socket_activation::SystemdActivatedSockets;
+use tidings_common::{
+    files::ignore_not_found, log_line::escape, reloadable::Reloadable, tls::ServerCert,
+};
+use tidings_config::{AuthMode, Config, LogFormat};
+use tidings_dataplane::{handler::ApplicationHandler, limits::RateLimiter, relay::ClusterQueries};
 use tokio::{
     net::{TcpListener, UnixListener},
     signal::unix::{Signal, SignalKind, signal},
     sync::mpsc,
 };
 
-use crate::app::logins::Logins;
 use crate::{
     admin_ui::{AdminUiHandler, AdminUiMonitor, OperatorAccount},
     app::{
         accounts::{AccountOptions, Accounts},
         auth::Authenticator,
         channels::{ChannelHandler, LinkedNamespaces, SnapshotReader},
+        logins::Logins,
     },
-    config::{AuthMode, Config, LogFormat},
     demo,
-    files::ignore_not_found,
     gateway::{
         self, AppDependencies, Application, Gateway, ListenAddresses, StartError, TestOptions,
     },
-    handler::ApplicationHandler,
     hooks::Hooks,
     http::{
         client_files::ClientBundleFiles, login::LoginRoutes, private::PrivateApi,
         site::BuiltinPublicRoutes, webtransport::WebTransportListener,
     },
-    limits::RateLimiter,
-    relay::ClusterQueries,
-    reloadable::Reloadable,
     streams,
-    tls::ServerCert,
 };
-use log_format::LineWriter;
-use redis_listeners::RedisListeners;
-use reload::ConfigReloader;
-use shutdown::ShutdownCause;
-use socket_activation::SystemdActivatedSockets;
 
 /// Runs a node until it shuts down. A reload reads `config_file`, or else the file named by
 /// `TIDINGS_CONFIG`.

@@ -10,19 +10,18 @@ use std::{
     sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
+use tidings_common::tls::CertificateHolder;
+use tidings_dataplane::{
+    hub::{Hub, LocalNode},
+    relay::ClusterRelay,
+};
 use tidings_mongo::Mongo;
 
 use crate::{
-    acme::AcmeManager,
-    app::mongo_sessions::MongoSessionCache,
-    hooks::Hooks,
-    hub::{Hub, LocalNode},
-    relay::ClusterRelay,
-    streams::StreamMetrics,
-    tls::CertificateHolder,
+    acme::AcmeManager, app::mongo_sessions::MongoSessionCache, hooks::Hooks, streams::StreamMetrics,
 };
 
-pub use crate::shard::context::NodePhase;
+pub use tidings_dataplane::shard::context::NodePhase;
 
 /// Shared state of a running node.
 pub struct Node {

@@ -25,6 +25,8 @@ use std::{sync::Arc, time::Duration};
 use client::{ClientConnection, MAX_CONCURRENT_LARGE_COMMANDS};
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
+use tidings_common::utf8::truncate_utf8;
+use tidings_dataplane::{hub::LocalNode, relay::ClusterRelay};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Semaphore,
@@ -35,9 +37,6 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     accept_limit::{ConnectionPermit, accept_loop},
     app::keys::ApiKeys,
-    hub::LocalNode,
-    relay::ClusterRelay,
-    utf8::truncate_utf8,
 };
 pub(crate) use pubsub::PubSubServer;
 use resp::Reply;

@@ -3,6 +3,7 @@
 use std::{io, path::Path, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use tidings_trading_common::timestamp::now_ms;
 use tokio::sync::Notify;
 
 use self::{
@@ -29,7 +30,6 @@ use crate::{
     metrics::Metrics,
     order::{BrokerCapabilities, OrderEvent, OrderNotification},
     settings::AccountSettings,
-    timestamp::now_ms,
 };
 
 mod actions;

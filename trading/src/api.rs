@@ -7,12 +7,12 @@ use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde_json::Value;
 use tidings_common::{prometheus, reloadable::Reloadable};
+use tidings_trading_common::http::{self, ConnectionAborted, HttpRequest, HttpResponse};
 use tokio::sync::mpsc;
 
 use crate::{
     account_worker::{AccountVerification, AccountWorker, OrderError},
     discord::DiscordChannels,
-    http::{self, ConnectionAborted, HttpRequest, HttpResponse},
     journal::{self, Journal},
     metrics::Metrics,
     oauth::{LoginError, OAuthFlow},

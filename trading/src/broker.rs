@@ -5,17 +5,19 @@ use std::{collections::HashSet, time::Duration};
 use async_trait::async_trait;
 use rust_decimal::Decimal;
 use serde_json::Value;
+use tidings_trading_common::{
+    hours::MarketHours,
+    instrument::{Instrument, USD},
+    json_fields::JsonDecimal,
+    order_types::{OrderType, Side},
+};
 use tokio_tungstenite::tungstenite;
 
 use crate::{
     client::TransportError,
     fees::BrokerCharge,
     fill::FillPage,
-    hours::MarketHours,
-    instrument::{Instrument, USD},
-    json_fields::JsonDecimal,
     order::{ListedOrder, Order, OrderReport, OrderStreamUpdate},
-    order_types::{OrderType, Side},
 };
 
 mod account;

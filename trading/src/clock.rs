@@ -4,9 +4,8 @@
 
 use hyper::{HeaderMap, header::DATE};
 use parking_lot::Mutex;
+use tidings_trading_common::timestamp::now_ms;
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
-
-use crate::timestamp::now_ms;
 
 /// Resolution of the `Date` header.
 const MS_PER_SECOND: i64 = 1_000;

@@ -2,8 +2,7 @@
 
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
-
-use crate::{instrument::Instrument, order_types::Side};
+use tidings_trading_common::{instrument::Instrument, order_types::Side};
 
 /// One execution of an own or external order.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]

@@ -6,6 +6,10 @@ use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::Sha256;
+use tidings_trading_common::{
+    http::{ErrorDetail, HttpRequest},
+    timestamp::now_ms,
+};
 
 use crate::{
     account_worker::AccountWorker,
@@ -13,10 +17,8 @@ use crate::{
         Api, ApiError, ApiResult, CallerSuppliedId, bad_request_error, deserialize_json_object,
         find_order_among, list_orders, not_found_error,
     },
-    http::{ErrorDetail, HttpRequest},
     order::Order,
     responses::{FlattenJobBody, ListedOrderBody, OrderBody, to_json},
-    timestamp::now_ms,
 };
 
 /// Maximum age of a signature. Older requests are rejected as replays.

@@ -12,15 +12,12 @@
 use std::collections::{HashMap, HashSet};
 
 use rust_decimal::Decimal;
+use tidings_trading_common::{
+    hours::to_new_york_time, instrument::Instrument, order_types::Side, timestamp,
+};
 use time::Date;
 
-use crate::{
-    fees::{BrokerCharge, TradeFee},
-    hours::to_new_york_time,
-    instrument::Instrument,
-    order_types::Side,
-    timestamp,
-};
+use crate::fees::{BrokerCharge, TradeFee};
 
 mod cost_basis;
 mod dates;

@@ -59,5 +59,3 @@ mod order_json;
 mod responses;
 mod serve;
 mod settings;
-
-use tidings_trading_common::{hours, http, instrument, json_fields, order_types, timestamp};

@@ -8,11 +8,13 @@ use std::fmt::Write;
 
 use rust_decimal::Decimal;
 use serde::Deserialize;
+use tidings_trading_common::{
+    json_fields::{self, JsonDecimal},
+    order_types::{OrderType, Side, TrailingStopOffset},
+};
 
 use crate::{
-    json_fields::{self, JsonDecimal},
     order::OrderRequest,
-    order_types::{OrderType, Side, TrailingStopOffset},
     responses::{Amount, LimitsBody},
 };
 

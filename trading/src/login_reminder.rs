@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
 use tidings_common::reloadable::Reloadable;
+use tidings_trading_common::timestamp::now_ms;
 
-use crate::{api::Api, timestamp::now_ms};
+use crate::api::Api;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days before expiry at which daily reminders start.

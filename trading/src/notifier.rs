@@ -12,6 +12,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tidings_common::backoff::Backoff;
+use tidings_trading_common::json_fields::decimal_to_json;
 use tokio::{sync::Notify, time::timeout};
 
 use crate::{
@@ -20,7 +21,6 @@ use crate::{
     client::{HttpClient, TransportError},
     discord::DiscordChannels,
     journal::JournalWriteError,
-    json_fields::decimal_to_json,
     order::{Execution, NotificationKind, Order, OrderNotification},
     order_json::format_timestamp,
     responses::{Amount, InstrumentBody, PortfolioBody, PositionBody, to_json},

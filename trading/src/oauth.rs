@@ -9,12 +9,12 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use tidings_common::random;
+use tidings_trading_common::timestamp::now_ms;
 use uuid::Uuid;
 
 use crate::{
     broker::{BrokerError, Credentials, logins::BrokerLogin},
     client::HttpClient,
-    timestamp::now_ms,
 };
 
 mod page;

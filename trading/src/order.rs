@@ -6,8 +6,7 @@
 //! broker has the order.
 
 use rust_decimal::Decimal;
-
-use crate::order_types::{OrderType, Side};
+use tidings_trading_common::order_types::{OrderType, Side};
 
 mod apply;
 mod events;

@@ -1,13 +1,15 @@
 //! PURE: renders orders and their events as JSON for API responses.
 
 use rust_decimal::Decimal;
+use tidings_trading_common::{
+    order_types::{OrderType, TrailingStopOffset},
+    timestamp,
+};
 
 use crate::{
     book::JournalRecord,
     order::{ListedOrder, Order, OrderEvent, OrderState},
-    order_types::{OrderType, TrailingStopOffset},
     responses::{Amount, ExternalOrderBody, InstrumentBody, OrderBody, OrderEventBody, OrderHead},
-    timestamp,
 };
 
 pub(crate) fn render_order(account: &str, order: &Order) -> OrderBody {

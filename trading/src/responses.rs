@@ -8,8 +8,7 @@ use std::fmt;
 use rust_decimal::{Decimal, prelude::ToPrimitive};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::instrument::{AssetClass, Instrument};
+use tidings_trading_common::instrument::{AssetClass, Instrument};
 
 mod accounts;
 mod health;

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, io, net::SocketAddr, path::Path, sync::Arc, tim
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tidings_common::reloadable::Reloadable;
+use tidings_trading_common::{http, timestamp::now_ms};
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
@@ -13,12 +14,10 @@ use tokio::{
 use self::supervisor::AccountSupervisor;
 use crate::{
     api::{AccountChangeRequest, Api},
-    http,
     journal::{Journal, JournalOpenError, JournalWriteError},
     login_reminder,
     notifier::Notifier,
     settings::{Settings, SettingsError},
-    timestamp::now_ms,
 };
 
 mod accounts;

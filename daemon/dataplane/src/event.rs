@@ -13,15 +13,15 @@ use bytes::{Buf, BufMut, Bytes};
 use serde_json::{json, value::RawValue};
 use tidings_codec::{Decode, Encode};
 use tidings_common::memory::shared_buffer_bytes;
+use tidings_protocol::{
+    frame::{Frame, OutgoingFrame},
+    socket::{self, EventTemplate},
+};
 use tokio::sync::mpsc;
 
 use crate::{
     compression::{CompressedEvent, PerMessageDeflate},
     cursor::slot::LogOffset,
-    protocol::{
-        frame::{Frame, OutgoingFrame},
-        socket::{self, EventTemplate},
-    },
 };
 
 pub use room::{InvalidRoomName, MAX_ROOM_NAME_BYTES, RoomName};

@@ -11,17 +11,17 @@ use std::{future::Future, net::IpAddr, pin::Pin, sync::Arc};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use tidings_common::claims::Claims;
+use tidings_protocol as protocol;
+use tidings_protocol::{
+    engine::RawMessage,
+    reason::{Reason, Transport},
+};
 
 use crate::{
-    claims::Claims,
     cursor::range::HistoryRange,
     event::{EmitRequest, Event, RoomClass},
     login::{JoinLog, Login, LossReason},
-    protocol::{
-        self,
-        engine::RawMessage,
-        reason::{Reason, Transport},
-    },
 };
 
 /// A boxed future that can run on the control plane.

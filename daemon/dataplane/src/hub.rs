@@ -23,18 +23,19 @@ use std::{
 };
 
 pub use crate::event::IDEMPOTENCY_WINDOW;
+use ack_ids::AckIdGenerator;
+use tidings_common::histogram::Histogram;
+
 use crate::{
     cursor::slot::{LogOffset, SlotNo},
     event::{
         ClientAck, Conflation, DeliveryMode, EmitRequest, EncodedEmit, EncodedEvent,
         InvalidRoomName, NamespaceId, RoomClass, RoomName, unique_rooms_or_broadcast,
     },
-    histogram::Histogram,
     linked_servers::reserved_rooms,
     room_index::{RoomIndex, UNKNOWN_NAMESPACE_ID},
     shard::{command::ShardHandle, context::DataPlane},
 };
-use ack_ids::AckIdGenerator;
 pub use local_node::LocalNode;
 
 /// The result of an accepted emit.
@@ -252,7 +253,7 @@ impl Hub {
             RoomName::validate(room)?;
         }
         let name = &request.event.name;
-        let reserved = crate::protocol::socket::RESERVED_EVENT_NAMES.contains(&name.as_str());
+        let reserved = tidings_protocol::socket::RESERVED_EVENT_NAMES.contains(&name.as_str());
         if reserved || name.is_empty() || name.len() > MAX_EVENT_NAME_BYTES {
             return Err(EmitError::InvalidEventName(name.chars().take(64).collect()));
         }

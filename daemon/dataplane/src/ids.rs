@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use tidings_cluster::proto::RoomKey;
-
-use crate::random::{self, fill};
+use tidings_common::random::{self, fill};
 
 /// User name, and name prefix, of unauthenticated clients.
 pub const ANONYMOUS_USER_NAME: &str = "anonymous";

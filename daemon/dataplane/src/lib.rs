@@ -22,9 +22,3 @@ pub mod relay;
 pub mod room_index;
 pub mod shard;
 pub mod transport;
-
-// Lower layers, imported under the paths that the daemon uses for them.
-use tidings_common::{
-    claims, clock, histogram, locks, random, rejection_log, reloadable, tail, utf8,
-};
-use tidings_protocol as protocol;

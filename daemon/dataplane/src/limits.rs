@@ -14,8 +14,6 @@ mod sync;
 mod table;
 pub mod window;
 
-use crate::rejection_log::{Cause, log_rejection};
-use crate::reloadable::Reloadable;
 pub use reserve::ReservedEvent;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,6 +23,10 @@ use subscriptions::SubscriptionCounts;
 pub use subscriptions::SubscriptionLimitError;
 pub use sync::{CountUpdate, SYNC_INTERVAL};
 use table::{ErasedWindowTable, SlidingWindowTable, TableKey};
+use tidings_common::{
+    rejection_log::{Cause, log_rejection},
+    reloadable::Reloadable,
+};
 use tidings_storage::{CounterRow, Store, StoreError};
 use tokio::sync::Notify;
 use window::{RateLimitDecision, SlidingWindow};

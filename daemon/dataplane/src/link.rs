@@ -31,7 +31,8 @@ use futures_util::{
 };
 use parking_lot::Mutex;
 use read_buffer::ReadBufferShrinker;
-use tidings_common::memory::MemoryUse;
+use tidings_common::{memory::MemoryUse, utf8::truncate_utf8};
+use tidings_protocol::frame::MAX_CLOSE_REASON_BYTES;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -53,13 +54,11 @@ use crate::{
         linked_servers::{LinkThread, NonShardThread},
     },
     linked_servers::{LinkedServer, ServerInfo},
-    protocol::frame::MAX_CLOSE_REASON_BYTES,
     relay::{ClusterRelay, linked_servers::InterServerMessage},
     shard::{
         command::Command,
         state::{ShardState, ShardStateCell},
     },
-    utf8::truncate_utf8,
 };
 pub use streams::StreamConnection;
 pub use wire::{HelloMessage, PublicEndpoint};

@@ -49,11 +49,14 @@ use options::OptionCaps;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use queue::MessageQueue;
 use reports::PendingReports;
-use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
+use tidings_common::{
+    expiring_map::{MapLimits, SharedExpiringMap},
+    histogram::Histogram,
+};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{connection_options::ConnectionOptions, event::AckReport, histogram::Histogram};
+use crate::{connection_options::ConnectionOptions, event::AckReport};
 pub use selector::SERVER_ID_HEADER;
 use selector::ServerSelector;
 use subscriptions::RoomSubscriptions;

@@ -4,8 +4,8 @@ mod join_log;
 
 use std::{fmt, sync::Arc};
 
-use crate::claims::Claims;
 pub use join_log::{JoinLog, LossReason};
+use tidings_common::claims::Claims;
 
 /// The login of a socket. A session without claims needs none, which keeps its socket small.
 #[derive(Clone, Debug)]

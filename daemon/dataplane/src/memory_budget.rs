@@ -7,10 +7,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tidings_common::{log_throttle::LogThrottle, memory::MemoryUse};
+use tidings_common::{clock::now_ms, log_throttle::LogThrottle, memory::MemoryUse};
 use tokio::sync::Notify;
-
-use crate::clock::now_ms;
 
 /// Time after the last shedding for which the node still reports it.
 const REPORT_DURATION: Duration = Duration::from_secs(10);

@@ -39,11 +39,11 @@ use tidings_cluster::{
     Cluster, Peer,
     proto::{NodeLifecycle, RoomKey},
 };
+use tidings_common::clock::now_ms;
 use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    clock::now_ms,
     cursor::room,
     ids::{NodeBootHash, NodeNameHash, node_boot_hash, node_name_hash},
 };

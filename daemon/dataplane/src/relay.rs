@@ -57,12 +57,13 @@ mod tunnel_header;
 
 use std::sync::{Arc, Weak};
 
+use acks::PeerAckCollector;
 use bytes::Bytes;
 use tidings_cluster::{ApplicationCallbacks, BoxFuture, ClientTunnel, Cluster, ClusterEvent, Peer};
+use tidings_common::clock::now_ms;
 use tokio::sync::watch;
 
-use crate::{clock::now_ms, peers::Peers, pubsub::PubSub};
-use acks::PeerAckCollector;
+use crate::{peers::Peers, pubsub::PubSub};
 pub use acks::PendingClusterAcks;
 pub use admin_watchers::AdminUiView;
 pub use client_proxy::{ClientProxy, ProxyStats, WebSocketTunnel};

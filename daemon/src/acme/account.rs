@@ -1,6 +1,7 @@
 //! The node's ACME account (RFC 8555, section 7.3).
 
 use instant_acme::{Account, ExternalAccountKey, NewAccount};
+use tidings_config as config;
 
 use super::{
     acme_error::AcmeError,
@@ -8,7 +9,6 @@ use super::{
     run_blocking_io,
     store::{self, AcmeStore},
 };
-use crate::config;
 
 /// Loads the stored account for the configured CA, if any, and updates its contacts if they
 /// changed.

@@ -4,12 +4,12 @@ use std::io;
 
 use hyper::StatusCode;
 use instant_acme::Problem;
+use tidings_common::http_client::HttpError;
 
 use super::{
     certificate::CertificateError,
     schedule::{RATE_LIMIT_BACKOFF_SECS, order_state},
 };
-use crate::http_client::HttpError;
 
 /// Error from obtaining a certificate. The current certificate is unaffected.
 #[derive(Debug, thiserror::Error)]

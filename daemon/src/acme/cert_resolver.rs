@@ -10,9 +10,9 @@ use rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
+use tidings_common::reloadable::Reloadable;
 
 use super::acme_error::AcmeError;
-use crate::reloadable::Reloadable;
 
 /// ALPN protocol with which a CA requests the TLS-ALPN-01 challenge (RFC 8737, 6.2).
 pub(crate) const ACME_TLS_ALPN: &[u8] = b"acme-tls/1";

@@ -4,9 +4,8 @@ use std::{io, sync::Arc};
 
 use rustls::{crypto::ring, pki_types::CertificateDer, sign::CertifiedKey};
 use sha2::{Digest, Sha256};
+use tidings_common::tls::ValidityPeriod;
 use x509_parser::extensions::GeneralName;
-
-use crate::tls::ValidityPeriod;
 
 /// A parsed certificate chain and key, ready to be served.
 pub(super) struct IssuedCertificate {

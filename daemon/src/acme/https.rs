@@ -17,17 +17,17 @@ use hyper::{
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
 use parking_lot::Mutex;
 use serde::Deserialize;
+use tidings_common::{
+    http_client::{HttpError, PoolConfig, PooledClient, ProxyChoice},
+    tls,
+};
+use tidings_config as config;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{
     acme_error::{AcmeError, ErrorResponse, TransportError},
     run_blocking_io,
     schedule::ari::LASTING_ERROR_RETRY_DELAY_SECS,
-};
-use crate::{
-    config,
-    http_client::{HttpError, PoolConfig, PooledClient, ProxyChoice},
-    tls,
 };
 
 /// Timeout for one request, including connecting.
@@ -140,7 +140,7 @@ impl CaResponseMetadata {
 
 /// Returns `Retry-After` in seconds, up to a limit.
 fn parse_retry_after(headers: &HeaderMap, now: SystemTime) -> Option<i64> {
-    let wait = crate::http_client::parse_retry_after(headers, now)?;
+    let wait = tidings_common::http_client::parse_retry_after(headers, now)?;
     let seconds = i64::try_from(wait.as_secs()).unwrap_or(i64::MAX);
     Some(seconds.min(MAX_RETRY_AFTER_SECS))
 }

@@ -9,6 +9,7 @@ use instant_acme::{
     OrderStatus,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use tidings_config as config;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -22,7 +23,6 @@ use super::{
     schedule::order_state::{self, OrderStep},
     store::{self, AcmeStore},
 };
-use crate::config;
 
 /// Time spent waiting for the CA after which the pending order is logged.
 const SLOW_ORDER_LOG_THRESHOLD: Duration = Duration::from_secs(10);

@@ -1,6 +1,7 @@
 //! Fetches ACME Renewal Information (ARI, RFC 9773) from the CA.
 
 use instant_acme::CertificateIdentifier;
+use tidings_config as config;
 
 use super::{
     account,
@@ -11,7 +12,6 @@ use super::{
     schedule::ari::RenewalInfo,
     store::AcmeStore,
 };
-use crate::config;
 
 /// Fetches the renewal window of the stored certificate, along with the certificate's jitter seed.
 ///

@@ -8,10 +8,9 @@
 pub(super) mod ari;
 pub(super) mod order_state;
 
-use serde::{Deserialize, Serialize};
-
-use crate::tls::ValidityPeriod;
 use ari::RenewalInfoState;
+use serde::{Deserialize, Serialize};
+use tidings_common::tls::ValidityPeriod;
 
 const SECS_PER_HOUR: i64 = 3600;
 const SECS_PER_DAY: i64 = 24 * SECS_PER_HOUR;

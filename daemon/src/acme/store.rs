@@ -13,13 +13,13 @@ use std::{collections::BTreeSet, fs, io, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tidings_common::files::{self, ignore_not_found};
 
 use super::{
     certificate::{CertificateError, IssuedCertificate},
     metrics::PendingOrder,
     schedule::RetryState,
 };
-use crate::files::{self, ignore_not_found};
 
 const ACCOUNT_FILE: &str = "account.json";
 const CERTIFICATE_FILE: &str = "certificate.pem";

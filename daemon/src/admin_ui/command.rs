@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
-
-use crate::{
+use tidings_dataplane::{
     event::{EmitRequest, Event, RoomName},
     handler::ClientEvent,
     shard::target::{SocketAction, SocketSelector},
@@ -128,8 +127,10 @@ fn non_empty_room_filter(filter: Option<String>) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use tidings_protocol::socket;
+
     use super::*;
-    use crate::{protocol::socket, test_table::parse_test_cases};
+    use crate::test_table::parse_test_cases;
 
     fn parse_command(data: &str) -> Option<AdminCommand> {
         AdminCommand::parse(&ClientEvent {

@@ -3,18 +3,10 @@
 use std::sync::Arc;
 
 use serde_json::{json, value::RawValue};
-
-use super::{
-    command::AdminCommand,
-    login::{OperatorAccount, OperatorAuth},
-    monitor::AdminUiMonitor,
-};
-use crate::{
+use tidings_common::{claims::Claims, clock::now_ms, reloadable::Reloadable};
+use tidings_config::Config;
+use tidings_dataplane::{
     admin_events::build_event,
-    app::cookie::CookieKeyring,
-    claims::Claims,
-    clock::now_ms,
-    config::Config,
     event::RoomClass,
     handler::{
         AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
@@ -22,10 +14,16 @@ use crate::{
     },
     limits::RateLimiter,
     login::Login,
-    protocol::{engine::RawMessage, reason::Reason},
     relay::ClusterQueries,
-    reloadable::Reloadable,
 };
+use tidings_protocol::{engine::RawMessage, reason::Reason};
+
+use super::{
+    command::AdminCommand,
+    login::{OperatorAccount, OperatorAuth},
+    monitor::AdminUiMonitor,
+};
+use crate::app::cookie::CookieKeyring;
 
 /// Serves the Admin UI namespace and delegates all others to an inner handler.
 pub struct AdminUiHandler {

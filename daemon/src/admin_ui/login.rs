@@ -12,17 +12,19 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
-
-use crate::{
-    app::cookie::CookieKeyring,
-    config::Secret,
-    handler::{AdmittedClient, ConnectError},
-    limits::RateLimiter,
+use tidings_common::{
     passwords::{PasswordError, PasswordHashingPool},
-    protocol::reason::Reason,
     random,
     reloadable::Reloadable,
 };
+use tidings_config::Secret;
+use tidings_dataplane::{
+    handler::{AdmittedClient, ConnectError},
+    limits::RateLimiter,
+};
+use tidings_protocol::reason::Reason;
+
+use crate::app::cookie::CookieKeyring;
 
 /// Lifetime of an operator's session token, the same as in `@socket.io/admin-ui`.
 const SESSION_TTL_MS: u64 = 24 * 60 * 60 * 1000;
@@ -242,8 +244,10 @@ fn verify_token(keyring: &CookieKeyring, token: &str) -> Option<TokenClaims> {
 
 #[cfg(test)]
 mod tests {
+    use tidings_common::passwords::hash_blocking;
+    use tidings_dataplane::limits::LimitRules;
+
     use super::*;
-    use crate::{limits::LimitRules, passwords::hash_blocking};
 
     const NOW_MS: u64 = 1_000_000;
 

@@ -12,6 +12,17 @@ use std::{
 
 use parking_lot::Mutex;
 use serde_json::{json, value::RawValue};
+use tidings_common::clock::now_ms;
+use tidings_config::{AdminUiMode, Config};
+use tidings_dataplane::{
+    admin_events::{AdminEvent, AdminEventQueue, AdminSocketView, MAX_LISTED_SOCKETS, build_event},
+    event::{EmitRequest, Event},
+    handler::{BoxFuture, Effect},
+    hub::LocalNode,
+    relay::{AdminUiView, ClusterQueries},
+    shard::state::ShardState,
+};
+use tidings_protocol::reason::Transport;
 use tokio::{
     sync::{mpsc, oneshot},
     time::MissedTickBehavior,
@@ -20,17 +31,6 @@ use tokio::{
 use super::{
     OPERATORS_ROOM,
     stats::{AggregatedEventCount, TrafficTotals},
-};
-use crate::{
-    admin_events::{AdminEvent, AdminEventQueue, AdminSocketView, MAX_LISTED_SOCKETS, build_event},
-    clock::now_ms,
-    config::{AdminUiMode, Config},
-    event::{EmitRequest, Event},
-    handler::{BoxFuture, Effect},
-    hub::LocalNode,
-    protocol::reason::Transport,
-    relay::{AdminUiView, ClusterQueries},
-    shard::state::ShardState,
 };
 
 /// Maximum number of admin events received in one batch.
@@ -349,8 +349,9 @@ impl MonitorTask {
         let namespaces = namespaces
             .into_iter()
             .map(|(name, sockets)| json!({ "name": name, "socketsCount": sockets }));
-        let polling =
-            |it: &crate::shard::command::ShardHandle| it.metrics.connections_on(Transport::Polling);
+        let polling = |it: &tidings_dataplane::shard::command::ShardHandle| {
+            it.metrics.connections_on(Transport::Polling)
+        };
         let machine = rustix::system::uname();
         let stats = json!({
             "serverId": local.node_name(),

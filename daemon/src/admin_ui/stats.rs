@@ -3,11 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde::Serialize;
-
-use crate::{
-    protocol::reason::Reason,
-    shard::{command::ShardHandle, metrics::ShardMetrics},
-};
+use tidings_dataplane::shard::{command::ShardHandle, metrics::ShardMetrics};
+use tidings_protocol::reason::Reason;
 
 /// Counters summed over all shards since startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -18,13 +18,14 @@ mod replicated;
 mod secrets;
 mod sessions;
 
-use super::{admins::AdminAccounts, cookie::CookieKeyring, keys::ApiKeys};
-use crate::{
-    config::Secret,
+use tidings_common::{
     passwords::{PasswordError, PasswordHashingPool},
-    relay::{AccountObserver, ClusterServices, Replicator, SessionLookupError},
     reloadable::Reloadable,
 };
+use tidings_config::Secret;
+use tidings_dataplane::relay::{AccountObserver, ClusterServices, Replicator, SessionLookupError};
+
+use super::{admins::AdminAccounts, cookie::CookieKeyring, keys::ApiKeys};
 pub use changes::RevokedSessions;
 use changes::run_to_completion;
 use serde::{Deserialize, Serialize};

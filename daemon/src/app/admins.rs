@@ -14,15 +14,15 @@ mod sessions;
 use std::{net::IpAddr, sync::Arc};
 
 use parking_lot::Mutex;
+use tidings_common::{
+    clock::now_ms,
+    passwords::{PasswordHashingPool, STRONG_PASSWORD_LENGTH_RANGE},
+};
+use tidings_dataplane::relay::Replicator;
 use tidings_storage::{AccountTable, Store, StoreError, User};
 
 use super::accounts::{
     AccountError, UserView, invalid_argument_error, is_valid_user_id, validate_user_id,
-};
-use crate::{
-    clock::now_ms,
-    passwords::{PasswordHashingPool, STRONG_PASSWORD_LENGTH_RANGE},
-    relay::Replicator,
 };
 pub use lockout::Lockout;
 use lockout::LoginLockouts;

@@ -4,21 +4,21 @@
 //! login or from `/auth/login`. `socket.io-client` does not reconnect after a CONNECT_ERROR, so
 //! only a permanent [`AuthError::Rejected`] may be sent as one.
 
+use std::sync::Arc;
+
+use serde_json::value::RawValue;
+use tidings_common::{claims::Claims, cookies, reloadable::Reloadable};
+use tidings_dataplane::{
+    ids::ANONYMOUS_USER_NAME,
+    relay::{SessionLookup, SessionLookupError},
+};
+use tidings_storage::{EXPIRED_SESSION_RETENTION_MS, Session, Store, json};
+
 use super::{
     accounts::{is_valid_session_id, is_valid_user_id},
     cookie::CookieKeyring,
     mongo_sessions::MongoSessionCache,
 };
-use crate::{
-    claims::Claims,
-    cookies,
-    ids::ANONYMOUS_USER_NAME,
-    relay::{SessionLookup, SessionLookupError},
-    reloadable::Reloadable,
-};
-use serde_json::value::RawValue;
-use std::sync::Arc;
-use tidings_storage::{EXPIRED_SESSION_RETENTION_MS, Session, Store, json};
 
 /// Credentials presented by a client.
 #[derive(Clone, Default)]

@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidings_cluster::proto::RoomKey;
-
-use crate::config::Channel;
+use tidings_config::Channel;
 
 /// Size at which the remaining channels share one entry, so that a summary fits a gossip message.
 const MAX_SUMMARY_BYTES: usize = 16 << 10;

@@ -51,24 +51,22 @@ use pending::PendingSubscriptions;
 use reply::{error_event, error_reply};
 pub use snapshot::SnapshotReader;
 use subscribe::EventOutcome;
-
-use super::logins::Logins;
-use crate::{
-    claims::Claims,
-    clock::now_ms,
-    config::{Channel, DeliveryClass},
+use tidings_common::{claims::Claims, clock::now_ms, reloadable::Reloadable};
+use tidings_config::{Channel, DeliveryClass};
+use tidings_dataplane::{
     event::{Conflation, RoomClass},
     handler::{
         AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
         Effect, NamespaceRules, SocketContext, SocketView,
     },
-    hooks::Hooks,
     ids::ANONYMOUS_USER_NAME,
     limits::{RateLimiter, ReservedEvent},
     login::Login,
-    protocol::reason::Reason,
-    reloadable::Reloadable,
 };
+use tidings_protocol::reason::Reason;
+
+use super::logins::Logins;
+use crate::hooks::Hooks;
 
 /// The default `ApplicationHandler`, driven by the configured channels. Cheap to clone.
 #[derive(Clone)]

@@ -15,10 +15,20 @@ use std::{
 };
 
 use bytes::Bytes;
+use client::{ApplicationClient, QUEUE_TIMEOUT};
 use hyper::{Response, StatusCode, header::USER_AGENT};
 use tidings_common::{
+    claims::{ClaimSet, Claims},
+    clock::now_ms,
     expiring_map::{MapLimits, SharedExpiringMap},
+    random,
+    rejection_log::{Cause, log_rejection},
     singleflight::Singleflight,
+};
+use tidings_config::ForwardAuthSettings;
+use tidings_dataplane::{
+    handler::Handshake,
+    login::{ExternalLogin, Recheck, device_logout_key},
 };
 use tidings_storage::Store;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -26,16 +36,6 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::accounts::is_valid_user_id;
-use crate::{
-    claims::{ClaimSet, Claims},
-    clock::now_ms,
-    config::ForwardAuthSettings,
-    handler::Handshake,
-    login::{ExternalLogin, Recheck, device_logout_key},
-    random,
-    rejection_log::{Cause, log_rejection},
-};
-use client::{ApplicationClient, QUEUE_TIMEOUT};
 
 /// Maximum size of a response. It stays in memory as the claims of the client's sockets.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;

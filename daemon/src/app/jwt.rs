@@ -21,16 +21,16 @@ use jsonwebtoken::{AlgorithmFamily, dangerous::insecure_decode_claims};
 use key::VerificationKey;
 use key_set::KeySet;
 use serde_json::value::RawValue;
-use tidings_common::bearer::parse_bearer_token;
+use tidings_common::{
+    bearer::parse_bearer_token,
+    claims::{ClaimSet, Claims},
+};
+use tidings_config::JwtSettings;
+use tidings_dataplane::login::{ExternalLogin, device_logout_key};
 use tidings_storage::Store;
 use token::SignedToken;
 
 use super::accounts::is_valid_user_id;
-use crate::{
-    claims::{ClaimSet, Claims},
-    config::JwtSettings,
-    login::{ExternalLogin, device_logout_key},
-};
 
 /// Maximum size of a token. Those of Entra reach 10 KiB with many groups.
 pub(crate) const MAX_TOKEN_BYTES: usize = 32 << 10;

@@ -7,18 +7,18 @@
 mod machine;
 mod scopes;
 
-use super::accounts::{AccountError, format_rfc3339, invalid_argument_error, validate_name};
-use crate::{
-    clock::now_ms,
+use tidings_common::{
+    clock::now_ms, passwords::PasswordHashingPool, random, reloadable::Reloadable,
+};
+use tidings_dataplane::{
     limits::{
         RetryAfter,
         window::{RateLimitDecision, SlidingWindow},
     },
-    passwords::PasswordHashingPool,
-    random,
     relay::{Replicator, SessionLookupError},
-    reloadable::Reloadable,
 };
+
+use super::accounts::{AccountError, format_rfc3339, invalid_argument_error, validate_name};
 pub use scopes::{Scope, Scopes};
 use std::{
     collections::HashMap,

@@ -4,22 +4,24 @@ use std::sync::Arc;
 
 use hyper::header::USER_AGENT;
 use serde_json::value::RawValue;
+use tidings_common::{
+    clock::now_ms,
+    cookies,
+    prometheus::MetricsPage,
+    rejection_log::{Cause, log_rejection},
+};
+use tidings_config::{AuthSettings, ParamRule};
+use tidings_dataplane::{
+    handler::{AdmittedClient, ConnectRequest, Handshake},
+    ids::{ANONYMOUS_USER_NAME, generate_anonymous_user, is_anonymous},
+    login::{ExternalLogin, Login},
+};
 use tidings_storage::{Store, json};
 
 use super::{
     auth::{AuthError, Authenticator, Identity, RejectionCode, rejection_error},
     forward_auth::{ForwardAuth, ForwardError, ForwardedCredentials},
     jwt::{JwtVerifier, MAX_TOKEN_BYTES, TokenError, VerifiedToken, strip_bearer_scheme},
-};
-use crate::{
-    clock::now_ms,
-    config::{AuthSettings, ParamRule},
-    cookies,
-    handler::{AdmittedClient, ConnectRequest, Handshake},
-    ids::{ANONYMOUS_USER_NAME, generate_anonymous_user, is_anonymous},
-    login::{ExternalLogin, Login},
-    prometheus::MetricsPage,
-    rejection_log::{Cause, log_rejection},
 };
 
 /// The header that may hold a token.

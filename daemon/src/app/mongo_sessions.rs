@@ -26,13 +26,16 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
+use tidings_common::{
+    clock::now_ms,
+    expiring_map::{MapLimits, SharedExpiringMap},
+};
+use tidings_dataplane::shard::target::NewUserByEndedSession;
 use tidings_mongo::{MongoSessionError, MongoSessions, SessionChange, session::StoredSession};
 use tidings_storage::{CachedMongoSession, Session, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::accounts::is_valid_user_id;
-use crate::{clock::now_ms, shard::target::NewUserByEndedSession};
 pub use metrics::LogoutDetectionMode;
 pub(crate) use metrics::SessionCacheMetrics;
 use refresh_queue::SessionRefreshQueue;

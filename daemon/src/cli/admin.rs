@@ -3,12 +3,16 @@
 //! A running daemon has exclusive access to the store, so it is called over its admin socket.
 //! Otherwise the store is opened directly. Both paths perform the same [`AdminCall`].
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
+use tidings_config as config;
+use tidings_config::{Config, ConfigError};
 
 use super::{
     CliError,
@@ -17,14 +21,16 @@ use super::{
     password,
 };
 use crate::{
-    app::accounts::SessionView,
-    app::admin_rpc::{
-        AccountKind, AdminCall, BACKUP_PATH, DETAILED_HEALTH_PATH,
-        response::{
-            AccountList, ApiKeyList, CreatedApiKey, EmptyBody, Replicated, Revocation, SessionPage,
+    app::{
+        accounts::SessionView,
+        admin_rpc::{
+            AccountKind, AdminCall, BACKUP_PATH, DETAILED_HEALTH_PATH,
+            response::{
+                AccountList, ApiKeyList, CreatedApiKey, EmptyBody, Replicated, Revocation,
+                SessionPage,
+            },
         },
     },
-    config::{self, Config, ConfigError},
     http::bodies::health::DetailedHealthBody,
     json::{to_json, to_json_text},
 };

@@ -8,6 +8,8 @@ use std::{
 };
 
 use serde::Serialize;
+use tidings_common::files::{self, ignore_not_found};
+use tidings_config::Config;
 use tidings_storage::{
     BackupError, BackupInfo, BackupSummary, RestoreError, RestoreOptions, RestoreReport,
     restore as refill, verify_backup,
@@ -19,12 +21,7 @@ use super::{
     args::{RestoreArgs, SessionRestorePolicy, TargetNodeArgs},
     output::format_key_value_lines,
 };
-use crate::{
-    app::accounts::format_rfc3339,
-    backup,
-    config::Config,
-    files::{self, ignore_not_found},
-};
+use crate::{app::accounts::format_rfc3339, backup};
 
 /// Magic bytes at the start of every backup file.
 const BACKUP_MAGIC: &[u8] = b"tidings-backup ";

@@ -6,11 +6,11 @@ use std::{
 };
 
 use tidings_cluster::ClusterKey;
+use tidings_common::files;
 
 use super::{CliError, admin, args::ClusterCommand, output::format_table};
 use crate::{
     app::admin_rpc,
-    files,
     http::bodies::{
         cluster::{CLEANLY_STOPPED_PEER_STATE, ClusterBody, PeerBody},
         slots::{RemovedMemberBody, SlotsBody},

@@ -1,17 +1,20 @@
 //! Configuration and temporary data directory for `tidings demo`.
 
-use std::fs::{self, DirBuilder};
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::{
+    fs::{self, DirBuilder},
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    os::unix::{
+        fs::{DirBuilderExt, MetadataExt},
+        net::UnixStream,
+    },
+    path::{Path, PathBuf},
+};
+
+use tidings_config::{Config, NodeSettings};
 
 use super::args::DemoArgs;
-use crate::{
-    config::{Config, NodeSettings},
-    demo::trader::TraderSetup,
-};
+use crate::demo::trader::TraderSetup;
 
 /// Per-IP connection limit, raised so that reloading the demo page repeatedly does not hit it.
 const CONNECTIONS_PER_MINUTE_PER_IP: u32 = 120;

@@ -19,17 +19,15 @@
 use std::{io, path::Path, time::Duration};
 
 use serde::Serialize;
+use tidings_common::clock::now_ms;
+use tidings_config::Config;
 
 use super::{
     CliError,
     admin::{self, ClientError},
     args::TargetNodeArgs,
 };
-use crate::{
-    clock::now_ms,
-    config::Config,
-    http::{bodies::health::DetailedHealthBody, health::Status},
-};
+use crate::http::{bodies::health::DetailedHealthBody, health::Status};
 
 mod certificate;
 mod cluster;

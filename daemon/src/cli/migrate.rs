@@ -1,12 +1,14 @@
 //! `tidings migrate`: creates the indexes that Tidings needs in the application's MongoDB.
 
-use std::fmt::Write;
-use std::time::{Duration, Instant};
+use std::{
+    fmt::Write,
+    time::{Duration, Instant},
+};
 
+use tidings_config::{Config, FilterCondition};
 use tidings_mongo::{Index, LeaseDocument, LeaseUpdate, Mongo, MongoError};
 
 use super::output;
-use crate::config::{Config, FilterCondition};
 use crate::gateway;
 
 /// Migration version of this program. A database with a later version is left untouched.

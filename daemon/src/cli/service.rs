@@ -4,18 +4,22 @@
 //! gets the unit's environment and credentials. This applies only if no option or environment
 //! variable selects a node.
 
-use std::ffi::OsString;
-use std::fs::{self, Metadata};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::{
+    ffi::OsString,
+    fs::{self, Metadata},
+    os::unix::{
+        ffi::{OsStrExt, OsStringExt},
+        fs::MetadataExt,
+        process::CommandExt,
+    },
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use clap::{ArgMatches, CommandFactory};
+use tidings_config as config;
 
 use super::args::Cli;
-use crate::config;
 
 const SYSTEMD_UNIT_NAME: &str = "tidings.service";
 

@@ -7,6 +7,8 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
+use tidings_common::clock::now_ms;
+use tidings_config::{Config, JwtSettings};
 
 use super::{
     CliError, UNAVAILABLE_EXIT_CODE,
@@ -14,14 +16,10 @@ use super::{
     args::TargetNodeArgs,
     output::format_key_value_lines,
 };
-use crate::{
-    app::{
-        accounts::format_rfc3339,
-        admin_rpc::{AdminCall, response::LastLogout},
-        jwt::{JwtVerifier, TokenError, strip_bearer_scheme, unverified_claims},
-    },
-    clock::now_ms,
-    config::{Config, JwtSettings},
+use crate::app::{
+    accounts::format_rfc3339,
+    admin_rpc::{AdminCall, response::LastLogout},
+    jwt::{JwtVerifier, TokenError, strip_bearer_scheme, unverified_claims},
 };
 
 /// Loads the configured keys.

@@ -14,17 +14,16 @@ use http_body_util::Full;
 use hyper::{Method, Request, header::AUTHORIZATION};
 use rustls::RootCertStore;
 use serde_json::{Value, json};
+use tidings_common::{
+    http_client::{PoolConfig, PooledClient, ProxyChoice},
+    random::session_id,
+};
+use tidings_config::{Hook, RedactedUrl, Secret};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     net::TcpStream,
     process::{Child, Command},
     time::sleep,
-};
-
-use crate::{
-    config::{Hook, RedactedUrl, Secret},
-    http_client::{PoolConfig, PooledClient, ProxyChoice},
-    random::session_id,
 };
 
 const TRADER_PROGRAM: &str = "tidings-trader";

@@ -19,14 +19,12 @@ use rustix::{
     io::{Errno, fcntl_dupfd_cloexec},
     net::{SocketFlags, acceptfrom_with},
 };
+use tidings_dataplane::shard::command::{Command, ListenerKind, ShardHandle};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::client_fd_limit;
-use crate::{
-    node::Node,
-    shard::command::{Command, ListenerKind, ShardHandle},
-};
+use crate::node::Node;
 
 /// Unsent bytes above which the kernel takes no more for a client. It would otherwise copy up to
 /// 4 MiB for each stalled one, which a cgroup counts but the node can neither share nor see.

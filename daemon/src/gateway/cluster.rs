@@ -4,15 +4,16 @@ mod known_peers;
 
 use std::{sync::Arc, time::Duration};
 
+use known_peers::KnownPeers;
 use tidings_cluster::{Cluster, Config as ClusterConfig, address::advertised_address};
+use tidings_common::clock::now_ms;
+use tidings_config::Config;
+use tidings_dataplane::relay::ClusterRelay;
 use tidings_history::slots::rows;
 use tidings_storage::{Store, StoreError};
 
 use super::StartError;
-use crate::{
-    app::channel_summary::summarize_channels, clock::now_ms, config::Config, relay::ClusterRelay,
-};
-use known_peers::KnownPeers;
+use crate::app::channel_summary::summarize_channels;
 
 /// Starts to join the cluster. Also returns the task that keeps the peers' addresses stored, which
 /// the caller must run. Returns `None` for a standalone node.

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use tidings_common::clock::now_ms;
+use tidings_dataplane::shard::{command::Command, context::NodePhase};
 use tidings_history::HandoverProgress;
 use tidings_storage::Store;
 use tokio::{
@@ -11,11 +13,7 @@ use tokio::{
 };
 
 use super::Gateway;
-use crate::{
-    clock::now_ms,
-    node::Node,
-    shard::{command::Command, context::NodePhase},
-};
+use crate::node::Node;
 
 /// The steps of a drain that completed before the deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

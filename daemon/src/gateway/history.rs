@@ -3,19 +3,18 @@
 use std::{collections::BTreeMap, os::unix::fs::MetadataExt, sync::Arc, time::Duration};
 
 use tidings_cluster::Cluster;
+use tidings_common::reloadable::Reloadable;
+use tidings_config::{Channel, Config, RetentionLimits};
+use tidings_dataplane::{
+    cursor::room,
+    recovery::store_adapter::{HistoryStoreAdapter, StoredHistory, load_history},
+};
 use tidings_history::{
     History, HistoryConfig, HistoryEvent, default_room_to_slot_fn,
     slots::{LogLimits, RoomLimits, RoomLimitsFn},
 };
 use tidings_storage::{OpenReport, Store, StoreError};
 use tokio::{sync::mpsc, time::timeout};
-
-use crate::{
-    config::{Channel, Config, RetentionLimits},
-    cursor::room,
-    recovery::store_adapter::{HistoryStoreAdapter, StoredHistory, load_history},
-    reloadable::Reloadable,
-};
 
 /// The running history, and its stream of events.
 pub(super) struct RunningHistory {
@@ -62,7 +61,7 @@ pub(super) async fn start(
         requires_quorum: config.cluster.require_quorum,
         recovery_window: config.recovery.window,
         log_limits: LogLimits {
-            emit_id_ttl_ms: crate::event::IDEMPOTENCY_WINDOW.as_millis() as u64,
+            emit_id_ttl_ms: tidings_dataplane::event::IDEMPOTENCY_WINDOW.as_millis() as u64,
             max_trim_watermarks: MAX_TRIMMED_ROOMS_PER_SLOT,
             max_memory_bytes: config.recovery.memory as u64,
         },

@@ -3,10 +3,10 @@
 use std::{fs, io, net::SocketAddr, path::Path};
 
 use serde::{Deserialize, Serialize};
+use tidings_common::files::ignore_not_found;
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::StartError;
-use crate::files::ignore_not_found;
 
 /// Size of the kernel's accept queue. Large enough to absorb a reconnect storm.
 pub(crate) const LISTEN_BACKLOG: u32 = 4096;

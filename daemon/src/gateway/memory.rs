@@ -10,14 +10,12 @@ use tidings_common::{
     expiring_map,
     memory::{MemoryCharge, MemoryUse},
 };
+use tidings_config::Config;
+use tidings_dataplane::memory_budget::{MemoryBudget, ShedAction};
+use tidings_protocol::reason::Transport;
 
 use super::available_memory::available_memory_bytes;
-use crate::{
-    config::Config,
-    memory_budget::{MemoryBudget, ShedAction},
-    node::Node,
-    protocol::reason::Transport,
-};
+use crate::node::Node;
 
 /// Typical memory of the things that a connected client needs.
 const CONNECTION_BYTES: usize = 2500;

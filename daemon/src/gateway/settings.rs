@@ -2,6 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tidings_config::{AuthMode, Config, Secret};
+use tidings_dataplane::{
+    connection_options::{
+        AllowedTransports, ConnectionOptions, ConnectionTimeouts, TransportOptions,
+    },
+    limits::LimitRules,
+    linked_servers::{self, options::OptionCaps},
+    shard::{
+        command::{Command, ShardHandle},
+        context::ShardSettings,
+    },
+};
 use tidings_mongo::{
     Mongo, MongoConfig, MongoSessions,
     session::{Cipher, SessionFormat},
@@ -12,20 +24,10 @@ use tokio::sync::mpsc;
 use super::{StartError, TestOptions};
 use crate::{
     app::mongo_sessions::{CacheTtls, MongoSessionCache},
-    config::{AuthMode, Config, Secret},
-    connection_options::{
-        AllowedTransports, ConnectionOptions, ConnectionTimeouts, TransportOptions,
-    },
     http::{
         client_ip::TrustedProxies,
         origin::OriginPolicy,
         public_state::{self, AccessPolicy},
-    },
-    limits::LimitRules,
-    linked_servers::{self, options::OptionCaps},
-    shard::{
-        command::{Command, ShardHandle},
-        context::ShardSettings,
     },
 };
 

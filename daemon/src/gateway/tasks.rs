@@ -7,20 +7,18 @@ use std::{
 };
 
 use tidings_cluster::{Cluster, aligned_timer};
-use tidings_common::expiring_map;
+use tidings_common::{clock::now_ms, expiring_map, rejection_log};
+use tidings_dataplane::{
+    event::EmitRequest,
+    limits::{RateLimiter, SYNC_INTERVAL},
+    recovery::reconnect_allowance::ReconnectLimitExemptions,
+    shard::jobs::Job,
+};
 use tidings_storage::{Store, StoreError};
 use tokio::sync::mpsc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{
-    clock::now_ms,
-    event::EmitRequest,
-    limits::{RateLimiter, SYNC_INTERVAL},
-    node::Node,
-    recovery::reconnect_allowance::ReconnectLimitExemptions,
-    rejection_log,
-    shard::jobs::Job,
-};
+use crate::node::Node;
 
 /// Maximum number of shard jobs that run concurrently.
 const MAX_CONCURRENT_JOBS: usize = 1024;

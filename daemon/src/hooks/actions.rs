@@ -2,19 +2,19 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tidings_dataplane::{
+    event::{EmitRequest, Event},
+    handler::{Effect, EffectSender, SocketContext},
+    hub::{LocalNode, order::EmitOrderTracker},
+    login::LossReason,
+    shard::target::{SocketAction, SocketSelector},
+};
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{
     Hook,
     response::{EmitAction, HookAction},
     wire::HookPayload,
-};
-use crate::{
-    event::{EmitRequest, Event},
-    handler::{Effect, EffectSender, SocketContext},
-    hub::{LocalNode, order::EmitOrderTracker},
-    login::LossReason,
-    shard::target::{SocketAction, SocketSelector},
 };
 
 /// Maximum time to wait for a client's room joins to take effect.

@@ -9,21 +9,22 @@ use std::{
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Method, Request, StatusCode, Uri, header::CONTENT_TYPE};
-use tidings_common::backoff::{Backoff, RequestPermit, RequestQueue};
-use tokio::time::{Instant, timeout_at};
-
-use super::{
-    response::{self, ResponseParseError, ResponsesById},
-    wire,
-};
-use crate::{
+use tidings_common::{
+    backoff::{Backoff, RequestPermit, RequestQueue},
     clock::now_ms,
-    config::{self, Secret},
     http_client::{
         HttpError, PoolConfig, PooledClient, ProxyChoice, format_error_chain, parse_retry_after,
         read_body,
     },
     tls,
+};
+use tidings_config as config;
+use tidings_config::Secret;
+use tokio::time::{Instant, timeout_at};
+
+use super::{
+    response::{self, ResponseParseError, ResponsesById},
+    wire,
 };
 
 /// Maximum number of concurrent requests per hook.

@@ -18,10 +18,11 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
+use tidings_common::clock::now_ms;
+use tidings_dataplane::handler::SocketView;
+use tidings_protocol::reason::Reason;
 use tidings_storage::{ConnectionRecord as StoredConnection, RowChange};
 use tokio::sync::{Notify, oneshot};
-
-use crate::{clock::now_ms, handler::SocketView, protocol::reason::Reason};
 
 /// Time that a client has to reconnect before its disconnect is reported.
 const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(3);

@@ -5,13 +5,13 @@ use std::{collections::HashSet, sync::Arc, time::Instant};
 
 use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
+use tidings_dataplane::{hub::LocalNode, relay::ClusterRelay};
 use tidings_storage::{ConnectionRecord, RowChange, Store};
 
 use super::{
     CONNECTED_USERS_QUERY_NAME, DISCONNECT_EVENT_NAME, Hook, RECONNECTED_SOCKETS_QUERY_NAME,
     connections::{self, NamespacedUserId, PendingDisconnect},
 };
-use crate::{hub::LocalNode, relay::ClusterRelay};
 
 /// Maximum number of disconnects being reported at once.
 const MAX_IN_FLIGHT_DISCONNECTS: usize = 1000;

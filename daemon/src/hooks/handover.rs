@@ -8,13 +8,13 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::value::to_raw_value;
+use tidings_dataplane::relay::ClusterRelay;
 use tidings_storage::Store;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
     DISCONNECT_EVENT_NAME, Hook, Hooks, connections::transfer::TransferredDisconnect, disconnects,
 };
-use crate::relay::ClusterRelay;
 
 /// Name of the query that asks a node to take over disconnects. It responds whether it has.
 pub(super) const ADOPT_DISCONNECTS_QUERY_NAME: &str = "hooks:adopt";

@@ -10,7 +10,16 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::value::{RawValue, to_raw_value};
-use tidings_common::memory::{MemoryCharge, MemoryUse};
+use tidings_common::{
+    clock::now_ms,
+    memory::{MemoryCharge, MemoryUse},
+};
+use tidings_config as config;
+use tidings_dataplane::{
+    handler::{Effect, EffectSender, SocketContext, SocketView},
+    relay::ClusterRelay,
+};
+use tidings_protocol::reason::Reason;
 use tokio::sync::{Notify, oneshot};
 
 use super::{
@@ -24,13 +33,6 @@ use super::{
     queue::{self, HookEventQueue, QueueFull},
     response::HookResponse,
     wire::{ConnectDetails, HookPayload, SenderDetails},
-};
-use crate::{
-    clock::now_ms,
-    config,
-    handler::{Effect, EffectSender, SocketContext, SocketView},
-    protocol::reason::Reason,
-    relay::ClusterRelay,
 };
 
 /// Maximum queueing time of a connect or disconnect event while the hook is responsive, in

@@ -3,12 +3,12 @@
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
+use tidings_common::histogram::Histogram;
 
 use super::{
     client::HookError,
     outage::{OutageLogEntry, OutageTracker},
 };
-use crate::histogram::Histogram;
 
 /// Counters, latency and error state of one hook.
 #[derive(Default)]

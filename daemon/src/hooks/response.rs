@@ -7,8 +7,7 @@
 use std::{collections::HashMap, fmt};
 
 use serde_json::value::RawValue;
-
-use crate::json_object::{RawJsonObject, describe_json_type};
+use tidings_common::json_object::{RawJsonObject, describe_json_type};
 
 /// The application's response to one event.
 #[derive(Debug, Default)]

@@ -7,9 +7,8 @@ use hmac::{Hmac, KeyInit, Mac};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use sha2::Sha256;
-
-use crate::{
-    config,
+use tidings_config as config;
+use tidings_dataplane::{
     event::BROADCAST_ROOM,
     handler::{SocketContext, SocketView},
     login::Login,

@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all, stream};
 use tidings_common::backoff::RequestPermit;
+use tidings_dataplane::{hub::LocalNode, relay::ClusterRelay};
 use tidings_storage::Store;
 use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 
@@ -21,7 +22,6 @@ use super::{
     queue::QueueSize,
     response, wire,
 };
-use crate::{hub::LocalNode, relay::ClusterRelay};
 
 /// Handles to the node that the workers need.
 pub(super) type WorkerDeps = (Arc<LocalNode>, Arc<ClusterRelay>);

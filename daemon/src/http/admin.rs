@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use hyper::StatusCode;
+use tidings_common::clock::now_ms;
 
 use super::{
     bodies::ErrorBody,
@@ -12,13 +13,10 @@ use super::{
         JsonResponse, PrivateApi, cluster, slots, status::detailed_health_body as detailed, tail,
     },
 };
-use crate::{
-    app::admin_rpc::{
-        AdminCall, BAD_SETTINGS_ERROR_CODE, CLUSTER_SLOTS_PATH, CLUSTER_STATUS_PATH,
-        CallDecodeError, DETAILED_HEALTH_PATH, FORGET_NODE_PATH_PREFIX, HEALTH_PATH, RELOAD_PATH,
-        RENEW_CERTIFICATE_PATH, TAIL_PATH, perform_admin_call, response::EmptyBody,
-    },
-    clock::now_ms,
+use crate::app::admin_rpc::{
+    AdminCall, BAD_SETTINGS_ERROR_CODE, CLUSTER_SLOTS_PATH, CLUSTER_STATUS_PATH, CallDecodeError,
+    DETAILED_HEALTH_PATH, FORGET_NODE_PATH_PREFIX, HEALTH_PATH, RELOAD_PATH,
+    RENEW_CERTIFICATE_PATH, TAIL_PATH, perform_admin_call, response::EmptyBody,
 };
 
 /// Time that an admin command waits for this node, while it joins a cluster, to copy the cluster's

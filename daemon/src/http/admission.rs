@@ -6,12 +6,10 @@ use hyper::{
     HeaderMap, Response, StatusCode,
     header::{CONNECTION, CONTENT_LENGTH, HeaderName, HeaderValue, TRANSFER_ENCODING},
 };
+use tidings_dataplane::linked_servers::{message::ConnectionInfo, verdict::ConnectVerdict};
+use tidings_protocol::poll_response::Rejection;
 
 use super::public_state::PublicConnectionContext;
-use crate::{
-    linked_servers::{message::ConnectionInfo, verdict::ConnectVerdict},
-    protocol::poll_response::Rejection,
-};
 
 /// Extra headers that result from admitting a client.
 #[derive(Debug, Default)]

@@ -10,9 +10,9 @@ use hyper::{
     header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH},
 };
 use sha2::{Digest, Sha256};
+use tidings_common::files::ignore_not_found;
 
 use super::public::PublicRequest;
-use crate::files::ignore_not_found;
 
 /// File names that Socket.IO serves. Each may have a source map.
 const BUNDLE_NAMES: [&str; 4] = [

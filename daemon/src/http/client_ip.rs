@@ -9,12 +9,14 @@
 //! through. The settings can name the header that the proxy sets; otherwise all headers that are
 //! present must agree.
 
-use hyper::HeaderMap;
-use hyper::header::{FORWARDED, HeaderName};
-use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::config::ClientIpHeader;
+use hyper::{
+    HeaderMap,
+    header::{FORWARDED, HeaderName},
+};
+use ipnet::IpNet;
+use tidings_config::ClientIpHeader;
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// The `X-Real-IP` header, which holds a single address: that of the proxy's direct peer.

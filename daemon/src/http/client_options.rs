@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
-use super::public_state::PublicConnectionContext;
-use crate::{
+use tidings_dataplane::{
     connection_options::{ConnectionOptions, TransportOptions},
     handler::Handshake,
     ids::ConnectionLocation,
 };
+
+use super::public_state::PublicConnectionContext;
 
 /// Returns the options for a new connection.
 pub(super) fn for_handshake(

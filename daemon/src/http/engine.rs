@@ -13,6 +13,25 @@ use hyper::{
         ORIGIN, RETRY_AFTER, SEC_WEBSOCKET_EXTENSIONS, SET_COOKIE, USER_AGENT,
     },
 };
+use tidings_common::{
+    clock::now_ms,
+    cookies,
+    rejection_log::{self, Cause, log_rejection},
+};
+use tidings_dataplane::{
+    compression::{CompressionSettings, compress_poll_body},
+    connection_options::TransportOptions,
+    handler::Handshake,
+    ids::{ConnectionLocation, NodeBootHash},
+    limits::LimitKind,
+    linked_servers::message::ConnectionInfo,
+    memory_budget::ShedAction,
+    shard::{connections::HandshakeLimitStatus, polling},
+};
+use tidings_protocol::{
+    poll_response::{PollResponse, PostResponse, Rejection},
+    reason::Transport,
+};
 use tokio::sync::oneshot;
 
 use super::{
@@ -25,23 +44,6 @@ use super::{
     public_body::PublicBody,
     public_state::PublicConnectionContext,
     upgrade::{self, UpgradeTarget},
-};
-use crate::{
-    clock::now_ms,
-    compression::{CompressionSettings, compress_poll_body},
-    connection_options::TransportOptions,
-    cookies,
-    handler::Handshake,
-    ids::{ConnectionLocation, NodeBootHash},
-    limits::LimitKind,
-    linked_servers::message::ConnectionInfo,
-    memory_budget::ShedAction,
-    protocol::{
-        poll_response::{PollResponse, PostResponse, Rejection},
-        reason::Transport,
-    },
-    rejection_log::{self, Cause, log_rejection},
-    shard::{connections::HandshakeLimitStatus, polling},
 };
 
 /// `Retry-After` for clients of a node that is full or draining.

@@ -8,11 +8,12 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Response, StatusCode};
+use tidings_dataplane::shard::context::NodePhase;
 use tidings_mongo::MongoHealth;
 use tidings_storage::Health;
 
 use super::{bodies::health::HealthBody, public::json_response};
-use crate::{json::to_json_text, node::Node, shard::context::NodePhase};
+use crate::{json::to_json_text, node::Node};
 pub(crate) use monitor::run as monitor;
 
 /// Minimum duration of a fault before it is reported, since every failover causes some faults

@@ -10,19 +10,21 @@ use hyper::{
     header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, SET_COOKIE},
 };
 use serde::Deserialize;
+use tidings_common::{
+    clock::now_ms,
+    cookies::{self, SameSite, SetCookie},
+};
+use tidings_dataplane::{
+    handler::BoxFuture,
+    limits::{RateLimiter, RetryAfter},
+};
 use tidings_storage::Session;
 
 use super::public::{
     ClientInfo, PublicRequest, error_response, json_response, method_not_allowed_response,
     not_found_response,
 };
-use crate::{
-    app::accounts::{AccountError, Accounts, SessionView},
-    clock::now_ms,
-    cookies::{self, SameSite, SetCookie},
-    handler::BoxFuture,
-    limits::{RateLimiter, RetryAfter},
-};
+use crate::app::accounts::{AccountError, Accounts, SessionView};
 
 const LOGIN_PATH: &str = "/auth/login";
 const LOGOUT_PATH: &str = "/auth/logout";

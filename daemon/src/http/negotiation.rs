@@ -7,9 +7,9 @@ use hyper::{
     HeaderMap,
     header::{ACCEPT_ENCODING, HeaderValue, SEC_WEBSOCKET_EXTENSIONS, USER_AGENT},
 };
+use tidings_dataplane::compression::ContentCoding;
 
 use super::upgrade::header_tokens;
-use crate::compression::ContentCoding;
 
 /// Returns the coding that the client prefers (RFC 9110, section 12.5.3), if it accepts any.
 ///

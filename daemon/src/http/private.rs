@@ -82,7 +82,10 @@ use futures_util::FutureExt;
 use hyper::{HeaderMap, Request, body::Incoming, header::AUTHORIZATION, http::request::Parts};
 use idempotency::IdempotencyCache;
 use query::Query;
-use tidings_common::bearer::parse_bearer_token;
+use tidings_common::{
+    bearer::parse_bearer_token, clock::now_ms, prometheus, reloadable::Reloadable,
+};
+use tidings_config::{Channel, Config};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -93,12 +96,8 @@ use crate::{
         keys::{ApiCaller, ApiKeyError, Scope},
         logins::Logins,
     },
-    clock::now_ms,
-    config::{Channel, Config},
     http::health,
     node::Node,
-    prometheus,
-    reloadable::Reloadable,
 };
 pub(super) use response::JsonResponse;
 use response::Response;
@@ -167,7 +166,7 @@ impl PrivateApi {
             trader_registry: traders::TraderRegistry::default(),
             socket_io_path: config.listen.path.clone(),
             linked_clients_need_session: !config.is_auth_left_to_linked_server()
-                && config.auth.mode != crate::config::AuthMode::None,
+                && config.auth.mode != tidings_config::AuthMode::None,
             acme_domain: config.acme.domains.first().cloned(),
             client_fd_limit,
             logins,

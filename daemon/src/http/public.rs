@@ -9,6 +9,8 @@ use hyper::{
     body::Incoming,
     header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
 };
+use tidings_common::rejection_log::{self, Cause};
+use tidings_dataplane::{handler::BoxFuture, linked_servers::SERVER_ID_HEADER};
 use tokio::sync::oneshot;
 
 use super::{
@@ -22,11 +24,8 @@ use super::{
     upgrade::UpgradeTarget,
 };
 use crate::{
-    handler::BoxFuture,
     json::to_json_text,
-    linked_servers::SERVER_ID_HEADER,
     node::{Node, NodePhase},
-    rejection_log::{self, Cause},
 };
 
 /// Maximum body size for the application's routes.

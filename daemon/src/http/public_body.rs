@@ -9,8 +9,7 @@ use std::{
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::{Body, Frame, SizeHint};
-
-use crate::protocol::poll_body::PollBody;
+use tidings_protocol::poll_body::PollBody;
 
 /// A body of known length.
 pub(crate) enum PublicBody {

@@ -6,17 +6,18 @@ use std::{
     sync::Arc,
 };
 
+use tidings_common::reloadable::Reloadable;
+use tidings_config::EnabledTransports;
+use tidings_dataplane::{
+    handler::ApplicationHandler,
+    shard::{command::ListenerKind, thread::Shard},
+};
+
 use super::{
     body_budget::BodyMemoryBudget, client_ip::TrustedProxies, origin::OriginPolicy,
     public::AppRoutes, serve,
 };
-use crate::{
-    config::EnabledTransports,
-    handler::ApplicationHandler,
-    node::Node,
-    reloadable::Reloadable,
-    shard::{command::ListenerKind, thread::Shard},
-};
+use crate::node::Node;
 
 /// Settings of the public listener that only a restart can change.
 #[derive(Clone, Debug)]

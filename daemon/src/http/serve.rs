@@ -13,7 +13,14 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tidings_common::memory::MemoryUse;
+use tidings_common::{
+    memory::MemoryUse,
+    rejection_log::{Cause, log_rejection},
+};
+use tidings_dataplane::{
+    shard::{command::ListenerKind, metrics::OpenStreamGuard, thread::Shard},
+    transport::websocket::{DetachedWebSocket, MovableTcpStream, TLS_SEND_BUFFER_BYTES},
+};
 use tokio::{
     net::TcpStream,
     time::{Instant, timeout, timeout_at},
@@ -29,12 +36,7 @@ use super::{
     upgrade::{self, UpgradeTarget},
     write_timeout::WriteTimeout,
 };
-use crate::{
-    acme,
-    rejection_log::{Cause, log_rejection},
-    shard::{command::ListenerKind, metrics::OpenStreamGuard, thread::Shard},
-    transport::websocket::{DetachedWebSocket, MovableTcpStream, TLS_SEND_BUFFER_BYTES},
-};
+use crate::acme;
 
 /// Time allowed for the TLS handshake.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,13 +9,14 @@ use hyper::{
     Method, Response,
     header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue},
 };
+use tidings_dataplane::handler::BoxFuture;
 
 use super::{
     client_files::ClientBundleFiles,
     login::LoginRoutes,
     public::{AppRoutes, PublicRequest, method_not_allowed_response, not_found_response},
 };
-use crate::{handler::BoxFuture, node::Node};
+use crate::node::Node;
 
 /// The daemon's public routes.
 pub struct BuiltinPublicRoutes {

@@ -15,18 +15,11 @@ use hyper::{
     upgrade::Upgraded,
 };
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
-use tokio_rustls::server::TlsStream;
-use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-
-use super::first_request::PrefixedStream;
-use super::write_timeout::WriteTimeout;
-use crate::{
+use tidings_dataplane::{
     compression::PerMessageDeflate,
     connection_options::ConnectionOptions,
     handler::Handshake,
     ids::ConnectionLocation,
-    protocol::reason::Transport,
     relay::WebSocketTunnel,
     shard::{
         command::Command, connections::HandshakeLimitStatus, metrics::OpenStreamGuard,
@@ -34,6 +27,12 @@ use crate::{
     },
     transport::websocket::{DetachedWebSocket, MovableTcpStream},
 };
+use tidings_protocol::reason::Transport;
+use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+
+use super::{first_request::PrefixedStream, write_timeout::WriteTimeout};
 
 /// Returns whether a request asks for a WebSocket upgrade.
 pub(crate) fn is_websocket_upgrade(headers: &HeaderMap) -> bool {

@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use frames::{InboundTranscoder, MalformedPacket, OpenPacket, OutboundTranscoder};
 use hyper::{
     Uri,
     header::{
@@ -26,7 +27,16 @@ use hyper::{
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::hmac;
-use tidings_common::memory::MemoryUse;
+use session::Session;
+use tidings_common::{memory::MemoryUse, random, tls::ServerCert};
+use tidings_dataplane::{
+    memory_budget::{MemoryBudget, ShedAction},
+    shard::{
+        command::{Command, ListenerKind, ShardHandle},
+        metrics::OpenStreamGuard,
+    },
+    transport::websocket::create_socket_pair,
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
@@ -43,19 +53,7 @@ use wtransport::{
     },
 };
 
-use crate::{
-    memory_budget::{MemoryBudget, ShedAction},
-    node::Node,
-    random,
-    shard::{
-        command::{Command, ListenerKind, ShardHandle},
-        metrics::OpenStreamGuard,
-    },
-    tls::ServerCert,
-    transport::websocket::create_socket_pair,
-};
-use frames::{InboundTranscoder, MalformedPacket, OpenPacket, OutboundTranscoder};
-use session::Session;
+use crate::node::Node;
 
 /// ALPN identifier of HTTP/3.
 const ALPN_H3: &[u8] = b"h3";

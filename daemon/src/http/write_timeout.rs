@@ -9,9 +9,8 @@ use std::{
     time::Duration,
 };
 
+use tidings_dataplane::{handler::BoxFuture, memory_budget::MemoryBudget};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::{handler::BoxFuture, memory_budget::MemoryBudget};
 
 /// Time for which a write may make no progress, unless memory is short.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(75);

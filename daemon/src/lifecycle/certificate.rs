@@ -3,13 +3,11 @@
 
 use std::time::{Duration, Instant};
 
+use tidings_common::tls::{self, CertFileFingerprints, ServerCert, TlsError};
+use tidings_config::TlsPaths;
 use tokio::task::JoinHandle;
 
-use crate::{
-    config::TlsPaths,
-    node::Node,
-    tls::{self, CertFileFingerprints, ServerCert, TlsError},
-};
+use crate::node::Node;
 
 /// Interval at which the files are checked.
 pub(super) const CERT_POLL_INTERVAL: Duration = Duration::from_secs(5);

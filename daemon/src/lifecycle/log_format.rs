@@ -6,9 +6,10 @@ use std::{
 };
 
 use serde_json::Value;
-use tidings_common::log_line::{MAX_LINE_BYTES, escape, escape_truncated};
-
-use crate::utf8::truncate_utf8;
+use tidings_common::{
+    log_line::{MAX_LINE_BYTES, escape, escape_truncated},
+    utf8::truncate_utf8,
+};
 
 /// Writer for a single log event.
 pub(super) struct LineWriter {

@@ -2,11 +2,11 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use tidings_config::Config;
 use tokio::net::TcpListener;
 
 use crate::{
     app::keys::ApiKeys,
-    config::Config,
     gateway::{self, Gateway, StartError},
     redis::{PubSubServer, RedisServer},
 };

@@ -6,6 +6,14 @@
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use sd_notify::NotifyState;
+use tidings_common::{
+    clock::now_ms,
+    reloadable::Reloadable,
+    tls::{self, TlsError},
+};
+use tidings_config as config;
+use tidings_config::{Channel, Config, ConfigError, ReloadPlan, Secret};
+use tidings_dataplane::limits::RateLimiter;
 use tokio::{signal::unix::Signal, sync::mpsc, time::MissedTickBehavior};
 
 use super::{
@@ -18,17 +26,12 @@ use crate::{
         channel_summary::summarize_channels,
         cookie::CookieKeyring,
     },
-    clock::now_ms,
-    config::{self, Channel, Config, ConfigError, ReloadPlan, Secret},
     gateway,
     http::{
         private::reload::{ReloadReport, ReloadRequest},
         public_state::AccessPolicy,
     },
-    limits::RateLimiter,
     node::Node,
-    reloadable::Reloadable,
-    tls::{self, TlsError},
 };
 
 /// Timeout for reading the files and querying the store.

@@ -7,10 +7,11 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use sd_notify::NotifyState;
+use tidings_dataplane::shard::command::Command;
 use tokio::{sync::oneshot, time::timeout};
 
 use super::notify_systemd;
-use crate::{node::Node, shard::command::Command};
+use crate::node::Node;
 
 /// Probe timeout without a systemd watchdog. Even an overloaded shard responds within a fraction of
 /// a second.

@@ -4,6 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use serde_json::{json, value::RawValue};
+use tidings_common::random;
+use tidings_dataplane::{
+    event::EmitRequest,
+    hub::{EmitError, LocalNode, order::EmitOrderTracker, publish::PendingEmit},
+    linked_servers::application::ApplicationName,
+    relay::linked_servers::InterServerMessage,
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -17,15 +24,7 @@ use super::{
     resp::{self, ParsedCommand, Reply, SkippedCommand},
     session::{AUTH_TIMEOUT, Session},
 };
-use crate::{
-    accept_limit::ConnectionPermit,
-    app::keys::Scope,
-    event::EmitRequest,
-    hub::{EmitError, LocalNode, order::EmitOrderTracker, publish::PendingEmit},
-    linked_servers::application::ApplicationName,
-    random,
-    relay::linked_servers::InterServerMessage,
-};
+use crate::{accept_limit::ConnectionPermit, app::keys::Scope};
 
 /// Maximum number of arguments in a command. No supported command has more.
 const MAX_ARGS: usize = 16;

@@ -10,13 +10,13 @@ use serde::{
     de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor},
 };
 use serde_json::value::RawValue;
-
-use super::message_pack::{self, EventData, FromMapFields, MapOrDefault, RoomNames, Scalar};
-use crate::{
+use tidings_dataplane::{
     event::{EmitRequest, Event},
-    protocol::socket::check_attachment_placeholders,
     shard::target::{SocketAction, SocketSelector},
 };
+use tidings_protocol::socket::check_attachment_placeholders;
+
+use super::message_pack::{self, EventData, FromMapFields, MapOrDefault, RoomNames, Scalar};
 
 /// The action that an emitter's message requests.
 #[derive(Debug)]

@@ -15,6 +15,12 @@ use std::{
 };
 
 use bytes::BytesMut;
+use executor::CommandExecutor;
+use outbox::Outbox;
+use tidings_dataplane::{
+    memory_budget::{MemoryBudget, ShedAction},
+    relay::ClusterRelay,
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -32,11 +38,7 @@ use super::{
 use crate::{
     accept_limit::{ConnectionPermit, accept_loop},
     app::keys::ApiKeys,
-    memory_budget::{MemoryBudget, ShedAction},
-    relay::ClusterRelay,
 };
-use executor::CommandExecutor;
-use outbox::Outbox;
 
 /// Buffer space reserved for each read.
 const READ_CHUNK_BYTES: usize = 16 << 10;

@@ -2,14 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use tidings_common::clock::now_ms;
+
 use super::{
     commands::{self, Port, RequestedProtocol},
     resp::{CommandLimits, Reply},
 };
-use crate::{
-    app::keys::{ApiKeys, Scopes},
-    clock::now_ms,
-};
+use crate::app::keys::{ApiKeys, Scopes};
 
 /// Time that a client has to authenticate.
 pub(super) const AUTH_TIMEOUT: Duration = Duration::from_secs(10);

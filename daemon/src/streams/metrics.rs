@@ -5,7 +5,8 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
-use crate::{clock::now_ms, config::ChangeStreamSettings};
+use tidings_common::clock::now_ms;
+use tidings_config::ChangeStreamSettings;
 
 /// Time for which health reports mention that a stream missed changes.
 const MISSED_CHANGES_REPORT_WINDOW_MS: u64 = 60 * 60 * 1000;

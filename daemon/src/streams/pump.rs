@@ -14,6 +14,12 @@ use futures_util::{StreamExt, stream::FuturesOrdered};
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 use tidings_common::backoff::Backoff;
+use tidings_config::ChangeStreamSettings;
+use tidings_dataplane::{
+    event::{DATABASE_CHANGE_ID_PREFIX, EmitRequest, Event},
+    handler::BoxFuture,
+    hub::{EmitError, LocalNode},
+};
 use tidings_mongo::{
     ChangeEvent, ChangeReadOutcome, ChangeReader, ChangeStreamError, ChangedDocument, Mongo,
     READ_CHANGES_OPERATION_NAME, ResumePoint, WatchSpec,
@@ -26,12 +32,6 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{StreamMetrics, reader::LeaseInput};
-use crate::{
-    config::ChangeStreamSettings,
-    event::{DATABASE_CHANGE_ID_PREFIX, EmitRequest, Event},
-    handler::BoxFuture,
-    hub::{EmitError, LocalNode},
-};
 
 /// Capacity of the queue between the task that reads changes and the task that emits them.
 const CHANGE_QUEUE_CAPACITY: usize = 64;

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tidings_dataplane::{hub::LocalNode, ids, shard::context::NodePhase};
 use tidings_mongo::{LeaseDocument, LeaseUpdate, ResumePoint};
 use tokio::{
     sync::{mpsc, watch},
@@ -15,7 +16,6 @@ use super::{
         MonotonicMillis, WriteOutcome,
     },
 };
-use crate::{hub::LocalNode, ids, shard::context::NodePhase};
 
 /// Capacity of the channel that carries the results of actions back to the lease state machine.
 const INPUT_QUEUE_CAPACITY: usize = 64;

@@ -2,13 +2,14 @@
 
 use std::{collections::HashSet, time::Duration};
 
+use tidings_trading_common::timestamp::now_ms;
+
 use super::{AccountWorker, RETRY_DELAY, health::RequestKind};
 use crate::{
     book::{NextAction, OrderBook},
     broker::BrokerError,
     journal::JournalWriteError,
     order::{Order, OrderAction, OrderEvent, OrderReport},
-    timestamp::now_ms,
 };
 
 impl AccountWorker {

@@ -21,15 +21,13 @@ use std::{
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use tidings_common::files;
+use tidings_trading_common::{instrument::Instrument, order_types::Side, timestamp};
 
 use crate::{
     fill::Fill,
-    instrument::Instrument,
     json_lines::{append_json_lines, read_json_lines},
     ledger::{Trade, new_york_date},
     order::{FillTotals, ListedOrder, OrderReport},
-    order_types::Side,
-    timestamp,
 };
 
 /// Longest time for which any broker keeps an order open.

@@ -11,6 +11,7 @@ use std::{
 };
 
 use tidings_common::{backoff::Backoff, files};
+use tidings_trading_common::timestamp::now_ms;
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
@@ -21,7 +22,6 @@ use crate::{
     broker::BrokerError,
     fees::{BrokerCharge, RecordedAccountFees},
     json_lines::{append_json_lines, read_json_lines},
-    timestamp::now_ms,
 };
 
 /// Delay from a trade to the first poll. The backoff doubles after each poll.

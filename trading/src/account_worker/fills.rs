@@ -7,15 +7,14 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tidings_trading_common::timestamp::now_ms;
 use tokio::sync::Notify;
 
 use super::{
     ExternalTrade, errors::BrokerConnection, external_trades::FillLog, fees::FeeTracker,
     ledger_source::LedgerSource, orders::OrderStore,
 };
-use crate::{
-    book::OrderOrigin, broker::BrokerError, fill::Fill, order::ListedOrder, timestamp::now_ms,
-};
+use crate::{book::OrderOrigin, broker::BrokerError, fill::Fill, order::ListedOrder};
 
 /// Time by which the fill cursor trails the present while there are no fills, to allow for any
 /// clock skew.
@@ -267,8 +266,10 @@ fn guess_order_id_of_fill<'a>(fill: &Fill, listed: &'a [ListedOrder]) -> Option<
 
 #[cfg(test)]
 mod tests {
+    use tidings_trading_common::order_types::Side;
+
     use super::*;
-    use crate::{order::OrderReport, order_types::Side};
+    use crate::order::OrderReport;
 
     /// A recording of Interactive Brokers' `/iserver/account/trades` has a row without `order_id`.
     #[test]

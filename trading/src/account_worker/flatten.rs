@@ -14,6 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidings_common::files;
+use tidings_trading_common::timestamp::now_ms;
 use tokio::sync::Notify;
 
 use self::{
@@ -29,7 +30,6 @@ use crate::{
     order_json::{self, format_timestamp},
     responses::{FlattenJobBody, FlattenState},
     settings::BrokerName,
-    timestamp::now_ms,
 };
 
 mod decide;

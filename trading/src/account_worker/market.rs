@@ -3,16 +3,12 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use tidings_trading_common::{hours::MarketHours, order_types::TimeInForce, timestamp::now_ms};
 use time::OffsetDateTime;
 use tokio::time::sleep;
 
 use super::{AccountWorker, errors::BrokerConnection};
-use crate::{
-    hours::MarketHours,
-    order::{Order, OrderState},
-    order_types::TimeInForce,
-    timestamp::now_ms,
-};
+use crate::order::{Order, OrderState};
 
 /// Maximum interval between refreshes of the market hours.
 const MARKET_HOURS_REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);

@@ -7,10 +7,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tidings_trading_common::timestamp::now_ms;
 use tokio::{sync::Notify, time::sleep};
 
 use super::AccountWorker;
-use crate::{order::Order, timestamp::now_ms};
+use crate::order::Order;
 
 /// Interval between checks for waiting orders.
 const WAITING_ORDER_CHECK_INTERVAL: Duration = Duration::from_secs(2);

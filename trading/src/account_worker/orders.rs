@@ -11,6 +11,7 @@ use std::{
 use futures_util::future::Either;
 use parking_lot::{Mutex, MutexGuard};
 use rust_decimal::Decimal;
+use tidings_trading_common::timestamp::now_ms;
 use tokio::sync::Notify;
 
 use super::{AccountVerification, OrderError, errors::BrokerConnection, external_trades::FillLog};
@@ -20,7 +21,6 @@ use crate::{
     order::{
         ListedOrder, Order, OrderEvent, OrderNotification, OrderRequest, OrderState, ReplaceRequest,
     },
-    timestamp::now_ms,
 };
 
 /// The book of one account, and the only writer of that account's journal records.

@@ -4,6 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use rust_decimal::Decimal;
+use tidings_trading_common::timestamp::now_ms;
 use tokio::time::timeout;
 
 use super::{
@@ -16,7 +17,6 @@ use crate::{
     journal::JournalWriteError,
     ledger::HoldingsSnapshot,
     order::Order,
-    timestamp::now_ms,
 };
 
 /// Time that a statement waits for current positions.

@@ -7,6 +7,7 @@ use std::{
 };
 
 use tidings_common::backoff::Backoff;
+use tidings_trading_common::timestamp::now_ms;
 
 use super::{
     AccountVerification, AccountWorker, MAX_RECONNECT_BACKOFF, RETRY_DELAY, errors::PROBE_BACKOFF,
@@ -15,7 +16,6 @@ use super::{
 use crate::{
     order::{ListedOrder, OrderStreamUpdate},
     settings::TradingEnvironment,
-    timestamp::now_ms,
 };
 
 /// Interval between reconciliation rounds.

@@ -8,6 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 use rust_decimal::Decimal;
+use tidings_trading_common::{order_types::Side, timestamp::now_ms};
 use tokio::{sync::MutexGuard, time::timeout};
 
 use super::{errors::BrokerConnection, orders::OrderStore, positions::PositionTracker};
@@ -17,8 +18,6 @@ use crate::{
     journal::JournalWriteError,
     limits::{LimitError, RiskCheckInputs, RiskCheckKind, RiskLimits},
     order::{OrderEvent, OrderRequest, OrderState},
-    order_types::Side,
-    timestamp::now_ms,
 };
 
 /// Time for which cached account data is used.

@@ -15,12 +15,12 @@ use std::{
 
 use async_trait::async_trait;
 use rust_decimal::Decimal;
+use tidings_trading_common::order_types::{OrderType, Side};
 
 use super::*;
 use crate::{
     broker::{AccountSnapshot, BrokerError, OrderUpdateCallback},
     order::{BrokerOrderStatus, ListedOrder, Order, OrderReport, OrderRequest},
-    order_types::{OrderType, Side},
     settings::Settings,
 };
 

@@ -2,10 +2,11 @@
 
 use hyper::StatusCode;
 use serde_json::Value;
+use tidings_trading_common::http::HttpRequest;
 use tokio::sync::oneshot;
 
 use super::{Api, ApiResult, bad_request_error, parse_body};
-use crate::{account_store::AccountJsonFields, http::HttpRequest};
+use crate::account_store::AccountJsonFields;
 
 const MAX_ACCOUNT_NAME_LENGTH: usize = 64;
 /// Account fields that an update may change. `url` is excluded because a new one would receive the

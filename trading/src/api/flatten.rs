@@ -3,6 +3,7 @@
 
 use hyper::StatusCode;
 use serde::{Deserialize, Deserializer, Serialize};
+use tidings_trading_common::http::HttpRequest;
 
 use super::{
     Api, ApiError, ApiResult, bad_request_error, ensure_account_connected, failed_write_error,
@@ -10,7 +11,6 @@ use super::{
 };
 use crate::{
     account_worker::{self, AccountVerification, AccountWorker, FlattenJob, HaltScope, OrderError},
-    http::HttpRequest,
     responses::{HaltBody, to_json},
 };
 

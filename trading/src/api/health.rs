@@ -6,6 +6,7 @@ use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidings_common::reloadable::Reloadable;
+use tidings_trading_common::timestamp::now_ms;
 
 use super::{Api, FlattenRequest};
 use crate::{
@@ -13,7 +14,6 @@ use crate::{
     notifier::Notifier,
     order_json,
     responses::{AccountBody, AccountState, DetailedHealthBody, HealthStatus, to_json},
-    timestamp::now_ms,
 };
 
 /// Interval between status reports to the gateway.

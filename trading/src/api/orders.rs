@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, fmt::Display};
 
 use hyper::StatusCode;
+use tidings_trading_common::http::HttpRequest;
 use uuid::Uuid;
 
 use super::{
@@ -14,7 +15,6 @@ use super::{
 use crate::{
     account_worker::AccountWorker,
     book::OrderBook,
-    http::HttpRequest,
     limits::RiskCheckKind,
     order::{Order, OrderRequest},
     order_json,

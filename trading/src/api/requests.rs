@@ -2,13 +2,13 @@
 
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
-
-use crate::{
+use tidings_trading_common::{
     json_fields::{self, FieldError, JsonDecimal, PriceField},
-    order::{Order, OrderRequest, ReplaceRequest},
     order_types::{BracketExits, OrderType, Side},
     timestamp::now_ms,
 };
+
+use crate::order::{Order, OrderRequest, ReplaceRequest};
 
 #[cfg(test)]
 mod tests;

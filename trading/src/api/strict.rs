@@ -4,9 +4,9 @@
 use hyper::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tidings_trading_common::http::HttpRequest;
 
 use super::{ApiError, bad_request_error};
-use crate::http::HttpRequest;
 
 /// Error for a non-object body. Serde alone would also accept an array of the fields in order.
 const EXPECTED_OBJECT_MESSAGE: &str = "a JSON object is expected";

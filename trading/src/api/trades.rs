@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use hyper::StatusCode;
+use tidings_trading_common::http::{self, HttpRequest, HttpResponse};
 
 use super::{Api, ApiError, bad_request_error};
-use crate::{
-    account_worker::AccountWorker,
-    http::{self, HttpRequest, HttpResponse},
-};
+use crate::account_worker::AccountWorker;
 
 impl Api {
     /// Serves `GET …/accounts/{name}/trades`. Returns `None` for any other route.

@@ -2,12 +2,12 @@
 
 use std::collections::{HashMap, HashSet};
 
+use tidings_trading_common::{instrument::Instrument, order_types::Side};
+
 use super::OrderBook;
 use crate::{
     fill::Fill,
-    instrument::Instrument,
     order::{ListedOrder, Order, OrderState},
-    order_types::Side,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,11 +157,12 @@ fn contains_tradable_symbol(
 mod tests {
     use std::num::NonZeroU32;
 
+    use tidings_trading_common::order_types::OrderType;
+
     use super::*;
     use crate::{
         book::JournalRecord,
         order::{OrderEvent, OrderReport, OrderRequest},
-        order_types::OrderType,
     };
 
     #[test]

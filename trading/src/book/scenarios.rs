@@ -7,14 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
 use rust_decimal::Decimal;
+use tidings_trading_common::order_types::{OrderType, Side};
 
 use super::*;
-use crate::{
-    order::{
-        BrokerOrderStatus, CurrentOrderTerms, ListedOrder, MAX_REQUEST_IN_FLIGHT_MS,
-        NotificationKind, ReplaceRequest,
-    },
-    order_types::{OrderType, Side},
+use crate::order::{
+    BrokerOrderStatus, CurrentOrderTerms, ListedOrder, MAX_REQUEST_IN_FLIGHT_MS, NotificationKind,
+    ReplaceRequest,
 };
 
 mod oco;

@@ -1,14 +1,14 @@
 //! Unit tests of the order book, one situation each.
 
 use rust_decimal::Decimal;
+use tidings_trading_common::order_types::{
+    BracketExits, OrderType, Side, limit_order_with_price, stop_order_with_price,
+};
 
 use super::*;
-use crate::{
-    order::{
-        BrokerOrderStatus, CurrentOrderTerms, ListedOrder, MAX_REQUEST_IN_FLIGHT_MS,
-        NotificationKind, OrderNotification, ReplaceRequest, ReplacementChainTotals,
-    },
-    order_types::{BracketExits, OrderType, Side, limit_order_with_price, stop_order_with_price},
+use crate::order::{
+    BrokerOrderStatus, CurrentOrderTerms, ListedOrder, MAX_REQUEST_IN_FLIGHT_MS, NotificationKind,
+    OrderNotification, ReplaceRequest, ReplacementChainTotals,
 };
 
 fn to_decimal(decimal: i64) -> Decimal {

@@ -16,6 +16,9 @@ use hyper::Method;
 use parking_lot::Mutex;
 use rust_decimal::Decimal;
 use serde_json::Value;
+use tidings_trading_common::{
+    hours::MarketHours, http::SIMULATED_EXCHANGE_HEADER, order_types::OrderType,
+};
 use time::Date;
 
 use self::{
@@ -34,10 +37,7 @@ use crate::{
     client::HttpClient,
     fees::BrokerCharge,
     fill::FillPage,
-    hours::MarketHours,
-    http::SIMULATED_EXCHANGE_HEADER,
     order::{ListedOrder, Order, OrderReport},
-    order_types::OrderType,
 };
 
 mod account;

@@ -33,6 +33,7 @@ use async_trait::async_trait;
 use hyper::Method;
 use rust_decimal::Decimal;
 use serde_json::{Value, json};
+use tidings_trading_common::{hours::MarketHours, order_types::OrderType, timestamp::now_ms};
 use tokio::{
     sync::{Mutex, OnceCell},
     time::{Instant, timeout},
@@ -53,11 +54,8 @@ use crate::{
     client::HttpClient,
     fees::BrokerCharge,
     fill::FillPage,
-    hours::MarketHours,
     limits::RiskLimits,
     order::{ListedOrder, Order, OrderReport},
-    order_types::OrderType,
-    timestamp::now_ms,
 };
 
 mod api_client;

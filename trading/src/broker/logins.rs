@@ -9,9 +9,10 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tidings_common::files;
+use tidings_trading_common::timestamp::now_ms;
 
 use super::BrokerError;
-use crate::{cipher::Cipher, settings::Secret, timestamp::now_ms};
+use crate::{cipher::Cipher, settings::Secret};
 
 mod sharing;
 

@@ -26,6 +26,7 @@ use std::{
 use async_trait::async_trait;
 use hyper::Method;
 use rust_decimal::Decimal;
+use tidings_trading_common::{hours::MarketHours, order_types::OrderType, timestamp};
 
 use self::{
     api_client::{SchwabClient, ensure_not_delayed, into_not_sent_error},
@@ -43,10 +44,7 @@ use crate::{
     client::HttpClient,
     fees::BrokerCharge,
     fill::FillPage,
-    hours::MarketHours,
     order::{BrokerOrderStatus, ListedOrder, Order, OrderReport},
-    order_types::OrderType,
-    timestamp,
 };
 
 mod api_client;

@@ -4,8 +4,7 @@ use std::fmt;
 
 use parking_lot::Mutex;
 use tidings_common::log_line::escape_truncated;
-
-use crate::timestamp::now_ms;
+use tidings_trading_common::timestamp::now_ms;
 
 /// Maximum number of rows of each kind that an account keeps.
 const MAX_ROWS_PER_KIND: usize = 100;

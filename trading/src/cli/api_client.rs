@@ -17,6 +17,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rust_decimal::Decimal;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tidings_trading_common::{http::ErrorBody, json_fields::JsonDecimal};
 
 use super::{CliError, ConfigArg};
 use crate::{
@@ -25,8 +26,6 @@ use crate::{
         ReloadOutcome, ReplaceOrderBody,
     },
     client::{HttpClient, TransportError},
-    http::ErrorBody,
-    json_fields::JsonDecimal,
     order::OrderState,
     responses::{
         Amount, ListedOrderBody, LoginFinishedBody, LoginStartedBody, OrderBody, OrderEventBody,

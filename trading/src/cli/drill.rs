@@ -12,6 +12,7 @@ use std::{
 use hyper::Method;
 use rust_decimal::Decimal;
 use serde_json::Value;
+use tidings_trading_common::json_fields::JsonDecimal;
 use tokio::process::{Child, Command};
 use uuid::Uuid;
 
@@ -20,7 +21,6 @@ use crate::{
     api::{CallerSuppliedId, NewOrderBody},
     broker::AccountSnapshot,
     client::HttpClient,
-    json_fields::JsonDecimal,
     order::OrderState,
     responses::{OrderBody, state_name, to_json},
     serve::build_broker,

@@ -94,8 +94,9 @@ fn split_off_earlier_day_trades(trade: &mut Trade, parts: &[TraderOrderFill]) ->
 
 #[cfg(test)]
 mod tests {
+    use tidings_trading_common::order_types::Side;
+
     use super::{super::tests::build_trade, *};
-    use crate::order_types::Side;
 
     #[test]
     fn trade_spanning_new_year_is_split_by_fill_dates() {

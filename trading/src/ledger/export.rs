@@ -4,11 +4,11 @@ use std::io::{self, Write};
 
 use rust_decimal::Decimal;
 use serde::Serialize;
+use tidings_trading_common::instrument::AssetClass;
 
 use super::{AccountStatement, LedgerEntry, Trade, new_york_date};
 use crate::{
     fees::{BrokerCharge, ChargeKind, TradeFee},
-    instrument::AssetClass,
     order_json::format_timestamp,
     responses::{Amount, ChargeBody, InstrumentBody, TotalsBody, TradeBody, to_json},
 };
@@ -255,9 +255,9 @@ fn escape_csv_field(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::Value;
+    use tidings_trading_common::order_types::Side;
 
     use super::{super::tests::build_trade, *};
-    use crate::order_types::Side;
 
     fn render_statement(entry: LedgerEntry, charges: &[BrokerCharge], is_csv: bool) -> String {
         let statement = AccountStatement {

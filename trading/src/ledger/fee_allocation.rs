@@ -104,8 +104,10 @@ fn compute_trade_fee(trade: &Trade, parts: &[ExecutionFee<'_>]) -> Option<Decima
 
 #[cfg(test)]
 mod tests {
+    use tidings_trading_common::order_types::Side;
+
     use super::*;
-    use crate::{fees::BrokerCharge, ledger, order_types::Side};
+    use crate::{fees::BrokerCharge, ledger};
 
     fn build_trade(at: u64, order: &str, quantity: i64, filled: i64) -> Trade {
         Trade {

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use rust_decimal::Decimal;
+use tidings_trading_common::order_types::Side;
 
 use super::{
     LedgerEntry, Trade, UnknownPnlReason,
     cost_basis::{HoldingsSnapshot, PositionDiscrepancy, find_position_discrepancies},
 };
-use crate::order_types::Side;
 
 /// Tax lot: shares bought or sold short in one trade.
 struct TaxLot {

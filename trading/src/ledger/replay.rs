@@ -140,9 +140,9 @@ fn apply_fill_correction(trades: &mut Vec<Trade>, correction: Trade) {
 #[cfg(test)]
 mod tests {
     use rust_decimal::Decimal;
+    use tidings_trading_common::order_types::Side;
 
     use super::{super::tests::build_trade, *};
-    use crate::order_types::Side;
 
     #[test]
     fn replay_yields_trades_with_corrections() {

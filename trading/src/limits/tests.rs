@@ -1,7 +1,10 @@
 //! Tests of the risk limits.
 
+use tidings_trading_common::order_types::{
+    BracketExits, limit_order_with_price, stop_order_with_price,
+};
+
 use super::*;
-use crate::order_types::{BracketExits, limit_order_with_price, stop_order_with_price};
 
 fn parse_limits(text: &str) -> RiskLimits {
     toml::from_str(text).unwrap()

@@ -1,9 +1,9 @@
 //! The OAuth redirect page, to which the broker sends users after login.
 
 use hyper::StatusCode;
+use tidings_trading_common::http::{self, HttpRequest, HttpResponse};
 
 use super::OAuthFlow;
-use crate::http::{self, HttpRequest, HttpResponse};
 
 impl OAuthFlow {
     /// Handles the OAuth redirect. The user must first confirm which account is being connected,

@@ -5,8 +5,7 @@ use std::ops::Add;
 
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
-
-use crate::{
+use tidings_trading_common::{
     instrument::Instrument,
     order_types::{BracketExits, OrderType, Side, TimeInForce},
 };

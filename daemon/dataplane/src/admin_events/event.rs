@@ -4,15 +4,13 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
+use tidings_protocol::{
+    reason::{Reason, Transport},
+    socket,
+};
 
 use super::view::{AdminSocketView, format_iso_time};
-use crate::{
-    event::{EncodedEmit, Event},
-    protocol::{
-        reason::{Reason, Transport},
-        socket,
-    },
-};
+use crate::event::{EncodedEmit, Event};
 
 /// Maximum size of a payload that the Admin UI displays. A larger payload is replaced by a note of
 /// its size.

@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use percent_encoding::percent_decode_str;
-
-use crate::utf8::truncate_utf8;
+use tidings_common::utf8::truncate_utf8;
 
 /// Placeholder for a redacted value.
 const REDACTED_PLACEHOLDER: &str = "***";

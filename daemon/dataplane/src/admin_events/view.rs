@@ -8,9 +8,10 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use tidings_protocol::reason::Transport;
 
 use super::redact;
-use crate::{handler::Handshake, protocol::reason::Transport};
+use crate::handler::Handshake;
 
 /// Length of the hashed connection id.
 const HASHED_CLIENT_ID_LEN: usize = 12;

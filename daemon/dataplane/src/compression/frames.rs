@@ -4,12 +4,12 @@ use std::{num::NonZeroU32, sync::OnceLock};
 
 use bytes::Bytes;
 use tidings_common::memory::MemoryUse;
+use tidings_protocol::frame::{Frame, OutgoingFrame};
 
 use super::{
     deflate::{SYNC_MARKER, append_compressed, append_stored},
     is_connect_reply,
 };
-use crate::protocol::frame::{Frame, OutgoingFrame};
 
 /// Maximum size of a message that is compressed. A larger one would occupy its shard for too long.
 const MAX_COMPRESSED_MESSAGE_BYTES: usize = 4 << 20;

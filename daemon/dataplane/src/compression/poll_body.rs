@@ -8,13 +8,14 @@ use std::{cell::RefCell, rc::Rc, sync::LazyLock};
 use bytes::Bytes;
 use flate2::Crc;
 use tidings_common::memory::MemoryUse;
+use tidings_protocol::poll_body::PollBody;
 use tokio::{sync::Semaphore, task::yield_now};
 
 use super::{
     deflate::{FINAL_BLOCK, append_compressed, append_stored},
     is_connect_reply,
 };
-use crate::{byte_permits::BytePermits, protocol::poll_body::PollBody};
+use crate::byte_permits::BytePermits;
 
 /// Maximum number of bytes compressed without yielding: less than a millisecond of work.
 const MAX_SLICE_BYTES: usize = 64 << 10;

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use crate::random;
+use tidings_common::random;
 
 /// Ids have 31 bits, because the Java client parses them as an `int`.
 const ACK_ID_BITMASK: u64 = (1 << 31) - 1;

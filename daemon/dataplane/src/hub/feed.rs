@@ -138,7 +138,7 @@ async fn deliver_log_entry(
         for_servers.send_to_subscribers(node);
     }
     let body = EncodedEvent::recoverable(namespace, &logged.event);
-    if crate::tail::is_watched() {
+    if tidings_common::tail::is_watched() {
         let emit_id = tail::emit_id_of_entry(emit_id, name);
         tail::trace(node, &body, namespace, &logged.event, emit_id);
     }

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use tidings_common::histogram::Histogram;
 use tidings_history::HistoryError;
 use tokio::{sync::mpsc, time::Instant};
 
@@ -31,7 +32,6 @@ use crate::{
         EncodedEmit, EncodedEvent, exclude_served_room, is_database_change_emit_id,
         unique_rooms_or_broadcast,
     },
-    histogram::Histogram,
     ids,
     linked_servers::reserved_rooms,
     peers::ForwardOptions,

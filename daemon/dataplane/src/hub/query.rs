@@ -6,12 +6,12 @@ use std::{
     time::Duration,
 };
 
+use tidings_common::claims::Claims;
 use tidings_history::slots::RecoveryRecordOwner;
 use tidings_storage::{Revocation, Session};
 use tokio::sync::oneshot;
 
 use super::{Hub, linked_servers::add_numeric_aliases, subscribers};
-use crate::claims::Claims;
 use crate::shard::{
     command::Command, context::DataPlane, state::ShardState, target::NewUserByEndedSession,
 };

@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use tidings_history::HistoryError;
+use tidings_protocol::socket;
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -27,7 +28,6 @@ use crate::{
         reserved_rooms,
         subscriptions::FeedTask,
     },
-    protocol::socket,
     shard::{
         context::DataPlane,
         target::{SocketAction, SocketSelector},

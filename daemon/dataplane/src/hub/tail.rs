@@ -3,6 +3,7 @@
 use std::{sync::LazyLock, time::Instant};
 
 use parking_lot::Mutex;
+use tidings_common::tail::{self, Filter, Kind, Line};
 use tidings_history::slots::MULTI_ROOM_ID_SUFFIX;
 
 use super::{EmitError, dedup::PARTLY_RECOVERABLE_KEY_PREFIX};
@@ -11,7 +12,6 @@ use crate::{
     event::{EmitRequest, EmitTrace, EncodedEvent, Event, NamespaceId, RoomClass},
     ids,
     shard::context::DataPlane,
-    tail::{self, Filter, Kind, Line},
 };
 
 const USER_ROOM_PREFIX: &str = "user:";

@@ -10,12 +10,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-
-use super::{IpPrefix, LimitKind, RateLimiter, RetryAfter, try_count_request, window::WINDOW_MS};
-use crate::{
+use tidings_common::{
     clock::now_ms,
     rejection_log::{Cause, log_rejection},
 };
+
+use super::{IpPrefix, LimitKind, RateLimiter, RetryAfter, try_count_request, window::WINDOW_MS};
 
 /// Time after a handshake within which its login is expected.
 const EXPECTED_LOGIN_MS: u64 = 3_000;

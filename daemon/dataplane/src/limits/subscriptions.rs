@@ -9,13 +9,13 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
+use tidings_common::locks::StripedLocks;
 use tokio::sync::Notify;
 
 use super::{
     sync::{CountUpdate, ttls_to_expiry_times},
     window::{RemoteHits, sum_remote_hits},
 };
-use crate::locks::StripedLocks;
 
 pub(super) const LOCK_STRIPE_COUNT: usize = 16;
 /// Lifetime of a count on peers, and so the time for which a dead node's subscriptions still count.

@@ -12,6 +12,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
+use tidings_common::locks::StripedLocks;
 use tidings_storage::CounterRow;
 use tokio::sync::Notify;
 
@@ -19,7 +20,6 @@ use super::{
     sync::{CountUpdate, ttls_to_expiry_times},
     window::{RemoteHits, SlidingWindow, sum_remote_hits},
 };
-use crate::locks::StripedLocks;
 
 /// Capacity of one table, about 30 MB. A full table evicts a comparatively idle key, so an attacker
 /// who invents keys can reset other counts but cannot exhaust memory.

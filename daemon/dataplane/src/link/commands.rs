@@ -6,6 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tidings_protocol::socket;
+
 use super::{
     roster::DirectoryEntry,
     subscriptions::LinkSubscriptions,
@@ -26,7 +28,6 @@ use crate::{
         verdict::ConnectVerdict,
     },
     peers::ROOM_ANNOUNCEMENT_ACK_TIMEOUT,
-    protocol::socket,
     relay::{ClusterRelay, linked_servers::InterServerMessage},
     shard::target::{SocketAction, SocketSelector},
 };

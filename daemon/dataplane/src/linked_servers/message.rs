@@ -7,11 +7,11 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
+use tidings_protocol::reason::{Reason, Transport};
 
 use crate::{
     handler::Handshake,
     peers::{sequence::SequenceNumber, server_directory::ServerRoster},
-    protocol::reason::{Reason, Transport},
 };
 
 /// Identifies a connection on the link. The low bits are its shard; the value fits a JavaScript

@@ -57,8 +57,9 @@ pub(crate) fn build_failover_messages(
 
 #[cfg(test)]
 mod tests {
+    use tidings_protocol::reason::Reason;
+
     use super::{super::message::Packet, *};
-    use crate::protocol::reason::Reason;
 
     fn socket_info(namespace: &str, id: &str) -> LinkedSocketInfo {
         LinkedSocketInfo {

@@ -25,7 +25,7 @@ impl SequenceNumber {
 
 impl Default for Sequencer {
     fn default() -> Self {
-        let origin = u64::from_ne_bytes(crate::random::bytes()) >> 16;
+        let origin = u64::from_ne_bytes(tidings_common::random::bytes()) >> 16;
         Self(Mutex::new(SequenceNumber(origin, 0)))
     }
 }

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use tidings_common::tail::{self, Kind, Line};
+
 use super::socket_state::ReturningClient;
-use crate::tail::{self, Kind, Line};
 
 /// How an attempt to recover ended. `docs/operations.md` explains each case.
 #[derive(Clone, Copy, Debug)]

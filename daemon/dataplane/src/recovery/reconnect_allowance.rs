@@ -11,10 +11,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tidings_common::expiring_map::shrink_if_sparse;
+use tidings_common::{clock::now_ms, expiring_map::shrink_if_sparse};
 use tidings_storage::{Store, StoreError};
-
-use crate::clock::now_ms;
 
 /// Recoveries per user and minute that do not count against the address's limit.
 const LIMIT_EXEMPT_RECOVERIES_PER_MINUTE: u32 = 30;

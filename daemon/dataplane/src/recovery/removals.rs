@@ -6,6 +6,8 @@
 //! **Invariant:** a node stores a removal before it applies it to its sockets, and a returning client
 //! is checked again after its socket exists. One of the two therefore sees the other.
 
+use tidings_common::clock::now_ms;
+use tidings_protocol::reason::Reason;
 use tidings_storage::{Removal, RemovalSubject, StoreError};
 
 use super::{
@@ -14,12 +16,10 @@ use super::{
     socket_state::{RecoveryStartMode, ReturningClient},
 };
 use crate::{
-    clock::now_ms,
     cursor::room::room_log_key,
     event::BROADCAST_ROOM,
     handler::{ApplicationHandler, ConnectError},
     login::LossReason,
-    protocol::reason::Reason,
 };
 
 impl RecoveryService {

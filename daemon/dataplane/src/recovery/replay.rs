@@ -10,6 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tidings_common::memory::{MemoryCharge, MemoryUse};
 use tidings_history::slots::{Entry, EntryBody};
+use tidings_protocol::frame::{OutgoingFrame, total_websocket_len};
 
 use super::event::{EventDecodeError, LoggedEvent};
 use crate::{
@@ -21,7 +22,6 @@ use crate::{
         slot::{LogOffset, Position, SlotNo},
     },
     event::{BROADCAST_ROOM, EncodedEvent, ExtraArgs, split_exclusions},
-    protocol::frame::{OutgoingFrame, total_websocket_len},
 };
 
 /// Memory of a [`MissedEvent`] apart from its frames and exclusions.

@@ -23,6 +23,7 @@ use tidings_history::{
         PrivateSessionId, ReconnectOffset, RecoveryRecord, RecoveryRecordOwner,
     },
 };
+use tidings_protocol::reason::Reason;
 use tidings_storage::Store;
 
 use super::{
@@ -48,7 +49,6 @@ use crate::{
     handler::{AdmittedClient, ConnectError},
     ids,
     memory_budget::MemoryBudget,
-    protocol::reason::Reason,
 };
 
 /// Maximum length of an offset from an earlier `pid` that is remembered. Offsets issued here are

@@ -5,12 +5,12 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
 use tidings_history::{
     PendingSubscription, RecordWriteReceipt, RoomSubscription,
     slots::{RecoveryRecord, RecoveryRecordOwner, Room},
 };
-
-use bytes::Bytes;
+use tidings_protocol::{frame::Frame, reason::Reason};
 use tokio::sync::oneshot;
 
 use super::{catch_up::CatchUpLog, copies::ReceivedEmitBitset, replay::MissedEvent};
@@ -22,7 +22,6 @@ use crate::{
     },
     handler::AdmittedClient,
     login::JoinLog,
-    protocol::{frame::Frame, reason::Reason},
 };
 
 /// Number of retries of a record write that nobody waits for. Each attempt times out after 3 s, so

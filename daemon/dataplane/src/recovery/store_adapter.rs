@@ -134,7 +134,7 @@ async fn clear_history(
 }
 
 async fn create_node_id(store: &Store) -> Result<NodeId, StoreError> {
-    let id: [u8; 8] = crate::random::bytes();
+    let id: [u8; 8] = tidings_common::random::bytes();
     store.put_metadata(NODE_ID_KEY, id.to_vec()).await?;
     Ok(NodeId(u64::from_be_bytes(id)))
 }

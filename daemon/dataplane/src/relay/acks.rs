@@ -63,7 +63,7 @@ impl ClusterRelay {
         skip_nodes: &[String],
     ) -> Result<PendingClusterAcks, EmitError> {
         add_numeric_aliases_to_emit(local, &mut request);
-        if crate::tail::is_watched() {
+        if tidings_common::tail::is_watched() {
             // The id links the reports of all nodes.
             request
                 .idempotency_key
@@ -77,7 +77,7 @@ impl ClusterRelay {
         ];
         let (peer_acks_tx, peer_acks) = mpsc::unbounded_channel();
         let new_call = || RemoteAckRequest {
-            ack_collection_id: u64::from_ne_bytes(crate::random::bytes()),
+            ack_collection_id: u64::from_ne_bytes(tidings_common::random::bytes()),
             timeout,
         };
         if !request.local_only && self.peers.server_directory.may_have_servers() {

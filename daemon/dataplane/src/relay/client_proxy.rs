@@ -15,6 +15,11 @@ use std::{
 use bytes::Bytes;
 use tidings_cluster::ClientTunnel;
 use tidings_common::memory::MemoryUse;
+use tidings_protocol::{
+    poll_body::PollBody,
+    poll_response::{PollResponse, PostResponse, Rejection},
+    reason::Transport,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::UnixStream,
@@ -33,11 +38,6 @@ use crate::{
     hub::LocalNode,
     ids::NodeBootHash,
     peers::Peers,
-    protocol::{
-        poll_body::PollBody,
-        poll_response::{PollResponse, PostResponse, Rejection},
-        reason::Transport,
-    },
     shard::{
         command::{Command, ShardHandle},
         metrics::OpenStreamGuard,

@@ -9,13 +9,13 @@ use std::{
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tidings_cluster::aligned_timer::aligned_interval;
-use tidings_common::backoff::Backoff;
+use tidings_common::{backoff::Backoff, clock::now_ms};
 
 use super::{
     ClusterRelay,
     rpc::{PeerRequest, request_peer},
 };
-use crate::{clock::now_ms, hub::LocalNode, peers::room_classes::RoomPattern};
+use crate::{hub::LocalNode, peers::room_classes::RoomPattern};
 
 /// Interval between checks for a change to report.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

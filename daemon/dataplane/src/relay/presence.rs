@@ -9,6 +9,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use tidings_common::random;
 
 use super::{
     ClusterRelay,
@@ -16,7 +17,6 @@ use super::{
 };
 use crate::{
     hub::LocalNode,
-    random,
     room_index::{PeerSyncProgress, Presence, PresenceChangePage},
 };
 

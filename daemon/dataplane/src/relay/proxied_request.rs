@@ -3,9 +3,9 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tidings_codec::{Decode, Encode};
+use tidings_protocol::poll_response::Rejection;
 
 use super::rpc::encode_json;
-use crate::protocol::poll_response::Rejection;
 
 /// First byte of a request. RPC requests are JSON, which starts with neither tag.
 const POLL_REQUEST_TAG: u8 = 1;

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use tidings_common::clock::now_ms;
 use tidings_storage::{Removal, RemovalSubject, ReplicatedRecord, Revocation, StoreError};
 
 use super::ClusterRelay;
 use crate::{
-    clock::now_ms,
     event::{BROADCAST_ROOM, RoomName},
     hub::LocalNode,
     ids,

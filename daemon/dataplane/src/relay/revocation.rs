@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use tidings_common::clock::now_ms;
 use tidings_storage::{ReplicatedRecord, Revocation, Session};
 
 use super::{Replica, Replicator};
-use crate::{clock::now_ms, hub::LocalNode};
+use crate::hub::LocalNode;
 
 /// Sessions that have been revoked in the local store.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 use tidings_cluster::{Cluster, Peer};
+use tidings_common::tail;
 use tidings_storage::{Revocation, Session};
 
 use super::{
@@ -26,7 +27,6 @@ use crate::{
     peers::{NamespacedRoom, server_directory::ServerList},
     room_index::PresenceChangePage,
     shard::target::{SocketAction, SocketSelector},
-    tail,
 };
 
 /// Timeout for all requests except acknowledgement collection.

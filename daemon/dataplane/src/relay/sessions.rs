@@ -10,6 +10,7 @@ use std::{
 };
 
 use tidings_common::{
+    clock::now_ms,
     expiring_map::{MapLimits, SharedExpiringMap},
     singleflight::Singleflight,
 };
@@ -20,7 +21,7 @@ use super::{
     LocalNodeHandle, Replicator,
     rpc::{PeerRequest, encode_json},
 };
-use crate::{clock::now_ms, peers::Peers};
+use crate::peers::Peers;
 
 /// Timeout for a peer to respond to a session lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,10 +1,9 @@
 //! Collects the lines of `tidings tail` from all nodes.
 
+use tidings_common::tail::{self, Filter, Kind, Line};
+
 use super::{ClusterQueries, rpc::PeerRequest};
-use crate::{
-    hub::LocalNode,
-    tail::{self, Filter, Kind, Line},
-};
+use crate::hub::LocalNode;
 
 impl ClusterQueries {
     /// Starts or extends a watch on all nodes, and returns the lines that are ready. Returns `None`

@@ -4,7 +4,7 @@
 //! No tag is valid UTF-8, so a release without tags rejects such a header as an unknown `sid`, and
 //! the tunnel is then opened again as a plain one.
 
-use crate::protocol::reason::Transport;
+use tidings_protocol::reason::Transport;
 
 /// First byte of a header whose client offers permessage-deflate.
 const DEFLATE_OFFER_TAG: u8 = 0xff;

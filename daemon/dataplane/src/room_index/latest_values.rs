@@ -17,16 +17,14 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use tidings_common::{
+    clock::now_ms,
+    locks::StripedLocks,
     log_throttle::LogThrottle,
     memory::{MemoryCharge, MemoryTransfer, MemoryUse},
 };
 
 use super::RoomRegistry;
-use crate::{
-    clock::now_ms,
-    event::{DeliveryMode, EncodedEmit, Event, MAX_VALUES_PER_ROOM, NamespaceId},
-    locks::StripedLocks,
-};
+use crate::event::{DeliveryMode, EncodedEmit, Event, MAX_VALUES_PER_ROOM, NamespaceId};
 
 const STRIPE_COUNT: usize = 64;
 

@@ -22,12 +22,11 @@ use std::{
 };
 
 use local_users::LocalUsers;
+pub(crate) use local_users::{PeerSyncProgress, PresenceChangePage};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
+use tidings_common::claims::Claims;
 use tokio::sync::Notify;
-
-use crate::claims::Claims;
-pub(crate) use local_users::{PeerSyncProgress, PresenceChangePage};
 pub(crate) use view::PresenceEvent;
 use view::{BatchInterval, PresenceView};
 

@@ -6,8 +6,9 @@
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::RwLock;
+use tidings_common::locks::StripedLocks;
 
-use crate::{event::NamespaceId, locks::StripedLocks};
+use crate::event::NamespaceId;
 
 type RoomsByNamespace = HashMap<NamespaceId, HashMap<Arc<str>, RoomEntry>>;
 

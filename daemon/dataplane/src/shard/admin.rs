@@ -8,21 +8,24 @@ pub(super) mod tail;
 
 use std::{sync::Arc, time::Instant};
 
+use tidings_common::{
+    clock::now_ms,
+    tail::{Kind, is_watched},
+};
+use tidings_protocol::reason::Reason;
+
 use crate::{
     admin_events::{
         AdminEvent, AdminEventKind, AdminEventQueue, AdminSocketView, NamespacedSocketId,
         TokenBucket, truncated_client_event_json, truncated_event_json,
     },
-    clock::now_ms,
     event::{EncodedEmit, Event, NamespaceId},
-    protocol::reason::Reason,
     room_index::RoomIndex,
     shard::{
         connections::Connection,
         keys::SocketIndex,
         sockets::{Socket, SocketTable},
     },
-    tail::{Kind, is_watched},
 };
 
 /// Maximum client events, inbound and outbound, that a shard reports per second.

@@ -7,6 +7,10 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tidings_protocol::{
+    poll_response::{PollResponse, PostResponse},
+    reason::Transport,
+};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::{
@@ -14,10 +18,6 @@ use crate::{
     event::EncodedEmit,
     handler::{Effect, EffectSender},
     linked_servers::message::{ClientCommand, ClientNumber},
-    protocol::{
-        poll_response::{PollResponse, PostResponse},
-        reason::Transport,
-    },
     shard::{jobs::Job, keys::SocketKey, metrics::ShardMetrics, state::ShardState},
     transport::websocket::DetachedWebSocket,
 };

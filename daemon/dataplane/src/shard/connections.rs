@@ -12,12 +12,12 @@ mod transport;
 use std::{collections::HashMap, sync::Arc};
 
 use slab::Slab;
+use tidings_protocol::reason::Reason;
 
 use self::transport::ClosingTransports;
 use crate::{
     connection_options::TransportOptions,
     linked_servers::LinkedServers,
-    protocol::reason::Reason,
     shard::{
         keys::{ConnectionKey, INITIAL_TABLE_CAPACITY},
         metrics::LocalCounters,

@@ -5,9 +5,10 @@ mod failover;
 
 use std::collections::HashMap;
 
+use tidings_protocol::reason::Reason;
+
 use crate::{
     linked_servers::{LinkedServers, message::ClientNumber, selector::ServerSelector},
-    protocol::reason::Reason,
     shard::{connections::Connection, keys::ConnectionKey},
 };
 

@@ -8,11 +8,10 @@ use std::sync::{
     },
 };
 
-use crate::{
-    histogram::Histogram,
-    protocol::reason::{Reason, Transport},
-    shard::lagging_rooms::LaggingRooms,
-};
+use tidings_common::histogram::Histogram;
+use tidings_protocol::reason::{Reason, Transport};
+
+use crate::shard::lagging_rooms::LaggingRooms;
 
 /// Number of lagging clients that never causes backpressure.
 const TOLERATED_LAGGING_CLIENTS: usize = 100;

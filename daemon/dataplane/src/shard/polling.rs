@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tidings_protocol::poll_response::{PollResponse, PostResponse, Rejection};
 use tokio::sync::oneshot;
 
 use crate::{
     ids::ConnectionLocation,
-    protocol::poll_response::{PollResponse, PostResponse, Rejection},
     shard::{command::Command, context::DataPlane},
 };
 

@@ -5,11 +5,11 @@ use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use tidings_history::slots::RecoveryRecordOwner;
+use tidings_protocol::reason::Reason;
 
 use crate::{
     cursor::slot::Position,
     handler::AdmittedClient,
-    protocol::reason::Reason,
     recovery::{
         copies::MultiRoomEmitTracker,
         socket_state::{

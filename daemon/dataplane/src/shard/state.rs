@@ -52,24 +52,22 @@ use std::{
     time::Instant,
 };
 
+use tidings_protocol::reason::Reason;
 use tokio::sync::Notify;
 
-use crate::{
-    protocol::reason::Reason,
-    shard::{
-        admin::AdminReporter,
-        connections::{ConnectionTable, OutboxLimits},
-        context::DataPlane,
-        delivery::DeliveryState,
-        jobs::JobBacklog,
-        linked::LinkedServerClients,
-        loop_status::EventLoopStatus,
-        metrics::{LocalCounters, ShardMetrics},
-        recovery::RecoveryTracker,
-        rooms::{PeerAckBarrier, Rooms},
-        sockets::{Socket, SocketTable},
-        timers::{TimerKey, Timers},
-    },
+use crate::shard::{
+    admin::AdminReporter,
+    connections::{ConnectionTable, OutboxLimits},
+    context::DataPlane,
+    delivery::DeliveryState,
+    jobs::JobBacklog,
+    linked::LinkedServerClients,
+    loop_status::EventLoopStatus,
+    metrics::{LocalCounters, ShardMetrics},
+    recovery::RecoveryTracker,
+    rooms::{PeerAckBarrier, Rooms},
+    sockets::{Socket, SocketTable},
+    timers::{TimerKey, Timers},
 };
 
 pub use self::cell::ShardStateCell;

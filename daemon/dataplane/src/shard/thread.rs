@@ -19,6 +19,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tidings_common::{clock::now_ms, random};
+use tidings_protocol::reason::{Reason, Transport};
 use tokio::{
     io::{AsyncRead, ReadBuf},
     net::TcpStream,
@@ -27,9 +29,6 @@ use tokio::{
 };
 
 use crate::{
-    clock::now_ms,
-    protocol::reason::{Reason, Transport},
-    random,
     shard::{
         command::{Command, ListenerKind, MAILBOX_CAPACITY},
         context::DataPlane,

@@ -9,13 +9,11 @@ mod queue;
 use std::{collections::HashMap, io::IoSlice};
 
 use tidings_common::memory::MemoryUse;
+use tidings_protocol::frame::{Frame, OutgoingFrame, total_websocket_len};
 
 use self::queue::{InlineFirstQueue, OutboxEntry, OutboxItem};
 use super::queue_charge::QueueCharge;
-use crate::{
-    protocol::frame::{Frame, OutgoingFrame, total_websocket_len},
-    recovery::replay::Replay,
-};
+use crate::recovery::replay::Replay;
 
 /// Number of a replay's events whose frames are built at a time.
 const REPLAY_STEP_EVENTS: usize = 32;

@@ -14,16 +14,14 @@ use std::{
 };
 
 use tidings_common::memory::{MemoryCharge, MemoryUse};
+use tidings_protocol::frame::COMPRESSED_FLAG;
 use tokio_tungstenite::tungstenite::{
     self, Message,
     protocol::{Role, WebSocketConfig, WebSocketContext},
 };
 
 use super::{boundary::MessageBoundaryTracker, outbox::Outbox};
-use crate::{
-    compression::{InflateError, inflate_message},
-    protocol::frame::COMPRESSED_FLAG,
-};
+use crate::compression::{InflateError, inflate_message};
 
 /// The opcode's bits in the first byte of a frame, and the opcodes that start a message.
 const OPCODE_MASK: u8 = 0x0f;

@@ -17,6 +17,7 @@ use rustix::{
     net::{SendAncillaryBuffer, SendFlags},
 };
 use rustls::ServerConnection;
+use tidings_protocol::frame::encode_close_frame;
 use tokio::{
     io::{AsyncRead, Interest, ReadBuf},
     net::{TcpStream, UnixStream},
@@ -27,7 +28,7 @@ use super::{
     queue_charge::QueueCharge,
     reader::{DecoderPool, MessageDecoder, WsMessage},
 };
-use crate::{compression::PerMessageDeflate, protocol::frame::encode_close_frame};
+use crate::compression::PerMessageDeflate;
 
 /// Maximum number of slices in one vectored write. A frame with a cursor takes three.
 const MAX_IO_SLICES: usize = 192;

@@ -9,16 +9,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidings_storage::{Revocation, Session, StoreError};
-use tokio::task::JoinHandle;
-
-use super::{AccountError, Accounts, sessions::MAX_SESSION_TTL, validate_name, validate_user_id};
-use crate::{
-    clock::now_ms,
+use tidings_common::clock::now_ms;
+use tidings_dataplane::{
     hub::LocalNode,
     login::device_logout_key,
     relay::{EndedSessions, Replicator},
 };
+use tidings_storage::{Revocation, Session, StoreError};
+use tokio::task::JoinHandle;
+
+use super::{AccountError, Accounts, sessions::MAX_SESSION_TTL, validate_name, validate_user_id};
 
 /// Time for which a revocation record (tombstone) is kept after the revoked sessions expire. Allows
 /// for clock skew, and for a node that extended a session and was replaced before replicating that.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use tidings_cluster::BoxFuture;
+use tidings_dataplane::relay::AccountObserver;
 use tidings_storage::{AccountChange, AccountTable, Revocation, StoreError};
 
 use super::{Accounts, AccountsShared, secrets};
-use crate::relay::AccountObserver;
 
 impl AccountObserver for AccountsShared {
     fn on_account_changed(self: Arc<Self>, change: AccountChange) -> BoxFuture<'static, ()> {

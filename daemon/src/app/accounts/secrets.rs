@@ -8,9 +8,11 @@ use std::sync::Arc;
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};
+use tidings_common::random;
+use tidings_dataplane::relay::Replicator;
 use tidings_storage::{AccountTable, Store, StoreError};
 
-use crate::{app::cookie::CookieKeyring, random, relay::Replicator};
+use crate::app::cookie::CookieKeyring;
 
 /// Metadata key under which earlier releases stored their single secret.
 const LEGACY_SECRET_METADATA_KEY: &str = "cookie-secret";

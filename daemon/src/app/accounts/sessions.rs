@@ -1,18 +1,17 @@
 //! Creating, listing and revoking sessions.
 
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use tidings_common::{claims::ClaimSet, random};
+use tidings_dataplane::relay::{EndedSessions, SessionLookupError};
+use tidings_storage::{Revocation, Session, StoreError};
+
 use super::{
     AccountError, Accounts, RevokedSessions, changes::run_to_completion, format_rfc3339,
     invalid_argument_error, is_valid_session_id, validate_user_id,
 };
-use crate::{
-    claims::ClaimSet,
-    random,
-    relay::{EndedSessions, SessionLookupError},
-};
-use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
-use std::time::Duration;
-use tidings_storage::{Revocation, Session, StoreError};
 
 const MIN_SESSION_TTL: Duration = Duration::from_secs(1);
 /// Longest allowed session lifetime: ten years.

@@ -302,7 +302,7 @@ async fn generated_cookie_secret_survives_restart() {
         Some("id")
     );
     let configured = AccountOptions {
-        cookie_secrets: vec![crate::config::Secret::new("mine")],
+        cookie_secrets: vec![tidings_config::Secret::new("mine")],
         ..test_account_options()
     };
     let configured = Accounts::open(store, configured).await.unwrap();

@@ -11,8 +11,7 @@ use std::{
 };
 
 use tidings_common::backoff::Backoff;
-
-use crate::limits::{IpPrefix, RetryAfter};
+use tidings_dataplane::limits::{IpPrefix, RetryAfter};
 
 /// Failed attempts per name before backoff starts.
 const NAME_ATTEMPTS_BEFORE_BACKOFF: u32 = 5;

@@ -3,14 +3,12 @@
 //! Only the SHA-256 of each token is stored. Tokens have 256 random bits, so the hash cannot be
 //! reversed and lookup timing reveals nothing.
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
-
-use crate::random;
+use tidings_common::random;
 
 /// Maximum lifetime of a session, regardless of activity.
 pub const MAX_SESSION_LIFETIME_MS: u64 = 8 * 60 * 60_000;

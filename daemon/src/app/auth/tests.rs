@@ -1,8 +1,10 @@
-use super::{AuthError, Authenticator, Credentials, Identity, RejectionCode};
-use crate::{app::cookie::CookieKeyring, reloadable::Reloadable, test_table::parse_test_cases};
 use proptest::prelude::{any, prop_assert, proptest};
 use tempfile::TempDir;
+use tidings_common::reloadable::Reloadable;
 use tidings_storage::{Session, Store, StoreConfig};
+
+use super::{AuthError, Authenticator, Credentials, Identity, RejectionCode};
+use crate::{app::cookie::CookieKeyring, test_table::parse_test_cases};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 

@@ -7,6 +7,18 @@ use std::{
 };
 
 use serde_json::json;
+use tidings_common::{
+    claims::{ClaimSet, Claims},
+    rejection_log::{Cause, log_rejection},
+};
+use tidings_config as config;
+use tidings_config::{Applicant, Channel};
+use tidings_dataplane::{
+    event::BROADCAST_ROOM,
+    handler::{AdmittedClient, ConnectError, ConnectRequest, Effect, SocketContext, SocketView},
+    login::{Login, LossReason},
+};
+use tidings_protocol::reason::Reason;
 
 use super::{
     ChannelHandler,
@@ -14,18 +26,9 @@ use super::{
     reply::to_raw_json,
     user_room_name,
 };
-use crate::{
-    app::{
-        auth::{AuthError, RejectionCode, rejection_error},
-        logins::has_explicit_credentials,
-    },
-    claims::{ClaimSet, Claims},
-    config::{self, Applicant, Channel},
-    event::BROADCAST_ROOM,
-    handler::{AdmittedClient, ConnectError, ConnectRequest, Effect, SocketContext, SocketView},
-    login::{Login, LossReason},
-    protocol::reason::Reason,
-    rejection_log::{Cause, log_rejection},
+use crate::app::{
+    auth::{AuthError, RejectionCode, rejection_error},
+    logins::has_explicit_credentials,
 };
 
 /// Maximum size of the claims in a presence event. A list of users repeats them up to 1,000 times.

@@ -2,18 +2,18 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{json, value::RawValue};
+use tidings_common::clock::now_ms;
+use tidings_config::Channel;
+use tidings_dataplane::{
+    event::{BROADCAST_ROOM, EmitRequest, Event},
+    handler::{ClientEvent, Effect, SocketContext},
+};
 
 use super::{
     ChannelHandler,
     params::EventError,
     reply::to_raw_json,
     subscribe::{EventOutcome, socket_user_id},
-};
-use crate::{
-    clock::now_ms,
-    config::Channel,
-    event::{BROADCAST_ROOM, EmitRequest, Event},
-    handler::{ClientEvent, Effect, SocketContext},
 };
 
 /// The argument that a client sends.

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use serde_json::value::RawValue;
-use tidings_storage::json;
-
-use super::params::EventError;
-use crate::cursor::{
+use tidings_dataplane::cursor::{
     progress::ClientOffset,
     range::HistoryRange,
     slot::{LogOffset, slot_of_room},
 };
+use tidings_storage::json;
+
+use super::params::EventError;
 
 #[derive(Clone, Debug)]
 pub(super) enum HistoryOption {

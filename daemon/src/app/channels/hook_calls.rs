@@ -3,6 +3,12 @@
 use std::sync::Arc;
 
 use serde_json::{json, value::RawValue};
+use tidings_config::Channel;
+use tidings_dataplane::{
+    event::inline_attachments,
+    handler::{BoxFuture, ClientEvent, Effect, SocketContext},
+};
+use tidings_protocol::socket::RESERVED_EVENT_NAMES;
 
 use super::{
     ChannelHandler,
@@ -12,14 +18,8 @@ use super::{
     stored::{ReplyMode, send_subscription_reply},
     subscribe::{EventOutcome, channel_removed_error, socket_user_id},
 };
-use crate::{
-    config::Channel,
-    event::inline_attachments,
-    handler::{BoxFuture, ClientEvent, Effect, SocketContext},
-    hooks::{
-        Hook, HookError, HookRejection, HookRequest, HookResponse, HookResult, Hooks, QueueFull,
-    },
-    protocol::socket::RESERVED_EVENT_NAMES,
+use crate::hooks::{
+    Hook, HookError, HookRejection, HookRequest, HookResponse, HookResult, Hooks, QueueFull,
 };
 
 /// Provider of a subscription's initial data.

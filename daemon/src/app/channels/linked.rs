@@ -13,14 +13,14 @@ use std::{
     },
 };
 
-use tidings_storage::{Store, StoreError};
-
-use super::ChannelHandler;
-use crate::{
-    config::{Channel, Config, Namespace},
+use tidings_config::{Channel, Config, Namespace};
+use tidings_dataplane::{
     handler::{AdmittedClient, BoxFuture},
     ids::generate_anonymous_user,
 };
+use tidings_storage::{Store, StoreError};
+
+use super::ChannelHandler;
 
 /// Store metadata key that records that a server has been linked.
 const SERVER_WAS_LINKED_METADATA_KEY: &str = "met_backend";

@@ -4,14 +4,11 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use serde::Serialize;
 use serde_json::value::RawValue;
-use tidings_common::id;
+use tidings_common::{claims::ClaimSet, id};
+use tidings_config::{Channel, USER_TEMPLATE_VARIABLE};
+use tidings_dataplane::event::RoomName;
 
 use super::reply::to_raw_json;
-use crate::{
-    claims::ClaimSet,
-    config::{Channel, USER_TEMPLATE_VARIABLE},
-    event::RoomName,
-};
 
 /// Maximum number of values, or combinations of values, in one event.
 const MAX_PARAM_VALUES_PER_EVENT: usize = 1000;

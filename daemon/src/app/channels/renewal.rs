@@ -2,6 +2,10 @@
 
 use serde::Deserialize;
 use serde_json::{json, value::RawValue};
+use tidings_dataplane::{
+    handler::{ClientEvent, Effect, SocketContext},
+    login::{ExternalLogin, Login},
+};
 
 use super::{
     ChannelHandler,
@@ -10,11 +14,7 @@ use super::{
     reply::to_raw_json,
     subscribe::{EventOutcome, socket_user_id},
 };
-use crate::{
-    app::{accounts::format_rfc3339, auth::AuthError, logins::RecheckOutcome},
-    handler::{ClientEvent, Effect, SocketContext},
-    login::{ExternalLogin, Login},
-};
+use crate::app::{accounts::format_rfc3339, auth::AuthError, logins::RecheckOutcome};
 
 /// The event with which a client presents a new token.
 const REFRESH_EVENT_NAME: &str = "auth:refresh";

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
+use tidings_dataplane::event::Event;
 
 use super::params::{EventError, RejectedParamValue};
-use crate::event::Event;
 
 /// Event that reports an error to a client that requested no acknowledgement.
 const ERROR_EVENT_NAME: &str = "error";

@@ -9,10 +9,10 @@ use std::{
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
+use tidings_config::{Channel, FilterCondition, SnapshotQuery, StoredList, USER_TEMPLATE_VARIABLE};
 use tidings_mongo::{FieldValue, FindError, FindQuery, Mongo, MongoError};
 
 use super::params::{EventError, Subscription};
-use crate::config::{Channel, FilterCondition, SnapshotQuery, StoredList, USER_TEMPLATE_VARIABLE};
 
 /// Name of a snapshot query in health reports.
 const SNAPSHOT_QUERY_LABEL: &str = "read a snapshot";

@@ -1,16 +1,17 @@
 //! Subscribes clients to a per-user list stored in MongoDB, such as a watchlist.
 
+use tidings_config::StoredList;
+use tidings_dataplane::{
+    event::Event,
+    handler::{Effect, SocketContext},
+};
+
 use super::{
     ChannelHandler,
     access::{check_channel_access, parse_claims},
     params::{EventError, expand_subscriptions, params_from_variable_values},
     reply::{SubscribeReply, error_event, error_reply, to_raw_json},
     subscribe::{EventOutcome, channel_removed_error, socket_user_id},
-};
-use crate::{
-    config::StoredList,
-    event::Event,
-    handler::{Effect, SocketContext},
 };
 
 /// Prefix of the event that reports an automatic subscription to the client.

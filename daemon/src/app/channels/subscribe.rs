@@ -8,6 +8,18 @@ use std::{
 
 use futures_util::future::OptionFuture;
 use serde_json::value::RawValue;
+use tidings_common::{
+    clock::now_ms,
+    rejection_log::{Cause, log_rejection},
+};
+use tidings_config::{Channel, DeliveryClass};
+use tidings_dataplane::{
+    handler::{
+        BoxFuture, CatchUpOutcome, CatchUpReply, CatchUpRequest, ClientEvent, Effect, SocketContext,
+    },
+    ids::ANONYMOUS_USER_NAME,
+    limits::RateLimiter,
+};
 
 use super::{
     ChannelHandler,
@@ -23,16 +35,6 @@ use super::{
     snapshot::SnapshotReplyField,
     stored::ReplyMode,
     tail,
-};
-use crate::{
-    clock::now_ms,
-    config::{Channel, DeliveryClass},
-    handler::{
-        BoxFuture, CatchUpOutcome, CatchUpReply, CatchUpRequest, ClientEvent, Effect, SocketContext,
-    },
-    ids::ANONYMOUS_USER_NAME,
-    limits::RateLimiter,
-    rejection_log::{Cause, log_rejection},
 };
 
 /// Number of replayed events that count as one event against the user's rate limit.

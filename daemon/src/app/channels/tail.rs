@@ -1,9 +1,9 @@
 //! Reports refused events and subscriptions to `tidings tail`.
 
 use tidings_common::tail::{self, Filter, Kind, Line};
+use tidings_dataplane::handler::{Effect, SocketView};
 
 use super::params::EventError;
-use crate::handler::{Effect, SocketView};
 
 /// Reports that a client's event, or one value of its subscription, was refused.
 pub(super) fn report_refusal(socket: &SocketView<'_>, event: &str, code: &str, message: &str) {

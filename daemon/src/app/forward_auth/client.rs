@@ -15,18 +15,16 @@ use hyper::{
 use tidings_common::{
     backoff::{MAX_RETRY_AFTER, RequestPermit, RequestQueue},
     expiring_map::{MapLimits, SharedExpiringMap},
-};
-use tokio::{sync::Semaphore, time::timeout};
-
-use super::{ForwardError, ForwardedCredentials, MAX_RESPONSE_BYTES, busy_error};
-use crate::{
-    config::{ForwardAuthSettings, Secret},
     http_client::{
         DEFAULT_USER_AGENT, HttpError, PoolConfig, PooledClient, ProxyChoice, format_error_chain,
         parse_retry_after,
     },
     tls,
 };
+use tidings_config::{ForwardAuthSettings, Secret};
+use tokio::{sync::Semaphore, time::timeout};
+
+use super::{ForwardError, ForwardedCredentials, MAX_RESPONSE_BYTES, busy_error};
 
 /// Maximum time that a request waits for its turn.
 pub(super) const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,6 +8,7 @@ use jsonwebtoken::{
 };
 use serde_json::Value;
 use tidings_common::pem;
+use tidings_config::JwtSettings;
 use x509_parser::{
     oid_registry::{OID_EC_P256, OID_NIST_EC_P384, OID_SIG_ED25519},
     prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate},
@@ -15,7 +16,6 @@ use x509_parser::{
 };
 
 use super::{crypto::strip_leading_zeros, token::parse_algorithm};
-use crate::config::JwtSettings;
 
 /// Sizes of an RSA modulus that are accepted: 2,048 to 8,192 bits (RFC 7518, 3.3).
 const RSA_MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;

@@ -11,17 +11,17 @@ use http_body_util::Full;
 use hyper::{Request, header::ACCEPT};
 use serde::Deserialize;
 use serde_json::Value;
-use tidings_storage::Store;
-use tokio::sync::{Mutex, Semaphore};
-
-use super::{TokenError, VerifiedToken, key::VerificationKey};
-use crate::{
+use tidings_common::{
     clock::now_ms,
-    config::{JwtSettings, RedactedUrl, Secret},
     http_client::{PoolConfig, PooledClient, ProxyChoice, format_error_chain},
     reloadable::Reloadable,
     tls,
 };
+use tidings_config::{JwtSettings, RedactedUrl, Secret};
+use tidings_storage::Store;
+use tokio::sync::{Mutex, Semaphore};
+
+use super::{TokenError, VerifiedToken, key::VerificationKey};
 
 /// Timeout of each request to the issuer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

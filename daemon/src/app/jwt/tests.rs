@@ -3,9 +3,9 @@
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use proptest::prelude::*;
 use ring::hmac;
+use tidings_config::Secret;
 
 use super::*;
-use crate::config::Secret;
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 

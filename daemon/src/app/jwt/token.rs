@@ -5,9 +5,9 @@
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use jsonwebtoken::Algorithm;
+use tidings_common::claims::ClaimSet;
 
 use super::{MAX_TOKEN_BYTES, TokenError, key::VerificationKey};
-use crate::claims::ClaimSet;
 
 /// A token whose signature has not been checked.
 pub(super) struct SignedToken<'a> {

@@ -12,16 +12,16 @@ use std::{
 };
 
 use percent_encoding::{AsciiSet, percent_encode};
+use tidings_common::{
+    files::{self, ignore_not_found},
+    random,
+};
 
 use super::{
     ApiCaller, ApiKeys, KEY_PREFIX, SECRET_LEN, Scope, SecretFingerprint, constant_time_eq,
     secret_fingerprint,
 };
-use crate::{
-    app::admin_rpc::URL_ESCAPE_SET,
-    files::{self, ignore_not_found},
-    random,
-};
+use crate::app::admin_rpc::URL_ESCAPE_SET;
 
 /// Name of the key file in the data directory.
 const KEY_FILE: &str = "link.key";

@@ -2,10 +2,11 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use tempfile::TempDir;
+use tidings_common::passwords::PasswordHashingPool;
 use tidings_storage::{Store, StoreConfig};
 
 use super::{ApiCaller, ApiKeyError, ApiKeys, Scope, Scopes};
-use crate::{app::accounts::AccountError, passwords::PasswordHashingPool};
+use crate::app::accounts::AccountError;
 
 const NOW_MS: u64 = 1_800_000_000_000;
 

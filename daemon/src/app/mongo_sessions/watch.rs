@@ -15,11 +15,12 @@ use futures_util::{
     StreamExt,
     stream::{self, FuturesUnordered},
 };
+use tidings_common::clock::now_ms;
+use tidings_dataplane::{hub::Hub, shard::target::NewUserByEndedSession};
 use tidings_mongo::{MongoError, ResumePoint, SessionChange, SessionWatchError};
 use tokio::sync::mpsc;
 
 use super::{LogoutDetectionMode, MongoSessionCache, SessionUpdate};
-use crate::{clock::now_ms, hub::Hub, shard::target::NewUserByEndedSession};
 
 /// Delay before retrying after a MongoDB error.
 const MONGO_ERROR_RETRY_DELAY: Duration = Duration::from_millis(250);

@@ -1,20 +1,24 @@
 //! HTTP client for the daemon's admin socket.
 
-use std::fs::File;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::{
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
-use hyper::header::{CONTENT_TYPE, HOST};
-use hyper::{Request, Response};
+use hyper::{
+    Request, Response,
+    header::{CONTENT_TYPE, HOST},
+};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tidings_common::http_client::{Connection, HttpError, read_body, with_timeout};
 use tokio::net::UnixStream;
 
 use super::AdminError;
-use crate::http_client::{Connection, HttpError, read_body, with_timeout};
 use crate::{
     app::admin_rpc::AdminCall,
     cli::backup::write_chunk,

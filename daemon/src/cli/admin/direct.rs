@@ -1,10 +1,14 @@
 //! Direct access to the store, for when no daemon is running.
 
-use std::fs::{File, Metadata};
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::{
+    fs::{File, Metadata},
+    os::unix::fs::MetadataExt,
+    path::Path,
+};
 
 use serde_json::Value;
+use tidings_common::clock::now_ms;
+use tidings_config::Config;
 use tidings_storage::{BackupInfo, OpenError, Store, StoreConfig};
 
 use super::AdminError;
@@ -15,8 +19,6 @@ use crate::{
     },
     backup,
     cli::backup::write_chunk,
-    clock::now_ms,
-    config::Config,
 };
 
 const ROOT_UID: u32 = 0;

@@ -2,12 +2,13 @@
 
 use std::{os::unix::fs::MetadataExt, path::Path};
 
+use tidings_common::tls::{self, TlsError, ValidityPeriod};
+use tidings_config::TlsPaths;
+
 use super::{CheckContext, Finding};
 use crate::{
     acme::{StoredAcmeStatus, read_stored_status},
     app::accounts::format_rfc3339,
-    config::TlsPaths,
-    tls::{self, TlsError, ValidityPeriod},
 };
 
 const CHECK_LABEL: &str = "certificate";

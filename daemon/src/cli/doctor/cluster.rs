@@ -10,13 +10,13 @@ use tidings_cluster::{
     probe_cluster_node,
     proto::PROTOCOL_VERSION,
 };
+use tidings_common::clock::now_ms;
+use tidings_config::ClusterKeySource;
 
 use super::{CheckContext, Finding};
 use crate::{
     app::admin_rpc::CLUSTER_STATUS_PATH,
     cli::{admin, cluster::describe_differing_channels},
-    clock::now_ms,
-    config::ClusterKeySource,
     gateway::ListenAddresses,
     http::bodies::{cluster::ClusterBody, health::DetailedHealthBody},
 };

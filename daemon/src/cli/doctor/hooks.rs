@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use tidings_common::dial;
+use tidings_config::Secret;
 use tokio::time::timeout;
 
 use super::{CheckContext, Finding};
-use crate::{config::Secret, dial, http::bodies::health::HookBody};
+use crate::http::bodies::health::HookBody;
 
 const CHECK_LABEL: &str = "hooks";
 

@@ -3,13 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use tidings_config::{Config, FilterCondition};
 use tidings_mongo::{LEASES_COLLECTION, Mongo, MongoError, Privileges};
 
 use super::{CheckContext, Finding};
-use crate::{
-    config::{Config, FilterCondition},
-    gateway,
-};
+use crate::gateway;
 
 const CHECK_LABEL: &str = "mongodb";
 
@@ -222,7 +220,7 @@ fn required_privileges(config: &Config, has_streams: bool) -> BTreeSet<RequiredP
             });
         }
     };
-    if !mongodb.sessions.is_empty() && config.auth.mode != crate::config::AuthMode::None {
+    if !mongodb.sessions.is_empty() && config.auth.mode != tidings_config::AuthMode::None {
         need(&mongodb.sessions, &["find"], "logins", true);
         if has_streams {
             need(

@@ -6,12 +6,12 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use tidings_protocol::reason::Reason;
 
 use super::{
     ConnectionPhase, ConnectionTracker, MAX_PENDING_DISCONNECTS, SocketIdentity, TrackedConnection,
     connection_record_key,
 };
-use crate::protocol::reason::Reason;
 
 /// Wire format of a pending disconnect.
 #[derive(Clone, Debug, Serialize, Deserialize)]

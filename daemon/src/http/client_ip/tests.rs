@@ -1,10 +1,15 @@
-use super::{ConflictingForwardingHeaders, TrustedProxies};
-use crate::{config::ClientIpHeader, http::origin::tests::build_header_map};
-use hyper::HeaderMap;
-use hyper::header::{HeaderName, HeaderValue};
+use std::net::{IpAddr, Ipv4Addr};
+
+use hyper::{
+    HeaderMap,
+    header::{HeaderName, HeaderValue},
+};
 use ipnet::IpNet;
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
-use std::net::{IpAddr, Ipv4Addr};
+use tidings_config::ClientIpHeader;
+
+use super::{ConflictingForwardingHeaders, TrustedProxies};
+use crate::http::origin::tests::build_header_map;
 
 const PROXY_IP: &str = "10.0.0.1";
 

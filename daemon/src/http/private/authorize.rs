@@ -13,9 +13,10 @@ use hyper::{
     header::{AUTHORIZATION, HOST, ORIGIN},
     http::request::Parts,
 };
+use tidings_common::{clock::now_ms, cookies};
 
 use super::{ApiError, PrivateApi, response::Response, routes::Route};
-use crate::{app::admins::AdminSession, clock::now_ms, cookies};
+use crate::app::admins::AdminSession;
 
 /// Header that carries the admin session's CSRF token.
 pub(super) const CSRF_TOKEN_HEADER: &str = "x-admin-proof";

@@ -3,6 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use bytes::Bytes;
+use tidings_common::clock::now_ms;
 use tidings_storage::{Backup, BackupInfo, StoreError};
 use tokio::sync::mpsc;
 
@@ -11,7 +12,7 @@ use super::{
     error::ApiError,
     response::{self, Response},
 };
-use crate::{backup, clock::now_ms};
+use crate::backup;
 
 /// Maximum number of chunks, each a few hundred kilobytes, buffered for the caller.
 const MAX_BUFFERED_CHUNKS: usize = 2;

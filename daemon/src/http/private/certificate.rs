@@ -1,12 +1,12 @@
 //! Status and Prometheus metrics of the TLS certificate.
 
+use tidings_common::{prometheus::MetricsPage, tls::ValidityPeriod};
+
 use crate::{
     acme::AcmeManager,
     app::accounts::format_rfc3339,
     http::bodies::health::{AcmeBody, CertificateBody},
     node::Node,
-    prometheus::MetricsPage,
-    tls::ValidityPeriod,
 };
 
 /// Returns the status of the certificate and its renewal, or `None` if TLS is disabled.

@@ -1,6 +1,8 @@
 //! Status and Prometheus metrics of the cluster, as seen by this node.
 
 use tidings_cluster::{PeerStatus, Status, TrafficTotals};
+use tidings_common::prometheus::MetricsPage;
+use tidings_dataplane::relay::ReplicationMetrics;
 
 use super::{
     PrivateApi,
@@ -8,13 +10,13 @@ use super::{
     metrics::{self, MetricDef, metric_defs},
     response::JsonResponse,
 };
-use crate::http::bodies::cluster::{
-    CLEANLY_STOPPED_PEER_STATE, ClusterBody, MembershipBody, OwnNodeBody, PeerBody,
-    ProxiedTrafficBody, TrafficTotalsBody,
-};
 use crate::{
-    app::channel_summary::differing_channels, node::Node, prometheus::MetricsPage,
-    relay::ReplicationMetrics,
+    app::channel_summary::differing_channels,
+    http::bodies::cluster::{
+        CLEANLY_STOPPED_PEER_STATE, ClusterBody, MembershipBody, OwnNodeBody, PeerBody,
+        ProxiedTrafficBody, TrafficTotalsBody,
+    },
+    node::Node,
 };
 
 /// Responds with the status of every node and its links.

@@ -5,9 +5,8 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use tidings_dataplane::handler::BoxFuture;
 use tokio::runtime::Handle;
-
-use crate::handler::BoxFuture;
 
 /// Polls a future in place. If dropped before completion, spawns the rest as a background task.
 pub(super) struct SpawnOnDropFuture<T: Send + 'static>(Option<BoxFuture<T>>);

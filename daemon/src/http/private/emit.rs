@@ -6,6 +6,13 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesOrdered};
 use serde::Serialize;
 use serde_json::value::RawValue;
+use tidings_dataplane::{
+    event::inline_attachments,
+    handler::BoxFuture,
+    hub::{AckResponses, EmitReceipt, order::EmitOrderTracker, publish::PendingEmit},
+    memory_budget::ShedAction,
+    relay::PendingClusterAcks,
+};
 use tokio::time::Instant;
 
 use super::{
@@ -16,13 +23,6 @@ use super::{
     idempotency::{IdempotencyKeyGuard, KeyClaimOutcome, ResponseWaiter},
     response::JsonResponse,
     trading_routes,
-};
-use crate::{
-    event::inline_attachments,
-    handler::BoxFuture,
-    hub::{AckResponses, EmitReceipt, order::EmitOrderTracker, publish::PendingEmit},
-    memory_budget::ShedAction,
-    relay::PendingClusterAcks,
 };
 
 /// Maximum number of emits in one batch.

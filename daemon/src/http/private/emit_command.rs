@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use serde_json::value::RawValue;
+use tidings_dataplane::{
+    event::{EmitRequest, Event},
+    linked_servers::application::ApplicationName,
+};
 
 use super::{
     error::ApiError,
     fields::{JsonBodyFields, format_backticked_list},
 };
-use crate::{
-    app::accounts::is_valid_user_id,
-    event::{EmitRequest, Event},
-    linked_servers::application::ApplicationName,
-};
+use crate::app::accounts::is_valid_user_id;
 
 /// Maximum number of rooms, users or exclusions in one emit.
 pub(super) const MAX_TARGETS_PER_EMIT: usize = 1000;

@@ -5,6 +5,8 @@ use hyper::{
     header::{ALLOW, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
 };
 use serde_json::value::RawValue;
+use tidings_common::json_object::describe_json_type;
+use tidings_dataplane::hub::EmitError;
 
 use super::response::{JsonResponse, Response};
 use crate::{
@@ -14,8 +16,6 @@ use crate::{
         keys::ApiKeyError,
     },
     http::bodies::ErrorBody,
-    hub::EmitError,
-    json_object::describe_json_type,
 };
 
 /// `Retry-After` value when no better estimate is available.

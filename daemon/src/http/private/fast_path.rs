@@ -20,8 +20,11 @@ mod tests;
 
 use std::{panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
 
+use encoder::ResponseEncoder;
 use futures_util::FutureExt;
 use hyper::StatusCode;
+use request::{FastPathEmitRequest, MAX_REQUEST_BYTES, ParseResult};
+use tidings_common::clock::now_ms;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     time::{Instant, sleep, timeout, timeout_at},
@@ -29,9 +32,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{PrivateApi, emit::ApiResult, error::ApiError};
-use crate::{clock::now_ms, http::first_request::PrefixedStream};
-use encoder::ResponseEncoder;
-use request::{FastPathEmitRequest, MAX_REQUEST_BYTES, ParseResult};
+use crate::http::first_request::PrefixedStream;
 
 /// Maximum number of reads for one request, since many clients write the head and body separately.
 /// The request is reparsed after each.

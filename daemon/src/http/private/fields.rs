@@ -5,10 +5,12 @@ use std::borrow::Cow;
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use tidings_common::id;
+use tidings_common::{
+    id,
+    json_object::{RawJsonObject, describe_json_type},
+};
 
 use super::error::ApiError;
-use crate::json_object::{RawJsonObject, describe_json_type};
 
 /// Fields that accept an integer in place of a string.
 const STRING_OR_INTEGER_FIELDS: [&str; 8] = [

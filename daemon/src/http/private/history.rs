@@ -4,13 +4,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::value::RawValue;
-use tidings_history::{
-    History, HistoryError,
-    slots::{Entry, EntryBody, MULTI_ROOM_ID_SUFFIX, Room},
-};
-
-use super::{PrivateApi, emit::ApiResult, error::ApiError, query::Query, response::JsonResponse};
-use crate::{
+use tidings_dataplane::{
     cursor::{
         progress::ClientOffset,
         room,
@@ -19,6 +13,12 @@ use crate::{
     event::{OTHER_ROOMS_MARKER, inline_attachments},
     recovery::event::LoggedEvent,
 };
+use tidings_history::{
+    History, HistoryError,
+    slots::{Entry, EntryBody, MULTI_ROOM_ID_SUFFIX, Room},
+};
+
+use super::{PrivateApi, emit::ApiResult, error::ApiError, query::Query, response::JsonResponse};
 
 /// Size limit of a page that starts with the newest event.
 const MAX_REVERSE_PAGE_BYTES: usize = 1 << 20;

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use tidings_common::{histogram::HistogramSnapshot, prometheus::MetricsPage};
+
 use super::PrivateApi;
-use crate::{
-    histogram::HistogramSnapshot, http::bodies::health::HookBody, prometheus::MetricsPage,
-};
+use crate::http::bodies::health::HookBody;
 
 /// Returns the status and latest error of each hook, or `None` if none are configured.
 pub(super) fn status_body(api: &PrivateApi) -> Option<Vec<HookBody>> {

@@ -3,6 +3,8 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use serde::Serialize;
+use tidings_dataplane::shard::target::{SocketInfo, SocketSelector};
+use tidings_protocol::reason::Transport;
 
 use super::{
     PrivateApi,
@@ -11,11 +13,7 @@ use super::{
     query::{Pagination, Query},
     response::{JsonResponse, with_unreachable_nodes},
 };
-use crate::{
-    app::accounts::format_rfc3339,
-    protocol::reason::Transport,
-    shard::target::{SocketInfo, SocketSelector},
-};
+use crate::app::accounts::format_rfc3339;
 
 #[derive(Serialize)]
 struct RoomsPage {

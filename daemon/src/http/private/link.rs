@@ -3,17 +3,14 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use hyper::{HeaderMap, Request, header::HeaderValue, http::request::Parts};
+use tidings_dataplane::link::{HelloMessage, PublicEndpoint, ServerLink, StreamConnection};
 use tokio::net::TcpStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
     PrivateApi, authorize::CallerConnection, error::ApiError, listener, response::Response,
 };
-use crate::{
-    app::keys::Scope,
-    http::upgrade,
-    link::{HelloMessage, PublicEndpoint, ServerLink, StreamConnection},
-};
+use crate::{app::keys::Scope, http::upgrade};
 
 /// Response header that gives the location of a local API key file, as a URL.
 const API_KEY_FILE_HEADER: &str = "tidings-key-file";

@@ -2,12 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use tidings_common::{histogram::HistogramSnapshot, prometheus::MetricsPage};
+
 use super::PrivateApi;
-use crate::{
-    histogram::HistogramSnapshot,
-    http::bodies::health::{LinkedServerBody, LinkedServersBody},
-    prometheus::MetricsPage,
-};
+use crate::http::bodies::health::{LinkedServerBody, LinkedServersBody};
 
 fn uses_linked_servers(api: &PrivateApi) -> bool {
     api.node.client_handler.has_linked_namespaces()

@@ -7,6 +7,8 @@ use hyper::{
     Method, Request, body::Incoming, server::conn::http1, service::service_fn, upgrade::Upgraded,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tidings_common::{reloadable::Reloadable, tls::ServerCert};
+use tidings_dataplane::handler::BoxFuture;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
@@ -17,10 +19,7 @@ use super::{PrivateApi, authorize::CallerConnection, fast_path, response::Respon
 use crate::{
     accept_limit::{ConnectionPermit, accept_loop},
     app::admin_rpc::BACKUP_PATH,
-    handler::BoxFuture,
     http::{admin, first_request::PrefixedStream},
-    reloadable::Reloadable,
-    tls::ServerCert,
 };
 
 /// Time allowed for a request head to arrive. Also the idle timeout of a keep-alive connection.

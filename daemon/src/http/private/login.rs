@@ -7,6 +7,10 @@ use hyper::{
     http::request::Parts,
 };
 use serde::Serialize;
+use tidings_common::{
+    clock::now_ms,
+    cookies::{SameSite, SetCookie},
+};
 
 use super::{
     ApiError, PrivateApi,
@@ -20,8 +24,6 @@ use crate::{
         accounts::{AccountError, format_rfc3339},
         admins::{AdminSession, LoginError, MAX_SESSION_LIFETIME_MS},
     },
-    clock::now_ms,
-    cookies::{SameSite, SetCookie},
     http::login::has_json_content_type,
 };
 

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use tidings_common::memory::MemoryUse;
+use tidings_common::{memory::MemoryUse, prometheus::MetricsPage};
+use tidings_dataplane::memory_budget::ShedAction;
 
-use crate::{
-    http::bodies::health::MemoryBody, memory_budget::ShedAction, node::Node,
-    prometheus::MetricsPage,
-};
+use crate::{http::bodies::health::MemoryBody, node::Node};
 
 pub(super) fn status(node: &Node) -> MemoryBody {
     let uses = BTreeMap::from(MemoryUse::ALL.map(|it| (it.name(), it.bytes())));

@@ -1,6 +1,6 @@
 //! Table-driven definitions of Prometheus metrics.
 
-use crate::prometheus::MetricsPage;
+use tidings_common::prometheus::MetricsPage;
 
 /// A metric's name, its help text, and a function that reads its value from a `T`.
 pub(super) type MetricDef<T, V = f64> = (&'static str, &'static str, fn(&T) -> V);

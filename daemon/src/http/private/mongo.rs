@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use tidings_common::prometheus::MetricsPage;
 use tidings_mongo::MongoHealth;
 
 use super::metrics::{self, MetricDef, metric_defs};
@@ -12,7 +13,6 @@ use crate::{
     },
     http::bodies::health::{ChangeStreamBody, LogoutDetectionBody, MongoBody},
     node::Node,
-    prometheus::MetricsPage,
     streams::StreamMetrics,
 };
 

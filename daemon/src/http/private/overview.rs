@@ -5,6 +5,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde::Serialize;
 use serde_json::{Map, Value};
+use tidings_common::clock::now_ms;
+use tidings_dataplane::{
+    limits::{LimitKind, LimitRules},
+    shard::{
+        context::NodePhase,
+        metrics::{ConnectOutcome, ShardMetrics},
+    },
+};
+use tidings_protocol::reason::Reason;
 use tidings_storage::Store;
 
 use super::{
@@ -12,7 +21,6 @@ use super::{
     slots, status,
 };
 use crate::{
-    clock::now_ms,
     http::{
         bodies::{
             cluster::ClusterBody,
@@ -20,13 +28,7 @@ use crate::{
         },
         health,
     },
-    limits::{LimitKind, LimitRules},
     node::Node,
-    protocol::reason::Reason,
-    shard::{
-        context::NodePhase,
-        metrics::{ConnectOutcome, ShardMetrics},
-    },
 };
 
 #[derive(Serialize)]

@@ -10,8 +10,7 @@ use rustix::{
     process::{Resource, getrlimit},
     time::{ClockId, clock_gettime},
 };
-
-use crate::prometheus::MetricsPage;
+use tidings_common::prometheus::MetricsPage;
 
 /// Adds the metrics, without their prefix. Omits those that `/proc` does not provide. Blocks.
 pub(super) fn write_metrics(uptime: Duration, page: &mut MetricsPage) {

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use serde_json::value::RawValue;
+use tidings_common::clock::now_ms;
 
 use super::{PrivateApi, emit::ApiResult, fields::JsonBodyFields, response::JsonResponse};
-use crate::{app::accounts::SessionView, clock::now_ms};
+use crate::app::accounts::SessionView;
 
 const CREATE_SESSION_FIELDS: [&str; 4] = ["userId", "ttl", "sessionID", "claims"];
 

@@ -2,6 +2,7 @@
 
 use hyper::StatusCode;
 use serde_json::{Map, Value};
+use tidings_common::prometheus::MetricsPage;
 use tidings_history::{HistoryStats, RosterMember, SlotStatus, slots::NodeId};
 
 use super::{
@@ -16,7 +17,6 @@ use crate::{
         OwnedSlotBody, RemovedMemberBody, RosterMemberBody, SlotBody, SlotsBody, StorageFailureBody,
     },
     node::Node,
-    prometheus::MetricsPage,
 };
 
 /// Responds with the status of every history slot (a partition of the recoverable rooms), as known

@@ -1,6 +1,10 @@
 //! API routes that disconnect sockets, or make them join or leave rooms.
 
 use serde::Serialize;
+use tidings_dataplane::{
+    event::RoomName,
+    shard::target::{SocketAction, SocketSelector},
+};
 
 use super::{
     PrivateApi,
@@ -10,11 +14,7 @@ use super::{
     fields::{JsonBodyFields, format_backticked_list},
     response::{JsonResponse, with_unreachable_nodes},
 };
-use crate::{
-    app::accounts::AccountError,
-    event::RoomName,
-    shard::target::{SocketAction, SocketSelector},
-};
+use crate::app::accounts::AccountError;
 
 const SOCKET_SELECTOR_FIELDS: [&str; 3] = ["users", "sockets", "rooms"];
 

@@ -7,6 +7,15 @@ use std::sync::{
 
 use hyper::StatusCode;
 use serde_json::{Map, Value};
+use tidings_common::{
+    histogram::HistogramSnapshot,
+    prometheus::{self, MetricsPage},
+};
+use tidings_dataplane::{
+    limits::LimitKind,
+    shard::metrics::{ConnectOutcome, ShardMetrics},
+};
+use tidings_protocol::reason::{Reason, Transport};
 use tidings_storage::{Health, Store};
 
 use super::{
@@ -16,7 +25,6 @@ use super::{
     response::JsonResponse,
 };
 use crate::{
-    histogram::HistogramSnapshot,
     http::{
         bodies::health::{
             ConnectionsBody, DetailedHealthBody, HealthBody, OpenFilesBody, RecoveryBody,
@@ -24,11 +32,7 @@ use crate::{
         },
         health,
     },
-    limits::LimitKind,
     node::Node,
-    prometheus::{self, MetricsPage},
-    protocol::reason::{Reason, Transport},
-    shard::metrics::{ConnectOutcome, ShardMetrics},
 };
 
 /// Metrics reported for each shard.

@@ -9,6 +9,10 @@ use std::{sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, StreamExt, stream::FuturesOrdered};
 use hyper::{HeaderMap, body::Body};
+use tidings_dataplane::{
+    handler::BoxFuture,
+    hub::{backpressure::wait_for_memory, order::EmitOrderTracker},
+};
 use tokio::{
     sync::mpsc,
     time::{Interval, MissedTickBehavior},
@@ -21,10 +25,7 @@ use super::{
     error::ApiError,
     lines::{Line, LineReader},
 };
-use crate::{
-    app::keys::Scope, handler::BoxFuture, hub::backpressure::wait_for_memory,
-    hub::order::EmitOrderTracker,
-};
+use crate::app::keys::Scope;
 
 /// Maximum number of lines in flight. Reading pauses at this limit.
 const MAX_IN_FLIGHT_LINES: usize = 256;

@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
-use tidings_common::tail::{Filter, MAX_WATCHES};
+use tidings_common::{
+    random,
+    tail::{Filter, MAX_WATCHES},
+};
+use tidings_dataplane::event::MAX_ROOM_NAME_BYTES;
 
 use super::{ApiError, JsonResponse, PrivateApi, fields::JsonBodyFields};
-use crate::{event::MAX_ROOM_NAME_BYTES, http::bodies::TailBody, random};
+use crate::http::bodies::TailBody;
 
 /// Time for which a poll waits. It paces readers, and lets deliveries catch up with their emit.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Map, Value};
+use tidings_common::clock::now_ms;
 
 use super::{
     PrivateApi, emit::ApiResult, error::ApiError, fields::JsonBodyFields, response::JsonResponse,
 };
-use crate::clock::now_ms;
 
 /// Maximum number of traders.
 const MAX_TRADERS: usize = 16;

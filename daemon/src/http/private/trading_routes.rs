@@ -4,6 +4,8 @@
 use std::sync::Arc;
 
 use serde_json::value::RawValue;
+use tidings_config::{Channel, ParamRule};
+use tidings_dataplane::event::{EmitRequest, Event};
 
 use super::{
     PrivateApi,
@@ -12,10 +14,6 @@ use super::{
     error::ApiError,
     fields::{self, JsonBodyFields},
     routes::{self, Operation, PathParams},
-};
-use crate::{
-    config::{Channel, ParamRule},
-    event::{EmitRequest, Event},
 };
 
 /// Channel parameter and JSON field that hold an instrument's symbol.

@@ -7,19 +7,17 @@ use std::{
 };
 
 use bytes::Bytes;
+use tidings_dataplane::pubsub::{
+    MAX_CHANNEL_BYTES, MAX_PAYLOAD_BYTES, Message,
+    SubscriptionKind::{self, Channel, Pattern, ShardChannel},
+    Subscriptions,
+};
 
 use super::{PubSubServer, outbox::Outbox};
-use crate::{
-    pubsub::{
-        MAX_CHANNEL_BYTES, MAX_PAYLOAD_BYTES, Message,
-        SubscriptionKind::{self, Channel, Pattern, ShardChannel},
-        Subscriptions,
-    },
-    redis::{
-        commands::{self, Command, Port},
-        resp::{CommandBuffer, ParsedCommand, Reply},
-        session::Session,
-    },
+use crate::redis::{
+    commands::{self, Command, Port},
+    resp::{CommandBuffer, ParsedCommand, Reply},
+    session::Session,
 };
 
 /// Maximum number of arguments. After a reconnect, clients repeat all subscriptions in one command.

@@ -5,13 +5,13 @@ use std::{collections::VecDeque, sync::Arc};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tidings_common::memory::{MemoryCharge, MemoryUse};
-use tokio::sync::Notify;
-
-use crate::{
+use tidings_dataplane::{
     memory_budget::{MemoryBudget, ShedAction},
     pubsub::{MIN_SHARED_PAYLOAD_BYTES, Message, Subscriber},
-    redis::resp::{Reply, write_push_header},
 };
+use tokio::sync::Notify;
+
+use crate::redis::resp::{Reply, write_push_header};
 
 /// Size from which output starts a new chunk.
 const CHUNK_BYTES: usize = 48 << 10;

@@ -81,11 +81,10 @@ pub(super) fn decide_position_close(
 #[cfg(test)]
 mod tests {
 
+    use tidings_trading_common::order_types::{OrderType, Side};
+
     use super::*;
-    use crate::{
-        order::{BrokerOrderStatus, OrderEvent, OrderReport, OrderRequest},
-        order_types::{OrderType, Side},
-    };
+    use crate::order::{BrokerOrderStatus, OrderEvent, OrderReport, OrderRequest};
 
     const ORDER_ID_PREFIX: &str = "exit-1-";
 

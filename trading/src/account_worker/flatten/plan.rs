@@ -2,12 +2,12 @@
 //! protective orders.
 
 use rust_decimal::Decimal;
-
-use crate::{
-    broker::Position,
+use tidings_trading_common::{
     instrument::{AssetClass, Instrument, OptionRight, is_option_on_stock, parse_option_right},
     order_types::Side,
 };
+
+use crate::broker::Position;
 
 /// Shares per option contract, unless the broker reports otherwise.
 const DEFAULT_SHARES_PER_CONTRACT: Decimal = Decimal::ONE_HUNDRED;

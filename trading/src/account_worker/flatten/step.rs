@@ -7,6 +7,11 @@ use std::{
 };
 
 use rust_decimal::Decimal;
+use tidings_trading_common::{
+    instrument::Instrument,
+    order_types::{OrderType, Side},
+    timestamp::now_ms,
+};
 
 use super::{
     FlattenJob, Flattener, ORDER_SEND_TIMEOUT_MS,
@@ -19,12 +24,9 @@ use super::{
 use crate::{
     account_worker::OrderError,
     broker::RowKind,
-    instrument::Instrument,
     journal::JournalWriteError,
     order::{ListedOrder, Order, OrderRequest, OrderState},
-    order_types::{OrderType, Side},
     settings::BrokerName,
-    timestamp::now_ms,
 };
 
 /// Interval between cancel attempts for an external order.

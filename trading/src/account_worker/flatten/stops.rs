@@ -2,6 +2,10 @@
 
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
+use tidings_trading_common::{
+    order_types::{OrderType, Side, TimeInForce, stop_order_with_price},
+    timestamp::now_ms,
+};
 
 use super::{FlattenJob, Flattener, ORDER_SEND_TIMEOUT_MS};
 use crate::{
@@ -10,8 +14,6 @@ use crate::{
     broker::Position,
     journal::JournalWriteError,
     order::{ListedOrder, Order, OrderRequest, OrderState},
-    order_types::{OrderType, Side, TimeInForce, stop_order_with_price},
-    timestamp::now_ms,
 };
 
 /// Time to wait for the broker to accept a restored stop.

@@ -3,11 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use tidings_trading_common::instrument::{is_option_on_stock, parse_option_right};
+
 use super::{FlattenJob, plan::PlannedPositionClose};
-use crate::{
-    broker::{Position, RowKind, UnreadableRow},
-    instrument::{is_option_on_stock, parse_option_right},
-};
+use crate::broker::{Position, RowKind, UnreadableRow};
 
 #[derive(Default)]
 pub(super) struct UnreadablePositions {

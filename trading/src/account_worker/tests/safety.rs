@@ -4,14 +4,16 @@ use std::collections::HashSet;
 
 use async_trait::async_trait;
 use rust_decimal::Decimal;
+use tidings_trading_common::{
+    instrument::{AssetClass, Instrument},
+    order_types::{OrderType, Side, limit_order_with_price, stop_order_with_price},
+};
 
 use super::super::*;
 use crate::{
     broker::{AccountSnapshot, BrokerError, OrderUpdateCallback, Position},
-    instrument::{AssetClass, Instrument},
     limits::RiskCheckKind,
     order::{BrokerOrderStatus, ListedOrder, Order, OrderReport, OrderRequest},
-    order_types::{OrderType, Side, limit_order_with_price, stop_order_with_price},
     settings::Settings,
 };
 

@@ -1,9 +1,9 @@
 //! Tests of the validation of request bodies.
 
 use serde_json::{Value, from_value, json};
+use tidings_trading_common::order_types::{TrailingStopOffset, stop_order_with_price};
 
 use super::*;
-use crate::order_types::{TrailingStopOffset, stop_order_with_price};
 
 /// Parses a market order for one share, with `fields` overridden.
 fn parse_order(fields: &Value) -> Result<OrderRequest, String> {

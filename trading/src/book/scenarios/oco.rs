@@ -1,11 +1,12 @@
 //! Randomized simulation of bracket and OCO orders against models of the three brokers. Stops are
 //! moved, orders fill in part, responses are lost, and the trader crashes in between.
 
-use super::*;
-use crate::{
-    order::ReplacementChainTotals,
-    order_types::{BracketExits, TimeInForce, limit_order_with_price, stop_order_with_price},
+use tidings_trading_common::order_types::{
+    BracketExits, TimeInForce, limit_order_with_price, stop_order_with_price,
 };
+
+use super::*;
+use crate::order::ReplacementChainTotals;
 
 const SCENARIO_COUNT: u64 = 1_000;
 /// Maximum time until the user is warned of a lost stop.

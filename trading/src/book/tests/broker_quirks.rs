@@ -1,7 +1,8 @@
 //! Tests of surprising broker behaviour, each with the source that reported it.
 
+use tidings_trading_common::order_types::TimeInForce;
+
 use super::*;
-use crate::order_types::TimeInForce;
 
 /// Creates a book with stop order "s" for five shares working at the broker.
 fn build_fixture_with_working_stop() -> BookFixture {

@@ -4,6 +4,11 @@
 use rust_decimal::Decimal;
 use serde::Deserialize;
 use serde_json::Value;
+use tidings_trading_common::{
+    instrument::{AssetClass, Instrument, SHARES_PER_US_OPTION_CONTRACT, parse_option_right},
+    order_types::Side,
+    timestamp,
+};
 use time::OffsetDateTime;
 
 use super::{AlpacaBroker, parse::date_time};
@@ -13,10 +18,7 @@ use crate::{
         response::{ParseError, Rows, decimal, id, lenient, required},
     },
     fill::{Fill, FillPage},
-    instrument::{AssetClass, Instrument, SHARES_PER_US_OPTION_CONTRACT, parse_option_right},
     order::{FillTotals, OrderReport},
-    order_types::Side,
-    timestamp,
 };
 
 /// Maximum number of activities in a response.

@@ -2,6 +2,7 @@
 //! after the close (docs.alpaca.markets/docs/regulatory-fees).
 
 use rust_decimal::Decimal;
+use tidings_trading_common::timestamp;
 
 use super::{AlpacaBroker, activities::ActivityRow};
 use crate::{
@@ -10,7 +11,6 @@ use crate::{
         response::{ParseError, Rows, required},
     },
     fees::{BrokerCharge, ChargeKind},
-    timestamp,
 };
 
 impl AlpacaBroker {

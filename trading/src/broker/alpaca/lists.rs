@@ -8,13 +8,13 @@ use std::collections::{BTreeSet, HashSet};
 
 use serde::Deserialize;
 use serde_json::Value;
+use tidings_trading_common::timestamp::format_rfc3339;
 use time::{Duration, OffsetDateTime};
 
 use super::{AlpacaBroker, order_row::OrderRow};
 use crate::{
     broker::{BrokerError, RowKind, response::Rows},
     order::{BrokerOrderStatus, ListedOrder},
-    timestamp::format_rfc3339,
 };
 
 /// Age of the oldest closed orders that are listed for reconciliation.

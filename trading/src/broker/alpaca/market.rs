@@ -3,16 +3,14 @@
 use hyper::Method;
 use rust_decimal::Decimal;
 use serde::Deserialize;
+use tidings_trading_common::hours::MarketHours;
 use time::OffsetDateTime;
 
 use super::{AlpacaBroker, parse::date_time};
-use crate::{
-    broker::{
-        BrokerError,
-        rate_limit::Permit,
-        response::{parse_body, price},
-    },
-    hours::MarketHours,
+use crate::broker::{
+    BrokerError,
+    rate_limit::Permit,
+    response::{parse_body, price},
 };
 
 /// Host suffix that distinguishes the real Alpaca from the simulated exchange.
@@ -109,9 +107,9 @@ fn parse_mid_price(latest: Latest) -> Option<Decimal> {
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};
+    use tidings_trading_common::timestamp;
 
     use super::*;
-    use crate::timestamp;
 
     #[test]
     fn parses_market_clock() {

@@ -3,6 +3,7 @@
 use rust_decimal::Decimal;
 use serde::Deserialize;
 use serde_json::Value;
+use tidings_trading_common::timestamp;
 use time::{Duration, OffsetDateTime};
 
 use super::parse::{date_time, parse_instrument};
@@ -12,7 +13,6 @@ use crate::{
         BrokerOrderStatus, CurrentOrderTerms, FillTotals, ListedOrder, Order, OrderReport,
         ReplacementChainTotals,
     },
-    timestamp,
 };
 
 /// Statuses that by themselves say that nothing has been filled.

@@ -5,6 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::StatusCode;
 use serde::{Deserialize, Deserializer};
+use tidings_trading_common::{
+    instrument::{AssetClass, Instrument, SHARES_PER_US_OPTION_CONTRACT},
+    timestamp::{self, now_ms},
+};
 use time::OffsetDateTime;
 
 use crate::{
@@ -14,8 +18,6 @@ use crate::{
     },
     client::ClientResponse,
     clock::parse_date_header_ms,
-    instrument::{AssetClass, Instrument, SHARES_PER_US_OPTION_CONTRACT},
-    timestamp::{self, now_ms},
 };
 
 /// Text that identifies Alpaca's error for a duplicate client id. The error code alone is shared

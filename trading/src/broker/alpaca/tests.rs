@@ -5,15 +5,15 @@ use std::sync::atomic::AtomicU32;
 use futures_util::{SinkExt, StreamExt};
 use hyper::StatusCode;
 use serde_json::json;
+use tidings_trading_common::{
+    http::{self, HttpRequest},
+    order_types::Side,
+};
 use tokio::net::TcpListener;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::*;
-use crate::{
-    http::{self, HttpRequest},
-    order::OrderRequest,
-    order_types::Side,
-};
+use crate::order::OrderRequest;
 
 async fn listen() -> (TcpListener, AlpacaBroker) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

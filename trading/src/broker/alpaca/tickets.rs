@@ -1,11 +1,9 @@
 //! PURE: the bodies of requests that place or replace an order at Alpaca.
 
 use serde_json::{Value, json};
+use tidings_trading_common::order_types::{OrderType, TrailingStopOffset};
 
-use crate::{
-    order::Order,
-    order_types::{OrderType, TrailingStopOffset},
-};
+use crate::order::Order;
 
 pub(super) fn new_order_body(order: &Order) -> Value {
     let request = &order.request;

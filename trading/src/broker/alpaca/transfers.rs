@@ -2,15 +2,13 @@
 
 use rust_decimal::Decimal;
 use serde_json::Value;
+use tidings_trading_common::hours::to_new_york_time;
 use time::{Date, Duration, OffsetDateTime};
 
 use super::{AlpacaBroker, account::AccountRow, activities::ActivityRow};
-use crate::{
-    broker::{
-        BrokerError, RowKind,
-        response::{Rows, required},
-    },
-    hours::to_new_york_time,
+use crate::broker::{
+    BrokerError, RowKind,
+    response::{Rows, required},
 };
 
 /// Request path for the newest cash deposits, withdrawals, journal entries and account transfers.
@@ -97,9 +95,9 @@ fn is_new_account(account: &AccountRow, now: OffsetDateTime) -> bool {
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};
+    use tidings_trading_common::timestamp::parse_rfc3339;
 
     use super::*;
-    use crate::timestamp::parse_rfc3339;
 
     const TODAY: &str = "2026-03-02";
     const SATURDAY: &str = "2026-02-28";

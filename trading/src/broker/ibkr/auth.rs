@@ -14,6 +14,7 @@ use ring::{
 use rustls_pki_types::PrivateKeyDer;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tidings_trading_common::timestamp::now_ms;
 use tokio::sync::Mutex;
 
 use super::{
@@ -21,7 +22,7 @@ use super::{
     fields::{parse_fields, text},
     transport::Transport,
 };
-use crate::{broker::rate_limit::Permit, clock::BrokerClock, timestamp::now_ms};
+use crate::{broker::rate_limit::Permit, clock::BrokerClock};
 
 /// Time by which the client assertion is backdated. This and the two lifetimes are those of a
 /// working client (datawookie/ibkr-oauth-flow).

@@ -3,11 +3,9 @@
 use rust_decimal::{Decimal, prelude::ToPrimitive};
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::Value;
+use tidings_trading_common::instrument::{AssetClass, Instrument};
 
-use crate::{
-    broker::response::{ParseError, decimal, id, lenient, price},
-    instrument::{AssetClass, Instrument},
-};
+use crate::broker::response::{ParseError, decimal, id, lenient, price};
 
 /// The contract of a position, order or trade. Each endpoint has its own field names.
 #[derive(Default, Deserialize)]

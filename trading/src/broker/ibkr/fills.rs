@@ -2,8 +2,10 @@
 
 use std::{collections::HashSet, time::Duration};
 
+use tidings_trading_common::timestamp::now_ms;
+
 use super::IbkrBroker;
-use crate::{broker::BrokerError, fill::Fill, timestamp::now_ms};
+use crate::{broker::BrokerError, fill::Fill};
 
 /// Time for which the lookup of a fill's contract id is retried. After that, the fill is assumed
 /// not to be in the US stock with its symbol.

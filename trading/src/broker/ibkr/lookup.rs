@@ -9,6 +9,7 @@ use std::{
 use hyper::Method;
 use parking_lot::Mutex;
 use serde_json::Value;
+use tidings_trading_common::timestamp::now_ms;
 
 use super::{
     IbkrBroker,
@@ -21,7 +22,6 @@ use super::{
 use crate::{
     broker::{BrokerError, rate_limit::Permit, response::ParseError},
     order::{MAX_REQUEST_IN_FLIGHT_MS, Order, OrderReport},
-    timestamp::now_ms,
 };
 
 /// Time for which a fetched order list is reused.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rust_decimal::Decimal;
 use serde::Deserialize;
 use serde_json::Value;
+use tidings_trading_common::hours::{MarketHours, TradingSession, from_new_york_time};
 use time::{Date, OffsetDateTime, Time};
 use tokio::time::sleep;
 
@@ -12,12 +13,9 @@ use super::{
     IbkrBroker,
     fields::{expect_list, integer, one_or_many, parse_fields, text},
 };
-use crate::{
-    broker::{
-        BrokerError, parse_decimal,
-        response::{id, lenient},
-    },
-    hours::{MarketHours, TradingSession, from_new_york_time},
+use crate::broker::{
+    BrokerError, parse_decimal,
+    response::{id, lenient},
 };
 
 /// Number of days to search for the next session. The market is never closed for longer.

@@ -3,6 +3,7 @@
 use rust_decimal::Decimal;
 use serde::Deserialize;
 use serde_json::Value;
+use tidings_trading_common::order_types::OrderType;
 
 use super::{
     fields::{ContractFields, first_text, integer, parse_fields, text},
@@ -11,7 +12,6 @@ use super::{
 use crate::{
     broker::response::{ParseError, decimal, id, price, required},
     order::{BrokerOrderStatus, CurrentOrderTerms, ListedOrder, Order, OrderReport},
-    order_types::OrderType,
 };
 
 /// An order's fields. Their names differ between the status response and the list (`listed_`), and

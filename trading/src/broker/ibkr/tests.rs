@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use hyper::StatusCode;
+use tidings_trading_common::http;
 use tokio::net::TcpListener;
 
 use super::{
     orders::tests::{build_market_order, mark_order_open_at_broker},
     *,
 };
-use crate::{http, order::BrokerOrderStatus};
+use crate::order::BrokerOrderStatus;
 
 mod parsing;
 

@@ -2,13 +2,12 @@
 
 use serde::Serialize;
 use serde_json::{Value, json};
-
-use crate::{
-    broker::BrokerError,
+use tidings_trading_common::{
     json_fields::decimal_to_json,
-    order::Order,
     order_types::{OrderType, Side, TimeInForce, TrailingStopOffset},
 };
+
+use crate::{broker::BrokerError, order::Order};
 
 /// Maximum length of an order id. IBKR allows client ids of 64 characters, and replacements add a
 /// suffix.
@@ -173,12 +172,12 @@ fn order_type_name(kind: OrderType) -> &'static str {
 #[cfg(test)]
 mod tests {
     use rust_decimal::Decimal;
+    use tidings_trading_common::order_types::stop_order_with_price;
 
     use super::{
         super::orders::tests::{build_market_order, build_oco_order},
         *,
     };
-    use crate::order_types::stop_order_with_price;
 
     /// Checks that both `trailingType` and `trailingAmt` are sent, as IBKR's documentation
     /// requires.

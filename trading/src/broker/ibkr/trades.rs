@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use rust_decimal::Decimal;
 use serde::Deserialize;
 use serde_json::Value;
+use tidings_trading_common::order_types::Side;
 
 use super::{
     fields::{ContractFields, blank_rows, expect_list, integer, text},
@@ -18,7 +19,6 @@ use crate::{
     },
     fill::Fill,
     order::{BrokerOrderStatus, Order, OrderReport},
-    order_types::Side,
 };
 
 /// The account's executions of the last seven days.

@@ -8,6 +8,7 @@ use std::{
 
 use http_body_util::Full;
 use hyper::{Method, Request, StatusCode, header};
+use tidings_trading_common::http::SIMULATED_EXCHANGE_HEADER;
 
 use crate::{
     broker::{
@@ -15,7 +16,6 @@ use crate::{
         rate_limit::{Permit, RequestRateLimiter},
     },
     client::{ClientResponse, HttpClient, WebSocket},
-    http::SIMULATED_EXCHANGE_HEADER,
 };
 
 /// Time for which IBKR blocks a client that exceeded the rate limit.

@@ -10,6 +10,7 @@ use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
+use tidings_trading_common::timestamp::now_ms;
 
 use super::{
     BrokerError, Credentials,
@@ -26,7 +27,6 @@ use crate::{
     },
     client::{ClientResponse, HttpClient},
     clock::BrokerClock,
-    timestamp::now_ms,
 };
 
 const ACCOUNT_NUMBERS_PATH: &str = "/trader/v1/accounts/accountNumbers";

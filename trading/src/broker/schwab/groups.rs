@@ -10,6 +10,7 @@ use std::collections::HashSet;
 
 use rust_decimal::Decimal;
 use serde_json::{Value, json};
+use tidings_trading_common::{json_fields::decimal_to_json, order_types::OrderType};
 
 use super::{
     orders::SchwabOrder,
@@ -17,9 +18,7 @@ use super::{
 };
 use crate::{
     broker::response::{ParseError, required},
-    json_fields::decimal_to_json,
     order::{BrokerOrderStatus, Order},
-    order_types::OrderType,
 };
 
 /// Maximum difference between an order's close time and its replacement's entry time.
@@ -215,11 +214,10 @@ impl ReplacementOrderSearch<'_> {
 
 #[cfg(test)]
 mod tests {
+    use tidings_trading_common::order_types::{Side, stop_order_with_price};
+
     use super::{super::parse::parse_or_blank, *};
-    use crate::{
-        order::{OrderRequest, ReplaceRequest},
-        order_types::{Side, stop_order_with_price},
-    };
+    use crate::order::{OrderRequest, ReplaceRequest};
 
     fn parse(order: &Value) -> SchwabOrder {
         parse_or_blank(order.clone())

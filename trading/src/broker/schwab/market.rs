@@ -5,17 +5,17 @@ use std::collections::HashMap;
 use rust_decimal::Decimal;
 use serde::Deserialize;
 use serde_json::Value;
+use tidings_trading_common::{
+    hours::{MarketHours, TradingSession},
+    timestamp,
+};
 use time::{Duration, OffsetDateTime};
 
 use super::{SchwabBroker, tickets::to_schwab_symbol};
-use crate::{
-    broker::{
-        BrokerError,
-        rate_limit::Permit,
-        response::{ParseError, decimal, lenient, required},
-    },
-    hours::{MarketHours, TradingSession},
-    timestamp,
+use crate::broker::{
+    BrokerError,
+    rate_limit::Permit,
+    response::{ParseError, decimal, lenient, required},
 };
 
 /// Number of days to search for the next session. The market is never closed for longer.

@@ -6,6 +6,10 @@ use hyper::{StatusCode, header::RETRY_AFTER};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::Value;
+use tidings_trading_common::{
+    instrument::{AssetClass, Instrument},
+    timestamp,
+};
 
 use crate::{
     broker::{
@@ -13,8 +17,6 @@ use crate::{
         response::{ParseError, id, lenient, parse_body, price, required},
     },
     client::ClientResponse,
-    instrument::{AssetClass, Instrument},
-    timestamp,
 };
 
 /// Pause after a 429 response without `Retry-After`.

@@ -3,6 +3,9 @@
 use rust_decimal::Decimal;
 use serde::Deserialize;
 use serde_json::Value;
+use tidings_trading_common::{
+    http::SIMULATED_EXCHANGE_HEADER, instrument::SHARES_PER_US_OPTION_CONTRACT,
+};
 
 use super::parse::{SchwabInstrument, parse_or_blank};
 use crate::{
@@ -12,8 +15,6 @@ use crate::{
         unreadable::UnreadableRows,
     },
     client::ClientResponse,
-    http::SIMULATED_EXCHANGE_HEADER,
-    instrument::SHARES_PER_US_OPTION_CONTRACT,
 };
 
 #[derive(Default, Deserialize)]

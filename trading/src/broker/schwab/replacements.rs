@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use hyper::{Method, header};
+use tidings_trading_common::order_types::OrderType;
 
 use super::{
     MAX_ORDER_LIFETIME_MS, SchwabBroker,
@@ -17,7 +18,6 @@ use crate::{
     broker::{BrokerError, rate_limit::Permit},
     client::ClientResponse,
     order::{BrokerOrderStatus, MAX_REQUEST_IN_FLIGHT_MS, Order, OrderReport},
-    order_types::OrderType,
 };
 
 /// Extracts the order id from a response's `Location` header.

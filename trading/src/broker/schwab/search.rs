@@ -7,12 +7,12 @@
 use std::{collections::HashSet, ops::RangeInclusive};
 
 use rust_decimal::Decimal;
+use tidings_trading_common::order_types::{OrderType, TrailingStopOffset};
 
 use super::{orders::SchwabOrder, seen_orders::OrdersSeenBeforeSend};
 use crate::{
     broker::BrokerError,
     order::{MAX_REQUEST_IN_FLIGHT_MS, Order},
-    order_types::{OrderType, TrailingStopOffset},
 };
 
 /// Time by which an order's entry may appear to precede its send.
@@ -198,15 +198,13 @@ fn compare<T: Copy + PartialEq>(found: Option<T>, sent: T) -> Match {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
+    use tidings_trading_common::order_types::{Side, limit_order_with_price};
 
     use super::{
         super::{parse::parse_or_blank, seen_orders::SeenOrders},
         *,
     };
-    use crate::{
-        order::OrderRequest,
-        order_types::{Side, limit_order_with_price},
-    };
+    use crate::order::OrderRequest;
 
     /// 2024-09-16T15:12:14Z.
     const SENT_AT: u64 = 1_726_499_534_000;

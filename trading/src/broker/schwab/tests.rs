@@ -3,15 +3,15 @@
 use hyper::StatusCode;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
-
-use super::*;
-use crate::{
+use tidings_trading_common::{
     http::{self, HttpRequest},
-    order::OrderRequest,
     order_types::{Side, limit_order_with_price},
     timestamp::now_ms,
 };
+use tokio::net::TcpListener;
+
+use super::*;
+use crate::order::OrderRequest;
 
 mod exchange;
 mod responses;

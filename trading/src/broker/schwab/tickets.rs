@@ -3,12 +3,14 @@
 use rust_decimal::Decimal;
 use serde::Serialize;
 use serde_json::{Value, json};
+use tidings_trading_common::{
+    json_fields::decimal_to_json,
+    order_types::{OrderType, Side, TrailingStopOffset, time_in_force_to_schwab},
+};
 
 use crate::{
     broker::{BrokerError, response::ParseError},
-    json_fields::decimal_to_json,
     order::{Order, OrderRequest},
-    order_types::{OrderType, Side, TrailingStopOffset, time_in_force_to_schwab},
 };
 
 /// The body of a new order or a replacement.
@@ -144,8 +146,9 @@ fn buy_or_sell_instruction(request: &OrderRequest, side: Side) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use tidings_trading_common::order_types::{limit_order_with_price, stop_order_with_price};
+
     use super::*;
-    use crate::order_types::{limit_order_with_price, stop_order_with_price};
 
     /// Matches `equity_buy_to_cover_market` in schwab-py 1.5.1.
     #[test]

@@ -3,6 +3,7 @@
 use rust_decimal::Decimal;
 use serde::Deserialize;
 use serde_json::Value;
+use tidings_trading_common::order_types::Side;
 
 use super::parse::{SchwabInstrument, list, time_ms};
 use crate::{
@@ -12,7 +13,6 @@ use crate::{
     },
     fees::{BrokerCharge, ChargeKind},
     fill::Fill,
-    order_types::Side,
 };
 
 #[derive(Default, Deserialize)]
@@ -175,9 +175,9 @@ pub(super) fn parse_transactions<T>(
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use tidings_trading_common::instrument::AssetClass;
 
     use super::*;
-    use crate::instrument::AssetClass;
 
     fn parse_fill(row: &Value) -> Option<Fill> {
         Transaction::deserialize(row)

@@ -2,17 +2,14 @@
 
 use rust_decimal::Decimal;
 use serde_json::Value;
+use tidings_trading_common::{hours::to_new_york_time, timestamp};
 use time::Time;
 
 use super::{
     SchwabBroker, format_query_time,
     transactions::{Transaction, parse_transactions},
 };
-use crate::{
-    broker::{BrokerError, rate_limit::Permit},
-    hours::to_new_york_time,
-    timestamp,
-};
+use crate::broker::{BrokerError, rate_limit::Permit};
 
 /// Transaction types that move cash into or out of an account, from `TransactionType` in the Trader
 /// API.

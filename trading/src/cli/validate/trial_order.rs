@@ -8,14 +8,16 @@ use std::{
 
 use parking_lot::Mutex;
 use rust_decimal::Decimal;
+use tidings_trading_common::{
+    order_types::{BracketExits, OrderType, Side, limit_order_with_price, stop_order_with_price},
+    timestamp::now_ms,
+};
 use uuid::Uuid;
 
 use super::stop_signal::StopSignal;
 use crate::{
     broker::{Broker, BrokerError},
     order::{BrokerOrderStatus, Order, OrderReport, OrderRequest, ReplaceRequest},
-    order_types::{BracketExits, OrderType, Side, limit_order_with_price, stop_order_with_price},
-    timestamp::now_ms,
 };
 
 /// Time that the broker may take for each step.

@@ -5,11 +5,10 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use tidings_cluster::Cluster;
-use tidings_common::log_throttle::LogThrottle;
+use tidings_common::{clock::now_ms, log_throttle::LogThrottle};
 
 use super::MAX_ROOMS_PER_REQUEST;
 use crate::{
-    clock::now_ms,
     hub::LocalNode,
     peers::changed_values::ChangeBatch,
     relay::rpc::{PeerRequest, request_peer},

@@ -8,9 +8,9 @@ use std::{
 
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
+use tidings_common::claims::Claims;
 
 use crate::{
-    claims::Claims,
     event::{EmitRequest, Event},
     hub::LocalNode,
     room_index::{PresenceEvent, UserInRoom},

@@ -5,10 +5,11 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
+use tidings_common::clock::now_ms;
 use tidings_storage::{MergeOutcome, ReplicatedRecord};
 
 use super::{Replica, message::SyncError};
-use crate::{clock::now_ms, shard::target::NewUserByEndedSession};
+use crate::shard::target::NewUserByEndedSession;
 
 impl Replica {
     /// Applies a peer's push, and forwards it once to the nodes that the peer does not reach.

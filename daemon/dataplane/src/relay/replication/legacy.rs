@@ -2,16 +2,14 @@
 //! nothing else. They cannot list their sessions: `relay/sessions.rs` asks them for each one that a
 //! client presents.
 
+use tidings_common::clock::now_ms;
 use tidings_storage::ReplicatedRecord;
 
 use super::{
     Replicator,
     message::{REQUEST_TIMEOUT, SyncError},
 };
-use crate::{
-    clock::now_ms,
-    relay::rpc::{PeerRequest, encode_json},
-};
+use crate::relay::rpc::{PeerRequest, encode_json};
 
 /// Overlap between consecutive resends. Covers pushes in flight and clock steps.
 const RESEND_OVERLAP_MS: u64 = 60_000;

@@ -8,6 +8,7 @@ use std::{
 };
 
 use tidings_cluster::aligned_timer;
+use tidings_common::clock::now_ms;
 use tidings_storage::{
     Digest, MergeOutcome, RecordPage, ReplicatedRecord, ReplicatedTable, ScanRequest,
     expiry_window_number, window_group_number,
@@ -19,7 +20,6 @@ use super::{
     members::{PeerTaskSignals, PullOutcome},
     message::{SyncError, SyncRequest, SyncResponse},
 };
-use crate::clock::now_ms;
 
 /// Interval between periodic digest comparisons with each peer.
 const DIGEST_CHECK_INTERVAL: Duration = Duration::from_secs(5);

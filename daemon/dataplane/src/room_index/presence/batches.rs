@@ -9,8 +9,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tidings_common::claims::Claims;
+
 use super::view::NamespacedRoom;
-use crate::claims::Claims;
 
 /// The net changes of one room since its last batch. No user is in both `joined` and `left`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

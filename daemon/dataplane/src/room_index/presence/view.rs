@@ -8,11 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tidings_common::claims::Claims;
+
 use super::{
     PresenceChangePage, UserInRoom,
     batches::{Batch, Batches, PresenceChanges},
 };
-use crate::claims::Claims;
 
 /// Delay before a leave is announced. Together with the time to detect a dead node, it stays below
 /// 10 s.

@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use tidings_common::tail::{self, Filter, Kind, Line};
+use tidings_protocol::socket::parse_event;
+
 use crate::{
     admin_events::{AdminSocketView, truncated_event_json},
     event::EncodedEmit,
     login::LossReason,
-    protocol::socket::parse_event,
     shard::{
         keys::SocketIndex,
         sockets::{Socket, SocketTable},
     },
-    tail::{self, Filter, Kind, Line},
 };
 
 /// Reports a change of a socket that concerns `rooms`.

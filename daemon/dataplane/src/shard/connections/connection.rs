@@ -14,6 +14,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use tidings_common::clock::now_ms;
+use tidings_protocol::{
+    DecodeError, engine,
+    reason::{Reason, Transport},
+};
 
 use super::{
     pace::ReadPace,
@@ -23,15 +28,10 @@ use super::{
     transport::{ClientTransport, ClosedConnection, ClosingTransports, ResponseLimits},
 };
 use crate::{
-    clock::now_ms,
     connection_options::ConnectionOptions,
     event::NamespaceId,
     handler::Handshake,
     limits::{RateLimiter, window::WINDOW_MS},
-    protocol::{
-        DecodeError, engine,
-        reason::{Reason, Transport},
-    },
     shard::{
         keys::{ConnectionKey, SocketIndex},
         timers::{TimerKey, Timers},

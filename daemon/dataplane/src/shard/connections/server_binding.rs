@@ -2,12 +2,11 @@
 
 use std::{sync::Arc, time::Instant};
 
-use crate::{
-    linked_servers::{
-        LinkedServer,
-        message::{ClientNumber, ConnectionInfo, MessageToServer},
-    },
-    protocol::reason::{Reason, Transport},
+use tidings_protocol::reason::{Reason, Transport};
+
+use crate::linked_servers::{
+    LinkedServer,
+    message::{ClientNumber, ConnectionInfo, MessageToServer},
 };
 
 /// A connection's assignment to a linked server. That server may have lost its link, or be the

@@ -7,17 +7,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tidings_common::memory::{MemoryCharge, MemoryUse};
-
-use crate::{
-    connection_options::ConnectionTimeouts,
-    protocol::{
-        engine::{self, Packet},
-        frame::Frame,
-        socket::{self, PacketKind},
-    },
+use tidings_protocol::{
+    engine::{self, Packet},
+    frame::Frame,
+    socket::{self, PacketKind},
 };
 
-pub use crate::protocol::{
+use crate::connection_options::ConnectionTimeouts;
+
+pub use tidings_protocol::{
     engine::RawMessage,
     reason::{Reason, Transport},
 };

@@ -8,16 +8,16 @@ mod input;
 mod teardown;
 mod upgrade;
 
+use tidings_protocol::{
+    engine,
+    poll_body::PollBody,
+    poll_response::{PollResponse, PostResponseWrittenReceiver},
+};
 use tokio::sync::oneshot;
 
 use crate::{
     compression::PerMessageDeflate,
     handler::Handshake,
-    protocol::{
-        engine,
-        poll_body::PollBody,
-        poll_response::{PollResponse, PostResponseWrittenReceiver},
-    },
     transport::{
         outbox::Outbox,
         websocket::{DetachedWebSocket, WebSocket, WriteStatus},

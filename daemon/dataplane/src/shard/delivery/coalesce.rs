@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidings_common::memory::MemoryUse;
+use tidings_protocol::frame::{Frame, total_websocket_len};
 
 use crate::{
     compression::PerMessageDeflate,
     event::{DeliveryMode, EncodedEmit, EncodedEvent},
-    protocol::frame::{Frame, total_websocket_len},
 };
 
 /// Maximum size of a coalesced buffer. Slow readers are detected between batches, and the kernel

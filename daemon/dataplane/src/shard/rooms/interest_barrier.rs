@@ -4,11 +4,11 @@
 
 use std::{collections::VecDeque, time::Instant};
 
+use tidings_protocol::frame::Frame;
 use tokio::sync::oneshot;
 
 use crate::{
     peers::{Peers, ROOM_ANNOUNCEMENT_ACK_TIMEOUT},
-    protocol::frame::Frame,
     shard::keys::SocketKey,
 };
 

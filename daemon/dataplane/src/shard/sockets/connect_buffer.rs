@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::{
-    event::EncodedEmit,
-    protocol::frame::{Frame, total_websocket_len},
-    transport::queue_charge::QueueCharge,
-};
+use tidings_protocol::frame::{Frame, total_websocket_len};
+
+use crate::{event::EncodedEmit, transport::queue_charge::QueueCharge};
 
 /// Output buffered for a socket until its CONNECT is answered, in order.
 #[derive(Default)]

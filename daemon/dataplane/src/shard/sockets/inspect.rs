@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use tidings_common::clock::now_ms;
+
 use super::{SocketTable, socket::Socket};
 use crate::{
     admin_events::AdminSocketView,
-    clock::now_ms,
     event::BROADCAST_ROOM,
     handler::SocketView,
     linked_servers::message::LinkedSocketInfo,

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use serde::Deserialize;
+use tidings_protocol::reason::Reason;
 
 use super::SocketTable;
 use crate::{
     linked_servers::{LinkedServers, message::MessageToServer},
-    protocol::reason::Reason,
     shard::{
         LINKED_COMMANDS_LOG_TARGET,
         connections::ConnectionTable,

@@ -2,12 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tidings_common::{claims::Claims, clock::now_ms};
 use tidings_storage::Store;
 
 use super::{Socket, SocketTable};
 use crate::{
-    claims::Claims,
-    clock::now_ms,
     handler::{AdmittedClient, ApplicationHandler},
     login::Login,
     shard::keys::SocketKey,

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use tidings_common::claims::Claims;
+use tidings_protocol::frame::Frame;
+
 use super::{Socket, SocketTable};
 use crate::{
-    claims::Claims,
     event::RoomClass,
     handler::{ApplicationHandler, BoxFuture, Effect},
-    protocol::frame::Frame,
     room_index::UserInRoom,
     shard::keys::{SocketIndex, SocketKey},
 };

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use serde_json::{json, value::to_raw_value};
+use tidings_protocol::{frame::Frame, socket};
 
 use super::Socket;
 use crate::{
     event::{EncodedEvent, Event},
     login::LossReason,
-    protocol::{frame::Frame, socket},
 };
 
 const ROOMS_LOST_EVENT_NAME: &str = "rooms:lost";

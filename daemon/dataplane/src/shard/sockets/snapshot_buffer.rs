@@ -7,10 +7,11 @@
 
 use std::{collections::HashSet, sync::Arc};
 
+use tidings_protocol::frame::total_websocket_len;
+
 use crate::{
     event::{DeliveryMode, EncodedEmit},
     handler::{BoxFuture, Effect},
-    protocol::frame::total_websocket_len,
     transport::queue_charge::QueueCharge,
 };
 

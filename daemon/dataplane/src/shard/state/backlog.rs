@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use tidings_common::rejection_log::{Cause, log_rejection};
+use tidings_protocol::reason::Reason;
+
 use super::ShardState;
 use crate::{
     memory_budget::ShedAction,
-    protocol::reason::Reason,
-    rejection_log::{Cause, log_rejection},
     shard::{
         keys::{ConnectionKey, SocketIndex},
         metrics::ConnectOutcome,

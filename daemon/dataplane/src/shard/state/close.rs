@@ -8,11 +8,12 @@ use std::{
     sync::atomic::Ordering::Relaxed,
 };
 
+use tidings_common::rejection_log;
+use tidings_protocol::{reason::Reason, socket};
+
 use super::ShardState;
 use crate::{
     event::AckReport,
-    protocol::{reason::Reason, socket},
-    rejection_log,
     shard::{
         keys::{ConnectionKey, SocketIndex, SocketKey},
         metrics::ConnectOutcome,

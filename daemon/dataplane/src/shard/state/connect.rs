@@ -18,20 +18,22 @@ use std::{
 };
 
 use serde_json::value::RawValue;
+use tidings_common::{
+    clock::now_ms,
+    rejection_log::{self, Cause},
+};
+use tidings_protocol::{reason::Reason, socket};
 use tokio::sync::oneshot;
 
 use super::{ShardState, cell::ShardStateCell};
 use crate::{
-    clock::now_ms,
     event::BROADCAST_ROOM,
     handler::{AdmittedClient, ConnectError, ConnectRequest},
     ids,
     login::{JoinLog, Login},
-    protocol::{reason::Reason, socket},
     recovery::socket_state::{
         CatchUpState, OwnedRecoveryRecord, RecoveryStartMode, RecoveryState, ReturningClient,
     },
-    rejection_log::{self, Cause},
     shard::{
         keys::{ConnectionKey, SocketKey},
         metrics::ConnectOutcome,

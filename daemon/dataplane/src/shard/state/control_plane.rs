@@ -1,9 +1,10 @@
 //! Submits jobs to the control plane, so that they do not block the shard.
 
+use tidings_protocol::reason::Reason;
 use tokio::sync::oneshot;
 
 use super::cell::ShardStateCell;
-use crate::{protocol::reason::Reason, shard::keys::ConnectionKey};
+use crate::shard::keys::ConnectionKey;
 
 impl ShardStateCell {
     /// Runs `work` on the control plane for a waiting client. If that fails, closes the connection

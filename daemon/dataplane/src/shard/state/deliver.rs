@@ -6,10 +6,11 @@ mod conflated;
 
 use std::{slice, sync::Arc, time::Instant};
 
+use tidings_protocol::frame::Frame;
+
 use super::ShardState;
 use crate::{
     event::{AckReport, BROADCAST_ROOM, DeliveryMode, EncodedEmit, ExtraArgs},
-    protocol::frame::Frame,
     shard::{keys::SocketIndex, sockets::BufferedItem},
     transport::outbox::DropPolicy,
 };

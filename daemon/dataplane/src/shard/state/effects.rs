@@ -7,12 +7,12 @@ use std::{
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
+use tidings_protocol::{reason::Reason, socket};
 
 use super::ShardState;
 use crate::{
     event::{EmitRequest, EncodedEvent, Event, RoomName},
     handler::{Effect, SocketContext},
-    protocol::{reason::Reason, socket},
     shard::{
         context::DataPlane,
         keys::{SocketIndex, SocketKey},

@@ -5,9 +5,10 @@
 
 use std::sync::Arc;
 
+use tidings_common::clock::now_ms;
+
 use super::ShardState;
 use crate::{
-    clock::now_ms,
     login::LossReason,
     shard::{admin::tail, keys::SocketKey, rooms::BarrierAction},
 };

@@ -2,8 +2,11 @@
 
 use std::collections::HashMap;
 
+use tidings_common::claims::Claims;
+use tidings_protocol::reason::Reason;
+
 use super::ShardState;
-use crate::{claims::Claims, login::Login, protocol::reason::Reason, shard::keys::SocketKey};
+use crate::{login::Login, shard::keys::SocketKey};
 
 impl ShardState {
     /// Disconnects the sockets whose external login precedes a logout of their user or device.

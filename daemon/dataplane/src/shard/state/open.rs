@@ -3,12 +3,12 @@
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
+use tidings_protocol::reason::Transport;
 
 use super::ShardState;
 use crate::{
     connection_options::ConnectionOptions,
     handler::Handshake,
-    protocol::reason::Transport,
     shard::{
         connections::{Connection, HandshakeLimitStatus},
         keys::ConnectionKey,

@@ -1,9 +1,10 @@
 //! Output to clients: queues frames in outboxes, and flushes outboxes to their transports.
 
+use tidings_protocol::{frame::Frame, reason::Reason};
+
 use super::ShardState;
 use crate::{
     compression::compress_frame,
-    protocol::{frame::Frame, reason::Reason},
     recovery::replay::{MissedEvent, Replay, ReplayFormat},
     shard::{
         connections::{Connection, OutboxLimits, QueueError},

@@ -4,6 +4,7 @@ mod admin_ui;
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use tidings_protocol::reason::Reason;
 use tokio::sync::oneshot;
 
 use super::ShardState;
@@ -11,7 +12,6 @@ use crate::{
     event::BROADCAST_ROOM,
     handler::Effect,
     login::LossReason,
-    protocol::reason::Reason,
     shard::{
         keys::{SocketIndex, SocketKey},
         target::{SocketAction, SocketInfo, SocketSelector},

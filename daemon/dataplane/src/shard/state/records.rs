@@ -8,12 +8,12 @@ mod failure;
 use std::sync::Arc;
 
 use tidings_history::PendingSubscription;
+use tidings_protocol::reason::Reason;
 
 use super::{ShardState, cell::ShardStateCell};
 use crate::{
     event::BROADCAST_ROOM,
     handler::AdmittedClient,
-    protocol::reason::Reason,
     recovery::{
         record::SavedSocket,
         socket_state::{

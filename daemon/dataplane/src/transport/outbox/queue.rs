@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use tidings_protocol::frame::OutgoingFrame;
 
 use super::DropPolicy;
-use crate::{protocol::frame::OutgoingFrame, recovery::replay::Replay};
+use crate::recovery::replay::Replay;
 
 /// Capacity below which shrinking a queue is not worth a reallocation.
 const MIN_SHRUNK_CAPACITY: usize = 64;

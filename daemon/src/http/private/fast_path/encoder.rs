@@ -3,12 +3,12 @@
 use std::{io::Write, time::SystemTime};
 
 use hyper::StatusCode;
+use tidings_common::clock::now_ms;
 
 use super::super::{
     emit::ApiResult,
     response::{self, JsonResponse},
 };
-use crate::clock::now_ms;
 
 /// Encodes the responses of one connection into a reused buffer.
 #[derive(Default)]

@@ -3,17 +3,15 @@
 
 use rust_decimal::Decimal;
 use serde_json::json;
+use tidings_trading_common::order_types::{
+    BracketExits, OrderType, Side, TimeInForce, limit_order_with_price, stop_order_with_price,
+};
 
 use super::{
     super::{order_row::parse_order_report, trades::TradeList},
     *,
 };
-use crate::{
-    order::{OrderEvent, OrderRequest},
-    order_types::{
-        BracketExits, OrderType, Side, TimeInForce, limit_order_with_price, stop_order_with_price,
-    },
-};
+use crate::order::{OrderEvent, OrderRequest};
 
 /// Builds a market order to buy AAPL.
 pub(in super::super) fn build_market_order(id: &str, quantity: u64) -> Order {

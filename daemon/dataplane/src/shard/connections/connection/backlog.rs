@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use tidings_common::rejection_log::{Cause, log_rejection};
+
 use super::Connection;
 use crate::{
     connection_options::ConnectionOptions,
-    rejection_log::{Cause, log_rejection},
     shard::{connections::pace::ReadPace, metrics::LocalCounters},
 };
 

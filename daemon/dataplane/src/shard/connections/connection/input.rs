@@ -3,16 +3,16 @@
 use std::{task::Context, time::Instant};
 
 use bytes::Bytes;
+use tidings_common::rejection_log::{Cause, log_rejection};
+use tidings_protocol::{
+    poll_response::{PollResponse, PostResponse, Rejection},
+    reason::{Reason, Transport},
+};
 use tokio::sync::oneshot;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::Connection;
 use crate::{
-    protocol::{
-        poll_response::{PollResponse, PostResponse, Rejection},
-        reason::{Reason, Transport},
-    },
-    rejection_log::{Cause, log_rejection},
     shard::{
         connections::{
             ConnectionTable, MessageContent, PendingPost, StreamInput,

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use tidings_protocol::{reason::Reason, socket};
+
 use super::Connection;
 use crate::{
     linked_servers::{
         LinkedServer, LinkedServers,
         message::{ClientNumber, ConnectionInfo, Packet},
     },
-    protocol::{reason::Reason, socket},
     shard::{
         connections::{ConnectionTable, ServerBinding, state_machine::IncomingPacket},
         keys::ConnectionKey,

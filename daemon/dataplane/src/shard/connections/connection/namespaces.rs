@@ -2,11 +2,12 @@
 
 use std::{sync::Arc, time::Instant};
 
+use tidings_common::rejection_log::{self, Cause};
+use tidings_protocol::{frame::Frame, socket};
+
 use super::Connection;
 use crate::{
     event::NamespaceId,
-    protocol::{frame::Frame, socket},
-    rejection_log::{self, Cause},
     room_index::RoomIndex,
     shard::{
         connections::ConnectionTable,

@@ -1,6 +1,10 @@
 //! A connection's output: queues frames within the outbox limits, and writes them to the transport.
 
 use bytes::Bytes;
+use tidings_protocol::{
+    engine,
+    frame::{Frame, OutgoingFrame, total_websocket_len},
+};
 
 use super::{
     Connection,
@@ -9,10 +13,6 @@ use super::{
 use crate::{
     compression::{PerMessageDeflate, compress_frame},
     event::{EncodedEvent, ExtraArgs},
-    protocol::{
-        engine,
-        frame::{Frame, OutgoingFrame, total_websocket_len},
-    },
     recovery::replay::Replay,
     shard::{
         connections::{ConnectionTable, transport::ResponseLimits},

@@ -1,10 +1,9 @@
 //! Keeps a connection's state machine, timer and transport in step during an upgrade.
 
-use crate::{
-    protocol::frame::Frame,
-    shard::{
-        connections::ConnectionTable, keys::ConnectionKey, metrics::LocalCounters, timers::Timers,
-    },
+use tidings_protocol::frame::Frame;
+
+use crate::shard::{
+    connections::ConnectionTable, keys::ConnectionKey, metrics::LocalCounters, timers::Timers,
 };
 
 impl ConnectionTable {

@@ -3,15 +3,15 @@
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use tidings_protocol::{
+    poll_response::{PollResponse, PostResponse, PostResponseWrittenReceiver},
+    reason::Reason,
+};
 use tokio::sync::oneshot;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::{ClientTransport, TransportState};
 use crate::{
-    protocol::{
-        poll_response::{PollResponse, PostResponse, PostResponseWrittenReceiver},
-        reason::Reason,
-    },
     shard::connections::state_machine::PacketSource,
     transport::{
         outbox::Outbox,

@@ -2,19 +2,17 @@
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
+use tidings_protocol::{
+    engine,
+    poll_response::{PollResponse, Rejection},
+    reason::Reason,
+};
 use tokio::sync::oneshot;
 
 use super::{
     ClientTransport, ResponseLimits, TransportState, closing_handshake::ClosingWebSockets,
 };
-use crate::{
-    protocol::{
-        engine,
-        poll_response::{PollResponse, Rejection},
-        reason::Reason,
-    },
-    transport::outbox::Outbox,
-};
+use crate::transport::outbox::Outbox;
 
 /// Time for which a closed polling connection's next final response can still be fetched.
 const FINAL_POLL_RESPONSE_TTL: std::time::Duration = std::time::Duration::from_secs(10);

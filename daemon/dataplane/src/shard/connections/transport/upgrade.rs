@@ -1,12 +1,11 @@
 //! The upgrade from polling to a stream, which starts as a probe beside the transport.
 
+use tidings_protocol::{engine, frame::Frame, poll_response::PollResponse};
+
 use super::{ClientTransport, TransportState, UpgradeProbe};
-use crate::{
-    protocol::{engine, frame::Frame, poll_response::PollResponse},
-    transport::{
-        outbox::{DropPolicy, Outbox},
-        websocket::{DetachedWebSocket, WebSocket},
-    },
+use crate::transport::{
+    outbox::{DropPolicy, Outbox},
+    websocket::{DetachedWebSocket, WebSocket},
 };
 
 impl ClientTransport {

@@ -1,9 +1,9 @@
 //! Approval of a socket before its CONNECT is answered, by a linked server or through the handler.
 
+use tidings_protocol::{reason::Reason, socket};
 use tokio::sync::oneshot;
 
 use crate::{
-    protocol::{reason::Reason, socket},
     shard::{
         admin::tail, keys::SocketKey, metrics::ConnectOutcome, sockets::ConnectPhase,
         state::ShardState,

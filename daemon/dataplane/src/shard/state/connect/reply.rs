@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use tidings_protocol::reason::Reason;
+
 use crate::{
     event::DeliveryMode,
-    protocol::reason::Reason,
     recovery::{replay::ReplayFormat, socket_state::MissedEventsReplay},
     shard::{
         keys::SocketKey,

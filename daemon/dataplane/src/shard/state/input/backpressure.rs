@@ -6,9 +6,10 @@
 
 use std::{collections::VecDeque, time::Instant};
 
+use tidings_protocol::reason::Reason;
+
 use crate::{
     linked_servers::message::ClientNumber,
-    protocol::reason::Reason,
     shard::{keys::ConnectionKey, state::ShardState},
 };
 

@@ -2,16 +2,17 @@
 
 use std::time::Instant;
 
+use tidings_protocol::{
+    DecodeError,
+    engine::{self, RawMessage},
+    frame::Frame,
+    reason::Reason,
+    socket,
+};
+
 use crate::{
     event::AckReport,
     handler::ClientEvent,
-    protocol::{
-        DecodeError,
-        engine::{self, RawMessage},
-        frame::Frame,
-        reason::Reason,
-        socket,
-    },
     shard::{
         connections::{
             Connection,

@@ -3,19 +3,17 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use tidings_protocol::{
+    engine,
+    poll_response::{PollResponse, PostResponse, Rejection},
+    reason::{Reason, Transport},
+};
 use tokio::sync::oneshot;
 
-use crate::{
-    protocol::{
-        engine,
-        poll_response::{PollResponse, PostResponse, Rejection},
-        reason::{Reason, Transport},
-    },
-    shard::{
-        connections::{Connection, PendingPost, UnreadInput, state_machine::PacketSource},
-        keys::ConnectionKey,
-        state::ShardState,
-    },
+use crate::shard::{
+    connections::{Connection, PendingPost, UnreadInput, state_machine::PacketSource},
+    keys::ConnectionKey,
+    state::ShardState,
 };
 
 /// Packets handled from one POST before yielding to other connections.

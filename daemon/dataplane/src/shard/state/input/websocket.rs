@@ -5,8 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tidings_protocol::{engine, reason::Reason};
+
 use crate::{
-    protocol::{engine, reason::Reason},
     shard::{
         connections::{MessageContent, StreamInput, UnreadInput, state_machine::PacketSource},
         keys::ConnectionKey,

@@ -1,13 +1,14 @@
 //! Applies a linked server's commands to its clients.
 
+use tidings_protocol::{
+    frame::Frame,
+    reason::Reason,
+    socket::{self, PacketKind},
+};
+
 use crate::{
     event::RoomName,
     linked_servers::message::{ClientCommand, ClientNumber, Packet},
-    protocol::{
-        frame::Frame,
-        reason::Reason,
-        socket::{self, PacketKind},
-    },
     shard::{
         connections::ServerBinding,
         keys::ConnectionKey,

@@ -4,7 +4,9 @@
 
 use std::{sync::Arc, time::Instant};
 
-use crate::{linked_servers::LinkedServer, protocol::reason::Reason, shard::state::ShardState};
+use tidings_protocol::reason::Reason;
+
+use crate::{linked_servers::LinkedServer, shard::state::ShardState};
 
 impl ShardState {
     /// Fails over one batch of a lost server's clients on this shard, and returns their number.

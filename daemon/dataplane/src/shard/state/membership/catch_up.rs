@@ -6,12 +6,12 @@
 use std::{collections::HashSet, sync::Arc};
 
 use tidings_history::RoomEvents;
+use tidings_protocol::reason::Reason;
 use tokio::sync::oneshot;
 
 use crate::{
     cursor::{range::HistoryRange, slot::Position},
     handler::{BoxFuture, CatchUpOutcome, CatchUpReply, CatchUpRequest, Effect},
-    protocol::reason::Reason,
     recovery::{
         catch_up::{CatchUp, CatchUpLog},
         reader::ReplayError,

@@ -4,10 +4,10 @@
 use std::{panic::AssertUnwindSafe, sync::Arc};
 
 use futures_util::FutureExt;
+use tidings_protocol::reason::Reason;
 
 use crate::{
     handler::Effect,
-    protocol::reason::Reason,
     shard::{keys::SocketKey, state::ShardState},
 };
 

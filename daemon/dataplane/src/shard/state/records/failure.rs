@@ -1,11 +1,11 @@
 //! Reacts when a socket's record is taken over or lost, a room is reset, or a slot changes owner.
 
 use tidings_history::slots::RecoveryRecordOwner;
+use tidings_protocol::{reason::Reason, socket::EventTemplate};
 
 use crate::{
     cursor::slot::SlotNo,
     event::NamespaceId,
-    protocol::{reason::Reason, socket::EventTemplate},
     recovery::socket_state::{OwnedRecoveryRecord, RecoveryState},
     shard::{
         keys::{ConnectionKey, SocketIndex, SocketKey},
