@@ -31,7 +31,7 @@ use tidings_config as config;
 use tidings_config::{Config, ConfigError};
 
 use crate::{
-    app::admin_rpc::{self, AccountKind, response::EmptyBody},
+    auth::admin_rpc::{self, AccountKind, response::EmptyBody},
     lifecycle,
 };
 

@@ -19,7 +19,7 @@ use self::{
     trader::{DemoTrader, TraderSetup},
 };
 use crate::{
-    app::accounts::{AccountError, Accounts},
+    auth::accounts::{AccountError, Accounts},
     gateway::Gateway,
 };
 

@@ -68,7 +68,7 @@ use tidings_dataplane::{
 use crate::{
     acme::AcmeManager,
     admin_ui::{self, AdminUiMonitor},
-    app::mongo_sessions::MongoSessionCache,
+    auth::mongo_sessions::MongoSessionCache,
     hooks::Hooks,
     http::{
         public::AppRoutes,

@@ -51,7 +51,8 @@
 //! | `accept_limit` | daemon | connection limits and eviction on private ports |
 //! | `json` | daemon | PURE: serialization of request and response bodies |
 //! | `hooks` | daemon | webhooks that receive client events |
-//! | `app` | daemon | sessions, channels and API keys |
+//! | `auth` | daemon | logins, sessions, accounts and API keys |
+//! | `channels` | daemon | the default handler: subscriptions to the configured channels |
 //! | `admin_ui` | daemon | the Socket.IO Admin UI namespace |
 //! | `backup`, `acme` | daemon | extra files in backups; automatic certificates |
 //! | `streams` | daemon | MongoDB change streams turned into events |
@@ -66,8 +67,9 @@
 mod accept_limit;
 mod acme;
 pub mod admin_ui;
-pub mod app;
+pub mod auth;
 pub mod backup;
+pub mod channels;
 pub mod cli;
 pub mod demo;
 pub mod gateway;
@@ -81,7 +83,16 @@ mod streams;
 #[cfg(test)]
 mod test_table;
 
+// Public paths for programs that embed a node. Modules of this crate import by crate name.
 pub use tidings_common::{cookies, dial, passwords, random, reloadable, tls};
 pub use tidings_config as config;
 pub use tidings_dataplane::{cursor, event, handler, hub, limits, login, recovery, relay, shard};
 pub use tidings_protocol as protocol;
+
+/// The former paths of [`crate::auth`] and [`crate::channels`].
+pub mod app {
+    pub use crate::{
+        auth::{accounts, admins, cookie, keys, logins, mongo_sessions, sessions as auth},
+        channels,
+    };
+}

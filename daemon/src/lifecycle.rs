@@ -49,12 +49,12 @@ use tokio::{
 
 use crate::{
     admin_ui::{AdminUiHandler, AdminUiMonitor, OperatorAccount},
-    app::{
+    auth::{
         accounts::{AccountOptions, Accounts},
-        auth::Authenticator,
-        channels::{ChannelHandler, LinkedNamespaces, SnapshotReader},
         logins::Logins,
+        sessions::Authenticator,
     },
+    channels::{ChannelHandler, LinkedNamespaces, SnapshotReader},
     demo,
     gateway::{
         self, AppDependencies, Application, Gateway, ListenAddresses, StartError, TestOptions,

@@ -18,7 +18,8 @@ use tidings_dataplane::{
 use tidings_mongo::Mongo;
 
 use crate::{
-    acme::AcmeManager, app::mongo_sessions::MongoSessionCache, hooks::Hooks, streams::StreamMetrics,
+    acme::AcmeManager, auth::mongo_sessions::MongoSessionCache, hooks::Hooks,
+    streams::StreamMetrics,
 };
 
 pub use tidings_dataplane::shard::context::NodePhase;

@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     accept_limit::{ConnectionPermit, accept_loop},
-    app::keys::ApiKeys,
+    auth::keys::ApiKeys,
 };
 pub(crate) use pubsub::PubSubServer;
 use resp::Reply;

@@ -5,7 +5,7 @@ use std::fmt;
 use parking_lot::Mutex;
 
 use super::{schedule::RetryState, store::StoredOrder};
-use crate::app::accounts::format_rfc3339;
+use crate::auth::accounts::format_rfc3339;
 
 /// Progress of a pending order. `Display` describes the step that the CA has yet to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -23,7 +23,7 @@ use super::{
     login::{OperatorAccount, OperatorAuth},
     monitor::AdminUiMonitor,
 };
-use crate::app::cookie::CookieKeyring;
+use crate::auth::cookie::CookieKeyring;
 
 /// Serves the Admin UI namespace and delegates all others to an inner handler.
 pub struct AdminUiHandler {

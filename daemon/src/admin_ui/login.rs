@@ -24,7 +24,7 @@ use tidings_dataplane::{
 };
 use tidings_protocol::reason::Reason;
 
-use crate::app::cookie::CookieKeyring;
+use crate::auth::cookie::CookieKeyring;
 
 /// Lifetime of an operator's session token, the same as in `@socket.io/admin-ui`.
 const SESSION_TTL_MS: u64 = 24 * 60 * 60 * 1000;

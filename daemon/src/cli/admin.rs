@@ -21,7 +21,7 @@ use super::{
     password,
 };
 use crate::{
-    app::{
+    auth::{
         accounts::SessionView,
         admin_rpc::{
             AccountKind, AdminCall, BACKUP_PATH, DETAILED_HEALTH_PATH,

@@ -1,11 +1,10 @@
 //! Command-line arguments. The doc comments are the `--help` texts.
 
-use std::path::PathBuf;
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::app::keys::Scope;
+use crate::auth::keys::Scope;
 
 const HELP_FOOTER: &str = "Getting started:
   tidings demo                              run a demo page with live quotes; needs no setup

@@ -21,7 +21,7 @@ use super::{
     args::{RestoreArgs, SessionRestorePolicy, TargetNodeArgs},
     output::format_key_value_lines,
 };
-use crate::{app::accounts::format_rfc3339, backup};
+use crate::{auth::accounts::format_rfc3339, backup};
 
 /// Magic bytes at the start of every backup file.
 const BACKUP_MAGIC: &[u8] = b"tidings-backup ";

@@ -10,7 +10,7 @@ use tidings_common::files;
 
 use super::{CliError, admin, args::ClusterCommand, output::format_table};
 use crate::{
-    app::admin_rpc,
+    auth::admin_rpc,
     http::bodies::{
         cluster::{CLEANLY_STOPPED_PEER_STATE, ClusterBody, PeerBody},
         slots::{RemovedMemberBody, SlotsBody},

@@ -2,7 +2,7 @@
 
 use super::{CliError, admin, args::TargetNodeArgs};
 use crate::{
-    app::admin_rpc,
+    auth::admin_rpc,
     http::{
         bodies::health::HealthBody,
         health::{Status, WITHDRAWN_REASON},

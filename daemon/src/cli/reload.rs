@@ -1,7 +1,7 @@
 //! `tidings reload`: makes the running daemon reload its configuration.
 
 use super::{CliError, admin, args::TargetNodeArgs};
-use crate::{app::admin_rpc, http::private::reload::ReloadReport};
+use crate::{auth::admin_rpc, http::private::reload::ReloadReport};
 
 /// Requests a reload and returns the formatted result.
 pub(super) fn run(target: &TargetNodeArgs) -> Result<String, CliError> {

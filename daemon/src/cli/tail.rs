@@ -14,7 +14,7 @@ use tidings_common::{
 
 use super::{CliError, admin, args::TailArgs};
 use crate::{
-    app::admin_rpc::TAIL_PATH,
+    auth::admin_rpc::TAIL_PATH,
     http::bodies::{TailBody, TailRequest},
     json::to_json,
 };

@@ -16,7 +16,7 @@ use super::{
     args::TargetNodeArgs,
     output::format_key_value_lines,
 };
-use crate::app::{
+use crate::auth::{
     accounts::format_rfc3339,
     admin_rpc::{AdminCall, response::LastLogout},
     jwt::{JwtVerifier, TokenError, strip_bearer_scheme, unverified_claims},

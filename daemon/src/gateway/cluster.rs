@@ -13,7 +13,7 @@ use tidings_history::slots::rows;
 use tidings_storage::{Store, StoreError};
 
 use super::StartError;
-use crate::app::channel_summary::summarize_channels;
+use crate::channels::summary::summarize_channels;
 
 /// Starts to join the cluster. Also returns the task that keeps the peers' addresses stored, which
 /// the caller must run. Returns `None` for a standalone node.

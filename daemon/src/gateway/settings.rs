@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 
 use super::{StartError, TestOptions};
 use crate::{
-    app::mongo_sessions::{CacheTtls, MongoSessionCache},
+    auth::mongo_sessions::{CacheTtls, MongoSessionCache},
     http::{
         client_ip::TrustedProxies,
         origin::OriginPolicy,

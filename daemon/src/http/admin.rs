@@ -13,7 +13,7 @@ use super::{
         JsonResponse, PrivateApi, cluster, slots, status::detailed_health_body as detailed, tail,
     },
 };
-use crate::app::admin_rpc::{
+use crate::auth::admin_rpc::{
     AdminCall, BAD_SETTINGS_ERROR_CODE, CLUSTER_SLOTS_PATH, CLUSTER_STATUS_PATH, CallDecodeError,
     DETAILED_HEALTH_PATH, FORGET_NODE_PATH_PREFIX, HEALTH_PATH, RELOAD_PATH,
     RENEW_CERTIFICATE_PATH, TAIL_PATH, perform_admin_call, response::EmptyBody,

@@ -24,7 +24,7 @@ use super::public::{
     ClientInfo, PublicRequest, error_response, json_response, method_not_allowed_response,
     not_found_response,
 };
-use crate::app::accounts::{AccountError, Accounts, SessionView};
+use crate::auth::accounts::{AccountError, Accounts, SessionView};
 
 const LOGIN_PATH: &str = "/auth/login";
 const LOGOUT_PATH: &str = "/auth/logout";

@@ -91,7 +91,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{body_budget::BodyMemoryBudget, public_state::AccessPolicy};
 use crate::{
-    app::{
+    auth::{
         accounts::Accounts,
         keys::{ApiCaller, ApiKeyError, Scope},
         logins::Logins,

@@ -34,6 +34,13 @@ const LEGACY_TARGET_ALIASES: [(&str, &str); 8] = [
     ("refusals", "rejection_log"),
 ];
 
+/// Former paths of modules that have moved, each before its parent.
+const MOVED_MODULES: &[(&str, &str)] = &[
+    ("tidings::app::auth", "tidings::auth::sessions"),
+    ("tidings::app::channels", "tidings::channels"),
+    ("tidings::app", "tidings::auth"),
+];
+
 /// Builds the filter for a `log.level` setting. Span filters in brackets are ignored.
 pub(super) fn build_log_filter(level: &str) -> Targets {
     let level = qualify_log_targets_with_crate(level);
@@ -43,9 +50,22 @@ pub(super) fn build_log_filter(level: &str) -> Targets {
         let level = level.parse().unwrap_or(LevelFilter::INFO);
         match target.split('[').next() {
             None | Some("") => targets.with_default(level),
-            Some(target) => targets.with_target(target, level),
+            Some(target) => targets.with_targets(current_targets(target).map(|it| (it, level))),
         }
     })
+}
+
+/// Returns the present paths of everything that `target` named before modules were moved.
+fn current_targets(target: &str) -> impl Iterator<Item = String> {
+    let moved = MOVED_MODULES.iter().find_map(|(former, current)| {
+        let rest = target.strip_prefix(former)?;
+        (rest.is_empty() || rest.starts_with("::")).then(|| format!("{current}{rest}"))
+    });
+    // Targets match by prefix. This one is shorter than the module's path, so that it yields to it.
+    let split_off = (target == "tidings::app").then(|| "tidings::channel".to_owned());
+    split_off
+        .into_iter()
+        .chain([moved.unwrap_or_else(|| target.to_owned())])
 }
 
 /// Rewrites the targets in a `log.level` setting to their actual crates.
@@ -128,6 +148,25 @@ mod tests {
                 filter.would_enable(target, &level),
                 expected,
                 "{target} {level}"
+            );
+        }
+    }
+
+    #[test]
+    fn former_paths_select_moved_modules() {
+        for (former, target) in parse_test_cases(
+            "
+            tidings::app => tidings::auth::jwt
+            tidings::app => tidings::channels::subscribe
+            tidings::app::auth => tidings::auth::sessions
+            tidings::app::channels::stored => tidings::channels::stored
+            ",
+        ) {
+            let filter = build_log_filter(&format!("warn,{former}=debug"));
+            assert!(filter.would_enable(target, &Level::DEBUG), "{former}");
+            assert!(
+                !filter.would_enable("tidings::http", &Level::DEBUG),
+                "{former}"
             );
         }
     }

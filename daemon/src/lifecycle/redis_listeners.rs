@@ -6,7 +6,7 @@ use tidings_config::Config;
 use tokio::net::TcpListener;
 
 use crate::{
-    app::keys::ApiKeys,
+    auth::keys::ApiKeys,
     gateway::{self, Gateway, StartError},
     redis::{PubSubServer, RedisServer},
 };

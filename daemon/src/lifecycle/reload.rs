@@ -21,11 +21,11 @@ use super::{
     notify_systemd,
 };
 use crate::{
-    app::{
+    auth::{
         accounts::{AccountError, Accounts},
-        channel_summary::summarize_channels,
         cookie::CookieKeyring,
     },
+    channels::summary::summarize_channels,
     gateway,
     http::{
         private::reload::{ReloadReport, ReloadRequest},

@@ -24,7 +24,7 @@ use super::{
     resp::{self, ParsedCommand, Reply, SkippedCommand},
     session::{AUTH_TIMEOUT, Session},
 };
-use crate::{accept_limit::ConnectionPermit, app::keys::Scope};
+use crate::{accept_limit::ConnectionPermit, auth::keys::Scope};
 
 /// Maximum number of arguments in a command. No supported command has more.
 const MAX_ARGS: usize = 16;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::resp::Reply;
-use crate::app::keys::Scope;
+use crate::auth::keys::Scope;
 
 /// Redis version to report. Some clients check it.
 const REDIS_VERSION: &str = "7.2.0";

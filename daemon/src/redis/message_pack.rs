@@ -12,7 +12,7 @@ use serde::{
 };
 use serde_json::{json, value::RawValue};
 
-use crate::app::accounts::{MAX_TIMESTAMP_MS, format_rfc3339};
+use crate::auth::accounts::{MAX_TIMESTAMP_MS, format_rfc3339};
 pub(super) use scalars::{FromMapFields, MapOrDefault, RoomNames, Scalar};
 
 /// Maximum nesting depth of a message.

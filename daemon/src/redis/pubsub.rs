@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     accept_limit::{ConnectionPermit, accept_loop},
-    app::keys::ApiKeys,
+    auth::keys::ApiKeys,
 };
 
 /// Buffer space reserved for each read.

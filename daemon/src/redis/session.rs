@@ -8,7 +8,7 @@ use super::{
     commands::{self, Port, RequestedProtocol},
     resp::{CommandLimits, Reply},
 };
-use crate::app::keys::{ApiKeys, Scopes};
+use crate::auth::keys::{ApiKeys, Scopes};
 
 /// Time that a client has to authenticate.
 pub(super) const AUTH_TIMEOUT: Duration = Duration::from_secs(10);

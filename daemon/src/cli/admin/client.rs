@@ -20,7 +20,7 @@ use tokio::net::UnixStream;
 
 use super::AdminError;
 use crate::{
-    app::admin_rpc::AdminCall,
+    auth::admin_rpc::AdminCall,
     cli::backup::write_chunk,
     http::bodies::{ErrorBody, ErrorDetail},
 };

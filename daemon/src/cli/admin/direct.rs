@@ -13,7 +13,7 @@ use tidings_storage::{BackupInfo, OpenError, Store, StoreConfig};
 
 use super::AdminError;
 use crate::{
-    app::{
+    auth::{
         accounts::{AccountError, AccountOptions, Accounts},
         admin_rpc::{AdminCall, perform_admin_call},
     },

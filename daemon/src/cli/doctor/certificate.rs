@@ -8,7 +8,7 @@ use tidings_config::TlsPaths;
 use super::{CheckContext, Finding};
 use crate::{
     acme::{StoredAcmeStatus, read_stored_status},
-    app::accounts::format_rfc3339,
+    auth::accounts::format_rfc3339,
 };
 
 const CHECK_LABEL: &str = "certificate";

@@ -15,7 +15,7 @@ use tidings_config::ClusterKeySource;
 
 use super::{CheckContext, Finding};
 use crate::{
-    app::admin_rpc::CLUSTER_STATUS_PATH,
+    auth::admin_rpc::CLUSTER_STATUS_PATH,
     cli::{admin, cluster::describe_differing_channels},
     gateway::ListenAddresses,
     http::bodies::{cluster::ClusterBody, health::DetailedHealthBody},

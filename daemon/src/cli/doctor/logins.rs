@@ -1,7 +1,7 @@
 //! Checks that the issuers' key sets and the application's route for logins are reachable.
 
 use super::{CheckContext, Finding, hooks::try_connect};
-use crate::app::jwt::JwtVerifier;
+use crate::auth::jwt::JwtVerifier;
 
 const CHECK_LABEL: &str = "logins";
 

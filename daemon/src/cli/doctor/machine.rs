@@ -6,7 +6,7 @@ use tidings_cluster::SOCKET_BUFFER_BYTES;
 
 use super::{CheckContext, Finding};
 use crate::{
-    app::accounts::format_rfc3339,
+    auth::accounts::format_rfc3339,
     gateway::{LISTEN_BACKLOG, RESERVED_FILE_DESCRIPTORS, open_file_limit},
 };
 

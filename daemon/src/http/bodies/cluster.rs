@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::app::channel_summary::ChannelDifference;
+use crate::channels::summary::ChannelDifference;
 
 /// State reported for a peer that shut down cleanly. A peer that died keeps its last known state.
 pub(crate) const CLEANLY_STOPPED_PEER_STATE: &str = "left";

@@ -16,7 +16,7 @@ use hyper::{
 use tidings_common::{clock::now_ms, cookies};
 
 use super::{ApiError, PrivateApi, response::Response, routes::Route};
-use crate::app::admins::AdminSession;
+use crate::auth::admins::AdminSession;
 
 /// Header that carries the admin session's CSRF token.
 pub(super) const CSRF_TOKEN_HEADER: &str = "x-admin-proof";

@@ -4,7 +4,7 @@ use tidings_common::{prometheus::MetricsPage, tls::ValidityPeriod};
 
 use crate::{
     acme::AcmeManager,
-    app::accounts::format_rfc3339,
+    auth::accounts::format_rfc3339,
     http::bodies::health::{AcmeBody, CertificateBody},
     node::Node,
 };

@@ -11,7 +11,7 @@ use super::{
     response::JsonResponse,
 };
 use crate::{
-    app::channel_summary::differing_channels,
+    channels::summary::differing_channels,
     http::bodies::cluster::{
         CLEANLY_STOPPED_PEER_STATE, ClusterBody, MembershipBody, OwnNodeBody, PeerBody,
         ProxiedTrafficBody, TrafficTotalsBody,

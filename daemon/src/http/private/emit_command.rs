@@ -12,7 +12,7 @@ use super::{
     error::ApiError,
     fields::{JsonBodyFields, format_backticked_list},
 };
-use crate::app::accounts::is_valid_user_id;
+use crate::auth::accounts::is_valid_user_id;
 
 /// Maximum number of rooms, users or exclusions in one emit.
 pub(super) const MAX_TARGETS_PER_EMIT: usize = 1000;

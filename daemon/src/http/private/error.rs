@@ -10,7 +10,7 @@ use tidings_dataplane::hub::EmitError;
 
 use super::response::{JsonResponse, Response};
 use crate::{
-    app::{
+    auth::{
         accounts::AccountError,
         admins::{Lockout, LoginError},
         keys::ApiKeyError,

@@ -13,7 +13,7 @@ use super::{
     query::{Pagination, Query},
     response::{JsonResponse, with_unreachable_nodes},
 };
-use crate::app::accounts::format_rfc3339;
+use crate::auth::accounts::format_rfc3339;
 
 #[derive(Serialize)]
 struct RoomsPage {

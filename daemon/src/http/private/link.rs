@@ -10,7 +10,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use super::{
     PrivateApi, authorize::CallerConnection, error::ApiError, listener, response::Response,
 };
-use crate::{app::keys::Scope, http::upgrade};
+use crate::{auth::keys::Scope, http::upgrade};
 
 /// Response header that gives the location of a local API key file, as a URL.
 const API_KEY_FILE_HEADER: &str = "tidings-key-file";

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::{PrivateApi, authorize::CallerConnection, fast_path, response::Response};
 use crate::{
     accept_limit::{ConnectionPermit, accept_loop},
-    app::admin_rpc::BACKUP_PATH,
+    auth::admin_rpc::BACKUP_PATH,
     http::{admin, first_request::PrefixedStream},
 };
 

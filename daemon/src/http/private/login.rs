@@ -20,7 +20,7 @@ use super::{
     routes::Operation,
 };
 use crate::{
-    app::{
+    auth::{
         accounts::{AccountError, format_rfc3339},
         admins::{AdminSession, LoginError, MAX_SESSION_LIFETIME_MS},
     },

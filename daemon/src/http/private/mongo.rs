@@ -7,7 +7,7 @@ use tidings_mongo::MongoHealth;
 
 use super::metrics::{self, MetricDef, metric_defs};
 use crate::{
-    app::{
+    auth::{
         accounts::format_rfc3339,
         mongo_sessions::{self, LogoutDetectionMode},
     },

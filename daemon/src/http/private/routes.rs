@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{error::ApiError, query::Query};
-use crate::app::keys::Scope;
+use crate::auth::keys::Scope;
 
 /// The operation that a route performs. Serialized as its OpenAPI `operationId`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]

@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 use tidings_common::clock::now_ms;
 
 use super::{PrivateApi, emit::ApiResult, fields::JsonBodyFields, response::JsonResponse};
-use crate::app::accounts::SessionView;
+use crate::auth::accounts::SessionView;
 
 const CREATE_SESSION_FIELDS: [&str; 4] = ["userId", "ttl", "sessionID", "claims"];
 

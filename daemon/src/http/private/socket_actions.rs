@@ -14,7 +14,7 @@ use super::{
     fields::{JsonBodyFields, format_backticked_list},
     response::{JsonResponse, with_unreachable_nodes},
 };
-use crate::app::accounts::AccountError;
+use crate::auth::accounts::AccountError;
 
 const SOCKET_SELECTOR_FIELDS: [&str; 3] = ["users", "sockets", "rooms"];
 

@@ -25,7 +25,7 @@ use super::{
     error::ApiError,
     lines::{Line, LineReader},
 };
-use crate::app::keys::Scope;
+use crate::auth::keys::Scope;
 
 /// Maximum number of lines in flight. Reading pauses at this limit.
 const MAX_IN_FLIGHT_LINES: usize = 256;

@@ -10,7 +10,7 @@ use super::super::{
     parse_bearer_token,
     routes::{self, Operation, PathParams},
 };
-use crate::app::keys::Scope;
+use crate::auth::keys::Scope;
 
 /// Maximum size of a fast path request, including head and body.
 pub(super) const MAX_REQUEST_BYTES: usize = 16 << 10;

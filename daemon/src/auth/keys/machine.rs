@@ -21,7 +21,7 @@ use super::{
     ApiCaller, ApiKeys, KEY_PREFIX, SECRET_LEN, Scope, SecretFingerprint, constant_time_eq,
     secret_fingerprint,
 };
-use crate::app::admin_rpc::URL_ESCAPE_SET;
+use crate::auth::admin_rpc::URL_ESCAPE_SET;
 
 /// Name of the key file in the data directory.
 const KEY_FILE: &str = "link.key";

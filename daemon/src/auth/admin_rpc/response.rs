@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::app::{accounts::UserView, keys::ApiKeyView};
+use crate::auth::{accounts::UserView, keys::ApiKeyView};
 
 /// A response, with the outcome of replicating the change that it reports.
 #[derive(Serialize, Deserialize)]

@@ -12,11 +12,13 @@ use super::{
         SessionPage,
     },
 };
-use crate::app::{
-    accounts::{AccountError, Accounts, RevokedSessions, SessionView},
-    keys::{Scope, Scopes, invalid_scopes_error},
+use crate::{
+    auth::{
+        accounts::{AccountError, Accounts, RevokedSessions, SessionView},
+        keys::{Scope, Scopes, invalid_scopes_error},
+    },
+    json::to_json,
 };
-use crate::json::to_json;
 
 /// Maximum number of sessions per response.
 const SESSION_PAGE_SIZE: usize = 500;

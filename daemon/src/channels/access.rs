@@ -26,9 +26,9 @@ use super::{
     reply::to_raw_json,
     user_room_name,
 };
-use crate::app::{
-    auth::{AuthError, RejectionCode, rejection_error},
+use crate::auth::{
     logins::has_explicit_credentials,
+    sessions::{AuthError, RejectionCode, rejection_error},
 };
 
 /// Maximum size of the claims in a presence event. A list of users repeats them up to 1,000 times.

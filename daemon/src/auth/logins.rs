@@ -19,10 +19,10 @@ use tidings_dataplane::{
 use tidings_storage::{Store, json};
 
 use super::{
-    auth::{AuthError, Authenticator, Identity, RejectionCode, rejection_error},
     forward_auth::{ForwardAuth, ForwardError, ForwardedCredentials},
     jwt::{JwtVerifier, MAX_TOKEN_BYTES, TokenError, VerifiedToken, strip_bearer_scheme},
 };
+use crate::auth::sessions::{AuthError, Authenticator, Identity, RejectionCode, rejection_error};
 
 /// The header that may hold a token.
 const AUTHORIZATION_HEADER: &str = "authorization";
@@ -61,7 +61,7 @@ enum Method {
 }
 
 /// The outcome of checking a connected client's login again.
-pub(super) enum RecheckOutcome {
+pub(crate) enum RecheckOutcome {
     Confirmed(ExternalLogin),
     /// The credentials now belong to another user, or there are none.
     Ended,
@@ -123,12 +123,12 @@ impl Logins {
     }
 
     /// Returns whether clients may present a token.
-    pub(super) fn accepts_tokens(&self) -> bool {
+    pub(crate) fn accepts_tokens(&self) -> bool {
         self.0.jwt.is_enabled() || self.0.forward.is_some()
     }
 
     /// Returns the request headers that a connection must retain for its login.
-    pub(super) fn header_names(&self) -> Vec<String> {
+    pub(crate) fn header_names(&self) -> Vec<String> {
         let token = self
             .accepts_tokens()
             .then(|| AUTHORIZATION_HEADER.to_owned());
@@ -136,13 +136,13 @@ impl Logins {
         token.into_iter().chain(user_agent).collect()
     }
 
-    pub(super) fn user_id_rule(&self) -> &ParamRule {
+    pub(crate) fn user_id_rule(&self) -> &ParamRule {
         &self.0.user_id_rule
     }
 
     /// Authenticates a CONNECT without waiting and without public keys. Returns `None` if that is
     /// not possible.
-    pub(super) fn try_authenticate(
+    pub(crate) fn try_authenticate(
         &self,
         request: &ConnectRequest,
     ) -> Option<Result<AdmittedClient, AuthError>> {
@@ -169,7 +169,7 @@ impl Logins {
     }
 
     /// Authenticates a CONNECT. The result has no rooms yet.
-    pub(super) async fn authenticate(
+    pub(crate) async fn authenticate(
         &self,
         request: &ConnectRequest,
     ) -> Result<AdmittedClient, AuthError> {
@@ -225,7 +225,7 @@ impl Logins {
     }
 
     /// Checks the new token of a connected client, and returns its user and login.
-    pub(super) async fn authenticate_renewal(
+    pub(crate) async fn authenticate_renewal(
         &self,
         token: &str,
         handshake: &Handshake,
@@ -240,7 +240,7 @@ impl Logins {
     }
 
     /// Asks the application whether a connected client is still logged in as `user`.
-    pub(super) async fn recheck(
+    pub(crate) async fn recheck(
         &self,
         user: &str,
         handshake: &Handshake,
@@ -414,7 +414,7 @@ impl Logins {
 }
 
 /// Returns whether a client means to log in. Cookies do not show that, because browsers add them.
-pub(super) fn has_explicit_credentials(request: &ConnectRequest) -> bool {
+pub(crate) fn has_explicit_credentials(request: &ConnectRequest) -> bool {
     explicit_credentials(request) != (false, None)
 }
 

@@ -12,7 +12,7 @@ use tidings_common::random;
 use tidings_dataplane::relay::Replicator;
 use tidings_storage::{AccountTable, Store, StoreError};
 
-use crate::app::cookie::CookieKeyring;
+use crate::auth::cookie::CookieKeyring;
 
 /// Metadata key under which earlier releases stored their single secret.
 const LEGACY_SECRET_METADATA_KEY: &str = "cookie-secret";

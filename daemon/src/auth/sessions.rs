@@ -389,7 +389,7 @@ fn invalid_payload_error(prefix: &str) -> AuthError {
     rejection_error(RejectionCode::MissingCredentials, message)
 }
 
-pub(super) fn rejection_error(code: RejectionCode, message: impl Into<String>) -> AuthError {
+pub(crate) fn rejection_error(code: RejectionCode, message: impl Into<String>) -> AuthError {
     let message = message.into();
     AuthError::Rejected { code, message }
 }

@@ -14,7 +14,7 @@ use super::{
     reply::to_raw_json,
     subscribe::{EventOutcome, socket_user_id},
 };
-use crate::app::{accounts::format_rfc3339, auth::AuthError, logins::RecheckOutcome};
+use crate::auth::{accounts::format_rfc3339, logins::RecheckOutcome, sessions::AuthError};
 
 /// The event with which a client presents a new token.
 const REFRESH_EVENT_NAME: &str = "auth:refresh";

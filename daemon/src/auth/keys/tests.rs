@@ -6,7 +6,7 @@ use tidings_common::passwords::PasswordHashingPool;
 use tidings_storage::{Store, StoreConfig};
 
 use super::{ApiCaller, ApiKeyError, ApiKeys, Scope, Scopes};
-use crate::app::accounts::AccountError;
+use crate::auth::accounts::AccountError;
 
 const NOW_MS: u64 = 1_800_000_000_000;
 

@@ -4,7 +4,7 @@ use tidings_common::reloadable::Reloadable;
 use tidings_storage::{Session, Store, StoreConfig};
 
 use super::{AuthError, Authenticator, Credentials, Identity, RejectionCode};
-use crate::{app::cookie::CookieKeyring, test_table::parse_test_cases};
+use crate::{auth::cookie::CookieKeyring, test_table::parse_test_cases};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 

@@ -6,6 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `summary` | PURE: finds channels that differ between nodes |
 //! | `access` | admits users and guests, and checks their rights to rooms |
 //! | `renewal` | renews the login of a connected socket |
 //! | `client_events` | relays events between the members of a room |
@@ -34,6 +35,7 @@ mod reply;
 mod snapshot;
 mod stored;
 mod subscribe;
+pub(crate) mod summary;
 mod tail;
 
 use std::{
@@ -65,8 +67,7 @@ use tidings_dataplane::{
 };
 use tidings_protocol::reason::Reason;
 
-use super::logins::Logins;
-use crate::hooks::Hooks;
+use crate::{auth::logins::Logins, hooks::Hooks};
 
 /// The default `ApplicationHandler`, driven by the configured channels. Cheap to clone.
 #[derive(Clone)]

@@ -363,19 +363,19 @@ pub fn format_rfc3339(ms: u64) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-pub(in crate::app) fn validate_user_id(user: &str) -> Result<(), AccountError> {
+pub(in crate::auth) fn validate_user_id(user: &str) -> Result<(), AccountError> {
     validate_name("a user", user)
 }
 
 /// Validates a name, such as that of an API key, by the rules for user ids.
-pub(in crate::app) fn validate_name(field: &'static str, name: &str) -> Result<(), AccountError> {
+pub(in crate::auth) fn validate_name(field: &'static str, name: &str) -> Result<(), AccountError> {
     match is_valid_user_id(name) {
         true => Ok(()),
         false => invalid_argument_error(field, "1 to 128 characters without control characters"),
     }
 }
 
-pub(in crate::app) fn invalid_argument_error<T>(
+pub(in crate::auth) fn invalid_argument_error<T>(
     field: &'static str,
     allowed_values: &'static str,
 ) -> Result<T, AccountError> {
