@@ -49,14 +49,13 @@ use tidings_common::{
 };
 use tidings_config::{Channel, Config};
 use tidings_dataplane::{
+    cluster::inbound::{AccountObserver, AdminUiView, ClusterRelay, ClusterServices},
     handler::{ApplicationHandler, BoxFuture},
     hub::{Hub, LocalNode, feed},
     ids::IdGenerator,
     limits::RateLimiter,
-    link,
-    linked_servers::LinkedServers,
+    linked::{link, servers::LinkedServers},
     recovery::service::RecoveryService,
-    relay::{AccountObserver, AdminUiView, ClusterRelay, ClusterServices},
     room_index::RoomIndex,
     shard::{
         context::{DataPlane, NodePhase, NodeStatus},

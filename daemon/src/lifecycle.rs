@@ -40,7 +40,9 @@ use tidings_common::{
     files::ignore_not_found, log_line::escape, reloadable::Reloadable, tls::ServerCert,
 };
 use tidings_config::{AuthMode, Config, LogFormat};
-use tidings_dataplane::{handler::ApplicationHandler, limits::RateLimiter, relay::ClusterQueries};
+use tidings_dataplane::{
+    cluster::inbound::ClusterQueries, handler::ApplicationHandler, limits::RateLimiter,
+};
 use tokio::{
     net::{TcpListener, UnixListener},
     signal::unix::{Signal, SignalKind, signal},

@@ -13,6 +13,9 @@ const SOURCE_DIRS: [&str; 5] = [
     "src",
 ];
 
+/// Folders of the data plane whose submodules are layers of their own.
+const GROUPS: [&str; 2] = ["cluster", "linked"];
+
 /// The only use of a higher layer within `shard`: a command can be a closure over the state.
 const ALLOWED_SHARD_LAYER_VIOLATION: &str = "command.rs uses state";
 
@@ -109,18 +112,27 @@ fn assert_module_layer_order(table: &str, source_dirs: &[&str], min_files: usize
                 .expect("the sources can be read")
                 .to_str()
                 .expect("file names are UTF-8");
+            let parts: Vec<_> = inner.iter().take(2).filter_map(|it| it.to_str()).collect();
+            let nested = parts.join("::");
             let module = match first.trim_end_matches(".rs") {
                 // A crate root declares all of its modules.
                 "lib" | "main" => continue,
                 _ if dir.starts_with("protocol") => "protocol",
                 _ if dir.starts_with("config") => "config",
+                _ if GROUPS.contains(&first) => nested.trim_end_matches(".rs"),
+                group if GROUPS.contains(&group) => continue,
                 module => module,
             };
             let own = layer_of(module);
             let own = own.unwrap_or_else(|| panic!("{module} is not in the table of {table}"));
             files += 1;
             let text = fs::read_to_string(&path).expect("the sources can be read");
-            for name in find_used_modules(&text, "crate::") {
+            let mut used = find_used_modules(&text, "crate::");
+            for group in GROUPS {
+                let names = find_used_modules(&text, &format!("{group}::"));
+                used.extend(names.iter().map(|name| format!("{group}::{name}")));
+            }
+            for name in used {
                 if let Some(above) = layer_of(&name).filter(|other| *other > own) {
                     let above = &layers[above];
                     violations.push(format!(

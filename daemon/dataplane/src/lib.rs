@@ -3,6 +3,7 @@
 
 pub mod admin_events;
 pub mod byte_permits;
+pub mod cluster;
 pub mod compression;
 pub mod connection_options;
 pub mod cursor;
@@ -11,14 +12,18 @@ pub mod handler;
 pub mod hub;
 pub mod ids;
 pub mod limits;
-pub mod link;
-pub mod linked_servers;
+pub mod linked;
 pub mod login;
 pub mod memory_budget;
-pub mod peers;
 pub mod pubsub;
 pub mod recovery;
-pub mod relay;
 pub mod room_index;
 pub mod shard;
 pub mod transport;
+
+// Former public paths.
+#[doc(hidden)]
+pub use self::{
+    cluster::{inbound as relay, outbound as peers},
+    linked::{link, servers as linked_servers},
+};

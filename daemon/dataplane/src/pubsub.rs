@@ -24,7 +24,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use tidings_common::memory::MemoryUse;
 
-use crate::peers::{Peers, frame::FrameDecodeError};
+use crate::cluster::outbound::{Peers, frame::FrameDecodeError};
 pub use message::Message;
 use message::{ANY_CHANNEL_ROOM, INTEREST_NAMESPACE, channel_room};
 pub use subscriptions::{SubscribeError, Subscriptions};

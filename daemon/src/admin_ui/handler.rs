@@ -7,6 +7,7 @@ use tidings_common::{claims::Claims, clock::now_ms, reloadable::Reloadable};
 use tidings_config::Config;
 use tidings_dataplane::{
     admin_events::build_event,
+    cluster::inbound::ClusterQueries,
     event::RoomClass,
     handler::{
         AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
@@ -14,7 +15,6 @@ use tidings_dataplane::{
     },
     limits::RateLimiter,
     login::Login,
-    relay::ClusterQueries,
 };
 use tidings_protocol::{engine::RawMessage, reason::Reason};
 

@@ -1,7 +1,7 @@
 //! Users, sessions, admins and API keys in the embedded store.
 //!
 //! Callers pass in the current time in Unix milliseconds. In a cluster, each change is stored
-//! locally first and then replicated (`relay/replication.rs`).
+//! locally first and then replicated (`cluster/inbound/replication.rs`).
 //!
 //! | module | contents |
 //! |---|---|
@@ -23,7 +23,9 @@ use tidings_common::{
     reloadable::Reloadable,
 };
 use tidings_config::Secret;
-use tidings_dataplane::relay::{AccountObserver, ClusterServices, Replicator, SessionLookupError};
+use tidings_dataplane::cluster::inbound::{
+    AccountObserver, ClusterServices, Replicator, SessionLookupError,
+};
 
 use super::{admins::AdminAccounts, cookie::CookieKeyring, keys::ApiKeys};
 pub use changes::RevokedSessions;

@@ -11,11 +11,11 @@ use tidings_common::{
     clock::now_ms, passwords::PasswordHashingPool, random, reloadable::Reloadable,
 };
 use tidings_dataplane::{
+    cluster::inbound::{Replicator, SessionLookupError},
     limits::{
         RetryAfter,
         window::{RateLimitDecision, SlidingWindow},
     },
-    relay::{Replicator, SessionLookupError},
 };
 
 use super::accounts::{AccountError, format_rfc3339, invalid_argument_error, validate_name};

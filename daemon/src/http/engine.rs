@@ -24,7 +24,7 @@ use tidings_dataplane::{
     handler::Handshake,
     ids::{ConnectionLocation, NodeBootHash},
     limits::LimitKind,
-    linked_servers::message::ConnectionInfo,
+    linked::servers::message::ConnectionInfo,
     memory_budget::ShedAction,
     shard::{connections::HandshakeLimitStatus, polling},
 };

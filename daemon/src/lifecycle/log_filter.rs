@@ -16,9 +16,8 @@ const MODULES_BY_CRATE: [(&str, &str); 2] = [
     ),
     (
         "tidings_dataplane",
-        "admin_events byte_permits compression connection_options cursor event handler hub ids \
-         limits link linked_servers login memory_budget peers pubsub recovery relay room_index \
-         shard transport",
+        "admin_events byte_permits cluster compression connection_options cursor event handler hub \
+         ids limits linked login memory_budget pubsub recovery room_index shard transport",
     ),
 ];
 
@@ -39,6 +38,19 @@ const MOVED_MODULES: &[(&str, &str)] = &[
     ("tidings::app::auth", "tidings::auth::sessions"),
     ("tidings::app::channels", "tidings::channels"),
     ("tidings::app", "tidings::auth"),
+    (
+        "tidings_dataplane::peers",
+        "tidings_dataplane::cluster::outbound",
+    ),
+    (
+        "tidings_dataplane::relay",
+        "tidings_dataplane::cluster::inbound",
+    ),
+    (
+        "tidings_dataplane::linked_servers",
+        "tidings_dataplane::linked::servers",
+    ),
+    ("tidings_dataplane::link", "tidings_dataplane::linked::link"),
 ];
 
 /// Builds the filter for a `log.level` setting. Span filters in brackets are ignored.
@@ -59,7 +71,9 @@ pub(super) fn build_log_filter(level: &str) -> Targets {
 fn current_targets(target: &str) -> impl Iterator<Item = String> {
     let moved = MOVED_MODULES.iter().find_map(|(former, current)| {
         let rest = target.strip_prefix(former)?;
-        (rest.is_empty() || rest.starts_with("::")).then(|| format!("{current}{rest}"))
+        // As a prefix, `link` has always covered both parts of `linked`.
+        (rest.starts_with("::") || (rest.is_empty() && !former.ends_with("::link")))
+            .then(|| format!("{current}{rest}"))
     });
     // Targets match by prefix. This one is shorter than the module's path, so that it yields to it.
     let split_off = (target == "tidings::app").then(|| "tidings::channel".to_owned());
@@ -78,9 +92,15 @@ fn qualify_log_targets_with_crate(level: &str) -> String {
         }
         let path = directive.trim().strip_prefix("tidings::");
         let module = path.and_then(|path| path.split([':', '=', '[']).next());
-        let owner = MODULES_BY_CRATE
-            .iter()
-            .find(|(_, modules)| modules.split(' ').any(|it| module == Some(it)));
+        let owner = MODULES_BY_CRATE.iter().find(|(name, modules)| {
+            let former = MOVED_MODULES
+                .iter()
+                .filter_map(|(path, _)| path.strip_prefix(name)?.strip_prefix("::"));
+            modules
+                .split(' ')
+                .chain(former)
+                .any(|it| module == Some(it))
+        });
         match (owner, path) {
             (Some((name, _)), Some(path)) => format!("{name}::{path}"),
             _ => directive.to_owned(),
@@ -160,6 +180,11 @@ mod tests {
             tidings::app => tidings::channels::subscribe
             tidings::app::auth => tidings::auth::sessions
             tidings::app::channels::stored => tidings::channels::stored
+            tidings::relay::rpc => tidings_dataplane::cluster::inbound::rpc
+            tidings_plane::peers => tidings_dataplane::cluster::outbound::forward
+            tidings::backends => tidings_dataplane::linked::servers
+            tidings::link::wire => tidings_dataplane::linked::link::wire
+            tidings::link => tidings_dataplane::linked::servers
             ",
         ) {
             let filter = build_log_filter(&format!("warn,{former}=debug"));

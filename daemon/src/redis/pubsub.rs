@@ -18,8 +18,8 @@ use bytes::BytesMut;
 use executor::CommandExecutor;
 use outbox::Outbox;
 use tidings_dataplane::{
+    cluster::inbound::ClusterRelay,
     memory_budget::{MemoryBudget, ShedAction},
-    relay::ClusterRelay,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

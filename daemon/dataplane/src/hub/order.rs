@@ -21,9 +21,9 @@ use tokio::time::{Instant, timeout};
 
 use super::Hub;
 use crate::{
+    cluster::outbound::{Peers, frame::EmitDependency, recent_commits::DEPENDENCY_TTL},
     cursor::room,
     event::{EmitRequest, NamespaceId, RoomClass, unique_rooms_or_broadcast},
-    peers::{Peers, frame::EmitDependency, recent_commits::DEPENDENCY_TTL},
     recovery::service::CommitFuture,
     shard::context::DataPlane,
 };

@@ -26,6 +26,7 @@ use super::{
     tail, unique_room_names,
 };
 use crate::{
+    cluster::outbound::ForwardOptions,
     cursor::slot::LogOffset,
     event::{
         AckReport, AckRequest, BEST_EFFORT_MARKER, ClientAck, DeliveryMode, EmitRequest,
@@ -33,8 +34,7 @@ use crate::{
         unique_rooms_or_broadcast,
     },
     ids,
-    linked_servers::reserved_rooms,
-    peers::ForwardOptions,
+    linked::servers::reserved_rooms,
     shard::context::DataPlane,
 };
 

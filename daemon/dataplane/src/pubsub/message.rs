@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes};
 use tidings_codec::{Decode, Encode};
 
 use super::glob;
-use crate::peers::frame::tag;
+use crate::cluster::outbound::frame::tag;
 
 /// The namespace of these rooms. Those of Socket.IO start with a slash.
 pub(super) const INTEREST_NAMESPACE: &str = "pubsub";

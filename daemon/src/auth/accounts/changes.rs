@@ -11,9 +11,9 @@ use std::{sync::Arc, time::Duration};
 
 use tidings_common::clock::now_ms;
 use tidings_dataplane::{
+    cluster::inbound::{EndedSessions, Replicator},
     hub::LocalNode,
     login::device_logout_key,
-    relay::{EndedSessions, Replicator},
 };
 use tidings_storage::{Revocation, Session, StoreError};
 use tokio::task::JoinHandle;

@@ -7,11 +7,11 @@ use futures_util::{StreamExt, stream::FuturesOrdered};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tidings_dataplane::{
+    cluster::inbound::PendingClusterAcks,
     event::inline_attachments,
     handler::BoxFuture,
     hub::{AckResponses, EmitReceipt, order::EmitOrderTracker, publish::PendingEmit},
     memory_budget::ShedAction,
-    relay::PendingClusterAcks,
 };
 use tokio::time::Instant;
 

@@ -9,7 +9,7 @@ use std::{collections::VecDeque, time::Instant};
 use tidings_protocol::reason::Reason;
 
 use crate::{
-    linked_servers::message::ClientNumber,
+    linked::servers::message::ClientNumber,
     shard::{keys::ConnectionKey, state::ShardState},
 };
 
