@@ -21,7 +21,7 @@ const COLUMNS = [
   { title: 'Event', wide: true, show: ({ event }) => event },
   { title: 'Rooms', wide: true, show: describeRooms },
   { title: 'Recipients', number: true, show: describeRecipients },
-  { title: 'Detail', wide: true, show: ({ detail, payload }) => [detail, payload].filter(Boolean).join(' ') || undefined },
+  { title: 'Detail', wide: true, show: ({ detail, payload }) => [detail, payload].filter(Boolean).join(': ') || undefined },
 ];
 
 export class TailView {
