@@ -91,7 +91,7 @@ export class Messages {
   private payload(): Buffer | undefined {
     const { bytes, at } = this;
     let length = bytes[at + 1];
-    if (length > LONG) throw new RangeError("the server sent a masked frame");
+    if (length > LONG) throw new RangeError("a frame from the server is masked");
     const start = at + (length < MEDIUM ? 2 : length === MEDIUM ? 4 : 10);
     if (start > bytes.length) return undefined;
     if (length >= MEDIUM) length = length === MEDIUM ? bytes.readUInt16BE(at + 2) : Number(bytes.readBigUInt64BE(at + 2));

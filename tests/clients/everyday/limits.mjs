@@ -69,4 +69,5 @@ check("unsubscribe and auth:refresh each have a bounded reserve", async (defer) 
   assert.deepEqual(await node.roomsOf(socket), []);
 });
 
-await runChecks();
+// A node expects a login within 3 s of its handshake, so no other check may keep this process busy.
+await runChecks({ concurrency: 1 });

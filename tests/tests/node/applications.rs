@@ -10,7 +10,6 @@ cases! {
     client_package_resubscribes_and_renews: run_script("logins/client.mjs"),
     tail_shows_why_an_event_does_not_arrive: run_script("tail.mjs"),
     responses_match_the_openapi_description: run_script("openapi.mjs"),
-    default_limits_admit_an_office: run_script("everyday/limits.mjs"),
     channels_conflate_per_event_and_warn: run_script("everyday/channels.mjs"),
     emitters_reach_only_their_recipients: run_script("everyday/backends.mjs"),
     examples_work_in_chromium: run_script("browser/examples.mjs"),

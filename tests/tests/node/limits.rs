@@ -504,3 +504,8 @@ async fn logins_are_limited_by_name_and_by_address() {
         assert_eq!(statuses, [401, 401, 429], "{key}");
     }
 }
+
+#[tokio::test]
+async fn default_limits_admit_an_office() {
+    crate::logins::run_script("everyday/limits.mjs").await;
+}
