@@ -262,7 +262,8 @@ fn describe_limits(config: &Config) -> Vec<String> {
         ),
     ];
     if let Some(limit) = config.effective_connections_per_user() {
-        lines.push(format!(
+        // Follows the limit per address, which it qualifies.
+        lines.insert(2, format!(
             "{} connections a minute per user; those that log in do not count for their address",
             format_limit(limit)
         ));
@@ -322,7 +323,7 @@ fn describe_channels(config: &Config) -> Vec<String> {
         .iter()
         .flat_map(|(name, channel)| {
             let data = describe_channel_queries(name, channel).into_iter();
-            let access = describe_channel_access(channel);
+            let access = describe_channel_access(config, channel);
             std::iter::once(describe_channel(name, channel))
                 .chain(access)
                 .chain(data)
@@ -331,10 +332,11 @@ fn describe_channels(config: &Config) -> Vec<String> {
 }
 
 /// Describes who may subscribe to a channel, and what its members may send.
-fn describe_channel_access(channel: &Channel) -> Vec<String> {
+fn describe_channel_access(config: &Config, channel: &Channel) -> Vec<String> {
     let mut lines = Vec::new();
     if channel.history {
-        lines.push("  subscribers may read earlier events within the channel's window, even beyond recovery.window".to_owned());
+        lines.push(format!("  subscribers may read up to {} earlier events of the last {}; automatic recovery ends \
+             at recovery.window ({})", channel.max_entries.unwrap_or(config.recovery.entries_per_room), format_duration(channel.window.unwrap_or(config.recovery.window)), format_duration(config.recovery.window)));
     }
     if channel.guests {
         lines.push("  open to guests without a login".to_owned());

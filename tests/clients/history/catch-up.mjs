@@ -96,6 +96,7 @@ check("settings, permissions, hooks and except apply", async (defer) => {
   }
   const { stderr } = await prepareNode(defer, '[channels.a]\nrooms = ["a"]\nhistory = true').run(["check"]);
   assert.match(stderr, /history = true: needs class/);
+  assert.match((await node.run(["check"])).stdout, /up to 1000 earlier events of the last 1h; automatic recovery ends at recovery.window/);
 });
 
 check("a member gets no event twice, unless it has left in between", async (defer) => {
