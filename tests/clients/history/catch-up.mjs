@@ -140,6 +140,7 @@ for (const count of [2, 20]) {
     await sockets[0].join("chat:0");
     for (const socket of sockets) await socket.emitWithAck("subscribe:chat", { ids: socket === sockets[0] ? ["1"] : ["0", "1"] }, { all: true });
     await emit(1);
+    await until("the live event", () => sockets.map(({ notes }) => notes.length).join() === "2,2,4");
     for (const socket of sockets) await node.takeOffline(socket);
     await emit(2);
     for (const socket of sockets) await node.reconnect(socket);
