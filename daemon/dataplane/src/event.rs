@@ -246,7 +246,7 @@ pub(crate) struct EncodedEvent {
 /// The details with which shards report an emit's deliveries.
 #[derive(Debug)]
 pub(crate) struct EmitTrace {
-    /// The same on all nodes.
+    /// Id of the emit, which is equal on all nodes.
     pub(crate) emit_id: String,
     pub(crate) event_name: String,
 }

@@ -26,7 +26,7 @@ pub(super) struct SubscribeReply {
     /// The subscription's rooms, for a client whose events name theirs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) rooms: Option<Vec<Arc<str>>>,
-    /// Those of `rooms` that the socket lost before this reply.
+    /// The subscription's rooms that the socket lost before this reply.
     #[serde(rename = "lost", skip_serializing_if = "Vec::is_empty")]
     pub(super) lost_rooms: Vec<Arc<str>>,
     /// Whether `rooms` keep only their newest value.

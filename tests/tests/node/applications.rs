@@ -1,4 +1,4 @@
-//! What the developer of an application uses: history, `@tidings/client`, `tidings tail`, the
+//! Features for application developers: history, `@tidings/client`, `tidings tail`, the
 //! OpenAPI description and the examples. The scripts start their own nodes.
 
 use tidings_tests::cases;

@@ -19,7 +19,7 @@ pub(crate) struct AccountBody {
     pub(crate) limits: Option<LimitsBody>,
     #[serde(rename = "flattening")]
     pub(crate) is_flattening: bool,
-    /// What a recent flatten job left open.
+    /// Description of anything that a recent flatten job left open.
     pub(crate) flatten_result: Option<String>,
     /// Why the account is not working.
     pub(crate) reason: Option<String>,

@@ -112,7 +112,7 @@ pub(crate) struct FlattenJobBody {
     pub(crate) started_at: String,
     #[serde(rename = "ended")]
     pub(crate) ended_at: Option<String>,
-    /// What the job is waiting for or, once it has ended, what it left open.
+    /// Reason for the job's wait or, once it has ended, a description of anything left open.
     pub(crate) reason: Option<String>,
     pub(crate) orders: Vec<OrderBody>,
 }

@@ -82,7 +82,7 @@ pub struct Line {
     pub at_ms: u64,
     /// Node name.
     pub node: String,
-    /// What happened.
+    /// Type of the activity.
     pub kind: Kind,
     /// Namespace name.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -47,7 +47,7 @@ pub(crate) struct StreamRead {
     pub(crate) outbox_bytes: (usize, usize),
 }
 
-/// What a read from a stream has yielded.
+/// Result of one read from a stream.
 pub(crate) enum StreamInput {
     /// Nothing; the reader task will be woken.
     Pending,
