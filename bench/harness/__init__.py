@@ -6,6 +6,8 @@ session   runs a scenario: every round fresh processes, another server first
 servers   how each server under test is built, started and stopped
 load      runs of tidings-load, and how each kind of load is put on a server
 memory    the loads of the memory suite
+fleet     clients and backends on several nodes at once
+usage     CPU time, packets, wake-ups and system calls
 cgroup    memory caps
 model     figure, bar, entry, scenario
 figures   what reports of tidings-load hold

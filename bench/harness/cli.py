@@ -56,6 +56,7 @@ def _measure(options: argparse.Namespace) -> int:
             options.quick,
             rows=tuple(options.row or ()),
             node_counts=(options.nodes,) if options.nodes else (),
+            count_syscalls=options.syscalls,
         )
         SUITES[options.suite].measure(session)
     return _finish(session, options, load)
@@ -79,10 +80,14 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument(
         "--quick",
         action="store_true",
-        help="a tenth of the load in `store`, `join`, `memory` and `catch-up`",
+        help="a tenth of the load in `store`, `join`, `memory`, `catch-up` and `scale`",
     )
+    rows = "; ".join(f"`{name}`: {', '.join(it.rows)}" for name, it in SUITES.items() if it.rows)
+    parser.add_argument("--row", action="append", help=f"this part only; repeatable ({rows})")
     parser.add_argument(
-        "--row", action="append", choices=memory.ROWS, help="this row of `memory` only; repeatable"
+        "--syscalls",
+        action="store_true",
+        help="count system calls in `scale` with perf, which slows them",
     )
     parser.add_argument(
         "--nodes", type=int, choices=memory.NODE_COUNTS, help="`memory` on this many nodes only"
@@ -90,8 +95,10 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--no-build", action="store_true", help="use what was built before")
     parser.add_argument("--out", type=Path, default=BENCH / "results", help="folder for the report")
     options = parser.parse_args()
-    if (options.row or options.nodes) and options.suite != "memory":
-        parser.error("--row and --nodes apply only to the memory suite")
+    if options.nodes and options.suite != "memory":
+        parser.error("--nodes applies only to the memory suite")
+    if not set(options.row or ()) <= set(SUITES[options.suite].rows):
+        parser.error(f"--row must name a part of the suite ({rows})")
     if options.rounds is None:
         options.rounds = SUITES[options.suite].default_rounds
     if options.rounds < 1 or options.seconds <= 0:

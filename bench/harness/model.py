@@ -1,5 +1,6 @@
 """What a suite is made of: figures, bars, and scenarios with an entry for each line of a table."""
 
+import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -25,15 +26,21 @@ class Figure:
 
 @dataclass(frozen=True)
 class Bar:
-    """A promise: an entry's figure, as such or as a ratio to another's, stays below a limit."""
+    """A promise: an entry's figure, as such or as a ratio to another's, stays within a limit."""
 
     title: str
     figure: Figure
-    at_most: float
+    at_most: float = math.inf
     against: str | None = None
     # What the other entry is measured by, if not by the same figure.
     their_figure: Figure | None = None
     entry: str = Tidings.name
+    at_least: float = -math.inf
+
+    @property
+    def limit(self) -> str:
+        """The limit as a table shows it."""
+        return f"≤ {self.at_most:.3g}" if self.at_most < math.inf else f"≥ {self.at_least:.3g}"
 
     @property
     def sides(self) -> set[str]:

@@ -71,9 +71,9 @@ class Result:
         else:
             values = self.values(bar.figure, bar.entry)
         failed = any(FAILED in report for report in self.reports[bar.entry])
-        met = bool(values) and not failed and median(values) <= bar.at_most
+        met = bool(values) and not failed and bar.at_least <= median(values) <= bar.at_most
         verdict = "met" if met else "MISSED"
-        return [bar.title, f"≤ {bar.at_most:.3g}", spread(values, 2), verdict], met
+        return [bar.title, bar.limit, spread(values, 2), verdict], met
 
 
 def spread(values: list[float], digits: int) -> str:

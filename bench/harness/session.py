@@ -24,14 +24,28 @@ class Session:
     supplies: Supplies
     # Sizes are a tenth, where a suite has sizes: for a look.
     quick: bool = False
-    # The parts of the `memory` suite to run; all if empty.
+    # The parts of the suite to run; all if empty.
     rows: tuple[str, ...] = ()
     node_counts: tuple[int, ...] = ()
+    count_syscalls: bool = False
+    # The rows of a table that opens the report, if the suite has one.
+    summary: list[list[str]] = field(default_factory=list)
     results: list[Result] = field(default_factory=list)
     # What was measured, by name of the server.
     versions: dict[str, str] = field(default_factory=dict)
 
+    def includes(self, row: str) -> bool:
+        """Whether this part of the suite is to be run."""
+        return not self.rows or row in self.rows
+
     def measure(self, scenario: Scenario) -> Result:
+        """Runs a scenario and adds it to the report."""
+        result = self.run_rounds(scenario)
+        if result.reports:
+            self.results.append(result)
+        return result
+
+    def run_rounds(self, scenario: Scenario) -> Result:
         """All rounds of a scenario, with those of its servers that take part."""
         chosen = [entry for entry in scenario.entries if entry.server.family in self.families]
         reports: dict[str, list[Report]] = {entry.name: [] for entry in chosen}
@@ -45,7 +59,6 @@ class Session:
                 reports[entry.name].append(report)
                 told = _told(scenario, entry, report)
                 say(f"{scenario.title}, {number + 1}/{self.rounds}, {told}")
-        self.results.append(result)
         return result
 
     def _run(self, scenario: Scenario, entry: Entry) -> Report:

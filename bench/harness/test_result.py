@@ -32,7 +32,7 @@ class Unmeasured(Session):
         super().__init__(1, 1.0, frozenset(), Supplies(Path()))
         self.scenarios: list[Scenario] = []
 
-    def measure(self, scenario: Scenario) -> Result:
+    def run_rounds(self, scenario: Scenario) -> Result:
         self.scenarios.append(scenario)
         return Result(scenario, {})
 
@@ -62,6 +62,12 @@ class ResultTest(unittest.TestCase):
         bar = Bar("cpu, of twice Socket.IO's", CPU, 1.0, SocketIo.name, their_figure=twice)
         row, met = result([10.0], [10.0], bar).judge(bar)
         self.assertEqual((row[2], met), ("0.50", True))
+
+    def test_a_lower_limit_is_met_from_above(self):
+        bar = Bar("cpu, of Socket.IO's", CPU, at_least=1.5, against=SocketIo.name)
+        row, met = result([3.0], [2.0], bar).judge(bar)
+        self.assertEqual((row[1], met), ("≥ 1.5", True))
+        self.assertFalse(result([2.9], [2.0], bar).judge(bar)[1])
 
     def test_every_bar_must_be_met(self):
         text, met = told(result([2.0, 4.0], [10.0, 10.0], HALF, FEW))

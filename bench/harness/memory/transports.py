@@ -58,11 +58,7 @@ class WebSocket:
         await self.receive()
 
     async def send(self, packet: bytes) -> None:
-        if len(packet) < LENGTH_16:
-            header = struct.pack("!BB", FINAL | TEXT, MASKED | len(packet))
-        else:
-            header = struct.pack("!BBH", FINAL | TEXT, MASKED | LENGTH_16, len(packet))
-        self._connection.writer.write(header + MASK + packet)
+        self._connection.writer.write(encode_frame(packet))
         await self._connection.writer.drain()
 
     async def receive(self) -> bytes:
@@ -114,3 +110,12 @@ class Polling:
         if response.headers.get("content-encoding") == "gzip":
             return gzip.decompress(response.body)
         return response.body
+
+
+def encode_frame(packet: bytes) -> bytes:
+    """Returns a client's WebSocket frame for a packet of less than 64 KiB."""
+    if len(packet) < LENGTH_16:
+        header = struct.pack("!BB", FINAL | TEXT, MASKED | len(packet))
+    else:
+        header = struct.pack("!BBH", FINAL | TEXT, MASKED | LENGTH_16, len(packet))
+    return header + MASK + packet

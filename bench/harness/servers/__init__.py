@@ -11,6 +11,7 @@ linked   Socket.IO's application with its clients in Tidings
 cluster  several servers that serve as one
 forward  an application under gunicorn, and a node that asks it for logins
 memory   nodes with default settings and an optional memory cap
+defaults nodes with the default channels
 mongo    those that find their sessions in MongoDB
 nats     NATS JetStream
 replicas the baseline for replicated events

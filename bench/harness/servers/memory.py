@@ -1,4 +1,4 @@
-"""Nodes for the `memory` suite, with default settings."""
+"""Nodes with default settings and an optional memory cap."""
 
 import json
 import re
@@ -90,22 +90,27 @@ class MemoryNode(ClusterNode):
 
 
 class Deployment(Several):
-    """A single node or a cluster. `deployment` sets the class attributes."""
+    """A single node or a cluster. A subclass or `deployment` sets the class attributes."""
 
     family = "tidings"
     members: list[MemoryNode]
     count: int
-    settings: Mapping[str, str]
-    tls: bool
-    cap_bytes: int | None
+    channels = CHANNELS
+    settings: Mapping[str, str] = {}
+    tls = False
+    cap_bytes: int | None = None
+
+    @property
+    def is_cluster(self) -> bool:
+        return self.count > 1
 
     def gather(self) -> None:
         self.setup = replace(self.setup, tls=self.tls)
         key = self.folder / "cluster.key"
         subprocess.run([TIDINGS, "cluster", "key", key], check=True, stdout=subprocess.DEVNULL)
         for number in range(1, self.count + 1):
-            config = CHANNELS
-            if self.count > 1:
+            config = self.channels
+            if self.is_cluster:
                 seeds = [node.cluster for node in self.members]
                 config += member_config(f"node-{number}", key, seeds) + f"size = {self.count}\n"
             environment = {**ENVIRONMENT, **self.settings}
@@ -154,7 +159,7 @@ class Deployment(Several):
     def _is_settled(self) -> bool:
         if not all(node.is_healthy() for node in self.members):
             return False
-        if self.count == 1:
+        if not self.is_cluster:
             return True
         owned = [node.copied_slots() for node in self.members]
         return all(owned) and sum(owned) == SLOTS

@@ -1,6 +1,6 @@
 """What `bench/run NAME` measures; a module each."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from ..session import Session
@@ -23,6 +23,7 @@ from . import (
     presence,
     quotes,
     replicated,
+    scale,
     shared,
     store,
     tls,
@@ -39,6 +40,8 @@ class Suite:
     about: str
     measure: Callable[[Session], None]
     default_rounds: int = 5
+    # The parts that `--row` can select.
+    rows: Collection[str] = ()
 
 
 SUITES = {
@@ -53,10 +56,13 @@ SUITES = {
     "shared": Suite("connects with sessions that Express keeps in MongoDB", shared.suite),
     "forward": Suite("a restart with logins that a slow application checks", forward.suite),
     "idle": Suite("memory of silent connections", idle.suite),
-    "memory": Suite("memory under bursts, churn and overload", memory.suite, default_rounds=1),
+    "memory": Suite(
+        "memory under bursts, churn and overload", memory.suite, default_rounds=1, rows=memory.ROWS
+    ),
     "compression": Suite("bytes, CPU and memory with permessage-deflate", compression.suite),
     "growth": Suite("cost as clients, rooms, subscriptions and shards grow", growth.suite),
     "cluster": Suite("several nodes beside Socket.IO with Redis; more nodes, rooms", cluster.suite),
+    "scale": Suite("capacity of 3 and 12 nodes, relative to one", scale.suite, rows=scale.ROWS),
     "kept": Suite("events kept across nodes, beside Socket.IO with Redis streams", kept.suite),
     "replicated": Suite("replicated events beside NATS JetStream and a bare loop", replicated.suite),
     "gossip": Suite("traffic and CPU of 32 idle nodes", gossip.suite),

@@ -1,0 +1,51 @@
+"""Nodes with the default channels and HS256 tokens, alone, in a cluster or unconnected."""
+
+import time
+
+from .memory import Deployment
+
+# Slots count as placed once no node's share has changed for this long.
+STABLE_S = 2
+
+
+class DefaultNode(Deployment):
+    """One node."""
+
+    name = "1 node"
+    count = 1
+    channels = ""
+
+
+class ThreeNodes(DefaultNode):
+    """A cluster that has finished moving its slots."""
+
+    name = "3 nodes"
+    count = 3
+
+    def _is_settled(self) -> bool:
+        if not super()._is_settled():
+            return False
+        shares = [node.copied_slots() for node in self.members]
+        time.sleep(STABLE_S)
+        return all(
+            node.copied_slots() == share and node.is_in_step(self.count - 1)
+            for node, share in zip(self.members, shares, strict=True)
+        )
+
+
+class TwelveNodes(ThreeNodes):
+    """A larger cluster."""
+
+    name = "12 nodes"
+    count = 12
+
+
+class UnconnectedNodes(DefaultNode):
+    """Twelve nodes that share only the machine."""
+
+    name = "12 unconnected"
+    count = 12
+
+    @property
+    def is_cluster(self) -> bool:
+        return False
