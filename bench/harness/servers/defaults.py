@@ -49,3 +49,10 @@ class UnconnectedNodes(DefaultNode):
     @property
     def is_cluster(self) -> bool:
         return False
+
+
+class LiveNode(DefaultNode):
+    """One node whose only channel is a live `trades`."""
+
+    name = "1 node, live channel"
+    channels = '[channels.trades]\nrooms = ["trades:{user}"]\n'

@@ -11,6 +11,7 @@ from . import (
     cluster,
     compression,
     connect,
+    defaults,
     fanout,
     forward,
     gossip,
@@ -56,6 +57,7 @@ SUITES = {
     "shared": Suite("connects with sessions that Express keeps in MongoDB", shared.suite),
     "forward": Suite("a restart with logins that a slow application checks", forward.suite),
     "idle": Suite("memory of silent connections", idle.suite),
+    "defaults": Suite("recoverable channels beside live ones", defaults.suite, rows=defaults.ROWS),
     "memory": Suite(
         "memory under bursts, churn and overload", memory.suite, default_rounds=1, rows=memory.ROWS
     ),

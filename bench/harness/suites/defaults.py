@@ -1,0 +1,97 @@
+"""The cost of recoverable channels, which are the default, beside live ones.
+
+Memory is the growth of `VmRSS`, summed over all nodes, per client that has logged in with an HS256
+token and subscribed to `trades`. In the fan-out, each client is in a shared room and in its own.
+"""
+
+import asyncio
+import time
+from contextlib import closing
+from typing import Any
+
+from .. import load
+from ..figures import CPU_PER_DELIVERY, FANOUT, at
+from ..fleet import Fleet
+from ..memory.net import fetch
+from ..model import Bar, Figure, Scenario, entries
+from ..servers.defaults import DefaultNode, LiveNode, ThreeNodes
+from ..servers.tidings import HEADERS, Tidings
+from ..session import Session
+
+IDLE_CLIENTS = 10_000
+FANOUT_CLIENTS = 1_000
+EMITS_PER_SECOND = 50
+STARTUP_S = 1
+SETTLE_S = 5
+MEMORY_ROWS = {"live": LiveNode, "node": DefaultNode, "cluster": ThreeNodes}
+ROWS = (*MEMORY_ROWS, "fanout")
+PER_CLIENT = Figure("KiB per subscribed client", at("kib_per_client"), drawn=True)
+
+
+class LiveRooms(Tidings):
+    """A node with one channel, which joins a shared room and the user's own."""
+
+    name = "live rooms"
+    config = '[channels.bench]\nrooms = ["bench", "own:{user}"]\n'
+    watchlist = ""
+
+
+class RecoverableRooms(LiveRooms):
+    """The same channel with recovery."""
+
+    name = "recoverable rooms"
+    config = LiveRooms.config + 'class = "recoverable"\n'
+
+
+def suite(session: Session) -> None:
+    """Measures memory per client, then CPU time per delivery."""
+    session.measure(_memory([nodes for row, nodes in MEMORY_ROWS.items() if session.includes(row)]))
+    if session.includes("fanout"):
+        session.measure(_fanout(session.seconds))
+
+
+def _memory(topologies: list[type[DefaultNode]]) -> Scenario:
+    return Scenario(
+        f"{IDLE_CLIENTS:,} idle clients, subscribed to `trades`",
+        _measure_memory,
+        entries(*topologies),
+        (PER_CLIENT, Figure("empty MiB", at("empty_kib", scale=1 / 1024), 1)),
+        (
+            Bar("KiB per client, default channels", PER_CLIENT, 6, entry=DefaultNode.name),
+            Bar("KiB per client, default channels, 3 nodes", PER_CLIENT, 10, entry=ThreeNodes.name),
+        ),
+    )
+
+
+def _fanout(seconds: float) -> Scenario:
+    title = "CPU per delivery in a recoverable room, relative to a live room"
+    return Scenario(
+        f"{FANOUT_CLIENTS:,} clients in one room and in their own, {EMITS_PER_SECOND} emits/s",
+        _measure_fanout,
+        entries(LiveRooms, RecoverableRooms),
+        (*FANOUT, Figure("bytes per delivery", at("bytes_per_delivery"), 0)),
+        (Bar(title, CPU_PER_DELIVERY, 1.25, LiveRooms.name, entry=RecoverableRooms.name),),
+        {"clients": FANOUT_CLIENTS, "rate": EMITS_PER_SECOND, "seconds": seconds},
+    )
+
+
+def _measure_memory(nodes: DefaultNode, _: load.Options) -> dict[str, float]:
+    def resident_kib() -> float:
+        return sum(node.resident_bytes() for node in nodes.members) / 1024
+
+    time.sleep(STARTUP_S)
+    empty = resident_kib()
+    with closing(Fleet([node.target for node in nodes.members], IDLE_CLIENTS, "trades")) as fleet:
+        fleet.connect()
+        fleet.poll_for(SETTLE_S)
+        return {"empty_kib": empty, "kib_per_client": (resident_kib() - empty) / IDLE_CLIENTS}
+
+
+def _measure_fanout(node: Tidings, options: load.Options) -> dict[str, Any]:
+    # An earlier event in each user's room makes the clients' positions differ.
+    emits = (f'{{"room":"own:user-{user}","event":"notice"}}' for user in range(FANOUT_CLIENTS))
+    body = f"[{','.join(emits)}]".encode()
+    response = asyncio.run(fetch(node.private, "POST", "/api/v1/emit/batch", HEADERS, body))
+    if response.status != 202 or b'"error"' in response.body:
+        raise load.Invalid(f"failed to emit: {response.status} {response.body.decode()}")
+    return load.fanout(node, {"auth": '{"userId":"user-{n}"}', **options})
