@@ -70,7 +70,9 @@ def _arguments() -> argparse.Namespace:
         epilog="\n".join(f"  {name:16} {suite.about}" for name, suite in SUITES.items()),
     )
     parser.add_argument("suite", choices=SUITES, metavar="SUITE", help="what to measure; see below")
-    parser.add_argument("--rounds", type=int, help="times each is run (default 5; `memory`: 1)")
+    parser.add_argument(
+        "--rounds", type=int, help="times each is run (default 5; `memory` and `sustained`: 1)"
+    )
     parser.add_argument(
         "--seconds", type=float, default=10, help="length of a measurement (default 10; at least 5)"
     )
@@ -80,14 +82,15 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument(
         "--quick",
         action="store_true",
-        help="a tenth of the load in `store`, `join`, `memory`, `catch-up` and `scale`",
+        help="a tenth of the load in `store`, `join`, `memory`, `catch-up` and `scale`;"
+        " five seconds of `sustained`",
     )
     rows = "; ".join(f"`{name}`: {', '.join(it.rows)}" for name, it in SUITES.items() if it.rows)
     parser.add_argument("--row", action="append", help=f"this part only; repeatable ({rows})")
     parser.add_argument(
         "--syscalls",
         action="store_true",
-        help="count system calls in `scale` with perf, which slows them",
+        help="count system calls in `scale` and `replicated` with perf, which slows them",
     )
     parser.add_argument(
         "--nodes", type=int, choices=memory.NODE_COUNTS, help="`memory` on this many nodes only"

@@ -1,4 +1,4 @@
-"""Installs what the servers are built from, each pinned, and only what is missing."""
+"""Installs what the servers are built from, each pinned or from Debian, and only what is missing."""
 
 import hashlib
 import os
@@ -11,6 +11,10 @@ from pathlib import Path
 from .paths import PEER_BUILD, ROOT
 
 STAMP = ".tidings-pins"
+DEBIAN_UNSTABLE = (
+    "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages]"
+    " http://deb.debian.org/debian sid main\n"
+)
 
 
 class InstallError(Exception):
@@ -83,13 +87,19 @@ def debian(package: str, program: str) -> None:
     )
 
 
-def unpack_debian(package: str, root: Path) -> None:
-    """Unpacks a Debian package into `root`, unless that exists."""
-    if root.is_dir():
-        return
+def unpack_debian_unstable(package: str, root: Path) -> None:
+    """Unpacks Debian's newest build of a package into `root`. The system's sources stay as they are."""
     if not shutil.which("apt-get"):
         raise InstallError(f"unpack Debian's {package} into {root}")
     root.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as folder:
-        subprocess.run(["apt-get", "--quiet=2", "download", package], cwd=folder, check=True)
+        Path(folder, "sources.list").write_text(DEBIAN_UNSTABLE)
+        Path(folder, "lists", "partial").mkdir(parents=True)
+        apt = [
+            "apt-get", "--quiet=2", "-o", f"Dir::Etc::SourceList={folder}/sources.list",
+            "-o", "Dir::Etc::SourceParts=-", "-o", f"Dir::State::Lists={folder}/lists",
+            "-o", f"Dir::Cache={folder}",
+        ]  # fmt: skip
+        subprocess.run([*apt, "update"], check=True)
+        subprocess.run([*apt, "download", package], cwd=folder, check=True)
         subprocess.run(["dpkg-deb", "--extract", *Path(folder).glob("*.deb"), root], check=True)

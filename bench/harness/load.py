@@ -23,7 +23,7 @@ JOIN_ROOM = '["subscribe:bench",{}]'
 JOIN_SYMBOLS = '["subscribe:watchlist",{"symbols":{rooms}}]'
 # At 2,000 quotes/s a request every 10 ms.
 QUOTES_PER_REQUEST = 20
-# Far above the longest run; a load that hangs must not hang the rounds after it.
+# Added to the length of a run; a load that hangs must not hang the rounds after it.
 TIMEOUT_S = 300
 
 
@@ -83,7 +83,7 @@ def run(server: Server, command: str, options: Options) -> dict:
         [TARGET / "tidings-load", command, *flags],
         capture_output=True,
         text=True,
-        timeout=TIMEOUT_S,
+        timeout=TIMEOUT_S + options.get("seconds", 0),
     )
     if done.returncode != 0:
         said = " ".join(part for part in (done.stderr.strip(), done.stdout.strip()) if part)

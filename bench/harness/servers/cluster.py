@@ -192,6 +192,11 @@ class TidingsKeepingTrio(TidingsPair):
         super().settle()
         self.members[0]._wait(lambda: self._are_all_copied() or None)
 
+    def count_events(self) -> int:
+        """Returns the number of emits that the first node's API has answered."""
+        lines = self.members[0].call("GET", "/metrics")[1].decode().splitlines()
+        return sum(int(it.split()[-1]) for it in lines if it.startswith("tidings_api_emits_total"))
+
     def _are_all_copied(self) -> bool:
         return sum(node.copied_slots() for node in self.members) == SLOTS
 

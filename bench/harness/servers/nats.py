@@ -1,6 +1,7 @@
 """Three NATS servers with a JetStream stream in files, on two replicas."""
 
 import json
+import os
 import socket
 import subprocess
 from pathlib import Path
@@ -12,8 +13,8 @@ from .base import Server, free_port
 from .cluster import Several
 
 # Unpacked instead of installed, which would start a server for the whole machine.
-PACKAGE_ROOT = PEER_BUILD / "nats-server"
-PROGRAM = PACKAGE_ROOT / "usr" / "sbin" / "nats-server"
+PACKAGE_ROOT = PEER_BUILD / "nats-server-unstable"
+PROGRAM = Path(os.environ.get("NATS_SERVER_BIN", PACKAGE_ROOT / "usr" / "sbin" / "nats-server"))
 SERVER_COUNT = 3
 # https://docs.nats.io/reference/reference-protocols/nats_api_reference. With `republish`,
 # subscribers get an event once it is stored, as the clients of Tidings do.
@@ -50,19 +51,24 @@ class _NatsServer(Server):
         """Creates the stream as soon as the cluster has elected a leader."""
         self._wait(self._try_create_stream)
 
-    def _try_create_stream(self) -> dict[str, Any] | None:
+    def call_stream_api(self, operation: str, body: str, timeout_s: float) -> dict[str, Any]:
+        """Returns the response to a request about the stream."""
         host, _, port = self.target.rpartition(":")
-        body = json.dumps(STREAM)
         request = (
             'CONNECT {"verbose":false}\r\nSUB reply 1\r\n'
-            f"PUB $JS.API.STREAM.CREATE.events reply {len(body)}\r\n{body}\r\n"
+            f"PUB $JS.API.STREAM.{operation}.events reply {len(body)}\r\n{body}\r\n"
         )
+        with socket.create_connection((host, int(port)), timeout_s) as connection:
+            connection.sendall(request.encode())
+            for line in connection.makefile():
+                if line.startswith("{"):
+                    return dict(json.loads(line))
+        raise ConnectionError("nats-server closed the connection")
+
+    def _try_create_stream(self) -> dict[str, Any] | None:
         try:
-            with socket.create_connection((host, int(port)), 1) as connection:
-                connection.sendall(request.encode())
-                lines = connection.makefile()
-                response: dict[str, Any] = json.loads(next(it for it in lines if it[0] == "{"))
-        except (OSError, StopIteration):
+            response = self.call_stream_api("CREATE", json.dumps(STREAM), timeout_s=1)
+        except OSError:
             return None
         return response if response.get("cluster", {}).get("leader") else None
 
@@ -75,7 +81,13 @@ class JetStream(Several):
 
     @classmethod
     def build(cls) -> None:
-        install.unpack_debian("nats-server", PACKAGE_ROOT)
+        if not PROGRAM.exists():
+            install.unpack_debian_unstable("nats-server", PACKAGE_ROOT)
+
+    def count_events(self) -> int:
+        """Returns the number of events that the stream has stored."""
+        info = self.members[0].call_stream_api("INFO", "", self.patience_s)
+        return int(info["state"]["last_seq"])
 
     def gather(self) -> None:
         ports = [free_port() for _ in range(SERVER_COUNT)]

@@ -27,6 +27,7 @@ from . import (
     scale,
     shared,
     store,
+    sustained,
     tls,
     trader,
     training,
@@ -66,7 +67,10 @@ SUITES = {
     "cluster": Suite("several nodes beside Socket.IO with Redis; more nodes, rooms", cluster.suite),
     "scale": Suite("capacity of 3 and 12 nodes, relative to one", scale.suite, rows=scale.ROWS),
     "kept": Suite("events kept across nodes, beside Socket.IO with Redis streams", kept.suite),
-    "replicated": Suite("replicated events beside NATS JetStream and a bare loop", replicated.suite),
+    "replicated": Suite(
+        "replicated events beside JetStream and a bare loop", replicated.suite, rows=replicated.ROWS
+    ),
+    "sustained": Suite("five minutes of replicated events", sustained.suite, default_rounds=1),
     "gossip": Suite("traffic and CPU of 32 idle nodes", gossip.suite),
     "link": Suite("a Socket.IO server linked to Tidings, beside itself alone", link.suite),
     "adapter": Suite("Socket.IO with the adapter for Tidings, beside that for Redis", adapter.suite),
