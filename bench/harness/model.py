@@ -32,8 +32,6 @@ class Bar:
     figure: Figure
     at_most: float = math.inf
     against: str | None = None
-    # What the other entry is measured by, if not by the same figure.
-    their_figure: Figure | None = None
     entry: str = Tidings.name
     at_least: float = -math.inf
 

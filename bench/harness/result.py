@@ -26,12 +26,10 @@ class Result:
         values = self.values(figure, entry)
         return median(values) if values else None
 
-    def ratios(
-        self, figure: Figure, entry: str, against: str, theirs: Figure | None = None
-    ) -> list[float]:
+    def ratios(self, figure: Figure, entry: str, against: str) -> list[float]:
         """An entry's figure over another's, round by round: what disturbs a round disturbs both."""
         pairs = (
-            (_figure(figure, ours), _figure(theirs or figure, other))
+            (_figure(figure, ours), _figure(figure, other))
             for ours, other in zip(self.reports[entry], self.reports[against])
         )
         return [ours / other for ours, other in pairs if ours is not None and other]
@@ -67,7 +65,7 @@ class Result:
         """A row that says whether a bar was met by the median. A round that failed on the bar's
         own side is a miss: a server that breaks must not look better for it."""
         if bar.against:
-            values = self.ratios(bar.figure, bar.entry, bar.against, bar.their_figure)
+            values = self.ratios(bar.figure, bar.entry, bar.against)
         else:
             values = self.values(bar.figure, bar.entry)
         failed = any(FAILED in report for report in self.reports[bar.entry])

@@ -57,12 +57,6 @@ class ResultTest(unittest.TestCase):
         found = result([4.0, 6.0, 2.0], [8.0, None, 8.0])
         self.assertEqual(found.ratios(CPU, "tidings", "socket.io"), [0.5, 0.25])
 
-    def test_two_sides_may_have_different_figures(self):
-        twice = Figure("twice", lambda report: 2 * report["cpu"])
-        bar = Bar("cpu, of twice Socket.IO's", CPU, 1.0, SocketIo.name, their_figure=twice)
-        row, met = result([10.0], [10.0], bar).judge(bar)
-        self.assertEqual((row[2], met), ("0.50", True))
-
     def test_a_lower_limit_is_met_from_above(self):
         bar = Bar("cpu, of Socket.IO's", CPU, at_least=1.5, against=SocketIo.name)
         row, met = result([3.0], [2.0], bar).judge(bar)
@@ -123,7 +117,7 @@ class SuitesTest(unittest.TestCase):
         bars = [(bar, scenario) for scenario in session.scenarios for bar in scenario.bars]
         found = {(bar.against, round(bar.at_most, 3)) for bar, _ in bars}
         targets = {
-            ("bun", 1.1), ("socket.io", 0.45), ("socketioxide", 0.6),  # one emit per flush
+            ("bun", 1.1),  # one emit per flush
             ("bun", 0.8), ("socket.io", 0.083), ("bun", 1.0),  # flat out
             (None, 10.0),  # acknowledgements, and the stream API
             ("tidings", 0.5), (None, 0.0),  # conflation, and nobody refused

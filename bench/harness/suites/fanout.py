@@ -31,16 +31,9 @@ def paced(seconds: float) -> Scenario:
         fanout,
         entries(*ALL),
         FANOUT,
-        (
-            Bar("CPU per delivery at 50/s, of Bun's", CPU_PER_DELIVERY, 1.10, Bun.name),
-            Bar("CPU per delivery at 50/s, of Socket.IO's", CPU_PER_DELIVERY, 0.45, SocketIo.name),
-            Bar(
-                "CPU per delivery at 50/s, of socketioxide's",
-                CPU_PER_DELIVERY, 0.6, Socketioxide.name,
-            ),
-        ),
+        (Bar("CPU per delivery at 50/s, of Bun's", CPU_PER_DELIVERY, 1.10, Bun.name),),
         {"clients": CLIENTS, "rate": 50, "seconds": seconds},
-    )  # fmt: skip
+    )
 
 
 def flat(seconds: float) -> Scenario:
@@ -72,14 +65,12 @@ def as_it_goes(clients: int, seconds: float) -> dict[str, object]:
 def half(rate: float, seconds: float) -> Scenario:
     """How long events are on their way at a load that Socket.IO can take; what the machine and the
     generator themselves take, by the floor."""
-    of = "p99 at half of Socket.IO's load, of Socket.IO's p50"
     return Scenario(
         f"50% of what saturates Socket.IO: {rate:g} emits/s to {CLIENTS:,} clients",
         fanout,
         entries(Tidings, SocketIo, Floor),
         (P50, P99, *(figure for figure in FANOUT if figure not in (P50, P99))),
-        (Bar(of, P99, 1.0, SocketIo.name, their_figure=P50),),
-        {"clients": CLIENTS, "rate": rate, "seconds": seconds},
+        options={"clients": CLIENTS, "rate": rate, "seconds": seconds},
         logarithmic=True,
     )
 

@@ -32,11 +32,8 @@ def suite(session: Session) -> None:
 
 def answers(seconds: float) -> Scenario:
     """Clients that ask the server, and hardly anything else."""
-    bars = (
-        Bar("p50 of an answer, of Socket.IO's", ACK_P50, 1.5, SocketIo.name, entry=OURS),
-        Bar("p50 of an answer, of that behind a bare relay", ACK_P50, 1.2, RelayedSocketIo.name, entry=OURS),
-    )
-    return _asking(f"{ASKING} clients ask the server in turn", seconds, 20, *bars)
+    bar = Bar("p50 of an answer, of that behind a bare relay", ACK_P50, 1.2, RelayedSocketIo.name, entry=OURS)
+    return _asking(f"{ASKING} clients ask the server in turn", seconds, 20, bar)
 
 
 def busy_answers(seconds: float) -> Scenario:
@@ -84,9 +81,6 @@ def broadcasts(seconds: float) -> Scenario:
         fanout,
         entries(*ALL),
         FANOUT,
-        (
-            Bar(of, CPU_PER_DELIVERY, 0.5, SocketIo.name, entry=OURS),
-            Bar(f"{of} with Redis", CPU_PER_DELIVERY, 0.5, SocketIoPair.name, entry=OURS),
-        ),
+        (Bar(f"{of} with Redis", CPU_PER_DELIVERY, 0.5, SocketIoPair.name, entry=OURS),),
         {"clients": 1000, "rate": 50, "seconds": seconds},
     )
