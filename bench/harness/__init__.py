@@ -17,4 +17,7 @@ picture   the SVG; svg has its shapes and scales
 supplies  certificates and sessions for the servers
 install   builds and packages, pinned
 machine   what the figures were measured on
+
+A new kind of load needs a module under `src/scenario`, a subcommand in `src/main.rs` and a function
+in `load`.
 """

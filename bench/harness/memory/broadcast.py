@@ -1,4 +1,8 @@
-"""One large event to many clients in a recoverable room."""
+"""One large event to many clients in a recoverable room.
+
+Each client first gets an event of its own, so that the cursors differ. The result is the growth of
+`VmHWM` from then until all clients have the payload, which is random base64.
+"""
 
 import asyncio
 import json

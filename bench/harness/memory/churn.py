@@ -1,4 +1,10 @@
-"""Equal batches of rooms, users and tabs that are each used once."""
+"""Equal batches of rooms, users and tabs that are each used once.
+
+In each batch, new rooms get one event, and new users subscribe and close their connection without
+a DISCONNECT. The log and the `.jsonl` file have memory and disk use after each batch. On an idle
+machine, the third batch ends before the first one's rate limit counters expire, which raises the
+ratio of memory to about 1.08.
+"""
 
 import asyncio
 from contextlib import closing

@@ -1,4 +1,8 @@
-"""Many retained events, before and after a restart."""
+"""Many retained events, before and after a restart.
+
+Reads `VmRSS`, kills and restarts all nodes, and reads it again. The run is valid only if each
+room's history then has all its events.
+"""
 
 import asyncio
 import json

@@ -1,4 +1,18 @@
-"""Stalled clients, a backend at full speed and a reconnect storm, under a memory cap."""
+"""Stalled clients, a backend at full speed and a reconnect storm, under a memory cap.
+
+1. Some clients stop reading. They still send pongs, so the ping timeout does not close them.
+2. The backend emits to every room in turn: 32 KiB to a stalled client's room, and 200 bytes to the
+   others. It honours `Retry-After`, and stops after 2 MiB per stalled client or 90 s. "Clients
+   shed" are those that the nodes no longer hold at that point.
+3. All clients drop their connections, miss one more event per room, and reconnect at once with
+   their `pid` and offset. After a failure they retry with the backoff of `socket.io-client`, and
+   after `recovered: false` they subscribe again.
+4. "Seconds until normal" run from the drop until all clients are connected and have received a
+   probe emit, and every `/health` is `ok`. Probes are a second apart, for at most 90 s.
+
+A silent loss is an accepted event that a subscribed client never received. `recovered: false`
+excuses only the events between the last one that the client received and its new subscription.
+"""
 
 import asyncio
 import json

@@ -1,4 +1,13 @@
-"""Many clients subscribe at once, and catch up on the same history."""
+"""Many clients subscribe at once, and catch up on the same history.
+
+CPU time and peak memory count from the first subscription to the last acknowledgement. The same
+process then serves a live room flat out. The clients run in one Python process, which determines
+how long the catch-up takes.
+
+On loopback, the kernel can buffer a client's whole replay, which would hide the node's queues. A
+fresh node therefore repeats the catch-up with small socket buffers. Only the memory target applies
+to it, because the live room's sockets have the default buffers.
+"""
 
 import asyncio
 import json

@@ -1,5 +1,10 @@
 """Several nodes: clients on one, emits on another; what a node gets that it has no use for; what
-nodes cost as there are more of them, and how soon all know the rooms of all."""
+nodes cost as there are more of them, and how soon all know the rooms of all.
+
+Socket.IO uses `@socket.io/redis-adapter` and the `redis` client with their defaults. The bytes that
+a node receives are counted on its Redis connections, or for Tidings as UDP traffic from the other
+node, including gossip.
+"""
 
 import http.client
 import json

@@ -1,4 +1,8 @@
-"""One room with all clients in it."""
+"""One room with all clients in it.
+
+Each send is a system call. Batching them with io_uring would need `unsafe` code, and a second send
+path for systems that forbid it. At 50 emits/s, the baseline shows that little else is left to save.
+"""
 
 from ..figures import CPU_PER_DELIVERY, EMITS, FANOUT, P50, P99, quantile
 from ..load import fanout

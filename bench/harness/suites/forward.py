@@ -1,4 +1,10 @@
-"""A node restarts, and asks a slow application for the login of every returning client."""
+"""A node restarts, and asks a slow application for the login of every returning client.
+
+gunicorn has four synchronous workers, and every route takes 50 ms. The node has default settings
+and `[auth.forward]`. Each `socket.io-client` has default options, its own cookie and its own
+loopback address. The node gets SIGTERM, and starts again as soon as it has exited. Meanwhile, a
+visitor requests one page a second from the application, with a timeout of 5 s.
+"""
 
 import subprocess
 import time

@@ -1,4 +1,10 @@
-"""A node's memory under a large broadcast, a long history, churn and overload."""
+"""A node's memory under a large broadcast, a long history, churn and overload.
+
+Nodes have HS256 tokens, recoverable channels and no connection limit per address. Other settings
+are the defaults, unless a row names them. Clients and emits are spread evenly over the nodes, and
+each client is in a shared room and in its own. "Counted" is the sum of `tidings_memory_bytes`.
+With `TIDINGS_PROGRAM` and `--no-build`, the suite needs only Python and OpenSSL.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
