@@ -71,7 +71,7 @@ async fn replacing_fifty_nodes_and_scaling_up_loses_no_events() {
 }
 
 /// Starts three nodes of the earlier version in `TIDINGS_PREVIOUS`, and puts load on them. Nodes
-/// started afterwards run the current binary.
+/// started afterwards run `TIDINGS_NEXT`, or else the current binary.
 async fn start_previous_version_fleet(capacity: usize) -> ReplicaFleet {
     let previous = std::env::var_os("TIDINGS_PREVIOUS").expect("tests/run --long sets it");
     let mut fleet = ReplicaFleet::new(capacity);
@@ -79,7 +79,8 @@ async fn start_previous_version_fleet(capacity: usize) -> ReplicaFleet {
     fleet.add_replicas(3).await;
     fleet.wait_until_settled().await;
     fleet.start_clients(24).await;
-    fleet.set_daemon_binary(&tidings_binary_path());
+    let next = std::env::var_os("TIDINGS_NEXT");
+    fleet.set_daemon_binary(&next.map_or_else(tidings_binary_path, PathBuf::from));
     fleet
 }
 
