@@ -4,7 +4,7 @@
 # An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, and ee9443e is 0.1.0.
 all_parts=(
     short builds simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
-    upgrade-d454573 upgrade-ee9443e chaos differential differential-redis latency deploy system
+    rebalance upgrade-d454573 upgrade-ee9443e chaos differential differential-redis latency deploy system
 )
 
 # Tests outside the short set are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -14,8 +14,12 @@ trading_filters=(broker_scenarios:: trader_crashes::)
 reconnect_filters=(recovery_soak::{client_disconnects,reconnect_storm,rolling_restart}::)
 failover_filters=(recovery_soak::{node_crashes,frozen_owner,partition}::)
 churn_filters=(discovery:: elastic::replacing_)
+rebalance_filters=(rebalance::)
 upgrade_filters=(version_upgrade)
-cluster_filters=("${reconnect_filters[@]}" "${failover_filters[@]}" "${churn_filters[@]}" "${upgrade_filters[@]}")
+cluster_filters=(
+    "${reconnect_filters[@]}" "${failover_filters[@]}" "${churn_filters[@]}" "${rebalance_filters[@]}"
+    "${upgrade_filters[@]}"
+)
 
 run_part() {
     case $1 in
@@ -36,6 +40,7 @@ run_part() {
         reconnects) step 'recovery of reconnecting clients' soak cluster "${reconnect_filters[@]}" ;;
         failover) step 'recovery from node failures' soak cluster "${failover_filters[@]}" ;;
         churn) step 'replacement of many nodes' soak cluster "${churn_filters[@]}" ;;
+        rebalance) step 'growth to six nodes behind nginx' soak cluster "${rebalance_filters[@]}" ;;
         upgrade-*)
             local commit=${1#upgrade-}
             local program=$root/.tools/tidings-$commit

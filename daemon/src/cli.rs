@@ -5,6 +5,7 @@
 //! | `args` | commands, options and help texts |
 //! | `demo` | configuration and data directory of the demo |
 //! | `cluster` | cluster key and status |
+//! | `rebalance` | evens out the cluster's clients |
 //! | `admin` | users, sessions, keys and admins, via the daemon or directly in the store |
 //! | `backup` | backup and restore |
 //! | `migrate` | indexes in the application's MongoDB |
@@ -46,6 +47,7 @@ mod health;
 mod migrate;
 mod output;
 mod password;
+mod rebalance;
 mod reload;
 mod service;
 mod tail;
@@ -125,7 +127,7 @@ fn run_command(command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Backup { file, target } => print_output(&backup::create_backup(&file, &target)?),
         Command::Restore(command) => print_output(&backup::restore_backup(&command)?),
-        Command::Cluster(command) => print_output(&cluster::run(command)?),
+        Command::Cluster(command) => cluster::run(command),
         Command::Health(target) => print_output(&health::run(&target)?),
         Command::Tail(args) => tail::run(&args),
         Command::Reload(target) => print_output(&reload::run(&target)?),

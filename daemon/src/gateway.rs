@@ -11,6 +11,7 @@ mod drain;
 mod history;
 mod listening;
 mod memory;
+mod rebalance;
 mod settings;
 mod tasks;
 
@@ -446,6 +447,12 @@ where
     if let Some((cluster, peer_tracking)) = cluster.zip(peer_tracking) {
         tasks.spawn(run_until_cancelled(shutdown_token.clone(), peer_tracking));
         relay.peers.attach_cluster(cluster.clone());
+        rebalance::enable(&node, access_policy.clone());
+        if config.cluster.rebalance_on_join {
+            let start =
+                rebalance::start_after_join(node.clone(), cluster.clone(), config.cluster.clone());
+            tasks.spawn(run_until_cancelled(shutdown_token.clone(), start));
+        }
         tasks.spawn(run_until_cancelled(
             shutdown_token.clone(),
             relay.clone().run_latest_value_fetcher(),

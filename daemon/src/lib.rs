@@ -36,6 +36,7 @@
 //! | `login` | dataplane | PURE: a socket's claims, and the lifetime of its login |
 //! | `handler` | dataplane | the `ApplicationHandler` trait for application logic |
 //! | `limits` | dataplane | limits on events, handshakes, logins and subscriptions |
+//! | `rebalance` | dataplane | PURE: plans how clients are evened out across nodes |
 //! | `cluster::outbound` | dataplane | outbound traffic to other nodes |
 //! | `pubsub` | dataplane | publish and subscribe for opaque messages |
 //! | `recovery` | dataplane | recoverable rooms: event history and socket records |

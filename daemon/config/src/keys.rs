@@ -507,6 +507,13 @@ settings! {
         /// Size of the send queue to each other node. If a node cannot keep up, the oldest events
         /// queued for it are dropped and counted.
         queue: usize = 16 * MIB, BYTE_SIZE_TYPE;
+        /// Whether this node runs `tidings cluster rebalance` after it has joined or restarted.
+        rebalance_on_join: bool = false, BOOLEAN_TYPE;
+        /// How long no node must have joined or left before rebalance_on_join acts. Allow for the
+        /// load balancer to find new nodes.
+        rebalance_delay: Duration = Duration::from_secs(30), POSITIVE_DURATION_TYPE;
+        /// Clients that a rebalance disconnects per second in the whole cluster.
+        rebalance_rate: usize = 100, POSITIVE_INTEGER_TYPE;
     }
 
     /// The application's MongoDB, from which sessions and data are read. Disabled unless a

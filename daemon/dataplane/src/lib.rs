@@ -16,6 +16,7 @@ pub mod linked;
 pub mod login;
 pub mod memory_budget;
 pub mod pubsub;
+pub mod rebalance;
 pub mod recovery;
 pub mod room_index;
 pub mod shard;

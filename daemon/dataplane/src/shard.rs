@@ -27,6 +27,7 @@
 //! | `recovery` | `RecoveryTracker` | record owners, record releases and copied emits |
 //! | `polling` | | routes HTTP polls and POSTs to a shard |
 //! | `state` | `ShardState` | everything that a shard owns, and the operations on it |
+//! | `moving` | `MovableClient` | connections that a rebalance closes |
 //! | `thread` | `Shard` | the event loop |
 
 mod admin;
@@ -40,6 +41,7 @@ mod lagging_rooms;
 mod linked;
 mod loop_status;
 pub mod metrics;
+pub(crate) mod moving;
 pub mod polling;
 mod recovery;
 mod rooms;

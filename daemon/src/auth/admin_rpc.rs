@@ -21,6 +21,9 @@ pub(crate) const CLUSTER_SLOTS_PATH: &str = "/admin/cluster/slots";
 /// Route that removes a node from the quorum; the node's id is appended.
 pub(crate) const FORGET_NODE_PATH_PREFIX: &str = "/admin/cluster/forget/";
 
+/// Route that starts, reports and stops a rebalance.
+pub(crate) const REBALANCE_PATH: &str = "/admin/cluster/rebalance";
+
 /// Route that returns the health summary.
 pub(crate) const HEALTH_PATH: &str = "/admin/health";
 

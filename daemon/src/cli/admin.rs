@@ -344,7 +344,7 @@ pub(super) fn parse_response<T: DeserializeOwned>(response: &Value) -> Result<T,
 }
 
 /// Formats a response with `format_text`, or as JSON, including the fields that `T` does not have.
-fn format_response<T: DeserializeOwned>(
+pub(super) fn format_response<T: DeserializeOwned>(
     target: &TargetNodeArgs,
     response: &Value,
     format_text: impl FnOnce(&T) -> String,

@@ -1,6 +1,6 @@
 //! Command-line arguments. The doc comments are the `--help` texts.
 
-use std::{path::PathBuf, time::Duration};
+use std::{num::NonZeroUsize, path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
@@ -95,7 +95,7 @@ pub(super) enum Command {
     /// Manage accounts for the admin page on the private listener
     #[command(subcommand, mut_subcommands(reword_help_for_admins))]
     Admin(AccountCommand),
-    /// Create a cluster key and inspect the cluster
+    /// Create a cluster key, and inspect or rebalance the cluster
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Back up the node's data to a single file; works whether or not the node is running
@@ -202,6 +202,25 @@ pub(super) enum ClusterCommand {
         #[command(flatten)]
         target: TargetNodeArgs,
     },
+    /// Even out the clients across the nodes, for example after adding some
+    ///
+    /// Nodes above their share ask clients to reconnect through the load balancer, until every
+    /// node is within 10% of its share. If that does not help, as with sticky sessions, the
+    /// command says why and exits with code 1. After Ctrl-C the rebalance goes on: run the command
+    /// again to follow it, or use --stop.
+    Rebalance(RebalanceArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RebalanceArgs {
+    /// Clients to disconnect per second in the whole cluster; defaults to cluster.rebalance_rate
+    #[arg(long, value_name = "N")]
+    pub(super) rate: Option<NonZeroUsize>,
+    /// Stop the running rebalance, whichever node started it
+    #[arg(long, conflicts_with = "rate")]
+    pub(super) stop: bool,
+    #[command(flatten)]
+    pub(super) target: TargetNodeArgs,
 }
 
 #[derive(Debug, Args)]

@@ -3,12 +3,13 @@
 use std::{
     io::{self, Write},
     path::PathBuf,
+    process::ExitCode,
 };
 
 use tidings_cluster::ClusterKey;
 use tidings_common::files;
 
-use super::{CliError, admin, args::ClusterCommand, output::format_table};
+use super::{CliError, admin, args::ClusterCommand, output::format_table, print_output, rebalance};
 use crate::{
     auth::admin_rpc,
     http::bodies::{
@@ -28,9 +29,10 @@ pub(super) enum ClusterKeyError {
     WriteKeyFile { file: PathBuf, error: io::Error },
 }
 
-/// Runs a `tidings cluster` subcommand and returns its output.
-pub(super) fn run(command: ClusterCommand) -> Result<String, CliError> {
-    match command {
+/// Runs a `tidings cluster` subcommand.
+pub(super) fn run(command: ClusterCommand) -> Result<ExitCode, CliError> {
+    let output = match command {
+        ClusterCommand::Rebalance(args) => return rebalance::run(&args),
         ClusterCommand::Key { file: None } => {
             Ok(ClusterKey::generate().map_err(ClusterKeyError::from)?)
         }
@@ -69,7 +71,8 @@ pub(super) fn run(command: ClusterCommand) -> Result<String, CliError> {
             let path = admin_rpc::FORGET_NODE_PATH_PREFIX.to_owned() + &id;
             admin::query_node_and_format_response(&target, "POST", &path, format_removal)
         }
-    }
+    };
+    print_output(&output?)
 }
 
 fn format_removal(removed: &RemovedMemberBody) -> String {

@@ -10,12 +10,13 @@ use super::{
     bodies::ErrorBody,
     health,
     private::{
-        JsonResponse, PrivateApi, cluster, slots, status::detailed_health_body as detailed, tail,
+        JsonResponse, PrivateApi, cluster, rebalance, slots,
+        status::detailed_health_body as detailed, tail,
     },
 };
 use crate::auth::admin_rpc::{
     AdminCall, BAD_SETTINGS_ERROR_CODE, CLUSTER_SLOTS_PATH, CLUSTER_STATUS_PATH, CallDecodeError,
-    DETAILED_HEALTH_PATH, FORGET_NODE_PATH_PREFIX, HEALTH_PATH, RELOAD_PATH,
+    DETAILED_HEALTH_PATH, FORGET_NODE_PATH_PREFIX, HEALTH_PATH, REBALANCE_PATH, RELOAD_PATH,
     RENEW_CERTIFICATE_PATH, TAIL_PATH, perform_admin_call, response::EmptyBody,
 };
 
@@ -46,6 +47,10 @@ pub(super) async fn handle_request(
         },
         ("POST", TAIL_PATH) => {
             let result = tail::poll(api, None, body).await;
+            return result.unwrap_or_else(|error| error.to_json_response());
+        }
+        ("GET" | "POST" | "DELETE", REBALANCE_PATH) => {
+            let result = rebalance::handle_request(api, method, body).await;
             return result.unwrap_or_else(|error| error.to_json_response());
         }
         ("POST", RENEW_CERTIFICATE_PATH) => request_certificate_renewal(api),

@@ -6,6 +6,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod health;
+pub(crate) mod rebalance;
 pub(crate) mod slots;
 
 use serde::{Deserialize, Serialize};

@@ -537,7 +537,9 @@ async fn check_connection_limits(
 ) -> Result<HandshakeLimitStatus, Rejection> {
     check_node_capacity(ctx, client)?;
     let (node, access) = (&ctx.listener_state.node, &ctx.listener_state.access_policy);
-    if !access.load().applies_ip_rate_limit(&*node.client_handler) {
+    if !access.load().applies_ip_rate_limit(&*node.client_handler)
+        || node.relay.rebalancer.try_admit_moved_client(client.ip)
+    {
         return Ok(HandshakeLimitStatus::Exempt);
     }
     // Make an exception for a client that lost its connection here and may be recovering it.

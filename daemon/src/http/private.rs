@@ -28,6 +28,7 @@
 //! | `metrics` | PURE: tables of metric definitions |
 //! | `reload` | reloading the settings |
 //! | `cluster`, `slots`, `history` | cluster status; history slots; a room's stored events |
+//! | `rebalance` | starting, following and stopping a rebalance |
 //! | `detached` | finishing work after its caller disconnects |
 //! | `response`, `error` | response and error types |
 
@@ -59,6 +60,7 @@ mod openapi;
 mod overview;
 mod process;
 mod query;
+pub(in crate::http) mod rebalance;
 pub(crate) mod reload;
 mod response;
 mod routes;
@@ -136,6 +138,8 @@ pub(crate) struct PrivateApi {
     logins: Logins,
     /// Number of file descriptors available for clients.
     client_fd_limit: usize,
+    /// Clients per second of a rebalance whose request names no rate.
+    rebalance_rate: usize,
     /// Channel to the task that reloads the settings.
     reload_tx: Option<mpsc::Sender<reload::ReloadRequest>>,
 }
@@ -170,6 +174,7 @@ impl PrivateApi {
             acme_domain: config.acme.domains.first().cloned(),
             client_fd_limit,
             logins,
+            rebalance_rate: config.cluster.rebalance_rate,
             reload_tx: None,
         }
     }

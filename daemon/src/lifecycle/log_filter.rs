@@ -17,7 +17,8 @@ const MODULES_BY_CRATE: [(&str, &str); 2] = [
     (
         "tidings_dataplane",
         "admin_events byte_permits cluster compression connection_options cursor event handler hub \
-         ids limits linked login memory_budget pubsub recovery room_index shard transport",
+         ids limits linked login memory_budget pubsub rebalance recovery room_index shard \
+         transport",
     ),
 ];
 

@@ -24,6 +24,7 @@ mod online;
 mod operator;
 mod order;
 mod presence;
+mod rebalance;
 mod recovery;
 mod recovery_soak;
 mod redis_replacement;

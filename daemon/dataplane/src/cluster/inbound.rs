@@ -28,6 +28,7 @@
 //! | `transport_options` | looks up the options of a connection on another node |
 //! | `client_proxy` | proxies clients to the node that holds their connection |
 //! | `query` | cluster-wide queries and operator actions |
+//! | `rebalance` | moves clients from nodes above their share |
 //! | `admin_watchers` | the Admin UI across nodes |
 //! | `tail` | collects the lines of `tidings tail` |
 
@@ -44,6 +45,7 @@ mod presence;
 mod proxied_request;
 mod pubsub;
 mod query;
+mod rebalance;
 mod removals;
 mod replication;
 mod revocation;
@@ -70,6 +72,7 @@ pub use client_proxy::{ClientProxy, ProxyStats, WebSocketTunnel};
 pub use node_handle::LocalNodeHandle;
 use proxied_request::ProxiedRequest;
 pub use query::{ClusterQueries, ClusterQueryResult};
+pub use rebalance::{RebalanceProgress, Rebalancer};
 pub use replication::{AccountObserver, Replica, ReplicationMetrics, Replicator};
 pub use revocation::EndedSessions;
 pub use services::ClusterServices;
@@ -98,6 +101,8 @@ pub struct ClusterRelay {
     pub client_proxy: ClientProxy,
     /// Queries and changes the sockets of all nodes.
     pub queries: ClusterQueries,
+    /// Evens out the clients of all nodes.
+    pub rebalancer: Arc<Rebalancer>,
 }
 
 impl ClusterRelay {
@@ -119,6 +124,7 @@ impl ClusterRelay {
             weak_self: weak_self.clone(),
             pubsub: Arc::new(PubSub::new(peers.clone())),
             client_proxy: ClientProxy::new(peers.clone(), local_node.clone()),
+            rebalancer: Arc::new(Rebalancer::new(local_node.clone())),
             replica: Arc::new(replica),
             flushes: watch::Sender::default(),
             ack_collector: PeerAckCollector::default(),

@@ -121,6 +121,9 @@ pub(super) fn write_metrics(node: &Node, status: &Status, page: &mut MetricsPage
         help,
         node.peers.announcement_ack_timeout_count() as f64,
     );
+    let name = "cluster_rebalanced_clients_total";
+    let help = "Connections that this node closed to even out the cluster.";
+    page.add_metric(name, help, node.relay().rebalancer.closed_count() as f64);
     let proxied = node.relay().client_proxy.stats();
     let name = "cluster_carried_requests_total";
     let help = "Polls and posts proxied to the peers that own their connections (out), and from peers to \

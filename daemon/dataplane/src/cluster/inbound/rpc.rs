@@ -20,6 +20,7 @@ use super::{
         invalidate::{EventInvalidation, Invalidation, apply_invalidation},
     },
     node_summary::{NodeSummary, apply_summary, build_summary},
+    rebalance::RebalanceRequest,
     replication::SyncRequest,
 };
 use crate::{
@@ -122,6 +123,8 @@ pub(super) enum PeerRequest {
     },
     /// Carries the requester's linked servers, and returns the peer's.
     ExchangeServerLists(ServerList),
+    /// A request of a rebalance.
+    Rebalance(RebalanceRequest),
     /// Returns the number of pub/sub subscribers of each channel.
     CountSubscribers {
         is_sharded: bool,
@@ -142,6 +145,9 @@ impl ClusterRelay {
             // An empty response would make this node count as one of an earlier release.
             (Ok(PeerRequest::ExchangeServerLists(list)), _) => {
                 encode_json(&self.exchange_server_lists(from, list))
+            }
+            (Ok(PeerRequest::Rebalance(request)), _) => {
+                self.rebalancer.handle_request(request).await
             }
             (
                 Ok(PeerRequest::CountSubscribers {
@@ -166,6 +172,7 @@ impl ClusterRelay {
         match request {
             PeerRequest::Replication(_)
             | PeerRequest::ExchangeServerLists(_)
+            | PeerRequest::Rebalance(_)
             | PeerRequest::CountSubscribers { .. } => Bytes::new(),
 
             PeerRequest::ListSockets(target) => encode_json(&hub.list_sockets(target).await),

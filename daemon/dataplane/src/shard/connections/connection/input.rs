@@ -68,6 +68,11 @@ impl Connection {
         Ok(())
     }
 
+    /// Answers the pending poll, if any, as if the connection were already gone.
+    pub(crate) fn reject_pending_poll(&mut self) {
+        self.transport.reject_pending_poll();
+    }
+
     /// Keeps a valid long poll until there is output.
     pub(crate) fn hold_poll(&mut self, reply: oneshot::Sender<PollResponse>) {
         self.transport.hold_poll(reply);

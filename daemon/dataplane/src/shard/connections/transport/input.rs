@@ -4,7 +4,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tidings_protocol::{
-    poll_response::{PollResponse, PostResponse, PostResponseWrittenReceiver},
+    poll_response::{PollResponse, PostResponse, PostResponseWrittenReceiver, Rejection},
     reason::Reason,
 };
 use tokio::sync::oneshot;
@@ -200,6 +200,13 @@ impl ClientTransport {
     pub(crate) fn hold_poll(&mut self, reply: oneshot::Sender<PollResponse>) {
         if let Some(polling) = self.polling_mut() {
             polling.pending_poll = Some(reply);
+        }
+    }
+
+    /// Answers the pending poll, if any, as if the connection were already gone.
+    pub(crate) fn reject_pending_poll(&mut self) {
+        if let Some(poll) = self.polling_mut().and_then(|it| it.pending_poll.take()) {
+            let _ = poll.send(PollResponse::Rejected(Rejection::UnknownSid));
         }
     }
 

@@ -1,0 +1,31 @@
+//! Evening out clients after nodes were added. The scripts start their own nodes.
+
+use std::time::Duration;
+
+use tidings_tests::{
+    ClientScript, cases, create_tmpfs_dir, node::tidings_binary_path, tools::tool_path,
+};
+
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(400);
+
+cases! {
+    clients_even_out_unless_the_balancer_is_sticky: run_script("command.mjs", &[]),
+    #[ignore = "a minute; tests/run --long runs it"]
+    three_nodes_grow_to_six_with_round_robin: run_script("scale-out.mjs", &[]),
+    #[ignore = "a minute; tests/run --long runs it"]
+    three_nodes_grow_to_six_with_least_conn: run_script("scale-out.mjs", &["--method=least_conn"]),
+    #[ignore = "minutes; tests/run --long runs it"]
+    three_nodes_grow_to_six_while_one_restarts: run_script("scale-out.mjs", &["--restart"]),
+}
+
+async fn run_script(file: &str, args: &[&str]) {
+    let directory = create_tmpfs_dir("rebalance");
+    ClientScript::javascript(&format!("rebalance/{file}"))
+        .args(args.iter().copied())
+        .env("TIDINGS_BINARY", &tidings_binary_path().to_string_lossy())
+        .env("TIDINGS_SUITE", &directory.path().to_string_lossy())
+        .env("NGINX", &tool_path("nginx").to_string_lossy())
+        .run_timeout(SCRIPT_TIMEOUT)
+        .run()
+        .await;
+}
