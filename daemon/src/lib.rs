@@ -16,6 +16,7 @@
 //! | `log_throttle`, `rejection_log` | common | rate-limited logging, also of rejected clients |
 //! | `memory` | common | counters of the memory in use, by purpose |
 //! | `backoff` | common | delays and queues for services that are overloaded |
+//! | `small_map` | common | an ordered map without spare capacity, for per-client tables |
 //! | `expiring_map` | common | a map with a TTL and a limit in bytes, for caches |
 //! | `singleflight` | common | lets concurrent callers share one request |
 //! | `json_object`, `id` | common | PURE: raw JSON fields; ids as strings or integers |

@@ -25,6 +25,7 @@ pub mod reloadable;
 pub mod secret;
 pub mod shell_syntax;
 pub mod singleflight;
+pub mod small_map;
 pub mod tail;
 pub mod text_file;
 pub mod tls;

@@ -86,7 +86,10 @@ impl Cursor {
             .binary_search_by_key(&slot, |entry| entry.0)
         {
             Ok(at) => self.slot_positions[at].1 = position,
-            Err(at) => self.slot_positions.insert(at, (slot, position)),
+            Err(at) => {
+                self.slot_positions.reserve_exact(1);
+                self.slot_positions.insert(at, (slot, position));
+            }
         }
     }
 

@@ -1,8 +1,9 @@
 //! PURE: when and how a socket joined its rooms, which decides whether it keeps them later.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use tidings_common::small_map::SmallMap;
 use tidings_storage::{Removal, RemovalSubject};
 
 /// Maximum number of lost rooms that a socket remembers.
@@ -15,7 +16,7 @@ const MAX_LOSSES: usize = 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinLog {
     connected_ms: u64,
-    joins: BTreeMap<Arc<str>, Join>,
+    joins: SmallMap<Arc<str>, Join>,
     /// Rooms that were recently taken from the socket, oldest first. The client may have missed the
     /// notice.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -97,7 +98,7 @@ impl JoinLog {
     /// whether there were any.
     pub(crate) fn end_assignments(&mut self, is_permitted: impl Fn(&str) -> bool) -> bool {
         let mut has_changed = false;
-        for (room, join) in &mut self.joins {
+        for (room, join) in self.joins.iter_mut() {
             if join.is_assigned && is_permitted(room) {
                 (join.is_assigned, has_changed) = (false, true);
             }

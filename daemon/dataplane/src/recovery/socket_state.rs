@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use tidings_common::small_map::SmallMap;
 use tidings_history::{
     PendingSubscription, RecordWriteReceipt, RoomSubscription,
     slots::{RecoveryRecord, RecoveryRecordOwner, Room},
@@ -173,7 +174,7 @@ pub(crate) struct MissedEventsReplay {
     pub(crate) received_multi_room_emits: Vec<(Bytes, (Arc<str>, Position))>,
     /// For each room, the position up to which live entries from the room's feed duplicate the
     /// replay or earlier deliveries.
-    pub(crate) replay_end_by_room: BTreeMap<String, Position>,
+    pub(crate) replay_end_by_room: SmallMap<String, Position>,
     /// The feeds of the socket's recoverable rooms.
     pub(crate) room_subscriptions: Vec<(String, RoomLogSubscription)>,
 }
@@ -209,7 +210,7 @@ pub(crate) struct RecoveryState {
     cursor: Cursor,
     pub(crate) catch_ups: Option<Box<CatchUpState>>,
     /// Recoverable rooms whose feeds have started.
-    pub(crate) room_subscriptions: BTreeMap<String, RoomLogSubscription>,
+    pub(crate) room_subscriptions: SmallMap<String, RoomLogSubscription>,
     /// Joined rooms whose feeds have not started, with the subscription request if it was already
     /// sent.
     rooms_awaiting_subscription: BTreeMap<Arc<str>, Option<PendingSubscription>>,
@@ -220,7 +221,7 @@ pub(crate) struct RecoveryState {
     /// Emits to many rooms of which the socket has already received a copy.
     pub(crate) received_multi_room_emits: ReceivedEmitBitset,
     /// For each room, the position up to which the replay covered events.
-    replay_end_by_room: BTreeMap<String, Position>,
+    replay_end_by_room: SmallMap<String, Position>,
     /// Frames to send once the record is committed.
     pub(crate) frames_awaiting_commit: Vec<Frame>,
     /// Senders that are dropped, which wakes their receivers, once no record write is in flight or
@@ -390,7 +391,7 @@ impl RecoveryState {
     pub(crate) fn finish_replay(
         &mut self,
         cursor_after: Cursor,
-        replayed_upto: BTreeMap<String, Position>,
+        replayed_upto: SmallMap<String, Position>,
     ) {
         self.cursor = cursor_after;
         self.copy_record_position_to_cursor();

@@ -177,7 +177,7 @@ impl ShardState {
         let connection = socket.connection_key;
         if let Some(recovery) = &mut socket.recovery_state {
             // Dropping the senders wakes the waiters.
-            recovery.record_write_waiters.clear();
+            recovery.record_write_waiters = Vec::new();
             let waiting = std::mem::take(&mut recovery.frames_awaiting_commit);
             self.send_frames(connection, &waiting, DropPolicy::Never);
             self.start_ready_snapshots(key);
