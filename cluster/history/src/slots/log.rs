@@ -154,6 +154,13 @@ impl SlotLog {
         seqs.filter_map(|seq| Some((seq, self.entries.get(seq)?)))
     }
 
+    /// Returns whether a room has a gap marker in `(after, up_to]`.
+    pub(super) fn has_gap(&self, room: &Room, after: u64, up_to: u64) -> bool {
+        let events = self.entries.rooms.get(room);
+        let mut rows = self.read_room(room, after, up_to);
+        events.is_some_and(|it| it.gap_count > 0) && rows.any(|(_, row)| row.is_gap_marker())
+    }
+
     /// Returns copies of all entries in `(after, up_to]`.
     pub(super) fn entries_in_range(
         &self,

@@ -6,7 +6,6 @@ use super::chunk::ChunkBudget;
 use super::context::NodeContext;
 use super::log::PositionError;
 use super::replica::{ReplicaRole, SlotReplica};
-use super::rows::EntryRow;
 use super::rules::Rule;
 use super::{Entry, Position, Room, SlotResponse};
 
@@ -66,10 +65,8 @@ impl SlotReplica {
                 Err(_) => return SlotResponse::InvalidRequest,
             }
         }
-        let has_gap = |(room, after): &(Room, Position)| {
-            let mut missed = self.log.read_room(room, after.seq, up_to.seq);
-            missed.any(|(_, row)| is_gap_marker(row))
-        };
+        let has_gap =
+            |(room, after): &(Room, Position)| self.log.has_gap(room, after.seq, up_to.seq);
         if rooms.iter().any(has_gap) && context.enabled_rules.is_enabled(Rule::GapFailsRecovery) {
             return SlotResponse::InvalidRequest;
         }
@@ -146,7 +143,7 @@ impl SlotReplica {
             // Take what would fit from this room alone, plus one entry to detect truncation.
             let mut of_room = budget;
             let entries = self.log.read_room(room, after, up_to.seq);
-            for (seq, row) in entries.filter(|(_, row)| !is_gap_marker(row)) {
+            for (seq, row) in entries.filter(|(_, row)| !row.is_gap_marker()) {
                 found.push((seq, row));
                 if !of_room.try_add_item(row.len()) {
                     break;
@@ -183,8 +180,4 @@ impl SlotReplica {
             Ok(())
         }
     }
-}
-
-fn is_gap_marker(row: &EntryRow) -> bool {
-    row.event().is_some_and(|event| event.is_gap_marker())
 }

@@ -78,6 +78,8 @@ pub(super) struct RoomEvents {
     pub(super) seqs: VecDeque<u64>,
     pub(super) payload_bytes: u64,
     memory_bytes: u64,
+    /// Number of the events that are gap markers.
+    pub(super) gap_count: usize,
     pub(super) limits: RoomLimits,
 }
 
@@ -175,6 +177,7 @@ impl RoomTable {
                     seqs: VecDeque::new(),
                     payload_bytes: 0,
                     memory_bytes: 0,
+                    gap_count: 0,
                     limits: (self.limits_fn.0)(&Room::copy_from_slice(event.room)),
                 };
                 self.by_name
@@ -191,6 +194,7 @@ impl RoomTable {
             }
             room.payload_bytes += event.payload_len();
             room.memory_bytes += bytes;
+            room.gap_count += usize::from(event.is_gap_marker());
         });
         self.event_count += 1;
         self.memory_bytes += bytes;
@@ -211,6 +215,7 @@ impl RoomTable {
                 .remove(room.seqs.partition_point(|other| *other < seq));
             room.payload_bytes -= event.payload_len();
             room.memory_bytes -= bytes;
+            room.gap_count -= usize::from(event.is_gap_marker());
         });
         self.event_count -= 1;
         self.memory_bytes -= bytes;

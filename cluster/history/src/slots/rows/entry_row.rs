@@ -79,6 +79,11 @@ impl EntryRow {
         self.event().filter(|event| event.payload.is_some())
     }
 
+    /// See [`Entry::is_gap_marker`].
+    pub(in crate::slots) fn is_gap_marker(&self) -> bool {
+        self.event().is_some_and(|event| event.is_gap_marker())
+    }
+
     /// Decodes a copy of the entry.
     pub(in crate::slots) fn to_entry(&self, seq: u64) -> Arc<Entry> {
         self.decode(seq, true)
