@@ -26,9 +26,9 @@ pub mod slot;
 use slot::{EpochId, LogOffset, Position, SLOT_COUNT, SlotNo};
 
 const FORMAT_VERSION: u8 = b'1';
-const ENTRY_SEPARATOR: char = '~';
-const FIELD_SEPARATOR: char = '.';
-const RECOVERY_RECORD_POSITION_PREFIX: char = '!';
+const ENTRY_SEPARATOR: u8 = b'~';
+const FIELD_SEPARATOR: u8 = b'.';
+const RECOVERY_RECORD_POSITION_PREFIX: u8 = b'!';
 const BASE64URL_DIGITS: &[u8; 64] =
     b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const BITS_PER_DIGIT: u32 = 6;
@@ -134,13 +134,11 @@ impl Cursor {
 
     /// Encodes the cursor for the client.
     pub fn encode(&self) -> String {
-        let mut text = String::with_capacity(16 + 8 * self.slot_positions.len());
-        encode_cursor_entries(
-            &self.slot_positions,
-            self.recovery_record_position,
-            &mut text,
-        );
-        text
+        encode_to_string(|text| self.write_to(text))
+    }
+
+    fn write_to(&self, text: &mut Vec<u8>) {
+        encode_cursor_entries(&self.slot_positions, self.recovery_record_position, text);
     }
 
     /// Decodes a cursor from a client. Accepts only the canonical form that `encode` produces.
@@ -171,9 +169,11 @@ impl LogOffset {
     /// Encodes this offset as a cursor. Allocates only once, because it runs for every recoverable
     /// emit.
     pub fn encode(&self) -> String {
-        let mut text = String::with_capacity(1 + MAX_ENTRY_LEN);
-        encode_cursor_entries(&[(self.slot, self.position)], None, &mut text);
-        text
+        encode_to_string(|text| self.write_to(text))
+    }
+
+    fn write_to(&self, text: &mut Vec<u8>) {
+        encode_cursor_entries(&[(self.slot, self.position)], None, text);
     }
 
     /// Decodes a cursor that consists of exactly one offset.
@@ -186,12 +186,18 @@ impl LogOffset {
     }
 }
 
+fn encode_to_string(write: impl FnOnce(&mut Vec<u8>)) -> String {
+    let mut text = Vec::with_capacity(1 + MAX_ENTRY_LEN);
+    write(&mut text);
+    String::from_utf8(text).expect("an offset is ASCII")
+}
+
 fn encode_cursor_entries(
     entries: &[(SlotNo, Position)],
     written: Option<Position>,
-    text: &mut String,
+    text: &mut Vec<u8>,
 ) {
-    text.push(FORMAT_VERSION.into());
+    text.push(FORMAT_VERSION);
     let mut last = None;
     for (slot, position) in entries {
         if last.is_some() {
@@ -211,7 +217,7 @@ fn encode_cursor_entries(
 fn push_encoded_position(
     Position { epoch, seq }: Position,
     last: Option<EpochId>,
-    text: &mut String,
+    text: &mut Vec<u8>,
 ) {
     push_base64url_number(seq, text);
     if last != Some(epoch) {
@@ -225,13 +231,13 @@ fn push_encoded_position(
 /// Parses leniently. The caller rejects non-canonical forms by encoding the result again.
 fn parse_cursor_leniently(text: &str) -> Option<Cursor> {
     let body = text.strip_prefix(char::from(FORMAT_VERSION))?;
-    let (entries, written) = match body.split_once(RECOVERY_RECORD_POSITION_PREFIX) {
+    let (entries, written) = match body.split_once(char::from(RECOVERY_RECORD_POSITION_PREFIX)) {
         Some((entries, written)) => (entries, Some(written)),
         None => (body, None),
     };
     let mut cursor = Cursor::new();
     let mut last = None;
-    let entries = (!entries.is_empty()).then(|| entries.split(ENTRY_SEPARATOR));
+    let entries = (!entries.is_empty()).then(|| entries.split(char::from(ENTRY_SEPARATOR)));
     for entry in entries.into_iter().flatten() {
         let (slot, place) = entry.split_at_checked(ENCODED_SLOT_LEN)?;
         let slot = SlotNo::try_from(parse_base64url_number(slot)?).ok()?;
@@ -253,7 +259,7 @@ fn parse_cursor_leniently(text: &str) -> Option<Cursor> {
 }
 
 fn parse_position(text: &str, last: Option<EpochId>) -> Option<Position> {
-    let mut parts = text.split(FIELD_SEPARATOR);
+    let mut parts = text.split(char::from(FIELD_SEPARATOR));
     let seq = parse_base64url_number(parts.next()?)?;
     let epoch = match parts.next() {
         Some(counter) => EpochId {
@@ -265,17 +271,16 @@ fn parse_position(text: &str, last: Option<EpochId>) -> Option<Position> {
     parts.next().is_none().then_some(Position { epoch, seq })
 }
 
-fn base64url_digit(value: u64) -> char {
-    BASE64URL_DIGITS[(value & 0x3f) as usize].into()
+fn base64url_digit(value: u64) -> u8 {
+    BASE64URL_DIGITS[(value & 0x3f) as usize]
 }
 
-fn push_base64url_number(value: u64, text: &mut String) {
+fn push_base64url_number(value: u64, text: &mut Vec<u8>) {
     let digits = (u64::BITS - value.leading_zeros())
         .div_ceil(BITS_PER_DIGIT)
         .max(1);
-    for place in (0..digits).rev() {
-        text.push(base64url_digit(value >> (place * BITS_PER_DIGIT)));
-    }
+    let places = (0..digits).rev();
+    text.extend(places.map(|place| base64url_digit(value >> (place * BITS_PER_DIGIT))));
 }
 
 fn parse_base64url_number(text: &str) -> Option<u64> {

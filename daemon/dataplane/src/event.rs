@@ -1,5 +1,6 @@
 //! Event types, from an emit request to the encoded frames that shards deliver.
 
+mod extra_args;
 mod room;
 
 use std::{
@@ -24,6 +25,7 @@ use crate::{
     cursor::slot::LogOffset,
 };
 
+pub(crate) use extra_args::ExtraArgs;
 pub use room::{InvalidRoomName, MAX_ROOM_NAME_BYTES, RoomName};
 
 /// Node-local id of a namespace.
@@ -336,29 +338,15 @@ impl EncodedEvent {
         self.frames_for_recovery_clients.is_some()
     }
 
-    /// Returns a copy of the frames with `rooms` added, which an outbox can drop or replace.
-    pub(crate) fn copy_frames_with_rooms(&self, rooms: &[&str]) -> Vec<Frame> {
-        self.frame_template
-            .build_frames(Some(&encode_rooms_arg(rooms)))
-    }
-
     /// Returns the text frame that ends in `extra`, and the attachments. Only `extra` is not shared
     /// with other recipients.
     pub(crate) fn frames_with_extra_args(
         &self,
-        extra: ExtraArgs<'_>,
+        extra: &ExtraArgs,
         deflate: Option<PerMessageDeflate>,
     ) -> (OutgoingFrame, Vec<Frame>) {
         let frames = self.frame_template.frames();
-        let rooms = match extra.rooms {
-            [] => String::new(),
-            rooms => format!(",{}", encode_rooms_arg(rooms)),
-        };
-        let suffix: [&[u8]; 4] = match extra.offset {
-            // An offset never needs escaping.
-            Some(offset) => [rooms.as_bytes(), b",\"", offset.as_bytes(), b"\"]"],
-            None => [rooms.as_bytes(), b"", b"", b"]"],
-        };
+        let suffix = extra.as_suffix();
         let plain = frames[0].with_suffix(self.frame_template.prefix_len(), &suffix);
         let compressed = deflate
             .filter(|it| !self.is_uncompressed && it.applies_to_len(plain.payload_len()))
@@ -409,18 +397,6 @@ impl EncodedEvent {
             )
         })
     }
-}
-
-/// The arguments that one client gets after those of an event.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ExtraArgs<'a> {
-    /// The rooms through which the event came, for a client that has asked for them.
-    pub(crate) rooms: &'a [&'a str],
-    pub(crate) offset: Option<&'a str>,
-}
-
-fn encode_rooms_arg(rooms: &[&str]) -> String {
-    serde_json::json!({ "$rooms": rooms }).to_string()
 }
 
 /// Deduplicates room names. An empty list becomes `BROADCAST_ROOM`.

@@ -11,7 +11,7 @@
 //! `~` for the others.
 
 use super::{
-    Cursor, CursorError, parse_base64url_number, push_base64url_number,
+    Cursor, CursorError, encode_to_string, parse_base64url_number, push_base64url_number,
     slot::{LogOffset, Position, SlotNo},
 };
 
@@ -46,22 +46,26 @@ impl CatchUpProgress {
         }
     }
 
-    /// Encodes the offset that consists of `cursor` and this progress.
-    pub fn encode_with(self, cursor: &Cursor) -> String {
-        let mut text = cursor.encode();
+    fn encode_with(self, cursor: &Cursor) -> String {
+        encode_to_string(|text| self.write_with(cursor, text))
+    }
+
+    /// Appends the offset that consists of `cursor` and this progress.
+    pub(crate) fn write_with(self, cursor: &Cursor, text: &mut Vec<u8>) {
+        cursor.write_to(text);
         if self.number > 0 {
-            text.push(PREFIX);
-            push_base64url_number(self.number, &mut text);
+            text.push(PREFIX as u8);
+            push_base64url_number(self.number, text);
             if let Some((offset, is_last)) = self.event {
-                text.push(if is_last {
+                let prefix = if is_last {
                     FINISHED_PREFIX
                 } else {
                     UNFINISHED_PREFIX
-                });
-                text.push_str(&offset.encode());
+                };
+                text.push(prefix as u8);
+                offset.write_to(text);
             }
         }
-        text
     }
 }
 

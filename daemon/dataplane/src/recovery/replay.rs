@@ -21,7 +21,7 @@ use crate::{
         room::split_room_log_key,
         slot::{LogOffset, Position, SlotNo},
     },
-    event::{BROADCAST_ROOM, EncodedEvent, ExtraArgs, split_exclusions},
+    event::{EncodedEvent, ExtraArgs, split_exclusions},
 };
 
 /// Memory of a [`MissedEvent`] apart from its frames and exclusions.
@@ -80,9 +80,15 @@ impl ReplayFormat {
         }
     }
 
-    /// Advances to an event, and returns its offset.
-    fn advance(&mut self, event: &MissedEvent, is_last: bool) -> Option<String> {
-        let (record_slot, record_position) = self.record?;
+    /// Advances to an event, and sets `extra` to its arguments.
+    fn advance(&mut self, event: &MissedEvent, is_last: bool, extra: &mut ExtraArgs) {
+        extra.clear();
+        if self.names_rooms {
+            extra.push_rooms(event.room());
+        }
+        let Some((record_slot, record_position)) = self.record else {
+            return;
+        };
         let (slot, position) = (event.slot, event.entry.position);
         match self.is_catch_up {
             true => self.progress.event = Some((LogOffset { slot, position }, is_last)),
@@ -90,7 +96,7 @@ impl ReplayFormat {
         }
         self.cursor
             .set_recovery_record_position(record_slot, record_position);
-        Some(self.progress.encode_with(&self.cursor))
+        extra.push_offset(&self.cursor, self.progress);
     }
 }
 
@@ -204,17 +210,12 @@ impl Replay {
 
     /// Takes the frames of up to `count` events.
     pub(crate) fn take_frames(&mut self, count: usize) -> Vec<OutgoingFrame> {
-        let mut frames = Vec::new();
+        let (mut frames, mut extra) = (Vec::new(), ExtraArgs::default());
         for event in self.events.drain(..count.min(self.events.len())) {
             self.remaining_bytes -= event.frame_bytes();
-            let offset = self.format.advance(&event, self.remaining_bytes == 0);
-            let room = self.format.names_rooms.then(|| event.room()).flatten();
-            let rooms = room.filter(|room| *room != BROADCAST_ROOM);
-            let extra = ExtraArgs {
-                rooms: rooms.as_slice(),
-                offset: offset.as_deref(),
-            };
-            let (text, attachments) = event.encoded.frames_with_extra_args(extra, self.deflate);
+            self.format
+                .advance(&event, self.remaining_bytes == 0, &mut extra);
+            let (text, attachments) = event.encoded.frames_with_extra_args(&extra, self.deflate);
             // A client that returns while these frames are queued must still find the event.
             let all = std::iter::once(text).chain(attachments.into_iter().map(OutgoingFrame::from));
             frames.extend(all.map(|frame| frame.keeping_alive(event.clone())));

@@ -10,7 +10,7 @@ use std::{collections::HashSet, sync::Arc, time::Instant};
 
 use self::{coalesce::EmitBatch, conflate::Conflator, recipients::RecipientSelector};
 use crate::{
-    event::{DeliveryMode, EncodedEmit, NamespaceId},
+    event::{DeliveryMode, EncodedEmit, ExtraArgs, NamespaceId},
     shard::{
         keys::{ConnectionKey, SocketIndex},
         rooms::Rooms,
@@ -27,6 +27,8 @@ pub(super) struct DeliveryState {
     emit_batch: EmitBatch,
     conflator: Conflator<Arc<EncodedEmit>>,
     recipient_selector: RecipientSelector,
+    /// Scratch space for the arguments of one recipient.
+    pub(super) extra_args: ExtraArgs,
     /// Connections with output to flush.
     connections_to_flush: Vec<ConnectionKey>,
     /// Start times of the emits that the next flush writes, for the latency metric.
@@ -43,6 +45,7 @@ impl DeliveryState {
             emit_batch: EmitBatch::default(),
             conflator: Conflator::new(now),
             recipient_selector: RecipientSelector::default(),
+            extra_args: ExtraArgs::default(),
             connections_to_flush: Vec::new(),
             unflushed_emit_start_times: Vec::new(),
             is_flushing: false,

@@ -58,7 +58,7 @@ pub struct Outbox {
     queued_bytes: usize,
     /// Bytes that have left since `take_sent_bytes` was last called.
     sent_bytes: usize,
-    /// Memory of the entries' cursors. Shared frames count themselves.
+    /// Memory of the entries' extra arguments. Shared frames count themselves.
     own_bytes: usize,
     charge: QueueCharge,
     /// Bytes of replayed frames, allowed on top of the cap until the outbox next empties.
@@ -97,13 +97,24 @@ impl Outbox {
     }
 
     /// Queues a frame under a cap of `limit` bytes; 0 means no cap.
-    pub fn push(&mut self, frame: Frame, policy: DropPolicy, limit: usize) -> PushOutcome {
+    pub fn push(
+        &mut self,
+        frame: impl Into<OutgoingFrame>,
+        policy: DropPolicy,
+        limit: usize,
+    ) -> PushOutcome {
+        let item = OutboxItem::Packet(frame.into());
         if let DropPolicy::ReplaceByKey(key) = policy
-            && self.replace_conflated_entry(key, &frame)
+            && let Some(entry) = self.find_replaceable_entry(key)
         {
+            let (len, own_bytes) = (item.len(), item.own_bytes());
+            let replaced = std::mem::replace(&mut entry.item, item);
+            self.queued_bytes = self.queued_bytes + len - replaced.len();
+            self.own_bytes = self.own_bytes + own_bytes - replaced.own_bytes();
+            self.update_charge();
             return PushOutcome::Replaced;
         }
-        self.append_within_limit(limit, OutboxItem::Packet(frame.into()), policy)
+        self.append_within_limit(limit, item, policy)
     }
 
     /// Queues all frames of a binary packet, or none, under a cap of `limit` bytes; 0 means no cap.
@@ -327,28 +338,13 @@ impl Outbox {
         keyed.collect()
     }
 
-    /// Replaces the queued entry for `key` with `frame`, unless it is partly written. Returns
-    /// whether it did.
-    fn replace_conflated_entry(&mut self, key: u64, frame: &Frame) -> bool {
-        let Some(seq) = self
-            .seq_by_conflation_key
-            .as_ref()
-            .and_then(|conflation_index| conflation_index.get(&key))
-            .copied()
-        else {
-            return false;
-        };
+    /// Returns the queued entry for a conflation key, unless it is partly written.
+    fn find_replaceable_entry(&mut self, key: u64) -> Option<&mut OutboxEntry> {
+        let seq = self.seq_by_conflation_key.as_ref()?.get(&key)?;
         let at = seq.wrapping_sub(self.front_entry_seq) as usize;
         let half_written = at == 0 && self.front_bytes_written > 0;
-        let Some(entry) = self.entries.get_mut(at).filter(|_| !half_written) else {
-            return false;
-        };
-        if entry.drop_policy != DropPolicy::ReplaceByKey(key) {
-            return false;
-        }
-        self.queued_bytes = self.queued_bytes - entry.item.len() + frame.websocket_len();
-        entry.item = OutboxItem::Packet(frame.clone().into());
-        true
+        let entry = self.entries.get_mut(at)?;
+        (!half_written && entry.drop_policy == DropPolicy::ReplaceByKey(key)).then_some(entry)
     }
 
     fn drop_volatile_entries(&mut self) {
@@ -361,6 +357,7 @@ impl Outbox {
             let keep = entry.drop_policy != DropPolicy::WhenFull || (first && half_written);
             if !keep {
                 freed += entry.item.len();
+                self.own_bytes -= entry.item.own_bytes();
             }
             keep
         });

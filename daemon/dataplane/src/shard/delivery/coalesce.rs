@@ -14,7 +14,7 @@ use tidings_protocol::frame::{Frame, total_websocket_len};
 
 use crate::{
     compression::PerMessageDeflate,
-    event::{DeliveryMode, EncodedEmit, EncodedEvent},
+    event::{DeliveryMode, EncodedEmit, EncodedEvent, ExtraArgs},
 };
 
 /// Maximum size of a coalesced buffer. Slow readers are detected between batches, and the kernel
@@ -106,8 +106,14 @@ impl CoalescedFrames {
     pub(crate) fn with_room_name(&mut self, emits: &[Arc<EncodedEmit>]) -> &Bytes {
         self.with_room_name.get_or_insert_with(|| {
             let mut bytes = Vec::new();
+            let mut extra = ExtraArgs::default();
+            extra.push_rooms([&*emits[0].rooms[0]]);
             for emit in emits {
-                for frame in emit.encoded_event.copy_frames_with_rooms(&[&emit.rooms[0]]) {
+                let (text, attachments) = emit.encoded_event.frames_with_extra_args(&extra, None);
+                for part in text.websocket_parts() {
+                    bytes.extend_from_slice(part);
+                }
+                for frame in attachments {
                     bytes.extend_from_slice(frame.websocket_bytes());
                 }
             }

@@ -10,7 +10,7 @@ use tidings_protocol::frame::Frame;
 
 use super::ShardState;
 use crate::{
-    event::{AckReport, BROADCAST_ROOM, DeliveryMode, EncodedEmit, ExtraArgs},
+    event::{AckReport, DeliveryMode, EncodedEmit},
     shard::{keys::SocketIndex, sockets::BufferedItem},
     transport::outbox::DropPolicy,
 };
@@ -138,7 +138,12 @@ impl ShardState {
         }
         self.counters.delivery_count += 1;
         let event = &emit.encoded_event;
-        let mut offset = None;
+        let extra = &mut self.delivery.extra_args;
+        extra.clear();
+        if socket.wants_room_names {
+            let is_own = |room: &&str| self.rooms.has_member(socket.namespace, room, index);
+            extra.push_rooms(emit.rooms.iter().map(|room| &**room).filter(is_own));
+        }
         if let DeliveryMode::Recoverable { offset: logged, .. } = &emit.delivery_mode
             && let Some(recovery) = &mut socket.recovery_state
         {
@@ -146,17 +151,9 @@ impl ShardState {
             if !recovery.try_advance_cursor(&emit.rooms[0], *logged) {
                 return;
             }
-            offset = recovery
-                .has_recovery_record()
-                .then(|| recovery.catch_up_progress().encode_with(recovery.cursor()));
-        }
-        let frames = socket.frames_of(event);
-        let mut rooms = Vec::new();
-        if socket.wants_room_names {
-            let is_own = |room: &&str| {
-                *room != BROADCAST_ROOM && self.rooms.has_member(socket.namespace, room, index)
-            };
-            rooms.extend(emit.rooms.iter().map(|room| &**room).filter(is_own));
+            if recovery.has_recovery_record() {
+                extra.push_offset(recovery.cursor(), recovery.catch_up_progress());
+            }
         }
         if matches!(emit.delivery_mode, DeliveryMode::Volatile)
             && self
@@ -165,20 +162,17 @@ impl ShardState {
         {
             return;
         }
-        match (&rooms[..], offset.as_deref(), policy) {
-            ([], None, _) => self.queue_output(connection, |it, limits, counters| {
-                // The event's recipients share the work of compressing.
-                let compress = |frame: &Frame| event.compress_frame(frame);
-                it.queue_frames(frames, compress, policy, limits, counters)
-            }),
-            (rooms, offset, DropPolicy::Never) => {
-                self.queue_output(connection, |it, limits, counters| {
-                    it.queue_event(event, ExtraArgs { rooms, offset }, limits, counters)
-                })
-            }
-            (rooms, ..) => {
-                self.send_frames(connection, &event.copy_frames_with_rooms(rooms), policy)
-            }
-        }
+        let (limits, counters) = (self.connections.outbox_limits(), &mut self.counters);
+        let Some(client) = self.connections.get_mut(connection) else {
+            return;
+        };
+        let queued = if extra.is_empty() {
+            // The event's recipients share the work of compressing.
+            let compress = |frame: &Frame| event.compress_frame(frame);
+            client.queue_frames(socket.frames_of(event), compress, policy, limits, counters)
+        } else {
+            client.queue_event(event, extra, policy, limits, counters)
+        };
+        self.schedule_flush_or_close(connection, queued);
     }
 }

@@ -312,3 +312,21 @@ fn frame_at_the_front_follows_a_partly_written_entry() {
         unwritten.len()
     );
 }
+
+#[test]
+fn replaced_and_dropped_frames_release_their_own_bytes() {
+    let spliced = |suffix: &str| text_frame("4").with_suffix(1, &[suffix.as_bytes()]);
+    let mut outbox = Outbox::default();
+    for key in 0..5 {
+        outbox.push(spliced("a"), ReplaceByKey(key), 0);
+    }
+    assert_eq!(outbox.push(spliced("new"), ReplaceByKey(1), 0), Replaced);
+    outbox.push(spliced("volatile"), WhenFull, 0);
+    let limit = outbox.queued_bytes();
+    assert_eq!(outbox.push(spliced("b"), Never, limit), Queued);
+    assert_eq!(
+        drain_payloads(&mut outbox),
+        ["4a", "4new", "4a", "4a", "4a", "4b"]
+    );
+    assert_eq!((outbox.queued_bytes, outbox.own_bytes), (0, 0));
+}

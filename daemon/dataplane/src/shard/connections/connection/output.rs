@@ -58,12 +58,7 @@ impl Connection {
             }
         };
         counters.update_outbox_bytes(before, self.outbox.queued_bytes());
-        match pushed? {
-            PushOutcome::Replaced => counters.conflated_values_replaced += 1,
-            PushOutcome::Dropped => counters.volatile_frames_dropped += 1,
-            PushOutcome::Queued | PushOutcome::Overflow => {}
-        }
-        Ok(())
+        pushed.map(|outcome| count_discarded_frame(outcome, counters))
     }
 
     /// Queues a buffer of concatenated frames. Requires `accepts_coalesced_frames`.
@@ -85,21 +80,29 @@ impl Connection {
     pub(crate) fn queue_event(
         &mut self,
         event: &EncodedEvent,
-        extra: ExtraArgs<'_>,
+        extra: &ExtraArgs,
+        policy: DropPolicy,
         limits: OutboxLimits,
         counters: &mut LocalCounters,
     ) -> Result<(), QueueError> {
         let (text, attachments) = event.frames_with_extra_args(extra, self.per_message_deflate());
         counters.packets_out += 1 + attachments.len() as u64;
         let before = self.outbox.queued_bytes();
-        let len = text.websocket_len() + total_websocket_len(&attachments);
-        let mut frames =
-            std::iter::once(text).chain(attachments.into_iter().map(OutgoingFrame::from));
-        let queued = self.queue_within_limits(limits, |outbox, limit| {
-            outbox.push_group(&mut frames, len, limit)
-        });
+        // The frames of a binary event must stay together, as in `queue_frames`.
+        let pushed = if policy == DropPolicy::Never || !attachments.is_empty() {
+            let len = text.websocket_len() + total_websocket_len(&attachments);
+            let mut frames =
+                std::iter::once(text).chain(attachments.into_iter().map(OutgoingFrame::from));
+            self.queue_within_limits(limits, |outbox, limit| {
+                outbox.push_group(&mut frames, len, limit)
+            })
+        } else {
+            self.queue_within_limits(limits, |outbox, limit| {
+                outbox.push(text.clone(), policy, limit)
+            })
+        };
         counters.update_outbox_bytes(before, self.outbox.queued_bytes());
-        queued.map(drop)
+        pushed.map(|outcome| count_discarded_frame(outcome, counters))
     }
 
     /// Queues a replay, which is exempt from the outbox limit.
@@ -266,5 +269,13 @@ impl ConnectionTable {
         let (payload, limit) = (self.max_payload_bytes, self.outbox_limits.soft_bytes);
         self.get_mut(key)
             .is_none_or(|it| it.flush(payload, limit, counters))
+    }
+}
+
+fn count_discarded_frame(outcome: PushOutcome, counters: &mut LocalCounters) {
+    match outcome {
+        PushOutcome::Replaced => counters.conflated_values_replaced += 1,
+        PushOutcome::Dropped => counters.volatile_frames_dropped += 1,
+        PushOutcome::Queued | PushOutcome::Overflow => {}
     }
 }
