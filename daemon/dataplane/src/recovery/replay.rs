@@ -19,7 +19,7 @@ use crate::{
         Cursor,
         progress::CatchUpProgress,
         room::split_room_log_key,
-        slot::{LogOffset, Position, SlotNo},
+        slot::{EpochId, LogOffset, Position, SlotNo},
     },
     event::{EncodedEvent, ExtraArgs, split_exclusions},
 };
@@ -27,7 +27,13 @@ use crate::{
 /// Memory of a [`MissedEvent`] apart from its frames and exclusions.
 const EVENT_OVERHEAD_BYTES: usize = 640;
 
-type EventsByOffset = BTreeMap<(SlotNo, Position), Weak<MissedEvent>>;
+/// Size after which a step takes no more events, since it keeps them all until its end is written.
+const MAX_STEP_BYTES: usize = 32 << 10;
+
+/// An event's location. The sequence number comes first, because it decides most comparisons.
+type CacheKey = (u64, SlotNo, EpochId);
+
+type EventsByOffset = BTreeMap<CacheKey, Weak<MissedEvent>>;
 
 /// The events that any client of this node is replaying. An event leaves with its last reference.
 #[derive(Clone, Debug, Default)]
@@ -102,7 +108,7 @@ impl ReplayFormat {
 
 impl ReplayCache {
     pub(super) fn get(&self, slot: SlotNo, position: Position) -> Option<Arc<MissedEvent>> {
-        self.0.lock().get(&(slot, position))?.upgrade()
+        self.0.lock().get(&cache_key(slot, position))?.upgrade()
     }
 
     /// Returns the shared copy of an event's log entry, and encodes it if there is none.
@@ -142,7 +148,9 @@ impl ReplayCache {
         });
         // Another client may have encoded it meanwhile. `event` is dropped after the lock.
         let mut events = self.0.lock();
-        let known = events.entry((slot, event.entry.position)).or_default();
+        let known = events
+            .entry(cache_key(slot, event.entry.position))
+            .or_default();
         let shared = known.upgrade().unwrap_or_else(|| event.clone());
         *known = Arc::downgrade(&shared);
         Ok(shared)
@@ -180,7 +188,10 @@ impl MissedEvent {
 
 impl Drop for MissedEvent {
     fn drop(&mut self) {
-        let (mut events, key) = (self.cache.0.lock(), (self.slot, self.entry.position));
+        let (mut events, key) = (
+            self.cache.0.lock(),
+            cache_key(self.slot, self.entry.position),
+        );
         if events.get(&key).is_some_and(|it| it.strong_count() == 0) {
             events.remove(&key);
         }
@@ -210,18 +221,30 @@ impl Replay {
 
     /// Takes the frames of up to `count` events.
     pub(crate) fn take_frames(&mut self, count: usize) -> Vec<OutgoingFrame> {
-        let (mut frames, mut extra) = (Vec::new(), ExtraArgs::default());
-        for event in self.events.drain(..count.min(self.events.len())) {
+        let (mut frames, mut taken) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        let (mut extra, bytes_before) = (ExtraArgs::default(), self.remaining_bytes);
+        while taken.len() < count
+            && bytes_before - self.remaining_bytes < MAX_STEP_BYTES
+            && let Some(event) = self.events.pop_front()
+        {
             self.remaining_bytes -= event.frame_bytes();
             self.format
                 .advance(&event, self.remaining_bytes == 0, &mut extra);
             let (text, attachments) = event.encoded.frames_with_extra_args(&extra, self.deflate);
-            // A client that returns while these frames are queued must still find the event.
-            let all = std::iter::once(text).chain(attachments.into_iter().map(OutgoingFrame::from));
-            frames.extend(all.map(|frame| frame.keeping_alive(event.clone())));
+            frames.push(text);
+            frames.extend(attachments.into_iter().map(OutgoingFrame::from));
+            taken.push(event);
+        }
+        // A client that returns while these frames are queued must still find the events.
+        if let Some(last) = frames.pop() {
+            frames.push(last.keeping_alive(taken));
         }
         frames
     }
+}
+
+fn cache_key(slot: SlotNo, position: Position) -> CacheKey {
+    (position.seq, slot, position.epoch)
 }
 
 #[cfg(test)]
@@ -253,6 +276,15 @@ impl ReplayCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn step_is_limited_in_bytes() {
+        let event = ReplayCache::default().event_for_test(0, 1, 0);
+        let fitting = MAX_STEP_BYTES.div_ceil(event.frame_bytes());
+        let mut replay = Replay::new(vec![event; fitting + 1], ReplayFormat::default(), None);
+        assert_eq!(replay.take_frames(2 * fitting).len(), fitting);
+        assert_eq!(replay.take_frames(2 * fitting).len(), 1);
+    }
 
     #[test]
     fn event_is_shared_until_its_last_replay_ends() {

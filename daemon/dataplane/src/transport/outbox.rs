@@ -15,8 +15,8 @@ use self::queue::{InlineFirstQueue, OutboxEntry, OutboxItem};
 use super::queue_charge::QueueCharge;
 use crate::recovery::replay::Replay;
 
-/// Number of a replay's events whose frames are built at a time.
-const REPLAY_STEP_EVENTS: usize = 32;
+/// Number of a replay's events whose frames are built at a time: as many as one write takes.
+const REPLAY_STEP_EVENTS: usize = 64;
 
 /// Queue length above which conflated entries are indexed for replacement. For shorter queues, that
 /// would cost more than it saves.
