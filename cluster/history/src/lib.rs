@@ -142,6 +142,7 @@ struct SharedHistoryState {
     in_flight_byte_permits: Arc<Semaphore>,
     /// Limits the reads of missed entries that are in flight.
     recovery_read_permits: Semaphore,
+    range_reads: range::RangeReads,
     /// Current memory limit of the history.
     memory_limit_bytes: AtomicU64,
     startup_flushed_tx: watch::Sender<bool>,
@@ -187,6 +188,7 @@ impl History {
             metrics: SharedStats::default(),
             in_flight_byte_permits: Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES)),
             recovery_read_permits: Semaphore::new(recover::MAX_CONCURRENT_READS),
+            range_reads: range::RangeReads::default(),
             memory_limit_bytes: AtomicU64::new(config.log_limits.max_memory_bytes),
             startup_flushed_tx: watch::Sender::new(false),
             node_id: AtomicU64::new(config.node_id.0),

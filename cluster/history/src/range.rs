@@ -2,12 +2,17 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
+use tidings_common::singleflight::{Role, Singleflight};
+
 use super::recover::response_to_error;
 use super::{History, HistoryError, HistoryPage};
 use crate::slots::{Entry, Position, Room, SlotRequest, SlotResponse};
 
 /// Factor by which a search for the newest events widens, since other rooms share the slot.
 const SEARCH_GROWTH_FACTOR: u64 = 4;
+
+/// The chunks that are being read, by room and range.
+pub(super) type RangeReads = Singleflight<(Room, Position, Position), Option<HistoryPage>>;
 
 /// The events that a read has found, oldest first.
 #[derive(Debug)]
@@ -52,7 +57,7 @@ impl History {
     ) -> Result<RoomEvents<T>, E> {
         let (mut events, mut is_complete, mut after) = (Vec::new(), true, after);
         loop {
-            let page = match self.read_proven_chunk(room, after, up_to).await? {
+            let page = match self.read_shared_chunk(room, after, up_to).await? {
                 Some(page) => page,
                 None => {
                     is_complete = false;
@@ -139,6 +144,33 @@ impl History {
             events: tail.into_iter().map(|(.., event)| event).collect(),
             is_complete,
         })
+    }
+
+    /// Like `read_proven_chunk`, but concurrent readers of a range share one read. A committed range
+    /// never gains events, so a read that began earlier misses none.
+    async fn read_shared_chunk(
+        &self,
+        room: &Room,
+        after: Position,
+        up_to: Position,
+    ) -> Result<Option<HistoryPage>, HistoryError> {
+        let leader = match self
+            .shared_state
+            .range_reads
+            .join((room.clone(), after, up_to))
+        {
+            Role::Leader(leader) => Some(leader),
+            Role::Waiter(waiter) => match waiter.wait().await {
+                Some(page) => return Ok(page),
+                // The other reader has failed or was cancelled.
+                None => None,
+            },
+        };
+        let page = self.read_proven_chunk(room, after, up_to).await?;
+        if let Some(leader) = leader {
+            leader.finish(page.clone());
+        }
+        Ok(page)
     }
 
     /// Reads as a recovery does. Returns `None` unless all of `(after, up_to]` exists.

@@ -1,7 +1,9 @@
 //! Tests of a single node without a cluster.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use tidings_test_support::check_latency;
@@ -33,6 +35,37 @@ async fn append_is_stored_acknowledged_and_delivered() {
         ),
         (256, 4, 0)
     );
+}
+
+#[tokio::test]
+async fn concurrent_reads_of_a_range_are_shared() {
+    let mut host = Host::new(1, 1);
+    let node = host.start(None);
+    let subscription = node.join_room("trades:u1").await;
+    let range = (
+        subscription.start_position(),
+        node.emit("trades:u1", "a").await.position,
+    );
+    let start_read = || {
+        let keep = |entry| Ok::<_, HistoryError>(Some(entry));
+        let mut read = Box::pin(
+            node.history
+                .read_room_range(subscription.room(), range, keep),
+        );
+        assert!(
+            read.as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()))
+                .is_pending()
+        );
+        read
+    };
+    let (first, second) = (start_read(), start_read());
+    let (first, second) = (first.await.unwrap(), second.await.unwrap());
+    assert!(second.is_complete && Arc::ptr_eq(&first.events[0], &second.events[0]));
+
+    let (cancelled, waiting) = (start_read(), start_read());
+    drop(cancelled);
+    assert_eq!(waiting.await.unwrap().events, first.events);
 }
 
 #[tokio::test]
