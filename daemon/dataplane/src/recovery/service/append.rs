@@ -1,0 +1,73 @@
+//! Appends emits to the logs of their rooms.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
+use tidings_history::{AppendReceipt, HistoryError, slots::MULTI_ROOM_ID_SUFFIX};
+
+use super::RecoveryService;
+use crate::{
+    cursor::room,
+    event::{EmitRequest, exclude_served_room},
+    recovery::event::LoggedEvent,
+};
+
+/// Largest number of target rooms for which each log entry of an emit lists the earlier rooms as
+/// exclusions. With more rooms, the entries are identical copies that shards deduplicate. A node of
+/// an earlier version delivers every copy, once for each of a client's rooms.
+const MAX_ROOMS_FOR_DEDUP_BY_EXCLUSION: usize = 16;
+
+/// A cloneable future for an append. Resolves once the entry is committed and handed to the local
+/// shards with members in the room.
+pub(crate) type CommitFuture = Shared<BoxFuture<'static, Result<AppendReceipt, HistoryError>>>;
+
+impl RecoveryService {
+    /// Appends an event to the log of each room, in call order, and returns one commit future per
+    /// room.
+    ///
+    /// A socket in several of the rooms gets the event once, because each entry excludes the rooms
+    /// before its own. With many rooms those lists would dwarf the event, so the entries are
+    /// identical copies instead, which shards deduplicate. They are also copies if
+    /// `has_disputed_room`, because some nodes then read only some of the entries.
+    pub(crate) async fn append_to_room_logs(
+        &self,
+        request: &EmitRequest,
+        rooms: &[Arc<str>],
+        id: &str,
+        has_disputed_room: bool,
+    ) -> Vec<CommitFuture> {
+        let mut except: Vec<&str> = request.excluded_rooms.iter().map(String::as_str).collect();
+        let encode = |except: &[&str]| LoggedEvent::encode(except.iter().copied(), &request.event);
+        let needs_copies = rooms.len() > MAX_ROOMS_FOR_DEDUP_BY_EXCLUSION
+            || (has_disputed_room && rooms.len() > 1);
+        let copy = needs_copies.then(|| {
+            let id = format!("{id}{MULTI_ROOM_ID_SUFFIX}");
+            (Bytes::from(id), encode(&except))
+        });
+        let mut submitted = Vec::with_capacity(rooms.len());
+        for room in rooms {
+            let (id, payload) = copy.clone().unwrap_or_else(|| {
+                let id = match request.rooms.len() {
+                    0 | 1 => id.to_owned(),
+                    _ => format!("{id} {room}"),
+                };
+                (id.into(), encode(&except))
+            });
+            let key = room::room_log_key(&request.namespace, room);
+            let response = self.event_log.submit_append(key, id, payload).await;
+            let history = self.event_log.clone();
+            let committed = async move {
+                let done = response.await.unwrap_or(Err(HistoryError::ShuttingDown))?;
+                history.wait_until_entries_delivered().await;
+                Ok(done)
+            };
+            submitted.push(committed.boxed().shared());
+            exclude_served_room(&mut except, room);
+        }
+        submitted
+    }
+}
