@@ -6,7 +6,7 @@ use hyper::{Request, StatusCode, body::Incoming};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde_json::Value;
-use tidings_common::{prometheus, reloadable::Reloadable};
+use tidings_common::{prometheus, reloadable::Reloadable, secret::Secret};
 use tidings_trading_common::http::{self, ConnectionAborted, HttpRequest, HttpResponse};
 use tokio::sync::mpsc;
 
@@ -17,7 +17,7 @@ use crate::{
     metrics::Metrics,
     oauth::{LoginError, OAuthFlow},
     responses::{HealthBody, HealthStatus, LoginFinishedBody, LoginStartedBody, to_json},
-    settings::{ApiKeyScope, ApiKeys, AuthorizationResult, Secret},
+    settings::{ApiKeyScope, ApiKeys, AuthorizationResult},
 };
 
 mod account_status;

@@ -7,9 +7,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
-use tidings_common::random;
-
-use crate::settings::Secret;
+use tidings_common::{random, secret::Secret};
 
 pub(crate) struct Cipher {
     key: LessSafeKey,

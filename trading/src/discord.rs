@@ -14,9 +14,10 @@ use parking_lot::{Mutex, MutexGuard};
 use response::PostOutcome;
 use serde_json::json;
 use sha2::{Digest, Sha256};
+use tidings_common::secret::Secret;
 use tokio::{sync::Notify, time::timeout};
 
-use crate::{client::HttpClient, responses::WebhookBody, settings::Secret};
+use crate::{client::HttpClient, responses::WebhookBody};
 
 mod channels;
 mod response;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use serde::Deserialize;
-use tidings_common::{shell_syntax, text_file};
+use tidings_common::{secret::Secret, shell_syntax, text_file};
 
 mod account;
 mod discord;
@@ -22,7 +22,6 @@ pub(crate) use account::{AccountRequest, AccountSettings, BrokerName, TradingEnv
 use discord::{DiscordHosts, resolve_discord_url};
 pub(crate) use keys::{ApiKeyScope, ApiKeys, AuthorizationResult};
 use keys::{MIN_KEY_LEN, ScopedKeyFileSection};
-pub(crate) use secret::Secret;
 use secret::{
     SecretSource, report_unexpanded_shell_syntax, resolve_optional_secret, resolve_required_secret,
 };

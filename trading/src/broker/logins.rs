@@ -8,11 +8,11 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
-use tidings_common::files;
+use tidings_common::{files, secret::Secret};
 use tidings_trading_common::timestamp::now_ms;
 
 use super::BrokerError;
-use crate::{cipher::Cipher, settings::Secret};
+use crate::cipher::Cipher;
 
 mod sharing;
 

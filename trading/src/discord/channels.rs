@@ -8,10 +8,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tidings_common::secret::Secret;
 use tokio::task::JoinSet;
 
 use super::DiscordWebhook;
-use crate::{client::HttpClient, responses::AccountDiscordBody, settings::Secret};
+use crate::{client::HttpClient, responses::AccountDiscordBody};
 
 pub(crate) struct DiscordChannels {
     /// Webhook that receives the messages of all accounts.

@@ -2,6 +2,8 @@
 
 use std::{path::Path, sync::Arc};
 
+use tidings_common::secret::Secret;
+
 use crate::{
     broker::{
         Broker, Credentials,
@@ -12,7 +14,7 @@ use crate::{
     },
     client::HttpClient,
     oauth::{OAuthAccount, OAuthProvider},
-    settings::{AccountSettings, BrokerName, Secret, TradingEnvironment},
+    settings::{AccountSettings, BrokerName, TradingEnvironment},
 };
 
 /// Builds the broker client, and the OAuth configuration if the account's user logs in.

@@ -3,11 +3,11 @@
 use std::{num::NonZeroU32, path::PathBuf, time::Duration};
 
 use serde::Deserialize;
-use tidings_common::shell_syntax;
+use tidings_common::{secret::Secret, shell_syntax};
 
 use super::{
     SettingsError, resolve_discord_url,
-    secret::{Secret, SecretSource, resolve_optional_secret},
+    secret::{SecretSource, resolve_optional_secret},
     validate_url,
 };
 use crate::limits::RiskLimits;

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use hyper::{Uri, http::uri::Authority};
+use tidings_common::secret::Secret;
 
-use super::{Secret, SecretSource, SettingsError, resolve_optional_secret};
+use super::{SecretSource, SettingsError, resolve_optional_secret};
 
 /// Hosts in the webhook URLs that Discord's clients show.
 const DISCORD_HOSTS: [&str; 6] = [

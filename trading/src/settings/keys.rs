@@ -5,10 +5,11 @@ use std::{collections::BTreeMap, path::PathBuf};
 use hyper::Method;
 use serde::Deserialize;
 use subtle::ConstantTimeEq;
+use tidings_common::secret::Secret;
 
 use super::{
     SettingsError,
-    secret::{Secret, SecretSource, resolve_required_secret},
+    secret::{SecretSource, resolve_required_secret},
 };
 
 /// Minimum length of a key; shorter ones could be guessed.

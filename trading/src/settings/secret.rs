@@ -6,9 +6,8 @@ use std::{
 };
 
 use serde::Deserialize;
-pub(crate) use tidings_common::secret::Secret;
 use tidings_common::{
-    secret::{self, SecretFile},
+    secret::{self, Secret, SecretFile},
     shell_syntax::{self, UnexpandedShellSyntax},
     text_file::redact_path,
 };

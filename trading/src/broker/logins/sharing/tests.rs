@@ -3,9 +3,10 @@
 use std::fs;
 
 use serde_json::json;
+use tidings_common::secret::Secret;
 
 use super::*;
-use crate::settings::{AccountRequest, Secret};
+use crate::settings::AccountRequest;
 
 struct Trader {
     dir: tempfile::TempDir,
