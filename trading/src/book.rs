@@ -2,7 +2,7 @@
 //! the next action.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque},
+    collections::{BTreeSet, HashMap, HashSet, VecDeque},
     num::NonZeroU32,
 };
 
@@ -18,10 +18,12 @@ mod origin;
 mod positions;
 mod protective_stops;
 mod reconcile;
+mod table;
 
 pub(crate) use origin::OrderOrigin;
 use positions::PositionEstimates;
 use protective_stops::exit_order_ids;
+use table::OrderTable;
 
 /// Minimum interval between polls of a working order.
 const MIN_POLL_INTERVAL_MS: u64 = 2_000;
@@ -50,11 +52,9 @@ pub(crate) struct OrderBook {
     /// The broker's rate limit.
     max_requests_per_minute: u64,
     pub(crate) broker_capabilities: BrokerCapabilities,
-    orders: BTreeMap<String, Order>,
+    orders: OrderTable,
     /// Order ids, keyed by every id that the broker has assigned to them.
     order_ids_by_broker_id: HashMap<String, String>,
-    /// Ids of orders that may still change or need an action.
-    active_orders: BTreeSet<String>,
     /// Ids of entry orders whose position has not been closed by their exits yet.
     open_bracket_entry_ids: BTreeSet<String>,
     /// Ids of entry orders with nothing left to close that still have an exit open at the broker.
@@ -111,7 +111,7 @@ impl OrderBook {
         if let OrderEvent::Submitted(request) = &record.event {
             let mut order = Order::new(&record.order_id, request.clone(), record.recorded_at);
             order.broker_capabilities = self.broker_capabilities;
-            self.orders.entry(record.order_id.clone()).or_insert(order);
+            self.orders.insert_if_new(order);
         }
         let before = self.orders.get(&record.order_id);
         let before =
@@ -130,11 +130,11 @@ impl OrderBook {
                 .enumerate()
             {
                 let id = exit.id.clone();
-                if before.get(at) == Some(leg) && self.orders.contains_key(&id) {
+                if before.get(at) == Some(leg) && self.orders.contains(&id) {
                     // The leg is unchanged in this report, and its own polls are newer.
                     continue;
                 }
-                self.orders.entry(id.clone()).or_insert(exit);
+                self.orders.insert_if_new(exit);
                 self.apply_event(
                     &id,
                     &OrderEvent::ReportedByBroker(leg.clone()),
@@ -166,7 +166,6 @@ impl OrderBook {
             // The replacement order will get new exits.
             for exit in exit_order_ids(id) {
                 self.orders.remove(&exit);
-                self.active_orders.remove(&exit);
                 self.unreconciled_order_ids.remove(&exit);
                 self.pending_notifications
                     .retain(|notifications| notifications.order_id != exit);
@@ -178,9 +177,9 @@ impl OrderBook {
             return;
         };
         match is_order_done(order, at) {
-            true => self.active_orders.remove(id),
-            false => self.active_orders.insert(id.to_owned()),
-        };
+            true => self.orders.deactivate(id),
+            false => self.orders.activate(id),
+        }
         if matches!(
             event,
             OrderEvent::ReportedByBroker(_)
@@ -195,43 +194,31 @@ impl OrderBook {
 
     /// Returns the orders that may still change or need an action.
     fn active_orders(&self) -> impl Iterator<Item = &Order> {
-        self.active_orders
-            .iter()
-            .filter_map(|id| self.orders.get(id))
+        self.orders.active()
     }
 
     /// Called after the journal has been replayed at startup. Marks the orders that need
     /// reconciliation.
     pub(crate) fn finish_journal_replay(&mut self, now: u64) {
-        let orders = &self.orders;
-        self.active_orders.retain(|id| {
-            let order = orders.get(id);
-            order.is_some_and(|order| !is_order_done(order, now))
-        });
+        self.orders.deactivate_if(|order| is_order_done(order, now));
         self.position_estimates.forget_expected_positions();
-        for order in self.orders.values_mut() {
-            order.require_lookup_if_unsent(now);
-        }
-        let may_wait = |id: &&String| {
-            let state = self.orders.get(*id).map(|order| order.state);
+        self.orders
+            .update_active(|order| order.require_lookup_if_unsent(now));
+        let may_wait = |order: &&Order| {
             matches!(
-                state,
-                Some(OrderState::SentUnconfirmed | OrderState::Working)
+                order.state,
+                OrderState::SentUnconfirmed | OrderState::Working
             )
         };
         self.unreconciled_order_ids = self
-            .active_orders
-            .iter()
+            .active_orders()
             .filter(may_wait)
-            .cloned()
+            .map(|order| order.id.clone())
             .collect();
     }
 
     pub(crate) fn next_action(&self, now: u64) -> NextAction {
-        let working = self
-            .active_orders()
-            .filter(|order| order.state == OrderState::Working)
-            .count() as u64;
+        let working = self.working_order_count() as u64;
         let poll = MIN_POLL_INTERVAL_MS
             .max(working * POLL_RATE_LIMIT_DIVISOR * 60_000 / self.max_requests_per_minute);
         let is_ready = self.is_account_confirmed && self.unreconciled_order_ids.is_empty();
@@ -240,7 +227,7 @@ impl OrderBook {
                 let may_send = is_ready
                     && self.may_send_order(order)
                     && !self.has_identical_unresolved_order(order);
-                let poll = match self.is_stream_healthy {
+                let poll = match self.is_stream_healthy && order.state == OrderState::Working {
                     true => order.poll_interval_with_stream(poll),
                     false => poll,
                 };
@@ -349,7 +336,7 @@ impl OrderBook {
             None => order.on_missing_at_broker(now),
         };
         if is_order_done(order, now) {
-            self.active_orders.remove(id);
+            self.orders.deactivate(id);
         }
         event
     }
@@ -379,7 +366,7 @@ impl OrderBook {
         let order = self.orders.get_mut(id)?;
         let is_new = order.record_replaced_order_poll(index, report.as_ref());
         if is_order_done(order, now) {
-            self.active_orders.remove(id);
+            self.orders.deactivate(id);
         }
         report.filter(|_| is_new).map(OrderEvent::ReportedByBroker)
     }
@@ -393,46 +380,28 @@ impl OrderBook {
 
     /// Schedules an immediate poll of all open orders.
     pub(crate) fn schedule_poll_of_open_orders(&mut self) {
-        for open in &self.active_orders {
-            if let Some(order) = self.orders.get_mut(open) {
-                order.schedule_immediate_poll();
-            }
-        }
+        self.orders.update_active(Order::schedule_immediate_poll);
     }
 
     /// Schedules an immediate poll of the order that a stream update refers to. Returns whether it
     /// is one of ours. Exits are matched by broker id, since the broker assigns their client ids.
     pub(crate) fn on_stream_update(&mut self, update: &OrderStreamUpdate<'_>) -> bool {
-        let order_id = update.client_id.split('/').next().unwrap_or_default();
-        let matches_update = |order: &Order| {
-            let report = order.last_broker_report.as_ref();
-            order.id == order_id || report.is_some_and(|report| report.id == update.broker_order_id)
+        let named = update.client_id.split('/').next().unwrap_or_default();
+        let id = match self.order_ids_by_broker_id.get(update.broker_order_id) {
+            Some(id) if !update.broker_order_id.is_empty() => id,
+            _ => named,
         };
-        for open in &self.active_orders {
-            let Some(order) = self.orders.get_mut(open) else {
-                continue;
-            };
-            if order.schedule_replaced_order_poll(update.broker_order_id) {
-                return true;
-            }
-            if matches_update(order) {
-                order.schedule_immediate_poll();
-                return true;
-            }
-        }
-        // The order is finished, but may have received a late fill.
-        let order = match self.orders.contains_key(order_id) {
-            true => self.orders.get_mut(order_id),
-            false => self.orders.values_mut().find(|order| matches_update(order)),
-        };
-        let Some(order) = order else {
+        let is_active = self.orders.is_active(id);
+        let Some(order) = self.orders.get_mut(id) else {
             // The user may have replaced one of ours in the broker's app.
-            self.orders.values_mut().for_each(Order::reset_poll_backoff);
+            self.orders.update_active(Order::reset_poll_backoff);
             return false;
         };
-        if order.late_fill_possible_since().is_some() {
+        if order.schedule_replaced_order_poll(update.broker_order_id) {
+            self.orders.activate(id);
+        } else if is_active || order.late_fill_possible_since().is_some() {
             order.schedule_immediate_poll();
-            self.active_orders.insert(order.id.clone());
+            self.orders.activate(id);
         }
         true
     }
@@ -462,10 +431,11 @@ impl OrderBook {
 
     /// Removes archived orders from memory.
     pub(crate) fn remove_archived_orders(&mut self, orders: &BTreeSet<String>) {
-        self.orders.retain(|id, _| !orders.contains(id));
+        for id in orders {
+            self.orders.remove(id);
+        }
         self.order_ids_by_broker_id
             .retain(|_, id| !orders.contains(id));
-        self.active_orders.retain(|id| !orders.contains(id));
         self.open_bracket_entry_ids
             .retain(|id| !orders.contains(id));
         self.entry_ids_with_orphaned_exit

@@ -118,9 +118,11 @@ impl PositionEstimates {
     ) -> PositionBounds {
         let fills = self.recent_quantities(symbol, now);
         let traded: Decimal = fills.iter().sum();
-        let all =
-            (0..=fills.len()).map(|included| held + fills[included..].iter().sum::<Decimal>());
-        let mut possible: Vec<Decimal> = all.collect();
+        let lagging = fills.iter().rev().scan(held, |position, fill| {
+            *position += fill;
+            Some(*position)
+        });
+        let mut possible: Vec<Decimal> = lagging.chain([held]).collect();
         let started_opposite = |position: Decimal| (position - traded) * sign < Decimal::ZERO;
         // A report that does not fit shows an external trade, which outdates what is known.
         let known = expected(&self.expected_by_symbol, symbol).filter(|it| possible.contains(it));
