@@ -30,6 +30,7 @@ pub(crate) mod schwab;
 mod unreadable;
 
 pub(crate) use account::select_account;
+pub(crate) use rate_limit::RequestRateLimiter;
 pub(crate) use unreadable::{RowKind, UnreadableRow};
 
 /// Callback for stream updates. Receives the order that changed, or `None` if any order may have

@@ -13,7 +13,7 @@ use tidings_trading_common::timestamp::now_ms;
 use uuid::Uuid;
 
 use crate::{
-    broker::{BrokerError, Credentials, logins::BrokerLogin},
+    broker::{BrokerError, Credentials, RequestRateLimiter, logins::BrokerLogin},
     client::HttpClient,
 };
 
@@ -31,6 +31,8 @@ pub(crate) struct OAuthAccount {
     pub(crate) provider: OAuthProvider,
     pub(crate) login: Arc<BrokerLogin>,
     pub(crate) credentials: Credentials,
+    /// The limiter of the account's broker client.
+    pub(crate) rate_limiter: Arc<RequestRateLimiter>,
     /// Base URL of the broker's API.
     pub(crate) api_base_url: String,
     /// Redirect URL to which the broker sends the user.

@@ -2,9 +2,8 @@
 
 import json
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 
-from subscriber_service import Service, until
+from subscriber_service import run_tests, until
 
 MARKET = {"symbol": "AAPL", "side": "buy", "type": "market", "quantity": 1}
 RESTING = MARKET | {"type": "limit", "limitPrice": 99}
@@ -151,14 +150,9 @@ def webhooks_and_events_are_per_account(service):
     assert not any(b"hidden-token" in path.read_bytes() for path in files if path.is_file())
 
 
-for test in (
+run_tests(
     id_is_reserved_while_its_request_waits,
     id_in_two_accounts_needs_the_account,
     schwab_login_is_shared,
     webhooks_and_events_are_per_account,
-):
-    with ExitStack() as cleanup:
-        running = Service(cleanup)
-        running.control("prices/AAPL", price=100)
-        test(running)
-        print("ok", test.__name__)
+)

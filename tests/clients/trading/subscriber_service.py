@@ -8,7 +8,7 @@ import subprocess
 import tempfile
 import threading
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
@@ -41,6 +41,9 @@ class Handler(BaseHTTPRequestHandler):
         status, headers, content = 200, {"content-length": "2"}, b"{}"
         if self.path.endswith("/deleted") or "upgrade" in self.headers:
             status = 404
+        elif canned := next((v for k, v in service.responses.items() if k in self.path), None):
+            status, content = canned[0], json.dumps(canned[1]).encode()
+            headers = {"content-length": str(len(content))}
         elif not self.path.startswith(("/api/", "/webhook/")):
             dropped = ("host", "accept-encoding")
             forwarded = {k: v for k, v in self.headers.items() if k.lower() not in dropped}
@@ -83,6 +86,8 @@ class Service:
         self.cleanup = cleanup
         self.dir = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
         self.received, self.held_path, self.release = [], None, threading.Event()
+        # Statuses and bodies that replace the broker's, by a part of the path.
+        self.responses = {}
         cleanup.callback(self.release.set)
         _, self.exchange = self.spawn("exchange", "--listen", "127.0.0.1:0", "--rate", "0")
         server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
@@ -156,7 +161,8 @@ class Service:
 
     def add(self, name, status=201, **fields):
         defaults = {"broker": "alpaca", "url": self.exchange, "key": name, "secret": "s"}
-        self.api("POST", "accounts", status, name=name, requestsPerMinute=6000, **defaults | fields)
+        defaults["requestsPerMinute"] = 6000
+        self.api("POST", "accounts", status, name=name, **defaults | fields)
 
     def authorize(self, account, customer):
         """Logs in on the broker's page, and returns the parameters of the redirect."""
@@ -173,3 +179,13 @@ class Service:
 
     def bodies(self, path_part):
         return [body for path, _, body in self.received if path_part in path]
+
+
+def run_tests(*tests):
+    """Runs each test with a service of its own, and AAPL at 100."""
+    for test in tests:
+        with ExitStack() as cleanup:
+            service = Service(cleanup)
+            service.control("prices/AAPL", price=100)
+            test(service)
+            print("ok", test.__name__)

@@ -65,7 +65,7 @@ pub(crate) struct AlpacaBroker {
     client: HttpClient,
     base_url: String,
     auth: AlpacaAuth,
-    rate_limiter: RequestRateLimiter,
+    pub(crate) rate_limiter: Arc<RequestRateLimiter>,
     /// Whether the server is the simulated exchange.
     is_simulated: AtomicBool,
     unreadable_rows: UnreadableRows,
@@ -82,7 +82,7 @@ impl AlpacaBroker {
             client,
             base_url: url.trim_end_matches('/').to_owned(),
             auth,
-            rate_limiter: RequestRateLimiter::new(rate, Duration::from_secs(60)),
+            rate_limiter: Arc::new(RequestRateLimiter::new(rate, Duration::from_secs(60))),
             is_simulated: AtomicBool::new(false),
             unreadable_rows: UnreadableRows::default(),
             last_account: Mutex::default(),

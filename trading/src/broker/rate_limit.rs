@@ -20,7 +20,7 @@ pub(super) enum Permit {
     Prepaid,
 }
 
-pub(super) struct RequestRateLimiter {
+pub(crate) struct RequestRateLimiter {
     limiter: DefaultDirectRateLimiter,
     /// End of the pause imposed by the broker, if any.
     paused_until: Mutex<Option<Instant>>,
@@ -50,7 +50,7 @@ impl RequestRateLimiter {
     }
 
     /// Waits until a request may be sent.
-    pub(super) async fn wait_for_permit(&self) {
+    pub(crate) async fn wait_for_permit(&self) {
         loop {
             if let Some(remaining) = self.remaining_pause() {
                 sleep(remaining).await;
@@ -64,13 +64,13 @@ impl RequestRateLimiter {
     }
 
     /// Returns the remaining pause imposed by the broker, if any.
-    pub(super) fn remaining_pause(&self) -> Option<Duration> {
+    pub(crate) fn remaining_pause(&self) -> Option<Duration> {
         let remaining = (*self.paused_until.lock())?.saturating_duration_since(Instant::now());
         (!remaining.is_zero()).then_some(remaining)
     }
 
     /// Blocks requests for the given time, after a rate-limit response.
-    pub(super) fn pause_requests(&self, pause: Duration) {
+    pub(crate) fn pause_requests(&self, pause: Duration) {
         *self.paused_until.lock() = Some(Instant::now() + pause);
     }
 }

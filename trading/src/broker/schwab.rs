@@ -107,6 +107,10 @@ impl SchwabBroker {
         }
     }
 
+    pub(crate) fn rate_limiter(&self) -> Arc<RequestRateLimiter> {
+        self.client.rate_limiter.clone()
+    }
+
     /// Returns the account's request path.
     async fn resolve_account_path(&self) -> Result<String, BrokerError> {
         self.client

@@ -18,7 +18,7 @@ pub(super) struct TokenGrant {
     /// Token to store: an access token at Alpaca, a refresh token at Schwab.
     pub(super) token: String,
     /// Numbers of the accounts that the token gives access to.
-    pub(super) account_numbers: Result<Vec<String>, BrokerError>,
+    pub(super) account_numbers: Result<Vec<String>, LoginError>,
 }
 
 impl OAuthAccount {
@@ -58,8 +58,9 @@ impl OAuthAccount {
                     code,
                     redirect,
                 );
-                let token = token.await?;
-                let number = alpaca::oauth::fetch_account_number(client, url, &token).await;
+                let token = self.send_within_rate_limit(token).await?;
+                let number = alpaca::oauth::fetch_account_number(client, url, &token);
+                let number = self.send_within_rate_limit(number).await;
                 let account_numbers = number.map(|number| vec![number]);
                 Ok(TokenGrant {
                     token,
@@ -72,18 +73,32 @@ impl OAuthAccount {
                     ("code", code),
                     ("redirect_uri", redirect),
                 ];
-                let tokens = schwab::request_tokens(client, url, application, &form).await?;
+                let tokens = schwab::request_tokens(client, url, application, &form);
+                let tokens = self.send_within_rate_limit(tokens).await?;
+                let numbers = schwab::fetch_account_numbers(client, url, &tokens.access_token);
                 Ok(TokenGrant {
                     token: tokens.refresh_token.ok_or(LoginError::UnknownOAuthState)?,
-                    account_numbers: schwab::fetch_account_numbers(
-                        client,
-                        url,
-                        &tokens.access_token,
-                    )
-                    .await,
+                    account_numbers: self.send_within_rate_limit(numbers).await,
                 })
             }
         }
+    }
+
+    /// Sends one request with a permit. Fails during a pause that the broker has imposed, because the
+    /// user is waiting and the code may expire first.
+    async fn send_within_rate_limit<T, E: Into<LoginError>>(
+        &self,
+        request: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, LoginError> {
+        if let Some(pause) = self.rate_limiter.remaining_pause() {
+            return Err(BrokerError::RateLimited(pause).into());
+        }
+        self.rate_limiter.wait_for_permit().await;
+        let result = request.await.map_err(Into::into);
+        if let Err(LoginError::BrokerRequestFailed(BrokerError::RateLimited(pause))) = &result {
+            self.rate_limiter.pause_requests(*pause);
+        }
+        result
     }
 }
 

@@ -34,9 +34,10 @@ pub(crate) fn build_broker(
     let number = account.broker_account_number.clone();
     let number = number.or_else(|| logins::read_confirmed_account_number(dir, name));
     let (client, rate) = (client.clone(), account.requests_per_minute);
-    let oauth_account = |provider, url: &str, login| OAuthAccount {
+    let oauth_account = |provider, url: &str, login, rate_limiter| OAuthAccount {
         provider,
         login,
+        rate_limiter,
         credentials: credentials.clone(),
         api_base_url: url.to_owned(),
         redirect_url: account.oauth_redirect_url.clone(),
@@ -51,14 +52,15 @@ pub(crate) fn build_broker(
             let mut login = BrokerLogin::open(dir, name, key);
             login.lifetime_ms = None;
             let provider = OAuthProvider::Alpaca(account.environment);
-            let oauth = account
-                .uses_alpaca_oauth
-                .then(|| oauth_account(provider, url, Arc::new(login)));
-            let auth = match &oauth {
-                Some(oauth) => AlpacaAuth::OAuth(oauth.login.clone()),
-                None => AlpacaAuth::ApiKey(credentials),
+            let login = account.uses_alpaca_oauth.then(|| Arc::new(login));
+            let auth = match &login {
+                Some(login) => AlpacaAuth::OAuth(login.clone()),
+                None => AlpacaAuth::ApiKey(credentials.clone()),
             };
-            (Box::new(AlpacaBroker::new(client, url, auth, rate)), oauth)
+            let alpaca = AlpacaBroker::new(client, url, auth, rate);
+            let oauth =
+                login.map(|login| oauth_account(provider, url, login, alpaca.rate_limiter.clone()));
+            (Box::new(alpaca), oauth)
         }
         BrokerName::Ibkr => {
             let (key_id, username, source_ip) = account.ibkr_key_id_user_and_ip.clone();
@@ -86,10 +88,8 @@ pub(crate) fn build_broker(
             schwab
                 .configured_account_number
                 .clone_from(&account.broker_account_number);
-            (
-                Box::new(schwab),
-                Some(oauth_account(OAuthProvider::Schwab, url, login)),
-            )
+            let oauth = oauth_account(OAuthProvider::Schwab, url, login, schwab.rate_limiter());
+            (Box::new(schwab), Some(oauth))
         }
     }
 }

@@ -67,6 +67,9 @@ pub(crate) async fn exchange_code_for_token(
     ];
     let response = client.post_form(&token_url(api_url), &[], &form).await;
     let response = response.map_err(|error| TokenExchangeError::Other(error.into()))?;
+    if let Err(error @ BrokerError::RateLimited(_)) = parse_response(&response) {
+        return Err(TokenExchangeError::Other(error));
+    }
     let status = response.status;
     let body: TokenResponse = parse_body(&response.body).unwrap_or_default();
     if let Some(token) = body.access_token.filter(|_| status.is_success()) {

@@ -50,7 +50,7 @@ pub(super) struct SchwabClient {
     account_hash: Mutex<Option<String>>,
     /// Held during the lookup of the hash, so that concurrent requests share one.
     account_lookup: tokio::sync::Mutex<()>,
-    pub(super) rate_limiter: RequestRateLimiter,
+    pub(super) rate_limiter: Arc<RequestRateLimiter>,
     pub(super) broker_clock: BrokerClock,
 }
 
@@ -93,7 +93,7 @@ impl SchwabClient {
             account_number: OnceLock::new(),
             account_hash: Mutex::default(),
             account_lookup: tokio::sync::Mutex::default(),
-            rate_limiter,
+            rate_limiter: Arc::new(rate_limiter),
             broker_clock: BrokerClock::default(),
         }
     }
