@@ -22,6 +22,7 @@ use self::{
     orders::OrderStore,
     positions::PositionTracker,
     risk_checks::RiskChecker,
+    unreadable_fills::UnreadableFillLog,
 };
 use crate::{
     book::{JournalRecord, OrderBook},
@@ -53,6 +54,7 @@ mod risk_checks;
 mod statement;
 #[cfg(test)]
 mod tests;
+mod unreadable_fills;
 
 pub(crate) use external_trades::ExternalTrade;
 pub(crate) use flatten::FlattenJob;
@@ -176,7 +178,14 @@ impl AccountWorker {
                 account_settings.broker,
                 flatten_job_store,
             ),
-            fills: FillTracker::new(&connection, &orders, &fees, ledger.clone(), &fill_log),
+            fills: FillTracker::new(
+                &connection,
+                &orders,
+                &fees,
+                ledger.clone(),
+                &fill_log,
+                UnreadableFillLog::new(dir, name),
+            ),
             market_hours: MarketHoursCache::new(&connection),
             identity: AccountIdentity::new(dir, name),
             gateway: GatewayStatus::new(name),

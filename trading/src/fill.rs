@@ -25,10 +25,19 @@ pub(crate) struct Fill {
     pub(crate) price: Decimal,
 }
 
+/// A row of the broker's record of executions that could not be read.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+pub(crate) struct UnreadableFill {
+    /// The id that the fill would have, if the row has one.
+    pub(crate) id: Option<String>,
+    pub(crate) description: String,
+}
+
 /// A page of fills. Later pages have later fills.
 #[derive(Debug, Default)]
 pub(crate) struct FillPage {
     pub(crate) fills: Vec<Fill>,
+    pub(crate) unreadable: Vec<UnreadableFill>,
     /// Token of the next page, or `None` on the last page.
     pub(crate) next_page_token: Option<String>,
 }

@@ -12,12 +12,16 @@
 use std::collections::{HashMap, HashSet};
 
 use rust_decimal::Decimal;
+use serde::{Deserialize, Serialize};
 use tidings_trading_common::{
     hours::to_new_york_time, instrument::Instrument, order_types::Side, timestamp,
 };
 use time::Date;
 
-use crate::fees::{BrokerCharge, TradeFee};
+use crate::{
+    fees::{BrokerCharge, TradeFee},
+    fill::UnreadableFill,
+};
 
 mod cost_basis;
 mod dates;
@@ -97,6 +101,15 @@ pub(crate) struct AccountStatement {
     pub(crate) account_name: String,
     pub(crate) entries: Vec<LedgerEntry>,
     pub(crate) charges: Vec<BrokerCharge>,
+    pub(crate) gaps: Vec<StatementGap>,
+}
+
+/// A fill that a statement may lack, with the time span of the list that had it.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct StatementGap {
+    pub(crate) fill: UnreadableFill,
+    pub(crate) from_ms: u64,
+    pub(crate) until_ms: u64,
 }
 
 impl Ledger {
@@ -164,6 +177,9 @@ impl AccountStatement {
             .retain(|entry| new_york_date(entry.trade.traded_at).year() == year);
         self.charges
             .retain(|charge| new_york_date(charge.charged_at).year() == year);
+        self.gaps.retain(|gap| {
+            (new_york_date(gap.from_ms).year()..=new_york_date(gap.until_ms).year()).contains(&year)
+        });
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use super::{
     ExternalTrade, errors::BrokerConnection, external_trades::FillLog, fees::FeeTracker,
-    ledger_source::LedgerSource, orders::OrderStore,
+    ledger_source::LedgerSource, orders::OrderStore, unreadable_fills::UnreadableFillLog,
 };
 use crate::{book::OrderOrigin, broker::BrokerError, fill::Fill, order::ListedOrder};
 
@@ -72,6 +72,7 @@ pub(crate) struct FillTracker {
     ledger: LedgerSource,
     /// Never held while the book is being locked.
     pub(super) fill_log: Arc<Mutex<FillLog>>,
+    pub(super) unreadable: UnreadableFillLog,
     /// Signalled when the log may have a new external trade.
     external_trade_signal: Notify,
 }
@@ -83,6 +84,7 @@ impl FillTracker {
         fees: &Arc<FeeTracker>,
         ledger: LedgerSource,
         fill_log: &Arc<Mutex<FillLog>>,
+        unreadable: UnreadableFillLog,
     ) -> Self {
         Self {
             connection: connection.clone(),
@@ -90,6 +92,7 @@ impl FillTracker {
             fees: fees.clone(),
             ledger,
             fill_log: fill_log.clone(),
+            unreadable,
             external_trade_signal: Notify::new(),
         }
     }
@@ -159,6 +162,7 @@ impl FillTracker {
                 .broker
                 .fetch_fill_page(from_ms, token.as_deref())
                 .await?;
+            self.unreadable.record(page.unreadable, from_ms, now_ms())?;
             let mut fills = page.fills;
             fills.sort_by(|one, other| {
                 (one.executed_at, &one.id).cmp(&(other.executed_at, &other.id))

@@ -18,6 +18,7 @@ impl AccountWorker {
             account_name: self.account_name.clone(),
             entries: ledger::compute_ledger_entries(ledger.trades, &holdings),
             charges: known.charges,
+            gaps: self.fills.unreadable.read_gaps()?,
         })
     }
 }

@@ -398,11 +398,7 @@ impl Broker for IbkrBroker {
     }
 
     async fn fetch_fill_page(&self, _: u64, _: Option<&str>) -> Result<FillPage, BrokerError> {
-        let fills = self.fetch_recent_fills().await?;
-        Ok(FillPage {
-            fills,
-            next_page_token: None,
-        })
+        self.fetch_recent_fills().await
     }
 
     /// Returns seven days, the whole span of IBKR's trade list, because an empty response does not

@@ -11,6 +11,7 @@ use super::{
     BrokerError, parse_decimal, parse_id,
     unreadable::{RowKind, UnreadableRow, UnreadableRows},
 };
+use crate::fill::UnreadableFill;
 
 /// The reason why a response, or a row of it, cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,6 +60,15 @@ impl<T> Rows<T> {
             readable,
             unreadable,
         }
+    }
+
+    /// Describes the unreadable rows of a list of fills.
+    pub(super) fn unreadable_fills(&self) -> Vec<UnreadableFill> {
+        let describe = |row: &UnreadableRow| UnreadableFill {
+            id: row.label.clone(),
+            description: row.to_string(),
+        };
+        self.unreadable.iter().map(describe).collect()
     }
 
     /// Returns the readable rows, and reports the others.

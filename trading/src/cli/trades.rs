@@ -60,6 +60,9 @@ pub(super) async fn run_trades_command(options: TradesArgs) -> Result<(), CliErr
     for charge in found.charges {
         outln!("{}  fee {} ({})", charge.date, charge.fee, charge.kind);
     }
+    for row in found.unreadable_rows {
+        outln!("a trade may be missing: {row}");
+    }
     outln!("total profit: {}", format_amount("", found.totals.profit));
     if let count @ 1.. = found.totals.unknown_profits {
         outln!("trades with unknown profit, not included in the total: {count}");

@@ -103,6 +103,8 @@ impl AccountStatement {
             })
         });
         write_json_array(out, charges)?;
+        out.write_all(b",\"unreadableRows\":")?;
+        write_json_array(out, self.gaps.iter().map(|gap| &gap.fill.description))?;
         out.write_all(b"}")
     }
 
@@ -130,7 +132,7 @@ impl AccountStatement {
         }
     }
 
-    /// Writes RFC 4180 CSV. A day's charges follow its trades.
+    /// Writes RFC 4180 CSV. A day's charges follow its trades, and unreadable fills come last.
     pub(crate) fn write_csv(&self, out: &mut impl Write) -> io::Result<()> {
         write!(out, "{}\r\n", CSV_COLUMNS.join(","))?;
         let mut charges: Vec<&BrokerCharge> = self.charges.iter().collect();
@@ -144,7 +146,16 @@ impl AccountStatement {
             }
             self.write_trade_csv_row(out, entry)?;
         }
-        charges.try_for_each(|charge| self.write_charge_csv_row(out, charge))
+        charges.try_for_each(|charge| self.write_charge_csv_row(out, charge))?;
+        for gap in &self.gaps {
+            let fields = CSV_COLUMNS.map(|column| match column {
+                "account" => escape_csv_field(&self.account_name),
+                "note" => escape_csv_field(&gap.fill.description),
+                _ => String::new(),
+            });
+            write!(out, "{}\r\n", fields.join(","))?;
+        }
+        Ok(())
     }
 
     fn write_trade_csv_row(&self, out: &mut impl Write, entry: &LedgerEntry) -> io::Result<()> {
@@ -264,6 +275,7 @@ mod tests {
             account_name: "ann".into(),
             entries: vec![entry],
             charges: charges.to_vec(),
+            gaps: Vec::new(),
         };
         let mut out = Vec::new();
         match is_csv {

@@ -12,6 +12,8 @@ pub(crate) struct StatementBody {
     pub(crate) totals: TotalsBody,
     pub(crate) trades: Vec<TradeBody>,
     pub(crate) charges: Vec<ChargeBody>,
+    /// Descriptions of the fills that could not be read.
+    pub(crate) unreadable_rows: Vec<String>,
 }
 
 /// Sums over a statement. A sum with an unknown term is `None`.

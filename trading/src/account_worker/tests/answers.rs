@@ -98,7 +98,7 @@ impl Broker for ScriptedBroker {
         };
         Ok(FillPage {
             fills: vec![fill],
-            next_page_token: None,
+            ..FillPage::default()
         })
     }
 

@@ -111,6 +111,7 @@ impl AlpacaBroker {
             parse_fill(row).map(Some)
         });
         Ok(FillPage {
+            unreadable: fills.unreadable_fills(),
             fills: fills.report_to(&self.unreadable_rows),
             next_page_token,
         })

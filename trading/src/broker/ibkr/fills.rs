@@ -5,19 +5,19 @@ use std::{collections::HashSet, time::Duration};
 use tidings_trading_common::timestamp::now_ms;
 
 use super::IbkrBroker;
-use crate::{broker::BrokerError, fill::Fill};
+use crate::{
+    broker::BrokerError,
+    fill::{Fill, FillPage},
+};
 
 /// Time for which the lookup of a fill's contract id is retried. After that, the fill is assumed
 /// not to be in the US stock with its symbol.
 const CONTRACT_LOOKUP_RETRY_WINDOW_MS: u64 = 24 * 3_600_000;
 
 impl IbkrBroker {
-    pub(super) async fn fetch_recent_fills(&self) -> Result<Vec<Fill>, BrokerError> {
-        let mut fills = self
-            .fetch_recent_trades(Duration::ZERO)
-            .await?
-            .fills
-            .clone();
+    pub(super) async fn fetch_recent_fills(&self) -> Result<FillPage, BrokerError> {
+        let trades = self.fetch_recent_trades(Duration::ZERO).await?;
+        let mut fills = trades.fills.clone();
         // Rows have no currency, so only the contract id distinguishes a US stock from a foreign
         // one with the same symbol.
         let symbols = fills.iter().filter(|it| it.instrument.is_tradable());
@@ -43,6 +43,10 @@ impl IbkrBroker {
                 }
             }
         }
-        Ok(fills)
+        Ok(FillPage {
+            fills,
+            unreadable: trades.unreadable.clone(),
+            next_page_token: None,
+        })
     }
 }

@@ -17,7 +17,7 @@ use crate::{
         response::{ParseError, Rows, decimal, id, required},
         unreadable::UnreadableRows,
     },
-    fill::Fill,
+    fill::{Fill, UnreadableFill},
     order::{BrokerOrderStatus, Order, OrderReport},
 };
 
@@ -27,6 +27,7 @@ pub(super) struct TradeList {
     pub(super) rows: Vec<TradeRow>,
     /// The readable rows, in the broker's order.
     pub(super) fills: Vec<Fill>,
+    pub(super) unreadable: Vec<UnreadableFill>,
 }
 
 #[derive(Default, Deserialize)]
@@ -82,8 +83,13 @@ impl TradeList {
             },
         );
         rows.sort_by(|one, other| one.execution_id.cmp(&other.execution_id));
+        let mut unreadable = fills.unreadable_fills();
+        for id in unreadable.iter_mut().filter_map(|it| it.id.as_mut()) {
+            id.truncate(base_execution_id(id).len());
+        }
         Ok(Self {
             rows,
+            unreadable,
             fills: fills.report_to(reports),
         })
     }

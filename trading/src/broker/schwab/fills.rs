@@ -58,10 +58,10 @@ impl SchwabBroker {
     ) -> Result<FillPage, BrokerError> {
         let from_ms = page.and_then(|token| token.parse().ok());
         let (rows, next) = self.fetch_trade_rows(from_ms.unwrap_or(since_ms)).await?;
+        let fills = parse_transactions(&rows, Transaction::to_fills);
         Ok(FillPage {
-            fills: parse_transactions(&rows, Transaction::to_fills)
-                .report_to(&self.unreadable_rows)
-                .concat(),
+            unreadable: fills.unreadable_fills(),
+            fills: fills.report_to(&self.unreadable_rows).concat(),
             next_page_token: next.map(|ms| ms.to_string()),
         })
     }
