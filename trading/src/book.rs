@@ -341,6 +341,13 @@ impl OrderBook {
         event
     }
 
+    /// Requires a lookup at the broker before a new order is sent.
+    pub(crate) fn require_lookup(&mut self, id: &str, now: u64) {
+        if let Some(order) = self.orders.get_mut(id) {
+            order.require_lookup_if_unsent(now);
+        }
+    }
+
     /// Handles the answer to a stored order's lookup. Returns `finding` if it is to be journaled.
     pub(crate) fn on_lookup_result(
         &mut self,

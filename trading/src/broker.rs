@@ -1,6 +1,9 @@
 //! The `Broker` trait, and the types shared by its implementations.
 
-use std::{collections::HashSet, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use rust_decimal::Decimal;
@@ -140,6 +143,15 @@ pub(crate) trait Broker: Send + Sync {
         _page: Option<&str>,
     ) -> Result<FillPage, BrokerError> {
         Ok(FillPage::default())
+    }
+
+    /// Returns the client ids of the orders that programs have placed since `since_ms`, by broker id,
+    /// if fills lack them. An exit has its entry's, followed by `.profit` or `.loss`.
+    async fn fetch_client_ids(
+        &self,
+        _since_ms: u64,
+    ) -> Result<HashMap<String, String>, BrokerError> {
+        Ok(HashMap::new())
     }
 
     /// Returns the maximum delay between a fill and its appearance in the broker's list.

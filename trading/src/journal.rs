@@ -22,7 +22,7 @@ use rustix::fs::{FlockOperation, flock};
 use tidings_common::files::sync_dir;
 use tokio::sync::{oneshot, watch};
 
-use crate::book::JournalRecord;
+use crate::{book::JournalRecord, restore};
 
 mod snapshot;
 
@@ -106,6 +106,7 @@ impl Journal {
             return Err(JournalOpenError::LockedByAnotherProcess(path));
         }
         let (records, valid_len) = read_records(&path, &file)?;
+        restore::record_if_copied(dir, &file).map_err(failed)?;
         file.set_len(valid_len)
             .and_then(|()| file.seek(io::SeekFrom::End(0)))
             .map_err(failed)?;

@@ -56,6 +56,8 @@ pub(crate) struct Trade {
     pub(crate) cumulative_quantity: Decimal,
     /// Whether the trade was made in the broker's app or by the broker itself.
     pub(crate) is_from_external_order: bool,
+    /// The order's id, if the trade counts as external only because a restore has lost the order.
+    pub(crate) lost_order_id: Option<String>,
     /// Whether the order was close-only.
     pub(crate) is_close_only: bool,
     pub(crate) fee: TradeFee,
@@ -132,6 +134,15 @@ impl Ledger {
 }
 
 impl Trade {
+    /// Returns the order id that users know.
+    fn public_order_id(&self) -> &str {
+        self.lost_order_id.as_ref().unwrap_or(&self.order_id)
+    }
+
+    fn was_placed_externally(&self) -> bool {
+        self.is_from_external_order && self.lost_order_id.is_none()
+    }
+
     fn price(&self) -> Decimal {
         self.cost.checked_div(self.quantity).unwrap_or_default()
     }

@@ -9,6 +9,7 @@
 //! | `clock` | broker clock skew |
 //! | `log`, `metrics` | logging to standard error; metrics |
 //! | `json_lines` | crash-safe, append-only files |
+//! | `restore` | the time of the last restore from a backup |
 //! | `client` | HTTP client |
 //! | `fill`, `fees` | PURE: executions; fees |
 //! | `order`, `book` | PURE: order state machine and scheduling |
@@ -57,5 +58,6 @@ mod oauth;
 mod order;
 mod order_json;
 mod responses;
+mod restore;
 mod serve;
 mod settings;

@@ -102,10 +102,17 @@ impl Notifier {
             }
             let (route, body) =
                 notification_route_and_body(&worker.account_name, &notification, &order);
-            self.discord.notify_operator_and_user(
-                &worker.account_name,
-                &format_discord_message(worker, &notification, &order),
-            );
+            let filled_at = match notification.kind {
+                NotificationKind::Filled(execution) => execution.filled_at,
+                _ => None,
+            };
+            // Discord cannot recognize a repeated message.
+            if !filled_at.is_some_and(|at| worker.fills.is_before_restore(at)) {
+                self.discord.notify_operator_and_user(
+                    &worker.account_name,
+                    &format_discord_message(worker, &notification, &order),
+                );
+            }
             // Include the creation time, so that traders sharing a gateway do not share idempotency
             // keys.
             let id = format!("{}:{}", order.created_at, notification.id);
@@ -121,13 +128,17 @@ impl Notifier {
     async fn notify_external_trades(&self, worker: &AccountWorker, traded: &Notify) -> Infallible {
         loop {
             let trade = worker.fills.next_external_trade().await;
-            let body = external_trade_json(&worker.account_name, &trade);
+            let mut body = external_trade_json(&worker.account_name, &trade);
             let (side, quantity, symbol) = (trade.side.name(), trade.quantity, &trade.symbol);
             let name = &worker.account_name;
-            self.discord.notify_operator_and_user(
-                name,
-                &format!("{name}: {side} {quantity} {symbol}, placed externally"),
-            );
+            if worker.fills.is_before_restore(trade.traded_at) {
+                body["restored"] = json!(true);
+            } else {
+                self.discord.notify_operator_and_user(
+                    name,
+                    &format!("{name}: {side} {quantity} {symbol}, placed externally"),
+                );
+            }
             self.send_with_retry(worker, "trades/executed", &trade.trade_id(), &body)
                 .await;
             worker.fills.mark_external_trade_notified();
@@ -363,7 +374,6 @@ fn external_trade_json(account: &str, trade: &ExternalTrade) -> Value {
         "tradeId": trade.trade_id(),
         "account": account,
         "orderId": trade.broker_order_id,
-        "elsewhere": true,
         "symbol": trade.symbol,
         "side": trade.side.name(),
         "quantity": decimal_to_json(trade.quantity),
@@ -371,6 +381,13 @@ fn external_trade_json(account: &str, trade: &ExternalTrade) -> Value {
         "filled": decimal_to_json(trade.cumulative_quantity),
         "time": format_timestamp(trade.traded_at),
     });
+    match &trade.lost_order {
+        Some(order) => {
+            body["orderId"] = json!(order.id);
+            body["filled"] = decimal_to_json(order.filled);
+        }
+        None => body["elsewhere"] = json!(true),
+    }
     if let Some(instrument) = InstrumentBody::unless_us_stock(&trade.instrument) {
         body["instrument"] = to_json(instrument);
     }

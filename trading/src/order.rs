@@ -10,6 +10,7 @@ use tidings_trading_common::order_types::{OrderType, Side};
 
 mod apply;
 mod events;
+mod ids;
 mod predecessors;
 mod schedule;
 mod stored;
@@ -19,6 +20,7 @@ pub(crate) use events::{
     OrderAction, OrderEvent, OrderNotification, OrderReport, OrderRequest, OrderState,
     OrderStreamUpdate, ReplaceRequest, ReplacementChainTotals,
 };
+pub(crate) use ids::{generate_order_id, may_be_assigned_by_broker, parse_client_id};
 use predecessors::ReplacedBrokerOrder;
 pub(crate) use schedule::MAX_REQUEST_IN_FLIGHT_MS;
 

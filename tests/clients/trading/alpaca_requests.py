@@ -1,6 +1,8 @@
 """Compares the trader's requests to Alpaca with those of alpaca-py."""
 
+import os
 import threading
+import time
 from contextlib import suppress
 from datetime import UTC, datetime
 
@@ -9,7 +11,7 @@ from alpaca.trading import requests as models
 from alpaca.trading.client import TradingClient
 from alpaca.trading.stream import TradingStream
 from comparison import assert_same_requests
-from processes import Exchange, Trader, wait_until
+from processes import FOLDER, Exchange, Trader, wait_until
 
 REASONS = {
     r'(POST|PATCH) .*: body \S+: "([\d.]+)", theirs \2': "Amounts are strings in Alpaca's OpenAPI.",
@@ -61,6 +63,7 @@ def run_library(exchange):
     client.get_orders(models.GetOrdersRequest(status="open", limit=500))
     client.get_orders(models.GetOrdersRequest(status="closed", limit=500, after=now))
     client.get_orders(models.GetOrdersRequest(status="all", limit=500, nested=True, symbols=["AAPL"]))
+    client.get_orders(models.GetOrdersRequest(status="all", limit=500, nested=True, after=now))
     # The library has no method for a trading account's activities.
     since = {"after": now.isoformat(timespec="seconds"), "direction": "asc"}
     for types, query in [("FILL", since), ("FEE,CFEE", since), ("CSD,CSW,JNLC,ACATC", {"direction": "desc"})]:
@@ -87,6 +90,10 @@ def run_library_stream(exchange):
 ours, theirs, trader = Exchange(), Exchange(), Trader()
 # Without a last trade, the trader asks for a quote.
 ours.recorder.intercept = lambda request: "/trades/latest" in request.target and (200, {})
+# For fills before the time of this file, the trader asks for client ids.
+marker = FOLDER / "data/restored"
+marker.touch()
+os.utime(marker, (time.time() + 3600,) * 2)
 trader.add_account("ann", ours, "alpaca", key="ann", secret="secret")
 ours.call("POST", "/exchange/faults", {"fault": "fail_after", "method": "POST"})
 ours.call("POST", "/exchange/faults", {"fault": "part_fill", "ms": 3000})

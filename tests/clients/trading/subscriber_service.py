@@ -116,10 +116,13 @@ class Service:
         )
         return path
 
-    def restart(self):
+    def stop(self):
         if self.process:
             self.process.kill()
             self.process.wait()
+
+    def restart(self):
+        self.stop()
         config = self.write_settings("trader.toml", "127.0.0.1:0")
         self.process, self.url = self.spawn("serve", "--config", config)
 

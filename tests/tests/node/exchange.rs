@@ -29,6 +29,7 @@ cases! {
     requests_match_those_of_ibind: run_trader_script("trading/ibkr_requests.py"),
     flatten_restores_a_held_stop: run_trader_script("trading/alpaca_flatten.py"),
     accounts_are_separate: run_trader_script("trading/separate_accounts.py"),
+    restore_keeps_trade_ids: run_trader_script("trading/restore.py"),
     trades_list_unreadable_fills: run_trader_script("trading/unreadable_fills.py"),
     login_takes_rate_limit_permits: run_trader_script("trading/login_rate_limit.py"),
     alpaca_client_trades_on_mock_exchange: run_client_script("trading/alpaca_client.py"),

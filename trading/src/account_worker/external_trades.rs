@@ -28,7 +28,13 @@ use crate::{
     json_lines::{append_json_lines, read_json_lines},
     ledger::{Trade, new_york_date},
     order::{FillTotals, ListedOrder, OrderReport},
+    restore::read_restore_time,
 };
+
+mod lost_orders;
+
+pub(super) use lost_orders::LostOrder;
+use lost_orders::LostOrders;
 
 /// Longest time for which any broker keeps an order open.
 const MAX_ORDER_LIFETIME_MS: u64 = 181 * 24 * 3_600_000;
@@ -42,7 +48,7 @@ const MAX_LATE_FILL_LOOKBACK_MS: u64 = 7 * 24 * 3_600_000;
 /// broker's fills could not be read.
 const MAX_ORDER_TOTALS_SYNC_DEFERRALS: u32 = 5;
 
-/// Trade of an order that was placed outside the trader.
+/// Trade of an order that was placed outside the trader, or that a restore has lost.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct ExternalTrade {
     /// The broker's order id.
@@ -59,10 +65,15 @@ pub(crate) struct ExternalTrade {
     pub(crate) cumulative_quantity: Decimal,
     #[serde(rename = "at")]
     pub(crate) traded_at: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lost_order: Option<LostOrder>,
 }
 
 impl ExternalTrade {
     pub(crate) fn trade_id(&self) -> String {
+        if let Some(order) = &self.lost_order {
+            return format!("{}:{}", order.id, order.filled.normalize());
+        }
         format!(
             "elsewhere:{}:{}",
             self.broker_order_id,
@@ -112,6 +123,7 @@ pub(super) struct FillLog {
     /// Times of the fills that the broker may list again, by fill id, for deduplication.
     recent_fill_time_by_id: HashMap<String, u64>,
     unnotified_trades: VecDeque<ExternalTrade>,
+    pub(super) lost_orders: LostOrders,
     /// Time at which `add_trades_from_order_totals` last ran in this process.
     /// `totals_sync_deferral_count` counts its postponements since.
     last_order_totals_sync_at: u64,
@@ -121,6 +133,7 @@ pub(super) struct FillLog {
 /// File paths of a `FillLog`. The append-only files can be read while the log is in use.
 #[derive(Clone, Debug)]
 pub(super) struct FillLogPaths {
+    data_dir: PathBuf,
     preexisting_fills_file: PathBuf,
     trades_file: PathBuf,
     fills_file: PathBuf,
@@ -130,6 +143,7 @@ pub(super) struct FillLogPaths {
 impl FillLogPaths {
     pub(super) fn new(dir: &Path, account: &str) -> Self {
         Self {
+            data_dir: dir.to_owned(),
             preexisting_fills_file: dir.join(format!("elsewhere-{account}")),
             trades_file: dir.join(format!("elsewhere-{account}.all")),
             fills_file: dir.join(format!("fills-{account}.all")),
@@ -153,6 +167,7 @@ impl FillLogPaths {
                     cost: trade.cost,
                     cumulative_quantity: trade.cumulative_quantity,
                     is_from_external_order: true,
+                    lost_order_id: trade.lost_order.map(|order| order.id),
                     ..Trade::default()
                 });
             }
@@ -167,6 +182,7 @@ impl FillLogPaths {
 
 impl FillLog {
     pub(super) fn open(paths: FillLogPaths, now_ms: u64) -> io::Result<Self> {
+        let lost_orders = LostOrders::new(read_restore_time(&paths.data_dir)?);
         let mut log = Self {
             paths,
             cursor: None,
@@ -174,6 +190,7 @@ impl FillLog {
             preexisting_order_ids: HashSet::new(),
             recent_fill_time_by_id: HashMap::new(),
             unnotified_trades: VecDeque::new(),
+            lost_orders,
             last_order_totals_sync_at: 0,
             totals_sync_deferral_count: 0,
         };
@@ -242,6 +259,7 @@ impl FillLog {
                     .entry(trade.broker_order_id.clone())
                     .or_default();
                 totals.add_trade(&trade);
+                self.lost_orders.record_trade(&trade);
             }
             count += 1;
             if count > cursor.notified_trade_count {
@@ -373,6 +391,7 @@ impl FillLog {
                     cost: quantity.saturating_mul(fill.price),
                     cumulative_quantity: totals.logged_fill_quantity,
                     traded_at: fill.executed_at,
+                    lost_order: None,
                 };
                 totals.add_trade(&trade);
                 trades.push(trade);
@@ -442,6 +461,7 @@ impl FillLog {
                             .saturating_sub(totals.logged_trade_totals.cost),
                         cumulative_quantity: report.filled_quantity,
                         traded_at: report.filled_at.unwrap_or(now_ms),
+                        lost_order: None,
                     }
                 })
             });
@@ -451,8 +471,10 @@ impl FillLog {
     }
 
     fn add_trades(&mut self, trades: Vec<ExternalTrade>) -> io::Result<()> {
+        let trades = self.lost_orders.identify(trades);
         append_json_lines(&self.paths.trades_file, &trades)?;
         for trade in trades {
+            self.lost_orders.record_trade(&trade);
             let totals = self
                 .totals_by_order_id
                 .entry(trade.broker_order_id.clone())

@@ -8,13 +8,23 @@ use std::{
 
 use parking_lot::Mutex;
 use tidings_trading_common::timestamp::now_ms;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OnceCell};
 
 use super::{
-    ExternalTrade, errors::BrokerConnection, external_trades::FillLog, fees::FeeTracker,
-    ledger_source::LedgerSource, orders::OrderStore, unreadable_fills::UnreadableFillLog,
+    ExternalTrade,
+    errors::BrokerConnection,
+    external_trades::{FillLog, LostOrder},
+    fees::FeeTracker,
+    ledger_source::LedgerSource,
+    orders::OrderStore,
+    unreadable_fills::UnreadableFillLog,
 };
-use crate::{book::OrderOrigin, broker::BrokerError, fill::Fill, order::ListedOrder};
+use crate::{
+    book::OrderOrigin,
+    broker::BrokerError,
+    fill::Fill,
+    order::{ListedOrder, may_be_assigned_by_broker, parse_client_id},
+};
 
 /// Time by which the fill cursor trails the present while there are no fills, to allow for any
 /// clock skew.
@@ -75,6 +85,8 @@ pub(crate) struct FillTracker {
     pub(super) unreadable: UnreadableFillLog,
     /// Signalled when the log may have a new external trade.
     external_trade_signal: Notify,
+    /// Set once the client ids from before a restore have been fetched.
+    client_ids_fetched: OnceCell<()>,
 }
 
 impl FillTracker {
@@ -94,6 +106,7 @@ impl FillTracker {
             fill_log: fill_log.clone(),
             unreadable,
             external_trade_signal: Notify::new(),
+            client_ids_fetched: OnceCell::new(),
         }
     }
 
@@ -112,6 +125,7 @@ impl FillTracker {
         self.fill_log
             .lock()
             .save_preexisting_fills(&external, listed_at)?;
+        self.find_lost_orders(&external).await?;
         let unlogged = external
             .iter()
             .filter(|it| self.fill_log.lock().has_unlogged_fills(&it.report));
@@ -139,6 +153,54 @@ impl FillTracker {
         Ok(is_complete? && !listed.iter().any(is_undecided))
     }
 
+    /// Returns whether a fill precedes the last restore, and so may have been announced already.
+    pub(crate) fn is_before_restore(&self, filled_at: u64) -> bool {
+        filled_at < self.fill_log.lock().lost_orders.restored_at
+    }
+
+    /// Identifies the orders that were placed between a backup and its restore.
+    async fn find_lost_orders(&self, external: &[ListedOrder]) -> Result<(), BrokerError> {
+        let broker = &self.connection.broker;
+        let from_ms = self
+            .fill_log
+            .lock()
+            .next_read_start_ms(broker.max_fill_listing_delay_ms());
+        let Some(from_ms) = from_ms.filter(|at| self.is_before_restore(*at)) else {
+            return Ok(());
+        };
+        let fetch = || async {
+            for (broker_id, client_id) in broker.fetch_client_ids(from_ms).await? {
+                self.record_lost_order(&broker_id, &client_id);
+            }
+            Ok::<_, BrokerError>(())
+        };
+        self.client_ids_fetched.get_or_try_init(fetch).await?;
+        for order in external
+            .iter()
+            .filter(|it| !may_be_assigned_by_broker(&it.client_id))
+        {
+            self.record_lost_order(&order.report.id, &order.client_id);
+        }
+        Ok(())
+    }
+
+    fn record_lost_order(&self, broker_id: &str, client_id: &str) {
+        let Some(id) = parse_client_id(client_id) else {
+            return;
+        };
+        // The journal has the order if only its replacement was lost.
+        let filled = self
+            .orders
+            .order_book()
+            .find_order(&id)
+            .map(|it| it.filled_quantity)
+            .unwrap_or_default();
+        self.fill_log
+            .lock()
+            .lost_orders
+            .insert(broker_id, LostOrder { id, filled });
+    }
+
     async fn fetch_and_store_fills(
         &self,
         listed: &[ListedOrder],
@@ -156,6 +218,7 @@ impl FillTracker {
         let mut newest_ms = started_ms.saturating_sub(IDLE_CURSOR_LAG_MS) / IDLE_CURSOR_STEP_MS
             * IDLE_CURSOR_STEP_MS;
         let (mut token, mut undecided_ms) = (None, None::<u64>);
+        let mut fills = Vec::new();
         loop {
             let page = self
                 .connection
@@ -163,7 +226,16 @@ impl FillTracker {
                 .fetch_fill_page(from_ms, token.as_deref())
                 .await?;
             self.unreadable.record(page.unreadable, from_ms, now_ms())?;
-            let mut fills = page.fills;
+            let is_before_restore = page
+                .fills
+                .iter()
+                .all(|it| self.is_before_restore(it.executed_at));
+            fills.extend(page.fills);
+            token = page.next_page_token;
+            if is_before_restore && token.is_some() {
+                // The fills of a lost order are merged, so they must be stored together.
+                continue;
+            }
             fills.sort_by(|one, other| {
                 (one.executed_at, &one.id).cmp(&(other.executed_at, &other.id))
             });
@@ -174,10 +246,10 @@ impl FillTracker {
             archived
                 .load_if_needed(&self.ledger, fills.first().map(|it| it.executed_at))
                 .await?;
-            let undecided = self.store_fills(fills, listed, origins, archived)?;
+            let undecided =
+                self.store_fills(std::mem::take(&mut fills), listed, origins, archived)?;
             undecided_ms = undecided_ms.or(undecided);
             self.external_trade_signal.notify_one();
-            token = page.next_page_token;
             if token.is_none() {
                 let read_until_ms = undecided_ms.unwrap_or(newest_ms).min(started_ms);
                 self.fill_log.lock().advance_cursor(read_until_ms)?;
@@ -222,6 +294,12 @@ impl FillTracker {
             }
             let is_external =
                 origin == OrderOrigin::External && !archived.contains(&fill.broker_order_id);
+            if is_external
+                && self.is_before_restore(fill.executed_at)
+                && let Some(client_id) = &fill.client_id
+            {
+                self.record_lost_order(&fill.broker_order_id, client_id);
+            }
             decided.push((fill, is_external));
         }
         self.fill_log.lock().add_fills(&decided)?;

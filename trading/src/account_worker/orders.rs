@@ -76,11 +76,14 @@ impl OrderStore {
             match book.matches_existing_request(id, &request) {
                 Some(true) => None,
                 Some(false) => return Err(OrderError::DuplicateOrderId),
-                None => Some(self.apply_and_journal_event(
-                    &mut book,
-                    id,
-                    OrderEvent::Submitted(request),
-                )),
+                None => {
+                    let written =
+                        self.apply_and_journal_event(&mut book, id, OrderEvent::Submitted(request));
+                    if self.fill_log.lock().lost_orders.contains(id) {
+                        book.require_lookup(id, now_ms());
+                    }
+                    Some(written)
+                }
             }
         };
         match written {

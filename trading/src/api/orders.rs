@@ -4,7 +4,6 @@ use std::{collections::BTreeSet, fmt::Display};
 
 use hyper::StatusCode;
 use tidings_trading_common::http::HttpRequest;
-use uuid::Uuid;
 
 use super::{
     Api, ApiError, ApiResult, CallerSuppliedId, bad_request_error, ensure_account_connected,
@@ -16,7 +15,7 @@ use crate::{
     account_worker::AccountWorker,
     book::OrderBook,
     limits::RiskCheckKind,
-    order::{Order, OrderRequest},
+    order::{Order, OrderRequest, generate_order_id},
     order_json,
     responses::{ListedOrderBody, OrderBody, OrderHistoryBody, to_json},
 };
@@ -30,7 +29,7 @@ impl Api {
     pub(super) async fn handle_new_order(&self, account: &str, request: &HttpRequest) -> ApiResult {
         let worker = self.find_account_worker(account)?;
         let mut new_order: NewOrderBody = parse_body(request)?;
-        let new = || Uuid::from_u128(fastrand::u128(..)).to_string();
+        let new = || generate_order_id(fastrand::u128(..));
         new_order.id.get_or_insert_with(|| CallerSuppliedId(new()));
         self.place_order(worker, new_order)
             .await

@@ -1,7 +1,7 @@
 //! Client for Alpaca's Trading API.
 
 use std::{
-    collections::HashSet,
+    collections::{HashMap, HashSet},
     num::NonZeroU32,
     sync::{
         Arc,
@@ -278,6 +278,13 @@ impl Broker for AlpacaBroker {
         page: Option<&str>,
     ) -> Result<FillPage, BrokerError> {
         self.fetch_fill_activities_page(since_ms, page).await
+    }
+
+    async fn fetch_client_ids(
+        &self,
+        since_ms: u64,
+    ) -> Result<HashMap<String, String>, BrokerError> {
+        self.list_client_ids(since_ms).await
     }
 
     async fn fetch_charges_since(&self, since: u64) -> Result<Vec<BrokerCharge>, BrokerError> {

@@ -56,7 +56,7 @@ fn ledger_entry_json(entry: &LedgerEntry) -> TradeBody {
     let trade = &entry.trade;
     TradeBody {
         trade_id: trade.id.clone(),
-        order_id: trade.order_id.clone(),
+        order_id: trade.public_order_id().to_owned(),
         time: format_timestamp(trade.traded_at),
         date: new_york_date(trade.traded_at).to_string(),
         symbol: trade.symbol.clone(),
@@ -65,7 +65,7 @@ fn ledger_entry_json(entry: &LedgerEntry) -> TradeBody {
         price: Amount::from(rounded_price(trade)),
         amount: trade_notional_value(trade).map(Amount::from),
         profit: entry.realized_pnl.map(Amount::from),
-        is_external: trade.is_from_external_order,
+        is_external: trade.was_placed_externally(),
         fee: entry.reported_fee().map(Amount::from),
         net_profit: entry.trade_net_pnl().map(Amount::from),
         note: entry.unknown_pnl_reason.map(|reason| reason.to_string()),
@@ -171,13 +171,13 @@ impl AccountStatement {
             format_csv_number(rounded_price(trade)),
             optional(trade_notional_value(trade)),
             optional(entry.realized_pnl),
-            if trade.is_from_external_order {
+            if trade.was_placed_externally() {
                 "yes"
             } else {
                 "no"
             }
             .to_owned(),
-            escape_csv_field(&trade.order_id),
+            escape_csv_field(trade.public_order_id()),
             escape_csv_field(&trade.id),
             optional(entry.reported_fee()),
             optional(entry.trade_net_pnl()),

@@ -11,7 +11,7 @@ const LOOKUP_TIMEOUT_MS: u64 = MAX_REQUEST_IN_FLIGHT_MS;
 const MAX_ATTEMPTS_AFTER_CANCEL: u32 = 40;
 
 impl Order {
-    /// Called at a start. Requires a lookup if the order, or its replacement, is yet to be sent.
+    /// Requires a lookup if the order, or its replacement, is yet to be sent.
     pub(crate) fn require_lookup_if_unsent(&mut self, now: u64) {
         let is_unsent = self.state == OrderState::Queued || self.pending_replacement.is_some();
         self.lookup_required_since = is_unsent.then_some(now);

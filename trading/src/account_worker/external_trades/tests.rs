@@ -185,3 +185,44 @@ fn fill_at_log_start_is_new_unless_preexisting() {
     assert!(!log.is_new_fill(&build_sell_fill(0, "before", 1)));
     assert!(log.is_new_fill(&build_sell_fill(0, "after", 1)));
 }
+
+#[test]
+fn lost_order_has_one_trade_per_broker_order_and_day() {
+    const DAY_MS: usize = 24 * 3_600_000;
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = FillLog::open(FillLogPaths::new(dir.path(), "ann"), LOG_START_MS).unwrap();
+    log.save_preexisting_fills(&[], LOG_START_MS).unwrap();
+    log.lost_orders.restored_at = LOG_START_MS + 2 * DAY_MS as u64;
+    for broker_id in ["a", "b"] {
+        log.lost_orders.insert(
+            broker_id,
+            LostOrder {
+                id: "own".into(),
+                filled: Decimal::ZERO,
+            },
+        );
+    }
+    let fills = [
+        (1, "a"),
+        (2, "app"),
+        (3, "a"),
+        (4, "b"),
+        (DAY_MS, "b"),
+        (3 * DAY_MS, "b"),
+    ];
+    log.add_fills(&fills.map(|(at, order)| (build_sell_fill(at, order, 1), true)))
+        .unwrap();
+    let trades = drain_unnotified_trades(&mut log);
+    let ids: Vec<String> = trades.iter().map(ExternalTrade::trade_id).collect();
+    assert_eq!(
+        ids,
+        [
+            "own:2",
+            "elsewhere:app:1",
+            "own:3",
+            "own:4",
+            "elsewhere:b:3"
+        ]
+    );
+    assert_eq!((trades[0].quantity, trades[0].cost), (2.into(), 300.into()));
+}

@@ -4,17 +4,17 @@
 //! `status=open` omits held orders (alpacahq/alpaca-trade-api-js#87), and `status=closed` may include
 //! them (alpacahq/alpaca-trade-api-python#322), so they are read from the legs of their entry.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde::Deserialize;
 use serde_json::Value;
-use tidings_trading_common::timestamp::format_rfc3339;
+use tidings_trading_common::timestamp::{format_rfc3339, from_unix_ms};
 use time::{Duration, OffsetDateTime};
 
 use super::{AlpacaBroker, order_row::OrderRow};
 use crate::{
     broker::{BrokerError, RowKind, response::Rows},
-    order::{BrokerOrderStatus, ListedOrder},
+    order::{BrokerOrderStatus, ListedOrder, may_be_assigned_by_broker},
 };
 
 /// Age of the oldest closed orders that are listed for reconciliation.
@@ -74,6 +74,44 @@ impl AlpacaBroker {
                 .take_if(|group| !with_stop.contains(group));
         }
         Ok(open.into_iter().map(|row| row.order).collect())
+    }
+
+    pub(super) async fn list_client_ids(
+        &self,
+        since_ms: u64,
+    ) -> Result<HashMap<String, String>, BrokerError> {
+        let since = format_rfc3339(from_unix_ms(since_ms));
+        let filter = format!("status=all&nested=true&after={since}");
+        let (mut rows, mut until) = (Vec::new(), None);
+        for _ in 0..MAX_PAGES {
+            let page;
+            (page, until) = self.fetch_order_page(&filter, until).await?;
+            rows.extend(page);
+            if until.is_none() {
+                break;
+            }
+        }
+        let mut client_ids: HashMap<String, String> = HashMap::new();
+        // Oldest first, so that an order precedes its replacement.
+        for ListRow { order, legs, .. } in rows.into_iter().rev() {
+            let inherited = order
+                .replaced_order_id
+                .and_then(|id| client_ids.get(&id).cloned());
+            let client_id = inherited.unwrap_or(order.client_id);
+            if client_id.is_empty() || may_be_assigned_by_broker(&client_id) {
+                continue;
+            }
+            for ListRow { order: leg, .. } in self.parse_order_rows(&legs) {
+                let exit = if leg.order_type == "limit" {
+                    "profit"
+                } else {
+                    "loss"
+                };
+                client_ids.insert(leg.report.id, format!("{client_id}.{exit}"));
+            }
+            client_ids.insert(order.report.id, client_id);
+        }
+        Ok(client_ids)
     }
 
     /// Pages back through the orders in the same symbols, until each group's entry has been found.
