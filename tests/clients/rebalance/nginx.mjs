@@ -1,10 +1,14 @@
-// A real nginx in front of a cluster. NGINX is the program.
+// A real nginx in front of a cluster.
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, writeFileSync } from "node:fs";
+import { existsSync, mkdtempSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { join } from "node:path";
+import { fileURLToPath } from "node:url";
 import { until } from "../lib/check.mjs";
+
+const UNPACKED = fileURLToPath(new URL("../../../.tools/nginx/usr/sbin/nginx", import.meta.url));
+const NGINX = existsSync(UNPACKED) ? UNPACKED : "nginx";
 
 const renderConfig = (port, method, nodes) => `
 daemon off;
@@ -50,7 +54,7 @@ export async function startNginx(defer, nodes, method) {
   const listsAll = () => fetch(`${url}/nodes`).then(async (it) => (await it.json()) === nodes.length, () => false);
   configure();
   // Unlike SIGKILL, SIGTERM also ends the workers.
-  const args = ["--pdeathsig", "TERM", process.env.NGINX ?? "nginx", "-p", home, "-c", "nginx.conf", "-e", "error.log"];
+  const args = ["--pdeathsig", "TERM", NGINX, "-p", home, "-c", "nginx.conf", "-e", "error.log"];
   const child = spawn("setpriv", args, { stdio: "inherit" });
   defer(() => child.kill());
   await until("nginx listens", listsAll);

@@ -65,7 +65,7 @@ export class Cluster {
     await once(socket, "connect", TIMEOUT_MS);
     for (const id of ["all", user]) assert.ok((await socket.emitWithAck("subscribe:feed", { id })).ok);
     Object.assign(socket, { user, recoveries: [], errors: collect(socket, "connect_error") });
-    socket.on("connect", () => socket.recoveries.push(socket.recovered));
+    socket.on("connect", () => socket.recoveries.push(Boolean(socket.recovered)));
     return socket;
   }
 

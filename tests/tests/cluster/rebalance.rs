@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use tidings_tests::{
-    ClientScript, cases, create_tmpfs_dir, node::tidings_binary_path, tools::tool_path,
-};
+use tidings_tests::{ClientScript, cases, create_tmpfs_dir, node::tidings_binary_path};
 
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(400);
 
@@ -24,7 +22,6 @@ async fn run_script(file: &str, args: &[&str]) {
         .args(args.iter().copied())
         .env("TIDINGS_BINARY", &tidings_binary_path().to_string_lossy())
         .env("TIDINGS_SUITE", &directory.path().to_string_lossy())
-        .env("NGINX", &tool_path("nginx").to_string_lossy())
         .run_timeout(SCRIPT_TIMEOUT)
         .run()
         .await;
