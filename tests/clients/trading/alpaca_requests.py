@@ -63,7 +63,8 @@ def run_library(exchange):
     client.get_orders(models.GetOrdersRequest(status="open", limit=500))
     client.get_orders(models.GetOrdersRequest(status="closed", limit=500, after=now))
     client.get_orders(models.GetOrdersRequest(status="all", limit=500, nested=True, symbols=["AAPL"]))
-    client.get_orders(models.GetOrdersRequest(status="all", limit=500, nested=True, after=now))
+    second = now.replace(microsecond=0)
+    client.get_orders(models.GetOrdersRequest(status="all", limit=500, nested=True, after=second))
     # The library has no method for a trading account's activities.
     since = {"after": now.isoformat(timespec="seconds"), "direction": "asc"}
     for types, query in [("FILL", since), ("FEE,CFEE", since), ("CSD,CSW,JNLC,ACATC", {"direction": "desc"})]:
