@@ -21,7 +21,7 @@ use crate::node::Node;
 const CONNECTION_BYTES: usize = 2500;
 const TLS_SESSION_BYTES: usize = 8000;
 const QUIC_CONNECTION_BYTES: usize = 40_000;
-const SOCKET_BYTES: usize = 3500;
+const SOCKET_BYTES: usize = 2000;
 const MEMBERSHIP_BYTES: usize = 150;
 const ROOM_BYTES: usize = 300;
 const ROOM_FEED_BYTES: usize = 600;
