@@ -186,6 +186,31 @@ check("withRooms names only the socket's own rooms, and recovery: false adds no 
   assert.deepEqual(batched.calls, range(0, 200).map((value) => [value, via("user:bob")]));
 });
 
+check("clients with withRooms share a conflated value", async (defer) => {
+  const node = await startNode(defer, `${CONFIG}[channels.quote]\nrooms = ["quote:{id}"]\nclass = "conflated"\ninterval = "10ms"`);
+  const metric = async (prefix) => {
+    const samples = (await node.metrics()).split("\n").filter((line) => line.startsWith(`tidings_${prefix}`));
+    return samples.map((line) => Number(line.split(" ").at(-1))).reduce((sum, value) => sum + value);
+  };
+  const read = async (url, options) => (await fetch(url, options)).text();
+  const openUrl = `${node.url}/socket.io/?EIO=4&transport=polling`;
+  const subscribe = async () => {
+    const url = `${openUrl}&sid=${JSON.parse((await read(openUrl)).slice(1)).sid}`;
+    for (const body of [`40${JSON.stringify({ ...hs256({ sub: "ann" }), withRooms: true })}`, '420["subscribe:quote",{"id":"a"}]']) {
+      await read(url, { method: "POST", body });
+      await read(url);
+    }
+    return url;
+  };
+  const urls = await Promise.all(range(0, 8).map(subscribe));
+  const value = "x".repeat(200_000);
+  await node.emit("quote:a", value);
+  await until("the value is queued", async () => (await metric("deliveries_total")) >= urls.length);
+  const queuedBytes = await metric('memory_bytes{use="client_queues"}');
+  assert.ok(queuedBytes < 3 * value.length, `${queuedBytes} bytes are queued`);
+  for (const url of urls) assert.ok((await read(url)).includes(`["note","${value}",{"$rooms":["quote:a"]}]`));
+});
+
 /** Returns a seeded generator of integers below a bound (Park and Miller). */
 function seededRandom(seed) {
   let state = (seed * 2654435761) % 2147483647;
