@@ -8,7 +8,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `room` | stable 64-bit keys for room names |
-//! | `interest` | this node's rooms (`local`), their replication (`feed`), a peer's rooms (`view`) |
+//! | `interest` | this node's rooms (`local`), their replication (`feed`, `rounds`), a peer's rooms (`view`) |
 //! | `members` | derives the peers and their slots from gossip |
 //! | `dial` | which addresses to dial, with backoff |
 //! | `hello` | node identity, and reasons to reject a link |
@@ -38,7 +38,7 @@
 //!
 //! Every change to a node's set of rooms has a sequence number, its *seq*. On a new link the peer
 //! gets a snapshot as of one seq, then the changes after it. Frames are pulled (`Node::next_control_frame`)
-//! when the link is writable, so changes coalesce naturally.
+//! when the link is writable, and changes are released in rounds (`interest::rounds`).
 //!
 //! A node's view of a peer's rooms is either *synced* (exact) or *unsynced*, in which case everything
 //! is forwarded to that peer. It is unsynced until a snapshot is complete on the current inbound link,

@@ -2,6 +2,7 @@
 
 pub(crate) mod feed;
 pub(crate) mod local;
+pub(crate) mod rounds;
 pub(crate) mod view;
 
 use super::RoomKey;

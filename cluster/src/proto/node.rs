@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::counters::ClusterCounters;
 use super::dial::Dialer;
 use super::interest::local::{LocalRoomInterest, RoomAnnouncementLimits};
+use super::interest::rounds::AnnouncementRounds;
 use super::members::{Members, Peer};
 use super::rules::EnabledRules;
 use super::{
@@ -70,6 +71,7 @@ pub(crate) struct Node {
     unpaused_since_ms: u64,
     /// This node's rooms.
     room_interest: LocalRoomInterest,
+    announcement_rounds: AnnouncementRounds,
     /// Sequence number of the latest room join that was reported as acknowledged by every peer.
     reported_acked_join_seq: u64,
     /// Whether there is any peer whose acknowledgement a join must wait for.
@@ -110,6 +112,7 @@ impl Node {
                 RoomAnnouncementLimits::DEFAULT,
                 EnabledRules::default(),
             ),
+            announcement_rounds: AnnouncementRounds::default(),
             reported_acked_join_seq: 0,
             needs_peer_acks: false,
             members: Members::default(),
@@ -175,11 +178,10 @@ impl Node {
     ///
     /// Returns the sequence number of the announcement. Once [`Node::acked_join_seq`] reaches it,
     /// every peer forwards the room's events.
-    pub(crate) fn join_room(&mut self, room: RoomKey, _now_ms: u64) -> u64 {
-        let before = self.room_interest.summary().last_change_seq;
+    pub(crate) fn join_room(&mut self, room: RoomKey, now_ms: u64) -> u64 {
         let seq = self.room_interest.join_room(room);
-        if self.room_interest.summary().last_change_seq != before {
-            self.wake_writers_after_room_change();
+        if self.release_room_changes(now_ms) {
+            self.wake_link_writers(now_ms);
         }
         seq
     }

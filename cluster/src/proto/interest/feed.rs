@@ -35,9 +35,9 @@ impl RoomInterestFeed {
         self.0 = FeedState::SnapshotDue;
     }
 
-    /// Returns whether there is a frame to send.
-    pub(crate) fn has_pending_frame(&self, local: &LocalRoomInterest) -> bool {
-        !matches!(self.0, FeedState::SentUpToSeq(seq) if seq == local.summary().last_change_seq)
+    /// Returns whether a snapshot, or a change up to `released_seq`, has yet to be sent.
+    pub(crate) fn has_pending_frame(&self, released_seq: u64) -> bool {
+        !matches!(self.0, FeedState::SentUpToSeq(seq) if seq >= released_seq)
     }
 
     /// Returns the sequence number up to which this link no longer needs the change log.
@@ -173,7 +173,7 @@ mod tests {
                 changes
             })
         );
-        assert!(!feed.has_pending_frame(&local));
+        assert!(!feed.has_pending_frame(seq + 1));
     }
 
     #[test]

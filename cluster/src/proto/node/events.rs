@@ -45,9 +45,7 @@ impl Node {
         if before_ms.is_some_and(|before_ms| now_ms >= before_ms + PROCESS_PAUSE_THRESHOLD_MS) {
             self.unpaused_since_ms = now_ms;
         }
-        if self.room_interest.expire_empty_rooms(now_ms) {
-            self.wake_writers_after_room_change();
-        }
+        self.room_interest.expire_empty_rooms(now_ms);
         let sent_seq = self
             .outbound_links
             .iter()
@@ -72,7 +70,13 @@ impl Node {
         }
         self.recompute_derived_state(now_ms);
         let due = self.dialer.next_retry_at_ms().into_iter();
-        let due = due.chain(self.room_interest.next_expiry_ms()).min();
+        let round_deadline = self
+            .announcement_rounds
+            .blocked_until_ms(self.acked_join_seq(), now_ms);
+        let due = due
+            .chain(self.room_interest.next_expiry_ms())
+            .chain(round_deadline)
+            .min();
         due.unwrap_or(u64::MAX)
             .clamp(now_ms + 1, now_ms + MAX_TICK_INTERVAL_MS)
     }
@@ -83,6 +87,7 @@ impl Node {
     pub(crate) fn is_idle(&self) -> bool {
         self.lifecycle != NodeLifecycle::Joining
             && self.published_room_summary == Some(self.room_interest.summary())
+            && self.acked_join_seq() >= self.last_room_change_seq()
             && self.counters.is_empty()
     }
 

@@ -79,7 +79,7 @@ impl Node {
                 }
             }
         }
-        self.recompute_derived_state(now_ms);
+        self.recompute_interest_state(now_ms);
         Ok(())
     }
 
@@ -110,34 +110,23 @@ impl Node {
         }
         outbound.is_counter_frame_next = !outbound.is_counter_frame_next;
         let name = outbound.peer_hello.node_name.clone();
-        let frame = if outbound.is_counter_frame_next {
-            let counts = self.counters.next_frame(&name, now_ms);
-            counts.or_else(|| {
-                outbound
-                    .room_interest_feed
-                    .next_frame(&mut self.room_interest)
-            })
-        } else {
-            let rooms = outbound
-                .room_interest_feed
-                .next_frame(&mut self.room_interest);
-            rooms.or_else(|| self.counters.next_frame(&name, now_ms))
+        let feed = &mut outbound.room_interest_feed;
+        let has_rooms = feed.has_pending_frame(self.announcement_rounds.released_seq());
+        let mut rooms = || has_rooms.then(|| feed.next_frame(&mut self.room_interest))?;
+        let mut counts = || self.counters.next_frame(&name, now_ms);
+        let frame = match outbound.is_counter_frame_next {
+            true => counts().or_else(rooms),
+            false => rooms().or_else(counts),
         };
         outbound.is_writer_awake = frame.is_some();
         frame
     }
 
-    /// Wakes all writers after a change to this node's rooms. This runs on every join, so it skips
-    /// `reconcile`.
-    pub(super) fn wake_writers_after_room_change(&mut self) {
-        for outbound in self
-            .outbound_links
-            .iter_mut()
-            .filter(|it| !it.is_writer_awake)
-        {
-            outbound.is_writer_awake = true;
-            self.actions.push(Action::WakeLinkWriter(outbound.link_id));
-        }
+    /// Starts the next round of announcements if it is due. Returns whether there is more to send.
+    pub(super) fn release_room_changes(&mut self, now_ms: u64) -> bool {
+        let (last_seq, acked_seq) = (self.last_room_change_seq(), self.acked_join_seq());
+        self.announcement_rounds
+            .release(last_seq, acked_seq, now_ms)
     }
 
     /// Wakes the writers that have frames pending.
@@ -156,7 +145,7 @@ impl Node {
             let is_pending = reply
                 || outbound
                     .room_interest_feed
-                    .has_pending_frame(&self.room_interest)
+                    .has_pending_frame(self.announcement_rounds.released_seq())
                 || self
                     .counters
                     .has_pending_frame(&outbound.peer_hello.node_name);
@@ -175,7 +164,7 @@ fn find_outbound_link<'a>(
 ) -> Option<&'a mut OutboundLinkState> {
     let mut links = outbound.iter_mut();
     links.find(|it| {
-        it.peer_hello.node_name == hello.node_name && it.peer_hello.generation == hello.generation
+        it.peer_hello.generation == hello.generation && it.peer_hello.node_name == hello.node_name
     })
 }
 
@@ -187,6 +176,6 @@ fn find_inbound_link<'a>(
     let hello = &outbound.peer_hello;
     let mut links = inbound.iter_mut().filter(|it| !it.is_lost);
     links.find(|it| {
-        it.peer_hello.node_name == hello.node_name && it.peer_hello.generation == hello.generation
+        it.peer_hello.generation == hello.generation && it.peer_hello.node_name == hello.node_name
     })
 }

@@ -18,11 +18,17 @@ impl Node {
     /// Recomputes routing, the ack watermark, readiness, counter owners, dials and wakeups.
     pub(super) fn recompute_derived_state(&mut self, now_ms: u64) {
         self.assign_peer_slots_to_links(now_ms);
+        self.update_counter_owners(now_ms);
+        self.recompute_interest_state(now_ms);
+        self.dial_missing_peers(now_ms);
+    }
+
+    /// Recomputes the part of the derived state that a control frame can change.
+    pub(super) fn recompute_interest_state(&mut self, now_ms: u64) {
         self.update_peer_masks();
         self.update_acked_join_seq();
         self.update_readiness(now_ms);
-        self.update_counter_owners(now_ms);
-        self.dial_missing_peers(now_ms);
+        self.release_room_changes(now_ms);
         self.wake_link_writers(now_ms);
     }
 
@@ -187,6 +193,7 @@ impl Node {
             self.lifecycle = NodeLifecycle::Ready;
             self.actions
                 .push(Action::PublishLifecycle(NodeLifecycle::Ready));
+            self.update_counter_owners(now_ms);
         }
     }
 

@@ -3,6 +3,7 @@ use proptest::{collection, prop_assert, prop_assert_eq};
 
 use super::*;
 use crate::proto::fixtures::{live_member, test_address, test_hello, test_settings};
+use crate::proto::interest::rounds::ROUND_TIMEOUT_MS;
 use crate::proto::{ControlFrame, GossipMember, LinkId, LinkRejection, RoomInterestChange};
 
 /// Returns node `a` with a ready peer `b`, and no links.
@@ -56,6 +57,36 @@ fn tick_until(node: &mut Node, from_ms: u64, until_ms: u64) {
     let mut now_ms = from_ms;
     while now_ms <= until_ms {
         now_ms = node.tick(now_ms, 0);
+    }
+}
+
+#[test]
+fn joins_during_a_round_leave_together_after_its_ack_or_timeout() {
+    let delta = |base_seq, rooms: &[u64]| ControlFrame::RoomDelta {
+        base_seq,
+        changes: rooms
+            .iter()
+            .map(|it| RoomInterestChange::Join(RoomKey(*it)))
+            .collect(),
+    };
+    for is_acked in [true, false] {
+        let mut node = node_linked_with_b();
+        node.join_room(RoomKey(1), 0);
+        assert_eq!(drain_link_frames(&mut node, LinkId(1)), [delta(0, &[1])]);
+        _ = node.take_actions();
+        for room in [2, 3] {
+            node.join_room(RoomKey(room), 0);
+            assert!(!node.has_actions() && drain_link_frames(&mut node, LinkId(1)).is_empty());
+        }
+        match is_acked {
+            true => node.on_control_frame(LinkId(2), ack_frame(1), 1).unwrap(),
+            false => tick_until(&mut node, 30, ROUND_TIMEOUT_MS),
+        }
+        assert!(
+            node.take_actions()
+                .contains(&Action::WakeLinkWriter(LinkId(1)))
+        );
+        assert_eq!(drain_link_frames(&mut node, LinkId(1)), [delta(1, &[2, 3])]);
     }
 }
 
@@ -448,6 +479,8 @@ fn writer_is_woken_once() {
     node.join_room(RoomKey(2), 0);
     assert_eq!(node.take_actions(), [Action::WakeLinkWriter(LinkId(1))]);
     assert_eq!(drain_link_frames(&mut node, LinkId(1)).len(), 1);
+    node.on_control_frame(LinkId(2), ack_frame(2), 0).unwrap();
+    _ = node.take_actions();
     node.join_room(RoomKey(3), 0);
     assert_eq!(node.take_actions(), [Action::WakeLinkWriter(LinkId(1))]);
 }
