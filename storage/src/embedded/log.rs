@@ -6,7 +6,7 @@ use crate::{
     error::StoreError,
     journal::{
         RowWrite,
-        index::{ENTRIES_TABLE_ID, EntryKey, STATE_TABLE_ID},
+        index::{ENTRIES_TABLE_ID, EntryKey, STATE_TABLE_ID, entry_key},
     },
 };
 
@@ -129,7 +129,7 @@ pub(crate) fn find_excess_entries(
         let bytes = &mut slot_bytes[usize::from(key[0])];
         if *bytes > slot_limit {
             *bytes -= length + LOADED_ENTRY_OVERHEAD_BYTES;
-            excess.push(parse_entry_key(key)?);
+            excess.push(parse_entry_key(&key)?);
         }
     }
     Ok(excess)
@@ -147,12 +147,6 @@ pub(crate) fn get_state(trees: &StoreTables, key: &[u8]) -> Result<Option<Vec<u8
 
 fn encode(bytes: &[u8]) -> Vec<u8> {
     RowWriter::new().finish_with_bytes(bytes)
-}
-
-fn entry_key(slot: u8, seq: u64) -> EntryKey {
-    let mut key = [slot; 9];
-    key[1..].copy_from_slice(&seq.to_be_bytes());
-    key
 }
 
 fn parse_entry_key(key: &[u8]) -> Result<(u8, u64), StoreError> {

@@ -212,7 +212,7 @@ impl StoreTables {
             .row_index()
             .first_row_after(table, after)?;
         let value = self.read_history_value_at(location);
-        Some(value.map(|value| (key.to_vec(), value)))
+        Some(value.map(|value| (key, value)))
     }
 
     fn read_history_value_at(&self, location: ValueLocation) -> Result<Vec<u8>, StoreError> {

@@ -16,6 +16,30 @@ pub(crate) const STATE_TABLE_ID: u8 = 7;
 /// Key of a history entry: its slot, then its big-endian sequence number.
 pub(crate) type EntryKey = [u8; 9];
 
+/// An [`EntryKey`] in the same order, which compares without a call to `memcmp`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(Rust, packed)]
+struct EntryId {
+    slot: u8,
+    seq: u64,
+}
+
+impl EntryId {
+    fn parse(key: &[u8]) -> Option<Self> {
+        let [slot, seq @ ..] = EntryKey::try_from(key).ok()?;
+        Some(Self {
+            slot,
+            seq: u64::from_be_bytes(seq),
+        })
+    }
+}
+
+pub(crate) fn entry_key(slot: u8, seq: u64) -> EntryKey {
+    let mut key = [slot; 9];
+    key[1..].copy_from_slice(&seq.to_be_bytes());
+    key
+}
+
 /// Position and length of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ValueLocation {
@@ -26,7 +50,7 @@ pub(crate) struct ValueLocation {
 /// Value locations of both history tables.
 #[derive(Default)]
 pub(crate) struct HistoryIndex {
-    entry_locations: BTreeMap<EntryKey, ValueLocation>,
+    entry_locations: BTreeMap<EntryId, ValueLocation>,
     state_locations: BTreeMap<Box<[u8]>, ValueLocation>,
 }
 
@@ -34,16 +58,16 @@ impl HistoryIndex {
     /// Returns the location of a row's value.
     pub(crate) fn get_location(&self, table: u8, key: &[u8]) -> Option<ValueLocation> {
         match table {
-            ENTRIES_TABLE_ID => self.entry_locations.get(key).copied(),
+            ENTRIES_TABLE_ID => self.entry_locations.get(&EntryId::parse(key)?).copied(),
             _ => self.state_locations.get(key).copied(),
         }
     }
 
     /// Returns the key and length of each entry, in order.
-    pub(crate) fn entry_lengths(&self) -> impl Iterator<Item = (&EntryKey, usize)> {
+    pub(crate) fn entry_lengths(&self) -> impl Iterator<Item = (EntryKey, usize)> {
         self.entry_locations
             .iter()
-            .map(|(key, location)| (key, location.length as usize))
+            .map(|(id, location)| (entry_key(id.slot, id.seq), location.length as usize))
     }
 
     /// Returns the first row of a table after the key `after`.
@@ -51,16 +75,17 @@ impl HistoryIndex {
         &self,
         table: u8,
         after: Option<&[u8]>,
-    ) -> Option<(&[u8], ValueLocation)> {
-        let range = (after.map_or(Unbounded, Excluded), Unbounded);
+    ) -> Option<(Vec<u8>, ValueLocation)> {
         match table {
             ENTRIES_TABLE_ID => {
-                let mut rows = self.entry_locations.range::<[u8], _>(range);
-                rows.next().map(|(key, location)| (&key[..], *location))
+                let start = after.and_then(EntryId::parse).map_or(Unbounded, Excluded);
+                let (id, location) = self.entry_locations.range((start, Unbounded)).next()?;
+                Some((entry_key(id.slot, id.seq).to_vec(), *location))
             }
             _ => {
-                let mut rows = self.state_locations.range::<[u8], _>(range);
-                rows.next().map(|(key, location)| (&key[..], *location))
+                let range = (after.map_or(Unbounded, Excluded), Unbounded);
+                let (key, location) = self.state_locations.range::<[u8], _>(range).next()?;
+                Some((key.to_vec(), *location))
             }
         }
     }
@@ -73,7 +98,7 @@ impl HistoryIndex {
     ) -> Option<ValueLocation> {
         match (table, location) {
             (ENTRIES_TABLE_ID, location) => {
-                let key = key.try_into().ok()?;
+                let key = EntryId::parse(key)?;
                 match location {
                     Some(location) => self.entry_locations.insert(key, location),
                     None => self.entry_locations.remove(&key),

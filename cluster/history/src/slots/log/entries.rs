@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 
 use hashbrown::HashTable;
 
-use super::super::Room;
 use super::super::rows::{EntryRow, EventView};
+use super::super::{Entry, Room};
 use super::rooms::{RoomLimitsFn, RoomTable};
 
 /// Memory of an entry apart from its row: its places in these tables and in the index of the
@@ -27,10 +28,26 @@ pub(in super::super) struct EntryTable {
     pub(super) stub_bytes: u64,
     record_change_seqs: BTreeSet<u64>,
     /// Idempotency cache: all events, hashed by room and emit id.
-    seqs_by_emit_id: HashTable<u64>,
+    seqs_by_emit_id: HashTable<HashedSeq>,
     hasher: RandomState,
     /// Room and sequence number of each copy of a multi-room emit, including stubs.
     pub(super) multi_room_copies: BTreeSet<(Room, u64)>,
+}
+
+/// An event's place in the idempotency cache. With its hash, the cache can grow without reading
+/// any row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(Rust, packed(4))]
+struct HashedSeq {
+    seq: u64,
+    hash: u32,
+}
+
+impl HashedSeq {
+    /// Repeats the hash, because the table uses both its highest and its lowest bits.
+    fn table_hash(&self) -> u64 {
+        u64::from(self.hash) << 32 | u64::from(self.hash)
+    }
 }
 
 impl EntryTable {
@@ -60,11 +77,18 @@ impl EntryTable {
     /// Returns the latest event with this room and emit id.
     pub(super) fn find_by_emit_id(&self, room: &[u8], emit_id: &[u8]) -> Option<(u64, &EntryRow)> {
         let is_same = |event: EventView<'_>| event.room == room && event.emit_id == emit_id;
+        let wanted = self.hash_emit_id(room, emit_id, 0);
         self.seqs_by_emit_id
-            .iter_hash(self.hasher.hash_one((room, emit_id)))
-            .filter_map(|seq| Some((*seq, self.rows.get(seq)?)))
+            .iter_hash(wanted.table_hash())
+            .filter(|it| it.hash == wanted.hash)
+            .filter_map(|it| Some((it.seq, self.get(it.seq)?)))
             .filter(|(_, row)| row.event().is_some_and(is_same))
             .max_by_key(|(seq, _)| *seq)
+    }
+
+    fn hash_emit_id(&self, room: &[u8], emit_id: &[u8], seq: u64) -> HashedSeq {
+        let hash = self.hasher.hash_one((room, emit_id)) as u32;
+        HashedSeq { seq, hash }
     }
 
     pub(super) fn oldest_stub_seq(&self) -> Option<u64> {
@@ -85,9 +109,9 @@ impl EntryTable {
             self.remove(seq);
         }
         if let Some(event) = row.event() {
-            let rehash = |seq: &u64| hash_emit_id(&self.hasher, &self.rows[seq]);
+            let id = self.hash_emit_id(event.room, event.emit_id, seq);
             self.seqs_by_emit_id
-                .insert_unique(hash_emit_id(&self.hasher, &row), seq, rehash);
+                .insert_unique(id.table_hash(), id, HashedSeq::table_hash);
             if event.is_multi_room_copy() {
                 self.multi_room_copies
                     .insert((Room::copy_from_slice(event.room), seq));
@@ -104,6 +128,18 @@ impl EntryTable {
         self.rows.insert(seq, row);
     }
 
+    /// Drops an event's payload, and returns the stub that remains.
+    pub(super) fn trim_to_stub(&mut self, seq: u64) -> Option<Arc<Entry>> {
+        let row = self.rows.get_mut(&seq)?;
+        self.rooms
+            .remove(seq, row.readable_event()?, event_memory_bytes(row));
+        let stub = row.to_stub(seq);
+        *row = EntryRow::encode(&stub);
+        self.stub_seqs.insert(seq);
+        self.stub_bytes += event_memory_bytes(row);
+        Some(stub)
+    }
+
     pub(super) fn remove(&mut self, seq: u64) {
         let Some(row) = self.rows.remove(&seq) else {
             return;
@@ -112,14 +148,13 @@ impl EntryTable {
             self.record_change_seqs.remove(&seq);
             return;
         };
+        let id = self.hash_emit_id(event.room, event.emit_id, seq);
         let ids = &mut self.seqs_by_emit_id;
-        if let Ok(id) = ids.find_entry(hash_emit_id(&self.hasher, &row), |other| *other == seq) {
-            id.remove();
+        if let Ok(found) = ids.find_entry(id.table_hash(), |other| *other == id) {
+            found.remove();
         }
         if ids.len() < ids.capacity() / 4 {
-            ids.shrink_to(2 * ids.len(), |seq| {
-                hash_emit_id(&self.hasher, &self.rows[seq])
-            });
+            ids.shrink_to(2 * ids.len(), HashedSeq::table_hash);
         }
         if event.is_multi_room_copy() {
             self.multi_room_copies
@@ -144,9 +179,4 @@ pub(super) fn event_memory_bytes(row: &EntryRow) -> u64 {
         };
         row.len() as u64 + ENTRY_OVERHEAD_BYTES + copy_bytes
     })
-}
-
-fn hash_emit_id(hasher: &RandomState, row: &EntryRow) -> u64 {
-    row.event()
-        .map_or(0, |event| hasher.hash_one((event.room, event.emit_id)))
 }

@@ -117,10 +117,8 @@ impl SlotLog {
         }
         while let Some(&seq) = self.entries.rooms.get(room).and_then(|it| it.seqs.front())
             && seq <= up_to
-            && let Some(row) = self.entries.get(seq)
+            && let Some(stub) = self.entries.trim_to_stub(seq)
         {
-            let stub = row.to_stub(seq);
-            self.entries.insert(seq, EntryRow::encode(&stub));
             writes.push(LogWrite::PutEntry(stub));
         }
     }
