@@ -35,11 +35,11 @@ pub trait ProtocolExtension: Send + Sync + 'static {
 
 /// Receives the extension frames of one link, in order.
 pub trait FrameListener: Send {
-    /// Handles a frame. `permit` bounds the buffered bytes and must be held until the frame has
-    /// been processed.
+    /// Handles frames that arrived together. They share one buffer, so whatever is kept must be
+    /// copied. `permit` bounds the buffered bytes and must be held until they have been processed.
     ///
-    /// Returns `false` to stop reading. An error breaks the link.
-    fn on_frame(&mut self, frame: Bytes, permit: OwnedSemaphorePermit) -> io::Result<bool>;
+    /// An error breaks the link.
+    fn on_frames(&mut self, frames: &[Bytes], permit: OwnedSemaphorePermit) -> io::Result<()>;
 }
 
 /// A live peer and the entries that it gossips for its extension.
@@ -72,7 +72,7 @@ impl Cluster {
         self.core.peer_gossip.subscribe()
     }
 
-    /// Queues an extension frame, encoded by
+    /// Queues one or more extension frames, each encoded by
     /// [`encode_length_prefixed`](crate::encode_length_prefixed), for a linked peer. Delivery is
     /// not guaranteed.
     pub fn send_extension_frame(&self, peer: &str, frame: Bytes) {

@@ -15,6 +15,7 @@ use crate::slots::{Action, Entry, EntryBody, OwnershipClaim, Room, SlotNo, SlotR
 impl Driver {
     /// Executes actions in order until the core has none left.
     pub(super) fn run_actions(&mut self) {
+        let now_ms = self.now().monotonic_ms;
         loop {
             let actions = self.slot_protocol.take_actions();
             if actions.is_empty() {
@@ -28,13 +29,13 @@ impl Driver {
             let actions = order::sort_deliveries_by_submission(actions, slot_of);
             actions
                 .into_iter()
-                .for_each(|action| self.run_action(action));
+                .for_each(|action| self.run_action(action, now_ms));
         }
+        self.peers.flush_messages();
         self.peers.publish_local_state();
     }
 
-    fn run_action(&mut self, action: Action) {
-        let now_ms = self.now().monotonic_ms;
+    fn run_action(&mut self, action: Action, now_ms: u64) {
         match action {
             Action::SendMessage { to, slot, message } => self.peers.send(to, slot, &message),
             Action::StoreLogWrites {

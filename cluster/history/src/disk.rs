@@ -8,7 +8,7 @@
 use std::{
     future::poll_fn,
     sync::Arc,
-    task::Poll,
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
@@ -236,18 +236,22 @@ impl DiskWriteQueue {
     /// Waits for an in-flight write to complete and returns its tokens. Cancel-safe, as the write's
     /// future is stored in `self`.
     pub(super) async fn next_completed_write(&mut self) -> Vec<WriteToken> {
-        poll_fn(|context| {
-            for task in [&mut self.row_write_in_flight, &mut self.fsync_in_flight] {
-                if let Some(future) = task
-                    && let Poll::Ready(tokens) = future.as_mut().poll(context)
-                {
-                    *task = None;
-                    return Poll::Ready(tokens);
-                }
+        poll_fn(|context| self.poll_completed_write(context)).await
+    }
+
+    pub(super) fn poll_completed_write(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Vec<WriteToken>> {
+        for task in [&mut self.row_write_in_flight, &mut self.fsync_in_flight] {
+            if let Some(future) = task
+                && let Poll::Ready(tokens) = future.as_mut().poll(context)
+            {
+                *task = None;
+                return Poll::Ready(tokens);
             }
-            Poll::Pending
-        })
-        .await
+        }
+        Poll::Pending
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant, SystemTime};
 
 use tidings_cluster::aligned_timer::{self, ALIGNED_TICK_INTERVAL};
@@ -26,7 +27,7 @@ use crate::{
     links::{InboundMessage, PeerMessage},
     slots::{
         ClockReading, EnabledRules, HandoverProgress, IDLE_TICK_INTERVAL_MS, IdentityResetCause,
-        Membership, SlotMessage, SlotNo, SlotProtocol, SlotRequest, SlotSettings,
+        Membership, SlotMessage, SlotNo, SlotProtocol, SlotRequest, SlotSettings, WriteToken,
     },
 };
 
@@ -147,23 +148,18 @@ impl Driver {
         self.flush_at_startup().await;
         let tick = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(tick);
-        let mut batch = Vec::new();
         loop {
             // All branches are cancel-safe.
             tokio::select! {
-                count = self.input_rx.recv_many(&mut batch, MAX_INPUTS_PER_ITERATION) => {
-                    if count == 0 {
-                        return self.peers.announce_departure();
-                    }
-                    batch.drain(..).for_each(|input| self.handle_input(input));
-                }
-                tokens = self.disk_write_queue.next_completed_write() => {
-                    let now = self.now();
-                    tokens.into_iter().for_each(|token| self.slot_protocol.on_write_persisted(token, now));
-                }
+                input = self.input_rx.recv() => match input {
+                    Some(input) => self.handle_input(input),
+                    None => return self.peers.announce_departure(),
+                },
+                tokens = self.disk_write_queue.next_completed_write() => self.on_writes_completed(tokens),
                 () = self.peers.wait_for_gossip_change() => self.poll_peers(),
                 () = &mut tick => self.tick(),
             }
+            self.handle_ready_inputs();
             self.run_actions();
             if let Some(cause) = self.pending_identity_reset.take() {
                 self.switch_to_new_node_id(cause).await;
@@ -184,6 +180,35 @@ impl Driver {
             if tick.deadline() != due {
                 tick.as_mut().reset(due);
             }
+        }
+    }
+
+    /// Handles everything else that is ready, so that one turn answers it all.
+    fn handle_ready_inputs(&mut self) {
+        if self.pending_identity_reset.is_some() {
+            return;
+        }
+        // The next wait registers the task's waker again.
+        let mut context = Context::from_waker(Waker::noop());
+        if let Poll::Ready(tokens) = self.disk_write_queue.poll_completed_write(&mut context) {
+            self.on_writes_completed(tokens);
+        }
+        let mut count = 0;
+        while count < MAX_INPUTS_PER_ITERATION
+            && let Ok(input) = self.input_rx.try_recv()
+        {
+            count += match &input {
+                DriverInput::PeerMessages(batch) => batch.messages.len(),
+                _ => 1,
+            };
+            self.handle_input(input);
+        }
+    }
+
+    fn on_writes_completed(&mut self, tokens: Vec<WriteToken>) {
+        let now = self.now();
+        for token in tokens {
+            self.slot_protocol.on_write_persisted(token, now);
         }
     }
 
@@ -288,7 +313,7 @@ impl Driver {
                 request,
                 responder: response,
                 in_flight_permit,
-            } => self.on_request(slot, *request, response, in_flight_permit),
+            } => self.on_request(slot, *request, response, in_flight_permit, now),
             DriverInput::Subscribe {
                 slot,
                 room,
@@ -322,7 +347,11 @@ impl Driver {
                     .filter(|_| is_fed);
                 let _ = response.send(up_to);
             }
-            DriverInput::PeerMessage(inbound) => self.on_peer_message(inbound, now),
+            DriverInput::PeerMessages(batch) => {
+                for message in batch.messages {
+                    self.on_peer_message(message, now);
+                }
+            }
             DriverInput::ForgetNode { node, result_tx } => {
                 let is_other = !self.peers.is_local_node(node);
                 if is_other {
@@ -367,7 +396,7 @@ impl Driver {
             PeerMessage::SlotMessage(slot, message) => {
                 // Drop messages that would add writes while the disk is full or failing. The sender
                 // retries.
-                let is_write = match &*message {
+                let is_write = match &message {
                     SlotMessage::Request { request, .. } => is_write_request(request),
                     SlotMessage::SealLogRequest { .. }
                     | SlotMessage::StoreAssignment { .. }
@@ -389,7 +418,7 @@ impl Driver {
                     return;
                 }
                 self.slot_protocol
-                    .on_message(inbound.sender_id_and_boot.0, slot, *message, now);
+                    .on_message(inbound.sender_id_and_boot.0, slot, message, now);
             }
         }
     }
@@ -400,6 +429,7 @@ impl Driver {
         request: SlotRequest,
         responder: ResponseSender,
         permit: OwnedSemaphorePermit,
+        now: ClockReading,
     ) {
         let is_write = is_write_request(&request);
         let is_full =
@@ -415,7 +445,6 @@ impl Driver {
             _permit: permit,
         };
         self.in_flight_requests.insert(request_id, pending);
-        let now = self.now();
         self.slot_protocol
             .submit_request(request_id, slot, request, now);
     }

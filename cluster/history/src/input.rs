@@ -7,7 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use super::metrics::{RosterStatus, SlotStatus};
 use super::rooms::{FeedHandle, SubscribeResultSender};
 use super::{AppendReceipt, HistoryError};
-use crate::links::InboundMessage;
+use crate::links::InboundBatch;
 use crate::slots::{HandoverProgress, NodeId, Position, Room, SlotNo, SlotRequest, SlotResponse};
 
 /// A message to the driver. Inputs that carry a payload hold a permit, which bounds the queue.
@@ -39,8 +39,8 @@ pub(super) enum DriverInput {
         feed: FeedHandle,
         position_tx: oneshot::Sender<Option<Position>>,
     },
-    /// A message from a peer.
-    PeerMessage(InboundMessage),
+    /// Messages from a peer.
+    PeerMessages(InboundBatch),
     /// Permanently removes a node that will not return.
     ForgetNode {
         node: NodeId,

@@ -21,6 +21,7 @@
 //! | `range` | reads a range of one room's events |
 //! | `recover` | recovery of a client |
 //! | `peers` | liveness of the other nodes, and sending to them |
+//! | `outbox` | PURE: one batch of messages per peer and turn |
 //! | `links`, `gossip` | encoding for links and for gossip |
 //! | `claims` | PURE: the other nodes' ownership claims |
 //! | `identity` | PURE: detection of cloned disks |
@@ -51,6 +52,7 @@ mod links;
 mod membership;
 mod metrics;
 mod order;
+mod outbox;
 mod peers;
 mod range;
 mod recover;
@@ -220,7 +222,7 @@ impl History {
         let inputs = self.driver_tx.downgrade();
         Arc::new(move |inbound| {
             if let Some(inputs) = inputs.upgrade() {
-                let _ = inputs.send(DriverInput::PeerMessage(inbound));
+                let _ = inputs.send(DriverInput::PeerMessages(inbound));
             }
         })
     }

@@ -36,20 +36,25 @@ pub(crate) type SlotClaimUpdates = Vec<(SlotNo, OwnershipClaim, bool)>;
 /// A decoded message from a peer.
 pub(crate) enum PeerMessage {
     /// A protocol message about one slot.
-    SlotMessage(SlotNo, Box<SlotMessage>),
+    SlotMessage(SlotNo, SlotMessage),
     /// Changes to the slots that the peer owns.
     SlotClaimUpdates(SlotClaimUpdates),
 }
 
-/// A peer's message with the sender's id and boot. Holds a permit until it has been handled.
+/// A peer's message with the sender's id and boot.
 pub(crate) struct InboundMessage {
     pub(crate) sender_id_and_boot: (NodeId, u64),
     pub(crate) payload: PeerMessage,
-    pub(crate) _permit: OwnedSemaphorePermit,
+}
+
+/// Messages that arrived together. Holds a permit until they have been handled.
+pub(crate) struct InboundBatch {
+    pub(crate) messages: Vec<InboundMessage>,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// Callback for messages from peers.
-pub(crate) type InboundHandler = Arc<dyn Fn(InboundMessage) + Send + Sync>;
+pub(crate) type InboundHandler = Arc<dyn Fn(InboundBatch) + Send + Sync>;
 
 /// Plugs into the cluster's links: greets new links and passes inbound messages to a handler.
 pub(crate) struct HistoryLinkExtension {
@@ -103,7 +108,23 @@ struct LinkFrameDecoder {
 }
 
 impl FrameListener for LinkFrameDecoder {
-    fn on_frame(&mut self, mut frame: Bytes, permit: OwnedSemaphorePermit) -> io::Result<bool> {
+    fn on_frames(&mut self, frames: &[Bytes], permit: OwnedSemaphorePermit) -> io::Result<()> {
+        let mut messages = Vec::with_capacity(frames.len());
+        for frame in frames {
+            messages.extend(self.decode(frame)?);
+        }
+        (self.inbound_handler)(InboundBatch {
+            messages,
+            _permit: permit,
+        });
+        Ok(())
+    }
+}
+
+impl LinkFrameDecoder {
+    /// Decodes a frame. Returns `None` if it has nothing for the driver.
+    fn decode(&mut self, frame: &[u8]) -> io::Result<Option<InboundMessage>> {
+        let mut frame = Bytes::copy_from_slice(frame);
         let kind = frame.try_get_u8().map_err(invalid_data_error)?;
         if kind == SENDER_ID_FRAME_TYPE {
             let (id, boot) = (frame.try_get_u64(), frame.try_get_u64());
@@ -112,7 +133,7 @@ impl FrameListener for LinkFrameDecoder {
                 boot.map_err(invalid_data_error)?,
             );
             self.sender_id_and_boot = Some((id, boot));
-            return Ok(true);
+            return Ok(None);
         }
         let sender_id_and_boot = self
             .sender_id_and_boot
@@ -120,20 +141,18 @@ impl FrameListener for LinkFrameDecoder {
         let payload = match kind {
             SLOT_MESSAGE_FRAME_TYPE => {
                 match SlotMessage::decode(frame).map_err(invalid_data_error)? {
-                    Some((slot, message)) => PeerMessage::SlotMessage(slot, Box::new(message)),
-                    None => return Ok(true),
+                    Some((slot, message)) => PeerMessage::SlotMessage(slot, message),
+                    None => return Ok(None),
                 }
             }
             SLOT_CLAIMS_FRAME_TYPE => PeerMessage::SlotClaimUpdates(decode_slot_claims(frame)?),
             // Skip frame kinds of later versions.
-            _ => return Ok(true),
+            _ => return Ok(None),
         };
-        (self.inbound_handler)(InboundMessage {
+        Ok(Some(InboundMessage {
             sender_id_and_boot,
             payload,
-            _permit: permit,
-        });
-        Ok(true)
+        }))
     }
 }
 
@@ -141,14 +160,15 @@ fn invalid_data_error(error: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
 
-/// Encodes a slot message as a length-prefixed frame.
-pub(crate) fn encode_message(slot: SlotNo, message: &SlotMessage) -> Bytes {
-    let message = message.encode(slot);
-    let mut frame = BytesMut::with_capacity(5 + message.len());
-    frame.put_u32(1 + message.len() as u32);
-    frame.put_u8(SLOT_MESSAGE_FRAME_TYPE);
-    frame.put_slice(&message);
-    frame.freeze()
+/// Appends a slot message as a length-prefixed frame.
+pub(crate) fn append_message(out: &mut BytesMut, slot: SlotNo, message: &SlotMessage) {
+    let prefix_start = out.len();
+    out.put_u32(0);
+    let start = out.len();
+    out.put_u8(SLOT_MESSAGE_FRAME_TYPE);
+    message.encode_into(slot, out);
+    let len = (out.len() - start) as u32;
+    out[prefix_start..start].copy_from_slice(&len.to_be_bytes());
 }
 
 /// Encodes claim updates as a length-prefixed frame.
@@ -248,7 +268,8 @@ mod tests {
         };
         let claims = b"\0\0\0\x13\x02\x07\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\x02";
         assert_eq!(&encode_slot_claims(&[(7, claim, true)])[..], claims);
-        let message = encode_message(7, &SlotMessage::FeedClose { stream_id: 3 });
+        let mut message = BytesMut::new();
+        append_message(&mut message, 7, &SlotMessage::FeedClose { stream_id: 3 });
         assert_eq!(&message[..], b"\0\0\0\x0b\x01\x07\x14\0\0\0\0\0\0\0\x03");
     }
 }

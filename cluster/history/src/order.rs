@@ -15,7 +15,8 @@ pub(super) fn sort_deliveries_by_submission(
     slot_of: impl Fn(u64) -> Option<SlotNo>,
 ) -> Vec<Action> {
     let is_delivery = |action: &&Action| matches!(action, Action::DeliverEntries { .. });
-    if actions.iter().filter(is_delivery).count() < 2 {
+    let is_response = |action: &Action| matches!(action, Action::CompleteRequest { .. });
+    if actions.iter().filter(is_delivery).count() < 2 || !actions.iter().any(is_response) {
         return actions;
     }
     let mut ordered = Vec::with_capacity(actions.len());
@@ -72,10 +73,10 @@ fn sort_action_batch(
             }
         }
     }
-    let mut latest: HashMap<SlotNo, u64> = HashMap::new();
+    let mut latest = [0_u64; SlotNo::MAX as usize + 1];
     let mut entries: Vec<(u64, SlotNo, Arc<Entry>)> = Vec::new();
     for (slot, of_slot) in delivered {
-        let latest = latest.entry(slot).or_default();
+        let latest = &mut latest[usize::from(slot)];
         for entry in of_slot {
             // Entries submitted by other nodes stay behind their predecessors in the slot.
             let request_id = first_request.get(&(slot, entry.position.seq));

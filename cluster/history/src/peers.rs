@@ -12,6 +12,7 @@ use super::{
     claims::{PeerSlotClaims, SlotOwnershipChange},
     identity::{CloneCheckResult, CloneDetector, NodeBoot},
     metrics::{RosterMember, RosterStatus},
+    outbox::Outbox,
 };
 use crate::{
     gossip::{self, Availability, NodeGossipState},
@@ -43,6 +44,7 @@ pub(super) struct Peers {
     /// Claims opened or closed since the last `publish`.
     unsent_slot_claims: SlotClaimUpdates,
     cluster: Option<(Cluster, Arc<HistoryLinkExtension>)>,
+    outbox: Outbox,
     gossip_rx: Option<watch::Receiver<Arc<Vec<PeerGossip>>>>,
     pub(super) slot_claims: PeerSlotClaims,
     /// Name and boot of each live peer.
@@ -282,6 +284,8 @@ impl Peers {
         update
             .ownership_changes
             .extend(self.slot_claims.retain_nodes(is_known));
+        self.outbox
+            .retain_nodes(|id| self.live_peers.contains_key(id));
         self.known_node_names
             .retain(|id, _| self.voters.contains(id));
         let named = self
@@ -329,12 +333,23 @@ impl Peers {
         update.forgotten_nodes.extend(&node.forgotten_nodes);
     }
 
-    /// Queues a message for a peer, or drops it if the peer is not alive.
-    pub(super) fn send(&self, to: NodeId, slot: SlotNo, message: &SlotMessage) {
+    /// Adds a message to a peer's batch, or drops it if the peer is not alive.
+    pub(super) fn send(&mut self, to: NodeId, slot: SlotNo, message: &SlotMessage) {
         if let (Some((cluster, _)), Some((name, _))) = (&self.cluster, self.live_peers.get(&to))
             && !self.clone_check_result.is_own_id_duplicated
+            && let Some(batch) = self.outbox.push(to, slot, message)
         {
-            cluster.send_extension_frame(name, links::encode_message(slot, message));
+            cluster.send_extension_frame(name, batch);
+        }
+    }
+
+    /// Sends each peer its batch.
+    pub(super) fn flush_messages(&mut self) {
+        for (to, batch) in self.outbox.drain() {
+            if let (Some((cluster, _)), Some((name, _))) = (&self.cluster, self.live_peers.get(&to))
+            {
+                cluster.send_extension_frame(name, batch);
+            }
         }
     }
 

@@ -16,7 +16,7 @@
 //! | `eviction` | keeps all logs within the memory limit |
 //! | `replica` | the state of one slot on one node |
 //! | `open`, `acceptor`, `follow` | failover: the opener, the nodes that promise, the follower |
-//! | `owner`, `replication` | append, replicate, commit, respond |
+//! | `owner`, `replication`, `commit_waiters` | append, replicate, commit, respond |
 //! | `records` | recovery records of connections |
 //! | `feed`, `subscriber` | streams of committed entries to nodes with subscribers |
 //! | `early_notify` | fast path: the follower gets responses and feed data with the entries |
@@ -35,6 +35,7 @@ mod action;
 mod backfill;
 mod chain;
 mod chunk;
+mod commit_waiters;
 mod context;
 mod dispatch;
 mod early_notify;
@@ -65,13 +66,14 @@ pub mod rows;
 mod rules;
 #[cfg(test)]
 mod samples;
+mod slot_set;
 mod status;
 mod subscriber;
 mod tick;
 mod unconfirmed;
 mod wire;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 pub(crate) use action::{Action, WriteToken};
 pub(crate) use chain::{EpochChain, MAX_CHAIN_EPOCHS};
@@ -107,6 +109,7 @@ use log::LogMemory;
 use replica::{ReplicaRole, SlotReplica};
 use requests::PendingRequest;
 use roster::{RosterChangePlanner, RosterProposer};
+use slot_set::SlotSet;
 use subscriber::FeedSubscriber;
 
 /// Time that a write may take before the disk counts as stalled.
@@ -156,15 +159,13 @@ pub(crate) struct SlotProtocol {
     feed_subscribers: BTreeMap<SlotNo, FeedSubscriber>,
     /// This node's unanswered requests, by wire id.
     pending_requests: BTreeMap<u64, PendingRequest>,
-    /// Next retry time and wire id of each pending request.
-    retry_schedule: BTreeSet<(u64, u64)>,
     /// For each slot, the epoch last reported to the driver.
     announced_epochs: Vec<Option<EpochId>>,
     /// For each slot, the epoch counter at which records with rooms in it were last renewed.
     last_record_renewal_epochs: Vec<Option<u64>>,
     last_heartbeat_at_ms: u64,
     /// Slots that may have new entries to flush since actions were last taken.
-    slots_to_flush: BTreeSet<SlotNo>,
+    slots_to_flush: SlotSet,
     /// Decides which roster change is due.
     roster_change_planner: RosterChangePlanner,
     /// Runs the agreement on a roster change.
@@ -210,9 +211,8 @@ impl SlotProtocol {
             replicas,
             feed_subscribers: BTreeMap::new(),
             pending_requests: BTreeMap::new(),
-            retry_schedule: BTreeSet::new(),
             last_heartbeat_at_ms: 0,
-            slots_to_flush: BTreeSet::new(),
+            slots_to_flush: SlotSet::default(),
             roster_change_planner: RosterChangePlanner::default(),
             roster_proposer: RosterProposer::default(),
             roster_announced_at_ms: 0,

@@ -21,8 +21,6 @@ pub(super) const MAX_SEND_QUEUE_BYTES: usize = 32 << 20;
 const MAX_UNPROCESSED_RECV_BYTES: usize = 32 << 20;
 /// Bytes charged per frame in addition to its length.
 const FRAME_OVERHEAD_BYTES: usize = 256;
-/// Maximum bytes read from a stream at once.
-const READ_CHUNK_BYTES: usize = 256 << 10;
 
 /// A protocol extension attached to the links, with the semaphore that bounds its received but
 /// unprocessed bytes.
@@ -95,28 +93,18 @@ pub(super) async fn read_extension_stream(
         return Ok(());
     };
     let mut listener = attached.extension.create_frame_listener(name);
-    let mut frames = FrameDecoder::default();
-    while let Some(chunk) = stream.read_chunk(READ_CHUNK_BYTES, true).await? {
-        frames.push(&chunk.bytes);
-        while let Some(frame) = frames
-            .next_frame()
-            .map_err(super::inbound::invalid_data_error)?
-        {
-            // Copy the frame: the extension may hold it for long, and a slice would pin the whole
-            // read buffer.
-            let frame = Bytes::copy_from_slice(&frame);
-            let weight =
-                (FRAME_OVERHEAD_BYTES + frame.len()).min(MAX_UNPROCESSED_RECV_BYTES) as u32;
-            let permit = attached
-                .recv_byte_permits
-                .clone()
-                .acquire_many_owned(weight)
-                .await;
-            let Ok(permit) = permit else { return Ok(()) };
-            if !listener.on_frame(frame, permit)? {
-                return Ok(());
-            }
-        }
+    let mut decoder = FrameDecoder::default();
+    while let Some(frames) = decoder.read_frames(&mut stream).await? {
+        let weight: usize = frames
+            .iter()
+            .map(|it| FRAME_OVERHEAD_BYTES + it.len())
+            .sum();
+        let weight = weight.min(MAX_UNPROCESSED_RECV_BYTES) as u32;
+        let permits = attached.recv_byte_permits.clone();
+        let Ok(permit) = permits.acquire_many_owned(weight).await else {
+            break;
+        };
+        listener.on_frames(&frames, permit)?;
     }
     Ok(())
 }

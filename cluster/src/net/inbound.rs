@@ -29,9 +29,6 @@ use crate::{
 /// Timeout of the QUIC handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum bytes read from a stream at once.
-const READ_CHUNK_BYTES: usize = 256 << 10;
-
 /// QUIC close code for a peer that violated the link protocol.
 const PROTOCOL_ERROR_CODE: u32 = 1;
 
@@ -197,10 +194,9 @@ async fn read_control_stream(
     id: LinkId,
     mut stream: RecvStream,
 ) -> io::Result<()> {
-    let mut frames = FrameDecoder::default();
-    while let Some(chunk) = stream.read_chunk(READ_CHUNK_BYTES, true).await? {
-        frames.push(&chunk.bytes);
-        while let Some(frame) = frames.next_frame().map_err(invalid_data_error)? {
+    let mut decoder = FrameDecoder::default();
+    while let Some(frames) = decoder.read_frames(&mut stream).await? {
+        for frame in frames {
             let Some(frame) = ControlFrame::decode(frame).map_err(invalid_data_error)? else {
                 continue;
             };
@@ -224,15 +220,7 @@ async fn read_forwarded_frames(
     mut stream: RecvStream,
 ) -> io::Result<()> {
     let mut decoder = FrameDecoder::default();
-    while let Some(chunk) = stream.read_chunk(READ_CHUNK_BYTES, true).await? {
-        decoder.push(&chunk.bytes);
-        let mut frames = Vec::new();
-        while let Some(frame) = decoder.next_frame().map_err(invalid_data_error)? {
-            frames.push(frame);
-        }
-        if frames.is_empty() {
-            continue;
-        }
+    while let Some(frames) = decoder.read_frames(&mut stream).await? {
         core.record_received_frames(&peer.name, &frames);
         // Backpressure: reading pauses until the shards have taken these frames, so the excess
         // queues up at the peer.

@@ -21,7 +21,6 @@ use quinn::RecvStream;
 
 use super::{
     ClusterCore, Link, OutboundLink,
-    inbound::invalid_data_error,
     stream::{FrameDecoder, RELAY_STREAM_KIND},
     tunnel::{RelayRoute, RelayedPacket},
     udp_socket::QuicSocket,
@@ -36,8 +35,6 @@ use crate::{
 
 /// Maximum bytes of frames queued for one link. The oldest are dropped, and QUIC retransmits them.
 pub(super) const RELAY_QUEUE_BYTES: usize = 2 << 20;
-/// Maximum bytes read from a stream at once.
-const READ_CHUNK_BYTES: usize = 256 << 10;
 
 /// Relaying state of this node.
 pub(crate) struct PacketRelay {
@@ -237,10 +234,9 @@ pub(super) async fn read_relay_stream(
         Some(Link::Inbound(connection)) => connection.local_ip(),
         _ => None,
     };
-    let mut frames = FrameDecoder::default();
-    while let Some(chunk) = stream.read_chunk(READ_CHUNK_BYTES, true).await? {
-        frames.push(&chunk.bytes);
-        while let Some(bytes) = frames.next_frame().map_err(invalid_data_error)? {
+    let mut decoder = FrameDecoder::default();
+    while let Some(frames) = decoder.read_frames(&mut stream).await? {
+        for bytes in frames {
             match RelayFrame::decode(&bytes) {
                 Some(frame) if frame.hop == RelayHop::ToRelay => {
                     forward_relay_frame(core, sender, frame)

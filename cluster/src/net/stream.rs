@@ -1,6 +1,9 @@
 //! Stream kinds, and the length-prefixed framing used on streams.
 
+use std::io;
+
 use bytes::{Buf, Bytes, BytesMut};
+use quinn::RecvStream;
 use tidings_codec::Encode;
 
 /// First byte of a unidirectional stream of control frames.
@@ -30,26 +33,55 @@ pub(super) const MAX_REQUEST_BYTES: usize = 256 << 20;
 /// Maximum response size, large enough to list the sockets of a large node.
 pub(super) const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
-/// Size of a frame after which the decoder gives up the buffer that has grown for it.
+/// Size of a frame or a read after which the decoder gives up the buffer that has grown for it.
 const MAX_RETAINED_BUFFER_BYTES: usize = 256 << 10;
+
+/// Maximum chunks read from a stream at once. A chunk is usually the content of one packet.
+const MAX_CHUNKS_PER_READ: usize = 32;
 
 /// A frame's length exceeds `MAX_FRAME_BYTES`.
 #[derive(Debug, thiserror::Error)]
 #[error("a frame of {0} bytes exceeds the size limit")]
-pub(super) struct FrameTooLong(usize);
+struct FrameTooLong(usize);
 
 /// Splits a byte stream into frames with a 32-bit big-endian length prefix.
 #[derive(Debug, Default)]
 pub(super) struct FrameDecoder(BytesMut);
 
 impl FrameDecoder {
+    /// Waits for a frame, and returns it with the others that have arrived. Returns `None` at the
+    /// end of the stream.
+    pub(super) async fn read_frames(
+        &mut self,
+        stream: &mut RecvStream,
+    ) -> io::Result<Option<Vec<Bytes>>> {
+        let mut frames = Vec::new();
+        while frames.is_empty() {
+            let mut chunks = [const { Bytes::new() }; MAX_CHUNKS_PER_READ];
+            let Some(count) = stream.read_chunks(&mut chunks).await? else {
+                return Ok(None);
+            };
+            let len = chunks[..count].iter().map(Bytes::len).sum();
+            self.0.reserve(len);
+            chunks[..count].iter().for_each(|chunk| self.push(chunk));
+            let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+            while let Some(frame) = self.next_frame().map_err(invalid)? {
+                frames.push(frame);
+            }
+            if !frames.is_empty() {
+                self.release_buffer_after(len);
+            }
+        }
+        Ok(Some(frames))
+    }
+
     /// Appends received bytes.
-    pub(super) fn push(&mut self, bytes: &[u8]) {
+    fn push(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }
 
     /// Returns the next complete frame, if any.
-    pub(super) fn next_frame(&mut self) -> Result<Option<Bytes>, FrameTooLong> {
+    fn next_frame(&mut self) -> Result<Option<Bytes>, FrameTooLong> {
         let Some(head) = self.0.first_chunk::<4>() else {
             return Ok(None);
         };
@@ -62,10 +94,14 @@ impl FrameDecoder {
         }
         self.0.advance(4);
         let frame = self.0.split_to(len).freeze();
+        self.release_buffer_after(len);
+        Ok(Some(frame))
+    }
+
+    fn release_buffer_after(&mut self, len: usize) {
         if len > MAX_RETAINED_BUFFER_BYTES {
             self.0 = BytesMut::from(&self.0[..]);
         }
-        Ok(Some(frame))
     }
 }
 

@@ -122,7 +122,9 @@ impl SlotReplica {
             return false;
         };
         let mut entries = self.log.entries.range(after, self.log.end_seq);
-        owner_state.has_commit_waiter_after(follower, after)
+        owner_state
+            .commit_waiters
+            .has_request_after(follower, after)
             || entries.any(|(_, it)| owner_state.subscriber_feeds.will_send_entry(follower, it))
     }
 
@@ -154,7 +156,9 @@ impl SlotReplica {
             &mut owner_state.sent_early_notifications.notified_seq,
             up_to_seq,
         );
-        let completed_requests = owner_state.take_commit_waiters(follower, before, up_to_seq);
+        let completed_requests = owner_state
+            .commit_waiters
+            .take_requests(follower, before, up_to_seq);
         if feed_data.is_some() || !completed_requests.is_empty() {
             let quorum_committed = owner_state.quorum_committed;
             let message = SlotMessage::EarlyNotify {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::commit_waiters::{CommitWaiter, CommitWaiters, Requester, ResponseAfterCommit};
 use super::context::{NodeContext, WriteContinuation};
 use super::early_notify::SentNotifications;
 use super::entry::{MAX_EVENT_BYTES, MAX_ROOM_KEY_BYTES};
@@ -14,8 +15,8 @@ use super::replica::{ReplicaRole, SlotReplica};
 use super::replication::ReplicationWindow;
 use super::rules::{EnabledRules, Rule};
 use super::{
-    EntryBody, EpochId, LogWrite, NodeId, Position, PrivateSessionId, RecoveryRecord,
-    RecoveryRecordOwner, Room, SlotMessage, SlotNo, SlotRequest, SlotResponse,
+    EntryBody, EpochId, LogWrite, NodeId, Position, PrivateSessionId, Room, SlotMessage, SlotNo,
+    SlotRequest, SlotResponse,
 };
 
 /// Time without an acknowledgement after which failover replaces the follower in a new epoch.
@@ -24,42 +25,6 @@ const FOLLOWER_TIMEOUT_MS: u64 = 1000;
 /// Pid of the no-op entry that serves as a barrier. The entry deletes this record, which never
 /// exists because real pids are longer.
 const BARRIER_ENTRY_SESSION_ID: &[u8] = b"nobody";
-
-/// The response to send once an entry is committed.
-#[derive(Clone, Debug)]
-pub(super) enum ResponseAfterCommit {
-    Committed,
-    /// The record was taken over. Also names the previous owner to evict, if any.
-    RecoveryRecordTakenOver(
-        RecoveryRecord,
-        Option<(PrivateSessionId, RecoveryRecordOwner)>,
-    ),
-    /// The record does not exist here.
-    RecoveryRecordLost,
-    /// The history after a position is unavailable here.
-    HistoryUnavailable,
-}
-
-/// The node and request to which a response is addressed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Requester {
-    pub(super) node: NodeId,
-    /// The requesting node's id for the request.
-    pub(super) request_id: u64,
-}
-
-/// A request that is answered once its entry is committed.
-#[derive(Clone, Debug)]
-struct CommitWaiter {
-    requester: Requester,
-    response: ResponseAfterCommit,
-}
-
-impl CommitWaiter {
-    fn awaits_plain_commit_ack_to(&self, node: NodeId) -> bool {
-        self.requester.node == node && matches!(self.response, ResponseAfterCommit::Committed)
-    }
-}
 
 /// State of an epoch that this node owns.
 #[derive(Clone, Debug, Default)]
@@ -85,7 +50,7 @@ pub(super) struct OwnerState {
     pub(super) last_follower_ack_at_ms: u64,
     pub(super) replication_window: ReplicationWindow,
     pub(super) sent_early_notifications: SentNotifications,
-    commit_waiters: BTreeMap<u64, Vec<CommitWaiter>>,
+    pub(super) commit_waiters: CommitWaiters,
     /// Negative responses that are held until the next no-op (barrier) entry commits, which proves
     /// that this node still owns the slot.
     deferred_rejections: BTreeMap<Requester, ResponseAfterCommit>,
@@ -153,41 +118,9 @@ impl OwnerState {
         }
     }
 
-    /// Returns whether `node` has a request that waits only for the commit of an entry above
-    /// `after`.
-    pub(super) fn has_commit_waiter_after(&self, node: NodeId, after: u64) -> bool {
-        let mut waiting = self
-            .commit_waiters
-            .range(after + 1..)
-            .flat_map(|(_, it)| it);
-        waiting.any(|it| it.awaits_plain_commit_ack_to(node))
-    }
-
-    /// Removes a node's requests that wait only for the commit of an entry in `(after, up_to]`.
-    /// Returns each request id with its entry's sequence number.
-    pub(super) fn take_commit_waiters(
-        &mut self,
-        node: NodeId,
-        after: u64,
-        up_to: u64,
-    ) -> Vec<(u64, u64)> {
-        let mut completed = Vec::new();
-        for (seq, waiting) in self
-            .commit_waiters
-            .range_mut(after + 1..=up_to.max(after + 1))
-        {
-            let done = waiting.extract_if(.., |it| {
-                *seq <= up_to && it.awaits_plain_commit_ack_to(node)
-            });
-            completed.extend(done.map(|it| (it.requester.request_id, *seq)));
-        }
-        completed
-    }
-
     /// Responds `NotOwner` to all waiting requests, whose outcome is unknown.
     pub(super) fn reject_waiters(self, slot: SlotNo, context: &mut NodeContext) {
-        let waiting = self.commit_waiters.into_values().flatten();
-        let waiting = waiting.map(|it| it.requester);
+        let waiting = self.commit_waiters.into_requesters();
         for Requester { node, request_id } in waiting.chain(self.deferred_rejections.into_keys()) {
             let response = SlotResponse::NotOwner;
             context.send_message(
@@ -341,12 +274,10 @@ impl SlotReplica {
         let ReplicaRole::Owner(owner_state) = &mut self.role else {
             return;
         };
-        let mut in_flight = owner_state
+        if !owner_state
             .commit_waiters
-            .get(&owner_state.last_barrier_entry_seq)
-            .into_iter()
-            .flatten();
-        if !in_flight.any(|it| it.requester == requester) {
+            .contains(owner_state.last_barrier_entry_seq, requester)
+        {
             owner_state.deferred_rejections.insert(requester, outcome);
             self.append_barrier_entry(context);
         }
@@ -434,16 +365,12 @@ impl SlotReplica {
         response: ResponseAfterCommit,
         context: &mut NodeContext,
     ) {
-        let waiting = CommitWaiter {
-            requester,
-            response,
-        };
         if let ReplicaRole::Owner(owner_state) = &mut self.role {
-            owner_state
-                .commit_waiters
-                .entry(seq)
-                .or_default()
-                .push(waiting);
+            owner_state.commit_waiters.insert(CommitWaiter {
+                seq,
+                requester,
+                response,
+            });
         }
         self.respond_to_commit_waiters(context);
     }
@@ -542,67 +469,63 @@ impl SlotReplica {
     }
 
     fn respond_to_commit_waiters(&mut self, context: &mut NodeContext) {
-        let ReplicaRole::Owner(owner_state) = &mut self.role else {
-            return;
-        };
-        let later = owner_state
-            .commit_waiters
-            .split_off(&(owner_state.commit_seq + 1));
-        let (replica_count, quorum_committed, own) = (
-            owner_state.replica_set.len() as u8,
-            owner_state.quorum_committed,
-            owner_state.epoch,
-        );
-        for (seq, waiting) in std::mem::replace(&mut owner_state.commit_waiters, later) {
-            let epoch = self.log.epoch_chain.epoch_for_seq(seq).unwrap_or(own);
-            let position = Position { epoch, seq };
-            for CommitWaiter {
+        while let ReplicaRole::Owner(owner_state) = &mut self.role
+            && let Some(waiter) = owner_state
+                .commit_waiters
+                .pop_committed(owner_state.commit_seq)
+        {
+            let CommitWaiter {
+                seq,
                 requester,
                 response,
-            } in waiting
-            {
-                let (response, evict) = match response {
-                    ResponseAfterCommit::Committed => {
-                        let done = SlotResponse::Committed {
-                            position,
-                            replica_count,
-                            quorum_committed,
-                        };
-                        (done, None)
-                    }
-                    ResponseAfterCommit::RecoveryRecordTakenOver(record, evict) => {
-                        let taken = SlotResponse::RecoveryRecordTakenOver {
-                            record,
-                            position,
-                            quorum_committed,
-                        };
-                        (taken, evict)
-                    }
-                    ResponseAfterCommit::RecoveryRecordLost => {
-                        (SlotResponse::RecoveryRecordLost, None)
-                    }
-                    ResponseAfterCommit::HistoryUnavailable => (SlotResponse::InvalidRequest, None),
-                };
-                let request_id = requester.request_id;
-                let message = SlotMessage::Response {
-                    request_id,
-                    response,
-                };
-                if quorum_committed || epoch == own {
-                    context.send_message(requester.node, self.slot, message);
-                } else {
-                    self.respond_to_retried_emit(seq, requester.node, message, context);
+            } = waiter;
+            let (replica_count, quorum_committed, own) = (
+                owner_state.replica_set.len() as u8,
+                owner_state.quorum_committed,
+                owner_state.epoch,
+            );
+            let epoch = self.log.epoch_chain.epoch_for_seq(seq).unwrap_or(own);
+            let position = Position { epoch, seq };
+            let (response, evict) = match response {
+                ResponseAfterCommit::Committed => {
+                    let done = SlotResponse::Committed {
+                        position,
+                        replica_count,
+                        quorum_committed,
+                    };
+                    (done, None)
                 }
-                if let Some((private_session_id, evicted_connection)) = evict {
-                    context.send_message(
-                        evicted_connection.node,
-                        self.slot,
-                        SlotMessage::EvictReplacedConnection {
-                            private_session_id,
-                            evicted_connection,
-                        },
-                    );
+                ResponseAfterCommit::RecoveryRecordTakenOver(takeover) => {
+                    let (record, evict) = *takeover;
+                    let taken = SlotResponse::RecoveryRecordTakenOver {
+                        record,
+                        position,
+                        quorum_committed,
+                    };
+                    (taken, evict)
                 }
+                ResponseAfterCommit::RecoveryRecordLost => (SlotResponse::RecoveryRecordLost, None),
+                ResponseAfterCommit::HistoryUnavailable => (SlotResponse::InvalidRequest, None),
+            };
+            let request_id = requester.request_id;
+            let message = SlotMessage::Response {
+                request_id,
+                response,
+            };
+            if quorum_committed || epoch == own {
+                context.send_message(requester.node, self.slot, message);
+            } else {
+                self.respond_to_retried_emit(seq, requester.node, message, context);
+            }
+            if let Some((private_session_id, evicted_connection)) = evict {
+                context.send_message(
+                    evicted_connection.node,
+                    self.slot,
+                    SlotMessage::EvictReplacedConnection {
+                        private_session_id,
+                        evicted_connection,
+                    },
+                );
             }
         }
     }

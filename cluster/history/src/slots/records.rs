@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 
+use super::commit_waiters::{Requester, ResponseAfterCommit};
 use super::context::NodeContext;
 use super::entry::{MAX_EVENT_BYTES, MAX_ROOM_KEY_BYTES};
-use super::owner::{Requester, ResponseAfterCommit};
 use super::replica::{ReplicaRole, SlotReplica};
 use super::rows::RecordClient;
 use super::rules::Rule;
@@ -296,7 +296,7 @@ impl SlotReplica {
             self.respond_on_commit(
                 seq,
                 requester,
-                ResponseAfterCommit::RecoveryRecordTakenOver(record, None),
+                ResponseAfterCommit::RecoveryRecordTakenOver(Box::new((record, None))),
                 context,
             );
             return None;
@@ -313,8 +313,10 @@ impl SlotReplica {
             return None;
         }
         let old = record.transfer_to(record_owner);
-        let taken =
-            ResponseAfterCommit::RecoveryRecordTakenOver(record.clone(), Some((pid.clone(), old)));
+        let taken = ResponseAfterCommit::RecoveryRecordTakenOver(Box::new((
+            record.clone(),
+            Some((pid.clone(), old)),
+        )));
         self.append_recovery_record_change(requester, pid, Some(record), taken, context)
     }
 

@@ -55,8 +55,6 @@ impl SlotProtocol {
         // Use an id that is unique across boots, as a late response may be meant for an earlier
         // boot.
         let request_id = self.id_generator.next_id();
-        self.retry_schedule
-            .insert((pending.retry_at_ms, request_id));
         self.pending_requests.insert(request_id, pending);
         self.send_request(request_id);
     }
@@ -134,32 +132,28 @@ impl SlotProtocol {
     /// Schedules a request's next retry, no later than its deadline.
     fn schedule_retry(&mut self, request_id: u64, ms: u64) {
         if let Some(pending) = self.pending_requests.get_mut(&request_id) {
-            self.retry_schedule
-                .remove(&(pending.retry_at_ms, request_id));
             pending.retry_at_ms = ms.min(pending.deadline_ms);
-            self.retry_schedule
-                .insert((pending.retry_at_ms, request_id));
         }
     }
 
     /// Removes a pending request and returns the driver's id for it.
     fn remove_request(&mut self, request_id: u64) -> Option<u64> {
         let pending = self.pending_requests.remove(&request_id)?;
-        self.retry_schedule
-            .remove(&(pending.retry_at_ms, request_id));
         Some(pending.driver_request_id)
     }
 
     /// Resends the requests that are due, and fails those that have timed out.
     pub(super) fn retry_due_requests(&mut self) {
         let now_ms = self.node_context.now.monotonic_ms;
-        let after = (now_ms + 1, 0);
-        let due: Vec<u64> = self
-            .retry_schedule
-            .range(..after)
-            .map(|(_, request_id)| *request_id)
+        let due = self
+            .pending_requests
+            .iter()
+            .filter(|(_, it)| it.retry_at_ms <= now_ms);
+        let mut due: Vec<_> = due
+            .map(|(wire_id, it)| (it.retry_at_ms, *wire_id))
             .collect();
-        for wire_id in due {
+        due.sort_unstable();
+        for (_, wire_id) in due {
             let is_expired = |pending: &PendingRequest| now_ms >= pending.deadline_ms;
             if !self.pending_requests.get(&wire_id).is_some_and(is_expired) {
                 self.send_request(wire_id);

@@ -79,11 +79,16 @@ kinds! {
 }
 
 impl SlotMessage {
-    /// Encodes the message for the given slot.
-    pub(crate) fn encode(&self, slot: SlotNo) -> Bytes {
-        let mut out = BytesMut::with_capacity(64);
+    /// Appends the message for the given slot to `out`.
+    pub(crate) fn encode_into(&self, slot: SlotNo, out: &mut BytesMut) {
         out.put_u8(slot);
-        self.write_to(&mut out);
+        self.write_to(out);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn encode(&self, slot: SlotNo) -> Bytes {
+        let mut out = BytesMut::new();
+        self.encode_into(slot, &mut out);
         out.freeze()
     }
 
