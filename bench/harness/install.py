@@ -13,7 +13,7 @@ from .paths import PEER_BUILD, ROOT
 STAMP = ".tidings-pins"
 DEBIAN_UNSTABLE = (
     "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages]"
-    " http://deb.debian.org/debian sid main\n"
+    " {mirror} sid main\n"
 )
 
 
@@ -87,13 +87,22 @@ def debian(package: str, program: str) -> None:
     )
 
 
+def _debian_mirror() -> str:
+    """Returns the address of the mirror that this system uses."""
+    command = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]
+    mirrors = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
+    if not mirrors:
+        raise InstallError("apt knows no Debian mirror; run apt-get update")
+    return mirrors[0]
+
+
 def unpack_debian_unstable(package: str, root: Path) -> None:
     """Unpacks Debian's newest build of a package into `root`. The system's sources stay as they are."""
     if not shutil.which("apt-get"):
         raise InstallError(f"unpack Debian's {package} into {root}")
     root.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "sources.list").write_text(DEBIAN_UNSTABLE)
+        Path(folder, "sources.list").write_text(DEBIAN_UNSTABLE.format(mirror=_debian_mirror()))
         Path(folder, "lists", "partial").mkdir(parents=True)
         apt = [
             "apt-get", "--quiet=2", "-o", f"Dir::Etc::SourceList={folder}/sources.list",
