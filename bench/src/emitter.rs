@@ -192,7 +192,8 @@ impl Emitter {
         loop {
             let delivered = self.received_event_count.load(Ordering::Relaxed);
             let in_flight_now = self.connection_pool.emits_in_flight();
-            if in_flight_now + batch <= in_flight.max(batch) && delivered + undelivered >= sent {
+            let awaits_response = in_flight_now + batch > in_flight.max(batch);
+            if !awaits_response && delivered + undelivered >= sent {
                 return Ok(());
             }
             if (delivered, in_flight_now) != before {
@@ -203,8 +204,11 @@ impl Emitter {
                     "clients got {delivered} of {sent} events and then nothing, {in_flight_now} emits have no answer"
                 );
             }
-            self.connection_pool
-                .poll_responses(DELIVERY_COUNT_POLL_INTERVAL)?;
+            // A response ends the wait by itself. Polling for it would preempt the server.
+            self.connection_pool.poll_responses(match awaits_response {
+                true => RESPONSE_TIMEOUT,
+                false => DELIVERY_COUNT_POLL_INTERVAL,
+            })?;
         }
     }
 }
