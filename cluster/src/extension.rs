@@ -39,7 +39,7 @@ pub trait FrameListener: Send {
     /// copied. `permit` bounds the buffered bytes and must be held until they have been processed.
     ///
     /// An error breaks the link.
-    fn on_frames(&mut self, frames: &[Bytes], permit: OwnedSemaphorePermit) -> io::Result<()>;
+    fn on_frames(&mut self, frames: Vec<Bytes>, permit: OwnedSemaphorePermit) -> io::Result<()>;
 }
 
 /// A live peer and the entries that it gossips for its extension.
@@ -79,7 +79,7 @@ impl Cluster {
         self.core.send_extension_frame(peer, frame);
     }
 
-    /// Returns the number of extension frames dropped because a peer did not keep up.
+    /// Returns the number of batches of extension frames dropped because a peer did not keep up.
     pub fn dropped_extension_frame_count(&self) -> u64 {
         let dropped = &self.core.metrics.dropped_extension_frames;
         dropped.load(std::sync::atomic::Ordering::Relaxed)

@@ -12,12 +12,16 @@ use super::order;
 use super::{AppendReceipt, HistoryError};
 use crate::slots::{Action, Entry, EntryBody, OwnershipClaim, Room, SlotNo, SlotResponse};
 
+/// Number of actions for which an emptied buffer keeps its capacity.
+const MAX_RETAINED_ACTIONS: usize = 1024;
+
 impl Driver {
     /// Executes actions in order until the core has none left.
     pub(super) fn run_actions(&mut self) {
         let now_ms = self.now().monotonic_ms;
+        let mut actions = std::mem::take(&mut self.action_buffer);
         loop {
-            let actions = self.slot_protocol.take_actions();
+            self.slot_protocol.swap_actions(&mut actions);
             if actions.is_empty() {
                 break;
             }
@@ -26,11 +30,13 @@ impl Driver {
                     .get(&request_id)
                     .map(|pending| pending.slot)
             };
-            let actions = order::sort_deliveries_by_submission(actions, slot_of);
-            actions
-                .into_iter()
-                .for_each(|action| self.run_action(action, now_ms));
+            order::sort_deliveries_by_submission(&mut actions, slot_of);
+            for action in actions.drain(..) {
+                self.run_action(action, now_ms);
+            }
+            actions.shrink_to(MAX_RETAINED_ACTIONS);
         }
+        self.action_buffer = actions;
         self.peers.flush_messages();
         self.peers.publish_local_state();
     }

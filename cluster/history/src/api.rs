@@ -108,11 +108,11 @@ impl History {
         // If the driver has stopped, the sender is dropped and the receiver closes.
         let _ = self.send_to_driver(DriverInput::SlotOwnerRequest {
             slot,
-            request: Box::new(SlotRequest::Emit {
+            request: SlotRequest::Emit {
                 room,
                 emit_id,
                 payload,
-            }),
+            },
             responder: ResponseSender::AppendReceipt(tx),
             in_flight_permit,
         });
@@ -160,7 +160,7 @@ impl History {
     ) -> Result<RecordWriteReceipt, HistoryError> {
         let request = SlotRequest::PutRecoveryRecord {
             private_session_id,
-            record,
+            record: Box::new(record),
             takeover_position,
             last_write_position,
         };
@@ -194,7 +194,7 @@ impl History {
                 position: log_position,
                 quorum_committed,
             } => Ok(RecoveryRecordTakeover {
-                recovery_record,
+                recovery_record: *recovery_record,
                 log_position,
                 quorum_committed,
             }),
@@ -405,7 +405,7 @@ impl History {
         let (tx, rx) = oneshot::channel();
         self.send_to_driver(DriverInput::SlotOwnerRequest {
             slot,
-            request: Box::new(request),
+            request,
             responder: ResponseSender::SlotResponse(tx),
             in_flight_permit,
         })?;

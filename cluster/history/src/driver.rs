@@ -26,8 +26,9 @@ use super::{
 use crate::{
     links::{InboundMessage, PeerMessage},
     slots::{
-        ClockReading, EnabledRules, HandoverProgress, IDLE_TICK_INTERVAL_MS, IdentityResetCause,
-        Membership, SlotMessage, SlotNo, SlotProtocol, SlotRequest, SlotSettings, WriteToken,
+        Action, ClockReading, EnabledRules, HandoverProgress, IDLE_TICK_INTERVAL_MS,
+        IdentityResetCause, Membership, SlotMessage, SlotNo, SlotProtocol, SlotRequest,
+        SlotSettings, WriteToken,
     },
 };
 
@@ -77,6 +78,8 @@ pub(super) struct Driver {
     /// Time until which the disk counts as stalled.
     pub(super) disk_stalled_until_ms: u64,
     eviction_log: EvictionLog,
+    /// Empty between turns.
+    pub(super) action_buffer: Vec<Action>,
     last_request_id: u64,
     started_at: Instant,
     last_tick_at: Instant,
@@ -134,6 +137,7 @@ impl Driver {
             configured_cluster_size: size,
             disk_stalled_until_ms: 0,
             eviction_log: EvictionLog::default(),
+            action_buffer: Vec::new(),
             last_request_id: 0,
             started_at: Instant::now(),
             last_tick_at: Instant::now(),
@@ -159,7 +163,11 @@ impl Driver {
                 () = self.peers.wait_for_gossip_change() => self.poll_peers(),
                 () = &mut tick => self.tick(),
             }
-            self.handle_ready_inputs();
+            if self.pending_identity_reset.is_none() {
+                // Runnable tasks and readable sockets add their inputs first. At rest there are none.
+                tokio::task::yield_now().await;
+                self.handle_ready_inputs();
+            }
             self.run_actions();
             if let Some(cause) = self.pending_identity_reset.take() {
                 self.switch_to_new_node_id(cause).await;
@@ -183,11 +191,8 @@ impl Driver {
         }
     }
 
-    /// Handles everything else that is ready, so that one turn answers it all.
+    /// Handles everything that is ready, so that one turn answers it all.
     fn handle_ready_inputs(&mut self) {
-        if self.pending_identity_reset.is_some() {
-            return;
-        }
         // The next wait registers the task's waker again.
         let mut context = Context::from_waker(Waker::noop());
         if let Poll::Ready(tokens) = self.disk_write_queue.poll_completed_write(&mut context) {
@@ -313,7 +318,7 @@ impl Driver {
                 request,
                 responder: response,
                 in_flight_permit,
-            } => self.on_request(slot, *request, response, in_flight_permit, now),
+            } => self.on_request(slot, request, response, in_flight_permit, now),
             DriverInput::Subscribe {
                 slot,
                 room,

@@ -15,7 +15,7 @@ pub(super) enum DriverInput {
     /// A request for a slot's owner.
     SlotOwnerRequest {
         slot: SlotNo,
-        request: Box<SlotRequest>,
+        request: SlotRequest,
         responder: ResponseSender,
         in_flight_permit: OwnedSemaphorePermit,
     },

@@ -108,7 +108,7 @@ struct LinkFrameDecoder {
 }
 
 impl FrameListener for LinkFrameDecoder {
-    fn on_frames(&mut self, frames: &[Bytes], permit: OwnedSemaphorePermit) -> io::Result<()> {
+    fn on_frames(&mut self, frames: Vec<Bytes>, permit: OwnedSemaphorePermit) -> io::Result<()> {
         let mut messages = Vec::with_capacity(frames.len());
         for frame in frames {
             messages.extend(self.decode(frame)?);
@@ -123,8 +123,7 @@ impl FrameListener for LinkFrameDecoder {
 
 impl LinkFrameDecoder {
     /// Decodes a frame. Returns `None` if it has nothing for the driver.
-    fn decode(&mut self, frame: &[u8]) -> io::Result<Option<InboundMessage>> {
-        let mut frame = Bytes::copy_from_slice(frame);
+    fn decode(&mut self, mut frame: Bytes) -> io::Result<Option<InboundMessage>> {
         let kind = frame.try_get_u8().map_err(invalid_data_error)?;
         if kind == SENDER_ID_FRAME_TYPE {
             let (id, boot) = (frame.try_get_u64(), frame.try_get_u64());

@@ -85,7 +85,7 @@ pub struct HistoryStats {
     pub max_open_duration_ms: u64,
     /// Size of the entries that the daemon has not delivered yet.
     pub undelivered_bytes: u64,
-    /// Messages to peers that were dropped because a peer did not keep up.
+    /// Batches of messages to peers that were dropped because a peer did not keep up.
     pub dropped_messages: u64,
     /// Memory of the history, which counts against its limit.
     pub history_bytes: u64,

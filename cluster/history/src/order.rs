@@ -4,6 +4,7 @@
 //! Slots are ordered independently, but a client may be in rooms of several slots.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::slots::{Action, Entry, SlotNo, SlotResponse};
@@ -11,26 +12,25 @@ use crate::slots::{Action, Entry, SlotNo, SlotResponse};
 /// Reorders deliveries into submission order and moves them before the responses to their appends.
 /// `slot_of` maps a request id to its slot; request ids increase with submission time.
 pub(super) fn sort_deliveries_by_submission(
-    actions: Vec<Action>,
+    actions: &mut Vec<Action>,
     slot_of: impl Fn(u64) -> Option<SlotNo>,
-) -> Vec<Action> {
+) {
     let is_delivery = |action: &&Action| matches!(action, Action::DeliverEntries { .. });
     let is_response = |action: &Action| matches!(action, Action::CompleteRequest { .. });
     if actions.iter().filter(is_delivery).count() < 2 || !actions.iter().any(is_response) {
-        return actions;
+        return;
     }
-    let mut ordered = Vec::with_capacity(actions.len());
-    let mut batch = Vec::new();
-    for action in actions {
-        if is_reorderable(&action) {
-            batch.push(action);
-        } else {
-            sort_action_batch(&mut batch, &slot_of, &mut ordered);
-            ordered.push(action);
-        }
+    let mut start = 0;
+    while start < actions.len() {
+        let end = start
+            + actions[start..]
+                .iter()
+                .take_while(|it| is_reorderable(it))
+                .count();
+        let rest_len = actions.len() - end;
+        sort_action_batch(actions, start..end, &slot_of);
+        start = actions.len() - rest_len + 1;
     }
-    sort_action_batch(&mut batch, &slot_of, &mut ordered);
-    ordered
 }
 
 /// Returns whether a delivery may be moved across this action, which holds unless the action
@@ -47,31 +47,32 @@ fn is_reorderable(action: &Action) -> bool {
 }
 
 fn sort_action_batch(
-    batch: &mut Vec<Action>,
+    actions: &mut Vec<Action>,
+    batch: Range<usize>,
     slot_of: &impl Fn(u64) -> Option<SlotNo>,
-    ordered: &mut Vec<Action>,
 ) {
-    let mut first_request = HashMap::new();
-    let (mut delivered, mut others) = (Vec::new(), Vec::new());
-    for action in batch.drain(..) {
+    let (mut first_request, mut delivered) = (HashMap::new(), Vec::new());
+    for action in &mut actions[batch.clone()] {
         match action {
-            Action::DeliverEntries { slot, entries } => delivered.push((slot, entries)),
-            other => {
-                if let Action::CompleteRequest {
-                    request_id,
-                    response,
-                } = &other
-                    && let SlotResponse::Committed { position, .. } = response
-                    && let Some(slot) = slot_of(*request_id)
-                {
-                    let first: &mut u64 = first_request
+            Action::DeliverEntries { slot, entries } => {
+                delivered.push((*slot, std::mem::take(entries)))
+            }
+            Action::CompleteRequest {
+                request_id,
+                response: SlotResponse::Committed { position, .. },
+            } => {
+                if let Some(slot) = slot_of(*request_id) {
+                    let first = first_request
                         .entry((slot, position.seq))
                         .or_insert(*request_id);
                     *first = (*first).min(*request_id);
                 }
-                others.push(other);
             }
+            _ => {}
         }
+    }
+    if delivered.is_empty() {
+        return;
     }
     let mut latest = [0_u64; SlotNo::MAX as usize + 1];
     let mut entries: Vec<(u64, SlotNo, Arc<Entry>)> = Vec::new();
@@ -85,12 +86,16 @@ fn sort_action_batch(
         }
     }
     entries.sort_by_key(|(request_id, ..)| *request_id);
-    for run in entries.chunk_by(|(_, one, _), (_, other, _)| one == other) {
-        let entries = run.iter().map(|(.., entry)| entry.clone()).collect();
-        let slot = run[0].1;
-        ordered.push(Action::DeliverEntries { slot, entries });
-    }
-    ordered.append(&mut others);
+    let runs = entries.chunk_by(|(_, one, _), (_, other, _)| one == other);
+    let sorted = runs.map(|run| Action::DeliverEntries {
+        slot: run[0].1,
+        entries: run.iter().map(|(.., entry)| entry.clone()).collect(),
+    });
+    let start = batch.start;
+    actions
+        .extract_if(batch, |it| matches!(it, Action::DeliverEntries { .. }))
+        .for_each(drop);
+    actions.splice(start..start, sorted);
 }
 
 #[cfg(test)]
@@ -136,6 +141,11 @@ mod tests {
         }
     }
 
+    fn sorted(mut actions: Vec<Action>, slot_of: impl Fn(u64) -> Option<SlotNo>) -> Vec<Action> {
+        sort_deliveries_by_submission(&mut actions, slot_of);
+        actions
+    }
+
     fn describe_actions(actions: Vec<Action>) -> Vec<String> {
         let described = actions.into_iter().map(|action| match action {
             Action::DeliverEntries { slot, entries } => {
@@ -170,10 +180,7 @@ mod tests {
             "answer 12",
             "answer 14",
         ];
-        assert_eq!(
-            describe_actions(sort_deliveries_by_submission(actions, slot_of)),
-            expected
-        );
+        assert_eq!(describe_actions(sorted(actions, slot_of)), expected);
     }
 
     #[test]
@@ -195,9 +202,7 @@ mod tests {
             "answer 1",
         ];
         assert_eq!(
-            describe_actions(sort_deliveries_by_submission(actions, |request_id| Some(
-                request_id as SlotNo
-            ))),
+            describe_actions(sorted(actions, |request_id| Some(request_id as SlotNo))),
             expected
         );
     }

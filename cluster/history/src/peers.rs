@@ -182,7 +182,7 @@ impl Peers {
         }
     }
 
-    /// Returns the number of messages dropped because a peer did not keep up.
+    /// Returns the number of batches dropped because a peer did not keep up.
     pub(super) fn dropped_message_count(&self) -> u64 {
         let cluster = self.cluster.as_ref();
         cluster.map_or(0, |(cluster, _)| cluster.dropped_extension_frame_count())

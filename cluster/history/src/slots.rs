@@ -353,10 +353,17 @@ impl SlotProtocol {
             && context.enabled_rules.is_enabled(Rule::DetectStalledDisk)
     }
 
-    /// Returns the actions that the driver must execute next.
-    pub(crate) fn take_actions(&mut self) -> Vec<Action> {
+    /// Exchanges an empty buffer for the actions that the driver must execute next.
+    pub(crate) fn swap_actions(&mut self, buffer: &mut Vec<Action>) {
         self.process_local_work();
-        std::mem::take(&mut self.node_context.queued_actions)
+        std::mem::swap(&mut self.node_context.queued_actions, buffer);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn take_actions(&mut self) -> Vec<Action> {
+        let mut actions = Vec::new();
+        self.swap_actions(&mut actions);
+        actions
     }
 }
 

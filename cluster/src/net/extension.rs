@@ -3,7 +3,6 @@
 
 use std::{io, sync::Arc};
 
-use bytes::Bytes;
 use quinn::RecvStream;
 use tokio::sync::Semaphore;
 
@@ -104,7 +103,7 @@ pub(super) async fn read_extension_stream(
         let Ok(permit) = permits.acquire_many_owned(weight).await else {
             break;
         };
-        listener.on_frames(&frames, permit)?;
+        listener.on_frames(frames, permit)?;
     }
     Ok(())
 }

@@ -140,7 +140,7 @@ impl SlotReplica {
         let message = SlotMessage::FetchLogResponse {
             epoch,
             requested_cursor: cursor,
-            snapshot,
+            snapshot: Box::new(snapshot),
             next_cursor,
         };
         context.send_message(from, self.slot, message);

@@ -59,7 +59,7 @@ impl SlotProtocol {
             } => {
                 let chunk = FetchedChunk {
                     requested_cursor,
-                    snapshot,
+                    snapshot: *snapshot,
                     next_cursor,
                 };
                 replica.on_fetched_log_chunk(from, epoch, chunk, context);

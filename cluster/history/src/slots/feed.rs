@@ -55,11 +55,11 @@ impl OutboundFeed {
 
     /// Sends the next chunk of entries up to `commit`, if there are any or the subscriber expects a
     /// reply.
-    fn send_next_chunk(
+    fn send_next_chunk<'a>(
         &mut self,
         node: NodeId,
         slot: SlotNo,
-        log: &SlotLog,
+        unsent_events: impl Iterator<Item = (u64, &'a [u8], &'a EntryRow)>,
         commit: Position,
         interrupted_rooms: Vec<Room>,
         context: &mut NodeContext,
@@ -68,9 +68,9 @@ impl OutboundFeed {
         let mut entries = Vec::new();
         let must_reply = self.sent_message_count == 0 || self.has_backlog;
         self.has_backlog = false;
-        let before = std::mem::replace(&mut self.sent_up_to, commit);
-        for (seq, row) in log.entries.range(before.seq, commit.seq) {
-            if !self.includes_entry(row) {
+        self.sent_up_to = commit;
+        for (seq, room, row) in unsent_events {
+            if !self.rooms.contains(room) {
                 continue;
             }
             let entry = row.to_entry(seq);
@@ -113,6 +113,16 @@ impl OutboundFeed {
         self.sent_message_count += 1;
         context.send_message(node, slot, message);
     }
+}
+
+/// Returns the sequence number, room and row of each readable event in `(after, up_to]`.
+fn readable_events(
+    log: &SlotLog,
+    after: u64,
+    up_to: u64,
+) -> impl Iterator<Item = (u64, &[u8], &EntryRow)> {
+    let rows = log.entries.range(after, up_to);
+    rows.filter_map(|(seq, row)| Some((seq, row.readable_event()?.room, row)))
 }
 
 /// The feeds of one slot to all its subscriber nodes.
@@ -216,7 +226,8 @@ impl SlotReplica {
             sent_up_to,
             ..OutboundFeed::default()
         };
-        feed.send_next_chunk(from, self.slot, &self.log, commit, interrupted, context);
+        let unsent = readable_events(&self.log, sent_up_to.seq, commit.seq);
+        feed.send_next_chunk(from, self.slot, unsent, commit, interrupted, context);
         feed.rooms.append(&mut new);
         if let ReplicaRole::Owner(owner_state) = &mut self.role {
             owner_state.subscriber_feeds.by_node.insert(from, feed);
@@ -246,7 +257,8 @@ impl SlotReplica {
         let lacks = |room: &&Room| log.check_readable_from(room, after, commit.seq).is_err();
         let interrupted: Vec<Room> = feed.rooms.iter().filter(lacks).cloned().collect();
         feed.rooms.retain(|room| !interrupted.contains(room));
-        feed.send_next_chunk(from, slot, log, commit, interrupted, context);
+        let unsent = readable_events(log, after.seq, commit.seq);
+        feed.send_next_chunk(from, slot, unsent, commit, interrupted, context);
     }
 
     pub(super) fn on_feed_change(
@@ -305,10 +317,27 @@ impl SlotReplica {
         let ReplicaRole::Owner(owner_state) = &mut self.role else {
             return;
         };
-        for (node, feed) in &mut owner_state.subscriber_feeds.by_node {
-            if !feed.has_backlog && !feed.has_sent_up_to(commit) {
-                feed.send_next_chunk(*node, self.slot, &self.log, commit, Vec::new(), context);
-            }
+        let feeds = &mut owner_state.subscriber_feeds.by_node;
+        let is_due = |feed: &OutboundFeed| !feed.has_backlog && !feed.has_sent_up_to(commit);
+        let starts = feeds
+            .values()
+            .filter(|it| is_due(it))
+            .map(|it| it.sent_up_to.seq);
+        let Some(start) = starts.min() else {
+            return;
+        };
+        // Read the log once, however many nodes subscribe.
+        let events: Vec<_> = readable_events(&self.log, start, commit.seq).collect();
+        for (node, feed) in feeds.iter_mut().filter(|(_, it)| is_due(it)) {
+            let unsent = &events[events.partition_point(|(seq, ..)| *seq <= feed.sent_up_to.seq)..];
+            feed.send_next_chunk(
+                *node,
+                self.slot,
+                unsent.iter().copied(),
+                commit,
+                Vec::new(),
+                context,
+            );
         }
     }
 

@@ -128,7 +128,7 @@ pub(crate) enum SlotMessage {
         /// The cursor of the request that this chunk answers.
         requested_cursor: Option<SnapshotCursor>,
         /// One chunk of what the requester lacks.
-        snapshot: LogSnapshot,
+        snapshot: Box<LogSnapshot>,
         /// Start of the next chunk, or `None` if this is the last.
         next_cursor: Option<SnapshotCursor>,
     },
@@ -319,7 +319,7 @@ pub(crate) enum SlotRequest {
     /// Write a connection's recovery record.
     PutRecoveryRecord {
         private_session_id: PrivateSessionId,
-        record: RecoveryRecord,
+        record: Box<RecoveryRecord>,
         /// Position at which this connection took over or created the record. `None` for the first
         /// write.
         takeover_position: Option<Position>,
@@ -378,7 +378,7 @@ pub(crate) enum SlotResponse {
     },
     /// The takeover is committed, and the requesting connection now owns the record.
     RecoveryRecordTakenOver {
-        record: RecoveryRecord,
+        record: Box<RecoveryRecord>,
         /// Log position of the takeover.
         position: Position,
         /// Whether the epoch is quorum-committed. If not, the record may lack changes that were

@@ -498,7 +498,7 @@ impl SlotReplica {
                 ResponseAfterCommit::RecoveryRecordTakenOver(takeover) => {
                     let (record, evict) = *takeover;
                     let taken = SlotResponse::RecoveryRecordTakenOver {
-                        record,
+                        record: Box::new(record),
                         position,
                         quorum_committed,
                     };

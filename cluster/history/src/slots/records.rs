@@ -76,7 +76,7 @@ impl SlotReplica {
             } => self.put_recovery_record(
                 requester,
                 private_session_id,
-                record,
+                *record,
                 takeover_position,
                 last_write_position,
                 context,

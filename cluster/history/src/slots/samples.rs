@@ -48,6 +48,7 @@ samples! {
     BTreeSet<NodeId> = collection::btree_set(NodeId::arbitrary_strategy(), 0..4);
     Option<T> where T = option::of(T::arbitrary_strategy());
     Vec<T> where T = collection::vec(T::arbitrary_strategy(), 0..4);
+    Box<T> where T = T::arbitrary_strategy().prop_map(Box::new);
     Arc<T> where T = T::arbitrary_strategy().prop_map(Arc::new);
     BTreeMap<Bytes, T> where T = collection::btree_map(Bytes::arbitrary_strategy(), T::arbitrary_strategy(), 0..4);
     (A, B) where A, B = (A::arbitrary_strategy(), B::arbitrary_strategy());

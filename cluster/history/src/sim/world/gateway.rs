@@ -228,7 +228,7 @@ impl World {
         let (slot, change) = (socket.recovery_record_slot, socket.recovery_record.version);
         let request = SlotRequest::PutRecoveryRecord {
             private_session_id: socket.pid.clone(),
-            record: socket.recovery_record.clone(),
+            record: Box::new(socket.recovery_record.clone()),
             takeover_position: socket.record_takeover_position,
             last_write_position: socket.record_write_position,
         };

@@ -91,7 +91,7 @@ impl World {
             socket.record_write_position,
         ) = (Some(position), Some(position));
         socket.is_record_quorum_committed = quorum_committed;
-        socket.recovery_record = record;
+        socket.recovery_record = *record;
         let rooms = recovery.rooms_to_join();
         let end = recovery.try_finish();
         socket.phase = SocketPhase::Recovering(Box::new(recovery));

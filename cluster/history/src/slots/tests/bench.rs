@@ -31,7 +31,7 @@ fn bench_idle_tick() {
         let (takeover_position, last_write_position) = (None, None);
         let request = SlotRequest::PutRecoveryRecord {
             private_session_id,
-            record,
+            record: Box::new(record),
             takeover_position,
             last_write_position,
         };

@@ -34,7 +34,7 @@ fn fill_log(cluster: &mut TestCluster, at: NodeId) -> Position {
         };
         let request = SlotRequest::PutRecoveryRecord {
             private_session_id: Bytes::from(format!("pid{number}")),
-            record,
+            record: Box::new(record),
             takeover_position: None,
             last_write_position: None,
         };

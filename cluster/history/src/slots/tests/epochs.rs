@@ -47,7 +47,7 @@ impl TestSocket {
     fn write_recovery_record(&mut self, cluster: &mut TestCluster) {
         let request = SlotRequest::PutRecoveryRecord {
             private_session_id: self.private_session_id.clone(),
-            record: self.recovery_record.clone(),
+            record: Box::new(self.recovery_record.clone()),
             takeover_position: self.record_takeover_position,
             last_write_position: self.last_write_position,
         };

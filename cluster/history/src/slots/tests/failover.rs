@@ -93,10 +93,10 @@ fn start_cluster_with_paused_owner() -> (TestCluster, (NodeId, SlotProtocol), Sl
     let private_session_id = Bytes::from_static(b"pid");
     let put = SlotRequest::PutRecoveryRecord {
         private_session_id: private_session_id.clone(),
-        record: RecoveryRecord {
+        record: Box::new(RecoveryRecord {
             owning_connection: new_recovery_record_owner(other, 1),
             ..RecoveryRecord::default()
-        },
+        }),
         takeover_position: None,
         last_write_position: None,
     };

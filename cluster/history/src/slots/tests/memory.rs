@@ -70,13 +70,13 @@ fn put_record(
     let rooms = room.map(|(room, position)| (room.to_owned().into(), (0, position)));
     let request = SlotRequest::PutRecoveryRecord {
         private_session_id: id.to_string().into(),
-        record: RecoveryRecord {
+        record: Box::new(RecoveryRecord {
             owning_connection: new_recovery_record_owner(NODE, id),
             disconnected_at_ms: (!is_connected).then_some(cluster.now().wall_clock_ms),
             room_positions: BTreeMap::from_iter(rooms),
             opaque_session_data: vec![0; 500].into(),
             ..RecoveryRecord::default()
-        },
+        }),
         takeover_position: None,
         last_write_position: None,
     };

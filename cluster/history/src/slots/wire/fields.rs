@@ -118,6 +118,18 @@ impl<T: WireField> WireField for Option<T> {
     }
 }
 
+impl<T: WireField> WireField for Box<T> {
+    const MIN_ENCODED_LEN: usize = T::MIN_ENCODED_LEN;
+
+    fn write_to(&self, out: &mut BytesMut) {
+        T::write_to(self, out);
+    }
+
+    fn read_from(input: &mut Bytes) -> Option<Self> {
+        T::read_from(input).map(Box::new)
+    }
+}
+
 impl<T: WireField> WireField for Vec<T> {
     fn write_to(&self, out: &mut BytesMut) {
         out.put_u32(self.len() as u32);
