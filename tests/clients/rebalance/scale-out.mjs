@@ -56,10 +56,21 @@ async function emitBatch(turn) {
   await until("the batch is kept", isKept, TIMEOUT_MS);
 }
 
+const isEven = (loads) => loads.every((load) => Math.abs(load / (CLIENTS / loads.length) - 1) <= 0.2);
+const elapsedMs = () => Math.round(performance.now() - startedAt);
+
+/** Waits until all nodes are within 20 %. The rebalance goes on to 10 %. */
+async function waitUntilEven() {
+  for (let loads; !isEven((loads = await cluster.loads())); await sleep(500)) {
+    assert.ok(elapsedMs() < DEADLINE_MS, `still uneven: ${loads}`);
+  }
+  console.log(`within 20 % after ${elapsedMs()} ms`);
+}
+
 async function growWithCommand() {
   await cluster.grow(3);
   await Promise.all([cluster.enableRateLimits(), nginx.reload()]);
-  const { code, stdout, stderr } = await rebalance(nodes[0]);
+  const [{ code, stdout, stderr }] = await Promise.all([rebalance(nodes[0]), waitUntilEven()]);
   console.log(stdout);
   assert.equal(code, 0, stderr);
 }
@@ -71,6 +82,7 @@ async function growWithSettingAndRestart() {
   await until("many clients have moved", () => sum(sockets.map((it) => it.recoveries.length)) > 500, DEADLINE_MS);
   Object.assign(nodes[1].env, env);
   await nodes[1].restart("SIGTERM");
+  await waitUntilEven();
   const hasEnded = () => [nodes[1], ...nodes.slice(3)].every((node) => node.log.includes("rebalance ended"));
   await until("all rebalances have ended", hasEnded, DEADLINE_MS);
   console.log(nodes.flatMap((node) => node.log.match(/.*rebalance .*/g) ?? []).join("\n"));
@@ -85,17 +97,15 @@ const emitting = (async () => {
 const startedAt = performance.now();
 await (restart ? growWithSettingAndRestart() : growWithCommand());
 const recoveries = await cluster.recoveries();
-const [loads, elapsedMs] = [await cluster.loads(), Math.round(performance.now() - startedAt)];
+const loads = await cluster.loads();
 isEmitting = false;
 await emitting;
 const errors = sum(sockets.map((it) => it.errors.length));
-console.log(`${loads.join(", ")} clients after ${elapsedMs} ms, ${recoveries.length} reconnects, ${errors} failed attempts`);
+console.log(`${loads.join(", ")} clients after ${elapsedMs()} ms, ${recoveries.length} reconnects, ${errors} failed attempts`);
 
 assert.equal(recoveries.filter((it) => !it).length, 0, "clients did not recover");
 const hasAll = (socket) => Object.entries(socket.received).every(([id, count]) => count === (emitted.get(id) ?? 0));
 await until("every client has every event", () => sockets.every(hasAll), TIMEOUT_MS);
 console.log(`all ${sum(sockets.flatMap((it) => Object.values(it.received)))} events arrived`);
-const share = CLIENTS / nodes.length;
-assert.ok(loads.every((load) => Math.abs(load - share) <= 0.2 * share));
-assert.ok(elapsedMs <= DEADLINE_MS);
+assert.ok(isEven(loads));
 process.exit(0);
