@@ -2,7 +2,7 @@
 
 use std::{
     convert::Infallible,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Once, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -72,9 +72,10 @@ impl Notifier {
         let traded = Notify::new();
         // Send an initial portfolio, to cover changes made while the trader was down.
         traded.notify_one();
+        let restore_notice = Once::new();
         tokio::select! {
-            error = self.notify_order_events(worker, &traded) => error,
-            never = self.notify_external_trades(worker, &traded) => match never {},
+            error = self.notify_order_events(worker, &traded, &restore_notice) => error,
+            never = self.notify_external_trades(worker, &traded, &restore_notice) => match never {},
             never = self.send_notices(worker) => match never {},
             never = self.send_portfolio_updates(worker, &traded) => match never {},
         }
@@ -85,6 +86,7 @@ impl Notifier {
         &self,
         worker: &AccountWorker,
         traded: &Notify,
+        restore_notice: &Once,
     ) -> JournalWriteError {
         loop {
             let (notification, order) = match worker.orders.next_notification().await {
@@ -106,8 +108,9 @@ impl Notifier {
                 NotificationKind::Filled(execution) => execution.filled_at,
                 _ => None,
             };
-            // Discord cannot recognize a repeated message.
-            if !filled_at.is_some_and(|at| worker.fills.is_before_restore(at)) {
+            if filled_at.is_some_and(|at| worker.fills.is_before_restore(at)) {
+                restore_notice.call_once(|| self.post_restore_notice(&worker.account_name));
+            } else {
                 self.discord.notify_operator_and_user(
                     &worker.account_name,
                     &format_discord_message(worker, &notification, &order),
@@ -125,7 +128,12 @@ impl Notifier {
     }
 
     /// Delivers a notification for each external trade.
-    async fn notify_external_trades(&self, worker: &AccountWorker, traded: &Notify) -> Infallible {
+    async fn notify_external_trades(
+        &self,
+        worker: &AccountWorker,
+        traded: &Notify,
+        restore_notice: &Once,
+    ) -> Infallible {
         loop {
             let trade = worker.fills.next_external_trade().await;
             let mut body = external_trade_json(&worker.account_name, &trade);
@@ -133,6 +141,8 @@ impl Notifier {
             let name = &worker.account_name;
             if worker.fills.is_before_restore(trade.traded_at) {
                 body["restored"] = json!(true);
+                body["externalTradeId"] = json!(trade.external_trade_id());
+                restore_notice.call_once(|| self.post_restore_notice(name));
             } else {
                 self.discord.notify_operator_and_user(
                     name,
@@ -144,6 +154,16 @@ impl Notifier {
             worker.fills.mark_external_trade_notified();
             traded.notify_one();
         }
+    }
+
+    /// Posts one message in place of the fills from before a restore. Discord may have some of them,
+    /// and cannot recognize a repeat.
+    fn post_restore_notice(&self, account: &str) {
+        let text = format!(
+            "{account}: the trader was restored from a backup. Fills from before the restore are not \
+             posted, and some may be new to you; check your trades."
+        );
+        self.discord.notify_operator_and_user(account, &text);
     }
 
     /// Delivers notices, with a limited number of attempts each.

@@ -80,6 +80,15 @@ def alpaca_trades_keep_their_ids(service: Service) -> None:
     until(lambda: "(later)" in "".join(service.bodies("/webhook/")))
     posted = "".join(service.bodies("/webhook/"))
     assert (posted.count("AAPL at"), posted.count("externally")) == (1, 0), posted
+    assert posted.count("restored from a backup") == 1, posted
+
+
+def other_programs_trade_names_its_former_id(service: Service) -> None:
+    service.add("ann")
+    back_up(service)
+    place_externally(service, client_order_id="another-program")
+    [(trade_id, _, _)] = restore(service, 1)
+    assert [it["externalTradeId"] for it in announced(service)] == [trade_id]
 
 
 def ibkr_trades_keep_their_ids(service: Service) -> None:
@@ -114,6 +123,7 @@ def restart_is_no_restore(service: Service) -> None:
 
 run_tests(
     alpaca_trades_keep_their_ids,
+    other_programs_trade_names_its_former_id,
     ibkr_trades_keep_their_ids,
     schwab_trades_are_marked,
     restart_is_no_restore,

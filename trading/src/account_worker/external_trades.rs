@@ -74,6 +74,11 @@ impl ExternalTrade {
         if let Some(order) = &self.lost_order {
             return format!("{}:{}", order.id, order.filled.normalize());
         }
+        self.external_trade_id()
+    }
+
+    /// Returns the id that the trade has if another program placed its order.
+    pub(crate) fn external_trade_id(&self) -> String {
         format!(
             "elsewhere:{}:{}",
             self.broker_order_id,

@@ -56,7 +56,7 @@ impl LostOrders {
     }
 
     /// Assigns new trades, oldest first, to their lost orders. A broker order's trades of one day are
-    /// merged, because a poll may have combined them: only their total was certainly announced.
+    /// merged, because a poll may have combined them before they were announced.
     pub(super) fn identify(&self, trades: Vec<ExternalTrade>) -> Vec<ExternalTrade> {
         let mut identified: Vec<ExternalTrade> = Vec::new();
         let mut latest_by_order_id: HashMap<&str, (usize, Decimal)> = HashMap::new();
