@@ -12,7 +12,7 @@ const MODULES_BY_CRATE: [(&str, &str); 2] = [
         "backoff bearer claims clock cookies dial expiring_map files \
          histogram http_client id json_object locks \
          log_line log_throttle memory passwords pem prometheus random rejection_log reloadable \
-         secret shell_syntax singleflight tail text_file tls utf8",
+         secret shell_syntax singleflight small_map tail text_file tls utf8",
     ),
     (
         "tidings_dataplane",
