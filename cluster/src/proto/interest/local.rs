@@ -140,13 +140,11 @@ impl LocalRoomInterest {
         }
     }
 
-    /// Withdraws the rooms that have been empty for the retention time. Returns whether there were
-    /// any.
+    /// Withdraws the rooms that have been empty for the retention time.
     ///
     /// A room that was rejoined and left again meanwhile is queued once more, behind the others, so
     /// it may stay for up to twice the retention time.
-    pub(crate) fn expire_empty_rooms(&mut self, now_ms: u64) -> bool {
-        let before = self.summary.last_change_seq;
+    pub(crate) fn expire_empty_rooms(&mut self, now_ms: u64) {
         while let Some((due_ms, room)) = self.empty_room_expiry_queue.front().copied()
             && due_ms <= now_ms
         {
@@ -164,7 +162,6 @@ impl LocalRoomInterest {
                 self.record_change(RoomInterestChange::Leave(room));
             }
         }
-        self.summary.last_change_seq != before
     }
 
     /// Returns the earliest time at which an empty room may stop being announced.
@@ -234,17 +231,23 @@ mod tests {
         )
     }
 
+    fn withdraws_at(own: &mut LocalRoomInterest, now_ms: u64) -> bool {
+        let before = own.summary();
+        own.expire_empty_rooms(now_ms);
+        own.summary() != before
+    }
+
     #[test]
     fn colliding_rooms_are_reference_counted() {
         let mut own = new_local_interest();
         assert_eq!((own.join_room(ROOM), own.join_room(ROOM)), (1, 1));
         own.leave_room(ROOM, 0);
         assert!(
-            !own.expire_empty_rooms(100),
+            !withdraws_at(&mut own, 100),
             "the other room is still wanted"
         );
         own.leave_room(ROOM, 100);
-        assert!(own.expire_empty_rooms(110));
+        assert!(withdraws_at(&mut own, 110));
         assert_eq!(
             own.summary(),
             RoomInterestSummary {
@@ -259,11 +262,11 @@ mod tests {
         let mut own = new_local_interest();
         own.join_room(ROOM);
         own.leave_room(ROOM, 0);
-        assert!(!own.expire_empty_rooms(9));
+        assert!(!withdraws_at(&mut own, 9));
         assert_eq!(own.join_room(ROOM), 1);
-        assert!(!own.expire_empty_rooms(10));
+        assert!(!withdraws_at(&mut own, 10));
         own.leave_room(ROOM, 11);
-        assert!(!own.expire_empty_rooms(20) && own.expire_empty_rooms(21));
+        assert!(!withdraws_at(&mut own, 20) && withdraws_at(&mut own, 21));
         assert_eq!(own.join_room(ROOM), 3);
     }
 
@@ -282,7 +285,7 @@ mod tests {
             ),
             (1, 1)
         );
-        assert!(own.expire_empty_rooms(2000) && own.empty_room_expiry_queue.is_empty());
+        assert!(withdraws_at(&mut own, 2000) && own.empty_room_expiry_queue.is_empty());
     }
 
     #[test]
@@ -292,7 +295,7 @@ mod tests {
         own.join_room(ROOM);
         own.leave_room(ROOM, 0);
         own.leave_room(ROOM, 5);
-        assert!(own.expire_empty_rooms(30));
+        assert!(withdraws_at(&mut own, 30));
         assert_eq!((own.len(), own.summary().last_change_seq), (0, 2));
     }
 

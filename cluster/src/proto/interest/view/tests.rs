@@ -221,7 +221,7 @@ proptest! {
             match step {
                 0 => _ = own.join_room(RoomKey(room)),
                 1 => own.leave_room(RoomKey(room), now_ms),
-                2 => _ = own.expire_empty_rooms(now_ms),
+                2 => own.expire_empty_rooms(now_ms),
                 _ => {
                     if let Some(frame) = feed.next_frame(&mut own) {
                         apply_frame(&mut view, frame, now_ms);
