@@ -267,7 +267,7 @@ impl Driver {
         metrics.unwritten_bytes = self.disk_write_queue.queued_bytes() as u64;
         self.ownership_tracker
             .update_gauges(self.cluster_size(), &mut metrics);
-        metrics.dropped_messages = self.peers.dropped_message_count();
+        metrics.dropped_batches = self.peers.dropped_batch_count();
         metrics.room_feeds = self.subscriptions.feed_count() as u64;
         metrics.unconfirmed_rooms = self.slot_protocol.unconfirmed_room_count() as u64;
         drop(metrics);

@@ -86,7 +86,7 @@ pub struct HistoryStats {
     /// Size of the entries that the daemon has not delivered yet.
     pub undelivered_bytes: u64,
     /// Batches of messages to peers that were dropped because a peer did not keep up.
-    pub dropped_messages: u64,
+    pub dropped_batches: u64,
     /// Memory of the history, which counts against its limit.
     pub history_bytes: u64,
     /// Memory of the records of connected clients, which does not.

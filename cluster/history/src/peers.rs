@@ -183,7 +183,7 @@ impl Peers {
     }
 
     /// Returns the number of batches dropped because a peer did not keep up.
-    pub(super) fn dropped_message_count(&self) -> u64 {
+    pub(super) fn dropped_batch_count(&self) -> u64 {
         let cluster = self.cluster.as_ref();
         cluster.map_or(0, |(cluster, _)| cluster.dropped_extension_frame_count())
     }

@@ -125,7 +125,7 @@ pub(in crate::http) async fn remove_cluster_member(api: &PrivateApi, id: &str) -
     ))
 }
 
-const HISTORY_METRICS: [MetricDef<HistoryStats>; 15] = metric_defs! {
+const HISTORY_METRICS: [MetricDef<HistoryStats>; 16] = metric_defs! {
     "history_opens_total" = |it| it.slots_opened as f64, "Slots that this node took ownership of.";
     "history_aborted_total" = |it| it.slot_opens_aborted as f64, "Failed attempts to take ownership of a slot.";
     "history_cuts_total" = |it| it.history_resets as f64,
@@ -138,6 +138,8 @@ const HISTORY_METRICS: [MetricDef<HistoryStats>; 15] = metric_defs! {
         "Rooms with events that this node accepted without a majority and that have not reached \
          one yet.";
     "history_refused_total" = |it| it.requests_rejected as f64, "Emits and records that could not be stored in time.";
+    "history_dropped_batches_total" = |it| it.dropped_batches as f64,
+        "Batches of replication messages dropped because a peer did not keep up; they are retried.";
     "history_kept_total" = |it| it.emits_with_quorum as f64,
         "Recoverable emits of this node that were accepted with kept: true.";
     "history_not_kept_total" = |it| it.emits_without_quorum as f64,
