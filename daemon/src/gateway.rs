@@ -532,7 +532,6 @@ impl Gateway {
     /// later.
     pub fn start_accepting(&self, listener: TcpListener) -> io::Result<()> {
         let (node, stop) = (self.node.clone(), self.shutdown_token.clone());
-        let _ = node.public_addr.set(listener.local_addr()?);
         acceptor::spawn_acceptor_thread(node, listener.into_std()?, &self.tasks, stop)
     }
 

@@ -419,6 +419,7 @@ async fn bind_listeners(
         cluster: None,
         socket_activated_listeners: names,
     };
+    let _ = gateway.node().public_addr.set(addresses.public);
     let tls = gateway.node().certificate.server_cert.clone();
     Ok(BoundListeners {
         public_listeners,

@@ -38,7 +38,7 @@ pub struct Node {
     pub(crate) acme_client: Option<AcmeManager>,
     /// The application's webhooks.
     pub(crate) webhooks: Hooks,
-    /// Address of the public listener, set once it accepts clients.
+    /// Address of the public listener, set once it is bound.
     pub(crate) public_addr: OnceLock<SocketAddr>,
     /// Metrics of each configured MongoDB change stream.
     pub(crate) change_stream_metrics: Vec<Arc<StreamMetrics>>,
