@@ -110,7 +110,7 @@ impl Outcome {
             Self::Balanced => "every ready node has its share of the clients",
             Self::NoProgress => {
                 "clients do not reconnect to the nodes below their share; check that the load \
-                 balancer lists all nodes and is not sticky"
+                 balancer lists all nodes and is not sticky, or try its least-connections method"
             }
             Self::ClientsMissing => {
                 "most disconnected clients have not come back; check that they reconnect, and that \
@@ -121,7 +121,8 @@ impl Outcome {
                  balancer's weights"
             }
             Self::Unstable => {
-                "nodes were draining, failing or unreachable for a minute; see `tidings doctor`"
+                "for a minute, nodes were draining, failing, unreachable or without a linked \
+                 server; see `tidings doctor`"
             }
             Self::OlderRelease => "a node runs an older release; finish the upgrade first",
             Self::AlreadyRunning => "another node is already rebalancing the cluster",

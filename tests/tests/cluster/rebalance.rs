@@ -8,6 +8,7 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(400);
 
 cases! {
     clients_even_out_unless_the_balancer_is_sticky: run_script("command.mjs", &[]),
+    added_node_gets_clients_of_linked_servers: run_script("linked.mjs", &[]),
     #[ignore = "a minute; tests/run --long runs it"]
     three_nodes_grow_to_six_with_round_robin: run_script("scale-out.mjs", &[]),
     #[ignore = "a minute; tests/run --long runs it"]

@@ -472,7 +472,7 @@ impl LinkedServers {
     }
 
     /// Returns the servers that accept clients.
-    fn servers_accepting_clients(&self) -> Vec<Arc<LinkedServer>> {
+    pub(crate) fn servers_accepting_clients(&self) -> Vec<Arc<LinkedServer>> {
         let linked = self.connected_servers.read();
         let accepting = linked.iter().filter(|it| it.accepts_clients.load(Relaxed));
         accepting.cloned().collect()

@@ -22,6 +22,8 @@ pub enum Availability {
     Draining,
     /// The node cannot commit events, so moved clients might not recover.
     EventsNotKept,
+    /// The node lacks a linked server that other nodes' clients use, so it might reject them.
+    NoLinkedServer,
     /// The node is alive but does not respond.
     Unreachable,
     /// The node does not know the requests of a rebalance.
@@ -49,6 +51,7 @@ impl Availability {
             Self::NotReady => "not_ready",
             Self::Draining => "draining",
             Self::EventsNotKept => "events_not_kept",
+            Self::NoLinkedServer => "no_linked_server",
             Self::Unreachable => "unreachable",
             Self::OlderRelease => "older_release",
         }

@@ -167,6 +167,7 @@ fn nothing_is_closed_beside_a_failing_or_older_node() {
     for (availability, outcome) in [
         (Availability::Draining, Outcome::Unstable),
         (Availability::EventsNotKept, Outcome::Unstable),
+        (Availability::NoLinkedServer, Outcome::Unstable),
         (Availability::Unreachable, Outcome::Unstable),
         (Availability::OlderRelease, Outcome::OlderRelease),
     ] {

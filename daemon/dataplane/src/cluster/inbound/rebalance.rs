@@ -14,6 +14,7 @@ mod expected_clients;
 mod mover;
 
 use std::{
+    collections::BTreeMap,
     net::IpAddr,
     sync::{Arc, OnceLock},
     time::Instant,
@@ -80,6 +81,8 @@ struct ParticipantState {
     capacity: Option<usize>,
     /// Start of the running rebalance that the node coordinates, if any.
     coordinates_since_ms: Option<u64>,
+    /// The applications whose linked servers accept clients here, with their client counts.
+    applications: BTreeMap<String, usize>,
 }
 
 impl Rebalancer {
@@ -161,6 +164,7 @@ impl Rebalancer {
             availability,
             capacity,
             coordinates_since_ms: self.with_running(|it| it.started_at_ms),
+            applications: self.mover.clients_by_application(),
         }
     }
 

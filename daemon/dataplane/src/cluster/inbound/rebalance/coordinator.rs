@@ -1,6 +1,6 @@
 //! Runs a rebalance: gathers the loads, asks the planner, and sends each step to the nodes.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -81,7 +81,7 @@ impl Coordinator {
         loads.sort();
         let states = join_all(loads.iter().map(|(name, _)| self.fetch_state(name))).await;
         let (mut nodes, mut coordinators) = (Vec::new(), Vec::new());
-        for ((name, clients), state) in loads.into_iter().zip(states) {
+        for ((name, clients), state) in loads.into_iter().zip(&states) {
             coordinators.extend(
                 state
                     .coordinates_since_ms
@@ -91,7 +91,7 @@ impl Coordinator {
                 name,
                 clients,
                 capacity: state.capacity,
-                availability: state.availability,
+                availability: availability_among(state, &states),
             });
         }
         (nodes, coordinators.into_iter().min().map(|(_, name)| name))
@@ -111,6 +111,7 @@ impl Coordinator {
             availability,
             capacity: None,
             coordinates_since_ms: None,
+            applications: BTreeMap::new(),
         }
     }
 
@@ -141,5 +142,17 @@ impl Coordinator {
         }
         let request = encode_json(&PeerRequest::Rebalance(request));
         self.cluster.request_peer(node, request, timeout).await.ok()
+    }
+}
+
+/// Returns a node's availability, given that any node's clients may move to it.
+fn availability_among(node: &ParticipantState, all: &[ParticipantState]) -> Availability {
+    let lacks_server = all
+        .iter()
+        .flat_map(|it| &it.applications)
+        .any(|(name, clients)| *clients > 0 && !node.applications.contains_key(name));
+    match node.availability {
+        Availability::Ready if lacks_server => Availability::NoLinkedServer,
+        availability => availability,
     }
 }

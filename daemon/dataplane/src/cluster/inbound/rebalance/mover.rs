@@ -1,6 +1,7 @@
 //! Closes this node's excess clients, once all nodes expect them.
 
 use std::{
+    collections::BTreeMap,
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
     time::Instant,
 };
@@ -40,6 +41,17 @@ impl ClientMover {
         self.local_node
             .upgrade()
             .map_or(0, |it| it.connection_count())
+    }
+
+    pub(super) fn clients_by_application(&self) -> BTreeMap<String, usize> {
+        let local = self.local_node.upgrade();
+        let servers = local.map(|it| it.linked_servers.servers_accepting_clients());
+        let mut counts = BTreeMap::new();
+        for server in servers.unwrap_or_default() {
+            let application = server.info.application_name.to_string();
+            *counts.entry(application).or_default() += server.client_count();
+        }
+        counts
     }
 
     /// Closes up to `count` connections evenly over one step, and returns their number. Returns
