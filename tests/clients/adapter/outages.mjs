@@ -126,4 +126,5 @@ check("a burst far above cluster.queue is slowed down, not dropped", async (clea
   await until("all messages", () => member.received.length === 100 && relayed.length === 100, 30_000);
 });
 
-await runChecks();
+// Loading a copy of the package blocks the event loop that all checks share.
+await runChecks({ concurrency: 2 });

@@ -1,8 +1,13 @@
 //! Tests of Tidings in the place of Redis. The scripts start and stop their own nodes.
 
 use tidings_tests::{ClientScript, cases, node::tidings_binary_path};
+use tokio::sync::Semaphore;
+
+/// Each script starts up to a dozen processes. All at once would starve each other of CPU.
+static RUNNING_SCRIPTS: Semaphore = Semaphore::const_new(2);
 
 async fn run(script: &str, args: &[&str]) {
+    let _permit = RUNNING_SCRIPTS.acquire().await;
     let script = ClientScript::javascript(script).args(args.iter().copied());
     script
         .env("TIDINGS_BINARY", &tidings_binary_path().to_string_lossy())
