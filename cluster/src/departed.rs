@@ -105,6 +105,12 @@ impl DepartedNodes {
         latest.is_some_and(|id| self.cleanly_left_ids.contains(id))
     }
 
+    /// Returns whether a particular incarnation of a node announced its shutdown.
+    pub(crate) fn has_left(&self, name: &str, generation: u64) -> bool {
+        let mut left = self.cleanly_left_ids.iter();
+        left.any(|id| *id.node_id == *name && id.generation_id == generation)
+    }
+
     /// Returns whether a run of a node appears in the cluster status. Only departures that are no
     /// longer recent are hidden.
     pub(crate) fn is_listed_in_status(&self, name: &str, generation: u64, now_ms: u64) -> bool {

@@ -47,6 +47,8 @@ pub trait FrameListener: Send {
 pub struct PeerGossip {
     /// The peer's node name.
     pub name: Arc<str>,
+    /// Identifies this run of the peer.
+    pub generation: u64,
     /// The peer's lifecycle state.
     pub lifecycle: NodeLifecycle,
     /// Key-value pairs that the peer publishes for its extension.
@@ -70,6 +72,11 @@ impl Cluster {
     /// Subscribes to the extension entries of the live peers, ordered by name.
     pub fn watch_peer_gossip(&self) -> watch::Receiver<Arc<Vec<PeerGossip>>> {
         self.core.peer_gossip.subscribe()
+    }
+
+    /// Returns whether this run of a peer has announced its shutdown.
+    pub fn has_peer_left(&self, name: &str, generation: u64) -> bool {
+        self.core.departed_nodes().has_left(name, generation)
     }
 
     /// Queues one or more extension frames, each encoded by

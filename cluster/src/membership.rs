@@ -263,13 +263,14 @@ async fn collect_gossip_versions(
 
 /// Returns the extension entries of all live peers.
 async fn collect_extension_entries(core: &ClusterCore, gossip: &ChitchatHandle) -> Vec<PeerGossip> {
-    map_live_peers(core, gossip, |(name, _), lifecycle, state| {
+    map_live_peers(core, gossip, |(name, generation), lifecycle, state| {
         let entries = state
             .key_values()
             .filter(|(name, _)| !RESERVED_GOSSIP_KEYS.contains(name));
         let entries = entries.map(|(name, text)| (name.to_owned(), text.to_owned()));
         PeerGossip {
             name,
+            generation,
             lifecycle,
             entries: entries.collect(),
         }

@@ -251,6 +251,9 @@ impl Driver {
         }
         self.update_availability(now.monotonic_ms);
         self.poll_peers();
+        for node in self.peers.departed_successors() {
+            self.slot_protocol.dismiss_successor(node);
+        }
         let memory_limit = self.shared_state.memory_limit_bytes.load(Relaxed);
         self.slot_protocol.set_memory_limit(memory_limit);
         // Read the clock again, as `poll_peers` may have given the core a later time.
@@ -370,6 +373,7 @@ impl Driver {
             } => {
                 let deadline_ms = now.monotonic_ms + timeout.as_millis() as u64;
                 self.slot_protocol.start_handover(deadline_ms);
+                self.peers.is_handing_over = true;
                 self.handover_waiter = Some((deadline_ms, progress_tx));
             }
             DriverInput::QuerySlotStatuses(response) => drop(response.send(self.slot_statuses())),

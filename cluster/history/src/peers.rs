@@ -49,6 +49,9 @@ pub(super) struct Peers {
     pub(super) slot_claims: PeerSlotClaims,
     /// Name and boot of each live peer.
     live_peers: BTreeMap<NodeId, (Arc<str>, u64)>,
+    /// Name and generation of each peer that is alive, or was at some time during the handover.
+    recent_peers: BTreeMap<NodeId, (Arc<str>, u64)>,
+    pub(super) is_handing_over: bool,
     /// Names of nodes that are alive or in the roster.
     known_node_names: BTreeMap<NodeId, Arc<str>>,
     /// Nodes that are ready to hold slots.
@@ -182,6 +185,16 @@ impl Peers {
         }
     }
 
+    /// Returns the peers that have announced their shutdown during this node's handover.
+    pub(super) fn departed_successors(&self) -> Vec<NodeId> {
+        let (Some((cluster, _)), true) = (&self.cluster, self.is_handing_over) else {
+            return Vec::new();
+        };
+        let peers = self.recent_peers.iter();
+        let left = peers.filter(|(_, (name, generation))| cluster.has_peer_left(name, *generation));
+        left.map(|(id, _)| *id).collect()
+    }
+
     /// Returns the number of batches dropped because a peer did not keep up.
     pub(super) fn dropped_batch_count(&self) -> u64 {
         let cluster = self.cluster.as_ref();
@@ -267,6 +280,9 @@ impl Peers {
         }
         self.live_peers.clear();
         self.healthy_peers.clear();
+        if !self.is_handing_over {
+            self.recent_peers.clear();
+        }
         for (other, node) in &others {
             if self.clone_check_result.accepted_boots.get(&node.id) == Some(&node.boot_number) {
                 self.add_peer_to_update(&mut update, other, node, now_ms);
@@ -308,6 +324,8 @@ impl Peers {
     ) {
         let (id, boot) = (node.id, node.boot_number);
         self.live_peers.insert(id, (other.name.clone(), boot));
+        self.recent_peers
+            .insert(id, (other.name.clone(), other.generation));
         update.cluster_view.boot_number_by_node.insert(id, boot);
         if node.availability == Availability::DiskFailing {
             // Treat it as dead: it cannot store a promise, so an opener need not wait for it.

@@ -73,6 +73,13 @@ impl SlotProtocol {
         }
     }
 
+    /// Stops waiting for a peer that shuts down itself, as opposed to one that went silent.
+    pub(crate) fn dismiss_successor(&mut self, node: NodeId) {
+        if let Some(handover) = &mut self.slot_handover {
+            handover.successor_last_ready_at_ms.remove(&node);
+        }
+    }
+
     pub(super) fn on_held_slots_query(&mut self, from: NodeId, is_leaving: bool) {
         // Gossip may go from `ready` to `left` without showing the draining state in between.
         if let Some(boot) = self
@@ -83,9 +90,7 @@ impl SlotProtocol {
         {
             self.draining_nodes.insert(from, *boot);
         }
-        if let Some(handover) = &mut self.slot_handover {
-            handover.successor_last_ready_at_ms.remove(&from);
-        }
+        self.dismiss_successor(from);
         if is_leaving {
             self.roster_change_planner
                 .record_removal_request(from, &self.node_context);

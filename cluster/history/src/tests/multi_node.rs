@@ -180,6 +180,41 @@ async fn drained_node_hands_over_slots() {
     assert!(left.as_ref().is_ok_and(|it| it.is_finished), "{left:?}");
 }
 
+/// Starts three nodes, and the handover of the first, which holds events.
+async fn cluster_in_handover() -> ThreeNodeCluster {
+    let cluster = ThreeNodeCluster::start(3).await;
+    let node = &cluster.nodes[0];
+    for user in 0..20 {
+        node.emit(&format!("trades:u{user}"), "a").await;
+    }
+    let progress = node.history.hand_over_slots(Duration::ZERO).await;
+    assert!(progress.pending_event_count > 0, "{progress:?}");
+    cluster
+}
+
+/// A peer without slots stops so quickly that only its shutdown is seen, and not its drain.
+#[tokio::test]
+async fn handover_does_not_wait_for_peers_that_have_shut_down() {
+    let cluster = cluster_in_handover().await;
+    let [second, third] = [1, 2].map(|at| cluster.nodes[at].cluster.as_ref().unwrap());
+    tokio::join!(second.stop(), third.stop());
+    let history = &cluster.nodes[0].history;
+    let progress = history.hand_over_slots(Duration::from_secs(60)).await;
+    assert!(
+        progress.is_finished && progress.pending_event_count == 0,
+        "{progress:?}"
+    );
+}
+
+#[tokio::test]
+async fn handover_is_incomplete_if_peers_crash() {
+    let mut cluster = cluster_in_handover().await;
+    cluster.nodes.truncate(1);
+    let history = &cluster.nodes[0].history;
+    let progress = history.hand_over_slots(Duration::from_secs(60)).await;
+    assert!(progress.pending_event_count > 0, "{progress:?}");
+}
+
 #[tokio::test]
 async fn forgotten_node_leaves_roster_and_returns_with_new_id() {
     let mut cluster = ThreeNodeCluster::start(1).await;
