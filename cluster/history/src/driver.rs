@@ -251,8 +251,10 @@ impl Driver {
         }
         self.update_availability(now.monotonic_ms);
         self.poll_peers();
-        for node in self.peers.departed_successors() {
-            self.slot_protocol.dismiss_successor(node);
+        if self.is_handing_over() {
+            for node in self.peers.departed_successors() {
+                self.slot_protocol.dismiss_successor(node);
+            }
         }
         let memory_limit = self.shared_state.memory_limit_bytes.load(Relaxed);
         self.slot_protocol.set_memory_limit(memory_limit);
@@ -278,6 +280,10 @@ impl Driver {
         self.respond_if_handover_done();
     }
 
+    fn is_handing_over(&self) -> bool {
+        self.slot_protocol.handover_progress().is_some()
+    }
+
     /// Returns whether no pending work needs the next tick soon.
     fn is_idle(&self) -> bool {
         self.slot_protocol.is_idle()
@@ -292,7 +298,10 @@ impl Driver {
     fn poll_peers(&mut self) {
         let now = self.now();
         let is_due = now.monotonic_ms >= self.peers_polled_at_ms + PEER_POLL_INTERVAL_MS;
-        let Some(update) = self.peers.poll_gossip(now.monotonic_ms, is_due) else {
+        let Some(update) = self
+            .peers
+            .poll_gossip(now.monotonic_ms, is_due, self.is_handing_over())
+        else {
             return;
         };
         self.peers_polled_at_ms = now.monotonic_ms;
@@ -373,7 +382,6 @@ impl Driver {
             } => {
                 let deadline_ms = now.monotonic_ms + timeout.as_millis() as u64;
                 self.slot_protocol.start_handover(deadline_ms);
-                self.peers.is_handing_over = true;
                 self.handover_waiter = Some((deadline_ms, progress_tx));
             }
             DriverInput::QuerySlotStatuses(response) => drop(response.send(self.slot_statuses())),

@@ -51,7 +51,6 @@ pub(super) struct Peers {
     live_peers: BTreeMap<NodeId, (Arc<str>, u64)>,
     /// Name and generation of each peer that is alive, or was at some time during the handover.
     recent_peers: BTreeMap<NodeId, (Arc<str>, u64)>,
-    pub(super) is_handing_over: bool,
     /// Names of nodes that are alive or in the roster.
     known_node_names: BTreeMap<NodeId, Arc<str>>,
     /// Nodes that are ready to hold slots.
@@ -187,7 +186,7 @@ impl Peers {
 
     /// Returns the peers that have announced their shutdown during this node's handover.
     pub(super) fn departed_successors(&self) -> Vec<NodeId> {
-        let (Some((cluster, _)), true) = (&self.cluster, self.is_handing_over) else {
+        let Some((cluster, _)) = &self.cluster else {
             return Vec::new();
         };
         let peers = self.recent_peers.iter();
@@ -224,7 +223,12 @@ impl Peers {
 
     /// Reads the peers' gossip state. Returns `None` if nothing has changed and no periodic poll is
     /// due.
-    pub(super) fn poll_gossip(&mut self, now_ms: u64, is_due: bool) -> Option<PeerUpdate> {
+    pub(super) fn poll_gossip(
+        &mut self,
+        now_ms: u64,
+        is_due: bool,
+        is_handing_over: bool,
+    ) -> Option<PeerUpdate> {
         let lifecycle = self
             .cluster
             .as_ref()
@@ -280,7 +284,7 @@ impl Peers {
         }
         self.live_peers.clear();
         self.healthy_peers.clear();
-        if !self.is_handing_over {
+        if !is_handing_over {
             self.recent_peers.clear();
         }
         for (other, node) in &others {

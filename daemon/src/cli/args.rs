@@ -207,7 +207,7 @@ pub(super) enum ClusterCommand {
     /// Nodes above their share ask clients to reconnect through the load balancer, until every
     /// node is within 10% of its share. If that does not help, as with sticky sessions, the
     /// command says why and exits with code 1. After Ctrl-C the rebalance goes on: run the command
-    /// again on this node to follow it, or use --stop, which a change of --rate needs too.
+    /// again on this node to follow it, or use --stop. To change --rate, stop it first.
     Rebalance(RebalanceArgs),
 }
 

@@ -73,7 +73,7 @@ impl SlotProtocol {
         }
     }
 
-    /// Stops waiting for a peer that shuts down itself, as opposed to one that went silent.
+    /// Stops waiting for a peer that is also shutting down, as opposed to one that went silent.
     pub(crate) fn dismiss_successor(&mut self, node: NodeId) {
         if let Some(handover) = &mut self.slot_handover {
             handover.successor_last_ready_at_ms.remove(&node);
