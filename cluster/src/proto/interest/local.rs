@@ -9,6 +9,10 @@ use crate::proto::room::RoomMap;
 use crate::proto::rules::{EnabledRules, Rule};
 use crate::proto::wire::{MAX_CHANGES_PER_FRAME, MAX_ROOMS_PER_FRAME};
 
+/// Number of times per retention time that empty rooms expire. Nothing waits for a withdrawal, and
+/// each announcement costs a round trip to every peer, so withdrawals are sent together.
+const EXPIRY_STEPS: u64 = 10;
+
 /// Size limits of the frames that announce this node's rooms, and of the log of room changes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RoomAnnouncementLimits {
@@ -122,8 +126,8 @@ impl LocalRoomInterest {
         join_seq
     }
 
-    /// Records that a room has no members left. It stays announced for `empty_room_retention_ms`,
-    /// in case a member returns.
+    /// Records that a room has no members left. It stays announced for at least
+    /// `empty_room_retention_ms`, in case a member returns.
     pub(crate) fn leave_room(&mut self, room: RoomKey, now_ms: u64) {
         let Some(entry) = self.rooms.get_mut(&room) else {
             return;
@@ -132,7 +136,8 @@ impl LocalRoomInterest {
         if entry.ref_count > 0 {
             return;
         }
-        entry.retained_until_ms = now_ms + self.empty_room_retention_ms;
+        let step_ms = (self.empty_room_retention_ms / EXPIRY_STEPS).max(1);
+        entry.retained_until_ms = (now_ms + self.empty_room_retention_ms).next_multiple_of(step_ms);
         if !entry.is_queued_for_expiry {
             entry.is_queued_for_expiry = true;
             self.empty_room_expiry_queue
@@ -143,7 +148,7 @@ impl LocalRoomInterest {
     /// Withdraws the rooms that have been empty for the retention time.
     ///
     /// A room that was rejoined and left again meanwhile is queued once more, behind the others, so
-    /// it may stay for up to twice the retention time.
+    /// it may stay for about twice the retention time.
     pub(crate) fn expire_empty_rooms(&mut self, now_ms: u64) {
         while let Some((due_ms, room)) = self.empty_room_expiry_queue.front().copied()
             && due_ms <= now_ms
@@ -268,6 +273,22 @@ mod tests {
         own.leave_room(ROOM, 11);
         assert!(!withdraws_at(&mut own, 20) && withdraws_at(&mut own, 21));
         assert_eq!(own.join_room(ROOM), 3);
+    }
+
+    #[test]
+    fn steady_departures_are_withdrawn_in_batches() {
+        let limits = RoomAnnouncementLimits::DEFAULT;
+        let mut own = LocalRoomInterest::new(10_000, limits, EnabledRules::default());
+        for now_ms in 1..=3000 {
+            own.join_room(RoomKey(now_ms));
+            own.leave_room(RoomKey(now_ms), now_ms);
+        }
+        let mut batches = Vec::new();
+        while let Some(now_ms) = own.next_expiry_ms() {
+            own.expire_empty_rooms(now_ms);
+            batches.push((now_ms, own.len()));
+        }
+        assert_eq!(batches, [(11_000, 2000), (12_000, 1000), (13_000, 0)]);
     }
 
     #[test]
