@@ -186,6 +186,7 @@ impl Driver {
         let Some(pending) = self.in_flight_requests.remove(&request_id) else {
             return;
         };
+        self.append_rounds.on_completed(request_id);
         let slot = pending.slot;
         {
             let mut metrics = self.shared_state.metrics.lock();

@@ -119,6 +119,12 @@ impl History {
         rx
     }
 
+    /// Sends the submitted appends to their owners now. Otherwise, they may wait a few milliseconds
+    /// for earlier ones to commit.
+    pub fn flush_appends(&self) {
+        let _ = self.send_to_driver(DriverInput::FlushAppends);
+    }
+
     /// Waits until the daemon has delivered every entry that was queued for it so far. That
     /// includes the entry of any completed append whose room has a subscriber on this node.
     pub async fn wait_until_entries_delivered(&self) {

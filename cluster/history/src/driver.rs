@@ -4,16 +4,19 @@
 //! The task only ever waits for its next input. Disk writes run in the background, messages to
 //! peers go to bounded send queues, and events for the daemon go to a bounded channel.
 
+mod dispatch;
+
 use std::collections::HashMap;
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use tidings_cluster::aligned_timer::{self, ALIGNED_TICK_INTERVAL};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::{
-    HistoryConfig, HistoryError, SharedHistoryState,
+    HistoryConfig, SharedHistoryState,
     claims::SlotOwnershipChange,
     disk::DiskWriteQueue,
     events::EventSender,
@@ -22,14 +25,11 @@ use super::{
     metrics::OwnershipTracker,
     peers::Peers,
     rooms::Subscriptions,
+    rounds::AppendRounds,
 };
-use crate::{
-    links::{InboundMessage, PeerMessage},
-    slots::{
-        Action, ClockReading, EnabledRules, HandoverProgress, IDLE_TICK_INTERVAL_MS,
-        IdentityResetCause, Membership, SlotMessage, SlotNo, SlotProtocol, SlotRequest,
-        SlotSettings, WriteToken,
-    },
+use crate::slots::{
+    Action, ClockReading, EnabledRules, HandoverProgress, IDLE_TICK_INTERVAL_MS,
+    IdentityResetCause, Membership, SlotNo, SlotProtocol, SlotSettings, WriteToken,
 };
 
 /// Interval between ticks while there is pending work. An idle driver uses the slower aligned
@@ -68,6 +68,7 @@ pub(super) struct Driver {
     pub(super) ownership_tracker: OwnershipTracker,
     pub(super) shared_state: Arc<SharedHistoryState>,
     pub(super) in_flight_requests: HashMap<u64, InFlightRequest>,
+    pub(super) append_rounds: AppendRounds<DriverInput>,
     /// The membership as it was last stored, to log what changes.
     pub(super) last_stored_membership: Membership,
     /// Set when this node must take a new identity before doing anything else.
@@ -131,6 +132,7 @@ impl Driver {
             ownership_tracker: OwnershipTracker::default(),
             shared_state,
             in_flight_requests: HashMap::new(),
+            append_rounds: AppendRounds::new(Instant::now()),
             last_stored_membership: config.membership,
             pending_identity_reset: None,
             input_rx,
@@ -151,17 +153,19 @@ impl Driver {
     pub(super) async fn run(mut self) {
         self.flush_at_startup().await;
         let tick = tokio::time::sleep(Duration::ZERO);
-        tokio::pin!(tick);
+        let round_timeout = tokio::time::sleep(Duration::ZERO);
+        tokio::pin!(tick, round_timeout);
         loop {
             // All branches are cancel-safe.
             tokio::select! {
                 input = self.input_rx.recv() => match input {
-                    Some(input) => self.handle_input(input),
+                    Some(input) => self.accept_input(input),
                     None => return self.peers.announce_departure(),
                 },
                 tokens = self.disk_write_queue.next_completed_write() => self.on_writes_completed(tokens),
                 () = self.peers.wait_for_gossip_change() => self.poll_peers(),
                 () = &mut tick => self.tick(),
+                () = &mut round_timeout, if self.append_rounds.deadline().is_some() => {}
             }
             if self.pending_identity_reset.is_none() {
                 // Runnable tasks and readable sockets add their inputs first. At rest there are none.
@@ -169,6 +173,10 @@ impl Driver {
                 self.handle_ready_inputs();
             }
             self.run_actions();
+            if self.pending_identity_reset.is_none() && self.append_rounds.is_due(Instant::now()) {
+                self.submit_queued_appends();
+                self.run_actions();
+            }
             if let Some(cause) = self.pending_identity_reset.take() {
                 self.switch_to_new_node_id(cause).await;
             }
@@ -182,11 +190,16 @@ impl Driver {
                 return;
             }
             let due = match self.is_idle() {
-                true => aligned_timer::next_tick_after(self.last_tick_at.into()),
-                false => (self.last_tick_at + BUSY_TICK_INTERVAL).into(),
+                true => aligned_timer::next_tick_after(self.last_tick_at),
+                false => self.last_tick_at + BUSY_TICK_INTERVAL,
             };
             if tick.deadline() != due {
                 tick.as_mut().reset(due);
+            }
+            if let Some(due) = self.append_rounds.deadline()
+                && round_timeout.deadline() != due
+            {
+                round_timeout.as_mut().reset(due);
             }
         }
     }
@@ -206,7 +219,7 @@ impl Driver {
                 DriverInput::PeerMessages(batch) => batch.messages.len(),
                 _ => 1,
             };
-            self.handle_input(input);
+            self.accept_input(input);
         }
     }
 
@@ -321,170 +334,4 @@ impl Driver {
             self.slot_protocol.on_ownership_claim(node, slot, claim);
         }
     }
-
-    fn handle_input(&mut self, input: DriverInput) {
-        let now = self.now();
-        match input {
-            DriverInput::SlotOwnerRequest {
-                slot,
-                request,
-                responder: response,
-                in_flight_permit,
-            } => self.on_request(slot, request, response, in_flight_permit, now),
-            DriverInput::Subscribe {
-                slot,
-                room,
-                result_tx: response,
-            } => {
-                let request_id = self.next_request_id();
-                if self.subscriptions.register_pending_join(
-                    request_id,
-                    slot,
-                    room.clone(),
-                    response,
-                    now.monotonic_ms,
-                ) {
-                    self.slot_protocol.join_room(request_id, slot, &room, now);
-                }
-            }
-            DriverInput::Unsubscribe { slot, room, feed } => {
-                self.subscriptions
-                    .on_unsubscribed(slot, room, &feed, now.monotonic_ms)
-            }
-            DriverInput::QueryFeedPosition {
-                slot,
-                room,
-                feed,
-                position_tx: response,
-            } => {
-                let is_fed = self.subscriptions.is_current_feed(slot, &room, &feed);
-                let up_to = self
-                    .slot_protocol
-                    .room_feed_position(slot, &room)
-                    .filter(|_| is_fed);
-                let _ = response.send(up_to);
-            }
-            DriverInput::PeerMessages(batch) => {
-                for message in batch.messages {
-                    self.on_peer_message(message, now);
-                }
-            }
-            DriverInput::ForgetNode { node, result_tx } => {
-                let is_other = !self.peers.is_local_node(node);
-                if is_other {
-                    self.slot_protocol.forget_node(node);
-                }
-                let _ = result_tx.send(is_other);
-            }
-            DriverInput::HandOverSlots {
-                timeout,
-                progress_tx,
-            } => {
-                let deadline_ms = now.monotonic_ms + timeout.as_millis() as u64;
-                self.slot_protocol.start_handover(deadline_ms);
-                self.handover_waiter = Some((deadline_ms, progress_tx));
-            }
-            DriverInput::QuerySlotStatuses(response) => drop(response.send(self.slot_statuses())),
-            DriverInput::QueryRoster(response) => {
-                let roster = self
-                    .peers
-                    .roster_status(&self.last_stored_membership, self.cluster_size());
-                let _ = response.send(roster);
-            }
-            DriverInput::Close(done) => self.close_done_tx = Some(done),
-        }
-    }
-
-    fn on_peer_message(&mut self, inbound: InboundMessage, now: ClockReading) {
-        if !self.peers.accepts_messages_from(inbound.sender_id_and_boot) {
-            return;
-        }
-        match inbound.payload {
-            PeerMessage::SlotClaimUpdates(claims) => {
-                let (node, boot) = inbound.sender_id_and_boot;
-                let changed = self.peers.slot_claims.apply_claims_from_link(
-                    node,
-                    boot,
-                    &claims,
-                    now.monotonic_ms,
-                );
-                self.apply_ownership_changes(changed);
-            }
-            PeerMessage::SlotMessage(slot, message) => {
-                // Drop messages that would add writes while the disk is full or failing. The sender
-                // retries.
-                let is_write = match &message {
-                    SlotMessage::Request { request, .. } => is_write_request(request),
-                    SlotMessage::SealLogRequest { .. }
-                    | SlotMessage::StoreAssignment { .. }
-                    | SlotMessage::FollowRequest { .. }
-                    | SlotMessage::FetchLogResponse { .. }
-                    | SlotMessage::BackfillResponse { .. }
-                    | SlotMessage::ReplicateEntries { .. }
-                    | SlotMessage::EarlyNotify { .. }
-                    | SlotMessage::ConfirmEvents { .. }
-                    | SlotMessage::PaxosPrepare { .. }
-                    | SlotMessage::PaxosAccept { .. } => true,
-                    _ => false,
-                };
-                let is_failing = || {
-                    self.disk_write_queue.is_full()
-                        || self.shared_state.disk_health.oldest_failure().is_some()
-                };
-                if self.close_done_tx.is_some() || (is_write && is_failing()) {
-                    return;
-                }
-                self.slot_protocol
-                    .on_message(inbound.sender_id_and_boot.0, slot, message, now);
-            }
-        }
-    }
-
-    fn on_request(
-        &mut self,
-        slot: SlotNo,
-        request: SlotRequest,
-        responder: ResponseSender,
-        permit: OwnedSemaphorePermit,
-        now: ClockReading,
-    ) {
-        let is_write = is_write_request(&request);
-        let is_full =
-            self.disk_write_queue.is_full() && !self.shared_state.is_withdrawn.load(Relaxed);
-        let is_rejected = is_write && (is_full || self.shared_state.rejects_writes());
-        if is_rejected || self.close_done_tx.is_some() {
-            return self.reject_request(responder);
-        }
-        let request_id = self.next_request_id();
-        let pending = InFlightRequest {
-            slot,
-            responder,
-            _permit: permit,
-        };
-        self.in_flight_requests.insert(request_id, pending);
-        self.slot_protocol
-            .submit_request(request_id, slot, request, now);
-    }
-
-    fn reject_request(&mut self, responder: ResponseSender) {
-        use crate::slots::SlotResponse;
-        self.shared_state.metrics.lock().requests_rejected += 1;
-        match responder {
-            ResponseSender::AppendReceipt(responder) => {
-                self.shared_state.metrics.lock().emits_unavailable += 1;
-                let _ = responder.send(Err(HistoryError::SlotUnavailable));
-            }
-            ResponseSender::SlotResponse(responder) => {
-                drop(responder.send(SlotResponse::Unavailable))
-            }
-        }
-    }
-}
-
-/// Returns whether a request may write to the log, which holds for everything but reads.
-pub(super) fn is_write_request(request: &SlotRequest) -> bool {
-    !matches!(
-        request,
-        SlotRequest::ReadMissedEntries { .. } | SlotRequest::ReadRoomHistory { .. }
-    )
 }

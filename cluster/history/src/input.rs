@@ -19,6 +19,8 @@ pub(super) enum DriverInput {
         responder: ResponseSender,
         in_flight_permit: OwnedSemaphorePermit,
     },
+    /// Submits the appends that wait for the next round.
+    FlushAppends,
     /// Subscribes to a room.
     Subscribe {
         slot: SlotNo,

@@ -12,6 +12,7 @@
 //! | `store` | the storage trait that the daemon implements |
 //! | `driver`, `actions` | the task that owns the core: passes it inputs, executes its actions |
 //! | `input` | messages to the driver |
+//! | `rounds` | PURE: group commit of this node's appends |
 //! | `order` | PURE: sorts entries that were committed together into submission order |
 //! | `disk` | write queue with retries and backoff |
 //! | `availability` | withdraws a node with a bad disk from its slots |
@@ -57,6 +58,7 @@ mod peers;
 mod range;
 mod recover;
 mod rooms;
+mod rounds;
 #[cfg(test)]
 mod sim;
 pub mod slots;

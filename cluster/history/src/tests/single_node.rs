@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use tidings_test_support::check_latency;
 
 use super::harness::{Host, Node, bytes_from_str, payload_text};
+use crate::rounds::ROUND_TIMEOUT;
 use crate::slots::{DeliveryCursor, ReconnectOffset, RecoveryRecord, RecoveryRecordOwner};
 use crate::{HistoryError, HistoryEvent, RecoveryOutcome};
 
@@ -235,6 +236,52 @@ async fn writes_are_batched_while_disk_is_busy() {
     }
     let stores = host.disk.row_write_count.load(Relaxed) - before;
     assert!(stores <= 3, "{stores} stores");
+}
+
+#[tokio::test]
+async fn only_appends_wait_for_a_round_and_only_until_its_timeout() {
+    let mut host = Host::new(1, 1);
+    let node = host.start(None);
+    node.emit("a:u1", "0").await;
+    // From here, time passes only while every task waits for a timer.
+    tokio::time::pause();
+    let started_at = tokio::time::Instant::now();
+    for id in ["1", "2", "3"] {
+        node.emit("a:u1", id).await;
+    }
+    assert_eq!(started_at.elapsed(), Duration::ZERO, "no delay at rest");
+
+    let append = |id| {
+        node.history.submit_append(
+            bytes_from_str("a:u1"),
+            bytes_from_str(id),
+            bytes_from_str(id),
+        )
+    };
+    let _hung_disk = host.disk.write_gate.lock().await;
+    let _in_flight = append("4").await;
+    node.join_room("a:u2").await;
+    // A retry needs no write, so it completes as soon as it is submitted.
+    let retry = append("1").await;
+    node.join_room("a:u3").await;
+    retry.await.unwrap().unwrap();
+    assert_eq!(
+        started_at.elapsed(),
+        Duration::ZERO,
+        "a join neither waits nor overtakes"
+    );
+
+    let retry = append("1").await;
+    node.history.flush_appends();
+    retry.await.unwrap().unwrap();
+    assert_eq!(started_at.elapsed(), Duration::ZERO, "flushed");
+
+    node.emit("a:u1", "2").await;
+    let waited = started_at.elapsed();
+    assert!(
+        (ROUND_TIMEOUT..2 * ROUND_TIMEOUT).contains(&waited),
+        "{waited:?}"
+    );
 }
 
 #[tokio::test]

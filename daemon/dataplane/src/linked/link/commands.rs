@@ -370,7 +370,10 @@ impl<H: LinkThread> RequestHandler<H> {
         );
         match pending.await {
             Ok(Some(pending)) if pending.needs_log_commit() => {
-                drop(tokio::spawn(log_commit_failure(pending)))
+                // The server does not await the commit. If the append waited, an emit that the
+                // server's next message causes on another node could overtake it.
+                self.local_node.recovery_service.event_log().flush_appends();
+                tokio::spawn(log_commit_failure(pending));
             }
             Ok(_) => {}
             Err(error) => self.warn_request_rejected(&error),

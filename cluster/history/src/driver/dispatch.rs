@@ -1,0 +1,208 @@
+//! Passes API calls and peer messages to the core, and rejects those that it cannot take now.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use tokio::{sync::OwnedSemaphorePermit, time::Instant};
+
+use super::{Driver, InFlightRequest};
+use crate::{
+    HistoryError,
+    input::{DriverInput, ResponseSender},
+    links::{InboundMessage, PeerMessage},
+    slots::{ClockReading, SlotMessage, SlotNo, SlotRequest, SlotResponse},
+};
+
+impl Driver {
+    /// Queues an append for the next round, and handles any other input at once. A subscription
+    /// that waited would miss the events that peers append meanwhile.
+    pub(super) fn accept_input(&mut self, input: DriverInput) {
+        match input {
+            DriverInput::SlotOwnerRequest {
+                request: SlotRequest::Emit { .. },
+                ..
+            } => self.append_rounds.push(input),
+            DriverInput::PeerMessages(_) => self.handle_input(input),
+            _ => {
+                // This node's calls keep their order.
+                self.submit_queued_appends();
+                self.handle_input(input);
+            }
+        }
+    }
+
+    pub(super) fn submit_queued_appends(&mut self) {
+        let first_id = self.last_request_id + 1;
+        for append in self.append_rounds.take_queued() {
+            self.handle_input(append);
+        }
+        self.append_rounds
+            .on_submitted(first_id..self.last_request_id + 1, Instant::now());
+    }
+
+    fn handle_input(&mut self, input: DriverInput) {
+        let now = self.now();
+        match input {
+            DriverInput::SlotOwnerRequest {
+                slot,
+                request,
+                responder: response,
+                in_flight_permit,
+            } => self.on_request(slot, request, response, in_flight_permit, now),
+            // Like every call, it has already flushed them.
+            DriverInput::FlushAppends => {}
+            DriverInput::Subscribe {
+                slot,
+                room,
+                result_tx: response,
+            } => {
+                let request_id = self.next_request_id();
+                if self.subscriptions.register_pending_join(
+                    request_id,
+                    slot,
+                    room.clone(),
+                    response,
+                    now.monotonic_ms,
+                ) {
+                    self.slot_protocol.join_room(request_id, slot, &room, now);
+                }
+            }
+            DriverInput::Unsubscribe { slot, room, feed } => {
+                self.subscriptions
+                    .on_unsubscribed(slot, room, &feed, now.monotonic_ms)
+            }
+            DriverInput::QueryFeedPosition {
+                slot,
+                room,
+                feed,
+                position_tx: response,
+            } => {
+                let is_fed = self.subscriptions.is_current_feed(slot, &room, &feed);
+                let up_to = self
+                    .slot_protocol
+                    .room_feed_position(slot, &room)
+                    .filter(|_| is_fed);
+                let _ = response.send(up_to);
+            }
+            DriverInput::PeerMessages(batch) => {
+                for message in batch.messages {
+                    self.on_peer_message(message, now);
+                }
+            }
+            DriverInput::ForgetNode { node, result_tx } => {
+                let is_other = !self.peers.is_local_node(node);
+                if is_other {
+                    self.slot_protocol.forget_node(node);
+                }
+                let _ = result_tx.send(is_other);
+            }
+            DriverInput::HandOverSlots {
+                timeout,
+                progress_tx,
+            } => {
+                let deadline_ms = now.monotonic_ms + timeout.as_millis() as u64;
+                self.slot_protocol.start_handover(deadline_ms);
+                self.handover_waiter = Some((deadline_ms, progress_tx));
+            }
+            DriverInput::QuerySlotStatuses(response) => drop(response.send(self.slot_statuses())),
+            DriverInput::QueryRoster(response) => {
+                let roster = self
+                    .peers
+                    .roster_status(&self.last_stored_membership, self.cluster_size());
+                let _ = response.send(roster);
+            }
+            DriverInput::Close(done) => self.close_done_tx = Some(done),
+        }
+    }
+
+    fn on_peer_message(&mut self, inbound: InboundMessage, now: ClockReading) {
+        if !self.peers.accepts_messages_from(inbound.sender_id_and_boot) {
+            return;
+        }
+        match inbound.payload {
+            PeerMessage::SlotClaimUpdates(claims) => {
+                let (node, boot) = inbound.sender_id_and_boot;
+                let changed = self.peers.slot_claims.apply_claims_from_link(
+                    node,
+                    boot,
+                    &claims,
+                    now.monotonic_ms,
+                );
+                self.apply_ownership_changes(changed);
+            }
+            PeerMessage::SlotMessage(slot, message) => {
+                // Drop messages that would add writes while the disk is full or failing. The sender
+                // retries.
+                let is_write = match &message {
+                    SlotMessage::Request { request, .. } => is_write_request(request),
+                    SlotMessage::SealLogRequest { .. }
+                    | SlotMessage::StoreAssignment { .. }
+                    | SlotMessage::FollowRequest { .. }
+                    | SlotMessage::FetchLogResponse { .. }
+                    | SlotMessage::BackfillResponse { .. }
+                    | SlotMessage::ReplicateEntries { .. }
+                    | SlotMessage::EarlyNotify { .. }
+                    | SlotMessage::ConfirmEvents { .. }
+                    | SlotMessage::PaxosPrepare { .. }
+                    | SlotMessage::PaxosAccept { .. } => true,
+                    _ => false,
+                };
+                let is_failing = || {
+                    self.disk_write_queue.is_full()
+                        || self.shared_state.disk_health.oldest_failure().is_some()
+                };
+                if self.close_done_tx.is_some() || (is_write && is_failing()) {
+                    return;
+                }
+                self.slot_protocol
+                    .on_message(inbound.sender_id_and_boot.0, slot, message, now);
+            }
+        }
+    }
+
+    fn on_request(
+        &mut self,
+        slot: SlotNo,
+        request: SlotRequest,
+        responder: ResponseSender,
+        permit: OwnedSemaphorePermit,
+        now: ClockReading,
+    ) {
+        let is_write = is_write_request(&request);
+        let is_full =
+            self.disk_write_queue.is_full() && !self.shared_state.is_withdrawn.load(Relaxed);
+        let is_rejected = is_write && (is_full || self.shared_state.rejects_writes());
+        if is_rejected || self.close_done_tx.is_some() {
+            return self.reject_request(responder);
+        }
+        let request_id = self.next_request_id();
+        let pending = InFlightRequest {
+            slot,
+            responder,
+            _permit: permit,
+        };
+        self.in_flight_requests.insert(request_id, pending);
+        self.slot_protocol
+            .submit_request(request_id, slot, request, now);
+    }
+
+    fn reject_request(&mut self, responder: ResponseSender) {
+        self.shared_state.metrics.lock().requests_rejected += 1;
+        match responder {
+            ResponseSender::AppendReceipt(responder) => {
+                self.shared_state.metrics.lock().emits_unavailable += 1;
+                let _ = responder.send(Err(HistoryError::SlotUnavailable));
+            }
+            ResponseSender::SlotResponse(responder) => {
+                drop(responder.send(SlotResponse::Unavailable))
+            }
+        }
+    }
+}
+
+/// Returns whether a request may write to the log, which holds for everything but reads.
+fn is_write_request(request: &SlotRequest) -> bool {
+    !matches!(
+        request,
+        SlotRequest::ReadMissedEntries { .. } | SlotRequest::ReadRoomHistory { .. }
+    )
+}
