@@ -33,6 +33,13 @@ class ThreeNodes(DefaultNode):
         )
 
 
+class TwoNodes(ThreeNodes):
+    """A cluster in which each node stores every recoverable event."""
+
+    name = "2 nodes"
+    count = 2
+
+
 class TwelveNodes(ThreeNodes):
     """A larger cluster."""
 

@@ -65,7 +65,7 @@ SUITES = {
     "compression": Suite("bytes, CPU and memory with permessage-deflate", compression.suite),
     "growth": Suite("cost as clients, rooms, subscriptions and shards grow", growth.suite),
     "cluster": Suite("several nodes beside Socket.IO with Redis; more nodes, rooms", cluster.suite),
-    "scale": Suite("capacity of 3 and 12 nodes, relative to one", scale.suite, rows=scale.ROWS),
+    "scale": Suite("capacity of 2, 3 and 12 nodes, relative to one", scale.suite, rows=scale.ROWS),
     "kept": Suite("events kept across nodes, beside Socket.IO with Redis streams", kept.suite),
     "replicated": Suite(
         "replicated events beside JetStream and a bare loop", replicated.suite, rows=replicated.ROWS

@@ -22,7 +22,7 @@ from ..fleet import Fleet, encode_batch
 from ..load import EVENT, Invalid, Options
 from ..model import Bar, Figure, Scenario, entries
 from ..result import Result, spread
-from ..servers.defaults import DefaultNode, ThreeNodes, TwelveNodes, UnconnectedNodes
+from ..servers.defaults import DefaultNode, ThreeNodes, TwelveNodes, TwoNodes, UnconnectedNodes
 from ..session import Session
 from ..usage import COUNTS, measure_usage
 
@@ -33,7 +33,13 @@ BATCH_EMITS = 50
 IDLE_S = 5
 # Acknowledgements and writes that follow the last delivery are part of the work.
 TAIL_S = 1
-ROWS = {"1": DefaultNode, "3": ThreeNodes, "12": TwelveNodes, "unconnected": UnconnectedNodes}
+ROWS = {
+    "1": DefaultNode,
+    "2": TwoNodes,
+    "3": ThreeNodes,
+    "12": TwelveNodes,
+    "unconnected": UnconnectedNodes,
+}
 
 
 @dataclass(frozen=True)
