@@ -4,7 +4,7 @@
 # An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, and ee9443e is 0.1.0.
 all_parts=(
     short builds simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
-    rebalance upgrade-d454573 upgrade-ee9443e chaos differential differential-redis latency deploy system
+    balancer rebalance upgrade-d454573 upgrade-ee9443e chaos differential differential-redis latency deploy system
 )
 
 # Tests outside the short set are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -40,6 +40,7 @@ run_part() {
         reconnects) step 'recovery of reconnecting clients' soak cluster "${reconnect_filters[@]}" ;;
         failover) step 'recovery from node failures' soak cluster "${failover_filters[@]}" ;;
         churn) step 'replacement of many nodes' soak cluster "${churn_filters[@]}" ;;
+        balancer) TIDINGS_CLUSTERED=1 step 'protocol tests on three nodes' nodes node 8 engine_io:: socket_io:: ;;
         rebalance) step 'growth to six nodes behind nginx' soak cluster "${rebalance_filters[@]}" ;;
         upgrade-*)
             local commit=${1#upgrade-}

@@ -28,7 +28,7 @@ export async function openBrowser({ quic = false, known } = {}) {
   const profile = mkdtempSync(join(tmpdir(), 'tidings-browser-'));
   const args = FLAGS.filter((flag) => !(quic && flag === '--disable-quic'));
   if (known) args.push(`--ignore-certificate-errors-spki-list=${known}`, '--webtransport-developer-mode');
-  const options = { executablePath: '/usr/bin/chromium', args, headless: true };
+  const options = { executablePath: '/usr/bin/chromium-headless-shell', args, headless: true };
   const context = await chromium.launchPersistentContext(profile, options);
   const closeBrowser = async () => {
     await context.close();

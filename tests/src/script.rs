@@ -15,6 +15,9 @@ use crate::node::{API_KEY, RunningNode, SessionCreds};
 
 const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Keeps V8 from optimising the WebAssembly parser of `fetch`, which costs 0.3 s of CPU per script.
+const NODE_FLAGS: &[&str] = &["--liftoff-only"];
+
 /// Builder for a client script. The test fails with the script's output unless it exits with 0 in
 /// time.
 pub struct ClientScript {
@@ -33,7 +36,7 @@ impl ClientScript {
             tests_dir().join("node_modules").is_dir(),
             "no tests/node_modules: run `tests/run --setup` first"
         );
-        ClientScript::with_interpreter(Path::new("node"), file)
+        ClientScript::with_interpreter(Path::new("node"), NODE_FLAGS, file)
     }
 
     /// Creates a Python script from a file in `tests/clients`.
@@ -43,7 +46,7 @@ impl ClientScript {
             python.exists(),
             "no .tools/venv: run `tests/run --setup` first"
         );
-        ClientScript::with_interpreter(&python, file)
+        ClientScript::with_interpreter(&python, &[], file)
     }
 
     /// Adds an argument.
@@ -135,7 +138,7 @@ impl ClientScript {
         }
     }
 
-    fn with_interpreter(interpreter: &Path, file: &str) -> ClientScript {
+    fn with_interpreter(interpreter: &Path, options: &[&str], file: &str) -> ClientScript {
         let dir = tests_dir();
         let candidates = [dir.join("clients").join(file), dir.join(file)];
         let path = candidates
@@ -143,7 +146,7 @@ impl ClientScript {
             .find(|path| path.is_file())
             .unwrap_or_else(|| panic!("no script {file} in tests/clients or tests"));
         let mut command = Command::new(interpreter);
-        command.arg(path).current_dir(&dir);
+        command.args(options).arg(path).current_dir(&dir);
         ClientScript {
             command,
             name: file.to_owned(),
