@@ -1,7 +1,7 @@
 //! Tests with a temporarily full disk. Emits to recoverable rooms are retried until they are
 //! persisted, and members of the emit's other rooms must not get duplicates.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tidings_tests::{
@@ -210,4 +210,21 @@ async fn full_disk_does_not_block_live_events() {
         .await;
     // Free the disk, so that the node can shut down cleanly.
     fixture.node.free_disk_space();
+}
+
+/// In a cluster, the node needs a second to leave its writes to peers.
+#[tokio::test]
+async fn retries_of_a_rejected_record_write_last_for_seconds() {
+    let mut fixture = FullDiskFixture::start(NodeBuilder::new()).await;
+    // After this failure, writes are rejected at once.
+    let emit = json!({"room": "other:kept", "event": "e"});
+    let (_, response) = fixture.node.api_request("POST", "/api/v1/emit", emit).await;
+    assert_eq!(response["error"]["code"], "unavailable");
+
+    let (client, started_at) = (&mut fixture.recoverable_room_client, Instant::now());
+    client.emit("subscribe:news", json!([{}])).await;
+    client.wait_for_disconnect().await;
+    let elapsed = started_at.elapsed();
+    fixture.node.free_disk_space();
+    assert!(elapsed >= Duration::from_secs(3), "{elapsed:?}");
 }

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -28,6 +29,10 @@ use crate::{
 /// Number of retries of a record write that nobody waits for. Each attempt times out after 3 s, so
 /// together they outlast the ten seconds that the cluster may need to relay around a failed link.
 const MAX_RECORD_WRITE_RETRIES: u8 = 3;
+
+/// Each retry waits this much longer than the last. A node with a failing disk rejects writes at
+/// once, for the second that it takes to withdraw from its slots.
+const RECORD_WRITE_BACKOFF: Duration = Duration::from_millis(500);
 
 /// How an admitted socket starts with respect to recovery.
 #[derive(Debug)]
@@ -525,6 +530,12 @@ impl RecoveryState {
             && self.record_write_waiters.is_empty();
         self.record_write_retries += u8::from(may_retry);
         may_retry
+    }
+
+    /// Returns the delay before the next write, if that is a retry.
+    pub(crate) fn record_write_backoff(&self) -> Option<Duration> {
+        let retries = u32::from(self.record_write_retries);
+        (retries > 0).then(|| RECORD_WRITE_BACKOFF * retries)
     }
 
     /// Records the position of a committed write.

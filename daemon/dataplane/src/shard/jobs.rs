@@ -1,6 +1,6 @@
 //! Jobs that a shard runs on the control plane, and the backlog of those that do not fit its queue.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use tokio::sync::{Notify, mpsc};
 
@@ -66,6 +66,16 @@ impl JobBacklog {
             self.loop_waker.notify_one();
         }
         true
+    }
+
+    /// Submits a job later. A job that slept would keep another from running.
+    pub(super) fn submit_after(&self, delay: Duration, job: Job) {
+        let queue = self.queue.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(delay).await;
+            // The queue closes only when the node stops.
+            let _ = queue.send(job).await;
+        });
     }
 
     /// Moves jobs to the queue until that is full. Drops those whose connection has closed.

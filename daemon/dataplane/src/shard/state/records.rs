@@ -67,6 +67,7 @@ impl ShardState {
             (room.to_string(), joining)
         };
         let pending_rooms = pending_rooms.into_iter().map(listen).collect();
+        let backoff = recovery.record_write_backoff();
         let work = async move {
             plane
                 .recovery_service
@@ -84,6 +85,9 @@ impl ShardState {
             });
             let _ = mailbox.send(command).await;
         };
+        if let Some(delay) = backoff {
+            return self.job_backlog.submit_after(delay, Box::pin(job));
+        }
         if !self
             .job_backlog
             .submit(Box::pin(job), only_for, &self.connections)
