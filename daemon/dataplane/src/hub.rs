@@ -11,6 +11,7 @@ pub mod linked_servers;
 mod local_node;
 mod namespace_events;
 pub mod order;
+mod overdue;
 pub mod publish;
 pub mod query;
 mod shed;
@@ -105,7 +106,9 @@ pub struct Hub {
     emit_deduplicator: dedup::EmitDeduplicator,
     /// Counts log appends that are still in flight although a later emit has timed out waiting for
     /// them.
-    overdue_log_appends: order::OverdueAppendCounter,
+    overdue_log_appends: overdue::OverdueCounter,
+    /// Limits the waits for joins of recoverable rooms by linked servers.
+    pub(crate) overdue_joins: overdue::OverdueCounter,
     delivery_watermarks: delivery_watermark::DeliveryWatermarks,
     /// Time from accepting an emit to its commit in all recoverable rooms.
     pub commit_latency: Arc<Histogram>,
@@ -122,7 +125,8 @@ impl Hub {
             shards,
             room_index,
             emit_deduplicator: dedup::EmitDeduplicator::default(),
-            overdue_log_appends: order::OverdueAppendCounter::default(),
+            overdue_log_appends: overdue::OverdueCounter::default(),
+            overdue_joins: overdue::OverdueCounter::default(),
             delivery_watermarks: delivery_watermark::DeliveryWatermarks::default(),
             commit_latency: Arc::default(),
             ack_id_generator: AckIdGenerator::new(),

@@ -8,6 +8,7 @@ import type { TidingsOptions } from "./options";
 import { BROKEN, type Listener, WebSocket } from "./websocket";
 import { read, write } from "./wire";
 import { type FromNode, type Hello, type Part, PROTOCOL, type Roster, type ToNode } from "./words";
+import { WriteQueue } from "./write-queue";
 
 /** How long to wait before the first and the latest try to be linked again, in milliseconds. */
 const AGAIN = { first: 50, latest: 500 };
@@ -66,6 +67,9 @@ export class Link extends EventEmitter<Events> {
   /** Whether another link to the same address has replaced this one, which therefore does not reconnect. */
   isReplaced = false;
   private isPaused = false;
+  private readonly writes = new WriteQueue((frame) => this.socket?.send(frame));
+  /** Whether a join of a recoverable room was sent that no other link has waited for. */
+  private hasUnconfirmedJoin = false;
   private isFlushQueued = false;
   private socket: WebSocket | undefined;
   private out: ToNode[] = [];
@@ -153,6 +157,7 @@ export class Link extends EventEmitter<Events> {
   say(word: ToNode): void {
     // It was queued before the node was known. Servers then apply the change themselves.
     if (!this.hasSubscriptions && "action" in word) return;
+    this.hasUnconfirmedJoin ||= mayJoinRecoverableRoom(word, this.node);
     this.out.push(word);
     this.outLength += packetLength(word);
     if (this.out.length >= MANY || this.outLength >= MAX_BATCH_LENGTH) {
@@ -188,6 +193,22 @@ export class Link extends EventEmitter<Events> {
     this.pendingSyncs.set(q, callback);
   }
 
+  /** Holds back further messages until another node has applied its joins of recoverable rooms, whose events it does not get by its link. */
+  followJoinsOf(other: Link): void {
+    if (!other.hasUnconfirmedJoin) return;
+    other.hasUnconfirmedJoin = false;
+    if (other === this || !other.node) return;
+    this.flush();
+    this.writes.holdUntil(other.sync());
+    other.flushSoon();
+  }
+
+  /** Writes everything, also what is held back. */
+  flushAll(): void {
+    this.writes.release();
+    this.setPaused(false);
+  }
+
   /** Holds back all messages, or sends those that were held back. */
   setPaused(isPaused: boolean): void {
     this.isPaused = isPaused;
@@ -214,6 +235,7 @@ export class Link extends EventEmitter<Events> {
 
   /** Drops the connection, so that the node gets a new `ready`. */
   reconnect(): void {
+    this.writes.release();
     this.flush();
     this.socket?.terminate();
   }
@@ -232,7 +254,7 @@ export class Link extends EventEmitter<Events> {
     if (this.node) {
       this.settle();
       this.say({ bye: {} });
-      this.setPaused(false);
+      this.flushAll();
     }
     this.node = undefined;
     this.identity.linked.delete(this.url);
@@ -257,7 +279,7 @@ export class Link extends EventEmitter<Events> {
     const words = this.out;
     this.out = [];
     this.outLength = 0;
-    if (words.length > 0) this.socket?.send(write(words));
+    if (words.length > 0) this.writes.write(write(words));
   }
 
   private received(message: Buffer): void {
@@ -351,6 +373,7 @@ export class Link extends EventEmitter<Events> {
   private lost(socket: WebSocket, code: number, reason: string): void {
     if (socket !== this.socket) return;
     clearTimeout(this.silence);
+    this.writes.clear();
     const wasLinked = this.node !== undefined;
     this.node = undefined;
     if (reason) this.fail(socket, new Error(`${this.place}: ${reason} (${code})`));
@@ -398,6 +421,14 @@ export class Link extends EventEmitter<Events> {
     if (error.code !== "ECONNREFUSED") return error;
     return new Error(`nothing listens at ${this.place}. Start the node, or set TIDINGS_URL=… to its private address`);
   }
+}
+
+/** Compares only the start of a template: a wrong `true` merely costs a round trip. */
+function mayJoinRecoverableRoom(message: ToNode, node: Hello | undefined): boolean {
+  const matches = (joinedNsp: string, rooms: string[]): boolean =>
+    node?.recoverable?.some(([nsp, template]) => nsp === joinedNsp && rooms.some((room) => room.startsWith(template.replace(/\{.*/s, "")))) ?? false;
+  if ("join" in message) return matches(message.join.nsp, message.join.rooms);
+  return "action" in message && "join" in message.action && matches(message.action.nsp, message.action.join ?? []);
 }
 
 /** Returns the characters and bytes of the packet or body in a message, or 0 if it has none. */

@@ -200,9 +200,9 @@ export class Links extends EventEmitter<Events> {
     this.emit("dropped", new Error(problem));
   }
 
-  /** Like `flush`, but also writes what a move to another link holds back. */
+  /** Like `flush`, but also writes what the links hold back. */
   flushBeforeExit(): void {
-    for (const link of this.all) link.setPaused(false);
+    for (const link of this.all) link.flushAll();
   }
 
   /** Writes what is waiting for the end of this turn. */
@@ -239,6 +239,7 @@ export class Links extends EventEmitter<Events> {
       if (this.isClosed && this.queue.isEmpty) void this.sendAfterClose();
       return this.queue.push(message);
     }
+    for (const link of this.all) sender.followJoinsOf(link);
     const others = this.all.length > 1 ? this.linksForCopies(sender, message) : [];
     if (others.length === 0) return sender.say(message);
     sender.say(withReach(message, { near: false, skip: others.map((link) => link.node?.node ?? "") }));

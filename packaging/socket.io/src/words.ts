@@ -18,6 +18,8 @@ export interface Hello {
   limits?: OptionLimits;
   /** Whether the node accepts a stream connection. */
   streams?: boolean;
+  /** The recoverable rooms. Older nodes do not list them. */
+  recoverable?: [nsp: string, template: string][];
   public: {
     port: number;
     path: string;

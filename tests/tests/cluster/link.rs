@@ -1,7 +1,8 @@
 //! Tests of Socket.IO servers linked to the nodes of a cluster.
 
 use tidings_tests::{
-    ClientScript, ClusterBuilder, RunningCluster, RunningScript, cases, node::API_KEY,
+    ClientScript, ClusterBuilder, RunningCluster, RunningScript, cases, create_tmpfs_dir,
+    node::{API_KEY, tidings_binary_path},
 };
 
 const LINKED_NAMESPACE_CONFIG: &str = "[[namespaces]]\nname = '/'\nlinked = true\n";
@@ -80,6 +81,21 @@ cases! {
     broadcasts_and_requests_cross_servers_and_nodes: run_adapter_script("adapter/broadcasts.mjs"),
     backends_reach_clients_that_servers_hold: run_adapter_script("adapter/backends.mjs"),
     clients_recover_on_a_server_of_another_node: run_adapter_script("adapter/recovery.mjs"),
+}
+
+async fn run_join_order_script(args: &[&str]) {
+    let directory = create_tmpfs_dir("join-order");
+    ClientScript::javascript("link/join-order.mjs")
+        .args(args.iter().copied())
+        .env("TIDINGS_BINARY", &tidings_binary_path().to_string_lossy())
+        .env("TIDINGS_SUITE", &directory.path().to_string_lossy())
+        .run()
+        .await;
+}
+
+cases! {
+    recoverable_event_follows_join: run_join_order_script(&[]),
+    recoverable_event_follows_join_on_another_link: run_join_order_script(&["--all-nodes"]),
 }
 
 #[tokio::test]

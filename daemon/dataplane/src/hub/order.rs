@@ -4,22 +4,14 @@
 //! emit therefore waits for the same emitter's earlier recoverable events wherever a client could
 //! receive both. Consecutive recoverable events do not wait, and share disk flushes.
 
-use std::{
-    collections::VecDeque,
-    slice,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{collections::VecDeque, slice, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tidings_history::{AppendReceipt, HistoryError};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use super::Hub;
+use super::{Hub, overdue::OverdueCounter};
 use crate::{
     cluster::outbound::{Peers, frame::EmitDependency, recent_commits::DEPENDENCY_TTL},
     cursor::room,
@@ -27,14 +19,6 @@ use crate::{
     recovery::service::CommitFuture,
     shard::context::DataPlane,
 };
-
-/// Maximum time that an emit waits for earlier appends. An append takes milliseconds, unless its
-/// slot has no owner or a disk hangs.
-const APPEND_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Shorter timeout that replaces `APPEND_WAIT_TIMEOUT` while an append that already caused a
-/// timeout is still in flight.
-const OVERDUE_APPEND_WAIT_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// Maximum appends tracked per emitter; more than any caller has in flight.
 const MAX_TRACKED_APPENDS: usize = 4096;
@@ -108,10 +92,6 @@ pub(super) struct RecipientMasks {
     pub(super) shard_mask: u64,
     pub(super) peer_mask: u64,
 }
-
-/// Counts timed-out waits whose appends are still in flight.
-#[derive(Debug, Default)]
-pub(super) struct OverdueAppendCounter(Arc<AtomicUsize>);
 
 impl Hub {
     /// Waits, with a timeout, until the emitter's earlier events have reached this node's shards.
@@ -253,25 +233,6 @@ impl RecipientMasks {
     }
 }
 
-impl OverdueAppendCounter {
-    fn wait_timeout(&self) -> Duration {
-        match self.0.load(Relaxed) {
-            0 => APPEND_WAIT_TIMEOUT,
-            _ => OVERDUE_APPEND_WAIT_TIMEOUT,
-        }
-    }
-
-    /// Counts `appends` as overdue until they complete, which takes seconds at most.
-    fn track_until_complete(&self, appends: Vec<CommitFuture>) {
-        let count = self.0.clone();
-        count.fetch_add(1, Relaxed);
-        tokio::spawn(async move {
-            join_all(appends).await;
-            count.fetch_sub(1, Relaxed);
-        });
-    }
-}
-
 impl EmitOrderTracker {
     /// Returns whether there is nothing to wait for.
     pub(super) fn is_empty(&self) -> bool {
@@ -294,7 +255,7 @@ impl EmitOrderTracker {
     /// events that the peers in `audience` must deliver first.
     pub(super) async fn wait_for_overlapping_appends(
         &mut self,
-        overdue: &OverdueAppendCounter,
+        overdue: &OverdueCounter,
         audience: RecipientMasks,
     ) -> Vec<EmitDependency> {
         self.prune_finished_appends();
@@ -308,10 +269,7 @@ impl EmitOrderTracker {
             .map(|it| it.commit_future.clone());
         let before: Vec<CommitFuture> = before.collect();
         if !before.is_empty() {
-            let all = join_all(before.iter().cloned());
-            if timeout(overdue.wait_timeout(), all).await.is_err() {
-                overdue.track_until_complete(before);
-            }
+            overdue.wait(join_all(before)).await;
         }
         let mut dependencies = Vec::new();
         for it in &mut self.0 {
@@ -395,7 +353,7 @@ mod tests {
 
     #[tokio::test]
     async fn emit_waits_for_earlier_emit_only_if_recipients_overlap() {
-        let (mut order, overdue) = (EmitOrderTracker::default(), OverdueAppendCounter::default());
+        let (mut order, overdue) = (EmitOrderTracker::default(), OverdueCounter::default());
         let tx = track_test_append(&mut order, recipient_masks(0b01, 0));
         let no_overlap = order
             .wait_for_overlapping_appends(&overdue, recipient_masks(0b10, 1))
@@ -416,7 +374,7 @@ mod tests {
 
     #[tokio::test]
     async fn dependency_is_sent_once_per_peer() {
-        let (mut order, overdue) = (EmitOrderTracker::default(), OverdueAppendCounter::default());
+        let (mut order, overdue) = (EmitOrderTracker::default(), OverdueCounter::default());
         let tx = track_test_append(&mut order, recipient_masks(0, 0b011));
         tx.send(receipt_with_seq(5)).unwrap();
         let failed = track_test_append(&mut order, recipient_masks(0, 0b011));
@@ -439,21 +397,16 @@ mod tests {
         assert!(order.is_empty());
     }
 
-    #[tokio::test]
-    async fn overdue_append_shortens_the_timeout() {
-        let (mut order, overdue) = (EmitOrderTracker::default(), OverdueAppendCounter::default());
+    #[tokio::test(start_paused = true)]
+    async fn overdue_append_is_awaited_only_once() {
+        let (mut order, overdue) = (EmitOrderTracker::default(), OverdueCounter::default());
         let all = recipient_masks(1, 0);
-        let slow = track_test_append(&mut order, all);
+        let _slow = track_test_append(&mut order, all);
         order.wait_for_overlapping_appends(&overdue, all).await;
-        assert_eq!(overdue.wait_timeout(), OVERDUE_APPEND_WAIT_TIMEOUT);
         let again = order
             .wait_for_overlapping_appends(&overdue, all)
             .now_or_never();
-        assert!(again.is_some(), "an overdue append is awaited only once");
-        drop(slow);
-        while overdue.wait_timeout() == OVERDUE_APPEND_WAIT_TIMEOUT {
-            tokio::task::yield_now().await;
-        }
+        assert!(again.is_some());
     }
 
     #[tokio::test]

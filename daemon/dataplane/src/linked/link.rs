@@ -11,6 +11,7 @@
 //! | `streams` | a second WebSocket, which multiplexes the clients that a server proxies |
 
 mod commands;
+mod joins;
 mod read_buffer;
 mod roster;
 mod streams;
@@ -284,6 +285,7 @@ impl ServerLink {
                 cluster_relay.clone(),
                 server.clone(),
                 link_thread,
+                last_received_at.clone(),
             );
             if handler.execute_batch(rest).await.is_break() {
                 return CloseReason::ServerLeft;

@@ -71,6 +71,9 @@ pub(super) fn accept_linked_server_websocket(
                 public_endpoint(&api),
                 api.linked_clients_need_session,
                 node.linked_servers.option_limits().clone(),
+                node.client_handler
+                    .recoverable_room_templates()
+                    .unwrap_or_default(),
             ),
             local_node: node.local_node.clone(),
             cluster_relay: node.relay().clone(),

@@ -1,17 +1,18 @@
 //! Messages between linked servers, on the same node or on different ones, and their actions on the
 //! sockets of other nodes.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tidings_codec::{Decode, Encode};
+use tidings_history::slots::Room;
 
 use super::ClusterRelay;
 use crate::{
     cluster::outbound::{frame::tag, sequence::SequenceNumber},
     hub::{
         LocalNode,
-        linked_servers::{EmitNodeScope, skips_own_clients},
+        linked_servers::{EmitNodeScope, rooms_with_remote_feeds, skips_own_clients},
     },
     linked::servers::{LinkedServers, message::MessageToServer},
     shard::target::{SocketAction, SocketSelector},
@@ -99,7 +100,7 @@ impl ClusterRelay {
     /// Applies a local server's action to the sockets of all nodes. Unlike a request to peers, a
     /// forwarded message keeps its place among the forwarded emits.
     pub(crate) async fn apply_server_action(
-        &self,
+        self: &Arc<Self>,
         local: &LocalNode,
         target: SocketSelector,
         action: SocketAction,
@@ -120,7 +121,14 @@ impl ClusterRelay {
         };
         self.peers
             .forward_linked_server_message(&message.encode(None), &scope.excluded_nodes);
+        let joins_recoverable_room = !feeds_to_open(local, &target, &action).is_empty();
         apply_in_shards(local, target, action).await;
+        if joins_recoverable_room {
+            // The events of such a room are not forwarded, so they would not follow the action.
+            let relay = self.clone();
+            let barrier = async move { relay.wait_for_barrier().await };
+            local.hub.overdue_joins.wait(barrier).await;
+        }
     }
 
     /// Delivers a server message that a peer forwarded.
@@ -146,11 +154,30 @@ async fn apply_in_shards(local: &LocalNode, target: SocketSelector, action: Sock
     if skips_own_clients(local, &target.except) {
         return;
     }
+    let feeds = feeds_to_open(local, &target, &action);
     let shared = Arc::new((target, action));
-    local
+    let has_matched = local
         .hub
         .query_shards(move |state| state.apply_server_action(&shared.0, &shared.1))
         .await;
+    if has_matched.contains(&true) {
+        local.hub.open_room_feeds(local, feeds).await;
+    }
+}
+
+fn feeds_to_open(
+    local: &LocalNode,
+    target: &SocketSelector,
+    action: &SocketAction,
+) -> BTreeSet<Room> {
+    match (&target.namespace, action) {
+        (Some(namespace), SocketAction::Join(rooms))
+            if !skips_own_clients(local, &target.except) =>
+        {
+            rooms_with_remote_feeds(local, namespace, rooms)
+        }
+        _ => BTreeSet::new(),
+    }
 }
 
 #[cfg(test)]

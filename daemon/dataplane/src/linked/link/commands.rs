@@ -6,9 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tidings_protocol::socket;
 
 use super::{
+    joins::JoinAnnouncer,
     roster::DirectoryEntry,
     subscriptions::LinkSubscriptions,
     wire::{ActionMessage, DisconnectScope, EmitMessage, LinkedServerRequest},
@@ -18,7 +20,7 @@ use crate::{
         inbound::{ClusterRelay, linked_servers::InterServerMessage},
         outbound::ROOM_ANNOUNCEMENT_ACK_TIMEOUT,
     },
-    event::{AckReport, BROADCAST_ROOM, EmitRequest, Event, RoomClass, RoomName},
+    event::{AckReport, EmitRequest, Event, RoomName},
     hub::{
         LocalNode,
         linked_servers::{EmitNodeScope, LinkThread},
@@ -49,9 +51,9 @@ pub(super) struct RequestHandler<H> {
     batched_client_commands: Vec<(ClientNumber, ClientCommand)>,
     /// Preserves the order of the server's emits.
     emit_order_tracker: EmitOrderTracker,
-    /// Sequence number of the last announcement of joined rooms that some peer did not acknowledge
-    /// in time.
-    unacked_room_announcement_seq: Option<u64>,
+    joins: JoinAnnouncer,
+    /// Start of the link's idle timeout.
+    last_received_at: Arc<Mutex<Instant>>,
 }
 
 impl<H: LinkThread> RequestHandler<H> {
@@ -60,6 +62,7 @@ impl<H: LinkThread> RequestHandler<H> {
         relay: Arc<ClusterRelay>,
         linked_server: Arc<LinkedServer>,
         link_thread: H,
+        last_received_at: Arc<Mutex<Instant>>,
     ) -> Self {
         Self {
             subscriptions: LinkSubscriptions::new(local_node.clone(), linked_server.clone()),
@@ -71,7 +74,8 @@ impl<H: LinkThread> RequestHandler<H> {
             last_warned_at: None,
             batched_client_commands: Vec::new(),
             emit_order_tracker: EmitOrderTracker::default(),
-            unacked_room_announcement_seq: None,
+            joins: JoinAnnouncer::default(),
+            last_received_at,
         }
     }
 
@@ -81,7 +85,7 @@ impl<H: LinkThread> RequestHandler<H> {
         &mut self,
         requests: Vec<LinkedServerRequest>,
     ) -> ControlFlow<()> {
-        self.announce_joins_to_peers(&requests).await;
+        let _feeds = self.joins.announce(&self.local_node, &requests).await;
         for requests in requests {
             match requests {
                 LinkedServerRequest::SendPacket {
@@ -170,6 +174,8 @@ impl<H: LinkThread> RequestHandler<H> {
                 LinkedServerRequest::Action(action) => {
                     self.flush_client_commands().await;
                     self.apply_socket_action(action).await;
+                    // Each can take round trips to peers, during which the link is not read.
+                    *self.last_received_at.lock() = Instant::now();
                 }
                 LinkedServerRequest::Sync { request_id } => {
                     self.wait_until_applied().await;
@@ -311,45 +317,6 @@ impl<H: LinkThread> RequestHandler<H> {
                     .deliver_report(request_id, AckReport::SocketAcked(ack));
             }
             Err(error) => self.warn_request_rejected(&error),
-        }
-    }
-
-    /// Announces the rooms that a batch joins or subscribes to, and waits for peers to acknowledge them. A recipient
-    /// of a later request may react by emitting to those rooms on another node. An unresponsive
-    /// peer delays a server only once.
-    async fn announce_joins_to_peers(&mut self, requests: &[LinkedServerRequest]) {
-        /// Maximum wait for peers to acknowledge the announced rooms. Healthy peers take under a
-        /// millisecond.
-        const PEER_ACK_TIMEOUT: Duration = Duration::from_millis(100);
-        let peers = &self.relay.peers;
-        let mut interest_seq = None;
-        for request in requests {
-            let (nsp, rooms, is_join) = match request {
-                LinkedServerRequest::JoinRooms { nsp, rooms, .. } => (nsp, rooms, true),
-                LinkedServerRequest::Subscribe { nsp, rooms } => (nsp, rooms, false),
-                _ => continue,
-            };
-            let is_namespace_wide = is_join && !peers.server_directory.read().has_legacy_peer();
-            for room in rooms {
-                // Emits to live rooms reach every node with sockets in the namespace.
-                let room = match self.local_node.client_handler.room_class(nsp, room) {
-                    RoomClass::Live if is_namespace_wide => BROADCAST_ROOM,
-                    _ => room,
-                };
-                interest_seq = interest_seq.max(Some(peers.announce_upcoming_room_join(nsp, room)));
-            }
-        }
-        if let Some(interest_seq) = interest_seq
-            && self
-                .unacked_room_announcement_seq
-                .is_none_or(|unacked_interest_seq| {
-                    peers.is_room_announcement_acked(unacked_interest_seq)
-                })
-        {
-            let is_known = peers
-                .wait_for_room_announcement_ack(interest_seq, PEER_ACK_TIMEOUT)
-                .await;
-            self.unacked_room_announcement_seq = (!is_known).then_some(interest_seq);
         }
     }
 

@@ -60,15 +60,19 @@ impl ShardState {
     }
 
     /// Applies a linked server's action to the admitted members of its rooms. Servers send many, so
-    /// this does not scan all sockets.
-    pub(crate) fn apply_server_action(&mut self, target: &SocketSelector, action: &SocketAction) {
+    /// this does not scan all sockets. Returns whether there were any.
+    pub(crate) fn apply_server_action(
+        &mut self,
+        target: &SocketSelector,
+        action: &SocketAction,
+    ) -> bool {
         let namespaces = &self.data_plane.room_index.namespaces;
         let Some(namespace) = target
             .namespace
             .as_ref()
             .and_then(|it| namespaces.id_of(it))
         else {
-            return;
+            return false;
         };
         let members = |room: &str| {
             let members = self.rooms.members(namespace, room).iter().copied();
@@ -89,6 +93,7 @@ impl ShardState {
             .map(|it| self.sockets.key_of(it))
             .collect();
         self.apply_action_to_sockets(&keys, action);
+        !keys.is_empty()
     }
 
     fn apply_action_to_sockets(&mut self, keys: &[SocketKey], action: &SocketAction) {

@@ -39,6 +39,9 @@ pub struct HelloMessage {
     /// Whether the node accepts stream connections.
     #[serde(rename = "streams")]
     accepts_streams: bool,
+    /// The namespaces and templates of the recoverable rooms.
+    #[serde(rename = "recoverable")]
+    recoverable_rooms: Vec<(String, String)>,
     /// The node's public listener.
     #[serde(rename = "public")]
     public_endpoint: PublicEndpoint,
@@ -69,6 +72,7 @@ impl HelloMessage {
         public_endpoint: PublicEndpoint,
         requires_session: bool,
         option_limits: OptionLimits,
+        recoverable_rooms: Vec<(String, String)>,
     ) -> Self {
         Self {
             protocol_version: PROTOCOL_VERSION,
@@ -77,6 +81,7 @@ impl HelloMessage {
             requires_session,
             option_limits,
             accepts_streams: true,
+            recoverable_rooms,
             public_endpoint,
         }
     }
@@ -319,6 +324,7 @@ mod golden {
                 public,
                 true,
                 OptionLimits::new(TEST_CAPS, &test_defaults()),
+                vec![("/".into(), "orders:{id}".into())],
             )
         };
         assert_matches_golden_file(
