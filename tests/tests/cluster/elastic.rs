@@ -28,6 +28,7 @@ async fn partition_and_heal(fleet: &ReplicaFleet, minority: usize) {
 }
 
 #[tokio::test]
+#[ignore = "a soak test; tests/run --long runs it"]
 async fn node_churn_loses_no_events() {
     let mut fleet = ReplicaFleet::start_with_three_replicas(8).await;
     fleet.start_clients(12).await;

@@ -3,7 +3,8 @@
 //! every trade once and in order, or be told that recovery failed. `tests/clients/nothing-lost.mjs`
 //! does the counting.
 //!
-//! Each scenario has a short workload for every run, and a long one for `tests/run --long`.
+//! Each scenario has a short and a long workload. `tests/run` has only the short ones with a failure
+//! in a cluster.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +30,7 @@ struct Workload {
     fault_interval: Duration,
 }
 
-/// Workload of the scenarios that run without `--long`: a few clients with frequent disconnects.
+/// A few clients with frequent disconnects.
 const SHORT_WORKLOAD: Workload = Workload {
     client_count: 36,
     trades_per_second: 40,
@@ -127,6 +128,7 @@ mod client_disconnects {
     use super::*;
 
     cases! {
+        #[ignore = "a soak test; tests/run --long runs it"]
         reconnecting_clients_miss_no_events: run_scenario(SHORT_WORKLOAD),
         #[ignore = "five minutes; tests/run --long runs it"]
         reconnecting_clients_miss_no_events_long: run_scenario(long_workload()),
@@ -149,6 +151,7 @@ mod node_crashes {
         node_crashes_lose_no_events: run_scenario(start_three_nodes().await, SHORT_WORKLOAD),
         #[ignore = "five minutes; tests/run --long runs it"]
         node_crashes_lose_no_events_long: run_scenario(start_three_nodes().await, long_workload()),
+        #[ignore = "a soak test; tests/run --long runs it"]
         single_node_crash_loses_no_events: run_scenario(start_with_trades_channel(ClusterBuilder::with_nodes(["a"])).await, SHORT_WORKLOAD),
     }
 
@@ -181,6 +184,7 @@ mod rolling_restart {
     use super::*;
 
     cases! {
+        #[ignore = "a soak test; tests/run --long runs it"]
         rolling_restart_loses_no_events: run_scenario(SHORT_WORKLOAD),
         #[ignore = "minutes; tests/run --long runs it"]
         rolling_restart_loses_no_events_long: run_scenario(long_workload()),

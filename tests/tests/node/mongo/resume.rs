@@ -79,6 +79,7 @@ async fn set_trade_status(database: &Database, filter: Document, status: &str) {
 /// and bulk writes. MongoDB cannot resume after a change that the stream's pipeline no longer
 /// matches (SERVER-67677).
 #[tokio::test]
+#[ignore = "a soak test; tests/run --long runs it"]
 async fn no_change_is_lost_across_elections_restarts_and_bulk_writes() {
     let members = Mongod::start_three_member_replica_set().await;
     let hosts = members.each_ref().map(Mongod::address).join(",");
