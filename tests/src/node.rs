@@ -13,6 +13,7 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
@@ -673,7 +674,8 @@ pub fn tidings_binary_path() -> PathBuf {
             test.display()
         )
     });
-    assert_binary_is_up_to_date(&path);
+    static CHECKED: OnceLock<()> = OnceLock::new();
+    CHECKED.get_or_init(|| assert_binary_is_up_to_date(&path));
     path
 }
 
