@@ -193,7 +193,7 @@ export class Link extends EventEmitter<Events> {
     this.pendingSyncs.set(q, callback);
   }
 
-  /** Holds back further messages until another node has applied its joins of recoverable rooms, whose events it does not get by its link. */
+  /** Holds back further messages until the node of `other` has applied its joins of recoverable rooms. */
   followJoinsOf(other: Link): void {
     if (!other.hasUnconfirmedJoin) return;
     other.hasUnconfirmedJoin = false;
@@ -423,12 +423,17 @@ export class Link extends EventEmitter<Events> {
   }
 }
 
-/** Compares only the start of a template: a wrong `true` merely costs a round trip. */
 function mayJoinRecoverableRoom(message: ToNode, node: Hello | undefined): boolean {
-  const matches = (joinedNsp: string, rooms: string[]): boolean =>
-    node?.recoverable?.some(([nsp, template]) => nsp === joinedNsp && rooms.some((room) => room.startsWith(template.replace(/\{.*/s, "")))) ?? false;
-  if ("join" in message) return matches(message.join.nsp, message.join.rooms);
-  return "action" in message && "join" in message.action && matches(message.action.nsp, message.action.join ?? []);
+  if ("join" in message) return mayBeRecoverable(node, message.join.nsp, message.join.rooms);
+  return "action" in message && mayBeRecoverable(node, message.action.nsp, message.action.join ?? []);
+}
+
+/** Compares rooms only with the fixed prefix of each template: a false positive merely costs a round trip. */
+function mayBeRecoverable(node: Hello | undefined, nsp: string, rooms: string[]): boolean {
+  return (node?.recoverable ?? []).some(([templateNsp, template]) => {
+    const prefix = template.replace(/\{.*/s, "");
+    return templateNsp === nsp && rooms.some((room) => room.startsWith(prefix));
+  });
 }
 
 /** Returns the characters and bytes of the packet or body in a message, or 0 if it has none. */

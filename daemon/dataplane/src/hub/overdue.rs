@@ -1,4 +1,4 @@
-//! Limits the time that is spent waiting for other nodes or the disk only to keep an order.
+//! Timeouts for waits that preserve ordering, so that a failed node or disk stalls callers once.
 
 use std::{
     sync::{

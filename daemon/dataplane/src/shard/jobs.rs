@@ -68,7 +68,7 @@ impl JobBacklog {
         true
     }
 
-    /// Submits a job later. A job that slept would keep another from running.
+    /// Submits a job after `delay`. Sleeping inside the job would hold a control plane permit.
     pub(super) fn submit_after(&self, delay: Duration, job: Job) {
         let queue = self.queue.clone();
         tokio::spawn(async move {

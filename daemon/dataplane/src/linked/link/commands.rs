@@ -174,7 +174,7 @@ impl<H: LinkThread> RequestHandler<H> {
                 LinkedServerRequest::Action(action) => {
                     self.flush_client_commands().await;
                     self.apply_socket_action(action).await;
-                    // Each can take round trips to peers, during which the link is not read.
+                    // An action can take round trips to peers, during which the link is not read.
                     *self.last_received_at.lock() = Instant::now();
                 }
                 LinkedServerRequest::Sync { request_id } => {

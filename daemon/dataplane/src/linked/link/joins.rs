@@ -1,5 +1,5 @@
 //! Makes the cluster send this node the events of the rooms that a linked server is about to join.
-//! Whoever gets the server's next message may react by emitting to those rooms on another node.
+//! A recipient of the server's next message may react by emitting to those rooms on another node.
 
 use std::{collections::BTreeSet, time::Duration};
 

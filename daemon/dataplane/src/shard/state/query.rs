@@ -60,7 +60,7 @@ impl ShardState {
     }
 
     /// Applies a linked server's action to the admitted members of its rooms. Servers send many, so
-    /// this does not scan all sockets. Returns whether there were any.
+    /// this does not scan all sockets. Returns whether any socket matched.
     pub(crate) fn apply_server_action(
         &mut self,
         target: &SocketSelector,
