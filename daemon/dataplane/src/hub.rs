@@ -14,6 +14,7 @@ pub mod order;
 mod overdue;
 pub mod publish;
 pub mod query;
+pub(crate) mod room_changes;
 mod shed;
 pub(crate) mod subscribers;
 mod tail;
@@ -107,8 +108,8 @@ pub struct Hub {
     /// Counts log appends that are still in flight although a later emit has timed out waiting for
     /// them.
     overdue_log_appends: overdue::OverdueCounter,
-    /// Limits the waits for joins of recoverable rooms by linked servers.
-    pub(crate) overdue_joins: overdue::OverdueCounter,
+    /// Limits the waits for joins, leaves and disconnects to stay in order with emits.
+    pub(crate) overdue_room_changes: overdue::OverdueCounter,
     delivery_watermarks: delivery_watermark::DeliveryWatermarks,
     /// Time from accepting an emit to its commit in all recoverable rooms.
     pub commit_latency: Arc<Histogram>,
@@ -126,7 +127,7 @@ impl Hub {
             room_index,
             emit_deduplicator: dedup::EmitDeduplicator::default(),
             overdue_log_appends: overdue::OverdueCounter::default(),
-            overdue_joins: overdue::OverdueCounter::default(),
+            overdue_room_changes: overdue::OverdueCounter::default(),
             delivery_watermarks: delivery_watermark::DeliveryWatermarks::default(),
             commit_latency: Arc::default(),
             ack_id_generator: AckIdGenerator::new(),

@@ -335,9 +335,8 @@ impl ClientConnection {
                     target.restrict(&mut act, application);
                 }
                 // Deliver earlier emits first, so that a client receives them before it is removed.
-                local_node
-                    .hub
-                    .wait_for_local_delivery(&mut self.emit_order_tracker)
+                cluster_relay
+                    .wait_before_action(local_node, &mut self.emit_order_tracker, &act)
                     .await;
                 let found = cluster_relay
                     .queries

@@ -4,7 +4,7 @@
  */
 import type { Duplex } from "node:stream";
 import { closeAfterFlush, type Exchange } from "./exchange";
-import type { ToNode } from "./words";
+import { DISCONNECT, type ToNode } from "./words";
 
 /** Maximum time for which a closed server keeps relaying. */
 export const DRAIN_TIMEOUT_MS = 5000;
@@ -14,9 +14,6 @@ const EXIT_TIMEOUT_MS = 1000;
 
 /** Time for which an exchange is relayed if the node does not end it, because its client belongs to another server. */
 const LINGER_MS = 100;
-
-/** The type of Socket.IO's DISCONNECT packet. */
-const DISCONNECT = "1";
 
 /** The exchanges and client connections of a closed server, until they have ended. */
 export class Drain {

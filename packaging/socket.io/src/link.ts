@@ -2,6 +2,7 @@ import { EventEmitter } from "node:events";
 import type { IncomingMessage } from "node:http";
 import type { Socket } from "node:net";
 import { isEarly, pathOf, type Seat } from "./applications";
+import type { LinkOrder } from "./link-order";
 import { machineKey } from "./machine";
 import type { NodeOptions } from "./node-options";
 import type { TidingsOptions } from "./options";
@@ -68,8 +69,8 @@ export class Link extends EventEmitter<Events> {
   isReplaced = false;
   private isPaused = false;
   private readonly writes = new WriteQueue((frame) => this.socket?.send(frame));
-  /** Whether a join of a recoverable room was sent that no other link has waited for. */
-  private hasUnconfirmedJoin = false;
+  /** The messages in `out` that must wait for something on other links. */
+  private readonly conditions = new Map<ToNode, Promise<unknown>>();
   private isFlushQueued = false;
   private socket: WebSocket | undefined;
   private out: ToNode[] = [];
@@ -97,6 +98,7 @@ export class Link extends EventEmitter<Events> {
     readonly url: string,
     private readonly identity: Identity,
     private readonly ca: TidingsOptions["ca"],
+    private readonly order?: LinkOrder,
   ) {
     super();
   }
@@ -157,7 +159,8 @@ export class Link extends EventEmitter<Events> {
   say(word: ToNode): void {
     // It was queued before the node was known. Servers then apply the change themselves.
     if (!this.hasSubscriptions && "action" in word) return;
-    this.hasUnconfirmedJoin ||= mayJoinRecoverableRoom(word, this.node);
+    const conditions = this.order?.track(this, word);
+    if (conditions?.length) this.conditions.set(word, Promise.all(conditions));
     this.out.push(word);
     this.outLength += packetLength(word);
     if (this.out.length >= MANY || this.outLength >= MAX_BATCH_LENGTH) {
@@ -193,20 +196,10 @@ export class Link extends EventEmitter<Events> {
     this.pendingSyncs.set(q, callback);
   }
 
-  /** Holds back further messages until the node of `other` has applied its joins of recoverable rooms. */
-  followJoinsOf(other: Link): void {
-    if (!other.hasUnconfirmedJoin) return;
-    other.hasUnconfirmedJoin = false;
-    if (other === this || !other.node) return;
-    this.flush();
-    this.writes.holdUntil(other.sync());
-    other.flushSoon();
-  }
-
   /** Writes everything, also what is held back. */
   flushAll(): void {
-    this.writes.release();
     this.setPaused(false);
+    this.writes.release();
   }
 
   /** Holds back all messages, or sends those that were held back. */
@@ -235,8 +228,8 @@ export class Link extends EventEmitter<Events> {
 
   /** Drops the connection, so that the node gets a new `ready`. */
   reconnect(): void {
-    this.writes.release();
     this.flush();
+    this.writes.release();
     this.socket?.terminate();
   }
 
@@ -279,7 +272,16 @@ export class Link extends EventEmitter<Events> {
     const words = this.out;
     this.out = [];
     this.outLength = 0;
-    if (words.length > 0) this.writes.write(write(words));
+    let start = 0;
+    for (const [message, condition] of this.conditions) {
+      const index = words.indexOf(message, start);
+      if (index < 0) continue;
+      if (index > start) this.writes.write(write(words.slice(start, index)));
+      this.writes.holdUntil(condition);
+      start = index;
+    }
+    this.conditions.clear();
+    if (words.length > 0) this.writes.write(write(words.slice(start)));
   }
 
   private received(message: Buffer): void {
@@ -374,6 +376,7 @@ export class Link extends EventEmitter<Events> {
     if (socket !== this.socket) return;
     clearTimeout(this.silence);
     this.writes.clear();
+    this.order?.forget(this);
     const wasLinked = this.node !== undefined;
     this.node = undefined;
     if (reason) this.fail(socket, new Error(`${this.place}: ${reason} (${code})`));
@@ -421,19 +424,6 @@ export class Link extends EventEmitter<Events> {
     if (error.code !== "ECONNREFUSED") return error;
     return new Error(`nothing listens at ${this.place}. Start the node, or set TIDINGS_URL=… to its private address`);
   }
-}
-
-function mayJoinRecoverableRoom(message: ToNode, node: Hello | undefined): boolean {
-  if ("join" in message) return mayBeRecoverable(node, message.join.nsp, message.join.rooms);
-  return "action" in message && mayBeRecoverable(node, message.action.nsp, message.action.join ?? []);
-}
-
-/** Compares rooms only with the fixed prefix of each template: a false positive merely costs a round trip. */
-function mayBeRecoverable(node: Hello | undefined, nsp: string, rooms: string[]): boolean {
-  return (node?.recoverable ?? []).some(([templateNsp, template]) => {
-    const prefix = template.replace(/\{.*/s, "");
-    return templateNsp === nsp && rooms.some((room) => room.startsWith(prefix));
-  });
 }
 
 /** Returns the characters and bytes of the packet or body in a message, or 0 if it has none. */

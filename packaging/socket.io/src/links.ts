@@ -4,6 +4,7 @@ import { hostname } from "node:os";
 import { type AckListener, AckRequests } from "./ack-requests";
 import { claim, give, rise, sit } from "./applications";
 import { type Identity, Link } from "./link";
+import { LinkOrder } from "./link-order";
 import type { NodeOptions } from "./node-options";
 import { OfflineQueue } from "./offline-queue";
 import type { TidingsOptions } from "./options";
@@ -39,6 +40,7 @@ export class Links extends EventEmitter<Events> {
   /** Whether there has been no link yet, and some first attempt is still running. */
   isStarting = true;
   private all: Link[];
+  private readonly order = new LinkOrder();
   private readonly failedAtStart = new Set<Link>();
   /** When the node at each URL last announced a graceful stop. */
   private readonly drainTimes = new Map<string, number>();
@@ -239,7 +241,6 @@ export class Links extends EventEmitter<Events> {
       if (this.isClosed && this.queue.isEmpty) void this.sendAfterClose();
       return this.queue.push(message);
     }
-    for (const link of this.all) sender.followJoinsOf(link);
     const others = this.all.length > 1 ? this.linksForCopies(sender, message) : [];
     if (others.length === 0) return sender.say(message);
     sender.say(withReach(message, { near: false, skip: others.map((link) => link.node?.node ?? "") }));
@@ -271,7 +272,7 @@ export class Links extends EventEmitter<Events> {
   }
 
   private createLink(url: string): Link {
-    const link = new Link(url, this.identity, this.ca);
+    const link = new Link(url, this.identity, this.ca, this.urls.length > 1 ? this.order : undefined);
     if (this.isReleased) link.release();
     link.on("opening", () => this.primaryLink.onOpening(link));
     link.on("up", () => this.emit("up", link));

@@ -5,6 +5,9 @@ import type { NodeOptions, OptionLimits } from "./node-options";
 /** A packet of Socket.IO: its text, then its attachments. */
 export type Packet = [string, ...Uint8Array[]];
 
+/** The type of Socket.IO's DISCONNECT packet. */
+export const DISCONNECT = "1";
+
 /** Names a client on a link. */
 export type ClientNumber = number;
 

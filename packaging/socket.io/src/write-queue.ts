@@ -23,7 +23,7 @@ export class WriteQueue {
   }
 
   /** Holds back what is written from now on, until `condition` resolves or the timeout. */
-  holdUntil(condition: Promise<void>): void {
+  holdUntil(condition: Promise<unknown>): void {
     if (this.overdue && !this.overdue.isOver) return;
     const hold: Hold = { isOver: false, frames: [] };
     if (this.holds.push(hold) === 1) this.restartTimer();

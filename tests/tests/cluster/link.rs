@@ -1,8 +1,7 @@
 //! Tests of Socket.IO servers linked to the nodes of a cluster.
 
 use tidings_tests::{
-    ClientScript, ClusterBuilder, RunningCluster, RunningScript, cases, create_tmpfs_dir,
-    node::{API_KEY, tidings_binary_path},
+    ClientScript, ClusterBuilder, RunningCluster, RunningScript, cases, node::API_KEY,
 };
 
 const LINKED_NAMESPACE_CONFIG: &str = "[[namespaces]]\nname = '/'\nlinked = true\n";
@@ -83,19 +82,16 @@ cases! {
     clients_recover_on_a_server_of_another_node: run_adapter_script("adapter/recovery.mjs"),
 }
 
-async fn run_join_order_script(args: &[&str]) {
-    let directory = create_tmpfs_dir("join-order");
-    ClientScript::javascript("link/join-order.mjs")
+async fn run_room_order_script(args: &[&str]) {
+    ClientScript::javascript("link/room-order.mjs")
         .args(args.iter().copied())
-        .env("TIDINGS_BINARY", &tidings_binary_path().to_string_lossy())
-        .env("TIDINGS_SUITE", &directory.path().to_string_lossy())
-        .run()
+        .run_with_own_nodes()
         .await;
 }
 
 cases! {
-    recoverable_event_follows_join: run_join_order_script(&[]),
-    recoverable_event_follows_join_on_another_link: run_join_order_script(&["--all-nodes"]),
+    recoverable_events_keep_order_with_room_changes: run_room_order_script(&[]),
+    recoverable_events_keep_order_with_room_changes_on_another_link: run_room_order_script(&["--all-nodes"]),
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidings_tests::{ClientScript, cases, create_tmpfs_dir, node::tidings_binary_path};
+use tidings_tests::{ClientScript, cases};
 
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
 
@@ -20,11 +20,8 @@ cases! {
 }
 
 pub(crate) async fn run_script(file: &str) {
-    let directory = create_tmpfs_dir("logins");
     ClientScript::javascript(file)
-        .env("TIDINGS_BINARY", &tidings_binary_path().to_string_lossy())
-        .env("TIDINGS_SUITE", &directory.path().to_string_lossy())
         .run_timeout(SCRIPT_TIMEOUT)
-        .run()
+        .run_with_own_nodes()
         .await;
 }

@@ -78,6 +78,9 @@ pub struct Peers {
     /// Whether `wait_for_forward_capacity` has timed out, and there has been no capacity since.
     is_forwarding_congested: AtomicBool,
     recent_commits: Mutex<RecentCommits>,
+    /// The same commits, until a leave or disconnect has listed them. An emit that lists them does not
+    /// count, because peers wait for its dependencies only briefly.
+    removal_dependencies: Mutex<RecentCommits>,
     /// Notified when peers acknowledge more interest announcements.
     notify_room_announcement_acked: Notify,
     /// Number of replies sent to clients before all peers had acknowledged their rooms.

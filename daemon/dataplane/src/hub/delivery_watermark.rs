@@ -55,6 +55,13 @@ impl DeliveryWatermarks {
         self.watermark_advanced.notify_waiters();
     }
 
+    pub(super) fn has_reached(&self, slot: SlotNo, seq: u64) -> bool {
+        self.watermark_by_slot[usize::from(slot)]
+            .delivered_seq
+            .load(Relaxed)
+            >= seq
+    }
+
     /// Waits until a slot's watermark reaches `seq`. Times out, because the entry may predate this
     /// node's subscription to the room.
     pub(super) async fn wait_until_delivered(&self, slot: SlotNo, seq: u64) {

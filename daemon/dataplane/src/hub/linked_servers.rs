@@ -1,9 +1,7 @@
 //! The hub's side of linked servers: their commands, their emits, and failover of their clients.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
-use futures_util::future::join_all;
-use tidings_history::{RoomSubscription, slots::Room};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -12,8 +10,7 @@ use super::{
     publish::{EmitSource, PendingEmit},
 };
 use crate::{
-    cursor::room::room_log_key,
-    event::{EmitRequest, RoomClass, RoomName},
+    event::{EmitRequest, RoomClass},
     linked::servers::{
         message::{ClientCommand, ClientNumber, shard_of_client},
         reserved_rooms,
@@ -207,23 +204,6 @@ impl Hub {
         }
     }
 
-    /// Waits, with a timeout, until this node gets the events of recoverable rooms. The feeds stay
-    /// open for as long as the result is held, or the rooms have members.
-    pub(crate) async fn open_room_feeds(
-        &self,
-        plane: &DataPlane,
-        rooms: BTreeSet<Room>,
-    ) -> Vec<RoomSubscription> {
-        if rooms.is_empty() {
-            return Vec::new();
-        }
-        let log = plane.recovery_service.event_log();
-        let feeds = join_all(rooms.into_iter().map(|room| log.subscribe(room).wait()));
-        let results = self.overdue_joins.wait(feeds).await.unwrap_or_default();
-        // The members' own subscriptions handle failures.
-        results.into_iter().flatten().collect()
-    }
-
     /// Called when a server links. If the handler hands its namespaces over, disconnects their
     /// clients so that they reconnect to the server.
     pub async fn cede_namespaces_to_linked_servers(&self, plane: &DataPlane) {
@@ -259,24 +239,6 @@ impl Hub {
             }
         }
     }
-}
-
-/// Returns the log keys of those `rooms` in which an emit can overtake a join: in a cluster, the two
-/// take different paths to the owner of a recoverable room.
-pub(crate) fn rooms_with_remote_feeds(
-    plane: &DataPlane,
-    namespace: &str,
-    rooms: &[String],
-) -> BTreeSet<Room> {
-    if plane.peers.cluster().is_none() {
-        return BTreeSet::new();
-    }
-    rooms
-        .iter()
-        .filter(|room| plane.client_handler.room_class(namespace, room) == RoomClass::Recoverable)
-        .filter(|room| RoomName::validate(room).is_ok())
-        .map(|room| room_log_key(namespace, room))
-        .collect()
 }
 
 /// Returns whether an emit or action is an adapter's, and this node's clients belong to another

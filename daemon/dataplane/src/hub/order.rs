@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::{Hub, overdue::OverdueCounter};
 use crate::{
     cluster::outbound::{Peers, frame::EmitDependency, recent_commits::DEPENDENCY_TTL},
-    cursor::room,
+    cursor::{room, slot::SlotNo},
     event::{EmitRequest, NamespaceId, RoomClass, unique_rooms_or_broadcast},
     recovery::service::CommitFuture,
     shard::context::DataPlane,
@@ -103,6 +103,21 @@ impl Hub {
         order
             .wait_for_overlapping_appends(&self.overdue_log_appends, audience)
             .await;
+    }
+
+    /// Like `wait_for_local_delivery`, but also waits for the commit of events for other nodes.
+    /// Returns those that the peers may not have delivered yet.
+    pub(crate) async fn wait_for_commits(
+        &self,
+        order: &mut EmitOrderTracker,
+    ) -> Vec<EmitDependency> {
+        let everybody = RecipientMasks {
+            shard_mask: u64::MAX,
+            peer_mask: u64::MAX,
+        };
+        order
+            .wait_for_overlapping_appends(&self.overdue_log_appends, everybody)
+            .await
     }
 
     /// Waits until `request` can be delivered without overtaking the emitter's earlier events.
@@ -203,27 +218,52 @@ impl Hub {
         plane: &DataPlane,
         dependencies: Vec<EmitDependency>,
     ) {
-        for EmitDependency { room_key, log_seq } in dependencies {
-            let named = room::split_room_log_key(&room_key);
-            let number =
-                named.and_then(|(namespace, _)| self.room_index.namespaces.id_of(namespace));
-            let Some((number, (namespace, name))) = number.zip(named) else {
-                continue;
-            };
-            if plane.client_handler.room_class(namespace, name) != RoomClass::Recoverable {
-                // This node has no feed for the room, and was forwarded the event instead.
-                continue;
-            }
-            let subscriptions = &plane.linked_servers.subscriptions;
-            if self.room_index.shards_by_room.shard_mask(number, name) != 0
-                || !subscriptions.subscribers(namespace, &[name]).is_empty()
-            {
-                let slot = plane.recovery_service.event_log().slot_of_room(&room_key);
+        for event in dependencies {
+            if let Some(slot) = self.slot_if_undelivered(plane, &event) {
                 self.delivery_watermarks
-                    .wait_until_delivered(slot, log_seq)
+                    .wait_until_delivered(slot, event.log_seq)
                     .await;
             }
         }
+    }
+
+    /// Like `wait_for_emit_dependencies`, for a removal, where overtaking an event would lose it.
+    /// The owner confirms a subscription behind the room's earlier events, so this wait also ends if
+    /// an event predates the feed, and can have a longer timeout.
+    pub(crate) async fn wait_for_removal_dependencies(
+        &self,
+        plane: &DataPlane,
+        mut dependencies: Vec<EmitDependency>,
+    ) {
+        dependencies.retain(|event| self.slot_if_undelivered(plane, event).is_some());
+        if !dependencies.is_empty() {
+            let rooms = dependencies.into_iter().map(|it| it.room_key).collect();
+            self.open_room_feeds(plane, rooms).await;
+            plane
+                .recovery_service
+                .event_log()
+                .wait_until_entries_delivered()
+                .await;
+        }
+    }
+
+    /// Returns an event's slot if it has recipients on this node and has not reached the shards.
+    fn slot_if_undelivered(&self, plane: &DataPlane, event: &EmitDependency) -> Option<SlotNo> {
+        let (namespace, name) = room::split_room_log_key(&event.room_key)?;
+        let number = self.room_index.namespaces.id_of(namespace)?;
+        if plane.client_handler.room_class(namespace, name) != RoomClass::Recoverable {
+            // This node has no feed for the room, and was forwarded the event instead.
+            return None;
+        }
+        let subscriptions = &plane.linked_servers.subscriptions;
+        let has_recipients = self.room_index.shards_by_room.shard_mask(number, name) != 0
+            || !subscriptions.subscribers(namespace, &[name]).is_empty();
+        let slot = plane
+            .recovery_service
+            .event_log()
+            .slot_of_room(&event.room_key);
+        (has_recipients && !self.delivery_watermarks.has_reached(slot, event.log_seq))
+            .then_some(slot)
     }
 }
 

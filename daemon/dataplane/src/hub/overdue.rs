@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use tidings_common::{clock::now_ms, log_throttle::LogThrottle};
 use tokio::time::timeout;
 
 /// An operation takes milliseconds, unless a node has failed or a disk hangs.
@@ -15,6 +16,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Replaces `WAIT_TIMEOUT` while an operation that already caused a timeout is still in flight.
 const OVERDUE_WAIT_TIMEOUT: Duration = Duration::from_millis(10);
+
+static TIMEOUT_LOG: LogThrottle = LogThrottle::new();
 
 /// Counts timed-out waits whose operations are still in flight.
 #[derive(Debug, Default)]
@@ -33,6 +36,12 @@ impl OverdueCounter {
         let mut operation = Box::pin(operation);
         let result = timeout(limit, &mut operation).await.ok();
         if result.is_none() {
+            if let Some(summary) = TIMEOUT_LOG.record_occurrence(now_ms(), String::new) {
+                tracing::warn!(
+                    count = summary.occurrence_count,
+                    "timed out waiting for a node or disk; events, joins and leaves may take effect out of order"
+                );
+            }
             let count = self.0.clone();
             count.fetch_add(1, Relaxed);
             tokio::spawn(async move {

@@ -8,10 +8,14 @@
 //! | `subscriptions` | the rooms that a server has subscribed to |
 //! | `roster` | tells a server of the application's other servers, and of a drain |
 //! | `commands` | executes a server's requests in order |
+//! | `joins`, `leaves` | keep later requests from overtaking a change of rooms |
+//! | `idle` | the idle timeout |
 //! | `streams` | a second WebSocket, which multiplexes the clients that a server proxies |
 
 mod commands;
+mod idle;
 mod joins;
+mod leaves;
 mod read_buffer;
 mod roster;
 mod streams;
@@ -20,7 +24,7 @@ mod wire;
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -30,7 +34,7 @@ use futures_util::{
     future::Either,
     stream::{FuturesUnordered, SplitStream},
 };
-use parking_lot::Mutex;
+use idle::IdleTimer;
 use read_buffer::ReadBufferShrinker;
 use tidings_common::{memory::MemoryUse, utf8::truncate_utf8};
 use tidings_protocol::frame::MAX_CLOSE_REASON_BYTES;
@@ -246,11 +250,11 @@ impl ServerLink {
         }
         let server = local_node.linked_servers.register(info);
         local_node.linked_servers.configure(&server, &options);
-        let last_received_at = Arc::new(Mutex::new(Instant::now()));
+        let idle_timer = IdleTimer::default();
         // A separate task, so that these conditions are not polled for every message.
         let watchdog = AbortOnDropHandle::new(tokio::spawn(wait_for_close_reason(
             server.clone(),
-            last_received_at.clone(),
+            idle_timer.clone(),
             idle_timeout,
             api_key_revocation_watcher,
             drain_token,
@@ -285,7 +289,6 @@ impl ServerLink {
                 cluster_relay.clone(),
                 server.clone(),
                 link_thread,
-                last_received_at.clone(),
             );
             if handler.execute_batch(rest).await.is_break() {
                 return CloseReason::ServerLeft;
@@ -294,10 +297,9 @@ impl ServerLink {
             handler.wait_until_announced().await;
             let mut buffer_shrinker = ReadBufferShrinker::default();
             loop {
-                let Some(Ok(message)) = incoming.next().await else {
+                let Some(Ok(message)) = idle_timer.run_during(incoming.next()).await else {
                     return CloseReason::ConnectionEnded;
                 };
-                *last_received_at.lock() = Instant::now();
                 buffer_shrinker.on_message(&message);
                 let Message::Binary(bytes) = message else {
                     continue;
@@ -335,22 +337,13 @@ impl ServerLink {
 /// revoked, or the node drains.
 async fn wait_for_close_reason(
     server: Arc<LinkedServer>,
-    last_received_at: Arc<Mutex<Instant>>,
+    idle_timer: IdleTimer,
     idle_timeout: Duration,
     revoked: AbortOnDropHandle<()>,
     draining: CancellationToken,
 ) -> CloseReason {
-    let silent = async {
-        loop {
-            let since = *last_received_at.lock();
-            match idle_timeout.checked_sub(since.elapsed()) {
-                Some(left) if !left.is_zero() => tokio::time::sleep(left).await,
-                _ => return,
-            }
-        }
-    };
     tokio::select! {
-        () = silent => CloseReason::TimedOut(idle_timeout),
+        () = idle_timer.expired(idle_timeout) => CloseReason::TimedOut(idle_timeout),
         () = server.queue_overflowed.notified() => CloseReason::QueueOverflowed,
         _ = revoked => CloseReason::ApiKeyRevoked,
         () = draining.cancelled() => CloseReason::NodeDraining,

@@ -3,6 +3,7 @@
 use serde::Serialize;
 use tidings_dataplane::{
     event::RoomName,
+    hub::order::EmitOrderTracker,
     shard::target::{SocketAction, SocketSelector},
 };
 
@@ -69,9 +70,11 @@ async fn apply_socket_action(
     target: SocketSelector,
     action: SocketAction,
 ) -> ApiResult {
-    let result = api
-        .node
-        .relay()
+    let relay = api.node.relay();
+    relay
+        .wait_before_action(&api.node, &mut EmitOrderTracker::default(), &action)
+        .await;
+    let result = relay
         .queries
         .apply_socket_action(&api.node, target, action)
         .await;

@@ -1,4 +1,4 @@
-//! The cluster-wide barrier of linked servers. After it, peers know this node's servers and
+//! The cluster-wide barrier. After it, peers know this node's servers and
 //! subscriptions, and every frame that was forwarded from or to this node before it is applied.
 //!
 //! A flush request and its response travel among the forwarded frames, and so follow them.
@@ -11,7 +11,11 @@ use tidings_cluster::Peer;
 use tokio::{sync::watch, time::timeout};
 
 use super::ClusterRelay;
-use crate::cluster::outbound::frame::{FrameDecodeError, tag};
+use crate::{
+    cluster::outbound::frame::{FrameDecodeError, tag},
+    hub::{LocalNode, order::EmitOrderTracker},
+    shard::target::SocketAction,
+};
 
 /// Maximum duration of a barrier. Gossip detects a dead peer sooner.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -59,6 +63,29 @@ impl ClusterRelay {
             .await;
         };
         timeout(BARRIER_TIMEOUT, barrier).await.is_ok()
+    }
+
+    /// Waits, with a timeout, until a request to peers for `action` cannot overtake the emits of
+    /// `order` or those that this node has acknowledged. A join loses nothing, so it does not wait
+    /// for peers.
+    pub async fn wait_before_action(
+        self: &Arc<Self>,
+        local: &LocalNode,
+        order: &mut EmitOrderTracker,
+        action: &SocketAction,
+    ) {
+        if matches!(action, SocketAction::Join(_)) {
+            return local.hub.wait_for_local_delivery(order).await;
+        }
+        self.order_after_emits(local, order).await;
+        self.wait_briefly_for_barrier(local).await;
+    }
+
+    /// Like `wait_for_barrier`, but a failed peer delays callers only once, for a second.
+    pub(super) async fn wait_briefly_for_barrier(self: &Arc<Self>, local: &LocalNode) {
+        let relay = self.clone();
+        let barrier = async move { relay.wait_for_barrier().await };
+        local.hub.overdue_room_changes.wait(barrier).await;
     }
 
     async fn flush_peer(&self, peer: &Arc<str>, id: u64, mut flushes: watch::Receiver<Flushes>) {

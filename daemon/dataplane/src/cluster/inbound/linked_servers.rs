@@ -9,10 +9,15 @@ use tidings_history::slots::Room;
 
 use super::ClusterRelay;
 use crate::{
-    cluster::outbound::{frame::tag, sequence::SequenceNumber},
+    cluster::outbound::{
+        frame::{self, tag},
+        sequence::SequenceNumber,
+    },
     hub::{
         LocalNode,
-        linked_servers::{EmitNodeScope, rooms_with_remote_feeds, skips_own_clients},
+        linked_servers::{EmitNodeScope, skips_own_clients},
+        order::EmitOrderTracker,
+        room_changes::{recoverable_rooms, rooms_with_remote_feeds},
     },
     linked::servers::{LinkedServers, message::MessageToServer},
     shard::target::{SocketAction, SocketSelector},
@@ -21,6 +26,10 @@ use crate::{
 /// Recipient of a message whose body is a socket action for the node itself. Older nodes find no
 /// server with this id, and ignore the message.
 const NODE_RECIPIENT_ID: &str = "\u{1}node";
+
+/// Like `NODE_RECIPIENT_ID`, for a body that lists events which the node must deliver before it
+/// applies the sender's next frame.
+const DEPENDENCIES_RECIPIENT_ID: &str = "\u{1}dependencies";
 
 /// A message from one linked server to another, or to all others.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,14 +130,29 @@ impl ClusterRelay {
         };
         self.peers
             .forward_linked_server_message(&message.encode(None), &scope.excluded_nodes);
-        let joins_recoverable_room = !feeds_to_open(local, &target, &action).is_empty();
+        let changes_recoverable_room = !rooms_to_await(local, &target, &action).is_empty();
         apply_in_shards(local, target, action).await;
-        if joins_recoverable_room {
+        if changes_recoverable_room {
             // The events of such a room are not forwarded, so they would not follow the action.
-            let relay = self.clone();
-            let barrier = async move { relay.wait_for_barrier().await };
-            local.hub.overdue_joins.wait(barrier).await;
+            self.wait_briefly_for_barrier(local).await;
         }
+    }
+
+    /// Makes every node deliver an emitter's recoverable events, and those that this node has just
+    /// acknowledged, before whatever this node applies or forwards next.
+    pub(crate) async fn order_after_emits(&self, local: &LocalNode, order: &mut EmitOrderTracker) {
+        let own = local.hub.wait_for_commits(order).await;
+        self.peers.send_removal_dependencies(&own, |dependencies| {
+            let mut body = Vec::new();
+            frame::append_dependencies(&mut body, dependencies);
+            let message = InterServerMessage {
+                sender_id: local.node_name().to_owned(),
+                recipient_id: Some(DEPENDENCIES_RECIPIENT_ID.to_owned()),
+                body: Some(body.into()),
+            };
+            self.peers
+                .forward_linked_server_message(&message.encode(None), &[]);
+        });
     }
 
     /// Delivers a server message that a peer forwarded.
@@ -138,6 +162,12 @@ impl ClusterRelay {
                 "failed to decode a linked server's message forwarded by a peer"
             );
         };
+        if message.recipient_id.as_deref() == Some(DEPENDENCIES_RECIPIENT_ID) {
+            return match frame::read_dependencies(&mut message.body.unwrap_or_default()) {
+                Some(events) => local.hub.wait_for_removal_dependencies(local, events).await,
+                None => tracing::warn!("failed to decode the emit dependencies sent by a peer"),
+            };
+        }
         if message.recipient_id.as_deref() != Some(NODE_RECIPIENT_ID) {
             return message.deliver_locally(&local.linked_servers, sequence);
         }
@@ -154,26 +184,33 @@ async fn apply_in_shards(local: &LocalNode, target: SocketSelector, action: Sock
     if skips_own_clients(local, &target.except) {
         return;
     }
-    let feeds = feeds_to_open(local, &target, &action);
+    let rooms = rooms_to_await(local, &target, &action);
+    let is_join = matches!(action, SocketAction::Join(_));
     let shared = Arc::new((target, action));
     let has_matched = local
         .hub
         .query_shards(move |state| state.apply_server_action(&shared.0, &shared.1))
         .await;
-    if has_matched.contains(&true) {
-        local.hub.open_room_feeds(local, feeds).await;
+    if !has_matched.contains(&true) {
+        return;
+    }
+    if is_join {
+        local.hub.open_room_feeds(local, rooms).await;
+    } else {
+        local.hub.wait_for_leaves(rooms).await;
     }
 }
 
-fn feeds_to_open(
+/// Returns the rooms in which an emit could overtake an action.
+fn rooms_to_await(
     local: &LocalNode,
     target: &SocketSelector,
     action: &SocketAction,
 ) -> BTreeSet<Room> {
     match (&target.namespace, action) {
-        (Some(namespace), SocketAction::Join(rooms))
-            if !skips_own_clients(local, &target.except) =>
-        {
+        _ if skips_own_clients(local, &target.except) => BTreeSet::new(),
+        (Some(namespace), SocketAction::Leave(rooms)) => recoverable_rooms(local, namespace, rooms),
+        (Some(namespace), SocketAction::Join(rooms)) => {
             rooms_with_remote_feeds(local, namespace, rooms)
         }
         _ => BTreeSet::new(),

@@ -88,9 +88,27 @@ impl Peers {
 
     /// Records a commit in a room with members on `peers`, just before its emitter gets the result.
     pub(crate) fn record_recent_commit(&self, dependency: EmitDependency, peers: u64) {
-        self.recent_commits
+        let now = Instant::now();
+        self.removal_dependencies
             .lock()
-            .add(dependency, peers, Instant::now());
+            .add(dependency.clone(), peers, now);
+        self.recent_commits.lock().add(dependency, peers, now);
+    }
+
+    /// Calls `send` with `after` plus the recent commits that no earlier call has listed, unless there
+    /// are none. It must send them to all peers.
+    pub(crate) fn send_removal_dependencies(
+        &self,
+        after: &[EmitDependency],
+        send: impl FnOnce(&[EmitDependency]),
+    ) {
+        // Held while sending, so that a concurrent removal cannot overtake the list.
+        let mut commits = self.removal_dependencies.lock();
+        let mut dependencies = commits.take_dependencies(u64::MAX, Instant::now());
+        dependencies.extend_from_slice(after);
+        if !dependencies.is_empty() {
+            send(&dependencies);
+        }
     }
 
     /// Calls `send` with the dependencies in `after` plus the recent commits that `peers` do not
@@ -101,6 +119,12 @@ impl Peers {
         after: &[EmitDependency],
         send: impl FnOnce(&[EmitDependency]),
     ) {
+        // The emitter has now forgotten these, and their commits may not be recorded yet.
+        for dependency in after {
+            self.removal_dependencies
+                .lock()
+                .add(dependency.clone(), peers, Instant::now());
+        }
         let mut commits = self.recent_commits.lock();
         if commits.is_empty() {
             drop(commits);
@@ -215,4 +239,26 @@ fn peer_mask_from_names(cluster: &Cluster, names: &[impl AsRef<str>]) -> u64 {
     names
         .iter()
         .fold(0, |all, name| all | cluster.mask_of_peer(name.as_ref()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn emits_and_removals_do_not_take_each_others_dependencies() {
+        let peers = Peers::default();
+        let event = |log_seq| EmitDependency {
+            room_key: "room".into(),
+            log_seq,
+        };
+        let (mut by_emits, mut by_removals) = (Vec::new(), Vec::new());
+        peers.record_recent_commit(event(1), 1);
+        peers.send_removal_dependencies(&[], |it| by_removals.extend_from_slice(it));
+        peers.record_recent_commit(event(2), 1);
+        peers.send_with_emit_dependencies(1, &[event(3)], |it| by_emits.extend_from_slice(it));
+        peers.send_removal_dependencies(&[], |it| by_removals.extend_from_slice(it));
+        assert_eq!(by_emits, [1, 2, 3].map(event));
+        assert_eq!(by_removals, by_emits);
+    }
 }

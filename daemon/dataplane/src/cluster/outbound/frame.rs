@@ -91,11 +91,26 @@ pub(crate) fn encode(
     bytes.put_list(request.excluded_rooms.iter());
     bytes.put_u32(event_len as u32);
     request.event.write_to(&mut bytes);
-    for dependency in after {
+    append_dependencies(&mut bytes, after);
+    bytes
+}
+
+pub(crate) fn append_dependencies(bytes: &mut Vec<u8>, dependencies: &[EmitDependency]) {
+    for dependency in dependencies {
         bytes.put_length_prefixed::<u32>(&dependency.room_key);
         bytes.put_u64(dependency.log_seq);
     }
-    bytes
+}
+
+/// Reads dependencies up to the end of a frame.
+pub(crate) fn read_dependencies(rest: &mut Bytes) -> Option<Vec<EmitDependency>> {
+    let mut dependencies = Vec::new();
+    while rest.has_remaining() {
+        let room_key = rest.take_length_prefixed::<u32>()?;
+        let log_seq = rest.try_get_u64().ok()?;
+        dependencies.push(EmitDependency { room_key, log_seq });
+    }
+    Some(dependencies)
 }
 
 /// Adds the version of a conflated value to an encoded emit. It has the form of a dependency without
@@ -131,12 +146,7 @@ fn read_forwarded_emit(rest: &mut Bytes) -> Option<ForwardedEmit> {
         volatile: flags & FLAG_VOLATILE != 0,
         local_only: true,
     };
-    let mut dependencies = Vec::new();
-    while rest.has_remaining() {
-        let room_key = rest.take_length_prefixed::<u32>()?;
-        let log_seq = rest.try_get_u64().ok()?;
-        dependencies.push(EmitDependency { room_key, log_seq });
-    }
+    let mut dependencies = read_dependencies(rest)?;
     let version = dependencies.pop_if(|it| it.room_key.is_empty());
     Some(ForwardedEmit {
         request,

@@ -6,11 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
 use tidings_protocol::socket;
 
 use super::{
     joins::JoinAnnouncer,
+    leaves::PendingLeaves,
     roster::DirectoryEntry,
     subscriptions::LinkSubscriptions,
     wire::{ActionMessage, DisconnectScope, EmitMessage, LinkedServerRequest},
@@ -52,8 +52,7 @@ pub(super) struct RequestHandler<H> {
     /// Preserves the order of the server's emits.
     emit_order_tracker: EmitOrderTracker,
     joins: JoinAnnouncer,
-    /// Start of the link's idle timeout.
-    last_received_at: Arc<Mutex<Instant>>,
+    leaves: PendingLeaves,
 }
 
 impl<H: LinkThread> RequestHandler<H> {
@@ -62,7 +61,6 @@ impl<H: LinkThread> RequestHandler<H> {
         relay: Arc<ClusterRelay>,
         linked_server: Arc<LinkedServer>,
         link_thread: H,
-        last_received_at: Arc<Mutex<Instant>>,
     ) -> Self {
         Self {
             subscriptions: LinkSubscriptions::new(local_node.clone(), linked_server.clone()),
@@ -75,7 +73,7 @@ impl<H: LinkThread> RequestHandler<H> {
             batched_client_commands: Vec::new(),
             emit_order_tracker: EmitOrderTracker::default(),
             joins: JoinAnnouncer::default(),
-            last_received_at,
+            leaves: PendingLeaves::default(),
         }
     }
 
@@ -109,6 +107,10 @@ impl<H: LinkThread> RequestHandler<H> {
                         .push((client, ClientCommand::JoinRooms(nsp, rooms)));
                 }
                 LinkedServerRequest::LeaveRooms { client, nsp, rooms } => {
+                    if self.leaves.is_full() {
+                        self.flush_room_changes().await;
+                    }
+                    self.leaves.add(&self.local_node, &nsp, &rooms);
                     self.batched_client_commands
                         .push((client, ClientCommand::LeaveRooms(nsp, rooms)));
                 }
@@ -117,7 +119,7 @@ impl<H: LinkThread> RequestHandler<H> {
                         .push((client, ClientCommand::SetSocketData(nsp, data)));
                 }
                 LinkedServerRequest::Emit(emit) => {
-                    self.flush_client_commands().await;
+                    self.prepare_emit(&emit).await;
                     self.emit(emit).await;
                 }
                 LinkedServerRequest::EmitWithAck {
@@ -125,7 +127,7 @@ impl<H: LinkThread> RequestHandler<H> {
                     timeout_ms,
                     emit,
                 } => {
-                    self.flush_client_commands().await;
+                    self.prepare_emit(&emit).await;
                     let ack_timeout = timeout_ms.map_or(DEFAULT_ACK_TIMEOUT, Duration::from_millis);
                     self.emit_with_ack(request_id, emit, ack_timeout).await;
                 }
@@ -133,8 +135,8 @@ impl<H: LinkThread> RequestHandler<H> {
                     to: recipient_id,
                     body,
                 } => {
-                    // The recipient may respond with an emit to a room that was just joined.
-                    self.flush_client_commands().await;
+                    // The recipient may respond with an emit to a room that was just joined or left.
+                    self.flush_room_changes().await;
                     self.relay.peers.wait_for_forward_capacity(body.len()).await;
                     let message = InterServerMessage {
                         sender_id: self.linked_server.info.id.to_string(),
@@ -172,10 +174,8 @@ impl<H: LinkThread> RequestHandler<H> {
                     packet,
                 } => self.report_ack(request_id, socket_id, packet),
                 LinkedServerRequest::Action(action) => {
-                    self.flush_client_commands().await;
+                    self.flush_room_changes().await;
                     self.apply_socket_action(action).await;
-                    // An action can take round trips to peers, during which the link is not read.
-                    *self.last_received_at.lock() = Instant::now();
                 }
                 LinkedServerRequest::Sync { request_id } => {
                     self.wait_until_applied().await;
@@ -184,6 +184,9 @@ impl<H: LinkThread> RequestHandler<H> {
                 }
                 LinkedServerRequest::Barrier { request_id } => {
                     self.wait_until_applied().await;
+                    self.relay
+                        .order_after_emits(&self.local_node, &mut self.emit_order_tracker)
+                        .await;
                     self.start_barrier(request_id);
                 }
                 LinkedServerRequest::Drained {} => self.directory_entry.end_handover(),
@@ -239,7 +242,7 @@ impl<H: LinkThread> RequestHandler<H> {
     }
 
     async fn wait_until_applied(&mut self) {
-        self.flush_client_commands().await;
+        self.flush_room_changes().await;
         let hub = &self.local_node.hub;
         hub.wait_for_local_delivery(&mut self.emit_order_tracker)
             .await;
@@ -274,6 +277,23 @@ impl<H: LinkThread> RequestHandler<H> {
         }
     }
 
+    /// Like `flush_client_commands`, but also waits until leaves have taken effect.
+    async fn flush_room_changes(&mut self) {
+        self.flush_client_commands().await;
+        self.leaves.wait_for_all(&self.local_node).await;
+    }
+
+    /// Applies the earlier requests that decide who receives an emit, and waits for capacity.
+    async fn prepare_emit(&mut self, emit: &EmitMessage) {
+        self.flush_client_commands().await;
+        let rooms = emit.rooms.iter().chain(&emit.except);
+        self.leaves
+            .wait_for_rooms(&self.local_node, &emit.nsp, rooms)
+            .await;
+        let bytes = emit.packet.byte_len();
+        self.relay.peers.wait_for_forward_capacity(bytes).await;
+    }
+
     /// Applies an action on all nodes, in order with the server's emits.
     async fn apply_socket_action(&mut self, mut message: ActionMessage) {
         if self.linked_server.info.is_adapter {
@@ -301,7 +321,10 @@ impl<H: LinkThread> RequestHandler<H> {
         };
         let node = &self.local_node;
         let order = &mut self.emit_order_tracker;
-        node.hub.wait_for_local_delivery(order).await;
+        match action {
+            SocketAction::Join(_) => node.hub.wait_for_local_delivery(order).await,
+            _ => self.relay.order_after_emits(node, order).await,
+        }
         self.relay
             .apply_server_action(node, target, action, &scope)
             .await;
@@ -321,10 +344,6 @@ impl<H: LinkThread> RequestHandler<H> {
     }
 
     async fn emit(&mut self, emit: EmitMessage) {
-        self.relay
-            .peers
-            .wait_for_forward_capacity(emit.packet.byte_len())
-            .await;
         let Some((request, scope)) = self.build_emit_request(emit) else {
             return;
         };
@@ -348,10 +367,6 @@ impl<H: LinkThread> RequestHandler<H> {
     }
 
     async fn emit_with_ack(&mut self, request_id: u64, emit: EmitMessage, ack_timeout: Duration) {
-        self.relay
-            .peers
-            .wait_for_forward_capacity(emit.packet.byte_len())
-            .await;
         let Some((mut request, scope)) = self.build_emit_request(emit) else {
             return;
         };

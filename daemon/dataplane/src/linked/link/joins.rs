@@ -9,7 +9,7 @@ use super::wire::LinkedServerRequest;
 use crate::{
     cluster::outbound::Peers,
     event::{BROADCAST_ROOM, RoomClass},
-    hub::{LocalNode, linked_servers::rooms_with_remote_feeds},
+    hub::{LocalNode, room_changes::rooms_with_remote_feeds},
 };
 
 /// Maximum wait for peers to acknowledge the announced rooms. Healthy peers take under a

@@ -4,11 +4,13 @@ mod admin_ui;
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use tidings_history::slots::Room;
 use tidings_protocol::reason::Reason;
 use tokio::sync::oneshot;
 
 use super::ShardState;
 use crate::{
+    cursor::room::split_room_log_key,
     event::BROADCAST_ROOM,
     handler::Effect,
     login::LossReason,
@@ -94,6 +96,27 @@ impl ShardState {
             .collect();
         self.apply_action_to_sockets(&keys, action);
         !keys.is_empty()
+    }
+
+    /// Returns one receiver per pending leave of `rooms`, which closes when the leave is committed.
+    pub(crate) fn watch_pending_leaves(
+        &mut self,
+        rooms: &BTreeSet<Room>,
+    ) -> Vec<oneshot::Receiver<()>> {
+        let mut commits = Vec::new();
+        for (namespace, room) in rooms.iter().filter_map(|key| split_room_log_key(key)) {
+            let Some(namespace) = self.data_plane.room_index.namespaces.id_of(namespace) else {
+                continue;
+            };
+            for index in self.rooms.members(namespace, room) {
+                let recovery = self.sockets[*index].recovery_state.as_ref();
+                if recovery.is_some_and(|it| it.is_leaving_room(room)) {
+                    let key = self.sockets.key_of(*index);
+                    commits.extend(self.sockets.watch_recovery_record_write(key).flatten());
+                }
+            }
+        }
+        commits
     }
 
     fn apply_action_to_sockets(&mut self, keys: &[SocketKey], action: &SocketAction) {
