@@ -140,6 +140,8 @@ const DISCONNECTS = {
     remote.in(room).disconnectSockets();
   },
   "emit and disconnectSockets through the Redis port of another node": (_, room) => {
+    // A backlog delays the last event.
+    for (let number = 0; number < 50; number++) emitter.to(room).emit("filler", "x".repeat(2000));
     emitter.to(room).emit("note", room);
     emitter.in(room).disconnectSockets();
   },
@@ -155,7 +157,7 @@ for (const [index, [name, emitAndDisconnect]] of Object.entries(DISCONNECTS).ent
       const [member, room] = [await connect(), `orders:closed-${index}-${number}`];
       await joinAndFlush(member, [room]);
       await Promise.all([once(member.client, "disconnect"), emitAndDisconnect(member, room)]);
-      assert.deepEqual(member.client.notes, [room]);
+      assert.deepEqual(member.client.notes, [room], `expected one event of ${room}\n${nodes.map((node) => node.log).join("\n")}`);
     }
   });
 }
