@@ -108,7 +108,7 @@ pub struct Hub {
     /// Counts log appends that are still in flight although a later emit has timed out waiting for
     /// them.
     overdue_log_appends: overdue::OverdueCounter,
-    /// Limits the waits for joins, leaves and disconnects to stay in order with emits.
+    /// Sets the timeout of the waits that keep joins, leaves and disconnects in order with emits.
     pub(crate) overdue_room_changes: overdue::OverdueCounter,
     delivery_watermarks: delivery_watermark::DeliveryWatermarks,
     /// Time from accepting an emit to its commit in all recoverable rooms.

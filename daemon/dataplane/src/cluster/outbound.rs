@@ -78,8 +78,8 @@ pub struct Peers {
     /// Whether `wait_for_forward_capacity` has timed out, and there has been no capacity since.
     is_forwarding_congested: AtomicBool,
     recent_commits: Mutex<RecentCommits>,
-    /// The same commits, until a leave or disconnect has listed them. An emit that lists them does not
-    /// count, because peers wait for its dependencies only briefly.
+    /// Recent commits that peers must deliver before the next leave or disconnect. Separate from
+    /// `recent_commits`, because peers wait only briefly for the dependencies of an emit.
     removal_dependencies: Mutex<RecentCommits>,
     /// Notified when peers acknowledge more interest announcements.
     notify_room_announcement_acked: Notify,

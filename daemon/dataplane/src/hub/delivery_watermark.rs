@@ -55,6 +55,7 @@ impl DeliveryWatermarks {
         self.watermark_advanced.notify_waiters();
     }
 
+    /// Returns whether a slot's watermark is at least `seq`.
     pub(super) fn has_reached(&self, slot: SlotNo, seq: u64) -> bool {
         self.watermark_by_slot[usize::from(slot)]
             .delivered_seq

@@ -228,8 +228,8 @@ impl Hub {
     }
 
     /// Like `wait_for_emit_dependencies`, for a removal, where overtaking an event would lose it.
-    /// The owner confirms a subscription behind the room's earlier events, so this wait also ends if
-    /// an event predates the feed, and can have a longer timeout.
+    /// Subscribes to the rooms again: the owner's confirmation follows the events that it has sent,
+    /// and arrives even if an event predates the feed. It does not follow an unsent backlog.
     pub(crate) async fn wait_for_removal_dependencies(
         &self,
         plane: &DataPlane,

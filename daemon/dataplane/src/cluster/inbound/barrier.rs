@@ -81,7 +81,7 @@ impl ClusterRelay {
         self.wait_briefly_for_barrier(local).await;
     }
 
-    /// Like `wait_for_barrier`, but a failed peer delays callers only once, for a second.
+    /// Like `wait_for_barrier`, but with the shorter timeouts of `OverdueCounter`.
     pub(super) async fn wait_briefly_for_barrier(self: &Arc<Self>, local: &LocalNode) {
         let relay = self.clone();
         let barrier = async move { relay.wait_for_barrier().await };

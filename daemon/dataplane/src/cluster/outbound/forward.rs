@@ -96,7 +96,7 @@ impl Peers {
     }
 
     /// Calls `send` with `after` plus the recent commits that no earlier call has listed, unless there
-    /// are none. It must send them to all peers.
+    /// are none. `send` must forward them to all peers.
     pub(crate) fn send_removal_dependencies(
         &self,
         after: &[EmitDependency],
@@ -119,7 +119,8 @@ impl Peers {
         after: &[EmitDependency],
         send: impl FnOnce(&[EmitDependency]),
     ) {
-        // The emitter has now forgotten these, and their commits may not be recorded yet.
+        // A later removal needs these too: the emitter's tracker returns each only once, and
+        // `record_recent_commit` may not have run yet.
         for dependency in after {
             self.removal_dependencies
                 .lock()
