@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use chitchat::ChitchatHandle;
 use futures_util::future::join_all;
-use tidings_common::backoff::Backoff;
+use tidings_util::backoff::Backoff;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | `utf8`, `log_line` | common | PURE: string truncation; escaping of log lines |
 //! | `clock`, `random` | common | wall clock; cryptographic randomness |
-//! | `files` | common | owner-only files and durable changes |
+//! | `files` | util | owner-only files and durable changes |
 //! | `bearer` | common | PURE: the `Bearer` scheme of `Authorization` |
 //! | `dial` | common | outgoing connections (Happy Eyeballs) |
 //! | `histogram`, `prometheus` | common | latency histograms; Prometheus text format |
@@ -15,10 +15,10 @@
 //! | `tail` | common | records activity for `tidings tail` |
 //! | `log_throttle`, `rejection_log` | common | rate-limited logging, also of rejected clients |
 //! | `memory` | common | counters of the memory in use, by purpose |
-//! | `backoff` | common | delays and queues for services that are overloaded |
+//! | `backoff` | util | delays and queues for services that are overloaded |
 //! | `small_map` | common | an ordered map without spare capacity, for per-client tables |
 //! | `expiring_map` | common | a map with a TTL and a limit in bytes, for caches |
-//! | `singleflight` | common | lets concurrent callers share one request |
+//! | `singleflight` | util | lets concurrent callers share one request |
 //! | `json_object`, `id` | common | PURE: raw JSON fields; ids as strings or integers |
 //! | `claims` | common | PURE: the JSON object that describes a logged-in user |
 //! | `text_file`, `secret`, `pem`, `shell_syntax` | common | reading settings, secrets and keys |

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use tidings_common::files::{remove_if_exists, sync_parent_dir, write_atomic_with_mode};
+use tidings_util::files::{remove_if_exists, sync_parent_dir, write_atomic_with_mode};
 
 use crate::{codec::corrupt_row_error, error::StoreError};
 

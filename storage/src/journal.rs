@@ -44,7 +44,7 @@ pub(crate) use load::{LoadError, RecoveryMode};
 use record::MAGIC;
 pub(crate) use record::RowWrite;
 use syncer::{FileSyncer, SyncedFile};
-use tidings_common::files::{create_private_dir, remove_dir_if_exists};
+use tidings_util::files::{create_private_dir, remove_dir_if_exists};
 
 /// Size at which a new segment is started. Small in tests, so that they see many segments.
 const MAX_SEGMENT_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 4 << 20 };

@@ -29,7 +29,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidings_common::files::{create_private_dir, remove_if_exists, sync_parent_dir};
+use tidings_util::files::{create_private_dir, remove_if_exists, sync_parent_dir};
 
 use crate::{
     embedded::trees::StoreTables,

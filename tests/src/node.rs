@@ -690,6 +690,7 @@ fn assert_binary_is_up_to_date(binary: &Path) {
         "daemon/common/src",
         "daemon/protocol/src",
         "storage/src",
+        "storage/util/src",
         "storage/codec/src",
         "storage/mongo/src",
         "cluster/src",

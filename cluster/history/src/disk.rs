@@ -14,7 +14,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tidings_cluster::BoxFuture;
-use tidings_common::backoff::Backoff;
+use tidings_util::backoff::Backoff;
 
 use super::store::{HistoryStore, HistoryStoreError};
 use crate::slots::{

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use tidings_common::singleflight::{Role, Singleflight};
+use tidings_util::singleflight::{Role, Singleflight};
 
 use super::recover::response_to_error;
 use super::{History, HistoryError, HistoryPage};

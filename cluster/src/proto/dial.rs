@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use tidings_common::backoff::Backoff;
+use tidings_util::backoff::Backoff;
 
 /// Upper bounds of the random delays between failed dials.
 const DIAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));

@@ -1,13 +1,11 @@
-//! Utilities shared by all Tidings crates. `daemon/src/lib.rs` describes the layering.
+//! Utilities shared by the daemon and the trader. `daemon/src/lib.rs` describes the layering.
 
-pub mod backoff;
 pub mod bearer;
 pub mod claims;
 pub mod clock;
 pub mod cookies;
 pub mod dial;
 pub mod expiring_map;
-pub mod files;
 pub mod histogram;
 pub mod http_client;
 pub mod id;
@@ -24,12 +22,13 @@ pub mod rejection_log;
 pub mod reloadable;
 pub mod secret;
 pub mod shell_syntax;
-pub mod singleflight;
 pub mod small_map;
 pub mod tail;
 pub mod text_file;
 pub mod tls;
 pub mod utf8;
+
+pub use tidings_util::{backoff, files, singleflight};
 
 /// Declares an enum with a string name for each variant, an `ALL` constant, and a method that
 /// returns the name.

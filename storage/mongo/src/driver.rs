@@ -55,8 +55,8 @@ use mongodb::{
     options::{ClientOptions, ReadPreference, SelectionCriteria},
 };
 use parking_lot::{Mutex, MutexGuard};
-use tidings_common::backoff::RequestQueue;
 use tidings_storage::BoxFuture;
+use tidings_util::backoff::RequestQueue;
 use tokio::sync::{OnceCell, Semaphore};
 
 pub use changes::{ChangeReader, ChangedDocument};

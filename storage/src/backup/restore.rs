@@ -17,7 +17,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use tidings_common::files::sync_parent_dir;
+use tidings_util::files::sync_parent_dir;
 
 use super::{
     decode::{BackupError, Block, Decoder},

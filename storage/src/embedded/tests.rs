@@ -8,7 +8,7 @@ use proptest::{
     prelude::{Just, Strategy, any, prop_oneof, proptest},
     test_runner::Config,
 };
-use tidings_common::files::create_private_dir;
+use tidings_util::files::create_private_dir;
 
 use super::{
     expiry,

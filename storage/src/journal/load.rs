@@ -14,7 +14,7 @@ use std::{
     sync::Arc,
 };
 
-use tidings_common::files::{create_private_dir, sync_parent_dir};
+use tidings_util::files::{create_private_dir, sync_parent_dir};
 
 use super::{
     Journal, JournalIndex, Segment, SizeTrackingIndex, create_segment,

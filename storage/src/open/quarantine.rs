@@ -17,7 +17,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use tidings_common::files::{create_private_dir, remove_dir_if_exists, sync_parent_dir};
+use tidings_util::files::{create_private_dir, remove_dir_if_exists, sync_parent_dir};
 
 use crate::{
     error::OpenError,

@@ -19,7 +19,7 @@ mod v2;
 
 use std::{fs, io};
 
-use tidings_common::files::{create_private_dir, remove_dir_if_exists, sync_parent_dir};
+use tidings_util::files::{create_private_dir, remove_dir_if_exists, sync_parent_dir};
 
 use super::lock::wait_for_sled_unlock;
 use crate::{

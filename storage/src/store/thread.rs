@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidings_common::files::sync_parent_dir;
+use tidings_util::files::sync_parent_dir;
 
 use crate::{
     embedded::{trees::StoreTables, writer::CommitCallback},

@@ -12,7 +12,7 @@ use std::{
 };
 
 use base::BaseLogChoice;
-use tidings_common::backoff::Backoff;
+use tidings_util::backoff::Backoff;
 
 use super::{
     Action, EpochId, NodeId, SealedLogReport, SlotMessage,

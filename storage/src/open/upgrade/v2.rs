@@ -3,7 +3,7 @@
 
 use std::{fs::File, io, path::PathBuf, sync::Arc};
 
-use tidings_common::files::{remove_dir_if_exists, sync_parent_dir};
+use tidings_util::files::{remove_dir_if_exists, sync_parent_dir};
 
 use super::{Migration, UpgradeError};
 use crate::{

@@ -1,0 +1,12 @@
+//! The lowest layer, which the store, the cluster and both programs share. Nearly every crate waits
+//! for it to compile, so it has few dependencies.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`backoff`] | delays and queues for services that are overloaded |
+//! | [`files`] | owner-only files and durable changes |
+//! | [`singleflight`] | lets concurrent callers share one request |
+
+pub mod backoff;
+pub mod files;
+pub mod singleflight;
