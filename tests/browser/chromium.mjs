@@ -5,6 +5,7 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { chromium } from 'playwright-core';
+import { findTool } from '../clients/lib/tools.mjs';
 
 const FLAGS = [
   '--no-sandbox',
@@ -28,7 +29,7 @@ export async function openBrowser({ quic = false, known } = {}) {
   const profile = mkdtempSync(join(tmpdir(), 'tidings-browser-'));
   const args = FLAGS.filter((flag) => !(quic && flag === '--disable-quic'));
   if (known) args.push(`--ignore-certificate-errors-spki-list=${known}`, '--webtransport-developer-mode');
-  const options = { executablePath: '/usr/bin/chromium-headless-shell', args, headless: true };
+  const options = { executablePath: findTool('bin/chromium'), args, headless: true };
   const context = await chromium.launchPersistentContext(profile, options);
   const closeBrowser = async () => {
     await context.close();

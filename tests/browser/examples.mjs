@@ -1,7 +1,6 @@
 // The applications in docs/examples, each started by its command, in Chromium.
 // ONLY selects an example, and SCREENSHOTS is a directory for a picture of each.
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { cpSync, existsSync, mkdirSync, readFileSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
@@ -9,6 +8,7 @@ import { fileURLToPath } from "node:url";
 import { build } from "esbuild";
 import { generate } from "../../docs/examples/answer/model.mjs";
 import { until } from "../clients/lib/check.mjs";
+import { spawnChild } from "../clients/lib/node.mjs";
 import { openBrowser } from "./chromium.mjs";
 
 /** @typedef {import("playwright-core").Page} Page */
@@ -174,7 +174,7 @@ async function dashboard({ open }) {
 async function test(context, scenario) {
   const env = { ...process.env, PORT: "0", TMPDIR: process.env.TIDINGS_SUITE };
   // SIGTERM lets the example stop its nodes. `sh` is needed where the copy is on a noexec mount.
-  const child = spawn("setpriv", ["--pdeathsig", "TERM", "sh", join(COPY, "run"), scenario.name], { env });
+  const child = spawnChild("sh", [join(COPY, "run"), scenario.name], { env, killSignal: "SIGTERM" });
   const closed = once(child, "close");
   let log = "";
   for (const output of [child.stdout, child.stderr]) output.on("data", (chunk) => (log += chunk));

@@ -5,7 +5,8 @@ import { createHash } from "node:crypto";
 import { createServer } from "node:http";
 import Provider from "oidc-provider";
 import { sleep, until } from "../clients/lib/check.mjs";
-import { docExample, startCluster } from "../clients/logins/node.mjs";
+import { docExample } from "../clients/lib/manual.mjs";
+import { atExit, startCluster } from "../clients/lib/node.mjs";
 import { createKey } from "../clients/logins/tokens.mjs";
 import { openBrowser } from "./chromium.mjs";
 import { bundle, listen, startBalancer, startSite } from "./site.mjs";
@@ -65,7 +66,7 @@ const config = `
   class = "recoverable"
   max_entries = 10000
   params.id.claim = "projects"`;
-const nodes = await startCluster((cleanup) => process.on("exit", cleanup), 3, config);
+const nodes = await startCluster(atExit, 3, config);
 const balancer = await startBalancer(nodes[2]);
 site.script = await bundle(
   `${docExample("auth.md", "auth-client")}

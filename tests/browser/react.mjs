@@ -1,7 +1,8 @@
 // The manual's React example and the hooks of @tidings/client in Chromium, under StrictMode.
 import assert from "node:assert/strict";
 import { until } from "../clients/lib/check.mjs";
-import { docExample, startNode } from "../clients/logins/node.mjs";
+import { docExample } from "../clients/lib/manual.mjs";
+import { atExit, startNode } from "../clients/lib/node.mjs";
 import { hs256, JWT_CONFIG } from "../clients/logins/tokens.mjs";
 import { openBrowser } from "./chromium.mjs";
 import { bundle, startBalancer, startSite } from "./site.mjs";
@@ -27,9 +28,9 @@ const CHAT = `
   globalThis.show = (ids) => root.render(<StrictMode>{ids.map((id, key) => <Chat key={key} id={id} />)}</StrictMode>);`;
 
 const site = await startSite();
-const node = await startNode((cleanup) => process.on("exit", cleanup), `http.origins = ["${site.url}"]\n${JWT_CONFIG}`);
+const node = await startNode(atExit, `http.origins = ["${site.url}"]\n${JWT_CONFIG}`);
 const chatNode = await startNode(
-  (cleanup) => process.on("exit", cleanup),
+  atExit,
   `http.origins = ["${site.url}"]\nchannels.chat = { rooms = ["chat:{id}"], class = "recoverable", history = true }\n${JWT_CONFIG}`,
 );
 const balancer = await startBalancer(node);

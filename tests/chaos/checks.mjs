@@ -3,7 +3,8 @@
 // 1. A client receives every accepted event, once and in order, or gets `recovered: false`.
 // 2. Service is steady within 30 s whenever a majority of the nodes is well.
 // 3. A node's health is not `ok` while its service is not steady.
-import { eventually, inParallel, log, now, sleep } from "./support.mjs";
+import { until } from "../clients/lib/check.mjs";
+import { inParallel, log, now, POLL_INTERVAL_MS, sleep } from "./support.mjs";
 
 const STEADY_TIMEOUT_MS = 30_000;
 /** Time without any disturbance that counts as steady service. */
@@ -42,7 +43,7 @@ export class Checks {
 
   /** Check 1. No client may be away, and all faults must be repaired. */
   async expectNoSilentLoss() {
-    await eventually("a client cannot return", STEADY_TIMEOUT_MS, () =>
+    await expectNoProblem("all clients return", STEADY_TIMEOUT_MS, () =>
       listProblems(this.backend.clients.map((client) => !client.isSubscribed && client.name)),
     );
     const startedAt = now();
@@ -51,7 +52,7 @@ export class Checks {
       const isAccepted = last?.code === 202 && last.answeredAt < startedAt;
       return isAccepted && event.isRecoverable && !this.#excused.has(event);
     };
-    await eventually("silent loss", AUDIT_TIMEOUT_MS, () => {
+    await expectNoProblem("no silent loss", AUDIT_TIMEOUT_MS, () => {
       const all = this.backend.clients.flatMap((client) => [...client.subscriptions.values()]);
       return listProblems(all.map((it) => compareEvents(it.emitted.filter(isOwed), it.received)));
     });
@@ -61,7 +62,7 @@ export class Checks {
   async expectSteady({ mayNotKeep = false } = {}) {
     await sleep(STEADY_WINDOW_MS);
     const startedAt = now();
-    await eventually("service is not steady", STEADY_TIMEOUT_MS, () =>
+    await expectNoProblem("service is steady", STEADY_TIMEOUT_MS, () =>
       this.#findDisturbance(now() - STEADY_WINDOW_MS, mayNotKeep),
     );
     log(`  steady after ${((now() - startedAt) / 1000).toFixed(1)} s`);
@@ -121,7 +122,7 @@ export class Checks {
   async waitUntilReplicated() {
     const { machines, isClustered } = this.fleet;
     if (!isClustered) return;
-    await eventually("the history is not replicated", REPLICATION_TIMEOUT_MS, async () => {
+    await expectNoProblem("the history is replicated", REPLICATION_TIMEOUT_MS, async () => {
       let ownedSlots = 0;
       const problems = await inParallel(machines, async (machine) => {
         const { code, body } = await machine.request("/api/v1/cluster/slots");
@@ -138,6 +139,13 @@ export class Checks {
     });
     this.#replicatedAt = now();
   }
+}
+
+/** Waits until `findProblem` returns nothing. A timeout reports the last problem. */
+function expectNoProblem(what, timeoutMs, findProblem) {
+  let problem;
+  const hasNoProblem = async () => !(problem = await findProblem());
+  return until(() => `${what}: ${problem}`, hasNoProblem, timeoutMs, POLL_INTERVAL_MS);
 }
 
 /** Describes how the payloads that a subscription received differ from the events it is owed. */

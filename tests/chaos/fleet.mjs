@@ -1,11 +1,13 @@
 // The machines, their settings, the network between them and the load balancer in front of them.
 import { execFileSync } from "node:child_process";
+import { until } from "../clients/lib/check.mjs";
 import { Machine } from "./machine.mjs";
 import { execute, inParallel, sleep } from "./support.mjs";
 
 /** `cluster.size`. */
 export const MIN_CLUSTER_SIZE = 3;
 const PROBE_INTERVAL_MS = 500;
+const ROUTE_INTERVAL_MS = 100;
 
 export class Fleet {
   machines = [];
@@ -67,11 +69,13 @@ export class Fleet {
   }
 
   /** Returns a ready machine, as a load balancer does. Waits if there is none. */
-  async route() {
-    for (; ; await sleep(100)) {
+  route() {
+    const pickReady = () => {
       const ready = this.machines.filter((machine) => machine.isInBalancer && machine.isReady);
-      if (ready.length > 0) return this.random.pick(ready);
-    }
+      return ready.length > 0 && this.random.pick(ready);
+    };
+    // The checks decide how long an outage may last.
+    return until("a machine is ready", pickReady, Infinity, ROUTE_INTERVAL_MS);
   }
 
   /** Drops the cluster's packets between a machine and `peers`. Returns a function that ends it. */

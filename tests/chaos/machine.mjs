@@ -5,8 +5,10 @@ import { once } from "node:events";
 import fs from "node:fs";
 import http from "node:http";
 import { json } from "node:stream/consumers";
+import { until } from "../clients/lib/check.mjs";
+import { findTool } from "../clients/lib/tools.mjs";
 import { Disk } from "./disk.mjs";
-import { eventually, execute, log, now, withTime } from "./support.mjs";
+import { execute, log, now, POLL_INTERVAL_MS, withTime } from "./support.mjs";
 
 const API_KEY = "chaos0test0api0key0123456789abcdefghij";
 /** Longer than the 3 s for which a node holds an emit to a slot without an owner. */
@@ -19,15 +21,6 @@ const WITH_BOOT_ID = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec 
 
 // `fetch` would take more processor time than the nodes do.
 const agent = new http.Agent({ keepAlive: true });
-
-function findLibfaketime() {
-  const found = fs
-    .readdirSync("/usr/lib")
-    .map((architecture) => `/usr/lib/${architecture}/faketime/libfaketimeMT.so.1`)
-    .find((path) => fs.existsSync(path));
-  if (!found) throw new Error("no libfaketime: run `tests/run --setup` first");
-  return found;
-}
 
 export class Machine {
   /** Whether the load balancer may use the node while it is ready. */
@@ -61,7 +54,7 @@ export class Machine {
 
   start(settings) {
     fs.writeFileSync(this.env.TIDINGS_CONFIG, settings);
-    const serve = ["env", `LD_PRELOAD=${findLibfaketime()}`, this.program, "serve"];
+    const serve = ["env", `LD_PRELOAD=${findTool("lib/libfaketimeMT.so.1")}`, this.program, "serve"];
     const args = ["--mount", "sh", "-c", WITH_BOOT_ID, `${this.dir}/boot_id`, ...serve];
     this.#process = spawn("unshare", args, {
       stdio: ["ignore", this.logFile, this.logFile],
@@ -83,10 +76,11 @@ export class Machine {
   }
 
   waitUntilReady() {
-    return eventually(`${this} is not ready`, READY_TIMEOUT_MS, async () => {
+    const isReady = async () => {
       await this.probe();
-      return !this.isReady && this.health;
-    });
+      return this.isReady;
+    };
+    return until(() => `${this} is ready: ${this.health}`, isReady, READY_TIMEOUT_MS, POLL_INTERVAL_MS);
   }
 
   signal(name) {

@@ -5,7 +5,7 @@ import { promisify } from "node:util";
 
 export { sleep };
 
-const POLL_INTERVAL_MS = 200;
+export const POLL_INTERVAL_MS = 200;
 
 export const execute = promisify(execFile);
 
@@ -18,14 +18,6 @@ export const log = (line) => console.log(withTime(line));
 
 /** Calls `action` for all items at once. */
 export const inParallel = (items, action) => Promise.all(items.map((item) => action(item)));
-
-/** Waits until `findProblem` returns nothing. Throws `failure` and the last problem on timeout. */
-export async function eventually(failure, timeoutMs, findProblem) {
-  const deadline = now() + timeoutMs;
-  for (let problem; (problem = await findProblem()); await sleep(POLL_INTERVAL_MS)) {
-    if (now() > deadline) throw new Error(`${failure}: ${problem}`);
-  }
-}
 
 /** Returns `count` different items. */
 export function sample(random, items, count) {

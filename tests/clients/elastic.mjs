@@ -7,17 +7,10 @@ import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Balancer } from "./elastic/balancer.mjs";
 import { User } from "./elastic/user.mjs";
+import { until } from "./lib/check.mjs";
 
 const SETTLE_TIMEOUT_MS = 60_000;
-
-async function until(condition) {
-  const deadline = Date.now() + SETTLE_TIMEOUT_MS;
-  while (!(await condition())) {
-    if (Date.now() > deadline) return false;
-    await sleep(100);
-  }
-  return true;
-}
+const POLL_INTERVAL_MS = 100;
 
 const [count, ...nodes] = process.argv.slice(2);
 const balancer = new Balancer(nodes);
@@ -28,9 +21,7 @@ const users = await create("active");
 const absent = await create("absent");
 
 users.forEach((user) => user.connect());
-if (!(await until(() => users.every((user) => user.isSubscribed)))) {
-  throw new Error("the clients did not subscribe");
-}
+await until("all clients have subscribed", () => users.every((user) => user.isSubscribed), SETTLE_TIMEOUT_MS);
 let isRunning = true;
 const emitters = users.map(async (user) => {
   for (await sleep(Math.random() * 500); isRunning; await sleep(500)) await user.emit();
@@ -48,11 +39,16 @@ await Promise.all(emitters);
 // Once all are back, one more event for each shows that emits are kept and delivered.
 absent.forEach((user) => user.connect());
 const all = [...users, ...absent];
-const isSettled = await until(async () => {
+const deliversToAll = async () => {
   if (!all.every((user) => user.isSubscribed)) return false;
   await Promise.all(all.map((user) => user.emit()));
   await sleep(500);
   return all.every((user) => user.hasLastKeptEvent);
+};
+const isSettled = await until("all clients get an event", deliversToAll, SETTLE_TIMEOUT_MS, POLL_INTERVAL_MS).catch((error) => {
+  // A timeout is part of the result.
+  if (error.code !== "ERR_ASSERTION") throw error;
+  return false;
 });
 
 const result = { isSettled };

@@ -5,17 +5,10 @@ import { join } from "node:path";
 import msgpack from "notepack.io";
 import { WebSocket } from "ws";
 import { check, once, runChecks, until } from "./lib/check.mjs";
+import { connectClient, subscribe } from "./lib/clients.mjs";
+import { serveJson } from "./lib/json-server.mjs";
+import { API_KEY, atExit, Node, startCluster, startNode } from "./lib/node.mjs";
 import { Description } from "./lib/openapi.mjs";
-import { API_KEY, prepareNode, serveJson, startCluster, startNode, subscribe } from "./logins/node.mjs";
-
-/** @typedef {ReturnType<typeof prepareNode>} Node */
-
-/** @type {(() => void)[]} */
-const cleanups = [];
-process.on("exit", () => cleanups.forEach((cleanup) => cleanup()));
-
-/** @type {(cleanup: () => void) => void} */
-const atExit = (cleanup) => void cleanups.push(cleanup);
 
 const WITH_KEY = { authorization: `Bearer ${API_KEY}` };
 const STATUS_PATHS = ["/api/health/detailed", "/api/v1/overview", "/api/v1/cluster", "/api/v1/cluster/slots"];
@@ -33,7 +26,7 @@ const description = new Description(document);
  */
 async function send(node, request, body, headers = WITH_KEY) {
   const [method, path] = request.split(" ");
-  const origin = `http://${node.addresses.private}`;
+  const origin = node.privateUrl;
   const response = await fetch(origin + path, {
     method,
     headers: { origin, "content-type": "application/json", ...headers },
@@ -134,7 +127,7 @@ async function callAdminRoutes(node) {
   await call(403, "POST /admin/session", undefined, { cookie });
   await call(400, "POST /admin/tail", { room: "" }, admin);
   const { watch } = await call(200, "POST /admin/tail", { payloads: true }, admin);
-  await node.connect(await node.session("eve"));
+  await connectClient(node, await node.session("eve"));
   await until("an emit is in the tail", async () => {
     await node.emit("user:eve", 1);
     return (await call(200, "POST /admin/tail", { watch, payloads: true }, admin)).lines.some((it) => it.payload);
@@ -144,7 +137,7 @@ async function callAdminRoutes(node) {
 
 /** @type {(node: Node, clientNode: Node) => Promise<void>} */
 async function callRoutes(node, clientNode) {
-  const socket = await clientNode.connect(await clientNode.session("ann"));
+  const socket = await connectClient(clientNode, await clientNode.session("ann"));
   socket.on("asked", (_, reply) => reply({ any: "value" }));
   await subscribe(socket, "trades");
   await callEmitRoutes(node);
@@ -190,7 +183,7 @@ check("the status of optional components is as described", async (defer) => {
     timeout = "1s"
     streams = [{ name = "trades", collection = "trades", event = "trade", room = "trades:{userId}" }]
   `;
-  const node = await prepareNode(defer, config).start();
+  const node = await new Node(defer, config).start();
   const call = caller(node);
   await until("MongoDB fails", async () => (await send(node, "GET /health")).body.reasons?.includes("mongodb"), 30_000);
   const link = new WebSocket(`ws://${node.addresses.private}/api/v1/link`, { headers: WITH_KEY });

@@ -2,18 +2,13 @@
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
 import { check, runChecks, until } from "./lib/check.mjs";
-import { API_KEY, serveJson, spawnChild, startCluster, subscribe } from "./logins/node.mjs";
+import { connectClient, reconnect, subscribe, takeOffline, tryLogin } from "./lib/clients.mjs";
+import { serveJson } from "./lib/json-server.mjs";
+import { API_KEY, atExit, startCluster } from "./lib/node.mjs";
 import { hs256, JWT_CONFIG } from "./logins/tokens.mjs";
 
 /** @typedef {Record<string, any>} Line */
 /** @typedef {(cleanup: () => void) => void} Defer */
-
-/** @type {(() => void)[]} */
-const cleanups = [];
-process.on("exit", () => cleanups.forEach((cleanup) => cleanup()));
-
-/** @type {Defer} */
-const atExit = (cleanup) => void cleanups.push(cleanup);
 
 const hookUrl = await serveJson(atExit, (_, body) => {
   const answer = ({ id }) => ({ id, refuse: { code: "closed", message: "not today" } });
@@ -47,7 +42,7 @@ const token = (sub) => hs256({ sub, projects: ["a", "b"] });
  * @param {...string} args
  */
 async function startTail(defer, ...args) {
-  const child = spawnChild(process.env.TIDINGS_BINARY, ["tail", ...args], { cwd: nodes[0].home, env: nodes[0].env });
+  const child = nodes[0].spawn(["tail", ...args]);
   defer(() => child.kill("SIGKILL"));
   const tail = {
     child,
@@ -77,7 +72,7 @@ check("each emit has one line, with its recipients on all nodes", async (defer) 
   const tail = await startTail(defer, "--json");
   await nodes[1].emit("chat:a", 1, "early");
   for (const [index, node] of nodes.entries()) {
-    const socket = await node.connect(token(`member${index}`));
+    const socket = await connectClient(node, token(`member${index}`));
     socket.on("asked", (_, reply) => reply());
     for (const channel of ["chat", "project", "price"]) await subscribe(socket, channel, { ids: ["a", "b"] });
   }
@@ -104,17 +99,17 @@ check("each emit has one line, with its recipients on all nodes", async (defer) 
 check("filters follow a user or a room through refusals and recoveries", async (defer) => {
   const filters = [["--user", "ann"], ["--room", "project:c"]];
   const [user, room] = await Promise.all(filters.map((it) => startTail(defer, "--json", ...it)));
-  const [ann, bob] = [await nodes[1].connect(token("ann")), await nodes[2].connect(token("bob"))];
+  const [ann, bob] = [await connectClient(nodes[1], token("ann")), await connectClient(nodes[2], token("bob"))];
   await subscribe(bob, "project");
   await subscribe(ann, "shop", { id: "a" });
   await subscribe(ann, "typo");
   await subscribe(ann, "project", { ids: ["a", "c"] });
   for (const id of ["b", "a", "c"]) await nodes[2].emit(`project:${id}`, id);
   await until("the event", () => ann.notes.length);
-  await nodes[1].takeOffline(ann);
-  await nodes[2].reconnect(ann);
-  await nodes[2].connect({ ...token("ann"), pid: "unknown" });
-  await nodes[2].tryLogin(hs256({ sub: "ann", exp: 1 }));
+  await takeOffline(nodes[1], ann);
+  await reconnect(nodes[2], ann);
+  await connectClient(nodes[2], { ...token("ann"), pid: "unknown" });
+  await tryLogin(nodes[2], hs256({ sub: "ann", exp: 1 }));
   for (const fields of [
     { kind: "connect", node: "node-1", user: "ann" },
     { kind: "refused", event: "subscribe:shop", detail: "closed: not today" },
@@ -135,11 +130,11 @@ check("filters follow a user or a room through refusals and recoveries", async (
 check("payloads are shown on request, without credentials or control characters", async (defer) => {
   const tail = await startTail(defer, "--payloads");
   const auth = token("cat");
-  const socket = await nodes[1].connect(auth, { query: { key: "hidden" }, extraHeaders: { cookie: "a=hidden" } });
+  const socket = await connectClient(nodes[1], auth, { query: { key: "hidden" }, extraHeaders: { cookie: "a=hidden" } });
   await socket.emitWithAck("auth:refresh", auth);
   await socket.emitWithAck("log\n\u001b[2Jin", "hidden");
   await subscribe(socket, "project", { id: auth.token });
-  await nodes[1].tryLogin({ token: "hidden" });
+  await tryLogin(nodes[1], { token: "hidden" });
   const data = { text: "visible", copy: auth.token, list: [{ sessionID: "hidden" }], url: "/?api_key=hidden", header: "Bearer hidden" };
   await nodes[1].emit("user:cat", data);
   await until("the emit", () => /emit +event=note room=user:cat recipients=.*visible/.test(tail.text));
@@ -150,7 +145,7 @@ check("payloads are shown on request, without credentials or control characters"
 
 check("a stalled watcher loses lines and is told so, and clients lose nothing", async (defer) => {
   const tail = await startTail(defer, "--json", "--payloads");
-  const socket = await nodes[2].connect(token("dan"));
+  const socket = await connectClient(nodes[2], token("dan"));
   tail.child.kill("SIGSTOP");
   // More than two buffers, since one poll may still be under way.
   const count = 300;
@@ -172,7 +167,7 @@ check("emits to an unknown room get a rate-limited debug line", async () => {
 });
 
 check("the route needs an admin login, and serves a limited number of watches", async () => {
-  const origin = `http://${nodes[0].addresses.private}`;
+  const origin = nodes[0].privateUrl;
   const post = (path, headers, body = {}) =>
     fetch(origin + path, { method: "POST", headers: { origin, "content-type": "application/json", ...headers }, body: JSON.stringify(body) });
   const status = async (headers, body) => (await post("/admin/tail", headers, body)).status;

@@ -6,22 +6,17 @@
 import { once } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import { io } from "socket.io-client";
+import { until } from "../clients/lib/check.mjs";
 
 const [clientUrl, apiUrl] = process.argv.slice(2);
 const CLIENTS = 8;
 const EMIT_INTERVAL_MS = 400;
 const TIMEOUT_MS = 90_000;
-
-async function waitFor(condition) {
-  for (const deadline = Date.now() + TIMEOUT_MS; Date.now() < deadline; await sleep(200)) {
-    const value = await condition();
-    if (value) return value;
-  }
-}
+const RETRY_DELAY_MS = 200;
 
 /** Sends a request, and retries after a network error or a 5xx response as the manual advises. */
 async function post(route, body) {
-  const result = await waitFor(async () => {
+  const attempt = async () => {
     try {
       const response = await fetch(`${apiUrl}/api/v1${route}`, {
         method: "POST",
@@ -33,8 +28,9 @@ async function post(route, body) {
     } catch {
       return false;
     }
-  });
-  if (!result?.ok) throw new Error(`POST ${route} failed: ${JSON.stringify(result)}`);
+  };
+  const result = await until(`POST ${route} gets a status below 500`, attempt, TIMEOUT_MS, RETRY_DELAY_MS);
+  if (!result.ok) throw new Error(`POST ${route} failed: ${JSON.stringify(result)}`);
   return result.body;
 }
 
@@ -70,9 +66,11 @@ const offlineSessions = await createSessions("offline");
 const clients = (await createSessions("online")).map((session, n) =>
   connect(session, n % 2 ? ["polling", "websocket"] : ["websocket"]),
 );
-if (!(await waitFor(() => clients.every((client) => client.subscribed)))) {
-  throw new Error(`clients did not subscribe: ${clients.flatMap((client) => client.errors)}`);
-}
+await until(
+  () => `all clients have subscribed; errors: ${clients.flatMap((client) => client.errors)}`,
+  () => clients.every((client) => client.subscribed),
+  TIMEOUT_MS,
+);
 
 let running = true;
 let notKept = 0;
@@ -90,7 +88,9 @@ await Promise.all(emitters);
 const returning = offlineSessions.map((session) => connect(session));
 const everyone = [...clients, ...returning];
 const isComplete = (client) => client.socket.connected && client.received.length >= client.emitted;
-await waitFor(() => everyone.every((client) => isComplete(client) || client.errors.length));
+const isSettled = () => everyone.every((client) => isComplete(client) || client.errors.length);
+// After a timeout, the report says what is missing.
+await until("all clients have their events", isSettled, TIMEOUT_MS).catch(() => {});
 
 console.log(
   JSON.stringify({

@@ -6,16 +6,16 @@ import { promisify } from "node:util";
 import { Emitter as RedisEmitter } from "@socket.io/redis-emitter";
 import { Redis } from "ioredis";
 import { io as connect } from "socket.io-client";
-import { createCluster, KEY, Node, startAll } from "../lib/backplane.mjs";
 import { check, collect, once, runChecks, until } from "../lib/check.mjs";
+import { API_KEY, atExit, BACKPLANE, startCluster, startNode } from "../lib/node.mjs";
 import { installed } from "../link/installed.mjs";
 import { connectClient, eventsUntilEnd, startServer, WAYS } from "./support.mjs";
 
-process.env.TIDINGS_API_KEY = KEY;
+process.env.TIDINGS_API_KEY = API_KEY;
 const python = fileURLToPath(new URL("../../../.tools/venv/bin/python", import.meta.url));
 
 async function startApplication(cleanup, way, node, application) {
-  const server = await startServer(cleanup, way, { tidings: node.url, application });
+  const server = await startServer(cleanup, way, { tidings: node.privateUrl, application });
   server.io.on("connection", (socket) => socket.join(["user:7", 42]));
   return { server, relayed: collect(server.io, "relayed"), ...(await connectClient(cleanup, server)) };
 }
@@ -29,14 +29,14 @@ async function withRedisEmitter(node, key, use) {
 /** Returns the names of each application's events, up to a broadcast for all of them. */
 async function eventNames(node, applications) {
   const ended = applications.map(({ client }) => once(client, "end"));
-  await node.post("emit", { broadcast: true, event: "end" });
+  await node.api("POST", "/emit", { broadcast: true, event: "end" });
   await Promise.all(ended);
   return applications.map(({ received }) => received.splice(0).flat().slice(0, -1).join(" "));
 }
 
 for (const way of WAYS) {
   check(`${way}: backends reach only the application that they name`, async (cleanup) => {
-    const [near, far] = await startAll(createCluster(2));
+    const [near, far] = await startCluster(atExit, 2, "", BACKPLANE);
     const all = await Promise.all(["shop", "blog", ""].map((name) => startApplication(cleanup, way, far, name)));
     const [shop, ...others] = all;
     await withRedisEmitter(near, "shop", (emitter) => {
@@ -54,20 +54,20 @@ for (const way of WAYS) {
     await until("the server's event", () => shop.relayed.length === 1);
     assert.ok(others.every(({ relayed, socket }) => relayed.length === 0 && !socket.rooms.has("new")));
 
-    assert.deepEqual(await near.post("rooms/vip/join", { application: "blog", users: ["7"] }), { sockets: 1 });
-    await near.post("emit", { application: "blog", room: "vip", event: "http" });
-    await near.post("emit", { application: "", broadcast: true, event: "unnamed" });
-    await near.post("emit", { application: "", room: shop.socket.id, event: "leaked" });
-    const emitter = new (await installed("emitter")).Emitter({ url: near.url, application: "shop" });
+    assert.deepEqual(await near.api("POST", "/rooms/vip/join", { application: "blog", users: ["7"] }), { sockets: 1 });
+    await near.api("POST", "/emit", { application: "blog", room: "vip", event: "http" });
+    await near.api("POST", "/emit", { application: "", broadcast: true, event: "unnamed" });
+    await near.api("POST", "/emit", { application: "", room: shop.socket.id, event: "leaked" });
+    const emitter = new (await installed("emitter")).Emitter({ url: near.privateUrl, application: "shop" });
     emitter.user("7").emit("node");
     await emitter.flush();
-    await promisify(execFile)(python, ["-c", `import tidings; tidings.Emitter("${near.url}", application="blog").emit("python")`]);
+    await promisify(execFile)(python, ["-c", `import tidings; tidings.Emitter("${near.privateUrl}", application="blog").emit("python")`]);
     assert.deepEqual(await eventNames(near, all), ["node", "http python", "unnamed"]);
   });
 }
 
 check("a key keeps its meaning while its application is down, also after a restart", async (cleanup) => {
-  const node = await new Node().start();
+  const node = await startNode(atExit, "", BACKPLANE);
   await (await startApplication(cleanup, "adapter", node, "shop")).server.io.close();
   await node.restart();
   const unnamed = await startApplication(cleanup, "adapter", node, "");
@@ -76,11 +76,11 @@ check("a key keeps its meaning while its application is down, also after a resta
 });
 
 check("an adapter changes nothing for the node's own clients", async (cleanup) => {
-  const node = await new Node().start();
+  const node = await startNode(atExit, "", BACKPLANE);
   const application = await startApplication(cleanup, "adapter", node, "");
   const { io } = application.server;
-  const { sessionID } = await node.post("sessions", { userId: "7" });
-  const own = connect(node.publicUrl, { auth: { userId: "7", sessionID }, transports: ["websocket"] });
+  const { sessionID } = await node.api("POST", "/sessions", { userId: "7" });
+  const own = connect(node.url, { auth: { userId: "7", sessionID }, transports: ["websocket"] });
   cleanup(() => own.close());
   const news = collect(own, "news");
   assert.equal((await own.emitWithAck("subscribe:trades")).ok, true);
@@ -91,7 +91,7 @@ check("an adapter changes nothing for the node's own clients", async (cleanup) =
   await eventsUntilEnd(application.server, application);
   // Backends reach both, also in the rooms of the node's channels.
   application.socket.join("trades:7");
-  await node.post("emit", { room: "trades:7", event: "news", data: "backend" });
+  await node.api("POST", "/emit", { room: "trades:7", event: "news", data: "backend" });
   await until("the backend's event", () => news.length > 0 && application.received.length > 0);
   assert.deepEqual([news[0][0], application.received], ["backend", [["news", "backend"]]]);
 });

@@ -1,9 +1,9 @@
 // Broadcasts and requests between servers: node adapter/broadcasts.mjs URL URL
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
 import { io as connect } from "socket.io-client";
 import parser from "socket.io-msgpack-parser";
 import { check, once, runChecks, until } from "../lib/check.mjs";
+import { spawnChild } from "../lib/node.mjs";
 import { folder } from "../link/installed.mjs";
 import * as support from "./support.mjs";
 
@@ -242,7 +242,7 @@ check("the adapter does not keep a process alive after its HTTP server", async (
       io.of("/").adapter.on("linked", () => ${close});
     })`;
     const env = { ...process.env, TIDINGS_URL: nodeUrls[0] };
-    const child = spawn(process.execPath, ["-e", code], { cwd: folder, env, stdio: "inherit" });
+    const child = spawnChild(process.execPath, ["-e", code], { cwd: folder, env, stdio: "inherit" });
     assert.deepEqual(await once(child, "exit", 50_000), [0, null]);
   }
 });
@@ -253,7 +253,7 @@ check("a process can wait for the link before it listens", async () => {
     const io = new Server((await import("node:http")).createServer(), { adapter: createAdapter({ application: "waits" }) });
     await new Promise((resolve) => io.of("/").adapter.on("linked", resolve));`;
   const env = { ...process.env, TIDINGS_URL: nodeUrls[0] };
-  const child = spawn(process.execPath, ["--input-type=module", "-e", code], { cwd: folder, env, stdio: "inherit" });
+  const child = spawnChild(process.execPath, ["--input-type=module", "-e", code], { cwd: folder, env, stdio: "inherit" });
   // Node exits with 13 if nothing keeps it alive during a top-level await.
   assert.deepEqual(await once(child, "exit", 50_000), [0, null]);
 });

@@ -1,11 +1,11 @@
 // Servers and nodes that start, stop and fail.
 import assert from "node:assert/strict";
-import { createCluster, KEY, Node, startAll } from "../lib/backplane.mjs";
 import { check, collect, once, runChecks, until } from "../lib/check.mjs";
+import { API_KEY, atExit, BACKPLANE, formCluster, Node, startCluster, startNode } from "../lib/node.mjs";
 import { connectClient, eventsUntilEnd, newApplication, roundTrip, startPair, startServer, startTap, WAYS } from "./support.mjs";
 
-process.env.TIDINGS_API_KEY = KEY;
-const shared = await new Node().start();
+process.env.TIDINGS_API_KEY = API_KEY;
+const shared = await startNode(atExit, "", BACKPLANE);
 const range = (count) => [...Array(count).keys()];
 const socketCount = ({ io }) => io.timeout(500).fetchSockets().then(({ length }) => length, () => "error");
 
@@ -15,7 +15,7 @@ async function assertRequestsFail(server) {
 }
 
 check("a request includes a server whose news has not arrived yet", async (cleanup) => {
-  const [tap, application] = [await startTap(cleanup, shared.url), newApplication()];
+  const [tap, application] = [await startTap(cleanup, shared.privateUrl), newApplication()];
   const asker = await startServer(cleanup, "adapter", { tidings: tap.url, application });
   await asker.linked;
   tap.hold();
@@ -25,7 +25,7 @@ check("a request includes a server whose news has not arrived yet", async (clean
   assert.equal(await unconfirmed, "error");
   for (const count of [1, 2]) {
     tap.hold();
-    await connectClient(cleanup, await startServer(cleanup, "adapter", { tidings: shared.url, application }));
+    await connectClient(cleanup, await startServer(cleanup, "adapter", { tidings: shared.privateUrl, application }));
     const sockets = asker.io.fetchSockets();
     tap.release();
     assert.equal((await sockets).length, count);
@@ -33,20 +33,20 @@ check("a request includes a server whose news has not arrived yet", async (clean
 });
 
 check("requests are complete or fail, from a cold start to the end of a node's outage", async (cleanup) => {
-  const nodes = createCluster(3);
-  const start = (way) => nodes.slice(0, 2).map(({ url }) => startServer(cleanup, way, { tidings: url, application: way }));
+  const nodes = range(3).map(() => new Node(atExit, "", BACKPLANE));
+  const start = (way) => nodes.slice(0, 2).map((node) => startServer(cleanup, way, { tidings: node.privateUrl, application: way }));
   const pairs = await Promise.all(WAYS.map((way) => Promise.all(start(way))));
   const forEachPair = (action) => Promise.all(pairs.map(action));
   await forEachPair(([a]) => assertRequestsFail(a));
-  await startAll(nodes);
+  await formCluster(nodes);
   await forEachPair(async ([a, b]) => {
     await connectClient(cleanup, b);
     await until("a result", async () => (await socketCount(a)) !== "error");
     assert.equal((await a.io.fetchSockets()).length, 1);
   });
   // This server's first link is that to the second node.
-  const standby = Object.assign(await startTap(cleanup, nodes[2].url), { isOpen: false });
-  const [sender, mover] = await startPair(cleanup, "adapter", { urls: [nodes[0].url, [nodes[1].url, standby.url]] });
+  const standby = Object.assign(await startTap(cleanup, nodes[2].privateUrl), { isOpen: false });
+  const [sender, mover] = await startPair(cleanup, "adapter", { urls: [nodes[0].privateUrl, [nodes[1].privateUrl, standby.url]] });
   (await connectClient(cleanup, mover)).client.on("question", (ack) => ack("answer"));
   standby.isOpen = true;
   await until("the second link", () => standby.fromNode.includes("synced"));
@@ -63,15 +63,15 @@ check("requests are complete or fail, from a cold start to the end of a node's o
 });
 
 check("what is sent while the only node is down arrives afterwards, or is reported", async (cleanup) => {
-  const node = await new Node().start();
-  const [a, b] = await startPair(cleanup, "adapter", { urls: [node.url, node.url] });
+  const node = await startNode(atExit, "", BACKPLANE);
+  const [a, b] = await startPair(cleanup, "adapter", { urls: [node.privateUrl, node.privateUrl] });
   const [member, kicked] = [await connectClient(cleanup, b), await connectClient(cleanup, b)];
-  const single = await startServer(cleanup, "server", { tidings: node.url, application: newApplication() });
+  const single = await startServer(cleanup, "server", { tidings: node.privateUrl, application: newApplication() });
   await roundTrip(single);
   await node.stop();
   await assertRequestsFail(a);
   assert.equal(await socketCount(single), 0);
-  const job = await startServer(cleanup, "server", { tidings: node.url });
+  const job = await startServer(cleanup, "server", { tidings: node.privateUrl });
   job.io.emit("lost");
   await job.io.close();
   assert.match(job.errors.join(), /dropped 1 messages of a closed server/);
@@ -79,6 +79,7 @@ check("what is sent while the only node is down arrives afterwards, or is report
   a.io.emit("queued");
   for (let nth = 0; nth < 20; nth += 1) a.io.to("nobody").emit("large", Buffer.alloc(1 << 20));
   await node.start();
+  await node.waitUntilReady();
   await until("the report", () => a.errors.some((it) => it.includes("dropped 4 messages")));
   assert.deepEqual(await eventsUntilEnd(a, member), [["queued"]]);
   assert.equal(kicked.socket.connected, false);
@@ -86,7 +87,7 @@ check("what is sent while the only node is down arrives afterwards, or is report
 
 for (const way of WAYS) {
   check(`${way}: io.close() sends what disconnect handlers emit`, async (cleanup) => {
-    const [a, b] = await startPair(cleanup, way, { urls: [shared.url, shared.url] });
+    const [a, b] = await startPair(cleanup, way, { urls: [shared.privateUrl, shared.privateUrl] });
     const members = [];
     let closed;
     for (const namespace of ["/", "/chat"]) {
@@ -106,7 +107,7 @@ for (const way of WAYS) {
   });
 
   check(`${way}: a job's emits arrive although it closes before its first link`, async (cleanup) => {
-    const settings = { tidings: shared.url, application: newApplication() };
+    const settings = { tidings: shared.privateUrl, application: newApplication() };
     const server = await startServer(cleanup, way, settings);
     const member = await connectClient(cleanup, server);
     const job = await startServer(cleanup, way, settings);
@@ -119,8 +120,8 @@ for (const way of WAYS) {
 }
 
 check("a burst far above cluster.queue is slowed down, not dropped", async (cleanup) => {
-  const nodes = await startAll(createCluster(2, { TIDINGS_CLUSTER__QUEUE: "1MiB" }));
-  const [a, b] = await startPair(cleanup, "server", { urls: nodes.map(({ url }) => url) });
+  const nodes = await startCluster(atExit, 2, 'cluster.queue = "1MiB"', BACKPLANE);
+  const [a, b] = await startPair(cleanup, "server", { urls: nodes.map((node) => node.privateUrl) });
   const [member, relayed] = [await connectClient(cleanup, b), collect(b.io, "large")];
   for (const method of ["serverSideEmit", "emit"]) for (let nth = 0; nth < 100; nth += 1) a.io[method]("large", Buffer.alloc(100_000));
   await until("all messages", () => member.received.length === 100 && relayed.length === 100, 30_000);

@@ -1,16 +1,16 @@
 // A rolling restart. A node waits 6 s for its servers to move, so no other check may block this process.
 import assert from "node:assert/strict";
 import { WebSocketServer } from "ws";
-import { createCluster, KEY, startAll } from "../lib/backplane.mjs";
 import { check, runChecks } from "../lib/check.mjs";
+import { API_KEY, atExit, BACKPLANE, startCluster } from "../lib/node.mjs";
 import { connectClient, eventsUntilEnd, newApplication, roundTrip, startServer, startTap } from "./support.mjs";
 
-process.env.TIDINGS_API_KEY = KEY;
+process.env.TIDINGS_API_KEY = API_KEY;
 const range = (count) => [...Array(count).keys()];
 
 check("graceful restarts lose, repeat and reorder nothing", async (cleanup) => {
-  const nodes = await startAll(createCluster(3));
-  const [all, balancer] = [nodes.map(({ url }) => url), await startTap(cleanup, nodes[0].url)];
+  const nodes = await startCluster(atExit, 3, "", BACKPLANE);
+  const [all, balancer] = [nodes.map((node) => node.privateUrl), await startTap(cleanup, nodes[0].privateUrl)];
   const application = newApplication();
   const servers = await Promise.all([
     startServer(cleanup, "adapter", { tidings: all, application }),

@@ -4,8 +4,10 @@ import { execFile } from "node:child_process";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { check, runChecks, until } from "../lib/check.mjs";
+import { connectClient, subscribe } from "../lib/clients.mjs";
+import { serveJson } from "../lib/json-server.mjs";
+import { API_KEY, startNode } from "../lib/node.mjs";
 import { installed } from "../link/installed.mjs";
-import { API_KEY, serveJson, startNode, subscribe } from "../logins/node.mjs";
 import { hs256, JWT_CONFIG } from "../logins/tokens.mjs";
 
 /** @param {string} relative */
@@ -13,8 +15,8 @@ const pathOf = (relative) => fileURLToPath(new URL(relative, import.meta.url));
 
 check("emitters reach exactly the listed recipients, and Python sends database values", async (defer) => {
   const node = await startNode(defer, JWT_CONFIG);
-  const url = `http://${node.addresses.private}`;
-  const sockets = await Promise.all(["7", "8", "9"].map((sub) => node.connect(hs256({ sub }))));
+  const url = node.privateUrl;
+  const sockets = await Promise.all(["7", "8", "9"].map((sub) => connectClient(node, hs256({ sub }))));
   const takeNotes = async () => {
     await node.api("POST", "/emit", { broadcast: true, event: "note", data: "end" });
     await until("the last note", () => sockets.every(({ notes }) => notes.includes("end")));
@@ -47,7 +49,7 @@ check("only a hook that opts in gets the sender's current claims and rooms", asy
   /** @param {string} event */
   const hook = (event) => `[[hooks]]\nurl = "${url}/${event}"\nevents = ["${event}"]\nsecret = "the secret of a hook in a test"\n`;
   const node = await startNode(defer, `${JWT_CONFIG}[channels.chat]\nrooms = ["chat"]\n${hook("plain")}${hook("say")}include_sender = true`);
-  const socket = await node.connect(hs256({ sub: "ann" }));
+  const socket = await connectClient(node, hs256({ sub: "ann" }));
   const claims = { sub: "ann", role: "editor" };
   await subscribe(socket, "chat");
   await socket.emitWithAck("auth:refresh", hs256(claims, { noTimestamp: true }));

@@ -2,14 +2,13 @@
 import assert from "node:assert/strict";
 import { isDeepStrictEqual } from "node:util";
 import { check, runChecks, until } from "../lib/check.mjs";
-import { prepareNode, startCluster, startNode, subscribe } from "../logins/node.mjs";
+import { connectClient, subscribe } from "../lib/clients.mjs";
+import { Node, startCluster, startNode } from "../lib/node.mjs";
 import { hs256, JWT_CONFIG } from "../logins/tokens.mjs";
 
 const CHANNEL = `${JWT_CONFIG}[channels.board]\nrooms = ["board"]\n`;
 const CONFLATED = `${CHANNEL}class = "conflated"\n`;
 const PER_EVENT = `${CONFLATED}per_event = true\n`;
-
-/** @typedef {ReturnType<typeof prepareNode>} Node */
 
 /** @type {(node: Node, values: Record<string, number>) => Promise<unknown>} */
 const emitAll = (node, values) =>
@@ -17,7 +16,7 @@ const emitAll = (node, values) =>
 
 /** @param {Node} node */
 async function openBoard(node) {
-  const socket = await node.connect(hs256({ sub: "ann" }));
+  const socket = await connectClient(node, hs256({ sub: "ann" }));
   /** @type {[string, number][]} */
   const events = [];
   socket.onAny((name, value) => events.push([name, value]));
@@ -64,7 +63,7 @@ check("without per_event, a replaced name is logged", async (defer) => {
 
 check("check explains a long window, and rejects a misplaced per_event", async (defer) => {
   /** @param {string} config */
-  const outputFor = async (config) => Object.values(await prepareNode(defer, config).run(["check"])).join("\n");
+  const outputFor = async (config) => Object.values(await new Node(defer, config).run(["check"])).join("\n");
   const recoverable = `${CHANNEL}class = "recoverable"\n`;
   assert.match(await outputFor(`${recoverable}window = "1h"`), /channels.board.window is 1h, but automatic recovery ends/);
   assert.doesNotMatch(await outputFor(`${recoverable}window = "2m"`), /channels.board.window/);

@@ -1,7 +1,9 @@
 // The default limits admit an office, and let a busy user leave rooms and renew a token.
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../lib/check.mjs";
-import { outcomeOf, serveJson, startNode, subscribe } from "../logins/node.mjs";
+import { connectClient, createClient, outcomeOf, roomsOf, subscribe, tryLogin } from "../lib/clients.mjs";
+import { serveJson } from "../lib/json-server.mjs";
+import { startNode } from "../lib/node.mjs";
 import { hs256, JWT_CONFIG } from "../logins/tokens.mjs";
 
 const CHAT = `[channels.chat]\nrooms = ["chat"]\nguests = true\n`;
@@ -22,10 +24,10 @@ const handshakeStatus = async (node) => (await fetch(`${node.url}/socket.io/?EIO
 check("15 simultaneous logins get in, while guests, failures and abandoned handshakes count", async (defer) => {
   const node = await startNode(defer, JWT_CONFIG + CHAT, perAddress("auto"));
   for (const transport of ["websocket", "polling"]) {
-    await concurrently(15, (index) => node.connect(hs256({ sub: `user${index}` }), { transports: [transport] }));
+    await concurrently(15, (index) => connectClient(node, hs256({ sub: `user${index}` }), { transports: [transport] }));
   }
-  await concurrently(4, () => node.connect({}));
-  await concurrently(3, async () => assert.equal(await node.tryLogin({ token: `${hs256({ sub: "ann" }).token}A` }), "!invalid_token"));
+  await concurrently(4, () => connectClient(node, {}));
+  await concurrently(3, async () => assert.equal(await tryLogin(node, { token: `${hs256({ sub: "ann" }).token}A` }), "!invalid_token"));
   assert.deepEqual((await concurrently(4, () => handshakeStatus(node))).sort(), [200, 200, 200, 429]);
 });
 
@@ -37,36 +39,36 @@ check("handshakes wait while the application checks ten earlier logins", async (
     return [200, { id }];
   });
   const node = await startNode(defer, `[auth.forward]\nurl = "${url}"\n`, perAddress("auto"));
-  await concurrently(15, (index) => node.connect({ token: `token${index}` }));
+  await concurrently(15, (index) => connectClient(node, { token: `token${index}` }));
 });
 
 check("a user in a reload loop is limited, and colleagues are not", async (defer) => {
   const node = await startNode(defer, `limits.connections_per_minute_per_user = 12\n${JWT_CONFIG}${CHAT}`, perAddress("auto"));
   const auth = hs256({ sub: "ann" });
   for (let index = 0; index < 24; index++) {
-    assert.equal(await outcomeOf(node.client(auth)), index < 12 ? "connected" : "rate_limited");
+    assert.equal(await outcomeOf(createClient(node, auth)), index < 12 ? "connected" : "rate_limited");
   }
-  await node.connect(hs256({ sub: "bob" }));
+  await connectClient(node, hs256({ sub: "bob" }));
   await until("the log names the limit", () => node.log.includes("limits.connections_per_minute_per_user"));
 });
 
 check("an explicit limit per address counts logins too", async (defer) => {
   const node = await startNode(defer, JWT_CONFIG + CHAT, perAddress("2"));
-  await concurrently(2, (index) => node.connect(hs256({ sub: `user${index}` })));
+  await concurrently(2, (index) => connectClient(node, hs256({ sub: `user${index}` })));
   assert.equal(await handshakeStatus(node), 429);
 });
 
 check("unsubscribe and auth:refresh each have a bounded reserve", async (defer) => {
   const node = await startNode(defer, JWT_CONFIG + CHAT);
   const auth = hs256({ sub: "ann" });
-  const socket = await node.connect(auth);
+  const socket = await connectClient(node, auth);
   await concurrently(100, () => subscribe(socket, "chat"));
   assert.equal(await subscribe(socket, "chat"), "rate_limited");
   for (const [event, argument] of Object.entries({ "unsubscribe:chat": {}, "auth:refresh": auth })) {
     const replies = await concurrently(101, () => socket.emitWithAck(event, argument));
     assert.deepEqual(replies.filter(({ ok }) => !ok).map(({ error }) => error.code), ["rate_limited"]);
   }
-  assert.deepEqual(await node.roomsOf(socket), []);
+  assert.deepEqual(await roomsOf(node, socket), []);
 });
 
 // A node expects a login within 3 s of its handshake, so no other check may keep this process busy.

@@ -2,7 +2,10 @@
 import assert from "node:assert/strict";
 import net from "node:net";
 import { check, collect, once, runChecks, until } from "../lib/check.mjs";
-import { docExample, prepareNode, serveJson, startCluster, startNode } from "../logins/node.mjs";
+import { connectClient, createClient, reconnect, roomsOf, takeOffline } from "../lib/clients.mjs";
+import { serveJson } from "../lib/json-server.mjs";
+import { docExample } from "../lib/manual.mjs";
+import { Node, startCluster, startNode } from "../lib/node.mjs";
 import { hs256, JWT_CONFIG } from "../logins/tokens.mjs";
 
 // Rooms whose names end alike share a slot, and so a position in the offset.
@@ -24,7 +27,7 @@ async function fill(node, room, values, event = "note") {
 }
 
 async function connect(node, user = "ann", auth = {}, options = {}) {
-  const socket = await node.connect({ ...hs256({ sub: user }), ...auth }, options);
+  const socket = await connectClient(node, { ...hs256({ sub: user }), ...auth }, options);
   socket.calls = collect(socket, "note");
   socket.join = (room, history) => socket.emitWithAck(`subscribe:${room.split(":")[0]}`, { id: room.split(":")[1] }, history);
   return socket;
@@ -94,7 +97,7 @@ check("settings, permissions, hooks and except apply", async (defer) => {
   for (const history of [{ last: -1 }, { last: "5" }, { after: "nonsense" }, { after: 5 }, { all: true, last: 1 }]) {
     assert.deepEqual(await catchUp(node, "chat:a", history), [[], "invalid_params"]);
   }
-  const { stderr } = await prepareNode(defer, '[channels.a]\nrooms = ["a"]\nhistory = true').run(["check"]);
+  const { stderr } = await new Node(defer, '[channels.a]\nrooms = ["a"]\nhistory = true').run(["check"]);
   assert.match(stderr, /history = true: needs class/);
   assert.match((await node.run(["check"])).stdout, /up to 1000 earlier events of the last 1h; automatic recovery ends at recovery.window/);
 });
@@ -141,9 +144,9 @@ for (const count of [2, 20]) {
     for (const socket of sockets) await socket.emitWithAck("subscribe:chat", { ids: socket === sockets[0] ? ["1"] : ["0", "1"] }, { all: true });
     await emit(1);
     await until("the live event", () => sockets.map(({ notes }) => notes.length).join() === "2,2,4");
-    for (const socket of sockets) await node.takeOffline(socket);
+    for (const socket of sockets) await takeOffline(node, socket);
     await emit(2);
-    for (const socket of sockets) await node.reconnect(socket);
+    for (const socket of sockets) await reconnect(node, socket);
     await node.emit("chat:1", 3);
     await until("the last event", () => sockets.every(({ notes }) => notes.includes(3)));
     assert.deepEqual(sockets.map(({ notes }) => notes.toSorted().join("")), ["0123", "0123", "0011223"]);
@@ -154,7 +157,7 @@ for (const count of [2, 20]) {
 check("an acknowledgement names the rooms that were lost while it was pending", async (defer) => {
   const url = await serveJson(defer, async (_, body) => {
     await node.api("POST", "/rooms/job:a/leave", { users: ["ann"] });
-    await until("the room is left", async () => (await node.roomsOf(socket)).length === 0);
+    await until("the room is left", async () => (await roomsOf(node, socket)).length === 0);
     return [200, { results: JSON.parse(body).events.map(({ id }) => ({ id, snapshot: 7 })) }];
   });
   const node = await startNode(defer, `${CONFIG}[[hooks]]\nurl = "${url}"\nevents = ["snapshot:job"]\nsecret = "the secret of a hook in a test"`);
@@ -232,12 +235,12 @@ async function startCuttingProxy(defer, nodes, random) {
   });
   defer(() => server.close());
   await once(server.listen(0, "127.0.0.1"), "listening");
-  return Object.create(nodes[0], { url: { value: `http://127.0.0.1:${server.address().port}` } });
+  return { defer, url: `http://127.0.0.1:${server.address().port}` };
 }
 
 for (const size of [1, 3]) {
   check(`${size} node(s): earlier and live events meet without a gap or a repeat, wherever the connection is cut`, async (defer) => {
-    const nodes = size > 1 ? await startCluster(defer, size, CONFIG) : [await startNode(defer, CONFIG)];
+    const nodes = await startCluster(defer, size, CONFIG);
     for (const node of nodes) await until("events are replicated", async () => (await node.emit("feed:a", 0)).kept, 30_000);
     const [EARLIER, TOTAL, names] = [60, 160, ["chat", "job", "team"]];
     const emitToAll = (values) => Promise.all(names.map((name) => fill(nodes.at(-1), `${name}:a`, values, name)));
@@ -245,7 +248,7 @@ for (const size of [1, 3]) {
     const starting = range(1, 1 + Number(process.env.SEEDS ?? 20)).map(async (seed) => {
       const random = seededRandom(seed);
       const proxy = await startCuttingProxy(defer, nodes, random);
-      const socket = proxy.client(hs256({ sub: `u${seed}`, teams: ["a"] }), { reconnection: true, reconnectionDelay: 5 });
+      const socket = createClient(proxy, hs256({ sub: `u${seed}`, teams: ["a"] }), { reconnection: true, reconnectionDelay: 5 });
       const client = { seed, events: names.map((name) => collect(socket, name)), replies: new Map(), newSockets: 0 };
       socket.on("connect", async () => {
         client.newSockets += Number(!socket.recovered);

@@ -60,14 +60,16 @@ export const sleep = (ms) => new Promise((done) => setTimeout(done, ms));
 /** Returns `ms` under bench/latency, which enforces limits on wall-clock time, and else a check's deadline. */
 export const latencyLimit = (ms) => (process.env.TIDINGS_ENFORCE_LATENCY ? ms : DEADLINE_MS);
 
-/** Asks `probe` until it gives something truthy, and gives that. */
-export async function until(what, probe, deadlineMs = 10_000) {
+/** Asks `probe` until it gives something truthy, and gives that. `what` may be a function, called on timeout. */
+export async function until(what, probe, deadlineMs = 10_000, intervalMs = 20) {
   const began = Date.now();
   for (;;) {
     const found = await probe();
     if (found) return found;
-    assert.ok(Date.now() - began < deadlineMs, `not so in ${deadlineMs} ms: ${what}`);
-    await sleep(20);
+    if (Date.now() - began >= deadlineMs) {
+      assert.fail(`not so in ${deadlineMs} ms: ${typeof what === "function" ? what() : what}`);
+    }
+    await sleep(intervalMs);
   }
 }
 

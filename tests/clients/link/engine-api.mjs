@@ -3,7 +3,8 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer, request } from "node:http";
-import { connectTo, dependency, listen, nextEvent, startApplication, waitUntil } from "./own-port-kit.mjs";
+import { until } from "../lib/check.mjs";
+import { connectTo, dependency, listen, nextEvent, startApplication, WAIT_TIMEOUT_MS } from "./own-port-kit.mjs";
 
 const [tidings, direct] = process.argv.slice(2);
 const { io, url } = await startApplication(tidings);
@@ -25,7 +26,7 @@ for (const [address, path] of [[url], [direct], [routed.url, "/any"], [further.u
   for (const transports of [["websocket"], ["polling", "websocket"]]) {
     const { client, socket } = await connectTo(io, address, { transports, path });
     const { conn } = socket;
-    await waitUntil(() => conn.transport.name === "websocket");
+    await until("the upgrade", () => conn.transport.name === "websocket", WAIT_TIMEOUT_MS);
     assert.deepEqual([conn.upgraded, conn.upgrading, conn.server], [transports.length === 2, false, engine]);
     assert.deepEqual([Object.keys(engine.clients), engine.clients[conn.id], engine.clientsCount], [[conn.id], conn, 1]);
     const sent = new Promise((resolve) => conn.send('2["raw",1]', resolve));

@@ -8,8 +8,9 @@ import { promisify } from "node:util";
 import { io as connect } from "socket.io-client";
 import connectOld from "socket.io-client-2";
 import parser from "socket.io-msgpack-parser";
+import { until } from "../lib/check.mjs";
 import { folder } from "./installed.mjs";
-import { connectTo, dependency, listen, nextEvent, Server, startApplication, waitUntil, warnings } from "./own-port-kit.mjs";
+import { connectTo, dependency, listen, nextEvent, Server, startApplication, WAIT_TIMEOUT_MS, warnings } from "./own-port-kit.mjs";
 
 const [tidings, direct] = process.argv.slice(2);
 const { Server: EngineIoServer, Socket: EngineIoSocket } = dependency("engine.io");
@@ -44,7 +45,7 @@ async function oldClientsShareRoomsWithNewOnes() {
     await connectTo(io, direct),
   ];
   assert.deepEqual(pairs.map(({ socket }) => isInProcess(socket)), [true, true, true, false, false]);
-  await waitUntil(() => pairs[0].socket.conn.upgraded);
+  await until("the upgrade", () => pairs[0].socket.conn.upgraded, WAIT_TIMEOUT_MS);
   await assertRoomReaches(io, pairs);
   assert.deepEqual([io.engine.clientsCount, Object.keys(io.engine.clients).length], [5, 5]);
   const disconnected = pairs.map(({ client }) => nextEvent(client, "disconnect"));

@@ -2,14 +2,15 @@
 //   node link/last-words.mjs URL PUBLIC            of a node, its private and its public side
 //   node link/last-words.mjs URL CA CHAIN KEY      of a node with TLS; the application's port then has TLS too
 import assert from "node:assert/strict";
-import { fork } from "node:child_process";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { createServer as createTlsServer } from "node:https";
 import { fileURLToPath } from "node:url";
 import { io as connect } from "socket.io-client";
-import { dependency, listen, nextEvent, Server, waitUntil } from "./own-port-kit.mjs";
+import { until } from "../lib/check.mjs";
+import { spawnChild } from "../lib/node.mjs";
+import { dependency, listen, nextEvent, Server, WAIT_TIMEOUT_MS } from "./own-port-kit.mjs";
 
 const args = process.argv.slice(2);
 const [tidings, direct] = args;
@@ -63,13 +64,16 @@ async function serve({ name, isStock }) {
   const [expected] = await once(process, "message");
   process.disconnect();
   // Engine.IO, too, reaches a polling client only while its poll is open.
-  await waitUntil(() => ready === expected.clients && polls === expected.polls);
+  await until("all clients are ready", () => ready === expected.clients && polls === expected.polls, WAIT_TIMEOUT_MS);
   setImmediate(run, io, http);
 }
 
 async function check(name, isStock) {
   const { expected, onlyDirect, options } = SCENARIOS[name];
-  const child = fork(fileURLToPath(import.meta.url), args, { env: { ...process.env, SERVE: JSON.stringify({ name, isStock }) } });
+  const child = spawnChild(process.execPath, [...process.execArgv, fileURLToPath(import.meta.url), ...args], {
+    env: { ...process.env, SERVE: JSON.stringify({ name, isStock }) },
+    stdio: ["inherit", "inherit", "inherit", "ipc"],
+  });
   const exited = once(child, "exit");
   const [url] = await once(child, "message");
   const own = onlyDirect ? [] : [[url, "websocket"], [url, "polling"], [url, "polling", "websocket"]];
@@ -79,7 +83,7 @@ async function check(name, isStock) {
     const seen = [];
     client.on("goodbye", () => seen.push("goodbye")).on("disconnect", (reason) => seen.push(reason));
     const isSettled = () => client.connected && client.io.engine.transport.name === transports.at(-1);
-    const ready = waitUntil(isSettled).then(() => client.emit("ready"));
+    const ready = until("the client has its last transport", isSettled, WAIT_TIMEOUT_MS).then(() => client.emit("ready"));
     // With `survive`, a direct client stays connected and waits for another server.
     const stays = options?.survive && address === direct;
     return { client, seen, ready, stays, transports, ended: nextEvent(client, stays ? "goodbye" : "disconnect") };

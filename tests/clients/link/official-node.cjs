@@ -1,44 +1,28 @@
-// Starts nodes for the official suites. TIDINGS_BINARY is the daemon, and TIDINGS_SUITE a temporary directory.
-const { spawn } = require("node:child_process");
-const { mkdtempSync, readFileSync, writeFileSync } = require("node:fs");
-const { join } = require("node:path");
+// Starts nodes for the official suites, which create servers synchronously. The launcher is
+// asynchronous, so it runs in a worker thread while the suite's thread blocks.
+const { MessageChannel, receiveMessageOnPort, Worker } = require("node:worker_threads");
 
-const KEY = "key-of-the-official-suite";
-const START_TIMEOUT_MS = 10_000;
+/** Longer than the launcher's timeout, whose error says more. */
+const RESPONSE_TIMEOUT_MS = 40_000;
 
-const CONFIG = `
-[node]
-shards = 1
-[listen]
-public = "127.0.0.1:0"
-private = "127.0.0.1:0"
-[log]
-level = "warn"
-`;
+const { port1: port, port2: workerPort } = new MessageChannel();
+const responseCount = new Int32Array(new SharedArrayBuffer(4));
 
-const children = [];
-process.on("exit", () => children.forEach((child) => child.kill("SIGKILL")));
+// The nodes end with this thread. It needs none of the suite's loaders.
+new Worker(require.resolve("./official-node-worker.mjs"), {
+  execArgv: [],
+  workerData: { port: workerPort, responseCount },
+  transferList: [workerPort],
+}).unref();
 
-/** Returns the options that link a server to a new node. Blocks, because the suites create servers synchronously. */
-function startNode(moreConfig = "") {
-  const home = mkdtempSync(join(process.env.TIDINGS_SUITE, "node-"));
-  writeFileSync(join(home, "tidings.toml"), CONFIG + moreConfig);
-  const child = spawn(process.env.TIDINGS_BINARY, ["serve", "--config", join(home, "tidings.toml")], {
-    env: { PATH: process.env.PATH, TIDINGS_API_KEY: KEY, TIDINGS_NODE__DATA_DIR: join(home, "data") },
-    stdio: ["ignore", "ignore", "inherit"],
-  });
-  child.unref();
-  children.push(child);
-  const deadline = Date.now() + START_TIMEOUT_MS;
-  for (;;) {
-    try {
-      const listening = JSON.parse(readFileSync(join(home, "data/listening.json"), "utf8"));
-      return { tidings: `http://${listening.private}`, key: KEY };
-    } catch (cause) {
-      if (Date.now() > deadline) throw new Error("the node did not start", { cause });
-      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5);
-    }
-  }
+/** Returns the options that link a server to a new node. */
+function startNode(config = "") {
+  const count = Atomics.load(responseCount, 0);
+  port.postMessage(config);
+  Atomics.wait(responseCount, 0, count, RESPONSE_TIMEOUT_MS);
+  const { options, error } = receiveMessageOnPort(port)?.message ?? {};
+  if (!options) throw new Error("the node did not start", { cause: error });
+  return options;
 }
 
 module.exports = { startNode };

@@ -1,7 +1,7 @@
 // Runs a command with the URLs of new nodes in PUBSUB_URLS: node official-pubsub.mjs NODE_COUNT COMMAND...
-import { createCluster, startAll, startProcess } from "../lib/backplane.mjs";
+import { atExit, BACKPLANE, spawnChild, startCluster } from "../lib/node.mjs";
 
 const [count, command, ...args] = process.argv.slice(2);
-const nodes = await startAll(createCluster(Number(count)));
+const nodes = await startCluster(atExit, Number(count), "", BACKPLANE);
 const env = { ...process.env, PUBSUB_URLS: nodes.map(({ pubsubUrl }) => pubsubUrl).join() };
-startProcess(command, args, { env, stdio: "inherit" }).on("exit", (code) => process.exit(code ?? 1));
+spawnChild(command, args, { env, stdio: "inherit" }).on("exit", (code) => process.exit(code ?? 1));

@@ -1,8 +1,9 @@
 // Checks that a connection's options hold for requests that reach a node without a linked server.
 //   node link/option-cluster.mjs PRIVATE_URL PUBLIC_URL OTHER_PUBLIC_URL
 import assert from "node:assert/strict";
+import { until } from "../lib/check.mjs";
 import { installed } from "./installed.mjs";
-import { Endpoint, runChecks, startApplication, waitUntil } from "./option-kit.mjs";
+import { Endpoint, runChecks, startApplication, WAIT_TIMEOUT_MS } from "./option-kit.mjs";
 
 const [privateUrl, publicUrl, otherUrl] = process.argv.slice(2);
 const { Server } = await installed();
@@ -33,10 +34,10 @@ await runChecks({
     const socket = await other.openWebSocket({ sid: await direct.openPolling() });
     const text = "a".repeat(2e6);
     socket.send("2probe");
-    await waitUntil(() => socket.packets.includes("3probe"));
+    await until("the response to the probe", () => socket.packets.includes("3probe"), WAIT_TIMEOUT_MS);
     socket.send("5");
     socket.send(`421["echo","${text}"]`);
-    await waitUntil(() => socket.packets.includes(`431["${text}"]`));
+    await until("the echo", () => socket.packets.includes(`431["${text}"]`), WAIT_TIMEOUT_MS);
     assert.ok(socket.response.socket.bytesRead < text.length / 10);
   },
 });

@@ -6,13 +6,14 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import ts from "typescript";
+import { until } from "../lib/check.mjs";
 import { folder, installed } from "./installed.mjs";
 import {
   requireInstalled,
   runChecks,
   startApplication,
   waitForWarning,
-  waitUntil,
+  WAIT_TIMEOUT_MS,
   warnings,
   WebSocket,
   WebSocketServer,
@@ -73,13 +74,13 @@ async function pollEncoding(endpoint, length) {
 async function webSocketBytes(socket, length) {
   const [before, count] = [socket.response.socket.bytesRead, socket.packets.length];
   socket.send(`421["echo","${"a".repeat(length)}"]`);
-  await waitUntil(() => socket.packets.length > count);
+  await until("the acknowledgement", () => socket.packets.length > count, WAIT_TIMEOUT_MS);
   return socket.response.socket.bytesRead - before;
 }
 
 async function joinMainNamespace(socket) {
   socket.send("40");
-  await waitUntil(() => socket.packets.some((packet) => packet.startsWith("40")));
+  await until("the namespace is joined", () => socket.packets.some((packet) => packet.startsWith("40")), WAIT_TIMEOUT_MS);
 }
 
 /** A parser that Socket.IO's default one cannot read. */
@@ -135,7 +136,7 @@ const checks = {
     const client = await own.connect({}, "/child-1");
     assert.ok(io._nsps.has("/child-1"));
     client.close();
-    await waitUntil(() => !io._nsps.has("/child-1"));
+    await until("the namespace is removed", () => !io._nsps.has("/child-1"), WAIT_TIMEOUT_MS);
   },
 
   async connectionStateRecovery() {
@@ -217,7 +218,7 @@ const checks = {
   async initialPacket() {
     const { own } = await start({ initialPacket: "first" });
     const socket = await own.openWebSocket();
-    await waitUntil(() => socket.packets.length > 1);
+    await until("the initial packet", () => socket.packets.length > 1, WAIT_TIMEOUT_MS);
     assert.equal(socket.packets[1], "4first");
   },
 
@@ -237,7 +238,7 @@ const checks = {
       const photo = Buffer.alloc(1.2e6, 7);
       for (const transports of [["polling"], ["websocket"], ["polling", "websocket"]]) {
         const client = await endpoint.connect({ transports });
-        await waitUntil(() => client.io.engine.transport.name === transports.at(-1));
+        await until("the client has its last transport", () => client.io.engine.transport.name === transports.at(-1), WAIT_TIMEOUT_MS);
         assert.ok(photo.equals(await client.emitWithAck("echo", photo)));
       }
     });
@@ -259,7 +260,7 @@ const checks = {
       await joinMainNamespace(direct);
       const upgraded = await endpoint.openWebSocket({ sid: await endpoint.openPolling() });
       upgraded.send("2probe");
-      await waitUntil(() => upgraded.packets.includes("3probe"));
+      await until("the response to the probe", () => upgraded.packets.includes("3probe"), WAIT_TIMEOUT_MS);
       upgraded.send("5");
       for (const socket of [direct, upgraded]) {
         assert.equal(socket.extensions, "permessage-deflate");

@@ -5,6 +5,7 @@ import { createServer, request as httpRequest } from "node:http";
 import { createRequire } from "node:module";
 import { setTimeout as sleep } from "node:timers/promises";
 import { io as createClient } from "socket.io-client";
+import { until } from "../lib/check.mjs";
 import { folder } from "./installed.mjs";
 
 /** Loads a dependency of the installed package. */
@@ -13,17 +14,16 @@ export const { WebSocket, WebSocketServer } = requireInstalled("ws");
 
 /** Longer than any check needs, and shorter than the default timeouts that the checks override. */
 const CHECK_TIMEOUT_MS = 28_000;
+/** Timeout for `until`. Within a check, the check's own timeout comes first. */
+export const WAIT_TIMEOUT_MS = 60_000;
 
 /** The messages of all process warnings so far. */
 export const warnings = [];
 process.removeAllListeners("warning");
 process.on("warning", ({ message }) => warnings.push(message));
 
-export async function waitUntil(condition) {
-  while (!(await condition())) await sleep(10);
-}
-
-export const waitForWarning = (pattern) => waitUntil(() => warnings.some((warning) => pattern.test(warning)));
+export const waitForWarning = (pattern) =>
+  until(`a warning matches ${pattern}`, () => warnings.some((warning) => pattern.test(warning)), WAIT_TIMEOUT_MS);
 
 /** Runs named checks concurrently, and exits with the outcome. */
 export async function runChecks(checks, afterwards = () => {}) {
@@ -131,6 +131,6 @@ export async function startApplication(Server, node, options) {
   if (!node) return { io, http, own, endpoints: [own] };
   await once(io.engine, "linked");
   const direct = new Endpoint(node.publicUrl, all.path);
-  await waitUntil(async () => (await fetch(direct.url({ transport: "none" }))).status !== 404);
+  await until("the node serves the path", async () => (await fetch(direct.url({ transport: "none" }))).status !== 404, WAIT_TIMEOUT_MS);
   return { io, http, own, direct, endpoints: [own, direct] };
 }

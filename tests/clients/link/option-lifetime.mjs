@@ -2,8 +2,9 @@
 //   node link/option-lifetime.mjs PRIVATE_URL PUBLIC_URL
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { until } from "../lib/check.mjs";
 import { installed } from "./installed.mjs";
-import { Endpoint, listen, runChecks, startApplication, uniqueApplication, waitUntil } from "./option-kit.mjs";
+import { Endpoint, listen, runChecks, startApplication, uniqueApplication, WAIT_TIMEOUT_MS } from "./option-kit.mjs";
 
 const [privateUrl, publicUrl] = process.argv.slice(2);
 const { Server } = await installed();
@@ -20,7 +21,7 @@ async function isLinked(io) {
   const { io, direct } = await start({ maxHttpBufferSize: 5e6 });
   assert.ok(await isLinked(io));
   await io.close();
-  await waitUntil(async () => !(await isLinked(io)));
+  await until("the link is gone", async () => !(await isLinked(io)), WAIT_TIMEOUT_MS);
   assert.equal((await direct.handshake()).maxPayload, 5e6, "the last options apply during a restart");
 }
 

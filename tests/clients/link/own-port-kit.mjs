@@ -5,6 +5,8 @@ import { createRequire } from "node:module";
 import { io as connect } from "socket.io-client";
 import { folder, installed } from "./installed.mjs";
 
+export const WAIT_TIMEOUT_MS = 20_000;
+
 /** Loads a dependency of the installed package. */
 export const dependency = createRequire(`${folder}/package.json`);
 export const { Server } = await installed();
@@ -39,11 +41,3 @@ export async function connectTo(io, url, options = {}, library = connect) {
 
 /** Resolves with the arguments of the next `event`. Unlike `once`, it accepts any client library's emitter. */
 export const nextEvent = (emitter, event) => new Promise((resolve) => emitter.once(event, (...args) => resolve(args)));
-
-export async function waitUntil(condition) {
-  const deadline = Date.now() + 20_000;
-  while (!(await condition())) {
-    if (Date.now() > deadline) throw new Error(`timed out waiting until ${condition}`);
-    await new Promise((resolve) => setTimeout(resolve, 5));
-  }
-}

@@ -5,7 +5,8 @@ import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";
 import { check, once, runChecks, until } from "../lib/check.mjs";
-import { API_KEY, startCluster } from "../logins/node.mjs";
+import { connectClient } from "../lib/clients.mjs";
+import { API_KEY, atExit, startCluster } from "../lib/node.mjs";
 import { installed } from "./installed.mjs";
 
 process.env.TIDINGS_API_KEY = API_KEY;
@@ -23,8 +24,8 @@ linked = true
 `;
 const ROOM_COUNT = 20;
 
-const nodes = await startCluster(() => {}, 3, CONFIG);
-const link = (...nodes) => new Server({ tidings: nodes.map((node) => `http://${node.addresses.private}`) });
+const nodes = await startCluster(atExit, 3, CONFIG);
+const link = (...nodes) => new Server({ tidings: nodes.map((node) => node.privateUrl) });
 const isLinkedToAll = process.argv.includes("--all-nodes");
 // The first link that comes up appends the server's events. It must not be that of the clients' node.
 if (isLinkedToAll) nodes[0].child.kill("SIGSTOP");
@@ -44,7 +45,7 @@ await until("every node owns slots", hasAllOwners, 30_000);
 let lastUserId = 0;
 async function connect() {
   const session = await nodes[0].session(`user-${++lastUserId}`);
-  const [[socket], client] = await Promise.all([once(local, "connection"), nodes[0].connect(session)]);
+  const [[socket], client] = await Promise.all([once(local, "connection"), connectClient(nodes[0], session)]);
   return { socket, client, userId: session.userId };
 }
 
@@ -129,7 +130,7 @@ for (const [index, [name, [sender, leaveAndEmit]]] of Object.entries(LEAVES).ent
   });
 }
 
-const emitter = new Emitter(new Redis(`redis://:${API_KEY}@${nodes[1].addresses.redis}`));
+const emitter = new Emitter(new Redis(nodes[1].emitterUrl));
 const DISCONNECTS = {
   "emit and disconnect": ({ socket }, room) => {
     local.to(room).emit("note", room);

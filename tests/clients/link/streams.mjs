@@ -2,7 +2,8 @@
 //   node link/streams.mjs URL
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { dependency, startApplication, waitUntil } from "./own-port-kit.mjs";
+import { until } from "../lib/check.mjs";
+import { dependency, startApplication, WAIT_TIMEOUT_MS } from "./own-port-kit.mjs";
 
 const { WebSocket } = dependency("ws");
 const [tidings] = process.argv.slice(2);
@@ -28,14 +29,14 @@ async function connect() {
   await once(client, "open");
   client.send("40");
   const [socket] = await once(io, "connection");
-  await waitUntil(() => messages.length === 2);
+  await until("the handshake", () => messages.length === 2, WAIT_TIMEOUT_MS);
   messages.length = 0;
   return { client, socket, messages, proxied: accepted.at(-1) };
 }
 
 async function assertEchoes({ client, messages }, values) {
   values.forEach((value, id) => client.send(`42${id}["echo","${value}"]`));
-  await waitUntil(() => messages.length === values.length);
+  await until("all echoes", () => messages.length === values.length, WAIT_TIMEOUT_MS);
   assert.ok(messages.splice(0).every((message, id) => message === `43${id}["${values[id]}"]`));
 }
 
@@ -47,16 +48,18 @@ await assertEchoes(healthy, [PART, "a", PART, "b", PART]);
 const slow = await connect();
 slow.client.pause();
 for (let count = 0; count < 24; count += 1) slow.socket.emit("part", count, PART);
-await waitUntil(() => slow.proxied.writableNeedDrain);
+await until("backpressure", () => slow.proxied.writableNeedDrain, WAIT_TIMEOUT_MS);
 await assertEchoes(healthy, [PART, PART]);
 assert.ok(slow.proxied.writableLength <= 2 * WINDOW, `${slow.proxied.writableLength} bytes are buffered`);
 slow.client.resume();
-await waitUntil(() => slow.messages.length === 24);
+await until("all parts", () => slow.messages.length === 24, WAIT_TIMEOUT_MS);
 assert.ok(slow.messages.every((message, count) => message === `42["part",${count},"${PART}"]`));
 
 // The node disconnects it if it never reads again.
 slow.client.pause();
-await waitUntil(() => !slow.socket.connected || void slow.socket.emit("part", 0, PART));
+const EMIT_INTERVAL_MS = 5;
+const emitWhileConnected = () => !slow.socket.connected || void slow.socket.emit("part", 0, PART);
+await until("the slow client is disconnected", emitWhileConnected, WAIT_TIMEOUT_MS, EMIT_INTERVAL_MS);
 await assertEchoes(healthy, ["c"]);
 slow.client.terminate();
 
@@ -100,14 +103,14 @@ const head = [
   "\r\n",
 ].join("\r\n");
 raw.send(encodeFrame(OPEN, 1), encodeFrame(DATA, 1, head));
-await waitUntil(() => raw.output[1]?.includes('0{"sid"'));
+await until("the handshake", () => raw.output[1]?.includes('0{"sid"'), WAIT_TIMEOUT_MS);
 // The packet `40` in a WebSocket frame with a mask of zeros.
 raw.send(encodeFrame(DATA, 1, [0x81, 0x82, 0, 0, 0, 0, 0x34, 0x30]));
 const [socket] = await once(io, "connection");
 socket.emit("part", PART);
-await waitUntil(() => raw.output[1].length >= WINDOW);
+await until("a full window", () => raw.output[1].length >= WINDOW, WAIT_TIMEOUT_MS);
 raw.send(encodeFrame(CREDIT, 1, 10), encodeFrame(OPEN, 2), encodeFrame(END, 2), encodeFrame(CLOSE, 3));
-await waitUntil(() => raw.output[1].length > WINDOW && raw.ended.has(2));
+await until("the credited bytes and the end of stream 2", () => raw.output[1].length > WINDOW && raw.ended.has(2), WAIT_TIMEOUT_MS);
 assert.equal(raw.output[1].length, WINDOW + 10);
 
 // Streams end with their connection.

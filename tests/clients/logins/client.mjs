@@ -2,8 +2,10 @@
 import assert from "node:assert/strict";
 import { isDeepStrictEqual } from "node:util";
 import { check, collect, runChecks, until } from "../lib/check.mjs";
+import { roomsOf, takeOffline } from "../lib/clients.mjs";
+import { serveJson } from "../lib/json-server.mjs";
+import { atExit, startNode } from "../lib/node.mjs";
 import { folder } from "../link/installed.mjs";
-import { serveJson, startNode } from "./node.mjs";
 import { hs256, SECRET } from "./tokens.mjs";
 
 const { connect } = await import(`${folder}/node_modules/@tidings/client/dist/index.js`);
@@ -21,7 +23,7 @@ live = { rooms = ["live:{id}"] }
 price = { rooms = ["price:{id}"], class = "conflated" }
 lobby = { rooms = ["lobby:{id}"], presence = true }
 team = { rooms = ["team:{id}"], params.id.claim = "teams" }`;
-const node = await startNode((cleanup) => process.on("exit", cleanup), CONFIG);
+const node = await startNode(atExit, CONFIG);
 
 function open(defer, sub, options) {
   const errors = [];
@@ -59,7 +61,7 @@ async function emit(room, ...values) {
   for (const value of values) await node.api("POST", "/emit", { rooms: [room].flat(), event: "note", data: value });
 }
 
-const waitForRooms = ({ socket }, rooms) => waitForEqual(() => socket.connected && node.roomsOf(socket), rooms);
+const waitForRooms = ({ socket }, rooms) => waitForEqual(() => socket.connected && roomsOf(node, socket), rooms);
 
 /** Ends the socket so that it cannot recover, runs `action`, and connects again. */
 async function whileGone({ socket }, action) {
@@ -149,7 +151,7 @@ check("a recovery delivers missed events, and applies changes made offline", asy
   const client = open(defer, "g");
   const [kept, dropped] = ["g1", "g2"].map((id) => watch(client, "plain", { id }));
   await dropped.next("ready");
-  await node.takeOffline(client.socket);
+  await takeOffline(node, client.socket);
   dropped.stop();
   watch(client, "plain", { id: "g3" });
   await emit("plain:g1", 1);
@@ -200,7 +202,7 @@ check("another user and a logout reset the listeners and abort their loads", asy
   const inbox = watch(client, "inbox", {}, { last: 5, onSubscribed: ({ signal }) => signals.push(signal) });
   const chat = watch(client, "chat", { id: "i" }, { last: 5 });
   await chat.next(3, "ready");
-  await node.takeOffline(client.socket);
+  await takeOffline(node, client.socket);
   sub = "i2";
   client.socket.connect();
   await inbox.next(1, "reset", 2);
@@ -217,7 +219,7 @@ check("a removal is reported, and a recovery does not undo it", async (defer) =>
   await chat.next("ready");
   await node.api("POST", "/rooms/chat:j/leave", { users: ["j"] });
   await chat.next("removed");
-  await node.takeOffline(client.socket);
+  await takeOffline(node, client.socket);
   client.socket.connect();
   await waitForEqual(() => client.status, "live");
   await waitForRooms(client, []);

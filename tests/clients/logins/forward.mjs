@@ -3,7 +3,10 @@ import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { check, once, runChecks, until } from "../lib/check.mjs";
-import { docExample, outcomeOf, serveJson, spawnChild, startNode, subscribe } from "./node.mjs";
+import { connectClient, createClient, outcomeOf, roomsOf, subscribe, tryLogin, userOf } from "../lib/clients.mjs";
+import { serveJson } from "../lib/json-server.mjs";
+import { docExample } from "../lib/manual.mjs";
+import { createTempDir, spawnChild, startNode } from "../lib/node.mjs";
 import { hs256, JWT_CONFIG, nowSeconds } from "./tokens.mjs";
 
 const PROJECTS = '[channels.project]\nrooms = ["project:{id}"]\nparams.id.claim = "projects"\n';
@@ -21,7 +24,7 @@ async function startWithApplication(defer, settings = "") {
 
 check("Django's session cookie logs in, and its logout closes the socket", async (defer) => {
   const path = (relative) => fileURLToPath(new URL(relative, import.meta.url));
-  const options = { cwd: process.env.TIDINGS_SUITE, stdio: ["ignore", "pipe", "inherit"] };
+  const options = { cwd: createTempDir("django-"), stdio: ["ignore", "pipe", "inherit"] };
   const django = spawnChild(path("../../../.tools/venv/bin/python"), ["-B", path("django_app.py")], options);
   defer(() => django.kill());
   const url = String(await once(django.stdout, "data", 40_000)).trim();
@@ -39,13 +42,13 @@ check("Django's session cookie logs in, and its logout closes the socket", async
   await visit("/accounts/login/");
   assert.equal(await visit("/accounts/login/", { username: "ann", password: "ann's password" }), 302);
   const loggedIn = withCookie(cookieHeader());
-  const socket = await node.connect({}, loggedIn);
-  assert.equal(await node.userOf(socket), "1");
+  const socket = await connectClient(node, {}, loggedIn);
+  assert.equal(await userOf(node, socket), "1");
   assert.deepEqual(await subscribe(socket, "staff"), ["staff"]);
   const outcome = outcomeOf(socket);
   assert.equal(await visit("/accounts/logout/", {}), 302);
   assert.equal(await outcome, "login_expired");
-  assert.equal(await node.tryLogin({}, loggedIn), "!unauthorized");
+  assert.equal(await tryLogin(node, {}, loggedIn), "!unauthorized");
 });
 
 check("401 and 403 reject for good, and other failures make the client retry", async (defer) => {
@@ -68,7 +71,7 @@ check("401 and 403 reject for good, and other failures make the client retry", a
     [new Promise(() => {}), "!unavailable"],
   ]) {
     app.respond = () => response;
-    assert.equal(await node.tryLogin({}, withCookie("sid=secret-cookie")), expected, JSON.stringify(response).slice(0, 80));
+    assert.equal(await tryLogin(node, {}, withCookie("sid=secret-cookie")), expected, JSON.stringify(response).slice(0, 80));
   }
   assert.match(await node.metrics(), /auth_forward_requests_total\{outcome="failed"\} 6\n/);
   await until("the unreadable expiry is logged", () => node.log.includes("ignored the expiry of a login"));
@@ -79,13 +82,13 @@ check("401 and 403 reject for good, and other failures make the client retry", a
 check("the application gets the listed cookies and foreign tokens, and nothing else", async (defer) => {
   const settings = `cookies = ["sid"]\nheaders = { host = "app.example" }\n${JWT_CONFIG}issuer = "own"`;
   const { app, node } = await startWithApplication(defer, settings);
-  assert.equal(await node.tryLogin({}, { extraHeaders: { cookie: "theme=dark; sid=1", "x-user": "root" } }), "7");
-  assert.equal(await node.tryLogin({ token: "opaque" }), "7");
-  assert.equal(await node.tryLogin({ token: "Token abc" }), "7");
-  assert.equal(await node.tryLogin({ token: "a\r\nx-user: root" }), "!unauthorized");
-  assert.equal(await node.tryLogin(hs256({ iss: "own", sub: "ann" })), "ann");
-  assert.equal(await node.tryLogin(await node.session("bob"), withCookie("sid=2")), "bob");
-  assert.equal(await node.tryLogin({}, withCookie("theme=dark")), "!missing_credentials");
+  assert.equal(await tryLogin(node, {}, { extraHeaders: { cookie: "theme=dark; sid=1", "x-user": "root" } }), "7");
+  assert.equal(await tryLogin(node, { token: "opaque" }), "7");
+  assert.equal(await tryLogin(node, { token: "Token abc" }), "7");
+  assert.equal(await tryLogin(node, { token: "a\r\nx-user: root" }), "!unauthorized");
+  assert.equal(await tryLogin(node, hs256({ iss: "own", sub: "ann" })), "ann");
+  assert.equal(await tryLogin(node, await node.session("bob"), withCookie("sid=2")), "bob");
+  assert.equal(await tryLogin(node, {}, withCookie("theme=dark")), "!missing_credentials");
   assert.deepEqual(
     app.requests.map((headers) => [headers.host, headers.cookie, headers.authorization, headers["x-user"]]),
     [
@@ -101,30 +104,30 @@ check("a reconnect storm causes one request per login, and few at a time", async
   let release;
   const released = new Promise((resolve) => (release = resolve));
   app.respond = () => released.then(() => [200, { id: 7 }]);
-  const sockets = Array.from({ length: 40 }, (_, index) => node.client({}, withCookie(`sid=${index % 5}`)));
+  const sockets = Array.from({ length: 40 }, (_, index) => createClient(node, {}, withCookie(`sid=${index % 5}`)));
   const outcomes = Promise.all(sockets.map(outcomeOf));
   await until("all clients wait", () => app.requests.length >= 2 && sockets.every(({ io }) => io.engine.readyState === "open"));
   assert.equal(app.requests.length, 2);
   release();
   assert.deepEqual(new Set(await outcomes), new Set(["connected"]));
-  await node.connect({}, withCookie("sid=0"));
+  await connectClient(node, {}, withCookie("sid=0"));
   assert.equal(app.requests.length, 5);
 });
 
 check("the wait in the queue does not count against the timeout", async (defer) => {
   const { app, node } = await startWithApplication(defer, "concurrency = 1");
   app.respond = () => sleep(200, [200, { id: 7 }]);
-  await Promise.all(Array.from({ length: 20 }, (_, index) => node.connect({}, withCookie(`sid=${index}`))));
+  await Promise.all(Array.from({ length: 20 }, (_, index) => connectClient(node, {}, withCookie(`sid=${index}`))));
   assert.equal(app.requests.length, 20);
 });
 
 check("a logout revokes a login that waits in the queue", async (defer) => {
   const { app, node } = await startWithApplication(defer, 'concurrency = 1\ntimeout = "30s"');
-  const socket = await node.connect({ token: "first" });
+  const socket = await connectClient(node, { token: "first" });
   let release;
   const released = new Promise((resolve) => (release = resolve));
   app.respond = () => released.then(() => [200, { id: 8 }]);
-  const sockets = [1, 2].map((id) => node.client({}, withCookie(`sid=${id}`)));
+  const sockets = [1, 2].map((id) => createClient(node, {}, withCookie(`sid=${id}`)));
   const outcomes = Promise.all(sockets.map(outcomeOf));
   await until("both wait", () => app.requests.length === 2 && sockets.every(({ io }) => io.engine.readyState === "open"));
   await subscribe(socket, "project");
@@ -135,7 +138,7 @@ check("a logout revokes a login that waits in the queue", async (defer) => {
 
 check("a shutdown does not wait for queued rechecks", async (defer) => {
   const { app, node } = await startWithApplication(defer, `${FAST_RECHECK}timeout = "1m"\n[drain]\nspread = "100ms"`);
-  await node.connect({}, withCookie("sid=1"));
+  await connectClient(node, {}, withCookie("sid=1"));
   await new Promise((resolve) => (app.respond = () => new Promise(() => resolve())));
   await node.stop("SIGTERM");
   assert.equal(node.child.exitCode, 0);
@@ -143,7 +146,7 @@ check("a shutdown does not wait for queued rechecks", async (defer) => {
 
 check("Retry-After holds for one address after a 429, and for all after a 503", async (defer) => {
   const { app, node } = await startWithApplication(defer, 'cache = "0s"\n[http]\ntrusted_proxies = ["127.0.0.1"]');
-  const loginFrom = (host) => node.tryLogin({}, { extraHeaders: { cookie: "sid=1", "x-forwarded-for": `192.0.2.${host}` } });
+  const loginFrom = (host) => tryLogin(node, {}, { extraHeaders: { cookie: "sid=1", "x-forwarded-for": `192.0.2.${host}` } });
   const failures = { 1: [429, {}, { "retry-after": "900" }], 3: [503, {}, { "retry-after": "2" }] };
   app.respond = (count) => failures[count] ?? [200, { id: 7 }];
   assert.deepEqual([await loginFrom(1), await loginFrom(1), await loginFrom(2)], ["!unavailable", "!unavailable", "7"]);
@@ -157,7 +160,7 @@ check("forwarding headers cannot be forged, and a route that sets cookies causes
   const { app, node } = await startWithApplication(defer);
   app.respond = () => [200, { id: 7 }, { "set-cookie": "sid=renewed" }];
   const sent = { "user-agent": "Browser/1", "x-forwarded-for": "192.0.2.1", "x-real-ip": "192.0.2.1", "x-forwarded-proto": "https" };
-  await node.connect({ token: "opaque" }, { extraHeaders: sent });
+  await connectClient(node, { token: "opaque" }, { extraHeaders: sent });
   assert.deepEqual(Object.keys(sent).map((name) => app.requests[0][name]), ["Browser/1", "127.0.0.1", "127.0.0.1", "http"]);
   await until("the warning", () => node.log.includes("sets a cookie"));
 });
@@ -166,7 +169,7 @@ check("a client whose token is rejected at a recheck recovers with its next one"
   const { app, node } = await startWithApplication(defer, `${FAST_RECHECK}[channels.log]\nrooms = ["log"]\nclass = "recoverable"`);
   let token = "first";
   app.respond = () => [app.requests.at(-1).authorization === `Bearer ${token}` ? 200 : 401, { id: 7 }];
-  const socket = await node.connect((send) => send({ token }), { reconnection: true });
+  const socket = await connectClient(node, (send) => send({ token }), { reconnection: true });
   await subscribe(socket, "log");
   token = "second";
   assert.equal(await outcomeOf(socket), "login_expired");
@@ -178,21 +181,21 @@ check("an expired cookie hides no valid one, and does not reach the application"
   const { app, node } = await startWithApplication(defer, `${JWT_CONFIG}cookie = "jwt"`);
   const [expired, valid] = [-1, 600].map((expiresIn) => `jwt=${hs256({ sub: "ann" }, { expiresIn }).token}`);
   for (const [other, expected] of [[valid, "ann"], ["sid=1", "7"], [expired, "!expired_token"]]) {
-    assert.equal(await node.tryLogin({}, withCookie(`${expired}; ${other}`)), expected);
+    assert.equal(await tryLogin(node, {}, withCookie(`${expired}; ${other}`)), expected);
   }
   assert.deepEqual(app.requests.map(({ cookie }) => cookie), ["sid=1"]);
 });
 
 check("a recheck applies new claims, and an outage disconnects nobody", async (defer) => {
   const { app, node } = await startWithApplication(defer, FAST_RECHECK);
-  const socket = await node.connect({}, withCookie("sid=1"));
+  const socket = await connectClient(node, {}, withCookie("sid=1"));
   assert.deepEqual(await subscribe(socket, "project"), ["a", "b"]);
   app.respond = () => [503, {}];
   const before = app.requests.length;
   await until("two failed checks", () => app.requests.length > before + 2);
-  assert.deepEqual(await node.roomsOf(socket), ["project:a", "project:b"]);
+  assert.deepEqual(await roomsOf(node, socket), ["project:a", "project:b"]);
   app.respond = () => [200, { id: 7, projects: ["b"] }];
-  await until("the room is left", async () => String(await node.roomsOf(socket)) === "project:b");
+  await until("the room is left", async () => String(await roomsOf(node, socket)) === "project:b");
   app.respond = () => [200, { id: 8 }];
   assert.equal((await once(socket, "disconnect"))[0], "io server disconnect");
 });
@@ -204,18 +207,18 @@ check("the transport closes when the login expires, or after the grace period", 
   ]) {
     const { app, node } = await startWithApplication(defer, settings);
     app.respond = (count) => (count === 1 ? [200, first()] : [503, {}]);
-    assert.equal(await outcomeOf(await node.connect({}, withCookie("sid=1"))), "login_expired");
+    assert.equal(await outcomeOf(await connectClient(node, {}, withCookie("sid=1"))), "login_expired");
   }
 });
 
 check("a logout at the node does not wait for the recheck or the cache", async (defer) => {
   const { app, node } = await startWithApplication(defer, 'cache = "1m"');
-  const socket = await node.connect({}, withCookie("sid=1"));
+  const socket = await connectClient(node, {}, withCookie("sid=1"));
   const disconnect = once(socket, "disconnect");
   app.respond = () => [401, {}];
   await node.api("DELETE", "/users/7/sessions");
   assert.equal((await disconnect)[0], "io server disconnect");
-  assert.equal(await node.tryLogin({}, withCookie("sid=1")), "!unauthorized");
+  assert.equal(await tryLogin(node, {}, withCookie("sid=1")), "!unauthorized");
 });
 
 check("only a connect hook that opts in sees credentials", async (defer) => {
@@ -227,7 +230,7 @@ check("only a connect hook that opts in sees credentials", async (defer) => {
   const hook = (path) => `[[hooks]]\nurl = "${url}${path}"\nevents = ["connect"]\nsecret = "the secret of a hook in a test"\n`;
   const node = await startNode(defer, `${JWT_CONFIG}${hook("/plain")}${hook("/all")}include_auth = true\ninclude_headers = ["Cookie", "x-device"]`);
   const auth = { ...hs256({ sub: "ann" }, { noTimestamp: true }), tab: 3 };
-  await node.connect(auth, { extraHeaders: { cookie: "a=b", "x-device": "phone", "x-other": "1" } });
+  await connectClient(node, auth, { extraHeaders: { cookie: "a=b", "x-device": "phone", "x-other": "1" } });
   const plain = { recovered: false, transport: "websocket", ip: "127.0.0.1" };
   const headers = { cookie: "a=b", "x-device": "phone" };
   assert.deepEqual(seen, { "/plain": plain, "/all": { ...plain, auth, claims: { sub: "ann" }, headers } });

@@ -1,12 +1,12 @@
 // Real login frameworks, with the settings and the code of docs/frameworks.md. Each application cites its framework's source.
 // Sessions last days. The test advances the clocks of the application and the browser, so nothing expires because the machine is slow.
 import assert from "node:assert/strict";
-import { mkdtempSync } from "node:fs";
-import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { check, once, runChecks, until } from "../lib/check.mjs";
+import { createClient, reconnect, subscribe, tryLogin, userOf } from "../lib/clients.mjs";
+import { docExample } from "../lib/manual.mjs";
+import { API_KEY, createTempDir, spawnChild, startCluster } from "../lib/node.mjs";
 import { Browser, ORIGIN } from "./frameworks/browser.mjs";
-import { API_KEY, docExample, spawnChild, startCluster, startNode, subscribe } from "./node.mjs";
 
 const DAY_S = 86_400;
 const TIMEOUT_MS = 40_000;
@@ -97,7 +97,7 @@ function submitDjangoForm(browser, route, fields) {
 async function startApplication(defer, { script, env }) {
   const program = script.endsWith(".py") ? path("../../../.tools/venv/bin/python") : process.execPath;
   const child = spawnChild(program, [path(script)], {
-    cwd: mkdtempSync(join(process.env.TIDINGS_SUITE, "app-")),
+    cwd: createTempDir("app-"),
     env: { PATH: process.env.PATH, NODE_ENV: "production", ORIGIN, TIDINGS_API_KEY: API_KEY, ...env },
   });
   defer(() => child.kill());
@@ -113,7 +113,7 @@ class Site {
   static async start(defer, framework, size = 1) {
     const url = await startApplication(defer, framework);
     const config = framework.config.replace(/http:\/\/127\.0\.0\.1:\d+/, url) + SETTINGS;
-    const nodes = size > 1 ? await startCluster(defer, size, config) : [await startNode(defer, config)];
+    const nodes = await startCluster(defer, size, config);
     return Object.assign(new Site(), { framework, nodes, node: nodes[0], browser: new Browser(url), control: new Browser(url) });
   }
 
@@ -122,7 +122,7 @@ class Site {
     this.user = await this.framework.currentUser(this.browser);
     this.socket = this.#client(this.node);
     await this.#waitUntilConnected(this.socket);
-    assert.equal(await this.node.userOf(this.socket), this.user);
+    assert.equal(await userOf(this.node, this.socket), this.user);
     await subscribe(this.socket, "inbox");
     await this.#emit("connected");
     await this.#expectAllNotes();
@@ -149,7 +149,7 @@ class Site {
     await this.#emit("restarted");
     this.socket.io.reconnection(true);
     this.socket.io.opts.extraHeaders = this.browser.headers;
-    this.node.reconnect(this.socket);
+    reconnect(this.node, this.socket);
     await this.#waitUntilConnected(this.socket);
     assert.ok(this.socket.recovered, this.nodes.map(({ log }) => log).join("\n"));
     await this.#expectAllNotes();
@@ -160,7 +160,7 @@ class Site {
     const sockets = [this.socket, ...this.nodes.slice(1).map((node) => this.#client(node))];
     await Promise.all(sockets.map((socket) => this.#waitUntilConnected(socket)));
     const { isSessionInCookie } = this.framework;
-    if (isSessionInCookie) await this.control.post("/test/environment", { TIDINGS_URL: `http://${this.nodes.at(-1).addresses.private}` });
+    if (isSessionInCookie) await this.control.post("/test/environment", { TIDINGS_URL: this.nodes.at(-1).privateUrl });
     const copy = this.browser.headers;
     await this.framework.logOut(this.browser);
     await until("the clients have given up", () => sockets.every(({ active }) => !active), TIMEOUT_MS);
@@ -170,7 +170,7 @@ class Site {
   }
 
   tryLogin(headers) {
-    return this.node.tryLogin({}, { extraHeaders: { ...this.browser.headers, ...headers } });
+    return tryLogin(this.node, {}, { extraHeaders: { ...this.browser.headers, ...headers } });
   }
 
   async passLifetimes(count) {
@@ -188,7 +188,7 @@ class Site {
 
   /** Creates a client that reconnects with the browser's current cookies. `socket.closes` collects the reasons. */
   #client(node) {
-    const socket = node.client({}, { extraHeaders: this.browser.headers, reconnection: true, reconnectionDelay: 100 });
+    const socket = createClient(node, {}, { extraHeaders: this.browser.headers, reconnection: true, reconnectionDelay: 100 });
     socket.io.on("reconnect_attempt", () => (socket.io.opts.extraHeaders = this.browser.headers));
     socket.closes = [];
     socket.on("connect", () => {

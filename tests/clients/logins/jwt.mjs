@@ -6,7 +6,9 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { EncryptJWT, SignJWT } from "jose";
 import { check, collect, latencyLimit, once, runChecks, until } from "../lib/check.mjs";
-import { docExample, prepareNode, spawnChild, startCluster, startNode, subscribe } from "./node.mjs";
+import { connectClient, reconnect, roomsOf, subscribe, takeOffline, tryLogin, userOf } from "../lib/clients.mjs";
+import { docExample } from "../lib/manual.mjs";
+import { Node, spawnChild, startCluster, startNode } from "../lib/node.mjs";
 import { createKey, hs256, JWT_CONFIG, nowSeconds, SECRET, startIssuer } from "./tokens.mjs";
 
 const PROJECTS = '[channels.project]\nrooms = ["project:{id}"]\nclass = "recoverable"\nparams.id.claim = "projects"\n';
@@ -24,7 +26,7 @@ check("the manual's ten lines give member-only rooms, and its client gets their 
   const config = docExample("auth.md", "auth-own-token");
   assert.ok(config.trim().split("\n").length <= 10);
   const node = await startNode(defer, config, { files: { "jwt.secret": `${SECRET}\n` } });
-  const stranger = await node.connect(hs256({ id: 8, projects: ["gemini"] }));
+  const stranger = await connectClient(node, hs256({ id: 8, projects: ["gemini"] }));
   assert.equal(await subscribe(stranger, "project", { id: "apollo" }), "forbidden");
 
   // The first token has expired, as on a device that wakes up.
@@ -47,7 +49,7 @@ check("a token is accepted from auth, the header and a cookie, beside sessions",
   const node = await startNode(defer, `${JWT_CONFIG}cookie = "access_token"\n`);
   const { token } = hs256({ sub: "ann" });
   for (const transport of ["polling", "websocket"]) {
-    const login = (auth, extraHeaders) => node.tryLogin(auth, { transports: [transport], extraHeaders });
+    const login = (auth, extraHeaders) => tryLogin(node, auth, { transports: [transport], extraHeaders });
     for (const prefix of ["", "Bearer ", "bearer "]) assert.equal(await login({ token: prefix + token }), "ann");
     assert.equal(await login({}, { authorization: `Bearer ${token}` }), "ann");
     assert.equal(await login({}, { cookie: `theme=dark; access_token=${token}` }), "ann");
@@ -56,7 +58,7 @@ check("a token is accepted from auth, the header and a cookie, beside sessions",
     assert.equal(await login({}, { cookie: `other=${token}` }), "!missing_credentials");
   }
   const foreign = { extraHeaders: { cookie: `access_token=${token}`, origin: "https://other.example" } };
-  assert.equal(await node.tryLogin({}, foreign), "!websocket error");
+  assert.equal(await tryLogin(node, {}, foreign), "!websocket error");
 });
 
 check("every algorithm works with its kind of key", async (defer) => {
@@ -71,13 +73,13 @@ check("every algorithm works with its kind of key", async (defer) => {
   const files = Object.fromEntries(Object.entries(keys).map(([alg, { pem }]) => [`${alg}.pem`, pem]));
   const node = await startNode(defer, tables.map((table) => `[[auth.jwt]]\n${table}\n`).join(""), { files });
   for (const algorithm of ["HS256", "HS384", "HS512"]) {
-    assert.equal(await node.tryLogin(hs256({ sub: 12, iss: "secret" }, { algorithm })), "12");
+    assert.equal(await tryLogin(node, hs256({ sub: 12, iss: "secret" }, { algorithm })), "12");
   }
   for (const alg of ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"]) {
     const iss = alg in keys ? alg : "RS256";
-    assert.equal(await node.tryLogin(await keys[iss].sign({ sub: "ann", iss }, { alg })), "ann", alg);
+    assert.equal(await tryLogin(node, await keys[iss].sign({ sub: "ann", iss }, { alg })), "ann", alg);
     const fromSet = await keys[iss].sign({ sub: "ann", iss: issuer.url, aud: "shop" }, { alg });
-    assert.equal(await node.tryLogin(fromSet), "set/ann", alg);
+    assert.equal(await tryLogin(node, fromSet), "set/ann", alg);
   }
 });
 
@@ -89,16 +91,16 @@ check("tokens that other libraries accept log in", async (defer) => {
     ...["base64", "base64url"].map((name) => `issuer = "${name}"\nsecret = "${bytes.toString(name)}"\nsecret_base64 = true\nuser_claim = "sub.id"`),
   ];
   const node = await startNode(defer, tables.map((table) => `[[auth.jwt]]\n${table}\n`).join(""));
-  assert.equal(await node.tryLogin(await key.sign({ iss: issuer.url, aud: "shop", sub: "ann" }, { alg: "Ed25519" })), "ann");
+  assert.equal(await tryLogin(node, await key.sign({ iss: issuer.url, aud: "shop", sub: "ann" }, { alg: "Ed25519" })), "ann");
   for (const iss of ["base64", "base64url"]) {
     const token = await new SignJWT({ iss, sub: { id: 7 } }).setProtectedHeader({ alg: "HS512", kid: 1 }).sign(bytes);
-    assert.equal(await node.tryLogin({ token }), "7");
+    assert.equal(await tryLogin(node, { token }), "7");
   }
 });
 
 check("refresh tokens cause one warning", async (defer) => {
   const node = await startNode(defer, JWT_CONFIG);
-  for (const kind of [{ type: "access" }, { token_type: "refresh" }, { type: "refresh" }]) await node.connect(hs256({ ...ANN, ...kind }));
+  for (const kind of [{ type: "access" }, { token_type: "refresh" }, { type: "refresh" }]) await connectClient(node, hs256({ ...ANN, ...kind }));
   await node.stop("SIGTERM");
   assert.deepEqual(node.log.match(/accepted a refresh token.*/g).map((line) => line.includes("token_type")), [true]);
 });
@@ -106,14 +108,14 @@ check("refresh tokens cause one warning", async (defer) => {
 for (const ways of [["renew", "renew"], ["renew", "recover"], ["recover", "recover"]]) {
   check(`a member whom the backend added leaves once claims have granted and withdrawn the room: ${ways}`, async (defer) => {
     const node = await startNode(defer, JWT_CONFIG + PROJECTS);
-    const socket = await node.connect(hs256({ sub: "ann" }));
+    const socket = await connectClient(node, hs256({ sub: "ann" }));
     for (const id of ["a", "b"]) await node.api("POST", `/rooms/project:${id}/join`, { users: ["ann"] });
     for (const [nth, projects] of [["a"], []].entries()) {
       socket.auth = hs256({ sub: "ann", projects });
       if (ways[nth] === "renew") await socket.emitWithAck("auth:refresh", socket.auth);
-      else await node.takeOffline(socket).then(() => node.reconnect(socket));
+      else await takeOffline(node, socket).then(() => reconnect(node, socket));
     }
-    assert.deepEqual(await node.roomsOf(socket), ["project:b"]);
+    assert.deepEqual(await roomsOf(node, socket), ["project:b"]);
   });
 }
 
@@ -144,7 +146,7 @@ check("each rule of RFC 8725 rejects a token", async (defer) => {
   const changed = (changes, header) => ec.sign({ ...claims, ...changes }, { typ, ...header });
   const own = { iss: "secret", sub: "ann" };
   const valid = [await changed(), await rsa.sign(claims, { typ }), assemble({ alg: "HS256" }, own)];
-  for (const auth of valid) assert.equal(await node.tryLogin(auth), "ann");
+  for (const auth of valid) assert.equal(await tryLogin(node, auth), "ann");
 
   const [header, , signature] = valid[0].token.split(".");
   const encrypted = new EncryptJWT(claims).setProtectedHeader({ alg: "dir", enc: "A128GCM" });
@@ -184,8 +186,8 @@ check("each rule of RFC 8725 rejects a token", async (defer) => {
     "RFC 7519, 4.1.5: not valid yet": await changed({ nbf: nowSeconds() + 600 }),
     "too large": await changed({ padding: "x".repeat(40_000) }),
   };
-  for (const [rule, auth] of Object.entries(invalid)) assert.equal(await node.tryLogin(auth), "!invalid_token", rule);
-  assert.equal(await node.tryLogin(await changed({ exp: nowSeconds() - 31 })), "!expired_token");
+  for (const [rule, auth] of Object.entries(invalid)) assert.equal(await tryLogin(node, auth), "!invalid_token", rule);
+  assert.equal(await tryLogin(node, await changed({ exp: nowSeconds() - 31 })), "!expired_token");
   assert.equal(strangers.fetches, 0);
 });
 
@@ -199,7 +201,7 @@ check("weak keys, and key sets that any application's token would pass, stop the
     ['jwks_url = "http://127.0.0.1:1"\naudience = "shop"', /issuer/],
     [`secret = "${SECRET}"\nleeway = "31s"`, /at most 30s/],
   ]) {
-    const { code, stderr } = await prepareNode(defer, `[auth.jwt]\n${table}`, { files }).run(["check"]);
+    const { code, stderr } = await new Node(defer, `[auth.jwt]\n${table}`, { files }).run(["check"]);
     assert.equal(code, 64, table);
     assert.match(stderr, problem);
   }
@@ -209,7 +211,7 @@ for (const transport of ["websocket", "polling"]) {
   check(`${transport}: at expiry the client returns by itself with a new token, and misses nothing`, async (defer) => {
     const node = await startNode(defer, JWT_CONFIG + PROJECTS);
     const auth = (send) => send(hs256({ ...ANN, exp: nowSeconds() + 3 }));
-    const socket = await node.connect(auth, { reconnection: true, reconnectionDelay: 100, transports: [transport] });
+    const socket = await connectClient(node, auth, { reconnection: true, reconnectionDelay: 100, transports: [transport] });
     const [disconnects, recoveries] = [collect(socket, "disconnect"), []];
     socket.on("connect", () => recoveries.push(socket.recovered));
     await subscribe(socket, "project", { id: "a" });
@@ -224,16 +226,16 @@ for (const transport of ["websocket", "polling"]) {
 
 check("a rejected token does not use up the recovery, and another user's token does not get it", async (defer) => {
   const node = await startNode(defer, JWT_CONFIG + PROJECTS);
-  const socket = await node.connect(hs256(ANN));
+  const socket = await connectClient(node, hs256(ANN));
   await subscribe(socket, "project", { id: "a" });
-  await node.takeOffline(socket);
+  await takeOffline(node, socket);
   await node.emit("project:a", "missed");
-  const thief = await node.connect({ ...hs256({ ...ANN, sub: "bob" }), pid: socket._pid });
-  assert.deepEqual(await node.roomsOf(thief), []);
+  const thief = await connectClient(node, { ...hs256({ ...ANN, sub: "bob" }), pid: socket._pid });
+  assert.deepEqual(await roomsOf(node, thief), []);
   socket.auth = hs256(ANN, { expiresIn: -1 });
-  assert.equal(await node.reconnect(socket), "expired_token");
+  assert.equal(await reconnect(node, socket), "expired_token");
   socket.auth = hs256(ANN);
-  assert.equal(await node.reconnect(socket), "connected");
+  assert.equal(await reconnect(node, socket), "connected");
   assert.ok(socket.recovered);
   await until("the missed event", () => socket.notes.includes("missed"));
 });
@@ -241,7 +243,7 @@ check("a rejected token does not use up the recovery, and another user's token d
 check("auth:refresh renews in place, and applies the new claims", async (defer) => {
   const node = await startNode(defer, JWT_CONFIG + PROJECTS);
   const expiring = hs256({ ...ANN, exp: nowSeconds() + 6 });
-  const [socket, control] = [await node.connect(expiring), await node.connect(expiring)];
+  const [socket, control] = [await connectClient(node, expiring), await connectClient(node, expiring)];
   const expiry = once(control, "disconnect", 20_000);
   assert.deepEqual(await subscribe(socket, "project"), ["a", "b"]);
   const refresh = (argument) => socket.emitWithAck("auth:refresh", argument);
@@ -259,24 +261,24 @@ check("auth:refresh renews in place, and applies the new claims", async (defer) 
   const [, details] = await expiry;
   assert.deepEqual([details.context.code, String(details.context.reason)], [1013, "login_expired"]);
   assert.deepEqual(await subscribe(socket, "project", { ids: ["a", "c"] }), ["c"]);
-  assert.deepEqual(await node.roomsOf(socket), ["project:b", "project:c"]);
+  assert.deepEqual(await roomsOf(node, socket), ["project:b", "project:c"]);
 });
 
 check("a logout closes the user's sockets on all nodes, and outlasts a restart", async (defer) => {
   const nodes = await startCluster(defer, 3, JWT_CONFIG + PROJECTS);
   const old = hs256(ANN);
-  const sockets = await Promise.all(nodes.map((node) => node.connect(old)));
-  const bystander = await nodes[1].connect(hs256({ sub: "bob" }));
+  const sockets = await Promise.all(nodes.map((node) => connectClient(node, old)));
+  const bystander = await connectClient(nodes[1], hs256({ sub: "bob" }));
   const disconnects = sockets.map((socket) => once(socket, "disconnect", latencyLimit(2000)));
   await nodes[0].api("DELETE", "/users/ann/sessions");
   const next = hs256(ANN);
   for (const [reason] of await Promise.all(disconnects)) assert.equal(reason, "io server disconnect");
-  assert.equal(await nodes[0].userOf(bystander), "bob");
+  assert.equal(await userOf(nodes[0], bystander), "bob");
   await nodes[2].restart("SIGKILL");
   for (const node of nodes) {
-    assert.equal(await node.tryLogin(old), "!revoked_token");
-    assert.equal(await node.tryLogin(hs256(ANN, { noTimestamp: true })), "!revoked_token");
-    assert.equal(await node.tryLogin(next), "ann");
+    assert.equal(await tryLogin(node, old), "!revoked_token");
+    assert.equal(await tryLogin(node, hs256(ANN, { noTimestamp: true })), "!revoked_token");
+    assert.equal(await tryLogin(node, next), "ann");
   }
 });
 
@@ -300,11 +302,11 @@ check("token check explains a rejection, and the log has no token", async (defer
     assert.match(stdout, explanation);
     assert.equal(code, expectedCode);
     for (const transports of [["polling"], ["websocket"]]) {
-      await node.tryLogin({ token }, { transports });
-      await node.tryLogin({}, { transports, extraHeaders: { authorization: `Bearer ${token}` } });
-      await node.tryLogin({}, { transports, extraHeaders: { cookie: `token=${token}` } });
+      await tryLogin(node, { token }, { transports });
+      await tryLogin(node, {}, { transports, extraHeaders: { authorization: `Bearer ${token}` } });
+      await tryLogin(node, {}, { transports, extraHeaders: { cookie: `token=${token}` } });
     }
-    await (await node.connect(hs256(claims))).emitWithAck("auth:refresh", { token });
+    await (await connectClient(node, hs256(claims))).emitWithAck("auth:refresh", { token });
   }
   await node.stop("SIGTERM");
   assert.match(node.log, /tidings token check/);

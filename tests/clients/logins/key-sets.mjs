@@ -1,7 +1,9 @@
 // Key sets, and the manual's settings for identity providers.
 import assert from "node:assert/strict";
 import { check, runChecks, until } from "../lib/check.mjs";
-import { docExample, startNode, subscribe } from "./node.mjs";
+import { connectClient, createClient, subscribe, tryLogin, userOf } from "../lib/clients.mjs";
+import { docExample } from "../lib/manual.mjs";
+import { startNode } from "../lib/node.mjs";
 import { createKey, nowSeconds, startIssuer } from "./tokens.mjs";
 
 const UUID = "5f0c3a1e-7b52-4c8d-9e6f-2a1b3c4d5e6f";
@@ -114,10 +116,10 @@ for (const [name, { source, alg = "RS256", jwk, claims, foreign, role }] of Obje
     const env = { TIDINGS_AUTH__JWT__JWKS_URL: `${issuer.url}/keys` };
     const node = await startNode(defer, docExample("auth.md", `auth-${name}`) + channel, { env });
     const sign = (changes) => key.sign({ ...claims, exp: nowSeconds() + 600, ...changes }, { typ: "JWT" });
-    const socket = await node.connect(await sign());
-    assert.equal(await node.userOf(socket), claims.oid ?? claims.sub);
+    const socket = await connectClient(node, await sign());
+    assert.equal(await userOf(node, socket), claims.oid ?? claims.sub);
     assert.deepEqual(await subscribe(socket, "staff"), ["staff"]);
-    for (const changes of foreign) assert.equal(await node.tryLogin(await sign(changes)), "!invalid_token");
+    for (const changes of foreign) assert.equal(await tryLogin(node, await sign(changes)), "!invalid_token");
   });
 }
 
@@ -126,7 +128,7 @@ async function startWithIssuer(defer, settings, { isDown = false } = {}) {
   const issuer = Object.assign(await startIssuer(defer, [first.jwk]), { isDown });
   const node = await startNode(defer, `[auth.jwt]\nissuer = "${issuer.url}"\naudience = "shop"\n${settings}`);
   const sign = (key, claims, header) => key.sign({ iss: issuer.url, aud: "shop", sub: "ann", ...claims }, header);
-  const login = async (...args) => node.tryLogin(await sign(...args));
+  const login = async (...args) => tryLogin(node, await sign(...args));
   return { first, second, issuer, node, sign, login };
 }
 
@@ -187,7 +189,7 @@ check("without any keys, a client retries until the issuer is back", async (defe
   assert.match(stdout, /returned 503/);
   assert.equal(code, 69);
   assert.match((await node.run(["doctor"])).stdout, /cannot fetch its keys: .*returned 503/);
-  const socket = node.client(auth, { reconnection: true, reconnectionDelay: 100 });
+  const socket = createClient(node, auth, { reconnection: true, reconnectionDelay: 100 });
   await until("the first attempt has failed", () => socket.io.backoff.attempts > 0);
   issuer.isDown = false;
   await until("the client is connected", () => socket.connected);

@@ -3,17 +3,18 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
 import net from "node:net";
-import { join } from "node:path";
 import { gzipSync } from "node:zlib";
 import { check, runChecks, until } from "../lib/check.mjs";
-import { prepareNode, serveJson, startNode } from "./node.mjs";
+import { connectClient, tryLogin } from "../lib/clients.mjs";
+import { serveJson } from "../lib/json-server.mjs";
+import { createTempDir, Node, startNode } from "../lib/node.mjs";
 import { createKey, hs256, JWT_CONFIG } from "./tokens.mjs";
 
-const directory = mkdtempSync(join(process.env.TIDINGS_SUITE, "tls-"));
+const directory = createTempDir("tls-");
 for (const options of [
   "-subj /CN=ca -keyout ca.key -out ca.pem",
   "-subj /CN=other -keyout other.key -out other.pem",
@@ -58,7 +59,7 @@ async function startProxy(defer) {
 
 /** Returns the output of `tidings token check` for a key set at `url`. */
 async function checkToken(defer, url, env, settings = "") {
-  const node = prepareNode(defer, `[auth.jwt]\nissuer = "id"\naudience = "shop"\njwks_url = "${url}"\n${settings}`, { env });
+  const node = new Node(defer, `[auth.jwt]\nissuer = "id"\naudience = "shop"\njwks_url = "${url}"\n${settings}`, { env });
   const { token } = await key.sign({ iss: "id", aud: "shop", sub: "ann" });
   const { stdout, stderr } = await node.run(["token", "check"], token);
   return stdout + stderr;
@@ -103,9 +104,9 @@ check("hooks and forward auth use only the proxy in their settings", async (defe
   const proxy = await startProxy(defer);
   const config = (more) => `${JWT_CONFIG}[auth.forward]\nurl = "http://app.test/me"\n${more}${hookSettings("http://app.test/hook", "connect")}${more}`;
   const direct = await startNode(defer, config('timeout = "500ms"\n'), { env: { HTTP_PROXY: proxy.url, ALL_PROXY: proxy.url } });
-  for (const auth of [{ token: "opaque" }, hs256({ sub: "ann" })]) assert.equal(await direct.tryLogin(auth), "!unavailable");
+  for (const auth of [{ token: "opaque" }, hs256({ sub: "ann" })]) assert.equal(await tryLogin(direct, auth), "!unavailable");
   const proxied = await startNode(defer, config(`proxy = "http://ann:hunter2@${proxy.address}"\n`));
-  assert.equal(await proxied.tryLogin({ token: "opaque" }), "ann");
+  assert.equal(await tryLogin(proxied, { token: "opaque" }), "ann");
   assert.deepEqual(proxy.requests.map((it) => it.url), ["http://app.test/me", "http://app.test/hook"]);
   const doctor = await proxied.run(["doctor"]);
   assert.match(doctor.stdout, /app.test\/me: its proxy is reachable/);
@@ -139,7 +140,7 @@ check("checks of logins reuse their connections", async (defer) => {
   let connections = 0;
   const port = await listen(defer, http.createServer(respond).on("connection", () => connections++));
   const node = await startNode(defer, `[auth.forward]\nurl = "http://127.0.0.1:${port}/"`);
-  for (let index = 0; index < 20; index++) assert.equal(await node.tryLogin({ token: `t${index}` }), "ann");
+  for (let index = 0; index < 20; index++) assert.equal(await tryLogin(node, { token: `t${index}` }), "ann");
   assert.ok(connections <= 3, `${connections} connections`);
 });
 
@@ -154,7 +155,7 @@ const isSaved = async (socket) => (await socket.emitWithAck("save"))?.ok !== fal
 
 check("a failing hook gets probes instead of every client's retries", async (defer) => {
   const [node, hook] = await startWithHook(defer, [503, {}]);
-  const sockets = await Promise.all(Array.from({ length: 100 }, (_, index) => node.connect(hs256({ sub: `u${index}` }))));
+  const sockets = await Promise.all(Array.from({ length: 100 }, (_, index) => connectClient(node, hs256({ sub: `u${index}` }))));
   assert.equal(await isSaved(sockets[0]), false);
   const [earlier, start] = [hook.times.length, Date.now()];
   assert.ok(!(await Promise.all(sockets.map(isSaved))).includes(true));
@@ -166,7 +167,7 @@ check("a failing hook gets probes instead of every client's retries", async (def
 
 check("a hook's Retry-After holds for later events too", async (defer) => {
   const [node, hook] = await startWithHook(defer, [429, {}, { "retry-after": "4" }]);
-  const socket = await node.connect(hs256({ sub: "ann" }));
+  const socket = await connectClient(node, hs256({ sub: "ann" }));
   assert.equal(await isSaved(socket), false);
   hook.response = [200, {}];
   await until("the hook is used again", () => isSaved(socket));

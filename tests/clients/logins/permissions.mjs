@@ -1,7 +1,9 @@
 // Room permissions from claims, guests, presence, and events between clients.
 import assert from "node:assert/strict";
 import { check, collect, once, runChecks, until } from "../lib/check.mjs";
-import { docExample, prepareNode, startCluster, startNode, subscribe } from "./node.mjs";
+import { connectClient, roomsOf, subscribe, tryLogin, userOf } from "../lib/clients.mjs";
+import { docExample } from "../lib/manual.mjs";
+import { Node, startCluster, startNode } from "../lib/node.mjs";
 import { hs256, JWT_CONFIG } from "./tokens.mjs";
 
 const CONFIG = JWT_CONFIG + docExample("auth.md", "auth-permissions");
@@ -9,7 +11,7 @@ const CONFIG = JWT_CONFIG + docExample("auth.md", "auth-permissions");
 const send = async (socket, event, argument) => (await socket.emitWithAck(event, argument)).error?.code ?? "ok";
 
 async function member(node, sub, options) {
-  const socket = await node.connect(hs256({ sub, name: sub.toUpperCase(), email: "private", projects: ["a"] }), options);
+  const socket = await connectClient(node, hs256({ sub, name: sub.toUpperCase(), email: "private", projects: ["a"] }), options);
   socket.here = once(socket, "presence:here");
   await subscribe(socket, "project");
   return socket;
@@ -18,7 +20,7 @@ async function member(node, sub, options) {
 for (const way of ["token", "session"]) {
   check(`the claims of a ${way} decide which rooms a client joins`, async (defer) => {
     const node = await startNode(defer, CONFIG);
-    const connect = async (sub, claims) => node.connect(way === "token" ? hs256({ sub, ...claims }) : await node.session(sub, claims));
+    const connect = async (sub, claims) => connectClient(node, way === "token" ? hs256({ sub, ...claims }) : await node.session(sub, claims));
     const ann = await connect("ann", { org_id: 42, projects: ["a", 7], realm_access: { roles: ["user", "auditor"] } });
     assert.deepEqual(await subscribe(ann, "org"), ["42"]);
     assert.equal(await subscribe(ann, "org", { org: "43" }), "forbidden");
@@ -29,7 +31,7 @@ for (const way of ["token", "session"]) {
     });
     assert.equal(await subscribe(ann, "project", { projectId: "a" }), "invalid_params");
     assert.deepEqual(await subscribe(ann, "audit"), ["audit"]);
-    assert.deepEqual(await node.roomsOf(ann), ["audit", "org:42", "project:7"]);
+    assert.deepEqual(await roomsOf(node, ann), ["audit", "org:42", "project:7"]);
 
     for (const claims of [undefined, { org_id: "", projects: [], realm_access: "admin" }, { org_id: {}, projects: "ab" }]) {
       const bob = await connect("bob", claims);
@@ -37,7 +39,7 @@ for (const way of ["token", "session"]) {
         assert.equal(await subscribe(bob, channel, params), "forbidden", `${channel} with ${JSON.stringify(claims)}`);
       }
       await subscribe(bob, "org");
-      assert.deepEqual(await node.roomsOf(bob), []);
+      assert.deepEqual(await roomsOf(node, bob), []);
     }
   });
 }
@@ -46,10 +48,10 @@ check("a session's claims reach every node, survive a restart, and can be replac
   const [first, second] = await startCluster(defer, 2, CONFIG);
   const auth = await first.session("ann", { projects: ["a", "b"] });
   await second.restart("SIGKILL");
-  const socket = await second.connect(auth);
+  const socket = await connectClient(second, auth);
   assert.deepEqual(await subscribe(socket, "project"), ["a", "b"]);
   await first.api("POST", "/sessions", { ...auth, claims: { projects: ["b"] } });
-  await until("the room is left", async () => String(await second.roomsOf(socket)) === "project:b");
+  await until("the room is left", async () => String(await roomsOf(second, socket)) === "project:b");
   assert.deepEqual((await second.api("GET", `/sessions/${auth.sessionID}`)).claims, { projects: ["b"] });
   for (const claims of [[], "admin", { padding: "x".repeat(17_000) }]) {
     assert.equal((await first.request("POST", "/api/v1/sessions", { userId: "ann", claims })).status, 400);
@@ -59,7 +61,7 @@ check("a session's claims reach every node, survive a restart, and can be replac
 check("check says who can join, and a rejection names its cause", async (defer) => {
   const node = await startNode(defer, `${CONFIG}[channels.chat]\nrooms = ["chat:{id}", "seen:{user}:{id}"]`);
   assert.match((await node.run(["check"])).stdout, /every user may join chat:\{id\}, unless.*\n.*only its own user/);
-  const ann = await node.connect(hs256({ sub: "ann", projects: ["a"] }));
+  const ann = await connectClient(node, hs256({ sub: "ann", projects: ["a"] }));
   for (const [event, argument, cause] of [
     ["subscribe:org", { org: "a" }, /"org_id" is missing/],
     ["subscribe:project", { id: "b" }, /not in the login's claim "projects"/],
@@ -74,18 +76,18 @@ check("check says who can join, and a rejection names its cause", async (defer) 
 
 check("a guest may join only channels for guests", async (defer) => {
   const node = await startNode(defer, CONFIG);
-  const [guest, ann] = [await node.connect({}), await node.connect(hs256({ sub: "ann" }))];
-  assert.equal(await node.userOf(guest), `anonymous-${guest.id}`);
+  const [guest, ann] = [await connectClient(node, {}), await connectClient(node, hs256({ sub: "ann" }))];
+  assert.equal(await userOf(node, guest), `anonymous-${guest.id}`);
   for (const socket of [guest, ann]) assert.deepEqual(await subscribe(socket, "news"), ["news"]);
   for (const channel of ["org", "audit"]) assert.equal(await subscribe(guest, channel), "unauthorized");
   assert.equal(await send(guest, "order:place", {}), "unauthorized");
   await node.emit("news", "headline");
   await until("both have the event", () => guest.notes.length + ann.notes.length === 2);
 
-  const impostor = await node.connect({ userId: "ann" });
-  assert.notEqual(await node.userOf(impostor), "ann");
-  assert.equal(await node.tryLogin({ token: "x" }), "!invalid_token");
-  assert.equal(await node.tryLogin({ sessionID: "x", userId: "ann" }), "!invalid_session");
+  const impostor = await connectClient(node, { userId: "ann" });
+  assert.notEqual(await userOf(node, impostor), "ann");
+  assert.equal(await tryLogin(node, { token: "x" }), "!invalid_token");
+  assert.equal(await tryLogin(node, { sessionID: "x", userId: "ann" }), "!invalid_session");
 });
 
 check("no value from a client or a claim names another user's room", async (defer) => {
@@ -96,31 +98,31 @@ check("no value from a client or a claim names another user's room", async (defe
     rooms = ["team:{user}:{team}"]
     params.team.claim = "teams"`;
   const node = await startNode(defer, JWT_CONFIG + channels);
-  const ann = await node.connect(hs256({ sub: "ann", teams: ["x:y", "z"] }));
+  const ann = await connectClient(node, hs256({ sub: "ann", teams: ["x:y", "z"] }));
   assert.equal(await subscribe(ann, "inbox", { folder: "marie-private" }), "forbidden");
   assert.deepEqual(await subscribe(ann, "team"), ["z"]);
-  assert.deepEqual(await subscribe(await node.connect(hs256({ sub: "ann-marie" })), "inbox", { folder: "private" }), ["private"]);
+  assert.deepEqual(await subscribe(await connectClient(node, hs256({ sub: "ann-marie" })), "inbox", { folder: "private" }), ["private"]);
 
   const strict = await startNode(defer, `auth.user_id_chars = "a-z0-9"\n${JWT_CONFIG}${channels}`);
-  assert.deepEqual(await subscribe(await strict.connect(hs256({ sub: "ann" })), "inbox", { folder: "to-do" }), ["to-do"]);
-  assert.equal(await strict.tryLogin(hs256({ sub: "ann-marie" })), "!invalid_user");
+  assert.deepEqual(await subscribe(await connectClient(strict, hs256({ sub: "ann" })), "inbox", { folder: "to-do" }), ["to-do"]);
+  assert.equal(await tryLogin(strict, hs256({ sub: "ann-marie" })), "!invalid_user");
 
   const ambiguous = '[channels.a]\nrooms = ["in:{user}"]\n[channels.b]\nrooms = ["in:{user}-{folder}"]';
-  const { code, stdout, stderr } = await prepareNode(defer, ambiguous).run(["check"]);
+  const { code, stdout, stderr } = await new Node(defer, ambiguous).run(["check"]);
   assert.match(stdout + stderr, /user_id_chars/);
   assert.equal(code, 0);
 });
 
 check("a user whose own room a channel gives to another cannot connect", async (defer) => {
   const node = await startNode(defer, `${JWT_CONFIG}[channels.topic]\nrooms = ["user:{user}:{topic}"]`);
-  assert.equal(await node.tryLogin(hs256({ sub: "ann" })), "ann");
-  assert.equal(await node.tryLogin(hs256({ sub: "ann:marie" })), "!invalid_user");
+  assert.equal(await tryLogin(node, hs256({ sub: "ann" })), "ann");
+  assert.equal(await tryLogin(node, hs256({ sub: "ann:marie" })), "!invalid_user");
 });
 
 check("the rule for user ids does not apply to generated ones", async (defer) => {
   const node = await startNode(defer, '[auth]\nmode = "none"\nuser_id_chars = "0-9"');
-  assert.match(await node.tryLogin({}), /^anonymous-/);
-  assert.equal(await node.tryLogin({ userId: "ann" }), "!invalid_user");
+  assert.match(await tryLogin(node, {}), /^anonymous-/);
+  assert.equal(await tryLogin(node, { userId: "ann" }), "!invalid_user");
 });
 
 check("only the channel that lists a client event can permit it", async (defer) => {
@@ -130,7 +132,7 @@ check("only the channel that lists a client event can permit it", async (defer) 
     read = { rooms = ["note:{id}"] }
     write = { rooms = ["note:{id}"], params.id.chars = "0-9", client_events = ["change"] }`;
   const node = await startNode(defer, JWT_CONFIG + channels);
-  const ann = await node.connect(hs256({ sub: "ann", views: ["a", "b"], edits: ["b"] }));
+  const ann = await connectClient(node, hs256({ sub: "ann", views: ["a", "b"], edits: ["b"] }));
   await subscribe(ann, "view");
   assert.equal(await send(ann, "change", { room: "doc:a" }), "forbidden");
   assert.equal(await send(ann, "change", { room: "doc:b" }), "ok");

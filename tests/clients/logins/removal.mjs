@@ -3,8 +3,10 @@ import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import { Redis } from "ioredis";
 import { check, collect, once, runChecks, until } from "../lib/check.mjs";
+import { connectClient, reconnect, roomsOf, subscribe, takeOffline, tryLogin, userOf } from "../lib/clients.mjs";
+import { serveJson } from "../lib/json-server.mjs";
+import { API_KEY, startCluster, startNode } from "../lib/node.mjs";
 import { installed } from "../link/installed.mjs";
-import { API_KEY, serveJson, startCluster, startNode, subscribe } from "./node.mjs";
 import { hs256, JWT_CONFIG } from "./tokens.mjs";
 
 const CONFIG = `${JWT_CONFIG}[channels.project]\nrooms = ["project:{id}"]\nclass = "recoverable"\nparams.id.claim = "projects"\n`;
@@ -13,10 +15,10 @@ const token = (sub, projects = ["a", "b"]) => hs256({ sub, projects });
 
 /** Connects a member of both projects, and takes it offline. `formerId` is its socket id. */
 async function offlineMember(node, user, auth = token(user)) {
-  const socket = await node.connect(auth);
+  const socket = await connectClient(node, auth);
   await subscribe(socket, "project");
   socket.formerId = socket.id;
-  await node.takeOffline(socket);
+  await takeOffline(node, socket);
   return socket;
 }
 
@@ -26,9 +28,9 @@ async function emitToBoth(node, text) {
 
 /** Asserts that an offline client recovers with exactly these projects, and gets only their events. */
 async function assertRecovers(node, socket, projects) {
-  assert.equal(await node.reconnect(socket), "connected");
+  assert.equal(await reconnect(node, socket), "connected");
   assert.ok(socket.recovered);
-  assert.deepEqual(await node.roomsOf(socket), projects.map((id) => `project:${id}`));
+  assert.deepEqual(await roomsOf(node, socket), projects.map((id) => `project:${id}`));
   await until("the missed events", () => socket.notes.length >= projects.length);
   // The reply follows the replay.
   await socket.emitWithAck("unsubscribe:project", { id: "none" });
@@ -36,8 +38,8 @@ async function assertRecovers(node, socket, projects) {
 }
 
 async function assertStartsAnew(node, socket) {
-  assert.equal(await node.reconnect(socket), "connected");
-  assert.deepEqual([socket.recovered, await node.roomsOf(socket), socket.notes], [false, [], []]);
+  assert.equal(await reconnect(node, socket), "connected");
+  assert.deepEqual([socket.recovered, await roomsOf(node, socket), socket.notes], [false, [], []]);
 }
 
 // Each returns the node that clients leave, the one that the backend calls, and a function for the one that they return to.
@@ -87,7 +89,7 @@ check("emptying a room reaches its offline members", async (defer) => {
 
 check("an emitter's leave reaches all offline clients but those that it excludes", async (defer) => {
   const node = await startNode(defer, `listen.redis = "127.0.0.1:0"\n${CONFIG}`);
-  const redis = new Redis(`redis://:${API_KEY}@${node.addresses.redis}`);
+  const redis = new Redis(node.emitterUrl);
   defer(() => redis.disconnect());
   const [ann, bob] = [await offlineMember(node, "ann"), await offlineMember(node, "bob")];
   new Emitter(redis).except("user:bob").socketsLeave("project:a");
@@ -106,7 +108,7 @@ check("an emitter's leave reaches all offline clients but those that it excludes
 check("a linked server's joins are recovered, and its socketsLeave reaches offline clients", async (defer) => {
   const node = await startNode(defer, `${CONFIG}[[namespaces]]\nname = "/"\nlinked = true`);
   const { Server } = await installed();
-  const io = new Server({ tidings: `http://${node.addresses.private}`, key: API_KEY });
+  const io = new Server({ tidings: node.privateUrl, key: API_KEY });
   defer(() => io.close());
   io.on("connection", (socket) => {
     if (!socket.recovered) socket.join(["project:a", "project:b"]);
@@ -115,13 +117,13 @@ check("a linked server's joins are recovered, and its socketsLeave reaches offli
   await once(io.engine, "linked");
   const clients = [];
   for (const user of ["ann", "bob"]) {
-    const socket = await node.connect(token(user, []));
+    const socket = await connectClient(node, token(user, []));
     await socket.emitWithAck("unsubscribe:project", { id: "none" });
-    await until("the server has joined the rooms", async () => (await node.roomsOf(socket)).length === 2);
-    await node.takeOffline(socket);
+    await until("the server has joined the rooms", async () => (await roomsOf(node, socket)).length === 2);
+    await takeOffline(node, socket);
     clients.push(socket);
   }
-  const watcher = await node.connect(token("watcher"));
+  const watcher = await connectClient(node, token("watcher"));
   io.in("user:ann").socketsLeave("project:a");
   io.to(watcher.id).emit("note", "done");
   await until("the leave is done", () => watcher.notes.length);
@@ -145,12 +147,12 @@ check("a removal that is made after a client's node was killed applies", async (
 
 check("a room that is joined again after a removal is recovered, and so is one that the backend assigned", async (defer) => {
   const node = await startNode(defer, CONFIG);
-  const socket = await node.connect(token("ann", ["a"]));
+  const socket = await connectClient(node, token("ann", ["a"]));
   await subscribe(socket, "project");
   await node.api("POST", "/rooms/project:a/leave", { users: ["ann"] });
   await subscribe(socket, "project");
   await node.api("POST", "/rooms/project:b/join", { users: ["ann"] });
-  await node.takeOffline(socket);
+  await takeOffline(node, socket);
   await emitToBoth(node, "missed");
   await assertRecovers(node, socket, ["a", "b"]);
 });
@@ -164,11 +166,11 @@ check("a hook's leave reaches a client that went offline while it waited", async
   });
   const hook = `[[hooks]]\nurl = "${url}"\nevents = ["quit"]\ntimeout = "20s"\nsecret = "the secret of a hook in a test"`;
   const node = await startNode(defer, CONFIG + hook);
-  const [socket, watcher] = [await node.connect(token("ann")), await node.connect(token("watcher"))];
+  const [socket, watcher] = [await connectClient(node, token("ann")), await connectClient(node, token("watcher"))];
   await subscribe(socket, "project");
   socket.emit("quit");
   await until("the hook is called", () => respond);
-  await node.takeOffline(socket);
+  await takeOffline(node, socket);
   respond();
   await until("the actions are done", () => watcher.notes.length);
   await emitToBoth(node, "missed");
@@ -179,28 +181,28 @@ for (const [name, deploy] of Object.entries(DEPLOYMENTS)) {
   check(`${name}: the logout of a device leaves the others logged in`, async (defer) => {
     const [home, backend, returnTo] = await deploy(defer);
     const logins = [{ sub: "ann", sid: "a/1" }, { sub: "ann", sid: 2 }, { sub: "ann" }, { sub: "bob", sid: "a/1" }].map((it) => hs256(it));
-    const [phone, laptop] = await Promise.all(logins.map((auth) => home.connect(auth)));
+    const [phone, laptop] = await Promise.all(logins.map((auth) => connectClient(home, auth)));
     const [[reason]] = await Promise.all([once(phone, "disconnect"), backend.api("DELETE", "/users/ann/devices/a%2F1")]);
     assert.equal(reason, "io server disconnect");
     assert.equal((await laptop.emitWithAck("auth:refresh", logins[0])).error.code, "revoked_token");
     const node = await returnTo();
-    assert.deepEqual(await Promise.all(logins.map((auth) => node.tryLogin(auth))), ["!revoked_token", "ann", "ann", "bob"]);
+    assert.deepEqual(await Promise.all(logins.map((auth) => tryLogin(node, auth))), ["!revoked_token", "ann", "ann", "bob"]);
     assert.equal((await node.run(["token", "check"], logins[0].token)).code, 1);
-    assert.equal(await node.tryLogin(hs256({ sub: "ann", sid: "a/1" })), "ann");
+    assert.equal(await tryLogin(node, hs256({ sub: "ann", sid: "a/1" })), "ann");
   });
 
   check(`${name}: a recovered client is told of the rooms that it has lost`, async (defer) => {
     const [home, backend, returnTo] = await deploy(defer);
-    const socket = await home.connect(token("ann", ["a", "b", "c", "d"]));
+    const socket = await connectClient(home, token("ann", ["a", "b", "c", "d"]));
     await subscribe(socket, "project");
     // The node cannot know whether these two notices arrive.
     for (const id of ["c", "d"]) await Promise.all([once(socket, "rooms:lost"), backend.api("POST", `/rooms/project:${id}/leave`, { users: ["ann"] })]);
     await subscribe(socket, "project", { id: "d" });
-    await home.takeOffline(socket);
+    await takeOffline(home, socket);
     await backend.api("POST", "/rooms/project:a/leave", { users: ["ann"] });
     socket.auth = token("ann", ["a", "c", "d"]);
     const notices = collect(socket, "rooms:lost");
-    assert.equal(await (await returnTo()).reconnect(socket), "connected");
+    assert.equal(await reconnect(await returnTo(), socket), "connected");
     await until("both notices", () => notices.length === 2);
     assert.deepEqual(notices.flat(), [
       { rooms: ["project:b"], reason: "forbidden" },
@@ -212,7 +214,7 @@ for (const [name, deploy] of Object.entries(DEPLOYMENTS)) {
 check("a connected client is told only of rooms that were taken from it, and may fill their places", async (defer) => {
   const node = await startNode(defer, CONFIG);
   const ids = Array.from({ length: 51 }, (_, index) => `p${index}`);
-  const socket = await node.connect(token("ann", ids));
+  const socket = await connectClient(node, token("ann", ids));
   const notices = collect(socket, "rooms:lost");
   for (const id of ids.slice(1)) assert.deepEqual(await subscribe(socket, "project", { id }), [id]);
   await node.api("POST", "/rooms/internal/join", { users: ["ann"] });
@@ -230,9 +232,9 @@ check("a connected client is told only of rooms that were taken from it, and may
 check("the logout of a device holds although the application still accepts its login", async (defer) => {
   const url = await serveJson(defer, ({ headers: { authorization } }) => [200, { id: "ann", session: { id: authorization.at(-1) } }]);
   const node = await startNode(defer, `[auth.forward]\nurl = "${url}"\ncache = "1m"\ndevice_claim = "session.id"`);
-  const [phone, laptop] = [await node.connect({ token: "1" }), await node.connect({ token: "2" })];
+  const [phone, laptop] = [await connectClient(node, { token: "1" }), await connectClient(node, { token: "2" })];
   await Promise.all([once(phone, "disconnect"), node.api("DELETE", "/users/ann/devices/1")]);
-  assert.deepEqual([await node.tryLogin({ token: "1" }), await node.userOf(laptop)], ["!unauthorized", "ann"]);
+  assert.deepEqual([await tryLogin(node, { token: "1" }), await userOf(node, laptop)], ["!unauthorized", "ann"]);
 });
 
 check("a node without seeds is not ready before it knows of the logouts during its restart", async (defer) => {
@@ -241,7 +243,7 @@ check("a node without seeds is not ready before it knows of the logouts during i
   await first.stop("SIGTERM");
   await second.api("DELETE", "/users/ann/devices/phone");
   await (await first.start()).waitUntilReady();
-  assert.equal(await first.tryLogin(auth), "!revoked_token");
+  assert.equal(await tryLogin(first, auth), "!revoked_token");
 });
 
 await runChecks();

@@ -2,7 +2,7 @@
 import { generateKeyPairSync } from "node:crypto";
 import { SignJWT } from "jose";
 import jsonwebtoken from "jsonwebtoken";
-import { serveJson } from "./node.mjs";
+import { serveJson } from "../lib/json-server.mjs";
 
 export const SECRET = "a secret of the login tests, with more than 32 bytes";
 

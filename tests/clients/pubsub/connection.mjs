@@ -1,7 +1,8 @@
 // A Redis connection that shows the bytes on the wire. Strings are Latin-1, so that they can hold any byte.
 import { once } from "node:events";
 import net from "node:net";
-import { KEY, PORTS } from "../lib/backplane.mjs";
+import { PORTS } from "../lib/addresses.mjs";
+import { API_KEY } from "../lib/node.mjs";
 
 const MARKER = "end of the output";
 const MARKER_REPLY = new RegExp(`(\\*2\r\n\\$4\r\npong\r\n)?\\$${MARKER.length}\r\n${MARKER}\r\n`);
@@ -9,7 +10,7 @@ const MARKER_REPLY = new RegExp(`(\\*2\r\n\\$4\r\npong\r\n)?\\$${MARKER.length}\
 export class Connection {
   input = "";
 
-  static async open(cleanup, server, protocol = 2, key = KEY) {
+  static async open(cleanup, server, protocol = 2, key = API_KEY) {
     const connection = new Connection(cleanup, server);
     await connection.run(["HELLO", protocol, "AUTH", "default", key]);
     return connection;

@@ -3,17 +3,18 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { io as connect } from "socket.io-client";
 import { Random } from "../differential/random.mjs";
-import { createCluster, Node, startAll, startRedis } from "../lib/backplane.mjs";
 import { check, runChecks, until } from "../lib/check.mjs";
+import { atExit, BACKPLANE, startCluster, startNode } from "../lib/node.mjs";
+import { startRedis } from "../lib/redis.mjs";
 import { Connection } from "./connection.mjs";
 
 const [cluster, limited] = await Promise.all([
-  startAll(createCluster(3, { TIDINGS_CLUSTER__QUEUE: "1MiB" })),
-  new Node({ TIDINGS_LINK__QUEUE: "8MiB", TIDINGS_AUTH__MODE: "none" }).start(),
+  startCluster(atExit, 3, 'cluster.queue = "1MiB"', BACKPLANE),
+  startNode(atExit, 'link.queue = "8MiB"\nauth.mode = "none"', BACKPLANE),
 ]);
 
 check("random commands get the replies and messages that Redis gives", async (cleanup) => {
-  const servers = await Promise.all([startRedis(), new Node().start()]);
+  const servers = await Promise.all([startRedis(), startNode(atExit, "", BACKPLANE)]);
   const sides = await Promise.all(servers.map((it) => Promise.all([2, 3, 2, 3].map((protocol) => Connection.open(cleanup, it, protocol)))));
   const random = new Random(1);
   const text = (pieces, max) => random.list(1, max, () => random.pick(pieces)).join("");
@@ -58,7 +59,7 @@ check("a confirmed subscription holds on all nodes", async (cleanup) => {
 });
 
 check("a subscription is not confirmed while a node may not know it", async (cleanup) => {
-  const [first, second] = await startAll(createCluster(2));
+  const [first, second] = await startCluster(atExit, 2, "", BACKPLANE);
   const subscriber = await Connection.open(cleanup, first);
   await second.pause();
   await subscriber.run(["SUBSCRIBE", "a"]);
@@ -103,36 +104,42 @@ check("a command beyond a limit fails, and the connection stays open", async (cl
 });
 
 check("the key needs the scope backend, for as long as the connection lasts", async (cleanup) => {
-  const [emit, backend] = ["emit", "backend"].map((scope) => /tk_\w+/.exec(limited.run("key", "create", scope, "--scope", scope))[0]);
+  const runKeyCommand = async (...args) => {
+    const { code, stdout, stderr } = await limited.run(["key", ...args]);
+    assert.equal(code, 0, stderr);
+    return stdout;
+  };
+  const createKey = async (scope) => /tk_\w+/.exec(await runKeyCommand("create", scope, "--scope", scope))[0];
+  const [emit, backend] = [await createKey("emit"), await createKey("backend")];
   const stranger = new Connection(cleanup, limited);
   stranger.send(["AUTH", emit], ["SUBSCRIBE", "a"], ["AUTH", backend], ["RESET"], ["SPUBLISH", "a", ""], ["QUIT"]);
   await stranger.closed;
   assert.deepEqual(stranger.input.match(/^\S+/gm), ["-NOPERM", "-NOAUTH", "+OK", "+RESET", "-NOAUTH", "+OK"]);
   const subscriber = await Connection.open(cleanup, limited, 2, backend);
   await subscriber.run(["SUBSCRIBE", "a"]);
-  limited.run("key", "revoke", backend.split("_")[1]);
+  await runKeyCommand("revoke", backend.split("_")[1]);
   await subscriber.closed;
 });
 
 check("messages never reach the node's own clients", async (cleanup) => {
-  const client = connect(limited.publicUrl, { transports: ["websocket"], auth: { userId: "ann" } });
+  const client = connect(limited.url, { transports: ["websocket"], auth: { userId: "ann" } });
   cleanup(() => client.close());
   await once(client, "connect");
   const received = once(client, "news");
   const publisher = await Connection.open(cleanup, limited);
   await publisher.run(["PUBLISH", "socketio", JSON.stringify({ method: "emit", event: "news", data: [1] })]);
-  await limited.post("emit", { broadcast: true, event: "news", data: 2 });
+  await limited.api("POST", "/emit", { broadcast: true, event: "news", data: 2 });
   assert.equal((await received)[0], 2);
 });
 
 check("a stopping node serves subscribers while it hands over its data", async (cleanup) => {
-  const [stopping, other, hung] = await startAll(createCluster(3));
+  const [stopping, other, hung] = await startCluster(atExit, 3, "", BACKPLANE);
   const [subscriber, publisher] = await Promise.all([stopping, other].map((node) => Connection.open(cleanup, node)));
   await subscriber.run(["SUBSCRIBE", "a"]);
   // The hand-over waits for this node.
   await hung.pause();
   stopping.child.kill();
-  await until("the private port is closed", () => fetch(stopping.url).then(() => false, () => true));
+  await until("the private port is closed", () => fetch(stopping.privateUrl).then(() => false, () => true));
   assert.match(await publisher.run(["PUBSUB", "NUMSUB", "a"]), /:1\r\n$/);
   await publisher.run(["PUBLISH", "a", "late"]);
   await until("the message", () => subscriber.input.includes("late"));

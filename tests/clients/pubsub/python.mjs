@@ -2,14 +2,15 @@
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { io as connect } from "socket.io-client";
-import { createCluster, newHost, PORTS, startAll, startProcess, untilListening } from "../lib/backplane.mjs";
+import { newHost, PORTS, untilListening } from "../lib/addresses.mjs";
 import { check, collect, runChecks, until } from "../lib/check.mjs";
+import { atExit, BACKPLANE, spawnChild, startCluster } from "../lib/node.mjs";
 
 const [python, script] = ["../../../.tools/venv/bin/python", "server.py"].map((path) => fileURLToPath(new URL(path, import.meta.url)));
 
 async function startServerWithClient(cleanup, framework, node) {
   const host = newHost();
-  startProcess(python, [script, framework, node.pubsubUrl, host, PORTS.public]);
+  spawnChild(python, [script, framework, node.pubsubUrl, host, PORTS.public], { stdio: ["ignore", "ignore", "inherit"] });
   await untilListening(host, PORTS.public);
   const client = connect(`http://${host}:${PORTS.public}`, { transports: ["websocket"], reconnection: false });
   cleanup(() => client.close());
@@ -18,7 +19,7 @@ async function startServerWithClient(cleanup, framework, node) {
 
 for (const size of [1, 3]) {
   check(`${size} nodes`, async (cleanup) => {
-    const nodes = await startAll(createCluster(size));
+    const nodes = await startCluster(atExit, size, "", BACKPLANE);
     const startPair = (framework) => Promise.all([nodes[0], nodes.at(-1)].map((node) => startServerWithClient(cleanup, framework, node)));
     const pairs = await Promise.all(["flask", "asyncio"].map(startPair));
     const subscriptions = async () => (await Promise.all(nodes.map((node) => node.metric("pubsub_subscriptions")))).reduce((a, b) => a + b);

@@ -1,7 +1,7 @@
 // `tidings cluster rebalance` and `cluster.rebalance_on_join` on two nodes. Clients play the load balancer.
 import assert from "node:assert/strict";
 import { check, collect, runChecks, until } from "../lib/check.mjs";
-import { startNode } from "../logins/node.mjs";
+import { startNode } from "../lib/node.mjs";
 import { Cluster, rebalance, TIMEOUT_MS } from "./support.mjs";
 
 const CLIENTS = 40;

@@ -4,18 +4,19 @@ import { once as nextEvent } from "node:events";
 import msgpack from "notepack.io";
 import WebSocket from "ws";
 import { check, once, runChecks, until } from "../lib/check.mjs";
+import { connectClient, reconnect, tryLogin } from "../lib/clients.mjs";
+import { API_KEY, startCluster } from "../lib/node.mjs";
 import { installed } from "../link/installed.mjs";
-import { API_KEY, spawnChild, startCluster } from "../logins/node.mjs";
 import { TIMEOUT_MS } from "./support.mjs";
 
 process.env.TIDINGS_API_KEY = API_KEY;
 const { Server } = await installed();
 
 async function linkServer(defer, node) {
-  const server = new Server(0, { tidings: `http://${node.addresses.private}` });
+  const server = new Server(0, { tidings: node.privateUrl });
   defer(() => server.close());
   await once(server.engine, "linked", TIMEOUT_MS);
-  await until("the server accepts clients", async () => !(await node.tryLogin({}))?.startsWith("!"), TIMEOUT_MS);
+  await until("the server accepts clients", async () => !(await tryLogin(node, {}))?.startsWith("!"), TIMEOUT_MS);
 }
 
 check("a server that links to a joining node learns its public port", async (defer) => {
@@ -34,11 +35,11 @@ check("a server that links to a joining node learns its public port", async (def
 check("a rebalance waits until the new node has a linked server", async (defer) => {
   const [old, added] = await startCluster(defer, 2, "");
   await linkServer(defer, old);
-  const sockets = await Promise.all(Array.from({ length: 10 }, () => old.connect({})));
+  const sockets = await Promise.all(Array.from({ length: 10 }, () => connectClient(old, {})));
   const moves = [];
-  for (const socket of sockets) socket.once("disconnect", () => setImmediate(() => moves.push(added.reconnect(socket))));
+  for (const socket of sockets) socket.once("disconnect", () => setImmediate(() => moves.push(reconnect(added, socket))));
 
-  const command = spawnChild(process.env.TIDINGS_BINARY, ["cluster", "rebalance"], { cwd: old.home, env: old.env });
+  const command = old.spawn(["cluster", "rebalance"]);
   let progress = "";
   command.stderr.on("data", (chunk) => (progress += chunk));
   await until("the command names the node", () => progress.includes("node-1 no_linked_server"), TIMEOUT_MS);

@@ -1,11 +1,11 @@
 // A real nginx in front of a cluster.
-import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { existsSync, mkdtempSync, writeFileSync } from "node:fs";
+import { existsSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { until } from "../lib/check.mjs";
+import { createTempDir, spawnChild } from "../lib/node.mjs";
 
 const UNPACKED = fileURLToPath(new URL("../../../.tools/nginx/usr/sbin/nginx", import.meta.url));
 const NGINX = existsSync(UNPACKED) ? UNPACKED : "nginx";
@@ -48,14 +48,14 @@ async function findFreePort() {
 
 /** Starts nginx with a balancing `method`, by default round-robin. `reload` applies additions to `nodes`. */
 export async function startNginx(defer, nodes, method) {
-  const [home, port] = [mkdtempSync(join(process.env.TIDINGS_SUITE, "nginx-")), await findFreePort()];
+  const [home, port] = [createTempDir("nginx-"), await findFreePort()];
   const url = `http://127.0.0.1:${port}`;
   const configure = () => writeFileSync(join(home, "nginx.conf"), renderConfig(port, method, nodes));
   const listsAll = () => fetch(`${url}/nodes`).then(async (it) => (await it.json()) === nodes.length, () => false);
   configure();
   // Unlike SIGKILL, SIGTERM also ends the workers.
-  const args = ["--pdeathsig", "TERM", NGINX, "-p", home, "-c", "nginx.conf", "-e", "error.log"];
-  const child = spawn("setpriv", args, { stdio: "inherit" });
+  const args = ["-p", home, "-c", "nginx.conf", "-e", "error.log"];
+  const child = spawnChild(NGINX, args, { stdio: "inherit", killSignal: "SIGTERM" });
   defer(() => child.kill());
   await until("nginx listens", listsAll);
   const reload = async () => {

@@ -5,6 +5,7 @@
 import assert from "node:assert/strict";
 import { parseArgs } from "node:util";
 import { sleep, until } from "../lib/check.mjs";
+import { atExit } from "../lib/node.mjs";
 import { startNginx } from "./nginx.mjs";
 import { Cluster, rebalance, sum, TIMEOUT_MS } from "./support.mjs";
 
@@ -13,15 +14,13 @@ const DEADLINE_MS = 120_000;
 const CONCURRENT_CONNECTS = 30;
 const USERS_PER_BATCH = 100;
 const EMIT_INTERVAL_MS = 500;
+const LOADS_INTERVAL_MS = 500;
 
 const { method, restart } = parseArgs({ options: { method: { type: "string" }, restart: { type: "boolean" } } }).values;
-const cleanups = [];
-const defer = (cleanup) => cleanups.push(cleanup);
-process.on("exit", () => cleanups.forEach((cleanup) => cleanup()));
 
-const cluster = await new Cluster(defer, { TIDINGS_CLUSTER__SIZE: "3", TIDINGS_NODE__SHARDS: "1" }).grow(3);
+const cluster = await new Cluster(atExit, { TIDINGS_CLUSTER__SIZE: "3", TIDINGS_NODE__SHARDS: "1" }).grow(3);
 const { nodes, sockets } = cluster;
-const nginx = await startNginx(defer, nodes, method);
+const nginx = await startNginx(atExit, nodes, method);
 /** Number of events emitted, by the id in the room's name. */
 const emitted = new Map();
 
@@ -61,9 +60,9 @@ const elapsedMs = () => Math.round(performance.now() - startedAt);
 
 /** Waits until all nodes are within 20 %. The rebalance goes on to 10 %. */
 async function waitUntilEven() {
-  for (let loads; !isEven((loads = await cluster.loads())); await sleep(500)) {
-    assert.ok(elapsedMs() < DEADLINE_MS, `still uneven: ${loads}`);
-  }
+  let loads;
+  const hasEvenLoads = async () => isEven((loads = await cluster.loads()));
+  await until(() => `the loads are even: ${loads}`, hasEvenLoads, DEADLINE_MS - elapsedMs(), LOADS_INTERVAL_MS);
   console.log(`within 20 % after ${elapsedMs()} ms`);
 }
 

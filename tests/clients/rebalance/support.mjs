@@ -4,7 +4,7 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { io } from "socket.io-client";
 import { collect, once, until } from "../lib/check.mjs";
-import { prepareNode } from "../logins/node.mjs";
+import { Node } from "../lib/node.mjs";
 
 export const TIMEOUT_MS = 45_000;
 
@@ -29,17 +29,10 @@ export class Cluster {
   /** Starts nodes, which keep their ports when they restart. */
   async grow(count, env = {}) {
     for (let added = 0; added < count; added++) {
-      const node = prepareNode(this.defer, `${CONFIG}connections_per_minute_per_ip = 0\n`, {
-        env: {
-          TIDINGS_NODE__NAME: `node-${this.nodes.length}`,
-          TIDINGS_CLUSTER__KEY: "0123456789abcdefghijklmnopqrstuv",
-          TIDINGS_CLUSTER__LISTEN: "127.0.0.1:0",
-          TIDINGS_CLUSTER__SEEDS: this.nodes[0]?.addresses.cluster,
-          TIDINGS_LIMITS__CONNECTIONS_PER_MINUTE_PER_IP: undefined,
-          ...this.env,
-          ...env,
-        },
+      const node = new Node(this.defer, `${CONFIG}connections_per_minute_per_ip = 0\n`, {
+        env: { TIDINGS_LIMITS__CONNECTIONS_PER_MINUTE_PER_IP: undefined, ...this.env, ...env },
       });
+      node.joinCluster(this.nodes.length, this.nodes.slice(0, 1));
       this.nodes.push(await node.start());
       node.env.TIDINGS_LISTEN__PUBLIC = node.addresses.public;
       node.env.TIDINGS_CLUSTER__LISTEN = node.addresses.cluster;

@@ -2,28 +2,29 @@
 //
 //   TIDINGS_BINARY=… node differential/processes/main.mjs [--first SEED] [--count N] [--way NAME]
 import { isDeepStrictEqual, parseArgs } from "node:util";
-import { createCluster, KEY, startAll, startRedis } from "../../lib/backplane.mjs";
+import { API_KEY, atExit, BACKPLANE, startCluster } from "../../lib/node.mjs";
+import { startRedis } from "../../lib/redis.mjs";
 import { generate, PROCESS_COUNT } from "./generate.mjs";
 import { runProgram, Worker } from "./run.mjs";
 
 const { values } = parseArgs({
   options: { first: { type: "string", default: "1" }, count: { type: "string", default: "1" }, way: { type: "string" } },
 });
-process.env.TIDINGS_API_KEY = KEY;
+process.env.TIDINGS_API_KEY = API_KEY;
 
 const [redis, steady, restarting, ...workers] = await Promise.all([
   startRedis(),
-  startAll(createCluster(3)),
-  startAll(createCluster(3)),
+  startCluster(atExit, 3, "", BACKPLANE),
+  startCluster(atExit, 3, "", BACKPLANE),
   ...Array.from({ length: PROCESS_COUNT }, () => new Worker().spawn()),
 ]);
 
 /** A restart disconnects the clients of `Server` and the subscribers of `listen.pubsub`, so only one way has them. */
 const WAYS = {
   url: (nth) => ({ way: "redis", urls: [steady[nth].pubsubUrl] }),
-  adapter: (nth) => ({ way: "adapter", urls: [steady[nth].url] }),
-  Server: (nth) => ({ way: "Server", urls: [steady[nth].url] }),
-  restarts: () => ({ way: "adapter", urls: restarting.map(({ url }) => url) }),
+  adapter: (nth) => ({ way: "adapter", urls: [steady[nth].privateUrl] }),
+  Server: (nth) => ({ way: "Server", urls: [steady[nth].privateUrl] }),
+  restarts: () => ({ way: "adapter", urls: restarting.map((node) => node.privateUrl) }),
 };
 if (values.way && !WAYS[values.way]) throw new Error(`unknown way ${values.way}; use ${Object.keys(WAYS).join(", ")}`);
 

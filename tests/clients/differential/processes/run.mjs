@@ -2,7 +2,7 @@
 import { EventEmitter, once } from "node:events";
 import { fileURLToPath } from "node:url";
 import { io as connect } from "socket.io-client";
-import { startProcess } from "../../lib/backplane.mjs";
+import { spawnChild } from "../../lib/node.mjs";
 import { CLIENT_COUNT, PROCESS_COUNT } from "./generate.mjs";
 
 /** Time after which an event counts as missing. */
@@ -12,7 +12,7 @@ export class Worker {
   async spawn() {
     this.child?.kill("SIGKILL");
     const script = fileURLToPath(new URL("worker.mjs", import.meta.url));
-    this.child = startProcess(process.execPath, [script], { stdio: ["ignore", "inherit", "inherit", "ipc"] });
+    this.child = spawnChild(process.execPath, [script], { stdio: ["ignore", "inherit", "inherit", "ipc"] });
     await once(this.child, "message");
     return this;
   }
