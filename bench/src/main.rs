@@ -19,6 +19,7 @@ mod fleet;
 mod frame;
 mod http_emitter;
 mod inflate;
+#[cfg_attr(not(target_os = "linux"), path = "poller_unsupported.rs")]
 mod poller;
 mod probes;
 mod process;

@@ -137,6 +137,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn reading_stats_works_for_own_pid_and_fails_for_unknown_pid() {
         let own = std::process::id();
         let resident = read_memory_kib(own, "VmRSS").unwrap();

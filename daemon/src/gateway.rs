@@ -5,7 +5,6 @@
 //! [`Gateway::drain`] moves them to other nodes and shuts down.
 
 mod acceptor;
-mod available_memory;
 mod cluster;
 mod drain;
 mod history;
@@ -35,7 +34,8 @@ pub use drain::DrainReport;
 pub(crate) use listening::LISTEN_BACKLOG;
 pub use listening::{ListenAddresses, bind};
 pub(crate) use settings::{
-    RESERVED_FILE_DESCRIPTORS, access_policy, client_fd_limit, rate_limit_rules,
+    RESERVED_FILE_DESCRIPTORS, access_policy, client_fd_limit, raise_open_file_limit,
+    rate_limit_rules,
 };
 use settings::{
     create_mongo_session_cache, create_shard_handles, default_connection_options,
@@ -126,6 +126,12 @@ pub enum StartError {
         /// Underlying I/O error.
         source: io::Error,
     },
+    /// The limit on open files leaves none for clients.
+    #[error(
+        "the limit on open files is {0}, which leaves none for clients: the node reserves \
+         {RESERVED_FILE_DESCRIPTORS}; raise the hard limit with LimitNOFILE= or ulimit -Hn"
+    )]
+    OpenFileLimitTooLow(u64),
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     SpawnThread(#[source] io::Error),

@@ -8,6 +8,7 @@
 //! | `utf8`, `log_line` | common | PURE: string truncation; escaping of log lines |
 //! | `clock`, `random` | common | wall clock; cryptographic randomness |
 //! | `files` | util | owner-only files and durable changes |
+//! | `os` | util | what differs between Linux and macOS |
 //! | `bearer` | common | PURE: the `Bearer` scheme of `Authorization` |
 //! | `dial` | common | outgoing connections (Happy Eyeballs) |
 //! | `histogram`, `prometheus` | common | latency histograms; Prometheus text format |

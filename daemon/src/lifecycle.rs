@@ -120,6 +120,7 @@ async fn run_node(
     mode: RunMode,
     activated: SystemdActivatedSockets,
 ) -> Result<bool, StartError> {
+    gateway::raise_open_file_limit()?;
     let mut stop = StopSignals::new().map_err(StartError::SpawnThread)?;
     // From here on, SIGHUP no longer terminates the process.
     let hangup = signal(SignalKind::hangup()).map_err(StartError::SpawnThread)?;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 /// musl's own allocator is slow, and glibc's fragments around the history's many small rows.
-#[cfg(not(test))]
+#[cfg(all(target_os = "linux", not(test)))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

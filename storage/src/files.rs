@@ -116,8 +116,7 @@ impl LastRunState {
 
 /// Returns the kernel's boot id, or an empty string if it is unavailable.
 pub(crate) fn read_kernel_boot_id() -> String {
-    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    id.trim().to_owned()
+    tidings_util::os::boot_id().unwrap_or_default()
 }
 
 /// A small file that is replaced atomically and protected by a checksum.

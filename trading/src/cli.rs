@@ -4,7 +4,6 @@ use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
 
 use clap::{Args, Parser, Subcommand};
 use rust_decimal::Decimal;
-use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
@@ -196,7 +195,7 @@ pub async fn run() -> ExitCode {
     log::init();
     if cli.with_parent {
         // Best effort: this only avoids leaving a stray process.
-        let _ = set_parent_process_death_signal(Some(Signal::TERM));
+        let _ = tidings_util::os::terminate_with_parent();
     }
     let result = match cli.command {
         Command::Serve(ConfigArg { config }) => {

@@ -7,22 +7,16 @@ use std::{
     path::Path,
 };
 
-use rustix::fs::{AtFlags, StatxFlags, statx};
 use tidings_common::files;
 use tidings_trading_common::timestamp;
+use tidings_util::os;
 
 const MARKER_FILE: &str = "restored";
 
 /// Writes the marker if the journal is a copy, that is, if it was created after its last change.
 pub(crate) fn record_if_copied(dir: &Path, journal: &File) -> io::Result<()> {
-    // `Metadata::created` is not available with musl.
-    let times = StatxFlags::BTIME | StatxFlags::MTIME;
-    let is_copy = statx(journal, "", AtFlags::EMPTY_PATH, times).is_ok_and(|it| {
-        StatxFlags::from_bits_retain(it.stx_mask).contains(times)
-            && (it.stx_btime.tv_sec, it.stx_btime.tv_nsec)
-                > (it.stx_mtime.tv_sec, it.stx_mtime.tv_nsec)
-    });
-    if is_copy {
+    let modified_at = journal.metadata()?.modified()?;
+    if os::creation_time(journal).is_some_and(|created_at| created_at > modified_at) {
         files::write_atomic(&dir.join(MARKER_FILE), b"")?;
         tracing::info!("{} was restored from a copy", dir.display());
     }

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tidings_common::reloadable::Reloadable;
 use tidings_trading_common::{http, timestamp::now_ms};
 use tokio::{
@@ -69,7 +68,10 @@ pub(crate) async fn serve(
     announce: impl FnOnce(SocketAddr),
 ) -> Result<(), ServeError> {
     let settings = Settings::load(path)?;
-    raise_open_file_limit();
+    // Each account holds several connections.
+    if let Err(error) = tidings_util::os::raise_open_file_limit() {
+        tracing::warn!("failed to raise the limit on open files: {error}");
+    }
     let (journal, records) = Journal::open(&settings.data_dir)?;
     let listen = settings.listen_address;
     let listener = TcpListener::bind(listen).await;
@@ -116,16 +118,6 @@ pub(crate) async fn serve(
         never = accept => match never {},
     }
     Err(ServeError::JournalWriteFailed)
-}
-
-/// Raises the soft limit on open files to the hard limit, since each account holds several
-/// connections.
-fn raise_open_file_limit() {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    let current = maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
-        tracing::warn!("failed to raise the limit on open files: {error}");
-    }
 }
 
 /// Periodic tasks shared by all accounts.

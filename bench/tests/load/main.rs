@@ -3,6 +3,7 @@
     clippy::unwrap_used,
     reason = "the helpers of a test fail by panic, as it does"
 )]
+#![cfg(target_os = "linux")]
 
 mod fake;
 mod tls;

@@ -102,13 +102,10 @@ impl ProbeError {
 /// Checks that the kernel has a route to `target` whose MTU is large enough.
 fn check_route(target: SocketAddr) -> Result<(), ProbeError> {
     let socket = connect_udp_socket(target).map_err(ProbeError::NoRoute)?;
-    let (mtu, headers) = match target {
-        SocketAddr::V4(_) => (rustix::net::sockopt::ip_mtu(&socket), 28),
-        SocketAddr::V6(_) => (rustix::net::sockopt::ipv6_mtu(&socket), 48),
-    };
+    let headers = if target.is_ipv4() { 28 } else { 48 };
     let required_mtu = MIN_UDP_PAYLOAD + headers;
-    match mtu {
-        Ok(path_mtu) if path_mtu < required_mtu => Err(ProbeError::MtuTooSmall {
+    match tidings_util::os::path_mtu(&socket) {
+        Some(path_mtu) if path_mtu < required_mtu => Err(ProbeError::MtuTooSmall {
             path_mtu,
             required_mtu,
         }),

@@ -119,6 +119,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's full backlog")]
     async fn unresponsive_addresses_only_delay_the_connect() {
         let alive = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let alive = alive.local_addr().unwrap();

@@ -7,12 +7,10 @@ use std::path::Path;
 
 use tidings_common::{pem, text_file::redact_path};
 use tidings_mongo::{UNAVAILABLE_REASON, parse_uri, tls_file_paths, uri_warnings};
+use tidings_util::os::MAX_SOCKET_PATH_BYTES;
 
 use super::{Channel, Config, problem::ProblemCollector, value_type, warnings::is_loopback};
 use crate::tls;
-
-/// Maximum length of a Unix socket path on Linux.
-const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 /// Reports every combination of settings that is unsafe or cannot work.
 pub(super) fn check_setting_conflicts(config: &Config, problems: &mut ProblemCollector) {

@@ -7,19 +7,19 @@
 
 use std::{
     collections::VecDeque,
-    io,
+    io::{self, ErrorKind, PipeReader, Write},
     net::{SocketAddr, TcpListener, TcpStream},
-    os::fd::OwnedFd,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use rustix::{
-    event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll},
-    io::{Errno, fcntl_dupfd_cloexec},
-    net::{SocketFlags, acceptfrom_with},
+    event::{PollFd, PollFlags, Timespec, poll},
+    io::fcntl_dupfd_cloexec,
 };
+use tidings_common::{clock::now_ms, log_throttle::LogThrottle};
 use tidings_dataplane::shard::command::{Command, ListenerKind, ShardHandle};
+use tidings_util::os;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -48,8 +48,8 @@ const MAX_ACCEPT_BATCH: usize = 256;
 struct Acceptor {
     node: Arc<Node>,
     listener: TcpListener,
-    /// An eventfd that becomes readable when the node shuts down.
-    shutdown_eventfd: OwnedFd,
+    /// Becomes readable when the node shuts down.
+    shutdown_pipe: PipeReader,
     /// Maximum number of open streams on the node.
     max_open_streams: usize,
     /// Accepted streams that have not been handed to a shard yet. Bounded by `max_open_streams`.
@@ -63,18 +63,14 @@ pub(super) fn spawn_acceptor_thread(
     tasks: &TaskTracker,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    listener.set_nonblocking(true)?;
-    // On Linux, accepted streams inherit these options.
-    socket2::SockRef::from(&listener).set_tcp_nodelay(true)?;
-    socket2::SockRef::from(&listener).set_tcp_notsent_lowat(MAX_UNSENT_KERNEL_BYTES)?;
+    os::configure_listener(&listener, MAX_UNSENT_KERNEL_BYTES)?;
     let max_open_streams = client_fd_limit();
     preallocate_fd_table(&listener, max_open_streams);
-    let shutdown_eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
-    let close = shutdown_eventfd.try_clone()?;
+    let (shutdown_pipe, mut shutdown_writer) = io::pipe()?;
     let acceptor = Acceptor {
         node,
         listener,
-        shutdown_eventfd,
+        shutdown_pipe,
         max_open_streams,
         undispatched_streams: VecDeque::new(),
     };
@@ -83,8 +79,8 @@ pub(super) fn spawn_acceptor_thread(
         .spawn(move || acceptor.run())?;
     tasks.spawn(async move {
         stop.cancelled().await;
-        // The first write to an eventfd cannot fail.
-        let _ = rustix::io::write(&close, &1_u64.to_ne_bytes());
+        // This fails only if the thread has already ended.
+        let _ = shutdown_writer.write(&[0]);
     });
     Ok(())
 }
@@ -116,13 +112,14 @@ impl Acceptor {
     /// Accepts up to `MAX_ACCEPT_BATCH` pending connections and returns their number.
     fn accept_batch(&mut self) -> usize {
         for accepted_count in 0..MAX_ACCEPT_BATCH {
-            match accept_nonblocking(&self.listener) {
+            match os::accept(&self.listener) {
                 Ok(accepted) => self.enqueue_stream(accepted),
-                Err(Errno::AGAIN) => return accepted_count,
-                // The peer disconnected before it was accepted, or the call was interrupted.
-                Err(Errno::CONNABORTED | Errno::INTR) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return accepted_count,
+                // The peer disconnected before it was accepted.
+                Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => {
-                    tracing::warn!(error = %io::Error::from(error), "cannot accept a connection");
+                    tracing::warn!(%error, "cannot accept a connection");
                     std::thread::sleep(ACCEPT_ERROR_BACKOFF);
                     return accepted_count;
                 }
@@ -136,7 +133,7 @@ impl Acceptor {
     fn wait_for_connection(&self) -> bool {
         let mut fds = [
             PollFd::new(&self.listener, PollFlags::IN),
-            PollFd::new(&self.shutdown_eventfd, PollFlags::IN),
+            PollFd::new(&self.shutdown_pipe, PollFlags::IN),
         ];
         let retry_delay = Timespec::try_from(FULL_MAILBOX_RETRY_DELAY).ok();
         let timeout = retry_delay.filter(|_| !self.undispatched_streams.is_empty());
@@ -154,7 +151,16 @@ impl Acceptor {
             .map(ShardHandle::open_stream_count)
             .sum();
         if open + self.undispatched_streams.len() < self.max_open_streams {
-            self.undispatched_streams.push_back(accepted);
+            return self.undispatched_streams.push_back(accepted);
+        }
+        static LOG: LogThrottle = LogThrottle::new();
+        if let Some(summary) = LOG.record_occurrence(now_ms(), || accepted.1.to_string()) {
+            tracing::warn!(
+                count = summary.occurrence_count,
+                peer = summary.example_message,
+                "closed new connections at the limit on open files; raise it with LimitNOFILE= or \
+                 ulimit -Hn"
+            );
         }
     }
 
@@ -183,12 +189,4 @@ impl Acceptor {
             }
         }
     }
-}
-
-/// Accepts one connection as a non-blocking stream.
-fn accept_nonblocking(listener: &TcpListener) -> Result<(TcpStream, SocketAddr), Errno> {
-    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-    let (stream, peer) = acceptfrom_with(listener, flags)?;
-    let peer = peer.and_then(|peer| SocketAddr::try_from(peer).ok());
-    Ok((stream.into(), peer.ok_or(Errno::CONNABORTED)?))
 }

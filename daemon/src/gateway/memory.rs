@@ -13,8 +13,8 @@ use tidings_common::{
 use tidings_config::Config;
 use tidings_dataplane::memory_budget::{MemoryBudget, ShedAction};
 use tidings_protocol::reason::Transport;
+use tidings_util::os;
 
-use super::available_memory::available_memory_bytes;
 use crate::node::Node;
 
 /// Typical memory of the things that a connected client needs.
@@ -34,7 +34,7 @@ const CACHE_CLEAR_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Creates the node's budget, and warns of settings that do not fit.
 pub(super) fn create_budget(config: &Config) -> MemoryBudget {
-    let available_bytes = available_memory_bytes();
+    let available_bytes = usize::try_from(os::available_memory_bytes()).unwrap_or(usize::MAX);
     let limit_bytes = config.limits.effective_memory(available_bytes);
     tracing::info!(limit_bytes, available_bytes, "memory budget");
     if limit_bytes >= available_bytes {

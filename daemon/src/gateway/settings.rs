@@ -168,6 +168,17 @@ pub(super) fn linked_server_settings(config: &Config) -> servers::LinkSettings {
     }
 }
 
+/// Raises the limit on open files as far as the system allows. Fails if no client would fit.
+pub(crate) fn raise_open_file_limit() -> Result<(), StartError> {
+    if let Err(error) = tidings_util::os::raise_open_file_limit() {
+        tracing::warn!("failed to raise the limit on open files: {error}");
+    }
+    match client_fd_limit() {
+        0 => Err(StartError::OpenFileLimitTooLow(open_file_limit())),
+        _ => Ok(()),
+    }
+}
+
 /// Returns the process's limit on open files.
 pub fn open_file_limit() -> u64 {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);

@@ -9,10 +9,9 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 const MODULES_BY_CRATE: [(&str, &str); 2] = [
     (
         "tidings_common",
-        "backoff bearer claims clock cookies dial expiring_map files \
-         histogram http_client id json_object locks \
+        "bearer claims clock cookies dial expiring_map histogram http_client id json_object locks \
          log_line log_throttle memory passwords pem prometheus random rejection_log reloadable \
-         secret shell_syntax singleflight small_map tail text_file tls utf8",
+         secret shell_syntax small_map tail text_file tls utf8",
     ),
     (
         "tidings_dataplane",

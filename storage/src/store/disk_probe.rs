@@ -10,6 +10,8 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::thread::Builder;
 use std::time::Duration;
 
+use tidings_util::os::has_thread_in_disk_wait;
+
 use crate::files::free_disk_bytes;
 use crate::store::diagnosis::ProbeResult;
 
@@ -83,19 +85,6 @@ fn probe_disk(root: &Path, min_free: u64) -> io::Result<()> {
         std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
-}
-
-/// Returns whether a thread of this process is in uninterruptible sleep (state `D`).
-///
-/// Such a process cannot exit: it would keep its ports and the store's lock without serving anyone.
-fn has_thread_in_disk_wait() -> bool {
-    let threads = fs::read_dir("/proc/self/task").into_iter().flatten();
-    threads.flatten().any(|thread| {
-        let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-        // The state follows the thread's name, which may contain any character.
-        let state = stat.rsplit(") ").next();
-        state.is_some_and(|state| state.starts_with('D'))
-    })
 }
 
 #[cfg(test)]

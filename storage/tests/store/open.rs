@@ -36,10 +36,10 @@ async fn open_report_detects_machine_reboot() {
     let dir = TempStoreDir::new();
     read_open_report_flags(&dir).await;
     let state = dir.path().join("state");
-    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
+    let boot_id = tidings_util::os::boot_id().unwrap();
     let text = fs::read_to_string(&state).unwrap();
-    assert!(text.contains(boot_id.trim()));
-    fs::write(&state, text.replace(boot_id.trim(), "another")).unwrap();
+    assert!(text.contains(&boot_id));
+    fs::write(&state, text.replace(&boot_id, "another")).unwrap();
     assert_eq!(read_open_report_flags(&dir).await, [false, true, false]);
 }
 

@@ -5,8 +5,10 @@
 //! |---|---|
 //! | [`backoff`] | delays and queues for services that are overloaded |
 //! | [`files`] | owner-only files and durable changes |
+//! | [`os`] | everything that differs between Linux and macOS |
 //! | [`singleflight`] | lets concurrent callers share one request |
 
 pub mod backoff;
 pub mod files;
+pub mod os;
 pub mod singleflight;

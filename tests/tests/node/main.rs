@@ -57,6 +57,7 @@ mod metrics;
 mod migration_guide;
 mod mongo;
 mod online_status;
+mod open_files;
 mod origins;
 mod pages;
 mod presence;

@@ -12,12 +12,10 @@ use std::{
     time::Duration,
 };
 
-use rustix::{
-    io::Errno,
-    net::{SendAncillaryBuffer, SendFlags},
-};
+use rustix::{io::Errno, net::SendAncillaryBuffer};
 use rustls::ServerConnection;
 use tidings_protocol::frame::encode_close_frame;
+use tidings_util::os;
 use tokio::{
     io::{AsyncRead, Interest, ReadBuf},
     net::{TcpStream, UnixStream},
@@ -428,12 +426,12 @@ impl DirectSyscallWriter<'_> {
 
 impl Write for DirectSyscallWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.send(|| rustix::net::send(self.0, bytes, SendFlags::NOSIGNAL))
+        self.send(|| rustix::net::send(self.0, bytes, os::SEND_FLAGS))
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut nothing = SendAncillaryBuffer::default();
-        self.send(|| rustix::net::sendmsg(self.0, slices, &mut nothing, SendFlags::NOSIGNAL))
+        self.send(|| rustix::net::sendmsg(self.0, slices, &mut nothing, os::SEND_FLAGS))
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use rustix::fs::{Access, access, statfs, statvfs};
+use rustix::fs::{Access, access, statvfs};
 use tidings_storage::{StoreInspection, inspect_store};
 
 use super::{CheckContext, Finding, NodeProbeResult, skipped_check_finding};
@@ -106,7 +106,7 @@ fn assess_permissions(path: &Path, metadata: &Metadata) -> Finding {
 fn check_disk(path: &Path) -> Option<Finding> {
     let space = statvfs(path).ok()?;
     let free = space.f_bavail.saturating_mul(space.f_frsize);
-    let kind = statfs(path).map_or(0, |metadata| metadata.f_type as u64 & 0xffff_ffff);
+    let kind = tidings_util::os::file_system_magic(path).unwrap_or(0);
     Some(assess_disk(free, kind))
 }
 

@@ -3,22 +3,27 @@
 use std::{path::Path, time::UNIX_EPOCH};
 
 use tidings_cluster::SOCKET_BUFFER_BYTES;
+use tidings_util::os;
 
 use super::{CheckContext, Finding};
 use crate::{
     auth::accounts::format_rfc3339,
-    gateway::{LISTEN_BACKLOG, RESERVED_FILE_DESCRIPTORS, open_file_limit},
+    gateway::{LISTEN_BACKLOG, RESERVED_FILE_DESCRIPTORS},
 };
 
 /// Minimum number of clients that the open file limit should allow.
 const MIN_CLIENT_CAPACITY: u64 = 1000;
 
-/// Checks the running node's open file limit, or else that of this process.
+/// Checks the running node's open file limit, or else the one that it would have in this shell.
 pub(super) fn check_open_file_limit(context: &CheckContext) -> Vec<Finding> {
     let report = context.node_probe.health_report();
     let node_limit = report.and_then(|report| report.open_files.limit);
     let required = context.config.limits.connections as u64;
-    vec![assess_file_limit(node_limit, open_file_limit(), required)]
+    vec![assess_file_limit(
+        node_limit,
+        os::max_open_file_limit(),
+        required,
+    )]
 }
 
 fn assess_file_limit(node_limit: Option<u64>, shell_limit: u64, required: u64) -> Finding {
@@ -127,8 +132,7 @@ fn assess_clock(now: i64, program: i64, store: i64) -> Finding {
 }
 
 fn read_sysctl(name: &str) -> Option<u64> {
-    let path = format!("/proc/sys/{}", name.replace('.', "/"));
-    std::fs::read_to_string(path).ok()?.trim().parse().ok()
+    os::read_sysctl(name)?.parse().ok()
 }
 
 fn assess_sysctl(name: &'static str, actual: Option<u64>, required: u64, risk: &str) -> Finding {

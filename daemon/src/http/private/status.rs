@@ -329,7 +329,7 @@ pub(super) fn storage_status_body(health: Health) -> StorageBody {
 /// Returns the number of open file descriptors, and the process's limit.
 async fn open_files_body() -> OpenFilesBody {
     // procfs does no disk I/O, but can block on locks that a busy process holds.
-    let counted = tokio::task::spawn_blocking(super::process::count_open_files);
+    let counted = tokio::task::spawn_blocking(tidings_util::os::count_open_files);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     OpenFilesBody {
         open: counted.await.ok().flatten(),

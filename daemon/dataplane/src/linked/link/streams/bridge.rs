@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{
-    io::{AsyncRead, AsyncWriteExt, Interest, ReadBuf},
+    io::{AsyncRead, AsyncWriteExt, ReadBuf},
     net::{
         UnixStream,
         unix::{ReadHalf, WriteHalf},
@@ -160,8 +160,7 @@ impl Bridge {
     /// Waits for a `credit` frame. Returns `false` if the shard has long given up on the client.
     async fn wait_for_credit(&self, socket: &ReadHalf<'_>) -> bool {
         let abandoned = async {
-            // Unlike `READABLE`, this ignores unread bytes and completes only at a hangup.
-            let _ = socket.ready(Interest::PRIORITY).await;
+            tidings_util::os::wait_for_hangup(socket.as_ref()).await;
             tokio::time::sleep(LINGER_TIMEOUT).await;
         };
         tokio::select! {

@@ -1,24 +1,14 @@
-//! Finds out how much memory this process may use.
+//! The memory of the machine, or of this process's container or unit.
 
 use std::{fs, path::Path};
 
-use rustix::process::{Resource, getrlimit};
-
-/// Returns the least of the machine's memory, the limits of this process's cgroups, and its
-/// resource limits.
-pub(super) fn available_memory_bytes() -> usize {
+/// Returns the least of the machine's memory and the limits of this process's cgroups.
+pub fn memory_bytes() -> u64 {
     let machine = rustix::system::sysinfo();
     let machine_bytes = (machine.totalram as usize).saturating_mul(machine.mem_unit as usize);
     let membership = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = [
-        cgroup_limit(&membership, Path::new("/sys/fs/cgroup")),
-        getrlimit(Resource::Data).current,
-        getrlimit(Resource::As).current,
-    ];
-    let limits = limits
-        .into_iter()
-        .filter_map(|it| usize::try_from(it?).ok());
-    limits.fold(machine_bytes, usize::min)
+    let limit = cgroup_limit(&membership, Path::new("/sys/fs/cgroup"));
+    limit.unwrap_or(u64::MAX).min(machine_bytes as u64)
 }
 
 /// Returns the lowest memory limit of the cgroups in `membership` and of their ancestors.
