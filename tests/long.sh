@@ -1,13 +1,13 @@
-# The parts of `tests/run --long`. Sourced by tests/run, which defines the functions that run steps and tests.
+# The parts that `tests/run --long` adds to the gate. Sourced by tests/run, after gate.sh.
 # shellcheck shell=bash disable=SC2034,SC2154
 
 # An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, and ee9443e is 0.1.0.
-all_parts=(
-    short builds simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
+long_parts=(
+    builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
     balancer rebalance upgrade-d454573 upgrade-ee9443e chaos differential differential-redis latency deploy system
 )
 
-# Tests outside the short set are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
+# Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
 # `node` and `cluster` run all the others, so a new test needs no entry here.
 sled_filters=(sled_does_not_deadlock)
 trading_filters=(broker_scenarios:: trader_crashes::)
@@ -21,13 +21,17 @@ cluster_filters=(
     "${upgrade_filters[@]}"
 )
 
-run_part() {
+run_long_part() {
     case $1 in
-        short) short_tests ;;
         builds)
             step 'docs' docs
-            step 'doctests' tests --doc
             step 'build without MongoDB' without_mongodb
+            ;;
+        msrv) step 'check with the oldest supported Rust' check_with rust-msrv ;;
+        macos)
+            step 'check for macOS' check_macos
+            step 'nodes with the code for macOS' cargo test --locked --workspace --test e2e \
+                --features tidings-util/portable
             ;;
         simulated-faults) step 'simulation of recovery under faults' simulate sim::invariants_hold_with_ ;;
         simulations) step 'other simulations' simulate sim:: --skip=sim::invariants_hold_with_ ;;
@@ -36,28 +40,30 @@ run_part() {
         sled-*) step 'sled under churn' tests --tests -- --ignored "${sled_filters[@]}" ;;
         node) step 'single-node soak tests' soak node "${trading_filters[@]/#/--skip=}" ;;
         trading) step 'trading soak tests' soak node "${trading_filters[@]}" ;;
-        cluster) step 'cluster soak tests' soak cluster "${cluster_filters[@]/#/--skip=}" ;;
-        reconnects) step 'recovery of reconnecting clients' soak cluster "${reconnect_filters[@]}" ;;
-        failover) step 'recovery from node failures' soak cluster "${failover_filters[@]}" ;;
-        churn) step 'replacement of many nodes' soak cluster "${churn_filters[@]}" ;;
-        balancer) TIDINGS_CLUSTERED=1 step 'protocol tests on three nodes' nodes node 8 engine_io:: socket_io:: ;;
-        rebalance) step 'growth to six nodes behind nginx' soak cluster "${rebalance_filters[@]}" ;;
+        cluster) step 'cluster soak tests' cluster_soak "${cluster_filters[@]/#/--skip=}" ;;
+        reconnects) step 'recovery of reconnecting clients' cluster_soak "${reconnect_filters[@]}" ;;
+        failover) step 'recovery from node failures' cluster_soak "${failover_filters[@]}" ;;
+        churn) step 'replacement of many nodes' cluster_soak "${churn_filters[@]}" ;;
+        balancer)
+            TIDINGS_CLUSTERED=1 step 'protocol tests on three nodes' nodes node "$threads" engine_io:: socket_io::
+            ;;
+        rebalance) step 'growth to six nodes behind nginx' cluster_soak "${rebalance_filters[@]}" ;;
         upgrade-*)
             local commit=${1#upgrade-}
             local program=$root/.tools/tidings-$commit
             step "build of $commit" earlier_program "$commit" "$program"
-            TIDINGS_PREVIOUS=$program step "upgrade from $commit" soak cluster "${upgrade_filters[@]}"
+            TIDINGS_PREVIOUS=$program step "upgrade from $commit" cluster_soak "${upgrade_filters[@]}"
             ;;
         chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
         differential)
             DIFFERENTIAL_PROGRAMS=2000 step '2,000 programs against Socket.IO' nodes node 1 differential::random
             ;;
         differential-redis)
-            TIDINGS_BINARY=$target/ci/tidings step '2,000 programs against Redis' \
+            TIDINGS_BINARY=$daemon step '2,000 programs against Redis' \
                 node tests/clients/differential/processes/main.mjs --count 2000
             ;;
         latency) step 'latency limits' bench/latency ;;
-        deploy) step 'rollouts with Helm and Compose' as_root env TIDINGS="$target/ci/tidings" tests/deploy/long ;;
+        deploy) step 'rollouts with Helm and Compose' as_root env TIDINGS="$daemon" tests/deploy/long ;;
         system)
             step 'Debian root file system' debian_root
             step 'build of the .deb packages' packages
@@ -67,8 +73,25 @@ run_part() {
     esac
 }
 
+tests() { "${cargo_test[@]}" "$@"; }
+
+# Usage: nodes TARGET THREADS FILTER...
+nodes() { tests --test "$1" -- --test-threads "$2" "${@:3}"; }
+
 # Usage: soak TARGET FILTER... Soak tests need the whole machine, so they run one at a time.
 soak() { nodes "$1" 1 --ignored "${@:2}"; }
+cluster_soak() { tests/isolate "${cargo_test[@]}" --test cluster -- --test-threads 1 --ignored "$@"; }
+
+# Usage: check_with TOOLCHAIN CARGO_OPTION... Checks what `cargo test --workspace` compiles.
+check_with() {
+    PATH=$root/.tools/$1/bin:$PATH cargo check --quiet --locked --workspace --all-targets \
+        --target-dir "$target/$1" "${@:2}"
+}
+
+check_macos() {
+    local -x CC_aarch64_apple_darwin=$root/tests/macos-cc AR_aarch64_apple_darwin='zig ar'
+    PATH=$PATH:$root/.tools/zig/bin check_with rust-macos --target aarch64-apple-darwin
+}
 
 simulate() { TIDINGS_SIM_SEEDS=20000 tests --tests -- "$@"; }
 
@@ -121,8 +144,7 @@ earlier_program() {
     rm -rf "$sources"
     mkdir -p "$sources"
     git -c safe.directory="$root" archive "$commit" | tar --extract --directory "$sources"
-    # Without clippy: a newer one may have lints that this code does not pass.
-    (cd "$sources" && env -u RUSTC_WORKSPACE_WRAPPER cargo build --quiet --locked --bin tidings --target-dir target)
+    (cd "$sources" && cargo build --quiet --locked --bin tidings --target-dir target)
     mv "$sources/target/debug/tidings" "$program"
     rm -rf "$sources"
 }

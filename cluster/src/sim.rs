@@ -41,7 +41,7 @@ fn simulate_with_rng_seed(seed: u64, rules: EnabledRules) -> Result<SimStats, St
 
 #[test]
 fn simulated_clusters_converge() {
-    let seeds = seed_range(250);
+    let seeds = seed_range(1000);
     let is_many = seeds.clone().count() >= 200;
     let stats = run_seeds_in_parallel(
         seeds,

@@ -41,7 +41,7 @@ def tool(name, package=None):
     """Returns the path of a program that `tests/run` has installed."""
     folder = ROOT / ".tools" / (package or name)
     path = shutil.which(name, path=f"{folder}/bin:{folder}/usr/sbin:/usr/sbin")
-    assert path, f"{name} is missing: see `tests/run --setup` and tests/install-deploy-tools"
+    assert path, f"{name} is missing: see `tests/run --setup` and tests/install-conda-tools"
     return path
 
 

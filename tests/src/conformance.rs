@@ -194,17 +194,7 @@ fn reference_server_command() -> Command {
 }
 
 fn tidings_command() -> Command {
-    let test = std::env::current_exe().expect("the running test has a path");
-    let mut dirs = test.ancestors().skip(1).take(2);
-    let path = dirs
-        .find_map(|dir| Some(dir.join("conformance")).filter(|path| path.is_file()))
-        .unwrap_or_else(|| {
-            panic!(
-                "no `conformance` beside {}: `cargo test` builds it",
-                test.display()
-            )
-        });
-    let mut command = Command::new(path);
+    let mut command = Command::new(crate::programs::program_path("conformance"));
     // The server would parse this variable as a setting.
     command.env_remove("TIDINGS_CLUSTERED");
     command

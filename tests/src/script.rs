@@ -100,7 +100,7 @@ impl ClientScript {
         stdout
     }
 
-    /// Runs a script that starts its own nodes with `clients/logins/node.mjs`.
+    /// Runs a script that starts its own nodes with `clients/lib/node.mjs`.
     pub async fn run_with_own_nodes(self) {
         let directory = create_tmpfs_dir("tidings-script-");
         self.env("TIDINGS_BINARY", &tidings_binary_path().to_string_lossy())

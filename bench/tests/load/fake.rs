@@ -63,6 +63,7 @@ pub(crate) struct FakeServer {
     fault: Fault,
     subscribers: Mutex<Vec<Subscriber>>,
     connection_count: AtomicU64,
+    open_count: AtomicU64,
 }
 
 impl FakeServer {
@@ -73,11 +74,20 @@ impl FakeServer {
             fault,
             subscribers: Mutex::default(),
             connection_count: AtomicU64::new(0),
+            open_count: AtomicU64::new(0),
         });
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 let server = server.clone();
-                thread::spawn(move || server.serve_connection(stream));
+                server.open_count.fetch_add(1, Ordering::SeqCst);
+                thread::spawn(move || {
+                    server.serve_connection(stream);
+                    // The server outlives its test, and must not keep the clients' descriptors.
+                    let mut subscribers = server.subscribers.lock();
+                    if server.open_count.fetch_sub(1, Ordering::SeqCst) == 1 {
+                        subscribers.clear();
+                    }
+                });
             }
         });
         address

@@ -62,7 +62,7 @@ fn run_simulation(
 #[test]
 fn invariants_hold_with_random_fault_rates() {
     run_seeds_in_parallel(
-        seed_range(100),
+        seed_range(300),
         |seed| run_with_random_faults(seed, EnabledRules::default()),
         SimStats::add,
     );

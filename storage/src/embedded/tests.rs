@@ -8,6 +8,7 @@ use proptest::{
     prelude::{Just, Strategy, any, prop_oneof, proptest},
     test_runner::Config,
 };
+use tidings_test_support::files::copy_dir;
 use tidings_util::files::create_private_dir;
 
 use super::{
@@ -419,10 +420,9 @@ fn session_deletion_is_persisted_before_deferred_writes() {
     let killed = StorePaths {
         root: dir.path().join("killed"),
     };
-    let mut cp = std::process::Command::new("cp");
-    let copying = cp.arg("-r").args([files.sled_dir(), files.history_dir()]);
     create_private_dir(&killed.root).unwrap();
-    assert!(copying.arg(&killed.root).status().unwrap().success());
+    copy_dir(&files.sled_dir(), &killed.sled_dir());
+    copy_dir(&files.history_dir(), &killed.history_dir());
     let found = open_tables(&killed, Some(RecoveryMode::ProcessCrash));
     assert!(count_counter_rows(&found) < 1000);
     let session = found.get_decoded_row::<CachedMongoSession>(TableKind::MongoSession, "d");

@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{CWD, Mode, mkfifoat};
+use tidings_test_support::files::create_fifo;
 
 use tidings_test_support::check_latency;
 
@@ -170,7 +170,7 @@ async fn stall_with_hung_disk_needs_no_restart() {
     let (dir, store) = open_temp_store();
     // Opening a FIFO for writing blocks until it has a reader, which simulates a hung disk.
     let probe = dir.path().join("store/probe");
-    mkfifoat(CWD, &probe, Mode::RWXU).unwrap();
+    create_fifo(&probe);
     let _release = block_storage_thread(&store).await;
     let lost = tokio::time::timeout(
         2 * STALL_TIMEOUT + Duration::from_secs(5),

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
 use tidings_storage::{HistoryLogBatch, Store, StoreConfig};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::harness::{durable_log_batch, new_session};
 
@@ -16,6 +17,7 @@ pub(crate) const ENTRIES_PER_BATCH: usize = 500;
 
 const CHILD_ROLE_ENV_VAR: &str = "TIDINGS_STORE_TEST_ROLE";
 const STORE_PATH_ENV_VAR: &str = "TIDINGS_STORE_TEST_PATH";
+const FILE_SIZE_LIMIT_ENV_VAR: &str = "TIDINGS_TEST_FILE_SIZE_LIMIT";
 
 /// A running child process, killed on drop.
 pub(crate) struct ChildProcess {
@@ -28,18 +30,11 @@ impl ChildProcess {
         Self::spawn(Command::new(std::env::current_exe().unwrap()), role, path)
     }
 
-    /// Starts a child whose writes fail once a file would exceed `bytes`, a multiple of 1,024.
+    /// Starts a child whose writes fail once a file would exceed `bytes`.
     pub(crate) fn start_with_file_size_limit(role: &str, path: &Path, bytes: u64) -> Self {
-        let mut shell = Command::new("bash");
-        let limit = format!(
-            "trap '' XFSZ; ulimit -f {}; exec \"$0\" \"$@\"",
-            bytes / 1024
-        );
-        shell
-            .arg("-c")
-            .arg(limit)
-            .arg(std::env::current_exe().unwrap());
-        Self::spawn(shell, role, path)
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.env(FILE_SIZE_LIMIT_ENV_VAR, bytes.to_string());
+        Self::spawn(command, role, path)
     }
 
     fn spawn(mut command: Command, role: &str, path: &Path) -> Self {
@@ -120,6 +115,9 @@ fn child_main() {
         .build()
         .unwrap();
     runtime.block_on(async {
+        if let Ok(bytes) = std::env::var(FILE_SIZE_LIMIT_ENV_VAR) {
+            limit_file_size(bytes.parse().unwrap());
+        }
         match role.as_str() {
             "open" => open_store_and_print_report(config).await,
             "hold" => hold_store_open(config),
@@ -227,4 +225,12 @@ async fn fill_disk(config: StoreConfig) {
     print_to_parent(format!("{:?}", store.health()));
     print_to_parent(format!("{:?}", store.put_metadata("k", vec![1]).await));
     print_to_parent(format!("{:?}", store.close().await));
+}
+
+fn limit_file_size(bytes: u64) {
+    // The handler stays installed. Without one, the signal would end the process.
+    drop(signal(SignalKind::from_raw(Signal::XFSZ.as_raw())).unwrap());
+    let mut limit = getrlimit(Resource::Fsize);
+    limit.current = Some(bytes);
+    setrlimit(Resource::Fsize, limit).unwrap();
 }

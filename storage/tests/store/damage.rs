@@ -6,8 +6,8 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{CWD, Mode, mkfifoat};
 use tidings_storage::{OpenError, OpenReport, Store, StoreConfig};
+use tidings_test_support::files::create_fifo;
 
 use crate::child::ChildProcess;
 use crate::harness::{TempStoreDir, durable_log_batch, file_name};
@@ -208,7 +208,7 @@ async fn hanging_open_times_out() {
     let dir = create_populated_store_dir().await;
     let snapshot = latest_snapshot_path(&dir);
     fs::remove_file(&snapshot).unwrap();
-    mkfifoat(CWD, &snapshot, Mode::RWXU).unwrap();
+    create_fifo(&snapshot);
     let config = StoreConfig {
         open_timeout: Duration::from_millis(300),
         ..dir.config()

@@ -2,10 +2,10 @@
 //! (`tests/released`).
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::Value;
 use tidings_storage::{ApiKey, RestoreOptions, Store, restore};
+use tidings_test_support::files::unpack;
 
 use crate::harness::TempStoreDir;
 
@@ -53,10 +53,7 @@ async fn assert_fixture_contents(store: &Store, fixture: &Path) {
 async fn old_data_dirs_open_and_upgrade_without_loss() {
     for fixture in release_fixture_dirs() {
         let dir = TempStoreDir::new();
-        let mut tar = Command::new("tar");
-        tar.arg("-xzf").arg(fixture.join("store.tar.gz"));
-        tar.arg("-C").arg(dir.path().parent().unwrap());
-        assert!(tar.status().unwrap().success());
+        unpack(&fixture.join("store.tar.gz"), dir.path().parent().unwrap());
         let mut history = None;
         // The second open sees the upgraded format.
         for _ in 0..2 {

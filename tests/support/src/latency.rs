@@ -1,5 +1,5 @@
 //! Limits on wall-clock time. They hold only on a quiet machine, so `bench/latency` enforces them
-//! and the short run of `tests/run` does not.
+//! and the gate does not.
 
 use std::time::Duration;
 

@@ -4,6 +4,7 @@
 //! size, and generates inputs designed to break that bound. Random bytes are too weak for this:
 //! they rarely nest, repeat or declare large lengths. [`sim`] has helpers for seeded simulations.
 
+pub mod files;
 pub mod golden;
 mod json;
 mod latency;

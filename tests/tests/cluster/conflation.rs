@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tidings_tests::cluster::ALERTS_CHANNEL_CONFIG;
 use tidings_tests::{
     ClusterBuilder, EXPECT_NOTHING_DURATION, RunningCluster, SioClient, VirtualNetwork,
 };
-
-use super::routing::ALERTS_CHANNEL_CONFIG;
 
 fn cluster_builder_with_price_channel() -> ClusterBuilder {
     let cluster = ClusterBuilder::with_nodes(["a", "b"]);

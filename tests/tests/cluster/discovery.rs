@@ -65,7 +65,7 @@ impl IsolatedHosts {
     fn replica_builder(&self, host: usize, size: usize) -> NodeBuilder {
         let enter = format!(
             "mount --bind {} /etc/hosts && mount --bind {} /etc/nsswitch.conf && \
-             echo pod-{host} > /proc/sys/kernel/hostname && exec \"$@\"",
+             hostname pod-{host} && exec \"$@\"",
             self.hosts_file.path().display(),
             self.nsswitch_file.path().display(),
         );

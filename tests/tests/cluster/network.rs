@@ -1,11 +1,16 @@
-//! Tests with network partitions, packet loss and delay between nodes. Needs root.
+//! Tests with network partitions, packet loss and delay between nodes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
+use tidings_tests::trades::{
+    emit_trade, expect_trades, reconnect_with_recovery_token, start_with_trades_channel,
+    subscribe_to_trades,
+};
 use tidings_tests::{
     BackgroundTraffic, ClusterBuilder, DelayingUdpRelay, RunningCluster, SioClient, VirtualNetwork,
-    cases, check_latency,
+    cases, check_latency, eventually,
 };
 
 /// Maximum time until peers stop routing to an isolated node.
@@ -127,4 +132,48 @@ async fn delivery_is_exactly_once_under_packet_loss_and_delay() {
         assert_eq!(status["totals"]["dropped"], 0, "{status:#}");
         assert_eq!(status["totals"]["relayedBytes"], 0, "{status:#}");
     }
+}
+
+/// Events accepted during a partition are committed only on the majority side. A client that
+/// received them on the minority side must discard its offset, or it could later claim to have
+/// recovered from a history that no longer exists.
+#[tokio::test]
+async fn offsets_from_minority_partition_cannot_recover_after_healing() {
+    let network = VirtualNetwork::with_namespaces(3);
+    let cluster = start_with_trades_channel(
+        ClusterBuilder::with_nodes(["a", "b", "c"]).in_network_namespaces(&network),
+    )
+    .await;
+    network.isolate_namespace(2);
+    for (observer, peer) in [("c", "a"), ("c", "b"), ("a", "c"), ("b", "c")] {
+        cluster.wait_for_peer_liveness(observer, peer, false).await;
+    }
+    // The majority takes over all slots.
+    cluster.wait_for_slot_owners(&["a", "b"]).await;
+    let mut client = subscribe_to_trades(&cluster["c"], "alice").await;
+    assert_eq!(emit_trade(&cluster["c"], "alice", 0).await["kept"], false);
+    expect_trades(&mut client, 0..1).await;
+    network.clear_faults();
+    // Clients take the name of an event without arguments as their offset. The node sends this
+    // event when the client's record is rejected, or earlier if its room is reset.
+    let void = format!("void {}", client.recovery_id().expect("client has no pid"));
+    client.expect_event(&void).await;
+    assert_eq!(client.recovery_offset(), Some(&*void));
+    let recovery = client.recovery_token();
+    client.wait_for_disconnect().await;
+    cluster.wait_until_nodes_synced().await;
+    // Wait for the gap marker of the lost event, which disconnects every client in the room.
+    eventually("the loss is reported", async || {
+        cluster["c"].slot_ownership().await["figures"]["unconfirmedRooms"] == 0.0
+    })
+    .await;
+    let mut client = reconnect_with_recovery_token(&cluster["a"], "alice", &recovery).await;
+    assert!(!client.is_recovered());
+    // Recovery works normally from here on.
+    client.subscribe("trades", Value::Null).await;
+    emit_trade(&cluster["b"], "alice", 1).await;
+    expect_trades(&mut client, 1..2).await;
+    let client =
+        reconnect_with_recovery_token(&cluster["b"], "alice", &client.drop_connection()).await;
+    assert!(client.is_recovered());
 }

@@ -1,6 +1,7 @@
 //! Tests of the disconnect hook for clients that use several nodes.
 
 use serde_json::Value;
+use tidings_tests::cluster::ALERTS_CHANNEL_CONFIG;
 use tidings_tests::{ClusterBuilder, MockWebhookServer};
 
 #[tokio::test]
@@ -35,7 +36,7 @@ async fn scale_in_reports_only_the_clients_that_do_not_recover() {
     let server = MockWebhookServer::start(|_| Value::Null).await;
     let mut cluster = ClusterBuilder::with_nodes(["a", "b", "c"])
         .with_toml_tables(&server.config_toml(&["connect", "disconnect"]))
-        .with_toml_tables(super::routing::ALERTS_CHANNEL_CONFIG)
+        .with_toml_tables(ALERTS_CHANNEL_CONFIG)
         .start()
         .await;
     cluster.wait_for_slot_owners(&["a", "b", "c"]).await;

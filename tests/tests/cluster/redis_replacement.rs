@@ -17,10 +17,9 @@ async fn run(script: &str, args: &[&str]) {
 
 cases! {
     pubsub_replies_as_redis_does: run("pubsub/protocol.mjs", &[]),
-    #[ignore = "starts many Python servers; tests/run --long runs it"]
     python_servers_share_clients_across_a_restart: run("pubsub/python.mjs", &[]),
     servers_lose_nothing_silently_when_they_or_nodes_stop: run("adapter/outages.mjs", &[]),
     rolling_restart_loses_no_broadcast: run("adapter/restarts.mjs", &[]),
     applications_stay_apart: run("adapter/applications.mjs", &[]),
-    three_processes_behave_as_on_redis: run("differential/processes/main.mjs", &["--count=3"]),
+    three_processes_behave_as_on_redis: run("differential/processes/main.mjs", &["--count=6"]),
 }

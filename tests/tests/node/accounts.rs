@@ -3,13 +3,12 @@
 use std::fs;
 
 use serde_json::{Value, json};
+use tidings_tests::orders::{
+    expect_account_notice, expect_fills, start_trading_stack_with_cash, wait_for_order_state,
+};
 use tidings_tests::{
     NodeBuilder, RawHttpClient, RunningNode, eventually,
     trader::{MockExchange, RunningTrader},
-};
-
-use crate::trader_orders::{
-    expect_account_notice, expect_fills, start_trading_stack_with_cash, wait_for_order_state,
 };
 
 /// Starts a node, a mock exchange and a trader that has no accounts.

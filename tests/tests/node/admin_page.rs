@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
+use tidings_tests::orders::wait_for_order_state;
 use tidings_tests::trader::{MockExchange, RunningTrader};
 use tidings_tests::{ClientScript, ClusterBuilder, eventually};
-
-use crate::trader_orders::wait_for_order_state;
 
 const ADMIN_PASSWORD: &str = "correct horse battery staple";
 

@@ -153,7 +153,6 @@ async fn event_feed_is_rate_limited_and_stops_without_admins() {
 }
 
 #[tokio::test]
-#[ignore = "slow in a browser; tests/run --long runs it"]
 async fn official_admin_ui_page_works() {
     let screenshots = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/screenshots");
     let driver = script_with_admin_password("browser/admin-ui.mjs").arg(screenshots);

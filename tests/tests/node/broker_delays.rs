@@ -2,11 +2,10 @@
 //! responses.
 
 use serde_json::{Value, json};
-use tidings_tests::{SioClient, eventually, trader::RunningTrader};
-
-use super::trader_orders::{
+use tidings_tests::orders::{
     expect_fills, expect_trade_event, start_trading_stack_with_cash, wait_for_order_state,
 };
+use tidings_tests::{SioClient, eventually, trader::RunningTrader};
 
 /// Injects a fault that delays an action at the exchange by `ms` milliseconds.
 async fn inject_exchange_delay(

@@ -4,13 +4,12 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tidings_tests::orders::{
+    expect_account_notice, expect_fills, expect_trade_event, wait_for_order_state,
+};
 use tidings_tests::{
     ClientScript, NodeBuilder, RawHttpClient, RunningNode, SioClient, cases, port,
     trader::{MockExchange, RunningTrader},
-};
-
-use crate::trader_orders::{
-    expect_account_notice, expect_fills, expect_trade_event, wait_for_order_state,
 };
 
 /// Starts a node, a mock exchange and a trader with one account at `broker`. Also returns a client

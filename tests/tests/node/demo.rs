@@ -177,7 +177,6 @@ async fn demo_page_survives_restart() {
 }
 
 #[tokio::test]
-#[ignore = "slow in a browser; tests/run --long runs it"]
 async fn demo_client_conforms_to_protocol() {
     ClientScript::javascript("browser/client.mjs")
         .run_timeout(BROWSER_TIMEOUT)

@@ -6,7 +6,7 @@ use std::{env, time::Duration};
 use tidings_tests::{ClientScript, NodeBuilder, node::API_KEY};
 
 /// Number of programs, unless the environment variable `DIFFERENTIAL_PROGRAMS` gives another.
-const DEFAULT_PROGRAM_COUNT: u64 = 30;
+const DEFAULT_PROGRAM_COUNT: u64 = 60;
 
 /// Time allowed for the script, and in addition for each program.
 const BASE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use tidings_tests::orders::expect_fills;
 use tidings_tests::{cases, trader::RunningTrader};
 
-use super::{brokers::start_trader_for_broker, trader_orders::expect_fills};
+use super::brokers::start_trader_for_broker;
 
 /// Timeout for order updates. IBKR lists orders only every five seconds, and returns an empty list
 /// at first.

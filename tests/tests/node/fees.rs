@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tidings_tests::orders::{expect_fills, start_trading_stack_with_cash};
 use tidings_tests::{cases, eventually, trader::RunningTrader};
 
-use crate::{brokers, trader_orders::expect_fills, trader_orders::start_trading_stack_with_cash};
+use crate::brokers;
 
 /// Fetches the trade statement of the test account `ann` from the trader.
 async fn fetch_trade_statement(trader: &RunningTrader) -> Value {

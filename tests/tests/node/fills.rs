@@ -2,9 +2,8 @@
 //! without a cost basis.
 
 use serde_json::{Value, json};
+use tidings_tests::orders::{expect_fills, expect_trade_event, start_trading_stack_with_cash};
 use tidings_tests::{eventually, trader::RunningTrader};
-
-use crate::trader_orders::{expect_fills, expect_trade_event, start_trading_stack_with_cash};
 
 async fn fetch_trades(trader: &RunningTrader) -> Vec<Value> {
     let statement = trader.api_get("accounts/ann/trades").await;

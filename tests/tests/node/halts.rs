@@ -2,9 +2,8 @@
 //! ignored.
 
 use serde_json::{Value, json};
+use tidings_tests::orders::{start_trading_stack_with_cash, wait_for_order_state};
 use tidings_tests::trader::RunningTrader;
-
-use crate::trader_orders::{start_trading_stack_with_cash, wait_for_order_state};
 
 async fn fetch_account_states(trader: &RunningTrader) -> Vec<Value> {
     let accounts = trader.api_get("accounts").await;

@@ -11,12 +11,10 @@ cases! {
     tokens_are_verified_renewed_and_revoked: run_script("logins/jwt.mjs"),
     key_sets_and_providers_work: run_script("logins/key-sets.mjs"),
     application_is_asked_about_other_logins: run_script("logins/forward.mjs"),
-    #[ignore = "starts many frameworks; tests/run --long runs it"]
     frameworks_work_with_the_settings_of_the_manual: run_script("logins/frameworks.mjs"),
     claims_decide_on_rooms: run_script("logins/permissions.mjs"),
     outgoing_requests_use_proxies_and_back_off: run_script("logins/outgoing.mjs"),
     removal_is_final: run_script("logins/removal.mjs"),
-    #[ignore = "slow in a browser; tests/run --long runs it"]
     chromium_misses_nothing_with_an_openid_provider: run_script("browser/openid.mjs"),
     react_example_shows_recovered_trades: run_script("browser/react.mjs"),
 }

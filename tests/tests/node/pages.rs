@@ -10,9 +10,11 @@ use super::readme::ShellSandbox;
 /// Shell prelude that provides the user and directories of the installed package. It answers
 /// password prompts, and saves a newly created API key in `$SHOWN`.
 const MACHINE_SETUP_SCRIPT: &str = r#"
-cp -a /etc etc
+# In a user namespace, the files of the real root cannot be read or given their owner.
+tar -c --ignore-failed-read -C / etc 2>/dev/null | tar -x --no-same-owner
 mount --bind etc /etc
-for folder in /var/lib /var/backups; do mount -t tmpfs none $folder; done
+mount -t tmpfs none /var/lib
+[[ -d /var/backups ]] && mount -t tmpfs none /var/backups || mount -t tmpfs none /var
 mkdir -p /etc/tidings
 package() {
     echo 'tidings:x:990:990::/var/lib/tidings:/bin/sh' >>/etc/passwd
@@ -24,7 +26,7 @@ package() {
 }
 tidings() {
     case "$1 ${2-}" in
-        "key create") command tidings "$@" >shown && SHOWN=$(grep -o 'tk_.*' shown) ;;
+        "key create") command tidings "$@" >~/shown && SHOWN=$(grep -o 'tk_.*' ~/shown) ;;
         "admin add" | "user add") command tidings "$@" --password-stdin <<<'a long password' ;;
         *) command tidings "$@" ;;
     esac

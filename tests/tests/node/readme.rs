@@ -15,7 +15,7 @@ use tidings_tests::{mongod, node, trader};
 
 use super::docs::{find_code_block_or_panic, read_code_blocks, repo_root};
 
-/// Names of the README's command blocks. All are run except `gate`, which runs this test suite.
+/// Names of the README's command blocks. All are run except `gate`, which `tests/run` runs.
 const COMMAND_BLOCK_NAMES: [&str; 7] = [
     "client", "demo", "emit", "gate", "node", "session", "settings",
 ];
@@ -68,9 +68,9 @@ fn every_readme_shell_block_is_covered() {
     let named: BTreeSet<_> = named.into_iter().collect();
     assert_eq!(named, run.collect::<BTreeSet<_>>());
     let gate = read_command_block("gate");
-    let program = gate.split_whitespace().next().expect("a command");
-    let metadata = fs::metadata(repo_root().join(program)).expect("file exists");
-    assert!(metadata.permissions().mode() & 0o111 != 0);
+    let command = gate.split('#').next().expect("a command").trim();
+    let parts = fs::read_to_string(repo_root().join("tests/gate.sh")).expect("file exists");
+    assert!(parts.contains(command), "tests/run does not run {command}");
 }
 
 #[test]

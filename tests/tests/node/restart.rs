@@ -1,7 +1,8 @@
 //! Tests that real clients reconnect by themselves after a node restart.
 
 use serde_json::{Value, json};
-use tidings_tests::{BackgroundScript, ClientScript, NodeBuilder, RunningNode};
+use tidings_tests::trades::emit_trades;
+use tidings_tests::{BackgroundScript, ClientScript, NodeBuilder, RunningNode, cases};
 
 async fn wait_until_user_connected(node: &RunningNode, user: &str, script: &BackgroundScript) {
     script
@@ -72,4 +73,47 @@ async fn python_clients_reconnect_after_restart() {
             .await;
         script.finish().await;
     }
+}
+
+/// Waits until the JavaScript client has joined `quote:READY`. That is its second subscription,
+/// which proves that its first one was acknowledged.
+async fn wait_until_subscribed(node: &RunningNode, script: &BackgroundScript) {
+    script
+        .wait_until("the client is subscribed", async || {
+            let room = node.api_get("/api/v1/rooms/quote:READY").await;
+            room["count"] == 1
+        })
+        .await;
+}
+
+/// Restarts the node while trades flow. The JavaScript client must see each trade exactly once.
+async fn assert_javascript_client_recovers(transports: &str) {
+    let mut node = NodeBuilder::new().start().await;
+    let session = node.create_session("alice").await;
+    let script = ClientScript::javascript("recover.mjs")
+        .arg(node.public_url())
+        .args(["--transports", transports, "--last", "60", "--drops", "3"])
+        .with_session(&node, &session);
+    let script = script.spawn();
+    for round in 0..3 {
+        // Wait for the client to reconnect, so that it sees each restart as a separate drop.
+        wait_until_subscribed(&node, &script).await;
+        emit_trades(&node, round * 20, 15).await;
+        if round == 1 {
+            node.force_kill();
+            node.start_again().await;
+        } else {
+            node.restart().await;
+        }
+        emit_trades(&node, round * 20 + 15, 5).await;
+    }
+    wait_until_subscribed(&node, &script).await;
+    emit_trades(&node, 60, 1).await;
+    script.finish().await;
+}
+
+cases! {
+    javascript_client_recovers_over_websocket: assert_javascript_client_recovers("websocket"),
+    javascript_client_recovers_over_polling: assert_javascript_client_recovers("polling"),
+    javascript_client_recovers_with_upgrade: assert_javascript_client_recovers("polling,websocket"),
 }

@@ -7,13 +7,12 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use tidings_tests::orders::start_trading_stack_with_cash;
 use tidings_tests::{
     ClientScript, cases,
     script::RunningScript,
     trader::{MockExchange, RunningTrader},
 };
-
-use crate::trader_orders::start_trading_stack_with_cash;
 
 const SHARES_PER_ORDER: f64 = 3.0;
 

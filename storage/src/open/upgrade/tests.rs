@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
+
 use std::sync::Arc;
+
+use tidings_test_support::files::copy_dir;
 
 use super::{RecoveryMode, UpgradeError, sync_sled, upgrade_store_format};
 use crate::StoreError;
@@ -173,11 +175,6 @@ fn assert_store_contains(root: &Path, all: &AllRows) {
         parts,
         ["history", "history.extent", "lock", "sled", "state"]
     );
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    let mut cp = Command::new("cp");
-    assert!(cp.arg("-r").arg(from).arg(to).status().unwrap().success());
 }
 
 #[test]

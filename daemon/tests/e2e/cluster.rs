@@ -1,0 +1,6 @@
+//! Tests with several nodes.
+
+mod idempotency;
+mod recovery;
+mod routing;
+mod sessions;

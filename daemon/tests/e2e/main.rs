@@ -1,0 +1,14 @@
+//! End-to-end tests of the daemon's main job, with real nodes on loopback. They need no privileges
+//! and no other program; tests that do are in `tests/tests`.
+
+mod api;
+mod backup;
+mod cluster;
+mod drain;
+mod emit_api;
+mod logout;
+mod presence;
+mod recovery;
+mod released_formats;
+mod sessions;
+mod trading;

@@ -1,0 +1,44 @@
+"""Checks that tests/run names everything that is missing before it builds."""
+
+import shutil
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+TESTS = Path(__file__).resolve().parents[1]
+
+
+def run_on_bare_system(*args):
+    """Runs a copy of the scripts without a package manager. Returns the result and the calls of cargo."""
+    with tempfile.TemporaryDirectory() as root:
+        tests, programs, calls = Path(root, "tests"), Path(root, "bin"), Path(root, "calls")
+        tests.mkdir()
+        programs.mkdir()
+        calls.touch()
+        for name in ["run", "setup.sh", "gate.sh", "long.sh", "isolate", "install-conda-tools"]:
+            shutil.copy(TESTS / name, tests)
+        shutil.copy(TESTS.parent / "Cargo.toml", root)
+        for name in ["bash", "cc", "dirname", "getconf", "ln", "mkdir", "sed", "uname"]:
+            (programs / name).symlink_to(shutil.which(name))
+        (programs / "cargo").write_text(f'#!/bin/sh\necho "$*" >>"{calls}"\n')
+        (programs / "cargo").chmod(0o755)
+        result = subprocess.run([tests / "run", *args], env={"PATH": programs}, capture_output=True, text=True)
+        return result, [call for call in calls.read_text().splitlines() if "--version" not in call]
+
+
+class Run(unittest.TestCase):
+    def test_all_missing_programs_are_named_before_any_build(self):
+        result, calls = run_on_bare_system()
+        self.assertEqual((result.returncode, calls), (1, []), result)
+        for name in ["Node.js", "Chromium", "promtool", "micromamba"]:
+            self.assertIn(name, result.stderr)
+
+    def test_workspace_needs_only_rust_and_a_c_compiler(self):
+        result, calls = run_on_bare_system("workspace")
+        self.assertEqual((result.returncode, calls[-1]), (0, "test --workspace"), result)
+
+    def test_unknown_part_is_a_usage_error(self):
+        result, calls = run_on_bare_system("--long", "short", "nothing")
+        self.assertEqual((result.returncode, calls), (64, []), result)
+        self.assertIn("unknown part 'nothing'", result.stderr)
