@@ -1,4 +1,4 @@
-# Makes a draft of a release for each tag such as v0.1.0. Publishing it is left to a person.
+# For each tag such as v0.1.0, pushes the container image and drafts a release, which a person then publishes.
 name: release
 on:
   push:
@@ -53,3 +53,28 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
+
+  image:
+    needs: build
+    if: github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    permissions:
+      packages: write
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          path: offered
+          merge-multiple: true
+      - run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+        env:
+          TOKEN: ${{ github.token }}
+      - name: Push the images that the build has tested, under one tag
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          image=ghcr.io/${GITHUB_REPOSITORY,,}:$version
+          for architecture in amd64 arm64; do
+              docker load --input "offered/tidings-$version-image-$architecture.tar"
+              docker tag "tidings:$version" "$image-$architecture"
+              docker push "$image-$architecture"
+          done
+          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"

@@ -16,7 +16,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
       - id: list
-        run: echo "parts=$(tests/run --list | jq --raw-input --null-input --compact-output '[inputs]')" >>"$GITHUB_OUTPUT"
+        run: echo "parts=$(tests/run --list | jq --raw-input --null-input --compact-output '[inputs] - ["short"]')" >>"$GITHUB_OUTPUT"
 
   long:
     needs: list
@@ -24,11 +24,13 @@ jobs:
       fail-fast: false
       matrix:
         part: ${{ fromJSON(needs.list.outputs.parts) }}
-    uses: ./.github/workflows/test.yml
+    uses: ./.github/workflows/part.yml
     with:
+      long: true
       part: ${{ matrix.part }}
 
   coverage:
-    uses: ./.github/workflows/test.yml
+    uses: ./.github/workflows/part.yml
     with:
+      long: true
       part: coverage

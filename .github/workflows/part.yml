@@ -1,0 +1,61 @@
+# Runs one part of `tests/run` on Linux, for test.yml and weekly.yml.
+name: part
+on:
+  workflow_call:
+    inputs:
+      part:
+        description: A name from `tests/run --list`, or `coverage`
+        type: string
+        required: true
+      long:
+        description: Whether to pass `--long`
+        type: boolean
+        default: false
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    # The tests install Debian's packages, and create namespaces and mounts as root.
+    container:
+      image: rust:1.95.0-bookworm
+      options: --privileged --init --shm-size 4g --tmpfs /run:exec --sysctl net.ipv6.conf.all.disable_ipv6=0
+    timeout-minutes: ${{ inputs.long && 120 || 60 }}
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          # The upgrade tests build earlier commits.
+          fetch-depth: 0
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: rustup component add clippy rustfmt
+      # The weekly parts are too many for the cache's quota.
+      - if: ${{ !inputs.long }}
+        uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ inputs.part }}
+      - if: ${{ !inputs.long }}
+        uses: actions/cache@v5
+        with:
+          path: |
+            .tools
+            tests/node_modules
+          key: tools-${{ inputs.part }}-${{ hashFiles('tests/package-lock.json', 'tests/requirements.txt', 'tests/install-*') }}
+      - if: inputs.part == 'coverage'
+        run: tests/coverage
+      - if: inputs.part != 'coverage'
+        run: tests/run ${{ inputs.long && '--long' || '' }} "$PART"
+        env:
+          PART: ${{ inputs.part }}
+      - if: failure()
+        uses: actions/upload-artifact@v7
+        with:
+          name: logs-${{ inputs.part }}
+          path: target/chaos/
+          if-no-files-found: ignore
