@@ -30,7 +30,7 @@ fn parse_address(text: &str) -> SocketAddr {
 #[test]
 fn empty_config_equals_defaults() {
     assert_eq!(
-        load_config("", &[("HOME", "/root"), ("PATH", "")]).unwrap(),
+        load_config("", &[("LANG", "C"), ("PATH", "")]).unwrap(),
         Config::default()
     );
 }
