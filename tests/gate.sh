@@ -20,6 +20,7 @@ heavy_filters=(
     connect_storm:: reconnect_storm:: rebalance::clients_even_out
 )
 
+python=.tools/venv/bin/python
 cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # Tests with nodes mostly wait.
 threads=${RUST_TEST_THREADS:-$((cores < 8 ? 4 * cores : 32))}
@@ -56,20 +57,18 @@ check_filters() {
 run_workspace() { step 'workspace tests' cargo test --workspace; }
 
 run_lints() {
-    local python=.tools/venv/bin/python
-    local unittest=("$python" -m unittest discover --quiet)
     step 'format' cargo fmt --all --check
     step 'Clippy' cargo clippy --quiet --locked --workspace --lib --bins --tests --test '*' -- -D warnings
     step 'dependencies' .tools/venv/bin/cargo-deny --locked check bans licenses sources
     step 'exports and types of the npm packages' tests/npm/check
     step 'Python and JavaScript lints' "$python" tests/lint/check.py
-    step 'tests of the test scripts' "${unittest[@]}" -s tests/lint
+    step 'tests of the test scripts' "$python" -m unittest discover --quiet -s tests/lint
     step 'bench report' python3 -m unittest discover --quiet -s bench -t bench
-    step 'Helm chart and Compose file' "${unittest[@]}" -s tests/deploy
 }
 
 run_clients() {
     local others=("${namespace_filters[@]}" "${heavy_filters[@]}")
+    TIDINGS=$daemon step 'Helm chart and Compose file' "$python" -m unittest discover --quiet -s tests/deploy
     step 'test filters' check_filters "${others[@]}"
     step 'clients and services' without_namespaces "${behaviour_tests[@]}" --test-threads "$threads" \
         "${others[@]/#/--skip=}"

@@ -9,9 +9,10 @@ part_needs() {
     local groups
     case $1 in
         workspace | builds | simulat* | unit | sled-*) groups=(none) ;;
-        lints) groups=(packages linters helm) ;;
+        lints) groups=(packages linters) ;;
         macos | msrv) groups=("$1") ;;
-        clients | node | trading | balancer | differential*) groups=(packages services programs) ;;
+        clients) groups=(packages services programs helm) ;;
+        node | trading | balancer | differential*) groups=(packages services programs) ;;
         deploy) groups=(packages services programs namespaces root helm kubernetes) ;;
         system) groups=(packages programs containers) ;;
         *) groups=(packages services programs namespaces) ;;

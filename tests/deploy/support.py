@@ -11,7 +11,7 @@ ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "packaging/helm/tidings"
 COMPOSE_FILE = ROOT / "packaging/compose/compose.yaml"
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
-TIDINGS = Path(os.environ.get("TIDINGS", TARGET / "ci/tidings")).resolve()
+TIDINGS = Path(os.environ.get("TIDINGS", TARGET / "debug/tidings")).resolve()
 
 # Turns on every optional object of the chart.
 ALL_FEATURES = {
