@@ -11,14 +11,16 @@
 //! # }
 //! ```
 
+use std::net::SocketAddr;
 use std::ops::{Index, IndexMut};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::netns::VirtualNetwork;
-use crate::{DEFAULT_TIMEOUT, NodeBuilder, RunningNode, SioClient, port};
+use crate::{DEFAULT_TIMEOUT, EmulatedNetwork, NodeBuilder, RunningNode, SioClient, port};
 
 /// A channel with one recoverable room per item.
 pub const ALERTS_CHANNEL_CONFIG: &str = "
@@ -49,6 +51,8 @@ pub struct ClusterBuilder {
 pub struct RunningCluster {
     nodes: Vec<(&'static str, RunningNode)>,
     cluster_key: String,
+    /// The emulated network, if any. Declared after `nodes`, which need it while they drain.
+    network: Option<Arc<EmulatedNetwork>>,
 }
 
 impl ClusterBuilder {
@@ -109,10 +113,34 @@ impl ClusterBuilder {
 
     /// Starts the first node, then all others in parallel, and waits until all are in sync.
     pub async fn start(self) -> RunningCluster {
+        self.start_on(None).await
+    }
+
+    /// Like [`Self::start`], with all traffic between the nodes on an emulated network, which is
+    /// perfect at first. Nodes can restart on it, but cannot be added.
+    pub async fn start_on_emulated_network(mut self) -> (RunningCluster, Arc<EmulatedNetwork>) {
+        let free_address = || SocketAddr::from(([127, 0, 0, 1], port::find_free_port()));
+        let names = self.nodes.iter().map(|(name, _)| *name);
+        let hosts: Vec<_> = names.map(|name| (name, free_address())).collect();
+        let network = Arc::new(EmulatedNetwork::start(&hosts, 0));
+        for ((_, node), (name, listen)) in self.nodes.iter_mut().zip(hosts) {
+            let advertised = network.advertised_address(name);
+            *node = std::mem::take(node)
+                .with_setting("cluster.listen", listen.to_string())
+                .with_setting("cluster.advertise", advertised.to_string());
+        }
+        (self.start_on(Some(Arc::clone(&network))).await, network)
+    }
+
+    async fn start_on(self, network: Option<Arc<EmulatedNetwork>>) -> RunningCluster {
+        let address_of = |name: &str, node: &RunningNode| match &network {
+            Some(network) => network.advertised_address(name).to_string(),
+            None => node.cluster_address().to_owned(),
+        };
         let mut nodes = self.nodes.into_iter();
         let (name, node) = nodes.next().expect("a cluster needs at least one node");
         let first = node.start().await;
-        let seed = first.cluster_address().to_owned();
+        let seed = address_of(name, &first);
         let others = nodes.map(|(name, node)| {
             let node = node.with_setting("cluster.seeds", json!([seed]));
             async move { (name, node.start().await) }
@@ -121,24 +149,23 @@ impl ClusterBuilder {
         all.extend(join_all(others).await);
         let addresses: Vec<String> = all
             .iter()
-            .map(|(_, node)| node.cluster_address().to_owned())
+            .map(|(name, node)| address_of(name, node))
             .collect();
-        for (_, node) in &mut all {
-            let own = node.cluster_address().to_owned();
+        for (name, node) in &mut all {
+            let own = address_of(name, node);
             // Pin the port, so that the node restarts on the same one.
-            if own.starts_with("127.") {
-                node.set_config_value("cluster.listen", own);
+            if network.is_none() && own.starts_with("127.") {
+                node.set_config_value("cluster.listen", own.as_str());
             }
             // Seed each node with all other nodes, but not with itself.
-            let others = addresses
-                .iter()
-                .filter(|address| **address != node.cluster_address());
+            let others = addresses.iter().filter(|address| **address != own);
             let others: Vec<&String> = others.collect();
             node.set_config_value("cluster.seeds", json!(others));
         }
         let cluster = RunningCluster {
             nodes: all,
             cluster_key: self.cluster_key,
+            network,
         };
         cluster.wait_until_nodes_synced().await;
         cluster
@@ -148,6 +175,10 @@ impl ClusterBuilder {
 impl RunningCluster {
     /// Returns a builder for an additional node, seeded with the existing ones.
     pub fn new_member_builder(&self, name: &str) -> NodeBuilder {
+        assert!(
+            self.network.is_none(),
+            "cannot add a node to an emulated network"
+        );
         let addresses: Vec<&str> = self
             .nodes
             .iter()

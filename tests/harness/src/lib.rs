@@ -5,6 +5,7 @@
 //! | [`node`] | configure, start, restart and kill a daemon, and read its log |
 //! | [`cluster`] | a cluster of several daemons |
 //! | [`netns`] | networks with partitions and packet loss |
+//! | [`network`] | an unprivileged network emulator: delay, loss, bandwidth and outages |
 //! | [`trader`] | the trader and its simulated exchange |
 //! | [`process`] | a child process with captured output and crash detection |
 //! | [`raw_http`] | a byte-level HTTP/1.1 client |
@@ -25,6 +26,7 @@ pub mod engine_ws;
 #[path = "../../support/src/latency.rs"]
 mod latency;
 pub mod netns;
+pub mod network;
 pub mod node;
 pub mod orders;
 pub mod port;
@@ -42,6 +44,7 @@ pub use engine_polling::EnginePollingClient;
 pub use engine_ws::{EngineWsClient, IncomingMessage};
 pub use latency::check_latency;
 pub use netns::VirtualNetwork;
+pub use network::{EmulatedNetwork, LinkProfile};
 pub use node::{NodeBuilder, RunningNode, SessionCreds};
 pub use raw_http::RawHttpClient;
 pub use sio::{RecoveryToken, SioClient, SioEvent};
