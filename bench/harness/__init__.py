@@ -6,6 +6,7 @@ session   runs a scenario: every round fresh processes, another server first
 servers   how each server under test is built, started and stopped
 load      runs of tidings-load, and how each kind of load is put on a server
 memory    the loads of the memory suite
+network   the loads of the network suite
 fleet     clients and backends on several nodes at once
 usage     CPU time, packets, wake-ups and system calls
 cgroup    memory caps

@@ -71,7 +71,9 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument("suite", choices=SUITES, metavar="SUITE", help="what to measure; see below")
     parser.add_argument(
-        "--rounds", type=int, help="times each is run (default 5; `memory` and `sustained`: 1)"
+        "--rounds",
+        type=int,
+        help="times each is run (default 5; `memory`, `network` and `sustained`: 1)",
     )
     parser.add_argument(
         "--seconds", type=float, default=10, help="length of a measurement (default 10; at least 5)"

@@ -3,6 +3,7 @@
 import asyncio
 import random
 import time
+from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
@@ -20,13 +21,15 @@ PONG_INTERVAL_S = 10
 class Subscriber:
     """Stays subscribed to the shared room and its own."""
 
-    def __init__(self, user: int, address: str):
+    def __init__(self, user: int, address: str, on_event: Callable[[Any], None] = lambda _: None):
         self.room = own_room(user)
         self.subscriptions: list[Subscription] = []
         self.ready = asyncio.Event()
         self.failed_recoveries = 0
         self.disconnects = 0
-        self._address = address
+        # The node for the next connection.
+        self.address = address
+        self._on_event = on_event
         self._client = Client(user, self._record)
         self._current: dict[str, Subscription] = {}
         self._is_subscribed = False
@@ -68,7 +71,7 @@ class Subscriber:
     async def _serve_connection(self) -> None:
         """Leaves the connection open if it is cancelled, for `stall`."""
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            self._connection = await connect_client(self._address)
+            self._connection = await connect_client(self.address)
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 await self._join()
@@ -108,3 +111,4 @@ class Subscriber:
 
     def _record(self, data: Any) -> None:
         self._current[data["room"]].received.append(data["seq"])
+        self._on_event(data)

@@ -113,7 +113,7 @@ class Deployment(Several):
             if self.is_cluster:
                 seeds = [node.cluster for node in self.members]
                 config += member_config(f"node-{number}", key, seeds) + f"size = {self.count}\n"
-            environment = {**ENVIRONMENT, **self.settings}
+            environment = self._prepare_node(f"node-{number}")
             launcher = self._create_cap()
             node = self.begin(MemoryNode, config=config, environment=environment, launcher=launcher)
             node.serve()
@@ -137,6 +137,10 @@ class Deployment(Several):
         # Draining would only hand over data that is about to be deleted.
         self._kill()
         super().__exit__()
+
+    def _prepare_node(self, name: str) -> dict[str, str]:
+        """Returns the environment of a node that is about to start."""
+        return {**ENVIRONMENT, **self.settings}
 
     def _kill(self) -> None:
         processes = [node.process for node in self.members if node.process]

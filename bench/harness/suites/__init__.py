@@ -21,6 +21,7 @@ from . import (
     kept,
     link,
     memory,
+    network,
     presence,
     quotes,
     replicated,
@@ -71,6 +72,12 @@ SUITES = {
         "replicated events beside JetStream and a bare loop", replicated.suite, rows=replicated.ROWS
     ),
     "sustained": Suite("five minutes of replicated events", sustained.suite, default_rounds=1),
+    "network": Suite(
+        "overload, a burst and a crash on slow and lossy networks",
+        network.suite,
+        default_rounds=1,
+        rows=network.ROWS,
+    ),
     "gossip": Suite("traffic and CPU of 32 idle nodes", gossip.suite),
     "link": Suite("a Socket.IO server linked to Tidings, beside itself alone", link.suite),
     "adapter": Suite("Socket.IO with the adapter for Tidings, beside that for Redis", adapter.suite),

@@ -45,7 +45,7 @@ def _broadcast(counts: Sequence[int], quick: bool) -> Scenario:
     growth = _mib("peak growth MiB", "growth", drawn=True)
     return Scenario(
         f"300 kB to {clients:,} clients in a recoverable room",
-        _runner(broadcast.measure, clients=clients),
+        async_runner(broadcast.measure, clients=clients),
         plain + (variants if 1 in counts else ()),
         (growth, _mib("resident MiB before", "before"), _count("clients reached", "received")),
         _bars("broadcast", plain, {growth: 32}),
@@ -64,7 +64,7 @@ def _history(counts: Sequence[int], quick: bool) -> Scenario:
     details = (_mib("counted MiB", "filled", "counted"), _mib("history MiB", "filled", "history"))
     return Scenario(
         f"{events:,} retained events of 200 bytes",
-        _runner(history.measure, events=events),
+        async_runner(history.measure, events=events),
         servers,
         (*limits, *details),
         _bars("history", servers, limits),
@@ -86,7 +86,7 @@ def _churn(counts: Sequence[int], quick: bool) -> Scenario:
     )
     return Scenario(
         f"ten batches of {rooms:,} new rooms and {users:,} new users who close their tabs",
-        _runner(churn.measure, rooms=rooms, users=users),
+        async_runner(churn.measure, rooms=rooms, users=users),
         servers,
         (*limits, *details),
         _bars("churn", servers, limits),
@@ -113,7 +113,7 @@ def _overload(counts: Sequence[int], quick: bool) -> Scenario:
     )
     return Scenario(
         f"{clients:,} clients of which {stalled:,} stall, under a cap of {cap_mib} MiB",
-        _runner(overload.measure, clients=clients, stalled=stalled),
+        async_runner(overload.measure, clients=clients, stalled=stalled),
         servers,
         (_mib("peak MiB", "peak", drawn=True), *limits, *details),
         _bars("overload", servers, limits),
@@ -123,7 +123,9 @@ def _overload(counts: Sequence[int], quick: bool) -> Scenario:
 ROWS = {"broadcast": _broadcast, "history": _history, "churn": _churn, "overload": _overload}
 
 
-def _runner(measure: Callable[..., Awaitable[dict[str, Any]]], **sizes: int) -> Runner:
+def async_runner(measure: Callable[..., Awaitable[dict[str, Any]]], **sizes: int) -> Runner:
+    """Returns a runner for a load on asyncio. A connection error invalidates the run."""
+
     def run(server: Deployment, options: Mapping[str, Any]) -> dict[str, Any]:
         try:
             return asyncio.run(asyncio.wait_for(measure(server, **sizes, **options), RUN_TIMEOUT_S))

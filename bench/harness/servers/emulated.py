@@ -1,0 +1,80 @@
+"""Three nodes with default settings, on networks that `tidings-network` emulates."""
+
+import os
+import socket
+import subprocess
+
+from ..paths import EMULATOR
+from .defaults import ThreeNodes
+
+SEED = 1
+
+
+class EmulatedCluster(ThreeNodes):
+    """A cluster whose links get their delay, loss and bandwidth once it has settled."""
+
+    name = "loopback"
+    channels = '[channels.feed]\nrooms = ["own:{user}"]\nclass = "recoverable"\n'
+    rtt_ms = 0
+    loss = 0.0
+    # For each direction between two nodes; 0 is unlimited.
+    mbit = 0
+
+    def gather(self) -> None:
+        pipe = subprocess.PIPE
+        emulator = subprocess.Popen([EMULATOR, str(SEED)], stdin=pipe, stdout=pipe, text=True)
+        self._emulator = self._stack.enter_context(emulator)
+        self._advertised: list[str] = []
+        super().gather()
+        self._ask(f"shape {self.rtt_ms} {self.loss} {self.mbit}")
+
+    def sent_bytes(self) -> int:
+        """Returns the bytes that the nodes have sent each other, with headers and lost packets."""
+        return int(self._ask("bytes"))
+
+    def _prepare_node(self, name: str) -> dict[str, str]:
+        # Held until the emulator has chosen its own port.
+        with socket.socket(type=socket.SOCK_DGRAM) as reserved:
+            reserved.bind(("127.0.0.1", 0))
+            listen = f"127.0.0.1:{reserved.getsockname()[1]}"
+            self._advertised.append(self._ask(f"add {name} {listen} 127.0.0.1:0"))
+        return {
+            **inherited_settings(),
+            **super()._prepare_node(name),
+            "TIDINGS_CLUSTER__LISTEN": listen,
+            "TIDINGS_CLUSTER__ADVERTISE": self._advertised[-1],
+            "TIDINGS_CLUSTER__SEEDS": self._advertised[0],
+        }
+
+    def _ask(self, command: str) -> str:
+        assert self._emulator.stdout is not None, "it is piped"
+        print(command, file=self._emulator.stdin, flush=True)
+        answer: str = self._emulator.stdout.readline()
+        if not answer:
+            raise OSError(f"the network emulator exited at {command!r}")
+        return answer.strip()
+
+
+class SlowCluster(EmulatedCluster):
+    """A cluster with little bandwidth."""
+
+    name = "30 ms, 20 Mbit/s"
+    rtt_ms = 30
+    mbit = 20
+
+
+class LossyCluster(EmulatedCluster):
+    """A distant cluster that loses packets."""
+
+    name = "80 ms, 1 % loss"
+    rtt_ms = 80
+    loss = 0.01
+
+
+def inherited_settings() -> dict[str, str]:
+    """Returns the settings in this process's environment."""
+    return {
+        name: value
+        for name, value in os.environ.items()
+        if name.startswith("TIDINGS_") and name != "TIDINGS_PROGRAM"
+    }
