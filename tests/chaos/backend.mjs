@@ -1,7 +1,7 @@
 // An application's backend. It emits numbered events to each client's rooms through the load
 // balancer, and retries each with the same id until a node accepts it.
-import { CHANNELS, Client } from "./client.mjs";
-import { now, sleep } from "./support.mjs";
+import { Client } from "./client.mjs";
+import { now, sleep, sleepUntilTick } from "./support.mjs";
 
 const EMIT_INTERVAL_MS = { trades: 500, orders: 1500 };
 const RETRY_DELAY_MS = 300;
@@ -28,7 +28,7 @@ export class Backend {
     const client = new Client({ userId, sessionID: body.sessionID }, this.fleet);
     this.clients.push(client);
     client.comeOnline();
-    CHANNELS.forEach((channel) => this.#emitForever(client, channel));
+    Object.keys(EMIT_INTERVAL_MS).forEach((channel) => this.#emitForever(client, channel));
   }
 
   /** Stops expecting recovery in a channel, also of the events that were emitted already. */
@@ -39,8 +39,7 @@ export class Backend {
 
   async #emitForever(client, channel) {
     for (let number = 0; ; number += 1) {
-      // All rooms emit at the same moments, which saves every process many wake-ups.
-      await sleep(EMIT_INTERVAL_MS[channel] - (now() % EMIT_INTERVAL_MS[channel]) + 5);
+      await sleepUntilTick(EMIT_INTERVAL_MS[channel]);
       const event = {
         client,
         channel,

@@ -4,6 +4,7 @@
 // 2. Service is steady within 30 s whenever a majority of the nodes is well.
 // 3. A node's health is not `ok` while its service is not steady.
 import { until } from "../clients/lib/check.mjs";
+import { PUBLISHER_CHANNEL, STEADY_CONNECTIONS } from "./publisher.mjs";
 import { inParallel, log, now, POLL_INTERVAL_MS, sleep } from "./support.mjs";
 
 const STEADY_TIMEOUT_MS = 30_000;
@@ -26,9 +27,10 @@ export class Checks {
   /** The events that may be lost silently. */
   #excused = new Set();
 
-  constructor(fleet, backend) {
+  constructor(fleet, backend, publisher) {
     this.fleet = fleet;
     this.backend = backend;
+    this.publisher = publisher;
   }
 
   /**
@@ -36,8 +38,14 @@ export class Checks {
    * event with `kept: false` for which that happens before a majority has learned of it.
    */
   excuseUnconfirmedEvents() {
-    for (const { event, kept, answeredAt } of this.backend.requests) {
-      if (kept === false && answeredAt > this.#replicatedAt) this.#excused.add(event);
+    const unconfirmed = this.backend.requests.filter(
+      ({ kept, answeredAt }) => kept === false && answeredAt > this.#replicatedAt,
+    );
+    unconfirmed.forEach(({ event }) => this.#excused.add(event));
+    // The publisher is not told `kept`, so the same node's answers to the backend stand in for it.
+    const machines = new Set(unconfirmed.map(({ machine }) => machine));
+    for (const event of this.publisher.events) {
+      if (machines.has(event.machine) && event.sentAt > this.#replicatedAt) this.#excused.add(event);
     }
   }
 
@@ -52,10 +60,14 @@ export class Checks {
       const isAccepted = last?.code === 202 && last.answeredAt < startedAt;
       return isAccepted && event.isRecoverable && !this.#excused.has(event);
     };
-    await expectNoProblem("no silent loss", AUDIT_TIMEOUT_MS, () => {
-      const all = this.backend.clients.flatMap((client) => [...client.subscriptions.values()]);
-      return listProblems(all.map((it) => compareEvents(it.emitted.filter(isOwed), it.received)));
-    });
+    const isPublished = (event) => event.acceptedAt < startedAt && !this.#excused.has(event);
+    const audit = ([channel, { emitted, received }]) =>
+      channel === PUBLISHER_CHANNEL
+        ? comparePublishedEvents(emitted.filter(isPublished), received)
+        : compareEvents(emitted.filter(isOwed), received);
+    await expectNoProblem("no silent loss", AUDIT_TIMEOUT_MS, () =>
+      listProblems(this.backend.clients.flatMap((client) => [...client.subscriptions].map(audit))),
+    );
   }
 
   /** Check 2. `mayNotKeep` allows `kept: false`, for when an absent node may have the only copy. */
@@ -79,14 +91,29 @@ export class Checks {
       if (!isSubscribed) return `${name} is not subscribed at ${machine}`;
       return disconnects.at(-1)?.at > since && `${name} was disconnected`;
     };
-    const judgeRequest = ({ event: { client, channel, payload }, machine, sentAt, code, kept }) => {
-      if (code !== 202) return `${machine} answered ${payload} with ${code ?? "nothing"}`;
-      if (kept === false && !mayNotKeep) return `${machine} did not keep ${payload}`;
+    const judgeDelivery = ({ client, channel, payload, machine, sentAt }) => {
       const isDue = clients.includes(client) && client.connectedAt < sentAt;
       const hasArrived = client.subscriptions.get(channel)?.received.includes(payload);
       return isDue && !hasArrived && `${payload} did not get from ${machine} to ${client.machine}`;
     };
-    return listProblems([...clients.map(judgeClient), ...requests.map(judgeRequest)]);
+    const judgeRequest = ({ event, machine, sentAt, code, kept }) => {
+      if (code !== 202) return `${machine} answered ${event.payload} with ${code ?? "nothing"}`;
+      if (kept === false && !mayNotKeep) return `${machine} did not keep ${event.payload}`;
+      return judgeDelivery({ ...event, machine, sentAt });
+    };
+    const published = this.publisher.events.filter(
+      ({ machine, sentAt }) => !machine.isCutOff && sentAt > since && sentAt < now() - DELIVERY_MS,
+    );
+    const judgePublished = (it) =>
+      it.acceptedAt ? judgeDelivery(it) : `${it.machine} did not accept ${it.payload}`;
+    const judgeConnection = (kind) =>
+      !published.some((it) => it.connection instanceof kind) && `no ${kind.name} emits`;
+    return listProblems([
+      ...clients.map(judgeClient),
+      ...requests.map(judgeRequest),
+      ...published.map(judgePublished),
+      ...STEADY_CONNECTIONS.map(judgeConnection),
+    ]);
   }
 
   /** Check 3, for the last few seconds. Returns the violation, if any. */
@@ -146,6 +173,24 @@ function expectNoProblem(what, timeoutMs, findProblem) {
   let problem;
   const hasNoProblem = async () => !(problem = await findProblem());
   return until(() => `${what}: ${problem}`, hasNoProblem, timeoutMs, POLL_INTERVAL_MS);
+}
+
+/**
+ * Like `compareEvents`, for the publisher's events. They are ordered per connection, and a crash of
+ * the accepting node may lose a connection's last ones.
+ */
+function comparePublishedEvents(owed, received) {
+  const positions = new Map(received.map((payload, index) => [payload, index]));
+  const repeated = received.find((payload, index) => positions.get(payload) !== index);
+  if (repeated) return `${repeated} is repeated`;
+  const nextPositions = new Map();
+  for (const { payload, connection, machine, boot } of owed.toReversed()) {
+    const [position, next] = [positions.get(payload), nextPositions.get(connection)];
+    const mayBeLost = boot.hasCrashed && next === undefined;
+    if (position === undefined && !mayBeLost) return `${payload} from ${machine} is missing`;
+    if (position > next) return `${payload} from ${machine} is out of order`;
+    nextPositions.set(connection, position);
+  }
 }
 
 /** Describes how the payloads that a subscription received differ from the events it is owed. */

@@ -2,7 +2,7 @@
 import { io } from "socket.io-client";
 import { now, sleep, withTime } from "./support.mjs";
 
-export const CHANNELS = ["trades", "orders"];
+const CHANNELS = ["trades", "orders", "alerts"];
 const RETRY_DELAY_MS = 300;
 const TIMEOUT_MS = 5000;
 const CONNECT_PACKET = 0;

@@ -53,6 +53,8 @@ export async function damageDisk({ fleet, backend, checks, random }, machine) {
     .flatMap((it) => it.subscriptions.get("trades")?.emitted.at(-3)?.payload ?? []);
   await machine.stop(signal);
   machine.disk.damageJournal(kind, missed);
+  // The damage may destroy what a clean stop has recorded about uncommitted events.
+  machine.boot.hasCrashed = true;
   checks.excuseUnconfirmedEvents();
   return () => fleet.launch(machine);
 }

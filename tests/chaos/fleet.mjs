@@ -17,7 +17,7 @@ export class Fleet {
   ordersClass = "live";
   #machinesAdded = 0;
 
-  constructor(program, logDir, random) {
+  constructor(program, logDir, random, network) {
     if (process.pid !== 1) throw new Error("not in namespaces of its own: use tests/chaos/run");
     execFileSync("ip", ["link", "set", "lo", "up"]);
     // libfaketime names shared memory after process ids, which are the same in every seed.
@@ -25,6 +25,7 @@ export class Fleet {
     this.program = program;
     this.logDir = logDir;
     this.random = random;
+    this.network = network;
   }
 
   /** Adds machines with empty disks, without starting their nodes. */
@@ -32,6 +33,7 @@ export class Fleet {
     const create = () => new Machine(++this.#machinesAdded, this.program, this.logDir);
     const added = Array.from({ length: count }, create);
     this.machines = [...this.machines, ...added];
+    added.forEach((machine) => this.network.add(machine));
     added.forEach((machine) => this.#probeUntilRemoved(machine));
     return added;
   }
@@ -96,21 +98,23 @@ export class Fleet {
     for (; this.machines.includes(machine); await sleep(PROBE_INTERVAL_MS)) await machine.probe();
   }
 
-  #settings({ name, address, disk }) {
+  #settings({ name, address, clusterAddress, advertisedAddress, disk }) {
     const cluster = `
       [cluster]
       key = "chaos0test0cluster0key0123456789abcdefghij"
-      listen = "${address}:7946"
-      seeds = ${JSON.stringify(this.machines.map((machine) => `${machine.address}:7946`))}
+      listen = "${clusterAddress}"
+      advertise = "${advertisedAddress}"
+      seeds = ${JSON.stringify(this.machines.map((machine) => machine.advertisedAddress))}
       size = ${MIN_CLUSTER_SIZE}`;
     return `
       node = { name = "${name}", data_dir = "${disk.dataDir}", shards = 2 }
-      listen = { public = "${address}:8080", private = "${address}:8081" }
+      listen = { public = "${address}:8080", private = "${address}:8081", redis = "${address}:6379" }
       engine = { ping_interval = "2s", ping_timeout = "5s" }
       limits = { connections_per_minute_per_ip = 100000 }
       drain = { spread = "500ms" }
       recovery = { window = "10m" }
       channels.trades = { rooms = ["trades:{user}"], class = "recoverable" }
+      channels.alerts = { rooms = ["alerts:{user}"], class = "recoverable" }
       channels.orders = { rooms = ["orders:{user}"], class = "${this.ordersClass}" }
       ${this.isClustered ? cluster : ""}`;
   }

@@ -10,7 +10,7 @@ import { findTool } from "../clients/lib/tools.mjs";
 import { Disk } from "./disk.mjs";
 import { execute, log, now, POLL_INTERVAL_MS, withTime } from "./support.mjs";
 
-const API_KEY = "chaos0test0api0key0123456789abcdefghij";
+export const API_KEY = "chaos0test0api0key0123456789abcdefghij";
 /** Longer than the 3 s for which a node holds an emit to a slot without an owner. */
 const REQUEST_TIMEOUT_MS = 4000;
 const PROBE_TIMEOUT_MS = 1500;
@@ -32,11 +32,15 @@ export class Machine {
   isReady = false;
   /** The results of all health probes: `{ at, status }`. */
   probes = [];
+  /** The node's latest process: `{ hasCrashed }`. */
+  boot;
   #process;
 
   constructor(number, program, logDir) {
     this.name = `node-${number}`;
     this.address = `127.0.1.${number}`;
+    this.clusterAddress = `${this.address}:7946`;
+    this.advertisedAddress = `${this.address}:7947`;
     this.program = program;
     this.logFile = fs.openSync(`${logDir}/${this.name}.log`, "a");
     // A short path, because the data directory holds a Unix socket.
@@ -56,6 +60,7 @@ export class Machine {
     fs.writeFileSync(this.env.TIDINGS_CONFIG, settings);
     const serve = ["env", `LD_PRELOAD=${findTool("lib/libfaketimeMT.so.1")}`, this.program, "serve"];
     const args = ["--mount", "sh", "-c", WITH_BOOT_ID, `${this.dir}/boot_id`, ...serve];
+    this.boot = { hasCrashed: false };
     this.#process = spawn("unshare", args, {
       stdio: ["ignore", this.logFile, this.logFile],
       env: {
@@ -71,6 +76,7 @@ export class Machine {
       const message = `${this} exited by itself with ${signal ?? code}`;
       if (!this.mayExit) throw new Error(message);
       log(`  ${message}`);
+      this.boot.hasCrashed = true;
       setTimeout(() => this.start(settings), RESTART_DELAY_MS);
     });
   }
@@ -90,6 +96,7 @@ export class Machine {
   /** Ends the node and returns its exit code. */
   async stop(signal = "SIGTERM") {
     this.#process.removeAllListeners("exit");
+    this.boot.hasCrashed = signal === "SIGKILL";
     this.signal(signal);
     const [code] = await once(this.#process, "exit");
     return code;
@@ -138,7 +145,7 @@ export class Machine {
         request.setTimeout(timeoutMs, () => request.destroy(new Error("timeout")));
         request.end(JSON.stringify(body));
       });
-      return { code: response.statusCode, body: await json(response) };
+      return { code: response.statusCode, headers: response.headers, body: await json(response) };
     } catch (error) {
       return { code: error.code ?? error.message, body: {} };
     }

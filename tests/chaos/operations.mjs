@@ -1,5 +1,6 @@
 // What an operator does or suffers. An operation begins and ends with all nodes well. It returns
 // `LOSSLESS` if the documentation promises that all clients recover.
+import { HttpBatch, LinkedServer, RedisEmitter } from "./connections.mjs";
 import * as faults from "./faults.mjs";
 import { MIN_CLUSTER_SIZE } from "./fleet.mjs";
 import { inParallel, log, sample, sleep } from "./support.mjs";
@@ -8,6 +9,10 @@ export const LOSSLESS = Symbol("lossless");
 const MAX_CLUSTER_SIZE = 5;
 /** Long enough for the check of health to judge a fault. */
 const LONG_FAULT_MS = 11_000;
+/** Long enough for a node without a majority to outlast `cluster.grace_period` and open slots. */
+const LONG_CUT_OFF_MS = 18_000;
+/** Short enough for the links to return within `cluster.grace_period`. */
+const MAX_OUTAGE_MS = 6000;
 /** Less than the interval at which a node syncs its journal. */
 const UNSYNCED_MS = 200;
 
@@ -28,6 +33,8 @@ export const OPERATIONS = {
   clock: { standalone: 1, clustered: 2, run: oneFault(faults.stepClock) },
   restore: { standalone: 1, clustered: 1, run: oneFault(faults.loseDiskAndRestore) },
   overlap: { standalone: 0, clustered: 3, run: twoFaults },
+  burst: { standalone: 0, clustered: 4, run: burst },
+  outage: { standalone: 0, clustered: 4, run: shortOutage },
 };
 
 /** Takes a standalone node to a cluster of three. */
@@ -129,6 +136,26 @@ async function shutDown(context) {
   }
 }
 
+/** Emits up to 2 MB at once at one node. */
+async function burst({ fleet, backend, publisher, random }) {
+  const machine = random.pick(fleet.machines);
+  const Connection = random.pick([HttpBatch, LinkedServer, RedisEmitter]);
+  const [count, bytes] = random.pick([[1000, 200], [500, 2000], [200, 10_000], [10, 200_000]]);
+  log(`  ${Connection.name} emits ${count} events of ${bytes} bytes at ${machine}`);
+  const recipients = random.list(count, count, () => random.pick(backend.clients));
+  log(`  ${await publisher.burst(Connection, machine, recipients, bytes)} are accepted`);
+  return LOSSLESS;
+}
+
+/** Cuts a node off for less than the grace period, which must cost no more than its crash. */
+async function shortOutage({ fleet, random }) {
+  const machine = random.pick(fleet.machines);
+  const durationMs = random.integer(500, MAX_OUTAGE_MS);
+  log(`  ${machine} is cut off for ${durationMs} ms`);
+  await fleet.network.disconnect(machine, durationMs);
+  return LOSSLESS;
+}
+
 function oneFault(fault, outcome) {
   return async (context) => {
     await endure(context, [fault]);
@@ -153,7 +180,8 @@ async function endure(context, chosenFaults) {
   if (random.chance(0.6)) {
     const isMajorityWell = 2 * machines.length < fleet.machines.length;
     const steady = isMajorityWell && checks.expectSteady({ mayNotKeep: machines.length > 1 });
-    await Promise.all([steady, sleep(LONG_FAULT_MS)]);
+    const isCutOff = machines.some((machine) => machine.isCutOff);
+    await Promise.all([steady, sleep(isCutOff ? LONG_CUT_OFF_MS : LONG_FAULT_MS)]);
   }
   for (const { machine, repair } of sample(random, repairs, repairs.length)) {
     log(`  ${machine} is repaired`);

@@ -5,17 +5,20 @@ import { Random } from "../clients/differential/random.mjs";
 import { Backend } from "./backend.mjs";
 import { Checks } from "./checks.mjs";
 import { Fleet, MIN_CLUSTER_SIZE } from "./fleet.mjs";
+import { Network } from "./network.mjs";
 import { LOSSLESS, OPERATIONS } from "./operations.mjs";
+import { Publisher } from "./publisher.mjs";
 import { log, now, sample, sleep } from "./support.mjs";
 
 const USER_COUNT = 24;
 
-const { seed, program, seconds, operations, dir } = JSON.parse(process.argv[2]);
+const { seed, program, emulator, seconds, operations, dir } = JSON.parse(process.argv[2]);
 const random = new Random(seed);
 // The load balancer has a source of its own, because its number of draws depends on timing.
-const fleet = new Fleet(program, dir, new Random(-seed));
+const fleet = new Fleet(program, dir, new Random(-seed), new Network(emulator, seed));
 const backend = new Backend(fleet);
-const checks = new Checks(fleet, backend);
+const publisher = new Publisher(fleet);
+const checks = new Checks(fleet, backend, publisher);
 
 const sumOfClients = (field) => backend.clients.reduce((sum, client) => sum + client[field], 0);
 const isPossible = (shape) => operations.some((name) => OPERATIONS[name][shape] > 0);
@@ -25,9 +28,12 @@ async function setUp() {
   fleet.isClustered = shape === "clustered";
   const machines = fleet.add(fleet.isClustered ? MIN_CLUSTER_SIZE + random.pick([0, 0, 1, 2]) : 1);
   log(`seed ${seed} begins with ${machines}`);
+  fleet.network.drawProfile(random);
   await fleet.start(...machines);
   await checks.waitUntilReplicated();
   for (let user = 0; user < USER_COUNT; user += 1) await backend.addUser(`u${seed}-${user}`);
+  // The others show losses that a `recovered: false` for one of these events would hide.
+  publisher.start(backend.clients.slice(0, USER_COUNT / 2));
   await checks.expectSteady();
 }
 
@@ -41,6 +47,7 @@ function drawOperation() {
 /** Runs an operation while half of the clients are away. Some return in the middle of it. */
 async function runOperation(name) {
   log(name);
+  if (random.chance(0.5)) fleet.network.drawProfile(random);
   const failedBefore = sumOfClients("failedRecoveries");
   const away = sample(random, backend.clients, USER_COUNT / 2);
   away.forEach((client) => client.goAway());
@@ -48,7 +55,7 @@ async function runOperation(name) {
   const timers = away.slice(0, away.length / 3).map(returnEarly);
   await sleep(random.integer(1500, 2000));
 
-  const outcome = await OPERATIONS[name].run({ fleet, backend, checks, random });
+  const outcome = await OPERATIONS[name].run({ fleet, backend, publisher, checks, random });
 
   // The others return last, so that they read from the repaired nodes too.
   await Promise.all([checks.expectSteady(), checks.waitUntilReplicated()]);
@@ -85,5 +92,6 @@ for (let name; now() < deadline && (name = drawOperation()); ) await runOperatio
 await checks.expectSteady();
 if (falseHealth) throw new Error(falseHealth);
 const accepted = backend.requests.filter(({ code }) => code === 202).length;
-log(`${accepted} events, ${sumOfClients("recoveries")} recoveries`);
+const published = publisher.events.filter(({ acceptedAt }) => acceptedAt).length;
+log(`${accepted} events with retries, ${published} without, ${sumOfClients("recoveries")} recoveries`);
 process.exit(0);

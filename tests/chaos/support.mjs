@@ -11,6 +11,9 @@ export const execute = promisify(execFile);
 
 export const now = () => performance.now();
 
+/** Lets all rooms emit at the same moments, which saves every process many wake-ups. */
+export const sleepUntilTick = (intervalMs) => sleep(intervalMs - (now() % intervalMs) + 5);
+
 /** Prefixes a line with the time of day, by which it can be found in the nodes' logs. */
 export const withTime = (line) => `${new Date().toISOString().slice(11, 23)} ${line}`;
 
