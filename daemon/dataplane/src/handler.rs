@@ -22,6 +22,7 @@ use crate::{
     cursor::range::HistoryRange,
     event::{EmitRequest, Event, RoomClass},
     login::{JoinLog, Login, LossReason},
+    memory_budget::MemoryBudget,
 };
 
 /// A boxed future that can run on the control plane.
@@ -395,6 +396,8 @@ pub struct SocketContext<'a> {
     pub socket: SocketView<'a>,
     /// Rooms that the socket is in.
     pub rooms: &'a [Arc<str>],
+    /// Decides whether there is room for more subscriptions.
+    pub memory_budget: &'a MemoryBudget,
     /// Effects requested so far.
     pub requested_effects: &'a mut Vec<Effect>,
 }

@@ -2,7 +2,7 @@
 //! was shed. [`tidings_common::memory`] has the counters that are compared with it.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -16,8 +16,23 @@ const REPORT_DURATION: Duration = Duration::from_secs(10);
 /// Time without progress after which a blocked write is given up if memory is short.
 const STALLED_WRITE_GRACE: Duration = Duration::from_secs(2);
 
+/// Percentage of the budget that memory which cannot be shed may take before new clients are
+/// rejected.
+const NEW_CLIENT_PERCENT: usize = 66;
+/// The same for new rooms and namespaces of admitted clients. With the history's minimum of a
+/// sixteenth, a full node stays below the first level of shedding.
+const NEW_SUBSCRIPTION_PERCENT: usize = 73;
+/// Fraction of the budget that the last values may take on top of that, as they do by default.
+const LAST_VALUES_FRACTION: usize = 8;
+
+/// Memory that is reserved for what was admitted, until a sample has counted it.
+const RESERVED_BYTES_PER_CLIENT: usize = 8000;
+const RESERVED_BYTES_PER_SUBSCRIPTION: usize = 1200;
+/// Fraction of the budget that reservations may take before a sample is due.
+const RESERVATION_FRACTION: usize = 128;
+
 tidings_common::named! {
-    /// A way to shed load. They apply in this order as memory fills.
+    /// A way to shed load.
     pub enum ShedAction {
         /// Cached logins and the last values of rooms without members are dropped.
         ClearCaches = "clear_caches",
@@ -25,6 +40,8 @@ tidings_common::named! {
         CloseClient = "close_client",
         /// New clients get 503.
         RejectClient = "reject_client",
+        /// Connected clients cannot join further rooms or namespaces.
+        RejectSubscription = "reject_subscription",
         /// Emits over HTTP get 503, and streams of emits are slowed down.
         RejectEmit = "reject_emit",
     }
@@ -37,7 +54,9 @@ tidings_common::named! {
 #[derive(Debug, Default)]
 pub struct MemoryBudget {
     limit_bytes: usize,
-    /// Wakes the task that sheds clients.
+    /// Memory of what was admitted since the last sample.
+    reserved_bytes: AtomicUsize,
+    /// Wakes the task that samples memory and sheds clients.
     pressure: Notify,
     last_shed_at: Mutex<Option<Instant>>,
     shed_counts: [(AtomicU64, LogThrottle); ShedAction::ALL.len()],
@@ -63,6 +82,9 @@ impl MemoryBudget {
             ShedAction::ClearCaches => 80,
             ShedAction::CloseClient => 85,
             ShedAction::RejectClient => 95,
+            ShedAction::RejectSubscription => {
+                return self.unsheddable_excess_bytes(NEW_SUBSCRIPTION_PERCENT);
+            }
             ShedAction::RejectEmit => 100,
         };
         MemoryUse::total_bytes().saturating_sub(self.limit_bytes / 100 * percent)
@@ -80,6 +102,64 @@ impl MemoryBudget {
             self.record(action);
         }
         is_required
+    }
+
+    /// Reserves memory for a new client, or records that it must be rejected and returns `false`.
+    pub fn try_admit_client(&self) -> bool {
+        let has_room = self.has_room_for_client();
+        match has_room {
+            true => self.reserve(RESERVED_BYTES_PER_CLIENT),
+            false => self.record(ShedAction::RejectClient),
+        }
+        has_room
+    }
+
+    /// Like [`Self::try_admit_client`], for `count` more rooms or namespaces of a client.
+    pub fn try_admit_subscriptions(&self, count: usize) -> bool {
+        let has_room = count == 0 || !self.shed_if_required(ShedAction::RejectSubscription);
+        if has_room {
+            self.reserve(count * RESERVED_BYTES_PER_SUBSCRIPTION);
+        }
+        has_room
+    }
+
+    /// Calls `sample`, which must count the clients' memory, and releases their reservations.
+    pub fn settle_reservations(&self, sample: impl FnOnce()) {
+        let bytes = self.reserved_bytes.load(Relaxed);
+        sample();
+        self.reserved_bytes.fetch_sub(bytes, Relaxed);
+    }
+
+    /// Returns whether last values take memory that new clients need.
+    pub fn are_last_values_blocking_clients(&self) -> bool {
+        self.extra_last_value_bytes() > 0 && !self.has_room_for_client()
+    }
+
+    fn has_room_for_client(&self) -> bool {
+        self.unsheddable_excess_bytes(NEW_CLIENT_PERCENT) == 0
+            && !self.requires(ShedAction::RejectClient)
+    }
+
+    fn reserve(&self, bytes: usize) {
+        let reserved_bytes = self.reserved_bytes.fetch_add(bytes, Relaxed) + bytes;
+        if reserved_bytes > self.limit_bytes / RESERVATION_FRACTION {
+            self.pressure.notify_one();
+        }
+    }
+
+    /// Returns by how much the memory that no shedding would free exceeds `percent` of the budget.
+    fn unsheddable_excess_bytes(&self, percent: usize) -> usize {
+        let bytes = MemoryUse::Connections.bytes()
+            + MemoryUse::Store.bytes()
+            + self.extra_last_value_bytes()
+            + self.reserved_bytes.load(Relaxed);
+        bytes.saturating_sub(self.limit_bytes / 100 * percent)
+    }
+
+    fn extra_last_value_bytes(&self) -> usize {
+        MemoryUse::LastValues
+            .bytes()
+            .saturating_sub(self.limit_bytes / LAST_VALUES_FRACTION)
     }
 
     /// Counts one action, and logs each kind at most once a minute.
@@ -107,7 +187,7 @@ impl MemoryBudget {
 
     /// Returns whether the node has just shed load, or would reject a new client.
     pub fn is_shedding(&self) -> bool {
-        self.requires(ShedAction::RejectClient)
+        !self.has_room_for_client()
             || self
                 .last_shed_at
                 .lock()
@@ -136,7 +216,7 @@ impl MemoryBudget {
         let _ = tokio::time::timeout(timeout, shed).await;
     }
 
-    /// Waits until a shard finds that clients must be closed. Cancel-safe.
+    /// Waits until a shard finds that clients must be closed, or a sample is due. Cancel-safe.
     pub async fn wait_for_pressure(&self) {
         self.pressure.notified().await;
     }

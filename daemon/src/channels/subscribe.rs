@@ -130,6 +130,7 @@ impl ChannelHandler {
                 format!("earlier events need history = true in the channel {channel_name:?}");
             return Err(EventError::new("forbidden", message));
         }
+        reserve_memory(context, &selection.accepted_subscriptions)?;
         let user = &*socket_user_id(context);
         // A snapshot can only be delivered in an acknowledgement.
         let first = ack.and_then(|ack| {
@@ -335,6 +336,23 @@ impl ChannelHandler {
             rejected_values,
         })
     }
+}
+
+/// Reserves memory for the rooms of `subscriptions`, unless the socket is in all of them already.
+fn reserve_memory(
+    context: &SocketContext<'_>,
+    subscriptions: &[Subscription],
+) -> Result<(), EventError> {
+    let rooms = || subscriptions.iter().flat_map(|it| &it.rooms);
+    if rooms().all(|room| context.rooms.contains(room))
+        || context
+            .memory_budget
+            .try_admit_subscriptions(rooms().count())
+    {
+        return Ok(());
+    }
+    let message = "the node has no memory for more subscriptions; try again later";
+    Err(EventError::new("unavailable", message))
 }
 
 /// Returns the error for a channel that a reload removed while a request was pending.

@@ -32,6 +32,26 @@ const SHED_INTERVAL: Duration = Duration::from_millis(20);
 /// Minimum time between two clearings of the caches.
 const CACHE_CLEAR_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Estimates the number of room feeds. The history reports it up to a tick late, in which time a
+/// burst of subscriptions could fill the budget, so new rooms count as having one.
+#[derive(Default)]
+struct FeedEstimator {
+    /// Number of rooms without a feed at each of the last two ticks, oldest first.
+    other_rooms: [usize; 2],
+    latest_other_rooms: usize,
+}
+
+impl FeedEstimator {
+    fn estimate(&mut self, room_count: usize, reported_feeds: usize) -> usize {
+        self.latest_other_rooms = room_count.saturating_sub(reported_feeds);
+        reported_feeds + self.latest_other_rooms.saturating_sub(self.other_rooms[0])
+    }
+
+    fn tick(&mut self) {
+        self.other_rooms = [self.other_rooms[1], self.latest_other_rooms];
+    }
+}
+
 /// Creates the node's budget, and warns of settings that do not fit.
 pub(super) fn create_budget(config: &Config) -> MemoryBudget {
     let available_bytes = usize::try_from(os::available_memory_bytes()).unwrap_or(usize::MAX);
@@ -54,16 +74,19 @@ pub(super) fn create_budget(config: &Config) -> MemoryBudget {
 pub(super) async fn enforce_budget(node: Arc<Node>, max_history_bytes: usize) {
     let budget = &node.memory_budget;
     let mut charges = MemoryUse::ALL.map(|purpose| purpose.charge(0));
+    let mut feeds = FeedEstimator::default();
     let mut ticks = aligned_interval(ALIGNED_TICK_INTERVAL);
     let mut caches_cleared_at: Option<Instant> = None;
     loop {
-        sample(&node, &mut charges);
+        budget.settle_reservations(|| sample(&node, &mut charges, &mut feeds));
         let history_bytes = history_share(budget.limit_bytes(), long_lived_bytes());
         let history = node.recovery_service.event_log();
         history.set_memory_limit_bytes(history_bytes.min(max_history_bytes) as u64);
         if caches_cleared_at.is_none_or(|at| at.elapsed() >= CACHE_CLEAR_INTERVAL)
-            && budget.shed_if_required(ShedAction::ClearCaches)
+            && (budget.requires(ShedAction::ClearCaches)
+                || budget.are_last_values_blocking_clients())
         {
+            budget.record(ShedAction::ClearCaches);
             caches_cleared_at = Some(Instant::now());
             node.room_index.evict_unused_last_values();
             node.recovery_service.store().clear_caches();
@@ -76,7 +99,7 @@ pub(super) async fn enforce_budget(node: Arc<Node>, max_history_bytes: usize) {
         }
         // Both branches are cancel-safe.
         tokio::select! {
-            _ = ticks.tick() => {}
+            _ = ticks.tick() => feeds.tick(),
             () = budget.wait_for_pressure() => {}
         }
     }
@@ -100,18 +123,20 @@ fn long_lived_bytes() -> usize {
 }
 
 /// Updates the charges, indexed by purpose, for the memory that holds no charge of its own.
-fn sample(node: &Node, charges: &mut [MemoryCharge]) {
+fn sample(node: &Node, charges: &mut [MemoryCharge], feeds: &mut FeedEstimator) {
     let mut set = |purpose: MemoryUse, bytes| charges[purpose as usize].set(bytes);
     let history = node.recovery_service.event_log().stats();
-    let recovery_bytes =
-        history.connected_record_bytes as usize + history.room_feeds as usize * ROOM_FEED_BYTES;
+    let room_count = node.room_index.shards_by_room.len();
+    let feed_count = feeds.estimate(room_count, history.room_feeds as usize);
+    let recovery_bytes = history.connected_record_bytes as usize + feed_count * ROOM_FEED_BYTES;
     set(
         MemoryUse::Connections,
-        client_state_bytes(node) + recovery_bytes,
+        client_state_bytes(node) + room_count * ROOM_BYTES + recovery_bytes,
     );
     set(
         MemoryUse::History,
-        (history.history_bytes + history.unwritten_bytes + history.undelivered_bytes) as usize,
+        (history.history_bytes + history.unwritten_bytes + history.undelivered_bytes) as usize
+            + history.retries.queued_bytes,
     );
     let store = node.recovery_service.store();
     set(MemoryUse::Caches, store.cache_bytes());
@@ -133,10 +158,13 @@ fn client_state_bytes(node: &Node) -> usize {
         .map_or(0, |_| TLS_SESSION_BYTES);
     let by_shard = node.shards.iter().map(|shard| {
         let metrics = &shard.metrics;
-        metrics.connection_count.load(Relaxed) * (CONNECTION_BYTES + tls_bytes)
+        let connection_count = metrics.connection_count.load(Relaxed);
+        // A connection without a socket is about to get one.
+        let socket_count = metrics.socket_count.load(Relaxed).max(connection_count);
+        connection_count * (CONNECTION_BYTES + tls_bytes)
             + metrics.connections_on(Transport::WebTransport) * QUIC_CONNECTION_BYTES
-            + metrics.socket_count.load(Relaxed) * SOCKET_BYTES
+            + socket_count * SOCKET_BYTES
             + metrics.membership_count.load(Relaxed) * MEMBERSHIP_BYTES
     });
-    by_shard.sum::<usize>() + node.room_index.shards_by_room.len() * ROOM_BYTES
+    by_shard.sum()
 }

@@ -25,7 +25,6 @@ use tidings_dataplane::{
     ids::{ConnectionLocation, NodeBootHash},
     limits::LimitKind,
     linked::servers::message::ConnectionInfo,
-    memory_budget::ShedAction,
     shard::{connections::HandshakeLimitStatus, polling},
 };
 use tidings_protocol::{
@@ -520,10 +519,7 @@ fn check_node_capacity(
         log_rejection(Cause::ConnectionLimit, || client.ip.to_string());
         return Err(Rejection::Unavailable);
     }
-    if node
-        .memory_budget
-        .shed_if_required(ShedAction::RejectClient)
-    {
+    if !node.memory_budget.try_admit_client() {
         return Err(Rejection::Unavailable);
     }
     Ok(())
@@ -741,5 +737,10 @@ fn retry_later_response(
     response
         .headers_mut()
         .insert(RETRY_AFTER, HeaderValue::from(seconds));
+    if status == StatusCode::SERVICE_UNAVAILABLE {
+        // An idle HTTP connection takes more memory than an admitted client.
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(CONNECTION, close);
+    }
     response
 }

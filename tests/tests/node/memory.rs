@@ -8,6 +8,10 @@ use tidings_tests::{
     EnginePollingClient, EngineWsClient, NodeBuilder, RawHttpClient, RecoveryToken, RunningNode,
     SioClient, eventually,
 };
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::TcpStream,
+};
 
 const USER: &str = "ann";
 const MIB: usize = 1 << 20;
@@ -471,6 +475,95 @@ async fn full_node_rejects_new_work_until_memory_is_free() {
     .await;
     node.emit(emit(2)).await;
     assert_eq!(client.expect_event("e").await.args[0], 2);
+}
+
+/// Subscribes clients to 20 rooms each until the node rejects a handshake.
+async fn fill_with_clients(node: &RunningNode) -> Vec<SioClient> {
+    let mut clients = Vec::new();
+    let builder = node.client_builder().auth(json!({"userId": USER}));
+    while let Ok(mut client) = builder.connect().await {
+        let ids: Vec<_> = (0..20).map(|n| format!("{}-{n}", clients.len())).collect();
+        client.subscribe("feed", json!({"ids": ids})).await;
+        clients.push(client);
+    }
+    clients
+}
+
+/// Subscribes to pub/sub channels until the node refuses one for lack of memory.
+async fn subscribe_until_refused(address: &str) -> BufReader<TcpStream> {
+    let mut stream = BufReader::new(TcpStream::connect(address).await.expect("a connection"));
+    let subscriptions = (0..10_000).map(|n| ("SUBSCRIBE", n.to_string()));
+    for (name, arg) in [("AUTH", API_KEY.to_owned())]
+        .into_iter()
+        .chain(subscriptions)
+    {
+        let command = format!(
+            "*2\r\n${}\r\n{name}\r\n${}\r\n{arg}\r\n",
+            name.len(),
+            arg.len()
+        );
+        stream
+            .write_all(command.as_bytes())
+            .await
+            .expect("the node reads");
+        let mut line = String::new();
+        while !line.starts_with(['+', '-', ':']) {
+            line.clear();
+            assert!(stream.read_line(&mut line).await.expect("a reply") > 0);
+        }
+        if line.contains("no memory") {
+            return stream;
+        }
+    }
+    panic!("no subscription was refused");
+}
+
+#[tokio::test]
+async fn node_that_is_full_of_clients_still_serves_them() {
+    for budget in ["16MiB", "24MiB"] {
+        let pubsub_address = tidings_tests::port::free_loopback_address();
+        let node = node_builder()
+            .with_setting("limits.memory", budget)
+            .with_setting("listen.pubsub", pubsub_address.as_str())
+            .start()
+            .await;
+        let mut clients = fill_with_clients(&node).await;
+        assert!(clients.len() > 200, "{} clients", clients.len());
+        let mut refusal_count = 0;
+        for (number, client) in clients.iter_mut().enumerate() {
+            let ids: Vec<_> = (20..40).map(|n| format!("{number}-{n}")).collect();
+            let reply = client
+                .emit_and_await_reply("subscribe:feed", json!({"ids": ids}))
+                .await;
+            refusal_count += usize::from(reply["error"]["code"] == "unavailable");
+        }
+        assert!(
+            refusal_count > clients.len() / 2,
+            "{refusal_count} refusals"
+        );
+        let _subscriber = subscribe_until_refused(&pubsub_address).await;
+        clients[0].subscribe("feed", json!({"id": "0-0"})).await;
+        let path = "/socket.io/?EIO=4&transport=polling";
+        let rejected = RawHttpClient::get(node.public_address(), path).await;
+        assert_eq!(
+            (rejected.status, rejected.header("connection")),
+            (503, Some("close"))
+        );
+
+        for (number, client) in clients.iter_mut().enumerate() {
+            node.emit(numbered_emit(format!("feed:{number}-0"), number, 3000))
+                .await;
+            assert_eq!(client.expect_event("e").await.args[0], number);
+        }
+        assert_eq!(shed_count(&node, "close_client").await, 0);
+
+        clients.truncate(100);
+        eventually("clients are accepted", async || {
+            RawHttpClient::get(node.public_address(), path).await.status == 200
+        })
+        .await;
+        clients[0].subscribe("feed", json!({"id": "new"})).await;
+    }
 }
 
 #[tokio::test]

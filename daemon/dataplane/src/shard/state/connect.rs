@@ -211,6 +211,9 @@ impl ShardState {
         if joined || !connection.can_begin_connect(&namespace) {
             return self.close_connection(key, Reason::ParseError);
         }
+        if !plane.memory_budget.try_admit_subscriptions(1) {
+            return self.close_connection(key, Reason::Unavailable);
+        }
         let namespace: Arc<str> = namespace.into();
         connection.begin_connect(namespace.clone());
         let handshake = connection.handshake().clone();

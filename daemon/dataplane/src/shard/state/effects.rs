@@ -38,6 +38,7 @@ impl ShardState {
                 let mut context = SocketContext {
                     socket,
                     rooms: &rooms,
+                    memory_budget: &self.data_plane.memory_budget,
                     requested_effects: &mut effects,
                 };
                 catch_unwind(AssertUnwindSafe(|| decide(&mut context)))
