@@ -2,6 +2,7 @@
 
 import math
 import time
+from collections import Counter
 from collections.abc import Sequence
 from statistics import median
 from typing import Any
@@ -47,7 +48,7 @@ async def measure(cluster: EmulatedCluster) -> dict[str, Any]:
     sent = [it for it in during if it.sent_at < ended_at]
     offered = len(sent) * BATCH_EVENTS / OVERLOAD_S
     kept = _kept_per_s(during, started_at, ended_at)
-    disturbed = (it for it in afterwards if not it.is_kept or audience.latency_s(it) > slow_s)
+    disturbed = [it for it in afterwards if not it.is_kept or audience.latency_s(it) > slow_s]
     return {
         "rate_by_callers": steps,
         "sustainable": sustainable,
@@ -58,6 +59,11 @@ async def measure(cluster: EmulatedCluster) -> dict[str, Any]:
         "unanswered": sum(it.answered_at == math.inf for it in sent),
         "slow_s": slow_s,
         "normal_s": max((it.due_at - ended_at for it in disturbed), default=0),
+        "kept_by_second": [
+            round(_kept_per_s(backend.batches, started_at + second, started_at + second + 1))
+            for second in range(OVERLOAD_S + AFTERWARDS_S)
+        ],
+        "disturbed_by_second": Counter(int(it.due_at - ended_at) for it in disturbed),
         "load_cores": cpu_s / OVERLOAD_S,
         **audit,
     }
