@@ -22,18 +22,32 @@ pub const DEPARTED_DATA_ID_GOSSIP_KEY: &str = "last-id";
 /// no longer shown in the cluster status.
 pub const FORGOTTEN_DATA_ID_KEY_PREFIX: &str = "forgotten/";
 
+/// Selects one of a link's two streams of extension frames. Each keeps its frames in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Priority {
+    /// Shares the link with forwarded frames and requests.
+    Normal,
+    /// Gets only the bandwidth that other streams leave.
+    Bulk,
+}
+
+impl Priority {
+    /// Both priorities, highest first.
+    pub const ALL: [Self; 2] = [Self::Normal, Self::Bulk];
+}
+
 /// An application-defined protocol between nodes, whose frames the cluster's links carry without
 /// interpreting them.
 pub trait ProtocolExtension: Send + Sync + 'static {
-    /// Returns the frames to send first on each new link to a peer, encoded by
+    /// Returns the frames to send first on each new stream to a peer, encoded by
     /// [`encode_length_prefixed`](crate::encode_length_prefixed).
-    fn initial_frames(&self) -> Vec<Bytes>;
+    fn initial_frames(&self, priority: Priority) -> Vec<Bytes>;
 
-    /// Creates the listener for one inbound link from `peer`.
+    /// Creates the listener for one inbound stream from `peer`.
     fn create_frame_listener(&self, peer: &str) -> Box<dyn FrameListener>;
 }
 
-/// Receives the extension frames of one link, in order.
+/// Receives the extension frames of one stream, in order.
 pub trait FrameListener: Send {
     /// Handles frames that arrived together. They share one buffer, so whatever is kept must be
     /// copied. `permit` bounds the buffered bytes and must be held until they have been processed.
@@ -82,8 +96,8 @@ impl Cluster {
     /// Queues one or more extension frames, each encoded by
     /// [`encode_length_prefixed`](crate::encode_length_prefixed), for a linked peer. Delivery is
     /// not guaranteed.
-    pub fn send_extension_frame(&self, peer: &str, frame: Bytes) {
-        self.core.send_extension_frame(peer, frame);
+    pub fn send_extension_frame(&self, peer: &str, priority: Priority, frame: Bytes) {
+        self.core.send_extension_frame(peer, priority, frame);
     }
 
     /// Returns the number of batches of extension frames dropped because a peer did not keep up.

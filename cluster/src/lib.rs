@@ -12,6 +12,7 @@
 //! | `departed` | PURE: limits how many departed nodes are listed, dialed and gossiped |
 //! | [`extension`] | an application-defined protocol carried by links and gossip |
 //! | `identity`, `key` | node certificates, and the cluster key that signs them |
+//! | [`link_quality`] | PURE: packet loss and delay towards each peer |
 //! | `status` | cluster status for operators |
 //! | [`hash`] | hash functions that are stable across nodes and versions |
 //! | [`aligned_timer`] | timer ticks shared by polling tasks |
@@ -32,6 +33,7 @@
 //! - **One integration point.** The daemon uses this crate from one module. What a peer sends is
 //!   applied there and never forwarded again.
 //! - **A slow peer blocks no sender.** Unsent data waits in bounded queues, one per peer.
+//! - **A short outage only delays forwards.** They arrive once and in order, or not at all.
 
 pub mod address;
 pub mod aligned_timer;
@@ -41,6 +43,7 @@ mod gossip;
 pub mod hash;
 mod identity;
 mod key;
+pub mod link_quality;
 mod membership;
 mod net;
 mod node_state;
@@ -65,7 +68,7 @@ pub use net::{
     encode_length_prefixed, probe_cluster_node,
 };
 use net::{ClusterCore, GOSSIP_INBOX_CAPACITY};
-use proto::{NodeLifecycle, RoomKey};
+use proto::{LostTopics, NodeLifecycle, RoomKey};
 pub use status::{PeerStatus, Status, TrafficTotals};
 
 /// A boxed `Send` future.
@@ -100,6 +103,8 @@ pub struct Config {
     pub empty_room_retention: Duration,
     /// Maximum bytes of forwarded frames that are queued for one peer.
     pub max_peer_queue_bytes: usize,
+    /// Time for which forwarded frames are held for a peer that is dead or has no link.
+    pub grace_period: Duration,
 }
 
 /// Error starting the cluster. Nothing is left running.
@@ -153,6 +158,16 @@ pub trait ApplicationCallbacks: Send + Sync + 'static {
     /// Delivers frames that a peer forwarded, in order. Applies backpressure: the peer's next
     /// frames wait until the future completes.
     fn deliver_frames<'a>(&'a self, from: &'a Peer, frames: Vec<Bytes>) -> BoxFuture<'a, ()>;
+
+    /// Called when a peer continues its frames on a new link. They may be as old as its grace
+    /// period, and wait until the future completes.
+    fn prepare_for_late_frames<'a>(&'a self, _from: &'a Peer) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
+
+    /// Reports that frames from [`Cluster::forward_with_topic`] were lost, before any later frame of
+    /// that peer is delivered. Must not block.
+    fn on_frames_lost(&self, _from: &Peer, _topics: &LostTopics) {}
 
     /// Handles a peer's request and returns the response. The future is dropped if the peer cancels
     /// the request.
@@ -212,6 +227,7 @@ impl Cluster {
         let links = GossipTransport::new(core.clone(), incoming);
         let gossip = Arc::new(membership::start_gossip(&core, links).await?);
         core.tasks.spawn(net::accept_connections(core.clone()));
+        core.tasks.spawn(net::run_link_monitor(core.clone()));
         core.tasks.spawn(net::drive(core.clone()));
         core.tasks.spawn(net::run_path_selection_loop(core.clone()));
         core.tasks
@@ -288,31 +304,54 @@ impl Cluster {
         self.core.state_machine().last_room_change_seq()
     }
 
-    /// Returns a bit mask of the peers that have, or may have, members in any of `rooms`.
+    /// Returns a bit mask of the live peers that have, or may have, members in any of `rooms`.
     pub fn interested_peer_mask(&self, rooms: &[RoomKey]) -> u64 {
         self.core.state_machine().interested_peer_mask(rooms)
     }
 
-    /// Queues a frame for each peer in the mask `peers`, in order. Never blocks: frames for a peer
-    /// that does not keep up are dropped.
+    /// Returns a bit mask of the peers to which a frame for `rooms` must be forwarded: the
+    /// interested ones, and dead ones during their grace period.
+    pub fn recipient_mask(&self, rooms: &[RoomKey]) -> u64 {
+        self.core
+            .recipient_mask(&self.core.forward_queues.read(), rooms)
+    }
+
+    /// Queues a frame of 1 byte to 32 MiB for each peer in the mask `peers`, in order. Never blocks:
+    /// frames for a peer that does not keep up are dropped.
     pub fn forward_frame(&self, peers: u64, frame: &[u8]) {
         if peers != 0 {
-            self.core
-                .forward_frame(peers, &net::encode_length_prefixed(frame));
+            let queues = self.core.forward_queues.read();
+            self.core.forward_frame(&queues, peers, frame, None);
         }
     }
 
-    /// Returns whether each peer's send queue is empty, or at most half full with `bytes` more.
+    /// Forwards a frame to the recipients for `rooms`. A peer that misses it learns of `topic`
+    /// through [`ApplicationCallbacks::on_frames_lost`]. `encode` must not use the cluster.
+    pub fn forward_with_topic(
+        &self,
+        rooms: &[RoomKey],
+        topic: RoomKey,
+        encode: impl FnOnce() -> Vec<u8>,
+    ) {
+        // Under one lock, so that a returning peer gets either the frame or the report.
+        let queues = self.core.forward_queues.read();
+        let peers = self.core.recipient_mask(&queues, rooms);
+        let frame = if peers == 0 { Vec::new() } else { encode() };
+        self.core.forward_frame(&queues, peers, &frame, Some(topic));
+    }
+
+    /// Returns whether each linked peer's queue is empty, or at most half full with `bytes` more.
     pub fn has_forward_capacity(&self, bytes: usize) -> bool {
         let limit = self.core.config.max_peer_queue_bytes / 2;
-        self.core.longest_forward_queue_bytes() <= limit.saturating_sub(bytes)
+        self.core.forward_queues.read().longest_backlog_bytes() <= limit.saturating_sub(bytes)
     }
 
     /// Returns a value that changes whenever frames forwarded to `peer` may have been lost: the id of
-    /// the link to it, and the number of frames that the link has dropped.
+    /// the link to it, and the number of frames that its queue has dropped.
     pub fn forwarding_epoch(&self, peer: &str) -> Option<(u64, u64)> {
         let link = self.core.link_to_peer(peer)?;
-        Some((link.id.0, link.forwarded_frame_queue.dropped_count()))
+        let queue = self.core.forward_queues.read().stats_of_peer(peer);
+        Some((link.id.0, queue.dropped_count))
     }
 
     /// Sends a request to one peer and waits up to `timeout` for the response.
@@ -329,6 +368,20 @@ impl Cluster {
         tokio::time::timeout(timeout, link.request(request))
             .await
             .unwrap_or(Err(RequestError::Timeout))
+    }
+
+    /// Sends a request that copies much data to or from a peer. It times out only when it stalls.
+    pub async fn request_transfer(
+        &self,
+        peer: &str,
+        request: Bytes,
+        priority: extension::Priority,
+    ) -> Result<Bytes, RequestError> {
+        let link = self
+            .core
+            .link_to_peer(peer)
+            .ok_or(RequestError::Unreachable)?;
+        link.transfer(request, priority).await
     }
 
     /// Sends a request to several peers concurrently. A peer that dies meanwhile is not waited for.
@@ -433,12 +486,12 @@ impl Cluster {
         alive.map(|peer| peer.name).collect()
     }
 
-    /// Returns a peer bit mask that selects only `peer`, or 0 if there is no link to it.
+    /// Returns a peer bit mask that selects only `peer`, or 0 if nothing is forwarded to it.
     pub fn mask_of_peer(&self, peer: &str) -> u64 {
-        self.core.slot_of_peer(peer).map_or(0, |slot| 1 << slot)
+        self.core.forward_queues.read().mask_of_peer(peer)
     }
 
-    /// Returns the names of the peers in `mask`.
+    /// Returns the names of the linked peers in `mask`.
     pub fn peer_names_in_mask(&self, mask: u64) -> Vec<Arc<str>> {
         self.core.peer_names_in_mask(mask)
     }
@@ -446,7 +499,18 @@ impl Cluster {
     /// Returns the estimated memory of the frames that wait to be sent to peers or to be processed
     /// by the extension. A frame counts once for each queue that holds it.
     pub fn queued_bytes(&self) -> usize {
-        self.core.send_queue_bytes() + self.core.unprocessed_extension_bytes()
+        let forwarded_bytes = self.core.forward_queues.read().memory_bytes();
+        forwarded_bytes + self.core.send_queue_bytes() + self.core.unprocessed_extension_bytes()
+    }
+
+    /// Ends the grace period of the dead peers, to free memory. Returns whether frames were dropped.
+    pub fn drop_frames_for_dead_peers(&self) -> bool {
+        let mut dropped_count = 0;
+        self.core.update_forward_queues(|queues, now| {
+            dropped_count = queues.expire_dead_peers(now);
+            dropped_count
+        });
+        dropped_count > 0
     }
 
     /// Returns the cluster's status as seen from this node.
@@ -468,15 +532,16 @@ impl Cluster {
         self.core
             .local_gossip_state
             .send_modify(|local_state| local_state.is_shutting_down = true);
-        let announced = tokio::time::sleep(gossip::GOSSIP_INTERVAL + CLOSE_GRACE_PERIOD);
+        let flush_deadline = tokio::time::Instant::now() + FLUSH_TIMEOUT;
+        // The announcement needs the links. A peer that misses it sees an outage, and holds frames.
+        tokio::time::sleep(gossip::GOSSIP_INTERVAL + CLOSE_GRACE_PERIOD).await;
         let links = self.core.close_send_queues();
         let sent = async {
             for link in &links {
                 link.connection.closed().await;
             }
         };
-        let sent = tokio::time::timeout(FLUSH_TIMEOUT, sent);
-        let _ = tokio::join!(announced, sent);
+        let _ = tokio::time::timeout_at(flush_deadline, sent).await;
         let _ = self.gossip.initiate_shutdown();
         self.core.shutdown_token.cancel();
         self.core.tasks.close();

@@ -7,7 +7,7 @@ use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState,
     spawn_chitchat,
 };
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::sleep_until};
 
 use crate::{
     StartError, aligned_timer,
@@ -117,10 +117,13 @@ pub(crate) async fn run_gossip_sync(core: Arc<ClusterCore>, gossip: Arc<Chitchat
     let mut own = core.local_gossip_state.subscribe();
     own.mark_changed();
     let (mut last, mut published, mut last_versions) = (Vec::new(), None, Vec::new());
+    let mut listening_until_ms = None;
     loop {
+        let listened = sleep_until(core.instant_from_uptime_ms(listening_until_ms.unwrap_or(0)));
         // All branches are cancel-safe: a missed change is noticed in the next iteration.
         let changed = tokio::select! {
             _ = poll.tick() => true,
+            () = listened, if listening_until_ms.is_some() => true,
             () = state_changed.notified() => true,
             changed = live.changed() => {
                 if changed.is_err() {
@@ -152,7 +155,13 @@ pub(crate) async fn run_gossip_sync(core: Arc<ClusterCore>, gossip: Arc<Chitchat
             continue;
         }
         let members = gossip.with_chitchat(|chitchat| {
-            let members = other_gossip_members(chitchat);
+            let mut members = other_gossip_members(chitchat);
+            let has_left = |it: &GossipMember| has_announced_shutdown(chitchat, it);
+            listening_until_ms = core.state_machine().excuse_silence_after_pause(
+                &mut members,
+                has_left,
+                core.uptime_ms(),
+            );
             record_departures(&core, chitchat, &members);
             members
         });
@@ -191,14 +200,17 @@ fn other_gossip_members(chitchat: &Chitchat) -> Vec<GossipMember> {
         .collect()
 }
 
+fn has_announced_shutdown(chitchat: &Chitchat, member: &GossipMember) -> bool {
+    let id = ChitchatId::new(&*member.name, member.generation, member.address);
+    let state = chitchat.node_state(&id);
+    state.and_then(|it| it.get(LIFECYCLE_GOSSIP_KEY)) == Some(SHUTDOWN_GOSSIP_VALUE)
+}
+
 /// Updates the list of departed nodes.
 fn record_departures(core: &ClusterCore, chitchat: &Chitchat, members: &[GossipMember]) {
     let incarnations = members.iter().map(|it| {
         let id = ChitchatId::new(&*it.name, it.generation, it.address);
-        let has_announced_shutdown = chitchat
-            .node_state(&id)
-            .and_then(|it| it.get(LIFECYCLE_GOSSIP_KEY))
-            == Some(SHUTDOWN_GOSSIP_VALUE);
+        let has_announced_shutdown = has_announced_shutdown(chitchat, it);
         let is_connecting = || {
             !has_announced_shutdown
                 && core

@@ -9,11 +9,14 @@
 //! | `probe` | reachability check for diagnostics |
 //! | `gossip_compression` | PURE: compresses gossip messages |
 //! | `outbound` | a link to a peer: control frames, forwards, gossip, requests |
-//! | `extension` | the stream of the application-defined protocol |
+//! | `extension` | the streams of the application-defined protocol |
 //! | `inbound` | a link from a peer |
-//! | `send_queue` | per-peer queue, bounded in bytes |
+//! | `forward_queues`, `forward_stream` | forwarded frames, which outlast links and short outages |
+//! | `transfer` | requests that copy much data |
+//! | `send_queue` | a link's queue for other frames, bounded in bytes |
 //! | `client_tunnel`, `flow` | proxied client streams and their flow control |
 //! | `relay`, `tunnel` | relaying through a third node: on the links, and at the socket |
+//! | `link_monitor` | measures loss and delay, and probes lossy paths |
 //! | `driver` | executes the state machine's actions in order |
 //!
 //! **Invariant:** the state machine's lock is never held across an await, and one task executes its
@@ -25,14 +28,18 @@ mod driver;
 mod endpoint;
 mod extension;
 mod flow;
+mod forward_queues;
+mod forward_stream;
 pub(crate) mod gossip_compression;
 mod hello;
 mod inbound;
+mod link_monitor;
 mod outbound;
 mod probe;
 mod relay;
 mod send_queue;
 mod stream;
+mod transfer;
 mod tunnel;
 mod udp_socket;
 
@@ -57,14 +64,17 @@ use crate::{
     departed::DepartedNodes,
     extension::PeerGossip,
     node_state::LocalGossipState,
-    proto::{Hello, LinkId, Node, NodeSettings},
+    proto::{Hello, LinkId, Node, NodeSettings, RoomKey},
 };
 pub use client_tunnel::ClientTunnel;
 pub(crate) use driver::run as drive;
 pub use endpoint::SOCKET_BUFFER_BYTES;
 pub(crate) use endpoint::open_quic_endpoint;
 use extension::AttachedExtension;
+use forward_queues::ForwardQueues;
+use forward_stream::ProgressBySender;
 pub(crate) use inbound::accept_connections;
+pub(crate) use link_monitor::run_link_monitor;
 pub(crate) use outbound::OutboundLink;
 pub use outbound::RequestError;
 pub use probe::{ProbeError, ProbeResponse, probe_cluster_node};
@@ -95,6 +105,10 @@ pub(crate) struct ClusterCore {
     actions_ready_notify: Notify,
     started_at: Instant,
     links: RwLock<LinkTable>,
+    /// Frames for each peer. Locked before the state machine.
+    pub(crate) forward_queues: RwLock<ForwardQueues>,
+    /// How far each peer's forwarded frames have been delivered.
+    progress_by_sender: Mutex<ProgressBySender>,
     next_link_id: AtomicU64,
     /// This node's state, as published through gossip.
     pub(crate) local_gossip_state: watch::Sender<LocalGossipState>,
@@ -154,7 +168,7 @@ impl LinkTable {
 pub(crate) struct ClusterMetrics {
     /// Frames queued for forwarding to peers.
     pub(crate) forwarded_frames: AtomicU64,
-    /// Frames that were not forwarded because a peer's queue was full.
+    /// Frames that were not forwarded because a peer's queue was full or had expired.
     pub(crate) dropped_frames: AtomicU64,
     /// Forwarded frames received from peers.
     pub(crate) received_frames: AtomicU64,
@@ -189,6 +203,11 @@ impl ClusterCore {
             actions_ready_notify: Notify::new(),
             started_at: Instant::now(),
             links: RwLock::default(),
+            forward_queues: RwLock::new(ForwardQueues::new(
+                config.max_peer_queue_bytes,
+                config.grace_period,
+            )),
+            progress_by_sender: Mutex::default(),
             next_link_id: AtomicU64::new(1),
             local_gossip_state: watch::Sender::new(LocalGossipState::default()),
             gossip_updated_at_ms: AtomicU64::new(0),
@@ -355,17 +374,6 @@ impl ClusterCore {
             .cloned()
     }
 
-    /// Returns a linked peer's slot: its bit position in peer masks.
-    pub(crate) fn slot_of_peer(&self, name: &str) -> Option<u8> {
-        let links = self.read_lock_links();
-        let mut slots = links.outbound_by_peer_slot.iter();
-        Some(
-            *slots
-                .find(|(_, link)| *link.peer_hello.node_name == *name)?
-                .0,
-        )
-    }
-
     /// Returns the names of the linked peers in `mask`.
     pub(crate) fn peer_names_in_mask(&self, mask: u64) -> Vec<Arc<str>> {
         let links = self.read_lock_links();
@@ -378,59 +386,63 @@ impl ClusterCore {
     /// Closes the queues of forwarded frames, so that each outbound link ends once its queue is
     /// drained. Returns those links.
     pub(crate) fn close_send_queues(&self) -> Vec<Arc<OutboundLink>> {
+        self.forward_queues.write().close();
         let links = self.read_lock_links();
-        let links: Vec<_> = links.outbound_by_peer_slot.values().cloned().collect();
-        for link in &links {
-            link.forwarded_frame_queue.close();
-        }
-        links
+        links.outbound_by_peer_slot.values().cloned().collect()
     }
 
     /// Returns the estimated memory of the send queues of all links.
     pub(crate) fn send_queue_bytes(&self) -> usize {
         let link_bytes = |link: &Link| match link {
             Link::Outbound(link) => {
-                link.forwarded_frame_queue.memory_bytes()
-                    + link.extension_frame_queue.memory_bytes()
-                    + link.relay_frame_queue.memory_bytes()
+                link.extension_queues.memory_bytes() + link.relay_frame_queue.memory_bytes()
             }
             Link::Inbound(_) => 0,
         };
         self.read_lock_links().by_id.values().map(link_bytes).sum()
     }
 
-    pub(crate) fn longest_forward_queue_bytes(&self) -> usize {
-        let links = self.read_lock_links();
-        let queues = links.links_in_peer_mask(u64::MAX);
-        queues
-            .map(|link| link.forwarded_frame_queue.queued_bytes())
-            .max()
-            .unwrap_or(0)
+    /// Runs a closure on the queues with the current time, and counts the drops that it returns.
+    pub(crate) fn update_forward_queues(&self, apply: impl FnOnce(&mut ForwardQueues, u64) -> u64) {
+        let dropped = apply(&mut self.forward_queues.write(), self.uptime_ms());
+        self.metrics
+            .dropped_frames
+            .fetch_add(dropped, Ordering::Relaxed);
+    }
+
+    /// Returns the mask of the live or held peers that may have members in `rooms`.
+    pub(crate) fn recipient_mask(&self, queues: &ForwardQueues, rooms: &[RoomKey]) -> u64 {
+        let now = self.uptime_ms();
+        queues.peer_mask() & !self.state_machine().uninterested_peer_mask(rooms, now)
     }
 
     /// Queues an application frame for forwarding to each peer in `mask`.
-    pub(crate) fn forward_frame(&self, mask: u64, frame: &Bytes) {
-        let links = self.read_lock_links();
-        for link in links.links_in_peer_mask(mask) {
-            link.forwarded_frame_count.fetch_add(1, Ordering::Relaxed);
-            let dropped = link.forwarded_frame_queue.push(frame.clone());
-            self.metrics
-                .forwarded_frames
-                .fetch_add(1, Ordering::Relaxed);
-            self.metrics
-                .dropped_frames
-                .fetch_add(dropped, Ordering::Relaxed);
-        }
-    }
-
-    /// Queues an extension frame for a peer, if it is linked.
-    pub(crate) fn send_extension_frame(&self, name: &str, frame: Bytes) {
-        if let Some(link) = self.link_to_peer(name) {
-            let dropped = link.extension_frame_queue.push(frame);
-            self.metrics
-                .dropped_extension_frames
-                .fetch_add(dropped, Ordering::Relaxed);
-        }
+    pub(crate) fn forward_frame(
+        &self,
+        queues: &ForwardQueues,
+        mask: u64,
+        frame: &[u8],
+        topic: Option<RoomKey>,
+    ) {
+        let count = u64::from((mask & queues.peer_mask()).count_ones());
+        let dropped = if count == 0 {
+            queues.push(0, &Bytes::new(), topic)
+        } else if (1..=stream::MAX_FRAME_BYTES).contains(&frame.len()) {
+            queues.push(mask, &encode_length_prefixed(frame), topic)
+        } else {
+            // It would break each link that it is sent on.
+            tracing::warn!(
+                bytes = frame.len(),
+                "dropped an event of a size that peers reject"
+            );
+            count
+        };
+        self.metrics
+            .forwarded_frames
+            .fetch_add(count, Ordering::Relaxed);
+        self.metrics
+            .dropped_frames
+            .fetch_add(dropped, Ordering::Relaxed);
     }
 
     /// Queues a gossip message without blocking. Returns `false` if it was dropped.

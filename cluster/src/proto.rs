@@ -15,6 +15,7 @@
 //! | `counters` | cluster-wide sums: each key's owner adds up the other nodes' reports |
 //! | `wire` | encoding of control frames |
 //! | `node` | combines all of the above |
+//! | `forwards` | separate from `node`: resumes forwarded frames on a new link, and reports losses |
 //! | `paths` | separate from `node`: failover between the direct path and relays |
 //! | `path_probe`, `relay_frame` | encoding of path probes and relayed frames |
 //!
@@ -60,6 +61,7 @@ mod counters;
 mod dial;
 #[cfg(test)]
 pub(crate) mod fixtures;
+mod forwards;
 mod hello;
 mod interest;
 mod members;
@@ -73,6 +75,8 @@ mod wire;
 
 pub(crate) use action::{Action, LinkId};
 pub(crate) use counters::AmountWithTtl;
+pub use forwards::LostTopics;
+pub(crate) use forwards::{Delivery, ForwardLog, ReceiveProgress, StreamCursor};
 pub use hello::PROTOCOL_VERSION;
 pub(crate) use hello::{Hello, LinkRejection, PROBE_PROTOCOL_VERSION};
 pub(crate) use interest::{RoomInterestChange, RoomInterestSummary};

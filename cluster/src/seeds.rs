@@ -257,6 +257,7 @@ mod tests {
                 was_cluster_member: false,
                 empty_room_retention: Duration::ZERO,
                 max_peer_queue_bytes: 1,
+                grace_period: Duration::ZERO,
             };
             let resolved = resolved.iter().map(|it| it.parse().unwrap()).collect();
             assert_eq!(

@@ -8,7 +8,7 @@ use std::{
 
 use chitchat::ChitchatHandle;
 
-use crate::{membership, net::ClusterCore, proto::NodeLifecycle};
+use crate::{link_quality::LinkQuality, membership, net::ClusterCore, proto::NodeLifecycle};
 
 /// The cluster as one node sees it.
 #[derive(Clone, Debug)]
@@ -73,6 +73,8 @@ pub struct PeerStatus {
     pub acked_join_seq: u64,
     /// Round-trip time of the link.
     pub round_trip_time: Option<Duration>,
+    /// Loss and delay of the recent links to the peer.
+    pub link_quality: LinkQuality,
     /// Total bytes sent on the link.
     pub sent_bytes: u64,
     /// Frames queued for forwarding to the peer.
@@ -148,19 +150,21 @@ pub(crate) async fn collect_status(core: &ClusterCore, gossip: &ChitchatHandle) 
             .peer_mask_bit_index
             .and_then(|slot| core.link_to_peer_slot(slot));
         let link = link.as_ref();
+        let queue = core.forward_queues.read().stats_of_peer(&view.name);
         let received = core.received_stats_of_peer(&view.name);
         PeerStatus {
             program_version: metadata.program_version,
             settings_summary: metadata.settings_summary,
             client_count: metadata.client_count,
             round_trip_time: link.map(|link| link.connection.rtt()),
+            link_quality: core.link_monitor().quality_of(&view.name),
             sent_bytes: link.map_or(0, |link| link.connection.stats().udp_tx.bytes),
-            forwarded_frames: link.map_or(0, |link| link.forwarded_frame_count.load(Relaxed)),
+            forwarded_frames: queue.forwarded_count,
             received_frames: received.frame_count,
             received_bytes: received.total_bytes,
             forwarded_bytes: link.map_or(0, |link| link.forwarded_bytes.load(Relaxed)),
             forwarded_write_count: link.map_or(0, |link| link.forwarded_write_count.load(Relaxed)),
-            queued_bytes: link.map_or(0, |link| link.forwarded_frame_queue.queued_bytes()),
+            queued_bytes: queue.unsent_bytes,
             relayed_via: core
                 .packet_relay
                 .relay_node_for(&view.name)

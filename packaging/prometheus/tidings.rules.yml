@@ -190,12 +190,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reaches {{ $labels.peer }} only through another node"
           action: "Allow UDP in both directions between their cluster addresses; check firewalls and network policies. If the relaying node fails, they may be partitioned."
+      - alert: TidingsPeerNetworkDegraded
+        expr: tidings_cluster_peer_network_degraded == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The network from {{ $labels.instance }} to {{ $labels.peer }} is outside the supported range"
+          action: "Run tidings cluster status for the packet loss and round trip; see docs/trouble.md, A slow or lossy network."
       - alert: TidingsPeerDrops
         expr: increase(tidings_cluster_dropped_total[5m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is dropping events for slow peers"
-          action: "A peer or the network is too slow for the emit rate; see tidings_cluster_peer_waiting_bytes."
+          summary: "{{ $labels.instance }} is dropping events for slow or lost peers"
+          action: "A peer has crashed, was cut off, or is too slow for the emit rate; see tidings_cluster_peer_waiting_bytes."
       - alert: TidingsMongoDegraded
         expr: tidings_mongodb_health == 1
         for: 1m

@@ -21,9 +21,10 @@ EVENT_BYTES = 1000
 CALLERS = (3, 6, 12, 24, 48, 96)
 STEP_S, WARM_UP_S = 4, 1
 MAX_MEDIAN_LATENCY_S = 1
+SUSTAINED_S = 20
 FACTOR, OVERLOAD_S = 3, 30
-NORMAL_FACTOR, BASELINE_S, AFTERWARDS_S = 0.5, 3, 10
-BASELINE_ATTEMPTS = 8
+NORMAL_FACTOR, BASELINE_S, AFTERWARDS_S = 0.5, 10, 10
+BASELINE_ATTEMPTS = 3
 # A batch is slow if it takes longer than this, and twice as long as any before the overload.
 MIN_SLOW_S = 0.5
 
@@ -33,8 +34,9 @@ async def measure(cluster: EmulatedCluster) -> dict[str, Any]:
     await audience.connect()
     backend = Backend(cluster.members, ROOMS, BATCH_EVENTS, EVENT_BYTES)
     steps = await _measure_steps(backend, audience)
-    if not (sustainable := max(steps.values(), default=0)):
+    if not steps:
         raise Invalid(f"the cluster does not sustain {CALLERS[0]} callers")
+    sustainable = await _measure_sustained(backend, max(steps, key=steps.__getitem__))
     baseline = await _run_baseline(backend, NORMAL_FACTOR * sustainable)
     slow_s = max(MIN_SLOW_S, 2 * max(map(audience.latency_s, baseline)))
 
@@ -81,6 +83,13 @@ async def _measure_steps(backend: Backend, audience: Audience) -> dict[int, floa
         if median(map(audience.latency_s, batches)) > MAX_MEDIAN_LATENCY_S:
             break
     return rates
+
+
+async def _measure_sustained(backend: Backend, callers: int) -> float:
+    """Measures the best step again. The maximum of short runs would also select their luck."""
+    started_at = time.monotonic()
+    batches = await backend.run_closed_loop(callers, SUSTAINED_S)
+    return _kept_per_s(batches, started_at + STEP_S, started_at + SUSTAINED_S)
 
 
 async def _run_baseline(backend: Backend, events_per_s: float) -> list[Batch]:

@@ -37,6 +37,7 @@ impl Driver {
             actions.shrink_to(MAX_RETAINED_ACTIONS);
         }
         self.action_buffer = actions;
+        self.backlog_permits.release_sent(&self.slot_protocol);
         self.peers.flush_messages();
         self.peers.publish_local_state();
     }
@@ -220,7 +221,10 @@ impl Driver {
             }
             (ResponseSender::AppendReceipt(tx), _) => {
                 self.shared_state.metrics.lock().emits_unavailable += 1;
-                let _ = tx.send(Err(HistoryError::SlotUnavailable));
+                let _ = tx.send(Err(match pending.is_retried {
+                    true => HistoryError::RetryPending,
+                    false => HistoryError::SlotUnavailable,
+                }));
             }
             (ResponseSender::SlotResponse(tx), response) => drop(tx.send(response)),
         }

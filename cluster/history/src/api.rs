@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use super::input::{DriverInput, ResponseSender};
 use super::recover::response_to_error;
 use super::rooms::RoomSubscription;
 use super::{
-    AppendReceipt, HandoverProgress, History, HistoryError, HistoryStats, MAX_IN_FLIGHT_BYTES,
+    AppendBatch, AppendReceipt, HandoverProgress, History, HistoryError, HistoryStats,
     RosterStatus, SlotStatus, StorageFailure,
 };
 use crate::slots::{
@@ -19,10 +19,9 @@ use crate::slots::{
     RecoveryRecordOwner, Room, SlotNo, SlotRequest, SlotResponse,
 };
 
-/// Fixed cost of a request against `MAX_IN_FLIGHT_BYTES`, on top of its payload.
-const REQUEST_OVERHEAD_BYTES: usize = 1024;
-/// Estimated size of one room in a record or a read request.
-const ROOM_OVERHEAD_BYTES: usize = 128;
+/// Time for which a stopping node waits for the responses to its last requests.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
+
 /// Receives the result of an append. Closes without a result if the node stops.
 pub type AppendResultReceiver = oneshot::Receiver<Result<AppendReceipt, HistoryError>>;
 
@@ -78,43 +77,53 @@ impl History {
     ///
     /// Waits only under backpressure, when this node has too many bytes in flight or undelivered.
     /// Events are appended in submission order. The result arrives within about three seconds.
+    ///
+    /// If `emit_id` starts with [`RETRIED_ID_PREFIX`](crate::slots::RETRIED_ID_PREFIX), the node goes on
+    /// trying after that. Any other emit is refused if the links are too busy to take it soon.
     pub async fn submit_append(
         &self,
         room: Room,
         emit_id: Bytes,
         payload: Bytes,
+        batch: Option<&mut AppendBatch>,
     ) -> AppendResultReceiver {
         let (tx, rx) = oneshot::channel();
-        let bytes = room.len() + emit_id.len() + payload.len();
-        let error = match () {
-            () if room.len() > MAX_ROOM_KEY_BYTES || bytes > MAX_EVENT_BYTES => {
-                Some(HistoryError::EventTooLarge)
+        let is_too_large = room.len() > MAX_ROOM_KEY_BYTES
+            || room.len() + emit_id.len() + payload.len() > MAX_EVENT_BYTES;
+        let (shared, slot) = (&self.shared_state, self.slot_of_room(&room));
+        let request = SlotRequest::Emit {
+            room,
+            emit_id,
+            payload,
+        };
+        let permit = if is_too_large {
+            Err(HistoryError::EventTooLarge)
+        } else if shared.rejects_writes() && request.retried_room().is_none() {
+            Err(HistoryError::SlotUnavailable)
+        } else {
+            shared.delivery_tracker.wait_for_capacity().await;
+            match batch {
+                Some(batch) => shared.admission.admit_in_batch(&request, batch).await,
+                None => shared.admission.admit(&request, None).await,
             }
-            () if self.shared_state.rejects_writes() => Some(HistoryError::SlotUnavailable),
-            () => None,
         };
-        if let Some(error) = error {
-            let mut metrics = self.shared_state.metrics.lock();
-            metrics.requests_rejected += 1;
-            metrics.emits_unavailable += u64::from(error == HistoryError::SlotUnavailable);
-            let _ = tx.send(Err(error));
-            return rx;
-        }
-        self.shared_state.delivery_tracker.wait_for_capacity().await;
-        let Ok(in_flight_permit) = self.acquire_in_flight_permit(bytes).await else {
-            return rx;
+        let permit = match permit {
+            Ok(permit) => permit,
+            Err(error) => {
+                let mut metrics = self.shared_state.metrics.lock();
+                metrics.requests_rejected += 1;
+                metrics.emits_unavailable += u64::from(error == HistoryError::SlotUnavailable);
+                metrics.emits_overloaded += u64::from(error == HistoryError::Overloaded);
+                let _ = tx.send(Err(error));
+                return rx;
+            }
         };
-        let slot = self.slot_of_room(&room);
         // If the driver has stopped, the sender is dropped and the receiver closes.
         let _ = self.send_to_driver(DriverInput::SlotOwnerRequest {
             slot,
-            request: SlotRequest::Emit {
-                room,
-                emit_id,
-                payload,
-            },
+            request,
             responder: ResponseSender::AppendReceipt(tx),
-            in_flight_permit,
+            permit,
         });
         rx
     }
@@ -293,7 +302,12 @@ impl History {
             .store(is_degraded, Relaxed);
     }
 
-    /// Returns whether this node has left its slots to healthy peers because its disk is bad.
+    /// Returns whether this node has withdrawn because its network loses packets.
+    pub fn has_packet_loss(&self) -> bool {
+        self.shared_state.has_packet_loss.load(Relaxed)
+    }
+
+    /// Returns whether this node has left its slots to healthy peers because of its disk or network.
     pub fn is_withdrawn(&self) -> bool {
         self.shared_state.is_withdrawn.load(Relaxed)
     }
@@ -394,6 +408,9 @@ impl History {
     /// Flushes pending writes and stops the driver. Requests that are still pending get no
     /// response.
     pub async fn close(&self) {
+        // An emit that is cut off here may become a gap.
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.shared_state.admission.wait_until_idle())
+            .await;
         let (done, closed) = oneshot::channel();
         if self.send_to_driver(DriverInput::Close(done)).is_ok() {
             let _ = closed.await;
@@ -405,31 +422,15 @@ impl History {
         slot: SlotNo,
         request: SlotRequest,
     ) -> Result<SlotResponse, HistoryError> {
-        let in_flight_permit = self
-            .acquire_in_flight_permit(estimated_request_bytes(&request))
-            .await?;
+        let permit = self.shared_state.admission.admit(&request, None).await?;
         let (tx, rx) = oneshot::channel();
         self.send_to_driver(DriverInput::SlotOwnerRequest {
             slot,
             request,
             responder: ResponseSender::SlotResponse(tx),
-            in_flight_permit,
+            permit,
         })?;
         rx.await.map_err(|_| HistoryError::ShuttingDown)
-    }
-
-    async fn acquire_in_flight_permit(
-        &self,
-        bytes: usize,
-    ) -> Result<OwnedSemaphorePermit, HistoryError> {
-        let bytes = (REQUEST_OVERHEAD_BYTES + bytes).min(MAX_IN_FLIGHT_BYTES) as u32;
-        let permit = self
-            .shared_state
-            .in_flight_byte_permits
-            .clone()
-            .acquire_many_owned(bytes)
-            .await;
-        permit.map_err(|_| HistoryError::ShuttingDown)
     }
 
     pub(super) fn send_to_driver(&self, input: DriverInput) -> Result<(), HistoryError> {
@@ -450,20 +451,5 @@ fn to_record_write_receipt(response: SlotResponse) -> Result<RecordWriteReceipt,
             quorum_committed,
         }),
         other => Err(response_to_error(&other)),
-    }
-}
-
-fn estimated_request_bytes(request: &SlotRequest) -> usize {
-    match request {
-        SlotRequest::Emit { payload, .. } => payload.len(),
-        SlotRequest::PutRecoveryRecord { record, .. } => {
-            record.opaque_session_data.len() + ROOM_OVERHEAD_BYTES * record.room_positions.len()
-        }
-        SlotRequest::ReadMissedEntries {
-            room_start_positions,
-            ..
-        } => ROOM_OVERHEAD_BYTES * room_start_positions.len(),
-        SlotRequest::ReadRoomHistory { room, .. } => room.len(),
-        _ => 0,
     }
 }

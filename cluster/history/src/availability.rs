@@ -1,4 +1,4 @@
-//! Decides whether this node holds slots, given the state of its disk and of its peers.
+//! Decides whether this node holds slots, given the state of its disk, its links and its peers.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -30,11 +30,16 @@ impl Driver {
         } else {
             self.cluster_size() / 2 + 1
         };
-        let is_withdrawn = has_bad_disk && self.peers.healthy_voter_count() >= required_peers;
+        let has_packet_loss = self.update_packet_loss(now_ms);
+        let is_withdrawn =
+            has_packet_loss || (has_bad_disk && self.peers.healthy_voter_count() >= required_peers);
         match (
             self.shared_state.is_withdrawn.swap(is_withdrawn, Relaxed),
             is_withdrawn,
         ) {
+            (false, true) if has_packet_loss => tracing::warn!(
+                "the links to most peers lose packets; this node gives up its slots and is not ready"
+            ),
             (false, true) => tracing::warn!(
                 "the disk is full, failing or hung; this node gives up its slots and is not ready"
             ),
@@ -44,11 +49,22 @@ impl Driver {
         self.peers.set_has_bad_disk(has_bad_disk);
         self.peers
             .set_availability(match is_failing || is_withdrawn {
-                true => Availability::DiskFailing,
+                true => Availability::Withdrawn,
                 false if self.slot_protocol.handover_progress().is_some() => {
                     Availability::Unavailable
                 }
                 false => Availability::Available,
             });
+    }
+
+    /// Returns whether this node must stay withdrawn because of packet loss.
+    fn update_packet_loss(&mut self, now_ms: u64) -> bool {
+        let size = self.cluster_size();
+        self.peers.update_link_report(size);
+        let has_loss = self
+            .loss_withdrawal
+            .update(&self.peers.voter_links(), size, now_ms);
+        self.shared_state.has_packet_loss.store(has_loss, Relaxed);
+        has_loss
     }
 }

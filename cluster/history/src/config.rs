@@ -28,6 +28,8 @@ pub struct HistoryConfig {
     pub remove_dead_node_after: Duration,
     /// Whether to reject emits without a quorum instead of accepting them as not quorum-committed.
     pub requires_quorum: bool,
+    /// Time for which silent nodes are awaited before this one continues without a quorum.
+    pub grace_period: Duration,
     /// Time for which a disconnected client can recover.
     pub recovery_window: Duration,
     /// Retention limits for slot logs.

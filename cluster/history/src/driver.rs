@@ -17,13 +17,16 @@ use tokio::time::Instant;
 
 use super::{
     HistoryConfig, SharedHistoryState,
+    admission::BacklogPermits,
     claims::SlotOwnershipChange,
     disk::DiskWriteQueue,
     events::EventSender,
     eviction_log::EvictionLog,
     input::{DriverInput, ResponseSender},
     metrics::OwnershipTracker,
+    packet_loss::LossWithdrawal,
     peers::Peers,
+    retry_log::RetryLog,
     rooms::Subscriptions,
     rounds::AppendRounds,
 };
@@ -54,7 +57,9 @@ const PEER_POLL_INTERVAL_MS: u64 = 1000;
 pub(super) struct InFlightRequest {
     pub(super) slot: SlotNo,
     pub(super) responder: ResponseSender,
-    /// Counts the request against `MAX_IN_FLIGHT_BYTES`.
+    /// Whether the core keeps trying after the caller has timed out.
+    pub(super) is_retried: bool,
+    /// Counts the request as in flight.
     _permit: OwnedSemaphorePermit,
 }
 
@@ -68,6 +73,7 @@ pub(super) struct Driver {
     pub(super) ownership_tracker: OwnershipTracker,
     pub(super) shared_state: Arc<SharedHistoryState>,
     pub(super) in_flight_requests: HashMap<u64, InFlightRequest>,
+    pub(super) backlog_permits: BacklogPermits,
     pub(super) append_rounds: AppendRounds<DriverInput>,
     /// The membership as it was last stored, to log what changes.
     pub(super) last_stored_membership: Membership,
@@ -78,7 +84,9 @@ pub(super) struct Driver {
     pub(super) configured_cluster_size: u64,
     /// Time until which the disk counts as stalled.
     pub(super) disk_stalled_until_ms: u64,
+    pub(super) loss_withdrawal: LossWithdrawal,
     eviction_log: EvictionLog,
+    retry_log: RetryLog,
     /// Empty between turns.
     pub(super) action_buffer: Vec<Action>,
     last_request_id: u64,
@@ -107,6 +115,7 @@ impl Driver {
             cluster_size: size,
             remove_dead_voter_after_ms: config.remove_dead_node_after.as_millis() as u64,
             requires_quorum: config.requires_quorum,
+            grace_period_ms: config.grace_period.as_millis() as u64,
             recovery_window_ms: config.recovery_window.as_millis() as u64,
             log_limits: config.log_limits,
             room_limits: config.room_limits,
@@ -132,13 +141,16 @@ impl Driver {
             ownership_tracker: OwnershipTracker::default(),
             shared_state,
             in_flight_requests: HashMap::new(),
+            backlog_permits: BacklogPermits::default(),
             append_rounds: AppendRounds::new(Instant::now()),
             last_stored_membership: config.membership,
             pending_identity_reset: None,
             input_rx,
             configured_cluster_size: size,
             disk_stalled_until_ms: 0,
+            loss_withdrawal: LossWithdrawal::default(),
             eviction_log: EvictionLog::default(),
+            retry_log: RetryLog::default(),
             action_buffer: Vec::new(),
             last_request_id: 0,
             started_at: Instant::now(),
@@ -173,7 +185,9 @@ impl Driver {
                 self.handle_ready_inputs();
             }
             self.run_actions();
-            if self.pending_identity_reset.is_none() && self.append_rounds.is_due(Instant::now()) {
+            let is_round_due = self.append_rounds.is_due(Instant::now())
+                || self.shared_state.admission.is_emit_backlog_full();
+            if self.pending_identity_reset.is_none() && is_round_due {
                 self.submit_queued_appends();
                 self.run_actions();
             }
@@ -265,16 +279,19 @@ impl Driver {
         self.update_availability(now.monotonic_ms);
         self.poll_peers();
         if self.is_handing_over() {
-            for node in self.peers.departed_successors() {
-                self.slot_protocol.dismiss_successor(node);
+            for node in self.peers.departed_peers() {
+                self.slot_protocol.on_peer_departed(node);
             }
         }
         let memory_limit = self.shared_state.memory_limit_bytes.load(Relaxed);
         self.slot_protocol.set_memory_limit(memory_limit);
+        self.slot_protocol.hold_emits(self.is_disk_unwritable());
         // Read the clock again, as `poll_peers` may have given the core a later time.
         self.slot_protocol.tick(self.now());
         self.run_actions();
         self.disk_write_queue.start_writes(true);
+        self.retry_log
+            .report_if_due(self.slot_protocol.retry_status(), now.monotonic_ms);
         let status = self.slot_protocol.memory_status();
         self.eviction_log
             .report(status, memory_limit, now.monotonic_ms);
@@ -282,6 +299,8 @@ impl Driver {
         metrics.history_bytes = status.memory.history_bytes;
         metrics.connected_record_bytes = status.memory.connected_bytes;
         metrics.evictions = status.evictions;
+        metrics.retries = self.slot_protocol.retry_status();
+        metrics.backfilling_slots = self.slot_protocol.backfilling_slot_count() as u64;
         metrics.unwritten_bytes = self.disk_write_queue.queued_bytes() as u64;
         self.ownership_tracker
             .update_gauges(self.cluster_size(), &mut metrics);
@@ -321,6 +340,9 @@ impl Driver {
         self.slot_protocol
             .update_cluster_view(update.cluster_view, now);
         self.apply_ownership_changes(update.ownership_changes);
+        for node in update.departed_nodes {
+            self.slot_protocol.on_peer_departed(node);
+        }
         for node in update.forgotten_nodes {
             self.slot_protocol.forget_node(node);
         }

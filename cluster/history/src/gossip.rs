@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidings_cluster::extension::{
     DATA_ID_GOSSIP_KEY, DEPARTED_DATA_ID_GOSSIP_KEY, FORGOTTEN_DATA_ID_KEY_PREFIX, GossipEntries,
 };
+use tidings_cluster::link_quality::LossLevel;
 
+use crate::packet_loss::LinkReport;
 use crate::slots::{EpochId, NodeId, OwnershipClaim, RosterId, SlotNo};
 
 const BOOT_NUMBER_KEY: &str = "boot";
@@ -19,6 +21,9 @@ const AVAILABILITY_KEY: &str = "holds";
 /// Gossip key that is present if the node supports `SlotMessage::EarlyNotify`. Earlier releases do
 /// not.
 const SUPPORTS_EARLY_NOTIFY_KEY: &str = "ahead";
+/// Gossip key that is present if the node supports `SlotMessage::Ping` and
+/// `SlotMessage::OrderedRequest`. Earlier releases do not.
+const SUPPORTS_PING_KEY: &str = "ping";
 /// Prefix of one key per owned slot. The value is the epoch.
 const SLOT_CLAIM_KEY_PREFIX: &str = "slot/";
 /// Prefix of a gossiped claim whose epoch is not quorum-committed. Earlier releases parse it as the
@@ -26,6 +31,12 @@ const SLOT_CLAIM_KEY_PREFIX: &str = "slot/";
 const NO_QUORUM_CLAIM_PREFIX: &str = "+";
 /// Key that is present while the node's disk fails, hangs or is full.
 const BAD_DISK_KEY: &str = "bad-disk";
+/// Prefix of one key per peer, by name, whose path loses packets.
+const LOSSY_PEER_KEY_PREFIX: &str = "loss/";
+const SUSPECTED_LOSS_VALUE: &str = "suspected";
+const CONFIRMED_LOSS_VALUE: &str = "confirmed";
+/// Key that is present while the node reaches a quorum of healthy voters without heavy loss.
+const HEALTHY_QUORUM_KEY: &str = "healthy-quorum";
 const GOSSIP_TRUE_VALUE: &str = "yes";
 
 /// Whether a node is available to hold slots.
@@ -36,8 +47,8 @@ pub(crate) enum Availability {
     /// The node takes no slots, but still answers requests for the data that it has.
     #[default]
     Unavailable,
-    /// The node's disk is failing, so it cannot take part at all.
-    DiskFailing,
+    /// The node's disk or network is failing, so it cannot take part at all.
+    Withdrawn,
 }
 
 impl Availability {
@@ -45,12 +56,12 @@ impl Availability {
         match self {
             Self::Available => "yes",
             Self::Unavailable => "no",
-            Self::DiskFailing => "fails",
+            Self::Withdrawn => "fails",
         }
     }
 
     pub(crate) fn from_gossip_value(name: &str) -> Self {
-        let mut all = [Self::Available, Self::DiskFailing].into_iter();
+        let mut all = [Self::Available, Self::Withdrawn].into_iter();
         all.find(|it| it.gossip_value() == name).unwrap_or_default()
     }
 }
@@ -72,6 +83,7 @@ pub(crate) struct NodeGossipState {
     /// Whether the node's disk fails, hangs or is full. The node may still be available, if its
     /// peers are no better off.
     pub(crate) has_bad_disk: bool,
+    pub(crate) link_report: LinkReport,
     /// Claims on the slots that the node owns.
     pub(crate) slot_claims: BTreeMap<SlotNo, OwnershipClaim>,
     /// Ids of permanently removed nodes, whose messages the node ignores.
@@ -99,11 +111,13 @@ impl NodeGossipState {
                 self.availability.gossip_value().to_owned(),
             ),
             entry(SUPPORTS_EARLY_NOTIFY_KEY, GOSSIP_TRUE_VALUE.to_owned()),
+            entry(SUPPORTS_PING_KEY, GOSSIP_TRUE_VALUE.to_owned()),
         ];
         entries.extend(
             self.has_bad_disk
                 .then(|| entry(BAD_DISK_KEY, GOSSIP_TRUE_VALUE.to_owned())),
         );
+        entries.extend(encode_link_report(&self.link_report));
         let previous = self.previous_boot_number.iter();
         entries.extend(previous.map(|boot| entry(PREVIOUS_BOOT_KEY, boot.to_string())));
         let roster = self.roster_id.iter();
@@ -205,15 +219,48 @@ impl NodeGossipState {
             boots_with_outdated_disk: entries.iter().filter_map(outdated).collect(),
             availability: availability.unwrap_or_default(),
             has_bad_disk: entries.contains_key(BAD_DISK_KEY),
+            link_report: decode_link_report(entries),
             slot_claims: entries.iter().filter_map(claim).collect(),
             forgotten_nodes: entries.keys().filter_map(forgotten).collect(),
         })
     }
 }
 
+fn encode_link_report(report: &LinkReport) -> impl Iterator<Item = (String, String)> {
+    let lossy = report.lossy_peers.iter().map(|(name, level)| {
+        let value = match level {
+            LossLevel::Suspected => SUSPECTED_LOSS_VALUE,
+            LossLevel::Confirmed => CONFIRMED_LOSS_VALUE,
+        };
+        (format!("{LOSSY_PEER_KEY_PREFIX}{name}"), value.to_owned())
+    });
+    let quorum = || (HEALTHY_QUORUM_KEY.to_owned(), GOSSIP_TRUE_VALUE.to_owned());
+    lossy.chain(report.has_healthy_quorum.then(quorum))
+}
+
+fn decode_link_report(entries: &BTreeMap<String, String>) -> LinkReport {
+    let lossy = entries.iter().filter_map(|(key, value)| {
+        let name = key.strip_prefix(LOSSY_PEER_KEY_PREFIX)?;
+        let level = match value.as_str() {
+            CONFIRMED_LOSS_VALUE => LossLevel::Confirmed,
+            _ => LossLevel::Suspected,
+        };
+        Some((name.into(), level))
+    });
+    LinkReport {
+        lossy_peers: lossy.collect(),
+        has_healthy_quorum: entries.contains_key(HEALTHY_QUORUM_KEY),
+    }
+}
+
 /// Returns whether the node with these gossip entries supports `SlotMessage::EarlyNotify`.
 pub(crate) fn supports_early_notify(entries: &BTreeMap<String, String>) -> bool {
     entries.contains_key(SUPPORTS_EARLY_NOTIFY_KEY)
+}
+
+/// Returns whether the node with these gossip entries supports `SlotMessage::Ping`.
+pub(crate) fn supports_ping(entries: &BTreeMap<String, String>) -> bool {
+    entries.contains_key(SUPPORTS_PING_KEY)
 }
 
 #[cfg(test)]
@@ -238,7 +285,14 @@ mod tests {
                 version: 12,
             }),
             boots_with_outdated_disk: BTreeSet::from([(NodeId(9), 4), (NodeId(9), 5)]),
-            availability: Availability::DiskFailing,
+            availability: Availability::Withdrawn,
+            link_report: LinkReport {
+                lossy_peers: BTreeMap::from([
+                    ("a".into(), LossLevel::Suspected),
+                    ("b".into(), LossLevel::Confirmed),
+                ]),
+                has_healthy_quorum: true,
+            },
             has_bad_disk: true,
             slot_claims: BTreeMap::from([(0, claim(false, 1)), (255, claim(true, u64::MAX))]),
             forgotten_nodes: BTreeSet::from([NodeId(u64::MAX)]),

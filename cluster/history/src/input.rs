@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use super::metrics::{RosterStatus, SlotStatus};
 use super::rooms::{FeedHandle, SubscribeResultSender};
 use super::{AppendReceipt, HistoryError};
+use crate::admission::AdmissionPermit;
 use crate::links::InboundBatch;
 use crate::slots::{HandoverProgress, NodeId, Position, Room, SlotNo, SlotRequest, SlotResponse};
 
@@ -17,7 +18,7 @@ pub(super) enum DriverInput {
         slot: SlotNo,
         request: SlotRequest,
         responder: ResponseSender,
-        in_flight_permit: OwnedSemaphorePermit,
+        permit: AdmissionPermit,
     },
     /// Submits the appends that wait for the next round.
     FlushAppends,

@@ -12,10 +12,12 @@
 //! | `store` | the storage trait that the daemon implements |
 //! | `driver`, `actions` | the task that owns the core: passes it inputs, executes its actions |
 //! | `input` | messages to the driver |
+//! | `admission` | backpressure before a request is queued |
 //! | `rounds` | PURE: group commit of this node's appends |
 //! | `order` | PURE: sorts entries that were committed together into submission order |
 //! | `disk` | write queue with retries and backoff |
-//! | `availability` | withdraws a node with a bad disk from its slots |
+//! | `availability` | withdraws a node with a bad disk or network from its slots |
+//! | `packet_loss` | PURE: decides whether this node's network is the bad one |
 //! | `rooms` | this node's room subscriptions |
 //! | `events` | event queue for the daemon, with backpressure |
 //! | `api` | the API that the daemon calls |
@@ -27,7 +29,7 @@
 //! | `claims` | PURE: the other nodes' ownership claims |
 //! | `identity` | PURE: detection of cloned disks |
 //! | `membership` | the driver's side of the roster: logging, new identities, handover |
-//! | `metrics`, `eviction_log` | status and metrics; warnings of evictions |
+//! | `metrics`, `eviction_log`, `retry_log` | status and metrics; warnings of evictions and lost emits |
 //!
 //! Guarantees:
 //!
@@ -38,6 +40,7 @@
 //!   counted until the daemon has delivered them.
 
 mod actions;
+mod admission;
 mod api;
 mod availability;
 mod claims;
@@ -54,9 +57,11 @@ mod membership;
 mod metrics;
 mod order;
 mod outbox;
+mod packet_loss;
 mod peers;
 mod range;
 mod recover;
+mod retry_log;
 mod rooms;
 mod rounds;
 #[cfg(test)]
@@ -75,6 +80,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 pub use crate::slots::HandoverProgress;
 use crate::slots::rows::EpochPromiseTable;
 use crate::slots::{Position, SlotNo};
+pub use admission::AppendBatch;
 pub use api::{
     AppendResultReceiver, HistoryPage, PendingSubscription, RecordWriteReceipt,
     RecoveryRecordTakeover,
@@ -95,10 +101,6 @@ pub use recover::{RecoveredState, RecoveryOutcome, ShareEntryFn};
 pub use rooms::RoomSubscription;
 use rooms::Subscriptions;
 pub use store::{HistoryStore, HistoryStoreError};
-
-/// Maximum total size of this node's in-flight requests; above it, callers wait (backpressure).
-/// This allows a few thousand appends. More would add latency without raising throughput.
-const MAX_IN_FLIGHT_BYTES: usize = 8 << 20;
 
 /// Receipt for an event that is committed to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,6 +123,12 @@ pub enum HistoryError {
     /// retry an emit with the same id.
     #[error("no slot owner responded in time")]
     SlotUnavailable,
+    /// Too many emits are waiting for the links between the nodes. Nothing was changed.
+    #[error("the cluster is overloaded")]
+    Overloaded,
+    /// The emit is not committed yet. The node keeps trying, and reports a gap if it gives up.
+    #[error("timed out committing the event; the node retries")]
+    RetryPending,
     /// The record is unknown or belongs to another connection. Nothing was changed, unless two
     /// connections turned out to own the record, in which case it was deleted.
     #[error("the recovery record is unknown or belongs to another connection")]
@@ -143,7 +151,7 @@ struct SharedHistoryState {
     delivery_tracker: Arc<DeliveryTracker>,
     disk_health: Arc<DiskHealth>,
     metrics: SharedStats,
-    in_flight_byte_permits: Arc<Semaphore>,
+    admission: admission::Admission,
     /// Limits the reads of missed entries that are in flight.
     recovery_read_permits: Semaphore,
     range_reads: range::RangeReads,
@@ -156,8 +164,10 @@ struct SharedHistoryState {
     became_voter_tx: watch::Sender<bool>,
     /// Whether the daemon reports that its disk hangs or is nearly full.
     is_store_degraded: AtomicBool,
-    /// Whether this node has left its slots to healthy peers because of its disk.
+    /// Whether this node has left its slots to healthy peers because of its disk or network.
     is_withdrawn: AtomicBool,
+    /// Whether packet loss is a reason for that.
+    has_packet_loss: AtomicBool,
 }
 
 impl SharedHistoryState {
@@ -190,7 +200,7 @@ impl History {
             delivery_tracker: Arc::default(),
             disk_health: Arc::default(),
             metrics: SharedStats::default(),
-            in_flight_byte_permits: Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES)),
+            admission: admission::Admission::new(cluster.is_some()),
             recovery_read_permits: Semaphore::new(recover::MAX_CONCURRENT_READS),
             range_reads: range::RangeReads::default(),
             memory_limit_bytes: AtomicU64::new(config.log_limits.max_memory_bytes),
@@ -199,6 +209,7 @@ impl History {
             became_voter_tx: watch::Sender::new(false),
             is_store_degraded: AtomicBool::new(false),
             is_withdrawn: AtomicBool::new(false),
+            has_packet_loss: AtomicBool::new(false),
         });
         let (driver_tx, input_rx) = mpsc::unbounded_channel();
         let (notifier, events) = EventSender::new(shared.delivery_tracker.clone());

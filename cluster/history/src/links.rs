@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tidings_cluster::{
     encode_length_prefixed,
-    extension::{FrameListener, ProtocolExtension},
+    extension::{FrameListener, Priority, ProtocolExtension},
 };
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -79,17 +79,18 @@ impl HistoryLinkExtension {
 
 impl ProtocolExtension for HistoryLinkExtension {
     /// Sends this node's id and current claims. Later changes follow through the send queue.
-    fn initial_frames(&self) -> Vec<Bytes> {
+    fn initial_frames(&self, priority: Priority) -> Vec<Bytes> {
         let local_state = self.local_gossip_state.lock();
+        let sender_id = encode_sender_id(local_state.id, local_state.boot_number);
+        if priority == Priority::Bulk {
+            return vec![sender_id];
+        }
         let owned = local_state
             .slot_claims
             .iter()
             .map(|(slot, claim)| (*slot, *claim, true));
         let owned: SlotClaimUpdates = owned.collect();
-        vec![
-            encode_sender_id(local_state.id, local_state.boot_number),
-            encode_slot_claims(&owned),
-        ]
+        vec![sender_id, encode_slot_claims(&owned)]
     }
 
     fn create_frame_listener(&self, _peer: &str) -> Box<dyn FrameListener> {

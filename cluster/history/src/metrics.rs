@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use parking_lot::{Mutex, MutexGuard};
 
 pub use crate::slots::OwnedSlotStatus;
-use crate::slots::{EpochId, Evictions, NodeId, SlotNo};
+use crate::slots::{EpochId, Evictions, NodeId, RetryStatus, SlotNo};
 
 /// One node's view of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +69,12 @@ pub struct HistoryStats {
     pub requests_rejected: u64,
     /// Emits from this node that no slot owner stored in time.
     pub emits_unavailable: u64,
+    /// Emits from this node that were refused because the links were too busy.
+    pub emits_overloaded: u64,
+    /// Emits that this node retries for their senders.
+    pub retries: RetryStatus,
+    /// Slots whose older events this node is still fetching.
+    pub backfilling_slots: u64,
     /// Emits from this node that were acknowledged as quorum-committed.
     pub emits_with_quorum: u64,
     /// Emits from this node that were acknowledged without a quorum.

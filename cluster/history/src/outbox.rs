@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
+use tidings_cluster::extension::Priority;
 
 use crate::{
     links,
@@ -17,13 +18,18 @@ const MAX_BATCH_BYTES: usize = 64 << 10;
 pub(super) struct Outbox(BTreeMap<NodeId, BytesMut>);
 
 impl Outbox {
-    /// Adds a message. Returns the peer's batch if it is now full.
+    /// Adds a message. Returns the peer's batch if it is now full, or a bulk message by itself.
     pub(super) fn push(
         &mut self,
         to: NodeId,
         slot: SlotNo,
         message: &SlotMessage,
     ) -> Option<Bytes> {
+        if message.priority() == Priority::Bulk {
+            let mut frame = BytesMut::new();
+            links::append_message(&mut frame, slot, message);
+            return Some(Bytes::copy_from_slice(&frame));
+        }
         let buffer = self.0.entry(to).or_default();
         links::append_message(buffer, slot, message);
         (buffer.len() >= MAX_BATCH_BYTES).then(|| Bytes::copy_from_slice(&std::mem::take(buffer)))

@@ -1,10 +1,16 @@
 //! The driver's view of the other nodes: which are alive, which can hold slots, and how to reach
 //! each.
 
+mod link_reports;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidings_cluster::{Cluster, extension::PeerGossip, proto::NodeLifecycle};
+use tidings_cluster::{
+    Cluster,
+    extension::{PeerGossip, Priority},
+    proto::NodeLifecycle,
+};
 use tokio::sync::watch;
 
 use super::{
@@ -17,6 +23,7 @@ use super::{
 use crate::{
     gossip::{self, Availability, NodeGossipState},
     links::{self, HistoryLinkExtension, InboundHandler, SlotClaimUpdates},
+    packet_loss::LinkReport,
     slots::{
         ClusterView, IdentityResetCause, Membership, NodeId, OwnershipClaim, SlotMessage, SlotNo,
     },
@@ -31,6 +38,8 @@ pub(super) struct PeerUpdate {
     pub(super) ownership_changes: Vec<SlotOwnershipChange>,
     /// Nodes that any peer has permanently removed.
     pub(super) forgotten_nodes: BTreeSet<NodeId>,
+    /// Peers that have announced their shutdown since the last update.
+    pub(super) departed_nodes: Vec<NodeId>,
     /// Reason why this node needs a new identity, if it does.
     pub(super) identity_reset_cause: Option<IdentityResetCause>,
 }
@@ -57,6 +66,8 @@ pub(super) struct Peers {
     ready_nodes: BTreeSet<NodeId>,
     /// Ready peers whose disks work.
     healthy_peers: BTreeSet<NodeId>,
+    /// What each live peer reports about its links.
+    link_reports: BTreeMap<NodeId, LinkReport>,
     is_local_node_ready: bool,
     clone_detector: CloneDetector,
     /// Boots that are accepted for each id, as of the last poll.
@@ -138,14 +149,12 @@ impl Peers {
         let (Some((cluster, _)), true) = (&self.cluster, self.has_local_id_changed) else {
             return;
         };
+        let own = &self.local_gossip_state;
+        let frame = links::encode_sender_id(own.id, own.boot_number);
         for name in cluster.live_peer_names() {
-            cluster.send_extension_frame(
-                &name,
-                links::encode_sender_id(
-                    self.local_gossip_state.id,
-                    self.local_gossip_state.boot_number,
-                ),
-            );
+            for priority in Priority::ALL {
+                cluster.send_extension_frame(&name, priority, frame.clone());
+            }
         }
     }
 
@@ -184,8 +193,9 @@ impl Peers {
         }
     }
 
-    /// Returns the peers that have announced their shutdown during this node's handover.
-    pub(super) fn departed_successors(&self) -> Vec<NodeId> {
+    /// Returns the peers that have announced their shutdown since the last poll, or during this
+    /// node's handover.
+    pub(super) fn departed_peers(&self) -> Vec<NodeId> {
         let Some((cluster, _)) = &self.cluster else {
             return Vec::new();
         };
@@ -282,8 +292,10 @@ impl Peers {
         if is_ready && !self.clone_check_result.is_own_id_duplicated {
             update.cluster_view.ready_nodes.insert(own.0);
         }
+        update.departed_nodes = self.departed_peers();
         self.live_peers.clear();
         self.healthy_peers.clear();
+        self.link_reports.clear();
         if !is_handing_over {
             self.recent_peers.clear();
         }
@@ -331,8 +343,12 @@ impl Peers {
         self.recent_peers
             .insert(id, (other.name.clone(), other.generation));
         update.cluster_view.boot_number_by_node.insert(id, boot);
-        if node.availability == Availability::DiskFailing {
-            // Treat it as dead: it cannot store a promise, so an opener need not wait for it.
+        // Releases without pings report no loss either.
+        if gossip::supports_ping(&other.entries) {
+            self.link_reports.insert(id, node.link_report.clone());
+        }
+        if node.availability == Availability::Withdrawn {
+            // Treat it as dead, so that an opener does not wait for its promise.
             return;
         }
         update.cluster_view.live_nodes.insert(id);
@@ -340,6 +356,9 @@ impl Peers {
             .cluster_view
             .roster_by_node
             .extend(node.roster_id.map(|it| (id, it)));
+        if gossip::supports_ping(&other.entries) {
+            update.cluster_view.peers_supporting_ping.insert(id);
+        }
         if gossip::supports_early_notify(&other.entries) {
             update.cluster_view.peers_supporting_early_notify.insert(id);
         }
@@ -361,7 +380,7 @@ impl Peers {
             && !self.clone_check_result.is_own_id_duplicated
             && let Some(batch) = self.outbox.push(to, slot, message)
         {
-            cluster.send_extension_frame(name, batch);
+            cluster.send_extension_frame(name, message.priority(), batch);
         }
     }
 
@@ -370,7 +389,7 @@ impl Peers {
         for (to, batch) in self.outbox.drain() {
             if let (Some((cluster, _)), Some((name, _))) = (&self.cluster, self.live_peers.get(&to))
             {
-                cluster.send_extension_frame(name, batch);
+                cluster.send_extension_frame(name, Priority::Normal, batch);
             }
         }
     }
@@ -432,7 +451,7 @@ impl Peers {
         if !self.unsent_slot_claims.is_empty() {
             let frame = links::encode_slot_claims(&std::mem::take(&mut self.unsent_slot_claims));
             for (name, _) in self.live_peers.values() {
-                cluster.send_extension_frame(name, frame.clone());
+                cluster.send_extension_frame(name, Priority::Normal, frame.clone());
             }
         }
     }

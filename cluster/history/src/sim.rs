@@ -16,11 +16,13 @@
 //! others behave like a cluster that still has nodes of a version without it.
 //!
 //! Swarm runs draw their fault rates from the seed, `scenarios` are scripted step by step, and
-//! `exhaustive` explores all interleavings of small worlds.
+//! `exhaustive` explores all interleavings of small worlds. `congestion` has ordered links of limited
+//! bandwidth and nodes of limited speed.
 //!
 //! `TIDINGS_SIM_SEEDS` sets the number of seeds, and `TIDINGS_SIM_FIRST` the first seed.
 
 mod client;
+mod congestion;
 mod disk;
 mod elastic;
 mod exhaustive;

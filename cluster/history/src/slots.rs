@@ -18,14 +18,16 @@
 //! | `open`, `acceptor`, `follow` | failover: the opener, the nodes that promise, the follower |
 //! | `owner`, `replication`, `commit_waiters` | append, replicate, commit, respond |
 //! | `records` | recovery records of connections |
-//! | `feed`, `subscriber` | streams of committed entries to nodes with subscribers |
+//! | `feed`, `subscriber`, `subscriptions` | streams of committed entries to nodes with subscribers |
 //! | `early_notify` | fast path: the follower gets responses and feed data with the entries |
 //! | `backfill` | fetches older entries in the background |
 //! | `roster` | which nodes count towards a quorum, and how that changes |
 //! | `unconfirmed` | events accepted without a quorum, and gaps that report their loss |
 //! | `handover` | decides when a draining node is no longer needed |
 //! | `tick`, `idle_ticks` | periodic work, such as starting a failover; slower ticks when idle |
-//! | `requests` | this node's requests to slot owners, with retries |
+//! | `requests` | this node's requests to slot owners: flow control, deadlines and retries |
+//! | `ping`, `resend` | what is still on its way to a peer; resends and timeouts |
+//! | `outage` | the grace period after the loss of the quorum |
 //! | `recover` | determines what a reconnecting client has missed |
 //! | `message`, `wire` | messages between nodes, and their encoding |
 //! | [`rows`] | the storage format |
@@ -54,13 +56,16 @@ pub(crate) mod inspect;
 mod log;
 mod message;
 mod open;
+mod outage;
 mod owner;
+mod ping;
 mod read;
 mod records;
 mod recover;
 mod replica;
 mod replication;
 mod requests;
+mod resend;
 mod roster;
 pub mod rows;
 mod rules;
@@ -69,6 +74,7 @@ mod samples;
 mod slot_set;
 mod status;
 mod subscriber;
+mod subscriptions;
 mod tick;
 mod unconfirmed;
 mod wire;
@@ -79,8 +85,8 @@ pub(crate) use action::{Action, WriteToken};
 pub(crate) use chain::{EpochChain, MAX_CHAIN_EPOCHS};
 pub(crate) use context::ClusterView;
 pub use entry::{
-    Entry, EntryBody, MAX_ROOM_KEY_BYTES, MULTI_ROOM_ID_SUFFIX, PrivateSessionId, RecoveryRecord,
-    RecoveryRecordOwner, Room, SlotNo,
+    Entry, EntryBody, MAX_ROOM_KEY_BYTES, MULTI_ROOM_ID_SUFFIX, PrivateSessionId,
+    RETRIED_ID_PREFIX, RecoveryRecord, RecoveryRecordOwner, Room, SlotNo, visible_emit_id,
 };
 pub(crate) use entry::{MAX_EVENT_BYTES, StoredRecoveryRecord};
 pub use eviction::Evictions;
@@ -98,6 +104,8 @@ pub(crate) use message::{
 };
 pub(crate) use recover::{ClientRecovery, RecoveryStep};
 pub use recover::{DeliveryCursor, ReconnectOffset};
+pub use requests::RetryStatus;
+pub(crate) use requests::{REQUEST_TIMEOUT_MS, RequestClass};
 pub use roster::Membership;
 pub(crate) use roster::{AgreedRoster, IdentityResetCause, RosterId};
 pub(crate) use rules::{EnabledRules, Rule};
@@ -107,7 +115,7 @@ use context::{NodeContext, WriteContinuation};
 use handover::SlotHandover;
 use log::LogMemory;
 use replica::{ReplicaRole, SlotReplica};
-use requests::PendingRequest;
+use requests::RequestTable;
 use roster::{RosterChangePlanner, RosterProposer};
 use slot_set::SlotSet;
 use subscriber::FeedSubscriber;
@@ -126,6 +134,8 @@ pub(crate) struct SlotSettings {
     pub remove_dead_voter_after_ms: u64,
     /// Whether emits are rejected in an epoch that is not quorum-committed.
     pub requires_quorum: bool,
+    /// Time for which silent voters are awaited before this node continues without a quorum.
+    pub grace_period_ms: u64,
     /// Time for which a disconnected client can recover.
     pub recovery_window_ms: u64,
     /// Retention limits for slot logs.
@@ -157,8 +167,7 @@ pub(crate) struct SlotProtocol {
     replicas: Vec<SlotReplica>,
     /// Feed state of each slot in which this node has subscribed rooms.
     feed_subscribers: BTreeMap<SlotNo, FeedSubscriber>,
-    /// This node's unanswered requests, by wire id.
-    pending_requests: BTreeMap<u64, PendingRequest>,
+    requests: RequestTable,
     /// For each slot, the epoch last reported to the driver.
     announced_epochs: Vec<Option<EpochId>>,
     /// For each slot, the epoch counter at which records with rooms in it were last renewed.
@@ -210,7 +219,7 @@ impl SlotProtocol {
             last_record_renewal_epochs: vec![None; replicas.len()],
             replicas,
             feed_subscribers: BTreeMap::new(),
-            pending_requests: BTreeMap::new(),
+            requests: RequestTable::new(slots),
             last_heartbeat_at_ms: 0,
             slots_to_flush: SlotSet::default(),
             roster_change_planner: RosterChangePlanner::default(),
@@ -226,6 +235,11 @@ impl SlotProtocol {
     pub(crate) fn update_cluster_view(&mut self, view: ClusterView, now: ClockReading) {
         self.node_context.advance_clock(now);
         self.node_context.set_cluster_view(view);
+        for node in self.draining_nodes.keys().copied().collect::<Vec<_>>() {
+            if self.node_context.is_silent(node) {
+                self.on_peer_departed(node);
+            }
+        }
         self.add_ready_to_provisional_roster();
     }
 
@@ -275,6 +289,7 @@ impl SlotProtocol {
         );
         self.node_context.advance_clock(now);
         if !self.node_context.membership.forgotten_nodes.contains(&from) {
+            self.node_context.count_received_message(from, &message);
             self.dispatch_message(from, slot, message);
         }
         // A heartbeat that has no effect leaves the node idle.
@@ -317,6 +332,7 @@ impl SlotProtocol {
             self.node_context.queued_actions.len(),
         );
         self.node_context.advance_clock(now);
+        self.node_context.update_outage();
         // Use a single pass, as the state of all slots does not stay in the CPU cache for a second
         // one.
         let (mut memory, mut is_idle) = (LogMemory::default(), !self.advance_roster_change());
@@ -333,6 +349,7 @@ impl SlotProtocol {
             self.handle_owner_change(slot as SlotNo);
         }
         self.enforce_memory_limit(memory);
+        self.start_backfills();
         self.process_local_work();
         for (slot, subscriber) in &mut self.feed_subscribers {
             let replica = &self.replicas[usize::from(*slot)];
@@ -385,4 +402,4 @@ impl IdGenerator {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -71,11 +71,5 @@ async fn connect(
         .await
         .map_err(|_| DialError::Timeout)??;
     let theirs = hello::exchange_hellos(&connection, &core.local_hello_message()).await?;
-    let limit = core.config.max_peer_queue_bytes;
-    Ok(OutboundLink::new(
-        core.next_link_id(),
-        theirs,
-        connection,
-        limit,
-    ))
+    Ok(OutboundLink::new(core.next_link_id(), theirs, connection))
 }

@@ -18,6 +18,7 @@ pub(crate) async fn run(core: Arc<ClusterCore>) {
         if Instant::now() >= due {
             let (now, random) = (core.uptime_ms(), super::random_u64());
             let next = core.update_state_machine(|node, now| node.tick(now, random));
+            tick_forward_queues(&core);
             due = match next >= now + ACTIVE_TICK_INTERVAL_MS && core.state_machine().is_idle() {
                 true => aligned_timer::next_tick_after(Instant::now()),
                 false => core.instant_from_uptime_ms(next),
@@ -33,6 +34,16 @@ pub(crate) async fn run(core: Arc<ClusterCore>) {
             () = sleep_until(due) => {}
             () = core.shutdown_token.cancelled() => return,
         }
+    }
+}
+
+/// Expires held frames, and keeps dialing the peers that the others wait for.
+fn tick_forward_queues(core: &ClusterCore) {
+    let has_left = |peer: &Peer| core.departed_nodes().has_left(&peer.name, peer.generation);
+    core.update_forward_queues(|queues, now| queues.tick(now, has_left));
+    let addresses = core.forward_queues.read().held_addresses();
+    for address in addresses {
+        core.update_state_machine(|node, now| node.request_prompt_dial(address, now));
     }
 }
 
@@ -55,18 +66,32 @@ fn execute_action(core: &Arc<ClusterCore>, action: Action) {
         }
         Action::PeerLinked { peer_slot, link } => {
             if let Some(Link::Outbound(link)) = core.link_by_id(link) {
+                let writer = link.forwarded_frame_notify.clone();
+                core.forward_queues.write().on_peer_linked(
+                    peer_slot,
+                    link.id,
+                    writer,
+                    link.peer_hello.accepts_extended_streams,
+                );
                 core.set_link_for_peer_slot(peer_slot, Some(link));
             }
         }
-        Action::PeerUnlinked { peer_slot } => core.set_link_for_peer_slot(peer_slot, None),
+        Action::PeerUnlinked { peer_slot } => {
+            core.set_link_for_peer_slot(peer_slot, None);
+            core.update_forward_queues(|queues, now| queues.on_peer_unlinked(peer_slot, now));
+        }
         Action::PeerUp {
             name,
             generation,
             address,
-            ..
+            peer_slot,
         } => {
             tracing::info!(peer = %name, %address, generation, "a peer is up");
-            application.on_event(ClusterEvent::PeerUp(Peer { name, generation }));
+            let peer = Peer { name, generation };
+            core.update_forward_queues(|queues, now| {
+                queues.on_peer_up(peer_slot, &peer, address, now)
+            });
+            application.on_event(ClusterEvent::PeerUp(peer));
         }
         Action::PeerDown { name, peer_slot } => {
             let has_left = core.departed_nodes().has_announced_shutdown(&name);
@@ -76,6 +101,8 @@ fn execute_action(core: &Arc<ClusterCore>, action: Action) {
             }
             core.peer_lost_notify.notify_one();
             core.set_link_for_peer_slot(peer_slot, None);
+            core.forward_queues.write().on_peer_down(peer_slot);
+            tick_forward_queues(core);
             core.reset_received_stats(&name);
             application.on_event(ClusterEvent::PeerDown(name));
         }

@@ -12,6 +12,7 @@ use std::{
 use quinn::{
     AckFrequencyConfig, ClientConfig, Endpoint, EndpointConfig, IdleTimeout, ServerConfig,
     TransportConfig, VarInt,
+    congestion::CubicConfig,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
 };
 use socket2::{Domain, Protocol, Socket, Type};
@@ -23,7 +24,7 @@ use crate::{StartError, identity::TlsIdentity, key::KeyError};
 const IDLE_TIMEOUT_MS: VarInt = VarInt::from_u32(10_000);
 /// Interval of keep-alive packets on an idle link. QUIC retransmits a lost one.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(4);
-/// Maximum unidirectional streams per peer: one for each gossip message, plus four long-lived ones.
+/// Maximum unidirectional streams per peer: one for each gossip message, plus a few long-lived ones.
 const MAX_UNI_STREAMS: VarInt = VarInt::from_u32(256);
 /// Initial limit of bidirectional streams (requests and tunnels) per peer. It grows on demand up to
 /// `MAX_BI_STREAMS`, because every allowed stream costs some memory.
@@ -102,6 +103,8 @@ fn transport_config() -> TransportConfig {
         .receive_window(CONNECTION_WINDOW_BYTES)
         .send_window(u64::from(CONNECTION_WINDOW_BYTES))
         .datagram_receive_buffer_size(None)
+        // Under loss, quinn's BBR is faster only at first, and recovers slowly: see bench/README.md.
+        .congestion_controller_factory(Arc::new(CubicConfig::default()))
         .ack_frequency_config(Some(ack_frequency_config()));
     transport
 }

@@ -1,20 +1,25 @@
-//! Transport of the extension protocol: one stream per link, with its own send queue. Frames may be
-//! lost.
+//! Transport of the extension protocol: one stream per link and priority, each with its own send
+//! queue. Frames may be lost.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
+use bytes::Bytes;
 use quinn::RecvStream;
 use tokio::sync::Semaphore;
 
 use super::{
     ClusterCore,
-    outbound::OutboundLink,
-    stream::{EXTENSION_STREAM_KIND, FrameDecoder},
+    outbound::{OutboundLink, open_stream},
+    send_queue::SendQueue,
+    stream::{BULK_STREAM_PRIORITY, EXTENSION_STREAM_KIND, FrameDecoder},
 };
-use crate::extension::ProtocolExtension;
+use crate::extension::{Priority, ProtocolExtension};
 
-/// Maximum bytes queued for one peer. Beyond it the oldest frames are dropped.
-pub(super) const MAX_SEND_QUEUE_BYTES: usize = 32 << 20;
+/// Maximum bytes queued for one stream. Beyond it the oldest frames are dropped.
+const MAX_SEND_QUEUE_BYTES: usize = 32 << 20;
 /// Maximum bytes of received frames awaiting processing. Beyond it the streams are not read
 /// (backpressure).
 const MAX_UNPROCESSED_RECV_BYTES: usize = 32 << 20;
@@ -28,7 +33,33 @@ pub(crate) struct AttachedExtension {
     recv_byte_permits: Arc<Semaphore>,
 }
 
+/// A link's queues of extension frames, indexed by [`Priority`].
+#[derive(Debug)]
+pub(super) struct ExtensionQueues([SendQueue; 2]);
+
+impl Default for ExtensionQueues {
+    fn default() -> Self {
+        Self(Priority::ALL.map(|_| SendQueue::new(MAX_SEND_QUEUE_BYTES)))
+    }
+}
+
+impl ExtensionQueues {
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.0.iter().map(SendQueue::memory_bytes).sum()
+    }
+}
+
 impl ClusterCore {
+    /// Queues an extension frame for a peer, if it is linked.
+    pub(crate) fn send_extension_frame(&self, name: &str, priority: Priority, frame: Bytes) {
+        if let Some(link) = self.link_to_peer(name) {
+            let dropped = link.extension_queues.0[priority as usize].push(frame);
+            self.metrics
+                .dropped_extension_frames
+                .fetch_add(dropped, Relaxed);
+        }
+    }
+
     /// Attaches or detaches the extension.
     pub(crate) fn set_extension(&self, extension: Option<Arc<dyn ProtocolExtension>>) {
         let attached = extension.map(|extension| {
@@ -57,26 +88,35 @@ impl ClusterCore {
     }
 }
 
-/// Writes the extension stream. Never returns before the link closes.
+/// Writes an extension stream. Never returns before the link closes.
 pub(super) async fn write_extension_stream(
     core: Arc<ClusterCore>,
     link: Arc<OutboundLink>,
+    priority: Priority,
 ) -> io::Result<()> {
-    let _ = write_frames(&core, &link).await;
+    let _ = write_frames(&core, &link, priority).await;
     // A peer that does not read this stream stays a peer; frames queued for it are dropped.
     std::future::pending().await
 }
 
-async fn write_frames(core: &ClusterCore, link: &OutboundLink) -> io::Result<()> {
+async fn write_frames(
+    core: &ClusterCore,
+    link: &OutboundLink,
+    priority: Priority,
+) -> io::Result<()> {
     let Some(attached) = core.wait_for_extension().await else {
         return Ok(());
     };
-    let mut stream = link.connection.open_uni().await?;
-    stream.write_all(&[EXTENSION_STREAM_KIND]).await?;
-    for frame in attached.extension.initial_frames() {
+    let quic_priority = match priority {
+        Priority::Normal => 0,
+        Priority::Bulk => BULK_STREAM_PRIORITY,
+    };
+    let mut stream = open_stream(link, EXTENSION_STREAM_KIND, quic_priority).await?;
+    for frame in attached.extension.initial_frames(priority) {
         stream.write_chunk(frame).await?;
     }
-    while let Some(chunk) = link.extension_frame_queue.wait_for_chunk().await {
+    let queue = &link.extension_queues.0[priority as usize];
+    while let Some(chunk) = queue.wait_for_chunk().await {
         stream.write_chunk(chunk).await?;
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! Inbound links: accepts a peer, validates its hello, and reads its streams. Only responses are
-//! ever sent on these links.
+//! Inbound links: accepts a peer, validates its hello, and reads its streams. Only responses and
+//! acknowledgements are ever sent on these links.
 
 use std::{
     io,
@@ -14,11 +14,12 @@ use quinn::{Connection, Incoming, RecvStream, SendStream};
 use super::{
     ClientTunnel, ClusterCore, Link,
     endpoint::{INITIAL_BI_STREAMS, MAX_BI_STREAMS},
-    extension, gossip_compression, hello, relay,
+    extension, forward_stream, gossip_compression, hello, relay,
     stream::{
-        COMPRESSED_GOSSIP_STREAM_KIND, CONTROL_STREAM_KIND, EXTENSION_STREAM_KIND,
-        FORWARDED_FRAMES_STREAM_KIND, FrameDecoder, GOSSIP_STREAM_KIND, MAX_GOSSIP_BYTES,
-        MAX_REQUEST_BYTES, RELAY_STREAM_KIND, REQUEST_STREAM_KIND, TUNNEL_STREAM_KIND,
+        BULK_REQUEST_STREAM_KIND, BULK_STREAM_PRIORITY, COMPRESSED_GOSSIP_STREAM_KIND,
+        CONTROL_STREAM_KIND, EXTENSION_STREAM_KIND, FORWARDED_FRAMES_STREAM_KIND, FrameDecoder,
+        GOSSIP_STREAM_KIND, MAX_GOSSIP_BYTES, MAX_REQUEST_BYTES, RELAY_STREAM_KIND,
+        REQUEST_STREAM_KIND, RESUMABLE_FRAMES_STREAM_KIND, TUNNEL_STREAM_KIND,
     },
 };
 use crate::{
@@ -176,7 +177,9 @@ async fn read_uni_stream(
 ) -> io::Result<()> {
     match read_stream_kind(&mut stream).await? {
         CONTROL_STREAM_KIND => read_control_stream(core, id, stream).await,
-        FORWARDED_FRAMES_STREAM_KIND => read_forwarded_frames(core, &peer, stream).await,
+        FORWARDED_FRAMES_STREAM_KIND => {
+            forward_stream::read_legacy_frames(core, &peer, stream).await
+        }
         GOSSIP_STREAM_KIND => deliver_gossip(core, theirs, read_gossip(stream).await?),
         COMPRESSED_GOSSIP_STREAM_KIND => {
             let message = gossip_compression::decompress(&read_gossip(stream).await?)?;
@@ -214,21 +217,6 @@ async fn read_control_stream(
     Ok(())
 }
 
-async fn read_forwarded_frames(
-    core: &ClusterCore,
-    peer: &Peer,
-    mut stream: RecvStream,
-) -> io::Result<()> {
-    let mut decoder = FrameDecoder::default();
-    while let Some(frames) = decoder.read_frames(&mut stream).await? {
-        core.record_received_frames(&peer.name, &frames);
-        // Backpressure: reading pauses until the shards have taken these frames, so the excess
-        // queues up at the peer.
-        core.app_callbacks.deliver_frames(peer, frames).await;
-    }
-    Ok(())
-}
-
 async fn read_gossip(mut stream: RecvStream) -> io::Result<Vec<u8>> {
     let message = stream.read_to_end(MAX_GOSSIP_BYTES).await;
     message.map_err(invalid_data_error)
@@ -256,7 +244,13 @@ async fn handle_bi_stream(
     mut recv_stream: RecvStream,
 ) {
     match read_stream_kind(&mut recv_stream).await {
-        Ok(REQUEST_STREAM_KIND) => {
+        Ok(RESUMABLE_FRAMES_STREAM_KIND) => {
+            forward_stream::read_resumable_frames(&core, &peer, send_stream, recv_stream).await;
+        }
+        Ok(kind @ (REQUEST_STREAM_KIND | BULK_REQUEST_STREAM_KIND)) => {
+            if kind == BULK_REQUEST_STREAM_KIND {
+                let _ = send_stream.set_priority(BULK_STREAM_PRIORITY);
+            }
             let Ok(request) = recv_stream.read_to_end(MAX_REQUEST_BYTES).await else {
                 return;
             };

@@ -5,10 +5,7 @@
 
 use std::{
     io,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::AtomicU64},
 };
 
 use bytes::Bytes;
@@ -21,14 +18,17 @@ use tokio::{
 use super::{
     ClientTunnel, ClusterCore,
     endpoint::MAX_BI_STREAMS,
-    extension, gossip_compression, relay,
+    extension, forward_stream, gossip_compression, relay,
     send_queue::SendQueue,
     stream::{
-        COMPRESSED_GOSSIP_STREAM_KIND, CONTROL_STREAM_KIND, FORWARDED_FRAMES_STREAM_KIND,
+        COMPRESSED_GOSSIP_STREAM_KIND, CONTROL_STREAM_KIND, CONTROL_STREAM_PRIORITY,
         GOSSIP_STREAM_KIND, MAX_RESPONSE_BYTES, REQUEST_STREAM_KIND, encode_length_prefixed,
     },
 };
-use crate::proto::{Hello, LinkId};
+use crate::{
+    extension::Priority,
+    proto::{Hello, LinkId},
+};
 
 /// Maximum gossip messages queued for one peer. Further ones are dropped, as a network would.
 const GOSSIP_QUEUE_CAPACITY: usize = 16;
@@ -37,9 +37,6 @@ const GOSSIP_QUEUE_CAPACITY: usize = 16;
 /// for requests between nodes.
 const MAX_PROXIED_CLIENTS: usize = MAX_BI_STREAMS as usize - 1024;
 
-/// QUIC priority of the control stream, which is sent ahead of forwarded frames.
-const CONTROL_STREAM_PRIORITY: i32 = 1;
-
 /// A link that this node dialed and sends on.
 #[derive(Debug)]
 pub(crate) struct OutboundLink {
@@ -47,8 +44,9 @@ pub(crate) struct OutboundLink {
     /// The peer's hello.
     pub(crate) peer_hello: Hello,
     pub(crate) connection: Connection,
-    pub(crate) forwarded_frame_queue: SendQueue,
-    pub(crate) extension_frame_queue: SendQueue,
+    /// Notified when the peer's queue has forwarded frames for this link.
+    pub(super) forwarded_frame_notify: Arc<Notify>,
+    pub(super) extension_queues: extension::ExtensionQueues,
     pub(crate) relay_frame_queue: Arc<SendQueue>,
     /// Queue of gossip messages.
     pub(crate) gossip_tx: mpsc::Sender<Bytes>,
@@ -56,8 +54,6 @@ pub(crate) struct OutboundLink {
     proxied_client_permits: Arc<Semaphore>,
     /// Notified when the state machine has a control frame for the peer.
     pub(crate) control_frame_notify: Notify,
-    /// Number of frames queued for forwarding on this link.
-    pub(crate) forwarded_frame_count: AtomicU64,
     /// Number of writes of forwarded frames. One write may carry several frames.
     pub(crate) forwarded_write_count: AtomicU64,
     /// Bytes of forwarded frames written.
@@ -85,20 +81,18 @@ impl OutboundLink {
         id: LinkId,
         peer_hello: Hello,
         connection: Connection,
-        limit: usize,
     ) -> (Arc<Self>, mpsc::Receiver<Bytes>) {
         let (gossip_tx, gossip_rx) = mpsc::channel(GOSSIP_QUEUE_CAPACITY);
         let link = Self {
             id,
             peer_hello,
             connection,
-            forwarded_frame_queue: SendQueue::new(limit),
-            extension_frame_queue: SendQueue::new(extension::MAX_SEND_QUEUE_BYTES),
+            forwarded_frame_notify: Arc::default(),
+            extension_queues: extension::ExtensionQueues::default(),
             relay_frame_queue: Arc::new(SendQueue::new(relay::RELAY_QUEUE_BYTES)),
             gossip_tx,
             proxied_client_permits: Arc::new(Semaphore::new(MAX_PROXIED_CLIENTS)),
             control_frame_notify: Notify::new(),
-            forwarded_frame_count: AtomicU64::new(0),
             forwarded_write_count: AtomicU64::new(0),
             forwarded_bytes: AtomicU64::new(0),
         };
@@ -158,12 +152,18 @@ pub(super) async fn run_link_writers(
     // One task per stream, so that waking one does not poll the others.
     let mut writers = JoinSet::new();
     writers.spawn(write_control_stream(core.clone(), link.clone()));
-    writers.spawn(write_forwarded_frames(link.clone()));
-    writers.spawn(write_gossip_messages(link.clone(), gossip));
-    writers.spawn(extension::write_extension_stream(
+    writers.spawn(forward_stream::write_forwarded_frames(
         core.clone(),
         link.clone(),
     ));
+    writers.spawn(write_gossip_messages(link.clone(), gossip));
+    for priority in Priority::ALL {
+        writers.spawn(extension::write_extension_stream(
+            core.clone(),
+            link.clone(),
+            priority,
+        ));
+    }
     writers.spawn(relay::write_relay_stream(link.clone()));
     let ended = tokio::select! {
         error = link.connection.closed() => Some(error.to_string()),
@@ -184,8 +184,7 @@ pub(super) async fn run_link_writers(
 }
 
 async fn write_control_stream(core: Arc<ClusterCore>, link: Arc<OutboundLink>) -> io::Result<()> {
-    let mut stream = open_stream(&link, CONTROL_STREAM_KIND).await?;
-    let _ = stream.set_priority(CONTROL_STREAM_PRIORITY);
+    let mut stream = open_stream(&link, CONTROL_STREAM_KIND, CONTROL_STREAM_PRIORITY).await?;
     loop {
         while let Some(frame) =
             core.update_state_machine(|node, now| node.next_control_frame(link.id, now))
@@ -197,19 +196,6 @@ async fn write_control_stream(core: Arc<ClusterCore>, link: Arc<OutboundLink>) -
         // Cancel-safe: an unconsumed notification is retained.
         link.control_frame_notify.notified().await;
     }
-}
-
-async fn write_forwarded_frames(link: Arc<OutboundLink>) -> io::Result<()> {
-    let mut stream = open_stream(&link, FORWARDED_FRAMES_STREAM_KIND).await?;
-    while let Some(chunk) = link.forwarded_frame_queue.wait_for_chunk().await {
-        link.forwarded_bytes.fetch_add(chunk.len() as u64, Relaxed);
-        link.forwarded_write_count.fetch_add(1, Relaxed);
-        stream.write_chunk(chunk).await?;
-    }
-    stream.finish()?;
-    // The link must stay open until the peer has received everything.
-    let _ = stream.stopped().await;
-    Ok(())
 }
 
 async fn write_gossip_messages(
@@ -230,15 +216,20 @@ async fn write_gossip_messages(
             }
             None => (GOSSIP_STREAM_KIND, message),
         };
-        let mut stream = open_stream(&link, kind).await?;
+        let mut stream = open_stream(&link, kind, CONTROL_STREAM_PRIORITY).await?;
         stream.write_chunk(message).await?;
         let _ = stream.finish();
     }
     Ok(())
 }
 
-async fn open_stream(link: &OutboundLink, kind: u8) -> io::Result<SendStream> {
+pub(super) async fn open_stream(
+    link: &OutboundLink,
+    kind: u8,
+    priority: i32,
+) -> io::Result<SendStream> {
     let mut stream = link.connection.open_uni().await?;
+    stream.set_priority(priority)?;
     stream.write_all(&[kind]).await?;
     Ok(stream)
 }

@@ -152,6 +152,7 @@ pub async fn probe_cluster_node(
         generation: 0,
         address: any,
         accepts_compressed_gossip: false,
+        accepts_extended_streams: false,
     };
     let response = hello::exchange_hellos(&connection, &own).await;
     if connection

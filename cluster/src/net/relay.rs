@@ -38,7 +38,7 @@ pub(super) const RELAY_QUEUE_BYTES: usize = 2 << 20;
 
 /// Relaying state of this node.
 pub(crate) struct PacketRelay {
-    socket: Arc<QuicSocket>,
+    pub(super) socket: Arc<QuicSocket>,
     peer_paths: Mutex<PeerPaths>,
     /// Hasher that derives an unguessable token for the direct probes of each peer.
     probe_token_hasher: RandomState,

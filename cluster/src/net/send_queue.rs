@@ -30,8 +30,6 @@ pub(crate) struct SendQueue {
 struct QueueState {
     frames: VecDeque<Bytes>,
     queued_bytes: usize,
-    /// Number of frames dropped on overflow.
-    dropped_count: u64,
     /// Whether new frames are rejected.
     is_closed: bool,
 }
@@ -62,7 +60,6 @@ impl SendQueue {
                 dropped += 1;
             }
         }
-        state.dropped_count += dropped;
         drop(state);
         if first {
             self.push_notify.notify_one();
@@ -90,10 +87,7 @@ impl SendQueue {
         }
     }
 
-    pub(crate) fn dropped_count(&self) -> u64 {
-        self.lock().dropped_count
-    }
-
+    #[cfg(test)]
     pub(crate) fn queued_bytes(&self) -> usize {
         self.lock().queued_bytes
     }

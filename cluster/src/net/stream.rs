@@ -8,7 +8,7 @@ use tidings_codec::Encode;
 
 /// First byte of a unidirectional stream of control frames.
 pub(super) const CONTROL_STREAM_KIND: u8 = 1;
-/// First byte of a unidirectional stream of forwarded application frames.
+/// First byte of a unidirectional stream of forwarded frames, to or from an earlier release.
 pub(super) const FORWARDED_FRAMES_STREAM_KIND: u8 = 2;
 /// First byte of a unidirectional stream with one gossip message.
 pub(super) const GOSSIP_STREAM_KIND: u8 = 3;
@@ -23,6 +23,16 @@ pub(super) const REQUEST_STREAM_KIND: u8 = 1;
 /// First byte of a client tunnel: a length-prefixed head and its reply, then client data in both
 /// directions.
 pub(super) const TUNNEL_STREAM_KIND: u8 = 2;
+/// First byte of a bidirectional stream of forwarded frames and their acknowledgements.
+pub(super) const RESUMABLE_FRAMES_STREAM_KIND: u8 = 3;
+/// Like `REQUEST_STREAM_KIND`, for a response with `BULK_STREAM_PRIORITY`.
+pub(super) const BULK_REQUEST_STREAM_KIND: u8 = 4;
+
+/// QUIC priority of control frames and gossip. Behind a backlog, they would make a busy node look
+/// dead.
+pub(super) const CONTROL_STREAM_PRIORITY: i32 = 1;
+/// QUIC priority of bulk copies, which get the bandwidth that other streams leave.
+pub(super) const BULK_STREAM_PRIORITY: i32 = -1;
 
 /// Maximum frame size. Payloads of the daemon's API are far smaller.
 pub(super) const MAX_FRAME_BYTES: usize = 32 << 20;

@@ -13,7 +13,7 @@ use quinn::{
     udp::{RecvMeta, Transmit},
 };
 
-use super::tunnel::RelayTunnel;
+use super::{link_monitor::LinkMonitor, tunnel::RelayTunnel};
 
 /// A UDP socket whose packets may travel through a relay.
 #[derive(Debug)]
@@ -24,6 +24,8 @@ pub(crate) struct QuicSocket {
     is_ipv6: bool,
     /// Diverts outgoing packets to relays, and holds the packets that arrived through them.
     pub(super) relay_tunnel: RelayTunnel,
+    /// Counts the replies to its probes.
+    pub(super) link_monitor: LinkMonitor,
 }
 
 impl QuicSocket {
@@ -34,6 +36,7 @@ impl QuicSocket {
             direct_socket: socket.try_clone()?,
             socket: TokioRuntime.wrap_udp_socket(socket)?,
             relay_tunnel: RelayTunnel::default(),
+            link_monitor: LinkMonitor::default(),
         }))
     }
 
@@ -76,6 +79,8 @@ impl AsyncUdpSocket for QuicSocket {
         }
         self.socket.poll_recv(cx, buffers, meta).map_ok(|count| {
             self.relay_tunnel
+                .record_probe_replies(buffers, &meta[..count]);
+            self.link_monitor
                 .record_probe_replies(buffers, &meta[..count]);
             count
         })

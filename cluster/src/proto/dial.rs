@@ -59,6 +59,13 @@ impl Dialer {
         }
     }
 
+    /// Makes the next failure at `address` count as at most the second in a row.
+    pub(crate) fn shorten_backoff(&mut self, address: SocketAddr) {
+        if let Some(target) = self.targets.get_mut(&address) {
+            target.consecutive_failures = target.consecutive_failures.min(1);
+        }
+    }
+
     /// Records that the peer `name` is reachable at `address`.
     pub(crate) fn set_peer_address(&mut self, address: SocketAddr, name: &Arc<str>) {
         let target = self.get_or_insert_target(address);

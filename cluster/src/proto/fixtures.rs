@@ -28,6 +28,7 @@ pub(crate) fn test_hello(name: &str, generation: u64, port: u16) -> Hello {
         generation,
         address: test_address(port),
         accepts_compressed_gossip: true,
+        accepts_extended_streams: true,
     }
 }
 

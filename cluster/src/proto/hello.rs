@@ -25,6 +25,9 @@ pub(crate) struct Hello {
     pub address: SocketAddr,
     /// Whether the node reads compressed gossip, which earlier releases do not.
     pub accepts_compressed_gossip: bool,
+    /// Whether the node reads streams of resumable frames and of bulk requests, which earlier
+    /// releases do not.
+    pub accepts_extended_streams: bool,
 }
 
 /// Reason why a node rejects a link.

@@ -92,6 +92,8 @@ pub(crate) struct Members {
     /// Name of the node that last held each peer slot. A returning node gets its slot back if it is
     /// free.
     last_node_name_by_peer_slot: BTreeMap<u8, Arc<str>>,
+    /// Time at which each peer slot was last freed.
+    freed_at_ms_by_peer_slot: BTreeMap<u8, u64>,
 }
 
 impl Members {
@@ -169,6 +171,7 @@ impl Members {
             .collect();
         for slot in gone {
             if let Some(peer) = self.peers.remove(&slot) {
+                self.freed_at_ms_by_peer_slot.insert(slot, now_ms);
                 events.push(MemberEvent::PeerDown(slot, peer));
             }
         }
@@ -230,8 +233,8 @@ impl Members {
         }
     }
 
-    /// Returns a free slot, preferring the one that `name` held before, then one that was never
-    /// used.
+    /// Returns a free slot, preferring the one that `name` held before, then the one that has been
+    /// free longest. Frames may still be held for a slot's last peer.
     fn find_free_peer_slot(&self, name: &str) -> Option<u8> {
         let free = || (0..MAX_PEERS as u8).filter(|slot| !self.peers.contains_key(slot));
         let had = |slot: &u8| {
@@ -241,8 +244,7 @@ impl Members {
         };
         free()
             .find(had)
-            .or_else(|| free().find(|slot| !self.last_node_name_by_peer_slot.contains_key(slot)))
-            .or_else(|| free().next())
+            .or_else(|| free().min_by_key(|slot| self.freed_at_ms_by_peer_slot.get(slot)))
     }
 }
 

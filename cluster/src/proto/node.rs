@@ -3,6 +3,7 @@
 mod events;
 mod frames;
 mod links;
+mod pause;
 mod reconcile;
 mod status;
 
@@ -23,8 +24,6 @@ use links::{ConfigConflict, InboundLinkState, OutboundLinkState};
 
 /// Maximum interval at which the I/O layer calls [`Node::tick`].
 const MAX_TICK_INTERVAL_MS: u64 = 100;
-/// Gap between two ticks that indicates that the process was suspended.
-const PROCESS_PAUSE_THRESHOLD_MS: u64 = 1000;
 /// Time without a new peer or link that a joining node waits before it becomes ready.
 const CLUSTER_JOIN_SETTLE_TIME_MS: u64 = 500;
 /// Time that a joining node waits for a seed before it continues alone, if allowed to.
@@ -69,6 +68,8 @@ pub(crate) struct Node {
     lifecycle: NodeLifecycle,
     /// Time since which the process has run without being suspended.
     unpaused_since_ms: u64,
+    /// End of the period after a pause in which no peer is declared dead.
+    listening_until_ms: u64,
     /// This node's rooms.
     room_interest: LocalRoomInterest,
     announcement_rounds: AnnouncementRounds,
@@ -107,6 +108,7 @@ impl Node {
         Self {
             lifecycle: NodeLifecycle::Joining,
             unpaused_since_ms: now_ms,
+            listening_until_ms: 0,
             room_interest: LocalRoomInterest::new(
                 settings.empty_room_retention_ms,
                 RoomAnnouncementLimits::DEFAULT,
@@ -161,6 +163,7 @@ impl Node {
             generation: self.settings.generation,
             address: self.settings.address,
             accepts_compressed_gossip: true,
+            accepts_extended_streams: true,
         }
     }
 
@@ -225,6 +228,16 @@ impl Node {
             self.reported_acked_join_seq
         } else {
             u64::MAX
+        }
+    }
+
+    /// Returns a bit mask of the peers that are known to have no members in `rooms`. That is not
+    /// known of a dead peer, nor of any after a pause: a node confirms joins without those that it
+    /// considers dead.
+    pub(crate) fn uninterested_peer_mask(&self, rooms: &[RoomKey], now_ms: u64) -> u64 {
+        match self.listening_deadline_ms(now_ms) {
+            Some(_) => 0,
+            None => self.peer_mask & !self.interested_peer_mask(rooms),
         }
     }
 

@@ -504,6 +504,10 @@ settings! {
         /// Whether emits to recoverable rooms fail with 503 when there is no quorum, instead of
         /// succeeding with `kept: false`.
         require_quorum: bool = false, BOOLEAN_TYPE;
+        /// How long a node treats the silence of other nodes as a short outage. It keeps their live
+        /// events, and without a majority answers emits to recoverable rooms with 503. 0 disables
+        /// both.
+        grace_period: Duration = Duration::from_secs(10), DURATION_OR_OFF_TYPE;
         /// Size of the send queue to each other node. If a node cannot keep up, the oldest events
         /// queued for it are dropped and counted.
         queue: usize = 16 * MIB, BYTE_SIZE_TYPE;

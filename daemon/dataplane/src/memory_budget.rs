@@ -19,7 +19,7 @@ const STALLED_WRITE_GRACE: Duration = Duration::from_secs(2);
 /// Percentage of the budget that memory which cannot be shed may take before new clients are
 /// rejected.
 const NEW_CLIENT_PERCENT: usize = 66;
-/// The same for new rooms and namespaces of admitted clients. With the history's minimum of a
+/// The same for new rooms of admitted clients. With the history's minimum of a
 /// sixteenth, a full node stays below the first level of shedding.
 const NEW_SUBSCRIPTION_PERCENT: usize = 73;
 /// Fraction of the budget that the last values may take on top of that, as they do by default.
@@ -40,7 +40,7 @@ tidings_common::named! {
         CloseClient = "close_client",
         /// New clients get 503.
         RejectClient = "reject_client",
-        /// Connected clients cannot join further rooms or namespaces.
+        /// Connected clients cannot join further rooms, or their first namespace.
         RejectSubscription = "reject_subscription",
         /// Emits over HTTP get 503, and streams of emits are slowed down.
         RejectEmit = "reject_emit",

@@ -22,9 +22,10 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use tidings_cluster::proto::LostTopics;
 use tidings_common::memory::MemoryUse;
 
-use crate::cluster::outbound::{Peers, frame::FrameDecodeError};
+use crate::cluster::outbound::{Peers, frame::FrameDecodeError, room_hash};
 pub use message::Message;
 use message::{ANY_CHANNEL_ROOM, INTEREST_NAMESPACE, channel_room};
 pub use subscriptions::{SubscribeError, Subscriptions};
@@ -56,6 +57,10 @@ pub enum SubscriptionKind {
 pub trait Subscriber: Send + Sync {
     /// Queues a message, with the pattern that matched it, if any. Must not block.
     fn deliver(&self, message: &Message, pattern: Option<&[u8]>);
+
+    /// Ends the connection after the queued messages, and discards later ones. Returns `false` if it
+    /// was already ending. Must not block.
+    fn disconnect(&self) -> bool;
 }
 
 type SubscribersByName = HashMap<Arc<[u8]>, Vec<Arc<dyn Subscriber>>>;
@@ -96,9 +101,11 @@ impl PubSub {
         self.peers
             .wait_for_forward_capacity(message.payload.len())
             .await;
-        let rooms = [&*channel_room(&message.channel), ANY_CHANNEL_ROOM];
-        self.peers
-            .forward_to_rooms(INTEREST_NAMESPACE, &rooms, || message.encode());
+        if let Some(cluster) = self.peers.cluster() {
+            let rooms = [&*channel_room(&message.channel), ANY_CHANNEL_ROOM]
+                .map(|room| room_hash(INTEREST_NAMESPACE, room));
+            cluster.forward_with_topic(&rooms, rooms[0], || message.encode());
+        }
         self.deliver(message.clone())
     }
 
@@ -124,6 +131,24 @@ impl PubSub {
     pub(crate) fn receive(&self, frame: Bytes) -> Result<(), FrameDecodeError> {
         self.deliver(Message::decode(frame).ok_or(FrameDecodeError)?);
         Ok(())
+    }
+
+    /// Disconnects the subscribers that may have missed a peer's messages. With Redis, a connected
+    /// subscriber misses nothing, so applications reload their state only when they reconnect.
+    pub(crate) fn disconnect_subscribers_of(&self, lost: &LostTopics, peer: &str) {
+        use SubscriptionKind::{Channel, Pattern, ShardChannel};
+        let mut count = 0;
+        for kind in [Channel, Pattern, ShardChannel] {
+            for (name, subscribers) in &self.tables.read()[kind as usize] {
+                let room = subscriptions::interest_room(kind, name);
+                if room == ANY_CHANNEL_ROOM || lost.contains(room_hash(INTEREST_NAMESPACE, &room)) {
+                    count += subscribers.iter().filter(|it| it.disconnect()).count();
+                }
+            }
+        }
+        if count > 0 {
+            tracing::warn!(%peer, count, "closed pub/sub connections that missed messages from a peer");
+        }
     }
 
     /// Returns the number of each channel's subscribers on this node.

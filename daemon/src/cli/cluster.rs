@@ -6,7 +6,10 @@ use std::{
     process::ExitCode,
 };
 
-use tidings_cluster::ClusterKey;
+use tidings_cluster::{
+    ClusterKey,
+    link_quality::{MAX_SUPPORTED_LOSS, MAX_SUPPORTED_ROUND_TRIP},
+};
 use tidings_common::files;
 
 use super::{CliError, admin, args::ClusterCommand, output::format_table, print_output, rebalance};
@@ -156,6 +159,7 @@ fn format_status(response: &ClusterBody) -> String {
         membership.state.clone(),
         own.connections.to_string(),
         "-".to_owned(),
+        "-".to_owned(),
         membership.rooms.to_string(),
         yes_or_no(membership.is_acknowledged_by_all),
         "-".to_owned(),
@@ -163,17 +167,21 @@ fn format_status(response: &ClusterBody) -> String {
     rows.extend(response.peers.iter().flatten().map(peer_row));
     let mut output = format_table(
         [
-            "NODE", "ADDRESS", "VERSION", "STATE", "CLIENTS", "LINK", "ROOMS", "IN STEP", "WAITING",
+            "NODE", "ADDRESS", "VERSION", "STATE", "CLIENTS", "LINK", "LOSS", "ROOMS", "IN STEP",
+            "WAITING",
         ],
         &rows,
     );
+    for warning in describe_unsupported_links(response) {
+        output += &format!("warning: {warning}\n");
+    }
     for difference in describe_differing_channels(response) {
         output += &format!("{difference}\n");
     }
     output
 }
 
-fn peer_row(peer: &PeerBody) -> [String; 9] {
+fn peer_row(peer: &PeerBody) -> [String; 10] {
     let state = match peer.is_alive || peer.state == CLEANLY_STOPPED_PEER_STATE {
         true => peer.state.clone(),
         false => "dead".to_owned(),
@@ -202,6 +210,8 @@ fn peer_row(peer: &PeerBody) -> [String; 9] {
         state,
         if_alive(peer.connections.to_string()),
         link,
+        peer.packet_loss
+            .map_or_else(|| "-".to_owned(), format_percentage),
         if_alive(peer.rooms.to_string()),
         if_alive(yes_or_no(peer.are_rooms_synced)),
         peer.queued_bytes.to_string(),
@@ -210,6 +220,31 @@ fn peer_row(peer: &PeerBody) -> [String; 9] {
 
 fn yes_or_no(value: bool) -> String {
     if value { "yes" } else { "no" }.to_owned()
+}
+
+pub(super) fn format_percentage(share: f64) -> String {
+    format!("{:.1} %", share * 100.0)
+}
+
+/// Returns a sentence for each loss or round trip that is outside the supported range.
+pub(super) fn describe_unsupported_links(status: &ClusterBody) -> Vec<String> {
+    let mut sentences = Vec::new();
+    for peer in status.peers.iter().flatten() {
+        let name = &peer.name;
+        if let Some(loss) = peer.packet_loss.filter(|_| peer.has_high_loss) {
+            let [loss, max] = [loss, MAX_SUPPORTED_LOSS].map(format_percentage);
+            sentences.push(format!(
+                "the link to {name} loses {loss} of its packets; up to {max} is supported"
+            ));
+        }
+        if let Some(ms) = peer.round_trip_ms.filter(|_| peer.has_high_round_trip) {
+            let max = MAX_SUPPORTED_ROUND_TRIP.as_millis();
+            sentences.push(format!(
+                "the round trip to {name} takes {ms:.0} ms; up to {max} ms is supported"
+            ));
+        }
+    }
+    sentences
 }
 
 /// Returns a sentence for each channel that differs on a peer.

@@ -67,6 +67,7 @@ async fn build_cluster_config(
         was_cluster_member: has_had_peers(store).await,
         empty_room_retention: EMPTY_ROOM_GRACE_PERIOD,
         max_peer_queue_bytes: settings.queue,
+        grace_period: settings.grace_period,
     }))
 }
 

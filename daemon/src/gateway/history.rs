@@ -59,6 +59,7 @@ pub(super) async fn start(
         cluster_size: config.cluster.size as u64,
         remove_dead_node_after: config.cluster.remove_after,
         requires_quorum: config.cluster.require_quorum,
+        grace_period: config.cluster.grace_period,
         recovery_window: config.recovery.window,
         log_limits: LogLimits {
             emit_id_ttl_ms: tidings_dataplane::event::IDEMPOTENCY_WINDOW.as_millis() as u64,

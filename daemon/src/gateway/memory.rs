@@ -94,6 +94,13 @@ pub(super) async fn enforce_budget(node: Arc<Node>, max_history_bytes: usize) {
             continue;
         }
         if budget.requires(ShedAction::CloseClient) {
+            if node
+                .relay
+                .cluster()
+                .is_some_and(|it| it.drop_frames_for_dead_peers())
+            {
+                continue;
+            }
             node.hub.shed_clients(budget).await;
             tokio::time::sleep(SHED_INTERVAL).await;
         }

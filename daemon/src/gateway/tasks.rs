@@ -10,6 +10,7 @@ use tidings_cluster::{Cluster, aligned_timer};
 use tidings_common::{clock::now_ms, expiring_map, rejection_log};
 use tidings_dataplane::{
     event::EmitRequest,
+    hub::order::EmitOrderTracker,
     limits::{RateLimiter, SYNC_INTERVAL},
     recovery::reconnect_allowance::ReconnectLimitExemptions,
     shard::jobs::Job,
@@ -84,7 +85,15 @@ pub(super) async fn publish_emits_from_handlers(
             () = stop.cancelled() => None,
         };
         let Some(request) = request else { return };
-        if let Err(error) = node.hub.emit(&node, request).await {
+        let emit = async {
+            let mut order = EmitOrderTracker::with_node_retries();
+            node.hub
+                .publish_ordered(&node, &mut order, request)
+                .await?
+                .wait_for_commit()
+                .await
+        };
+        if let Err(error) = emit.await {
             tracing::warn!(%error, "a handler's emit was rejected");
         }
     }

@@ -33,7 +33,7 @@ impl ActionRunner {
         sender: Option<&EffectSender>,
         actions: Vec<HookAction>,
     ) {
-        let mut order = EmitOrderTracker::default();
+        let mut order = EmitOrderTracker::with_node_retries();
         for (nth, action) in actions.into_iter().enumerate() {
             match (action, sender) {
                 (HookAction::Emit(emit), _) => {

@@ -84,11 +84,11 @@ type DegradationCheck = (&'static str, fn(&Node) -> bool);
 /// Reason reported while the node is waiting to join its cluster.
 const CLUSTER_NOT_JOINED_REASON: &str = "not_joined";
 
-/// Reason reported while the node leaves its traffic to healthy peers, because its disk is bad.
+/// Reason reported while the node leaves its traffic to healthy peers, because of its disk or network.
 pub(crate) const WITHDRAWN_REASON: &str = "withdrawn";
 
 /// Reasons why a serving node can be degraded.
-const DEGRADATION_CHECKS: [DegradationCheck; 10] = [
+const DEGRADATION_CHECKS: [DegradationCheck; 11] = [
     ("no_quorum", |node| {
         node.cluster_health.has_no_quorum.load(Relaxed)
     }),
@@ -119,6 +119,9 @@ const DEGRADATION_CHECKS: [DegradationCheck; 10] = [
     }),
     (WITHDRAWN_REASON, |node| {
         node.recovery_service.event_log().is_withdrawn()
+    }),
+    ("packet_loss", |node| {
+        node.recovery_service.event_log().has_packet_loss()
     }),
 ];
 

@@ -43,15 +43,14 @@ const READ_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Buffer space reserved for each read.
 const READ_CHUNK_BYTES: usize = 16 << 10;
 
-/// Time for which a failing emit is retried, counted from when it was read. The node must retry
-/// because emitters ignore replies. Stays below the 5 s after which the Python client publishes
-/// everything again.
+/// Time for which the reply to an emit waits for the node to join and for the commit, counted from
+/// when it was read. Stays below the 5 s after which the Python client publishes everything again.
 const EMIT_RETRY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Minimum retry time for an emit that had to wait for earlier ones.
 const MIN_EMIT_RETRY_WINDOW: Duration = Duration::from_millis(500);
 
-/// Delay between retries of an emit.
+/// Delay between retries of an emit while the node is joining.
 const EMIT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// State of one connection to the Redis port.
@@ -77,7 +76,7 @@ impl ClientConnection {
         Self {
             session: Session::new(Port::Emitters, server.api_keys.clone()),
             server,
-            emit_order_tracker: EmitOrderTracker::default(),
+            emit_order_tracker: EmitOrderTracker::with_node_retries(),
             emit_retry_deadline: Instant::now(),
         }
     }
@@ -227,7 +226,7 @@ impl ClientConnection {
                     CommandOutcome::ReplyReady(reply) => replies.push(reply),
                     CommandOutcome::EmitPending(pending) => {
                         let server = &self.server;
-                        let committed = commit_emit_with_retry(&server.local_node, *pending).await;
+                        let committed = wait_for_commit(*pending).await;
                         replies.push(match committed {
                             // Redis would reply with the number of subscribed servers.
                             Ok(()) => Reply::Integer(1),
@@ -371,11 +370,9 @@ fn select_application<'a>(local: &LocalNode, key: &'a str) -> Option<Application
     }
 }
 
-/// An accepted emit, with the request for retrying it until `retry_deadline` if it cannot be
-/// committed.
+/// An accepted emit, whose reply is due at `retry_deadline`.
 struct RetryableEmit {
     pending_emit: PendingEmit,
-    request: EmitRequest,
     retry_deadline: Instant,
 }
 
@@ -398,7 +395,6 @@ async fn begin_emit(
             Ok(pending_emit) => {
                 return Ok(RetryableEmit {
                     pending_emit,
-                    request,
                     retry_deadline,
                 });
             }
@@ -410,23 +406,13 @@ async fn begin_emit(
     }
 }
 
-/// Waits until an emit to recoverable rooms is committed, retrying until its deadline.
-async fn commit_emit_with_retry(local: &LocalNode, retryable: RetryableEmit) -> Result<(), String> {
-    let RetryableEmit {
-        pending_emit,
-        request,
-        retry_deadline,
-    } = retryable;
-    let retry = async {
-        let mut commit = pending_emit.wait_for_commit().await;
-        while matches!(commit, Err(EmitError::CommitFailed(_))) {
-            sleep(EMIT_RETRY_DELAY).await;
-            commit = local.hub.emit(local, request.clone()).await;
-        }
-        commit.map(drop).map_err(|error| error.to_string())
-    };
-    let retryable = timeout_at(retry_deadline, retry).await;
-    retryable.unwrap_or_else(|_| Err("timed out committing the event".to_owned()))
+/// Waits until an emit to recoverable rooms is committed. If that takes too long, the history
+/// goes on trying.
+async fn wait_for_commit(emit: RetryableEmit) -> Result<(), String> {
+    match timeout_at(emit.retry_deadline, emit.pending_emit.wait_for_commit()).await {
+        Ok(commit) => commit.map(drop).map_err(|error| error.to_string()),
+        Err(_) => Err("timed out committing the event; the node retries".to_owned()),
+    }
 }
 
 /// Encodes a `serverSideEmit` in the format that linked servers use among themselves.

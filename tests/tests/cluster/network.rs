@@ -141,7 +141,9 @@ async fn delivery_is_exactly_once_under_packet_loss_and_delay() {
 async fn offsets_from_minority_partition_cannot_recover_after_healing() {
     let network = VirtualNetwork::with_namespaces(3);
     let cluster = start_with_trades_channel(
-        ClusterBuilder::with_nodes(["a", "b", "c"]).in_network_namespaces(&network),
+        ClusterBuilder::with_nodes(["a", "b", "c"])
+            .with_config_value("cluster.grace_period", "0s")
+            .in_network_namespaces(&network),
     )
     .await;
     network.isolate_namespace(2);

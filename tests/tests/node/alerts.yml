@@ -511,6 +511,23 @@ tests:
             exp_annotations:
               summary: "a reaches b only through another node"
               action: "Allow UDP in both directions between their cluster addresses; check firewalls and network policies. If the relaying node fails, they may be partitioned."
+  - name: a peer on a bad network
+    interval: 1m
+    input_series:
+      - { series: 'tidings_cluster_peer_network_degraded{instance="a", peer="b"}', values: '1x10' }
+      - { series: 'tidings_cluster_peer_network_degraded{instance="a", peer="c"}', values: '0x6 1x3' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: '{alertname="TidingsPeerNetworkDegraded"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: TidingsPeerNetworkDegraded
+        exp_alerts:
+          - exp_labels: { instance: a, peer: b, severity: warning }
+            exp_annotations:
+              summary: "The network from a to b is outside the supported range"
+              action: "Run tidings cluster status for the packet loss and round trip; see docs/trouble.md, A slow or lossy network."
   - name: a peer that is too slow
     interval: 1m
     input_series:
@@ -525,8 +542,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
-              summary: "a is dropping events for slow peers"
-              action: "A peer or the network is too slow for the emit rate; see tidings_cluster_peer_waiting_bytes."
+              summary: "a is dropping events for slow or lost peers"
+              action: "A peer has crashed, was cut off, or is too slow for the emit rate; see tidings_cluster_peer_waiting_bytes."
   - name: degraded MongoDB
     interval: 1m
     input_series:

@@ -8,10 +8,6 @@ use tidings_tests::{
     EnginePollingClient, EngineWsClient, NodeBuilder, RawHttpClient, RecoveryToken, RunningNode,
     SioClient, eventually,
 };
-use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
-    net::TcpStream,
-};
 
 const USER: &str = "ann";
 const MIB: usize = 1 << 20;
@@ -489,42 +485,11 @@ async fn fill_with_clients(node: &RunningNode) -> Vec<SioClient> {
     clients
 }
 
-/// Subscribes to pub/sub channels until the node refuses one for lack of memory.
-async fn subscribe_until_refused(address: &str) -> BufReader<TcpStream> {
-    let mut stream = BufReader::new(TcpStream::connect(address).await.expect("a connection"));
-    let subscriptions = (0..10_000).map(|n| ("SUBSCRIBE", n.to_string()));
-    for (name, arg) in [("AUTH", API_KEY.to_owned())]
-        .into_iter()
-        .chain(subscriptions)
-    {
-        let command = format!(
-            "*2\r\n${}\r\n{name}\r\n${}\r\n{arg}\r\n",
-            name.len(),
-            arg.len()
-        );
-        stream
-            .write_all(command.as_bytes())
-            .await
-            .expect("the node reads");
-        let mut line = String::new();
-        while !line.starts_with(['+', '-', ':']) {
-            line.clear();
-            assert!(stream.read_line(&mut line).await.expect("a reply") > 0);
-        }
-        if line.contains("no memory") {
-            return stream;
-        }
-    }
-    panic!("no subscription was refused");
-}
-
 #[tokio::test]
 async fn node_that_is_full_of_clients_still_serves_them() {
     for budget in ["16MiB", "24MiB"] {
-        let pubsub_address = tidings_tests::port::free_loopback_address();
         let node = node_builder()
             .with_setting("limits.memory", budget)
-            .with_setting("listen.pubsub", pubsub_address.as_str())
             .start()
             .await;
         let mut clients = fill_with_clients(&node).await;
@@ -541,7 +506,6 @@ async fn node_that_is_full_of_clients_still_serves_them() {
             refusal_count > clients.len() / 2,
             "{refusal_count} refusals"
         );
-        let _subscriber = subscribe_until_refused(&pubsub_address).await;
         clients[0].subscribe("feed", json!({"id": "0-0"})).await;
         let path = "/socket.io/?EIO=4&transport=polling";
         let rejected = RawHttpClient::get(node.public_address(), path).await;

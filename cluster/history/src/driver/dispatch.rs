@@ -2,14 +2,18 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use tokio::{sync::OwnedSemaphorePermit, time::Instant};
+use tokio::time::Instant;
 
 use super::{Driver, InFlightRequest};
 use crate::{
     HistoryError,
+    admission::AdmissionPermit,
     input::{DriverInput, ResponseSender},
     links::{InboundMessage, PeerMessage},
-    slots::{ClockReading, SlotMessage, SlotNo, SlotRequest, SlotResponse},
+    slots::{
+        ClockReading, REQUEST_TIMEOUT_MS, RequestClass, SlotMessage, SlotNo, SlotRequest,
+        SlotResponse,
+    },
 };
 
 impl Driver {
@@ -46,8 +50,8 @@ impl Driver {
                 slot,
                 request,
                 responder: response,
-                in_flight_permit,
-            } => self.on_request(slot, request, response, in_flight_permit, now),
+                permit,
+            } => self.on_request(slot, request, response, permit, now),
             // Like every call, it has already flushed them.
             DriverInput::FlushAppends => {}
             DriverInput::Subscribe {
@@ -110,7 +114,12 @@ impl Driver {
                     .roster_status(&self.last_stored_membership, self.cluster_size());
                 let _ = response.send(roster);
             }
-            DriverInput::Close(done) => self.close_done_tx = Some(done),
+            DriverInput::Close(done) => {
+                self.slot_protocol.abandon_retries();
+                self.retry_log
+                    .report(self.slot_protocol.retry_status(), now.monotonic_ms);
+                self.close_done_tx = Some(done);
+            }
         }
     }
 
@@ -133,7 +142,10 @@ impl Driver {
                 // Drop messages that would add writes while the disk is full or failing. The sender
                 // retries.
                 let is_write = match &message {
-                    SlotMessage::Request { request, .. } => is_write_request(request),
+                    SlotMessage::Request { request, .. }
+                    | SlotMessage::OrderedRequest { request, .. } => {
+                        request.class() != RequestClass::Read
+                    }
                     SlotMessage::SealLogRequest { .. }
                     | SlotMessage::StoreAssignment { .. }
                     | SlotMessage::FollowRequest { .. }
@@ -164,13 +176,13 @@ impl Driver {
         slot: SlotNo,
         request: SlotRequest,
         responder: ResponseSender,
-        permit: OwnedSemaphorePermit,
+        permit: AdmissionPermit,
         now: ClockReading,
     ) {
-        let is_write = is_write_request(&request);
-        let is_full =
-            self.disk_write_queue.is_full() && !self.shared_state.is_withdrawn.load(Relaxed);
-        let is_rejected = is_write && (is_full || self.shared_state.rejects_writes());
+        let (class, is_retried) = (request.class(), request.retried_room().is_some());
+        let is_unwritable = self.is_disk_unwritable();
+        self.slot_protocol.hold_emits(is_unwritable);
+        let is_rejected = is_unwritable && class != RequestClass::Read && !is_retried;
         if is_rejected || self.close_done_tx.is_some() {
             return self.reject_request(responder);
         }
@@ -178,11 +190,23 @@ impl Driver {
         let pending = InFlightRequest {
             slot,
             responder,
-            _permit: permit,
+            is_retried,
+            _permit: permit.in_flight,
         };
         self.in_flight_requests.insert(request_id, pending);
+        if let Some(backlog) = permit.backlog {
+            self.backlog_permits.add(class, backlog);
+        }
+        let timeout_ms = REQUEST_TIMEOUT_MS - permit.waited.as_millis() as u64;
         self.slot_protocol
-            .submit_request(request_id, slot, request, now);
+            .submit_request_within(timeout_ms, request_id, slot, request, now);
+    }
+
+    /// Returns whether this node's disk is behind or failing, and no peer stands in for it.
+    pub(super) fn is_disk_unwritable(&self) -> bool {
+        let is_full =
+            self.disk_write_queue.is_full() && !self.shared_state.is_withdrawn.load(Relaxed);
+        is_full || self.shared_state.rejects_writes()
     }
 
     fn reject_request(&mut self, responder: ResponseSender) {
@@ -197,12 +221,4 @@ impl Driver {
             }
         }
     }
-}
-
-/// Returns whether a request may write to the log, which holds for everything but reads.
-fn is_write_request(request: &SlotRequest) -> bool {
-    !matches!(
-        request,
-        SlotRequest::ReadMissedEntries { .. } | SlotRequest::ReadRoomHistory { .. }
-    )
 }

@@ -20,8 +20,8 @@ fn simulate_membership_changes(seed: u64) -> Result<ElasticStats, String> {
 
 #[test]
 fn invariants_hold_under_membership_changes() {
-    let seeds = seed_range(200);
-    let is_full_run = seeds.clone().count() >= 200;
+    let seeds = seed_range(250);
+    let is_full_run = seeds.clone().count() >= 250;
     let stats = run_seeds_in_parallel(seeds, simulate_membership_changes, ElasticStats::add);
     println!("{stats:?}");
     if is_full_run {
@@ -390,12 +390,14 @@ fn draining_node_waits_for_roster_removal() {
     });
 }
 
-/// Messages are delayed as on nodes that are short of CPU.
+/// Messages are delayed as on nodes that are short of CPU, and no ping reveals that.
 #[test]
 fn slow_nodes_still_reach_quorum() {
     assert_fails_only_without_rule(Rule::AdaptEpochOpenTimeout, |seed, rules| {
         let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
-        world.set_max_message_delay(550);
+        world.disable_pings();
+        world.run_for(500)?;
+        world.set_max_message_delay(900);
         world.start_opening_slot(1)?;
         world.run_until_healthy()
     });

@@ -93,6 +93,7 @@ fn start_node(
     let settings = SlotSettings {
         remove_dead_voter_after_ms: u64::MAX,
         requires_quorum: false,
+        grace_period_ms: 0,
         slot_count: 1,
         cluster_size,
         recovery_window_ms: 1000,

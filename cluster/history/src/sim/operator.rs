@@ -19,17 +19,17 @@ fn invariants_hold_through_operator_incidents() {
 fn random_runs_find_each_missing_rule() {
     for (rule, incident, known_seed) in [
         (Rule::TrackProvisionalEvents, "growth: 11", 60),
-        (Rule::ContinueResetHistory, "power cut: 15", 12),
-        (Rule::GiveUpOnOverdueReplica, "power cut: 15", 12),
+        (Rule::ContinueResetHistory, "power cut: 15", 36),
+        (Rule::GiveUpOnOverdueReplica, "power cut: 15", 36),
         (
             Rule::ResetMustFollowLostEpoch,
             "power cut in a partition: 11",
-            34,
+            136,
         ),
-        (Rule::DistrustLogsAfterPowerLoss, "hole in a journal", 17),
-        (Rule::DistrustLogsAfterPowerLoss, "truncated journal", 128),
-        (Rule::DetectStalledDisk, "hung disk: 15", 39),
-        (Rule::LeaveMajorityBehind, "replacement: 15", 1),
+        (Rule::DistrustLogsAfterPowerLoss, "hole in a journal", 47),
+        (Rule::DistrustLogsAfterPowerLoss, "truncated journal", 146),
+        (Rule::DetectStalledDisk, "hung disk: 15", 44),
+        (Rule::LeaveMajorityBehind, "replacement: 15", 7),
     ] {
         let failure = (known_seed..1000).find_map(|seed| {
             let error = World::run_deployment(seed, EnabledRules::all_except(rule)).err()?;

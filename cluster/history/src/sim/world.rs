@@ -239,6 +239,7 @@ impl World {
             cluster_size: self.hosts[host].cluster_size as u64,
             remove_dead_voter_after_ms: self.fault_rates.remove_dead_voter_after_ms,
             requires_quorum: false,
+            grace_period_ms: self.fault_rates.grace_period_ms,
             recovery_window_ms: RECOVERY_WINDOW_MS,
             log_limits: LogLimits {
                 emit_id_ttl_ms: if tight { 3000 } else { EMIT_ID_TTL_MS },

@@ -1,15 +1,16 @@
 //! Backfill: fetches a log's older entries in the background, newest first, from nodes that have
 //! them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::chunk::ChunkBudget;
 use super::context::NodeContext;
 use super::replica::SlotReplica;
-use super::{EpochChain, NodeId, SlotMessage};
+use super::resend::{Awaited, ResendTimer};
+use super::{EpochChain, NodeId, SlotMessage, SlotNo, SlotProtocol};
 
-/// Time to wait for a source's response.
-const REQUEST_TIMEOUT_MS: u64 = 300;
+/// Maximum number of slots with a request in flight, which bounds the bytes in flight.
+const MAX_CONCURRENT_BACKFILLS: usize = 16;
 /// Number of unanswered requests after which the next source is tried.
 const MAX_ATTEMPTS_PER_SOURCE: u32 = 3;
 
@@ -18,8 +19,14 @@ const MAX_ATTEMPTS_PER_SOURCE: u32 = 3;
 pub(super) struct Backfill {
     /// Nodes that may have the missing entries. The first is being asked.
     source_nodes: VecDeque<NodeId>,
-    requested_at_ms: Option<u64>,
-    unanswered_request_count: u32,
+    /// Timer of the request in flight, if there is one.
+    resend_timer: Option<ResendTimer>,
+    /// End of the wait for sources that seem dead, which may be in a short outage.
+    gives_up_at_ms: Option<u64>,
+    /// Whether a reader has needed the missing entries since the last chunk.
+    pub(super) is_awaited: bool,
+    /// Each subscriber's latest `FeedOpen` that needs them.
+    pub(super) waiting_feeds: BTreeMap<NodeId, SlotMessage>,
 }
 
 impl Backfill {
@@ -27,58 +34,103 @@ impl Backfill {
         let source_nodes: VecDeque<NodeId> = sources.into_iter().collect();
         (!source_nodes.is_empty()).then_some(Self {
             source_nodes,
-            requested_at_ms: None,
-            unanswered_request_count: 0,
+            resend_timer: None,
+            gives_up_at_ms: None,
+            is_awaited: false,
+            waiting_feeds: BTreeMap::new(),
         })
     }
 }
 
+impl SlotProtocol {
+    pub(super) fn on_backfill_response(
+        &mut self,
+        from: NodeId,
+        slot: SlotNo,
+        response: SlotMessage,
+    ) {
+        let replica = &mut self.replicas[usize::from(slot)];
+        let waiting_feeds = replica
+            .backfill
+            .as_mut()
+            .map(|it| std::mem::take(&mut it.waiting_feeds));
+        replica.add_backfill_chunk(from, response, &mut self.node_context);
+        for (subscriber, open) in waiting_feeds.unwrap_or_default() {
+            self.dispatch_message(subscriber, slot, open);
+        }
+        self.start_backfills();
+    }
+
+    /// Requests the next chunks, first for the slots that readers wait for, then for owned ones.
+    pub(super) fn start_backfills(&mut self) {
+        let (running, mut waiting): (Vec<_>, Vec<_>) = self
+            .replicas
+            .iter_mut()
+            .filter(|replica| replica.backfill.is_some())
+            .partition(|replica| {
+                replica
+                    .backfill
+                    .as_ref()
+                    .is_some_and(|it| it.resend_timer.is_some())
+            });
+        waiting.sort_by_key(|replica| {
+            let is_awaited = replica.backfill.as_ref().is_some_and(|it| it.is_awaited);
+            (!is_awaited, replica.owned_epoch().is_none())
+        });
+        waiting.truncate(MAX_CONCURRENT_BACKFILLS.saturating_sub(running.len()));
+        for replica in waiting {
+            replica.request_backfill(&mut self.node_context);
+        }
+    }
+}
+
 impl SlotReplica {
-    pub(super) fn request_backfill(&mut self, context: &mut NodeContext) {
-        let now_ms = context.now.monotonic_ms;
+    /// Resends an unanswered request, or moves on to the next source.
+    pub(super) fn retry_backfill(&mut self, context: &mut NodeContext) {
+        if let Some(backfill) = &mut self.backfill
+            && let (Some(timer), Some(&source)) =
+                (&mut backfill.resend_timer, backfill.source_nodes.front())
+            && timer.poll(source, Awaited::BulkResponse, context)
+        {
+            let is_alive = context.is_node_alive(source);
+            if is_alive && timer.resend_count() < MAX_ATTEMPTS_PER_SOURCE {
+                return self.request_backfill(context);
+            }
+            let now_ms = context.now.monotonic_ms;
+            let may_respond_later = is_alive
+                || now_ms
+                    < *backfill
+                        .gives_up_at_ms
+                        .get_or_insert(now_ms + context.settings.grace_period_ms);
+            backfill.source_nodes.pop_front();
+            backfill
+                .source_nodes
+                .extend(may_respond_later.then_some(source));
+            backfill.resend_timer = None;
+        }
+        self.end_backfill_if_done();
+    }
+
+    fn end_backfill_if_done(&mut self) {
+        let is_complete = self.log.complete_above_seq == 0;
+        self.backfill
+            .take_if(|it| is_complete || it.source_nodes.is_empty());
+    }
+
+    fn request_backfill(&mut self, context: &mut NodeContext) {
+        self.end_backfill_if_done();
         let Some(backfill) = &mut self.backfill else {
             return;
         };
-        if backfill
-            .requested_at_ms
-            .is_some_and(|requested_at| now_ms < requested_at + REQUEST_TIMEOUT_MS)
-        {
-            return;
-        }
-        if backfill.requested_at_ms.is_some() {
-            backfill.unanswered_request_count += 1;
-        }
-        if backfill.unanswered_request_count >= MAX_ATTEMPTS_PER_SOURCE {
-            // Move the source to the back while it is alive, as it may respond later.
-            let late = backfill.source_nodes.pop_front();
-            backfill
-                .source_nodes
-                .extend(late.filter(|node| context.is_node_alive(*node)));
-            (backfill.requested_at_ms, backfill.unanswered_request_count) = (None, 0);
-        }
-        let Some(source) = backfill
-            .source_nodes
-            .front()
-            .filter(|_| self.log.complete_above_seq > 0)
-        else {
-            self.backfill = None;
-            return;
-        };
-        backfill.requested_at_ms = Some(now_ms);
+        backfill
+            .resend_timer
+            .get_or_insert(ResendTimer::start(context));
         let message = SlotMessage::BackfillRequest {
             epoch_chain: self.log.epoch_chain.clone(),
             end_seq: self.log.end_seq,
             up_to_seq: self.log.complete_above_seq,
         };
-        context.send_message(*source, self.slot, message);
-    }
-
-    fn try_next_backfill_source(&mut self, context: &mut NodeContext) {
-        if let Some(backfill) = &mut self.backfill {
-            backfill.source_nodes.pop_front();
-            (backfill.requested_at_ms, backfill.unanswered_request_count) = (None, 0);
-            self.request_backfill(context);
-        }
+        context.send_message(backfill.source_nodes[0], self.slot, message);
     }
 
     pub(super) fn on_backfill_request(
@@ -130,7 +182,7 @@ impl SlotReplica {
         context.send_message(from, self.slot, message);
     }
 
-    pub(super) fn on_backfill_response(
+    fn add_backfill_chunk(
         &mut self,
         from: NodeId,
         response: SlotMessage,
@@ -155,15 +207,14 @@ impl SlotReplica {
             return;
         }
         let mut writes = Vec::new();
-        if self
+        if !self
             .log
             .apply_backfill(after_seq, up_to_seq, entries, trim_watermarks, &mut writes)
         {
-            (backfill.requested_at_ms, backfill.unanswered_request_count) = (None, 0);
-            self.request_backfill(context);
-        } else {
-            self.try_next_backfill_source(context);
+            backfill.source_nodes.pop_front();
         }
+        (backfill.resend_timer, backfill.is_awaited) = (None, false);
+        self.end_backfill_if_done();
         context.store_log_writes(self.slot, writes, None);
     }
 }

@@ -40,6 +40,15 @@ impl ChunkBudget {
         fits
     }
 
+    /// Returns a budget of at most `bytes`, which even the first item must not exceed.
+    pub(super) fn strictly_within(self, bytes: usize) -> Self {
+        Self {
+            bytes_left: self.bytes_left.min(bytes),
+            is_chunk_empty: false,
+            ..self
+        }
+    }
+
     /// Sets aside `size` bytes for other content.
     pub(super) fn reserve_bytes(&mut self, size: usize) {
         self.bytes_left = self.bytes_left.saturating_sub(size);

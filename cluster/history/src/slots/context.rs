@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::outage::Outage;
+use super::ping::PeerLink;
 use super::replica::SlotReplica;
 use super::rules::{EnabledRules, Rule};
 use super::{
@@ -21,6 +23,8 @@ pub(crate) struct ClusterView {
     pub boot_number_by_node: BTreeMap<NodeId, u64>,
     /// Nodes that support [`SlotMessage::EarlyNotify`].
     pub peers_supporting_early_notify: BTreeSet<NodeId>,
+    /// Nodes that support [`SlotMessage::Ping`] and [`SlotMessage::OrderedRequest`].
+    pub peers_supporting_ping: BTreeSet<NodeId>,
     /// Roster of each live node, including this one. Nodes whose version lacks agreed rosters are
     /// absent.
     pub roster_by_node: BTreeMap<NodeId, RosterId>,
@@ -67,6 +71,8 @@ pub(super) struct NodeContext {
     pub(super) overdue_voters: BTreeSet<NodeId>,
     /// The cluster's membership, as this node knows it.
     pub(super) membership: Membership,
+    pub(super) peer_links: BTreeMap<NodeId, PeerLink>,
+    pub(super) outage: Outage,
     pub(super) queued_actions: Vec<Action>,
     /// Number of slots for which this node is starting a new epoch, as of the current tick.
     pub(super) opening_slot_count: usize,
@@ -101,6 +107,8 @@ impl NodeContext {
             live_voter_count: 1,
             overdue_voters: BTreeSet::new(),
             membership: Membership::default(),
+            peer_links: BTreeMap::new(),
+            outage: Outage::default(),
             queued_actions: Vec::new(),
             opening_slot_count: 0,
             newly_opened_slots: Vec::new(),
@@ -255,6 +263,7 @@ impl NodeContext {
         if to == self.node_id {
             self.loopback_messages.push_back((slot, message));
         } else {
+            self.count_sent_message(to, &message);
             self.queued_actions
                 .push(Action::SendMessage { to, slot, message });
         }
@@ -310,9 +319,9 @@ impl NodeContext {
             })
     }
 
-    /// Returns whether no write is pending and the grace period after a pause is over.
+    /// Returns whether no write is pending and no grace period is running.
     pub(super) fn has_no_pending_work(&self) -> bool {
-        self.pending_writes.is_empty() && !self.has_recently_resumed()
+        self.pending_writes.is_empty() && !self.has_recently_resumed() && !self.is_in_grace_period()
     }
 
     pub(super) fn next_random(&mut self) -> u64 {
@@ -346,8 +355,10 @@ impl NodeContext {
     /// Replaces the cluster view, and recomputes the placement if it has changed.
     pub(super) fn set_cluster_view(&mut self, view: ClusterView) {
         if view != self.cluster_view {
+            self.note_silent_nodes(&view);
             self.cluster_view = view;
             self.recompute_slot_placement();
+            self.update_outage();
         }
     }
 

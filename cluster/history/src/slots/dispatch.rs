@@ -1,12 +1,13 @@
 //! Routes incoming messages to their handlers.
 
 use super::fetch::FetchedChunk;
-use super::{Action, NodeId, SlotMessage, SlotNo, SlotProtocol};
+use super::{Action, NodeId, SlotMessage, SlotNo, SlotProtocol, SlotResponse};
 
 impl SlotProtocol {
     /// Handles loopback messages and flushes new appends until no local work is left.
     pub(super) fn process_local_work(&mut self) {
         loop {
+            self.send_queued_requests();
             while let Some((slot, message)) = self.node_context.loopback_messages.pop_front() {
                 self.dispatch_message(self.node_context.node_id, slot, message);
             }
@@ -16,7 +17,7 @@ impl SlotProtocol {
             for slot in std::mem::take(&mut self.node_context.newly_opened_slots) {
                 self.handle_owner_change(slot);
             }
-            if self.node_context.loopback_messages.is_empty() {
+            if self.node_context.loopback_messages.is_empty() && !self.requests.may_send_more {
                 return;
             }
         }
@@ -100,7 +101,7 @@ impl SlotProtocol {
                 replica.on_backfill_request(from, &epoch_chain, end_seq, up_to_seq, context);
             }
             response @ SlotMessage::BackfillResponse { .. } => {
-                replica.on_backfill_response(from, response, context)
+                self.on_backfill_response(from, slot, response)
             }
             SlotMessage::OwnerHeartbeat { slot_epochs } => {
                 self.on_owner_heartbeat(from, slot_epochs)
@@ -108,7 +109,28 @@ impl SlotProtocol {
             SlotMessage::Request {
                 request_id,
                 request,
-            } => replica.on_request(from, request_id, request, context),
+            } => replica.on_request(from, request_id, None, request, context),
+            SlotMessage::OrderedRequest {
+                request_id,
+                previous_request_id,
+                request,
+            } => replica.on_request(
+                from,
+                request_id,
+                Some(previous_request_id),
+                request,
+                context,
+            ),
+            SlotMessage::Ping { ping } => context.on_ping(from, ping),
+            SlotMessage::Pong {
+                ping,
+                received_count,
+                sent_count,
+            } => context.on_pong(from, ping, received_count, sent_count),
+            SlotMessage::Response {
+                request_id,
+                response: SlotResponse::NotOwner,
+            } => self.on_request_refused(from, request_id),
             SlotMessage::Response {
                 request_id,
                 response,

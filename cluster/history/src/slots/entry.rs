@@ -32,8 +32,17 @@ pub(crate) const MAX_EVENT_BYTES: usize = 8 << 20;
 /// this by accident.
 pub const MULTI_ROOM_ID_SUFFIX: &str = "…";
 
+/// Prefix of the id of an emit whose sender cannot retry. The accepting node retries it instead, and
+/// replicas keep the id for that long (rule *retry*). Users do not see the prefix.
+pub const RETRIED_ID_PREFIX: &str = "↻";
+
 /// First byte of a gap's id. Emit ids are UTF-8 and never contain it.
 pub(super) const GAP_MARKER_ID_PREFIX: u8 = 0xff;
+
+/// Returns an emit's id without its [`RETRIED_ID_PREFIX`].
+pub fn visible_emit_id(id: &[u8]) -> &[u8] {
+    id.strip_prefix(RETRIED_ID_PREFIX.as_bytes()).unwrap_or(id)
+}
 
 /// One entry of a slot's log.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,8 @@
 //! The owner's side of feeds: streams of committed entries to nodes with subscribers.
 //!
-//! A backlog that exceeds one message is pulled chunk by chunk. This gives a lagging subscriber
-//! backpressure, and the owner needs no buffer because the entries are in the log.
+//! A backlog that exceeds one message or meets a backlogged link is pulled chunk by chunk. This gives
+//! a lagging subscriber backpressure, and
+//! the owner needs no buffer because the entries are in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -66,6 +67,7 @@ impl OutboundFeed {
     ) {
         let mut chunk = ChunkBudget::new(&context.settings);
         let mut entries = Vec::new();
+        let was_pulled = self.has_backlog;
         let must_reply = self.sent_message_count == 0 || self.has_backlog;
         self.has_backlog = false;
         self.sent_up_to = commit;
@@ -83,6 +85,7 @@ impl OutboundFeed {
         if let Some(last) = entries.last().filter(|_| self.has_backlog) {
             self.sent_up_to = last.position;
         }
+        let pulled_bytes = was_pulled.then(|| entries.iter().map(|it| it.encoded_len()).sum());
         if !entries.is_empty() || must_reply {
             let chunk = FeedChunk {
                 interrupted_rooms,
@@ -92,6 +95,20 @@ impl OutboundFeed {
             };
             self.send_chunk(node, slot, chunk, context);
         }
+        if let Some(bytes) = pulled_bytes {
+            context.count_feed_backlog(node, bytes);
+        }
+    }
+
+    /// Tells the subscriber to ask for the next entries, which it can do only once it has received all
+    /// that is queued for it.
+    fn defer(&mut self, node: NodeId, slot: SlotNo, context: &mut NodeContext) {
+        self.has_backlog = true;
+        let chunk = FeedChunk {
+            has_more: true,
+            ..FeedChunk::default()
+        };
+        self.send_chunk(node, slot, chunk, context);
     }
 
     fn send_chunk(
@@ -136,6 +153,14 @@ impl OutboundFeeds {
     pub(super) fn stream_progress(&self) -> impl Iterator<Item = (NodeId, u64, u64)> + '_ {
         let feeds = self.by_node.iter();
         feeds.map(|(node, feed)| (*node, feed.stream_id, feed.sent_message_count))
+    }
+
+    /// Tells the subscribers how far their feeds have got. From an older position, they could not resume
+    /// until the next owner has finished its backfill.
+    pub(super) fn send_final_positions(&mut self, slot: SlotNo, context: &mut NodeContext) {
+        for (node, feed) in self.by_node.iter_mut().filter(|(_, it)| !it.has_backlog) {
+            feed.send_chunk(*node, slot, FeedChunk::default(), context);
+        }
     }
 
     /// Returns the rooms of all feeds, once for each subscriber node.
@@ -200,6 +225,29 @@ impl SlotReplica {
             self.on_replicate_ack(from, epoch, after.seq, context);
         }
         let commit = self.commit_position();
+        let needs_backfill = self.backfill.is_some()
+            && after.is_some_and(|after| {
+                rooms.iter().any(|(room, is_new)| {
+                    !is_new
+                        && matches!(
+                            self.check_readable_from(room, after, commit.seq, context),
+                            Err(PositionError::NotBackfilled)
+                        )
+                })
+            });
+        if let Some(backfill) = self.backfill.as_mut().filter(|_| needs_backfill) {
+            backfill.is_awaited = true;
+            backfill.waiting_feeds.insert(
+                from,
+                SlotMessage::FeedOpen {
+                    epoch,
+                    stream_id,
+                    rooms,
+                    resume_after: after,
+                },
+            );
+            return;
+        }
         let (mut interrupted, mut old, mut new) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
         for (room, is_new) in rooms {
             if is_new {
@@ -214,7 +262,7 @@ impl SlotReplica {
                 {
                     let _ = new.insert(room);
                 }
-                Some(Err(PositionError::NotBackfilled)) if self.backfill.is_some() => return,
+
                 _ => interrupted.push(room),
             }
         }
@@ -251,6 +299,9 @@ impl SlotReplica {
         };
         if feed.stream_id != stream || feed.sent_message_count != index || !feed.has_backlog {
             return;
+        }
+        if !context.may_send_feed_backlog(from) {
+            return feed.defer(from, slot, context);
         }
         // Interrupt rooms whose entries were trimmed before they were sent.
         let (log, after) = (&self.log, feed.sent_up_to);
@@ -329,6 +380,13 @@ impl SlotReplica {
         // Read the log once, however many nodes subscribe.
         let events: Vec<_> = readable_events(&self.log, start, commit.seq).collect();
         for (node, feed) in feeds.iter_mut().filter(|(_, it)| is_due(it)) {
+            // A response must not overtake its event.
+            if context.is_link_backlogged(*node)
+                && !owner_state.commit_waiters.has_request_after(*node, 0)
+            {
+                feed.defer(*node, self.slot, context);
+                continue;
+            }
             let unsent = &events[events.partition_point(|(seq, ..)| *seq <= feed.sent_up_to.seq)..];
             feed.send_next_chunk(
                 *node,

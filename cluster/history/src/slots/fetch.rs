@@ -5,10 +5,8 @@
 
 use super::context::NodeContext;
 use super::log::{LogSnapshot, SlotLog, SnapshotCursor};
+use super::resend::{Awaited, ResendTimer};
 use super::{EpochId, NodeId, SlotMessage, SlotNo};
-
-/// Interval at which an unanswered request is resent.
-const RESEND_INTERVAL_MS: u64 = 250;
 
 /// A fetch in progress: the chunks received so far, and where to continue.
 #[derive(Clone, Debug)]
@@ -17,9 +15,9 @@ pub(super) struct LogFetch {
     source_node: NodeId,
     partial_snapshot: LogSnapshot,
     cursor: Option<SnapshotCursor>,
-    requested_at_ms: u64,
+    resend_timer: ResendTimer,
     /// Time at which the last chunk arrived, or the fetch started.
-    pub(super) last_chunk_at_ms: u64,
+    last_chunk_at_ms: u64,
 }
 
 /// One received chunk of a log snapshot.
@@ -54,12 +52,12 @@ impl LogFetch {
         log: &SlotLog,
         context: &mut NodeContext,
     ) -> Self {
-        let mut fetch = Self {
+        let fetch = Self {
             epoch,
             source_node: from,
             partial_snapshot: LogSnapshot::default(),
             cursor: None,
-            requested_at_ms: 0,
+            resend_timer: ResendTimer::start(context),
             last_chunk_at_ms: context.now.monotonic_ms,
         };
         fetch.request_next_chunk(slot, log, context);
@@ -71,8 +69,7 @@ impl LogFetch {
     }
 
     /// Requests the next chunk.
-    fn request_next_chunk(&mut self, slot: SlotNo, log: &SlotLog, context: &mut NodeContext) {
-        self.requested_at_ms = context.now.monotonic_ms;
+    fn request_next_chunk(&self, slot: SlotNo, log: &SlotLog, context: &mut NodeContext) {
         let message = SlotMessage::FetchLogRequest {
             epoch: self.epoch,
             epoch_chain: log.epoch_chain.clone(),
@@ -82,8 +79,16 @@ impl LogFetch {
         context.send_message(self.source_node, slot, message);
     }
 
+    /// Returns whether the source has taken more than `timeout_ms` for the next chunk.
+    pub(super) fn has_timed_out(&self, timeout_ms: u64, context: &mut NodeContext) -> bool {
+        context.has_timed_out(self.source_node, self.last_chunk_at_ms, timeout_ms)
+    }
+
     pub(super) fn resend_if_due(&mut self, slot: SlotNo, log: &SlotLog, context: &mut NodeContext) {
-        if context.now.monotonic_ms >= self.requested_at_ms + RESEND_INTERVAL_MS {
+        if self
+            .resend_timer
+            .poll(self.source_node, Awaited::Response, context)
+        {
             self.request_next_chunk(slot, log, context);
         }
     }
@@ -122,6 +127,7 @@ impl LogFetch {
             return FetchProgress::Complete(std::mem::take(&mut self.partial_snapshot));
         }
         self.cursor = next_cursor;
+        self.resend_timer = ResendTimer::start(context);
         self.request_next_chunk(slot, log, context);
         FetchProgress::Partial
     }

@@ -134,7 +134,7 @@ impl SlotReplica {
         let ReplicaRole::CatchingUp(catch_up) = &mut self.role else {
             return;
         };
-        if context.now.monotonic_ms >= catch_up.fetch.last_chunk_at_ms + CATCH_UP_TIMEOUT_MS {
+        if catch_up.fetch.has_timed_out(CATCH_UP_TIMEOUT_MS, context) {
             self.role = ReplicaRole::None;
         } else {
             catch_up.fetch.resend_if_due(self.slot, &self.log, context);

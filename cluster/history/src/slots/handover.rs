@@ -30,6 +30,8 @@ pub(super) struct SlotHandover {
     /// which it was last ready.
     successor_last_ready_at_ms: BTreeMap<NodeId, u64>,
     progress: HandoverProgress,
+    /// The last request before the latest call to start the handover.
+    last_request_id: u64,
 }
 
 /// The remaining work of a handover.
@@ -53,11 +55,12 @@ impl SlotProtocol {
     pub(crate) fn start_handover(&mut self, deadline_ms: u64) {
         let now_ms = self.node_context.now.monotonic_ms;
         self.node_context.is_idle = false;
-        self.slot_handover.get_or_insert(SlotHandover {
+        let handover = self.slot_handover.get_or_insert(SlotHandover {
             forced_leave_at_ms: deadline_ms - deadline_ms.saturating_sub(now_ms) / 4,
             last_fetch_served_at_ms: now_ms,
             ..SlotHandover::default()
         });
+        handover.last_request_id = self.id_generator.next_id();
     }
 
     /// Returns the handover's remaining work as of the last tick, or `None` if this node is not
@@ -74,7 +77,7 @@ impl SlotProtocol {
     }
 
     /// Stops waiting for a peer that is also shutting down, as opposed to one that went silent.
-    pub(crate) fn dismiss_successor(&mut self, node: NodeId) {
+    pub(super) fn dismiss_successor(&mut self, node: NodeId) {
         if let Some(handover) = &mut self.slot_handover {
             handover.successor_last_ready_at_ms.remove(&node);
         }
@@ -133,6 +136,15 @@ impl SlotProtocol {
         };
         handover.progress = handover.compute_progress(&ready, &self.replicas, context);
         let now_ms = context.now.monotonic_ms;
+        if self
+            .requests
+            .has_retried_emit_up_to(handover.last_request_id)
+        {
+            // Retries that cannot finish in time must become gaps while this node can still report them.
+            self.requests.gives_up_retries |= now_ms >= handover.forced_leave_at_ms
+                || (ready.is_empty() && handover.progress.is_finished);
+            handover.progress.is_finished = false;
+        }
         if (handover.last_query_at_ms).is_some_and(|at| now_ms < at + HELD_SLOTS_QUERY_INTERVAL_MS)
         {
             return;

@@ -10,7 +10,10 @@ const HEARTBEAT_INTERVAL_MS: u64 = 1000;
 
 impl SlotProtocol {
     pub(super) fn send_heartbeats(&mut self) {
-        if self.node_context.now.monotonic_ms < self.last_heartbeat_at_ms + HEARTBEAT_INTERVAL_MS {
+        let is_due =
+            self.node_context.now.monotonic_ms >= self.last_heartbeat_at_ms + HEARTBEAT_INTERVAL_MS;
+        self.node_context.send_pings(is_due);
+        if !is_due {
             return;
         }
         self.last_heartbeat_at_ms = self.node_context.now.monotonic_ms;

@@ -21,7 +21,7 @@ impl SlotProtocol {
 
     /// Returns whether no request, handover, write or subscription is pending.
     pub(super) fn has_no_pending_work(&self) -> bool {
-        self.pending_requests.is_empty()
+        self.requests.is_empty()
             && self.slot_handover.is_none()
             && self.node_context.has_no_pending_work()
             && !self

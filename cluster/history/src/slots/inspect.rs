@@ -26,6 +26,7 @@ impl ClusterView {
             boot_number_by_node: all.iter().map(|id| (*id, 1)).collect(),
             ready_nodes: all.clone(),
             peers_supporting_early_notify: all.clone(),
+            peers_supporting_ping: all.clone(),
             live_nodes: all,
             ..Self::default()
         }
@@ -41,6 +42,7 @@ impl SlotProtocol {
                 message,
                 SlotMessage::FeedHeartbeat { .. }
                     | SlotMessage::OwnerHeartbeat { .. }
+                    | SlotMessage::Ping { .. }
                     | SlotMessage::ReplicateEntries { .. }
                     | SlotMessage::RosterAnnouncement { .. }
             ),

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tidings_cluster::extension::Priority;
 
 use super::log::{LogSnapshot, SnapshotCursor};
+use super::ping::Ping;
 use super::{
     AgreedRoster, Entry, EpochChain, EpochId, NodeId, Position, PrivateSessionId, RecoveryRecord,
     RecoveryRecordOwner, Room, RosterId, SlotNo,
@@ -304,6 +306,34 @@ pub(crate) enum SlotMessage {
     },
     /// Tells a draining node which slots the sender holds, in response to `HeldSlotsQuery`.
     HeldSlotsResponse { report: HeldSlotsReport },
+    /// Asks for a `Pong`, to learn that all earlier messages have arrived or are lost.
+    Ping { ping: Ping },
+    /// The response to a `Ping`.
+    Pong {
+        ping: Ping,
+        /// Number of normal messages that the sender has received from this peer.
+        received_count: u64,
+        /// Number of messages that the sender has sent on the stream of this pong.
+        sent_count: u64,
+    },
+    /// A `Request` with an emit, which the owner refuses unless it has accepted the sender's previous
+    /// one (rule *order*).
+    OrderedRequest {
+        request_id: u64,
+        previous_request_id: u64,
+        request: SlotRequest,
+    },
+}
+
+impl SlotMessage {
+    /// Returns the stream that carries this message.
+    pub(crate) fn priority(&self) -> Priority {
+        match self {
+            Self::BackfillResponse { .. } => Priority::Bulk,
+            Self::Pong { ping, .. } => ping.pong_priority(),
+            _ => Priority::Normal,
+        }
+    }
 }
 
 /// An operation that only a slot's owner can perform. All are safe to retry.

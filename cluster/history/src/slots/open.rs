@@ -20,6 +20,7 @@ use super::{
     fetch::{FetchProgress, FetchedChunk, LogFetch},
     log::{LogWrite, SnapshotCursor},
     replica::{ReplicaRole, SlotReplica},
+    resend::ResendTimers,
     rules::Rule,
 };
 
@@ -34,8 +35,6 @@ const MIN_STEP_TIMEOUT_MS: u64 = 1000;
 /// [`COLLECT_PROMISES_TIMEOUT_MS`]. With a fixed timeout, nodes that are short of CPU would time
 /// out and start over forever.
 const STEP_TIMEOUT_ROUND_TRIPS: u64 = 4;
-/// Interval at which a missing promise is requested again.
-const RESEND_INTERVAL_MS: u64 = 250;
 
 /// The current step of an `EpochOpenAttempt`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,7 +59,8 @@ pub(super) struct EpochOpenAttempt {
     stage_started_at_ms: u64,
     /// Timeout of each stage that follows the collection of promises.
     step_timeout_ms: u64,
-    requested_at_ms: u64,
+    /// Timers of the current stage's requests.
+    resend_timers: ResendTimers,
     log_reports_by_node: BTreeMap<NodeId, SealedLogReport>,
     base_log_fetch: Option<LogFetch>,
     /// Highest sequence number of the base log.
@@ -71,8 +71,8 @@ pub(super) struct EpochOpenAttempt {
     /// Whether the opener has flushed the base log.
     is_base_log_stored: bool,
     follower: Option<NodeId>,
-    /// Cursor of the follower's latest fetch, to detect its progress.
-    follower_fetch_cursor: Option<SnapshotCursor>,
+    /// Cursor of the follower's latest fetch, if it has begun, to detect its progress.
+    follower_fetch_cursor: Option<Option<SnapshotCursor>>,
     is_follower_ready: bool,
     nodes_that_stored_assignment: BTreeSet<NodeId>,
 }
@@ -105,7 +105,7 @@ impl SlotReplica {
             epoch,
             started_at_ms: context.now.monotonic_ms,
             stage_started_at_ms: context.now.monotonic_ms,
-            requested_at_ms: context.now.monotonic_ms,
+
             ..EpochOpenAttempt::default()
         }));
         self.send_seal_log_requests(context);
@@ -119,11 +119,11 @@ impl SlotReplica {
     }
 
     fn send_seal_log_requests(&mut self, context: &mut NodeContext) {
-        let ReplicaRole::OpeningEpoch(opening) = &self.role else {
+        let ReplicaRole::OpeningEpoch(opening) = &mut self.role else {
             return;
         };
-        let mut missing = context.live_nodes();
-        missing.retain(|node| !opening.log_reports_by_node.contains_key(node));
+        let mut missing = opening.nodes_without_promise(context);
+        missing.retain(|node| opening.resend_timers.poll(*node, context));
         for node in missing {
             context.send_message(
                 node,
@@ -221,56 +221,60 @@ impl SlotReplica {
         let ReplicaRole::OpeningEpoch(opening) = &mut self.role else {
             return;
         };
-        if context.was_paused_since(opening.started_at_ms) {
-            // After a pause, other nodes have opened the slot without this one, or are about to.
+        if context.was_paused_since(opening.started_at_ms) || context.outage.awaits_quorum {
+            // Meanwhile, other nodes have opened the slot without this one, or are about to.
             return self.abort_open_attempt(context);
         }
-        let waited = context
-            .now
-            .monotonic_ms
-            .saturating_sub(opening.stage_started_at_ms);
+        let (since_ms, step_timeout_ms) = (opening.stage_started_at_ms, opening.step_timeout_ms);
         match opening.stage {
             EpochOpenStage::CollectingPromises => {
-                let mut alive = context
-                    .cluster_view
-                    .live_nodes
-                    .iter()
-                    .filter(|it| context.is_node_alive(**it));
-                let all = alive.all(|node| opening.log_reports_by_node.contains_key(node));
+                let missing = opening.nodes_without_promise(context);
+                let all = missing.is_empty();
                 let own = opening.log_reports_by_node.contains_key(&context.node_id);
                 let enough = install::has_quorum_promised(&opening.log_reports_by_node, context)
-                    || !context.has_recently_resumed();
-                if own && enough && (all || waited >= COLLECT_PROMISES_TIMEOUT_MS) {
+                    || !(context.has_recently_resumed() || context.is_in_grace_period());
+                if own
+                    && enough
+                    && (all
+                        || context.have_all_timed_out(
+                            &missing,
+                            since_ms,
+                            COLLECT_PROMISES_TIMEOUT_MS,
+                        ))
+                {
                     let is_measured = all
                         && context
                             .enabled_rules
                             .is_enabled(Rule::AdaptEpochOpenTimeout);
+                    let waited = context.now.monotonic_ms.saturating_sub(since_ms);
                     let round_trip_ms = if is_measured { waited } else { 0 };
                     opening.step_timeout_ms = (STEP_TIMEOUT_ROUND_TRIPS * round_trip_ms)
                         .clamp(MIN_STEP_TIMEOUT_MS, COLLECT_PROMISES_TIMEOUT_MS);
                     self.choose_base_log(context);
-                } else if waited >= 2 * COLLECT_PROMISES_TIMEOUT_MS {
+                } else if context.have_all_timed_out(
+                    &missing,
+                    since_ms,
+                    2 * COLLECT_PROMISES_TIMEOUT_MS,
+                ) {
                     self.abort_open_attempt(context);
-                } else if context.now.monotonic_ms >= opening.requested_at_ms + RESEND_INTERVAL_MS {
-                    opening.requested_at_ms = context.now.monotonic_ms;
+                } else {
                     self.send_seal_log_requests(context);
                 }
             }
             EpochOpenStage::FetchingBaseLog => match &mut opening.base_log_fetch {
-                Some(it)
-                    if context.now.monotonic_ms < it.last_chunk_at_ms + opening.step_timeout_ms =>
-                {
+                Some(it) if !it.has_timed_out(step_timeout_ms, context) => {
                     it.resend_if_due(self.slot, &self.log, context);
                 }
                 _ => self.abort_open_attempt(context),
             },
             EpochOpenStage::ReplicatingBaseLog if opening.is_base_log_stored => {
                 if opening.is_follower_ready
-                    || opening.follower.is_none()
-                    || waited >= opening.step_timeout_ms
+                    || opening
+                        .follower
+                        .is_none_or(|it| context.has_timed_out(it, since_ms, step_timeout_ms))
                 {
                     self.start_storing_assignment(context);
-                } else if context.now.monotonic_ms >= opening.retry_at_ms() {
+                } else {
                     self.send_follow_request(context);
                 }
             }
@@ -284,9 +288,10 @@ impl SlotReplica {
                     || !context
                         .enabled_rules
                         .is_enabled(Rule::CommitNeedsAssignmentQuorum);
-                if enough || waited >= opening.step_timeout_ms {
+                let missing = opening.nodes_without_assignment(context);
+                if enough || context.have_all_timed_out(&missing, since_ms, step_timeout_ms) {
                     self.finish_opening_epoch(enough, context);
-                } else if context.now.monotonic_ms >= opening.retry_at_ms() {
+                } else {
                     self.send_store_assignment_requests(context);
                 }
             }
@@ -298,7 +303,7 @@ impl SlotReplica {
         if let ReplicaRole::OpeningEpoch(opening) = &mut self.role {
             opening.stage = stage;
             opening.stage_started_at_ms = context.now.monotonic_ms;
-            opening.requested_at_ms = context.now.monotonic_ms;
+            opening.resend_timers = ResendTimers::default();
         }
     }
 
@@ -381,8 +386,8 @@ impl SlotReplica {
             ReplicaRole::OpeningEpoch(opening) if opening.epoch == epoch => {
                 let may_serve = opening.stage == EpochOpenStage::ReplicatingBaseLog
                     && opening.follower == Some(to);
-                if may_serve && opening.follower_fetch_cursor != *cursor {
-                    opening.follower_fetch_cursor.clone_from(cursor);
+                if may_serve && opening.follower_fetch_cursor.as_ref() != Some(cursor) {
+                    opening.follower_fetch_cursor = Some(cursor.clone());
                     opening.stage_started_at_ms = context.now.monotonic_ms;
                 }
                 may_serve
@@ -426,7 +431,9 @@ impl SlotReplica {
         let Some(follower) = opening.follower else {
             return;
         };
-        opening.requested_at_ms = context.now.monotonic_ms;
+        if !opening.resend_timers.poll(follower, context) {
+            return;
+        }
         let sources = opening.log_reports_by_node.keys().copied();
         let message = SlotMessage::FollowRequest {
             epoch: opening.epoch,
@@ -459,9 +466,17 @@ impl SlotReplica {
 }
 
 impl EpochOpenAttempt {
-    /// Returns the time at which the current step's request is resent.
-    fn retry_at_ms(&self) -> u64 {
-        self.requested_at_ms + self.step_timeout_ms / STEP_TIMEOUT_ROUND_TRIPS
+    fn nodes_without_promise(&self, context: &NodeContext) -> Vec<NodeId> {
+        let live = context.live_nodes().into_iter();
+        live.filter(|node| !self.log_reports_by_node.contains_key(node))
+            .collect()
+    }
+
+    fn nodes_without_assignment(&self, context: &NodeContext) -> Vec<NodeId> {
+        let sealed = install::promisers_with_same_roster(&self.log_reports_by_node, context);
+        sealed
+            .filter(|node| !self.nodes_that_stored_assignment.contains(node))
+            .collect()
     }
 
     fn replica_set(&self, own: NodeId) -> Vec<NodeId> {

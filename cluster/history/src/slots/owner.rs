@@ -13,13 +13,14 @@ use super::feed::OutboundFeeds;
 use super::follow::push_recovery_record_write;
 use super::replica::{ReplicaRole, SlotReplica};
 use super::replication::ReplicationWindow;
+use super::resend::ResendTimer;
 use super::rules::{EnabledRules, Rule};
 use super::{
     EntryBody, EpochId, LogWrite, NodeId, Position, PrivateSessionId, Room, SlotMessage, SlotNo,
     SlotRequest, SlotResponse,
 };
 
-/// Time without an acknowledgement after which failover replaces the follower in a new epoch.
+/// Time for which a follower may leave delivered entries unacknowledged before failover replaces it.
 const FOLLOWER_TIMEOUT_MS: u64 = 1000;
 
 /// Pid of the no-op entry that serves as a barrier. The entry deletes this record, which never
@@ -47,10 +48,13 @@ pub(super) struct OwnerState {
     /// Sequence number up to which entries may be sent to the follower.
     pub(super) replication_limit_seq: u64,
     /// Time at which the follower last made progress or was up to date.
-    pub(super) last_follower_ack_at_ms: u64,
+    last_follower_ack_at_ms: u64,
+    pub(super) retransmit_timer: ResendTimer,
     pub(super) replication_window: ReplicationWindow,
     pub(super) sent_early_notifications: SentNotifications,
     pub(super) commit_waiters: CommitWaiters,
+    /// Highest request id among each node's accepted emits.
+    last_emit_request_by_node: BTreeMap<NodeId, u64>,
     /// Negative responses that are held until the next no-op (barrier) entry commits, which proves
     /// that this node still owns the slot.
     deferred_rejections: BTreeMap<Requester, ResponseAfterCommit>,
@@ -93,16 +97,23 @@ impl OwnerState {
     }
 
     /// Returns whether the follower has left entries unacknowledged for too long.
-    pub(super) fn is_follower_late(&self, now_ms: u64) -> bool {
-        self.replica_set.len() > 1
-            && self.follower_acked_seq < self.replication_limit_seq
-            && now_ms >= self.last_follower_ack_at_ms + FOLLOWER_TIMEOUT_MS
+    pub(super) fn is_follower_late(&self, context: &mut NodeContext) -> bool {
+        self.follower_acked_seq < self.replication_limit_seq
+            && self.follower().is_some_and(|follower| {
+                context.has_timed_out(follower, self.last_follower_ack_at_ms, FOLLOWER_TIMEOUT_MS)
+            })
+    }
+
+    /// Restarts the follower's timeout and the wait for a retransmission.
+    pub(super) fn note_follower_progress(&mut self, context: &NodeContext) {
+        self.last_follower_ack_at_ms = context.now.monotonic_ms;
+        self.retransmit_timer = ResendTimer::start(context);
     }
 
     /// Allows entries up to `seq` to be sent to the follower.
-    fn allow_replication_up_to(&mut self, seq: u64, now_ms: u64) {
+    fn allow_replication_up_to(&mut self, seq: u64, context: &NodeContext) {
         if self.follower_acked_seq == self.replication_limit_seq {
-            self.last_follower_ack_at_ms = now_ms;
+            self.note_follower_progress(context);
         }
         self.replication_limit_seq = self.replication_limit_seq.max(seq);
     }
@@ -140,10 +151,11 @@ impl SlotReplica {
         &mut self,
         from: NodeId,
         request_id: u64,
+        previous_request_id: Option<u64>,
         request: SlotRequest,
         context: &mut NodeContext,
     ) {
-        let ReplicaRole::Owner(owner_state) = &self.role else {
+        let ReplicaRole::Owner(owner_state) = &mut self.role else {
             let response = SlotResponse::NotOwner;
             return context.send_message(
                 from,
@@ -155,6 +167,12 @@ impl SlotReplica {
             );
         };
         let has_quorum = owner_state.quorum_committed;
+        let last_emit_request = owner_state
+            .last_emit_request_by_node
+            .entry(from)
+            .or_default();
+        let is_out_of_order = previous_request_id > Some(*last_emit_request)
+            && context.enabled_rules.is_enabled(Rule::AcceptEmitsInOrder);
         let requester = Requester {
             node: from,
             request_id,
@@ -179,11 +197,13 @@ impl SlotReplica {
                 );
             }
             SlotRequest::Emit { room, .. }
-                if !has_quorum
-                    && (context.settings.requires_quorum
-                        || !self.unconfirmed_events.can_track_room(&room)) =>
+                if is_out_of_order
+                    || !has_quorum
+                        && (context.settings.requires_quorum
+                            || context.is_in_grace_period()
+                            || !self.unconfirmed_events.can_track_room(&room)) =>
             {
-                // The requester retries, in case a quorum-committed epoch follows soon.
+                // The requester retries: the missing emit arrives, or a quorum-committed epoch follows soon.
                 let response = SlotResponse::NotOwner;
                 context.send_message(
                     from,
@@ -198,7 +218,10 @@ impl SlotReplica {
                 room,
                 emit_id,
                 payload,
-            } => self.append_event(requester, room, emit_id, payload, context),
+            } => {
+                *last_emit_request = request_id.max(*last_emit_request);
+                self.append_event(requester, room, emit_id, payload, context)
+            }
             SlotRequest::ReadMissedEntries {
                 room_start_positions,
                 required_positions,
@@ -249,6 +272,9 @@ impl SlotReplica {
                 ResponseAfterCommit::HistoryUnavailable,
                 context,
             );
+        }
+        if let (SlotResponse::NotOwner, Some(backfill)) = (&response, &mut self.backfill) {
+            backfill.is_awaited = true;
         }
         let Requester { node, request_id } = requester;
         context.send_message(
@@ -411,7 +437,7 @@ impl SlotReplica {
                     .enabled_rules
                     .is_enabled(Rule::StoreBeforeEarlyNotify)
             {
-                owner_state.allow_replication_up_to(end, context.now.monotonic_ms);
+                owner_state.allow_replication_up_to(end, context);
             }
         }
         self.replicate_to_follower(context);
@@ -433,7 +459,7 @@ impl SlotReplica {
             && owner_state.epoch == epoch
         {
             owner_state.flushed_seq = owner_state.flushed_seq.max(seq);
-            owner_state.allow_replication_up_to(seq, context.now.monotonic_ms);
+            owner_state.allow_replication_up_to(seq, context);
             self.replicate_to_follower(context);
             self.send_early_notify(context);
             self.advance_commit(context);

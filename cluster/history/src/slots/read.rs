@@ -103,6 +103,9 @@ impl SlotReplica {
         let after = match after
             .map(|after| (after, self.log.check_readable_from(room, after, commit.seq)))
         {
+            None if self.backfill.is_some() && self.log.complete_above_seq > 0 => {
+                return SlotResponse::NotOwner;
+            }
             None => self.log.room_complete_above_seq(room),
             Some((after, Ok(()))) => after.seq,
             Some((_, Err(PositionError::NotBackfilled))) if self.backfill.is_some() => {

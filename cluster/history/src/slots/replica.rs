@@ -190,7 +190,10 @@ impl SlotReplica {
         }
         // Requests that were waiting for an early notification are retried.
         self.pending_notifications = PendingNotifications::default();
-        if let ReplicaRole::Owner(owner_state) = std::mem::take(&mut self.role) {
+        if let ReplicaRole::Owner(mut owner_state) = std::mem::take(&mut self.role) {
+            owner_state
+                .subscriber_feeds
+                .send_final_positions(self.slot, context);
             context
                 .queued_actions
                 .push(Action::SlotClosed { slot: self.slot });

@@ -5,10 +5,9 @@ use std::collections::VecDeque;
 use super::chunk::ChunkBudget;
 use super::context::NodeContext;
 use super::replica::{ReplicaRole, SlotReplica};
+use super::resend::Awaited;
 use super::{EpochId, NodeId, SlotMessage};
 
-/// Interval at which unacknowledged entries are retransmitted.
-const RETRANSMIT_INTERVAL_MS: u64 = 250;
 /// Size of the send window, in full chunks.
 const MAX_IN_FLIGHT_CHUNKS: usize = 4;
 
@@ -20,8 +19,6 @@ pub(super) struct ReplicationWindow {
     /// Last sequence number and size of each unacknowledged chunk.
     in_flight_chunks: VecDeque<(u64, usize)>,
     in_flight_bytes: usize,
-    /// Time of the last retransmission.
-    retransmitted_at_ms: u64,
 }
 
 impl ReplicationWindow {
@@ -95,21 +92,18 @@ impl SlotReplica {
         }
     }
 
-    /// Retransmits the unacknowledged entries if the follower has made no progress for a while.
+    /// Retransmits the unacknowledged entries if they were lost or ignored.
     pub(super) fn retransmit_if_stalled(&mut self, context: &mut NodeContext) {
         let ReplicaRole::Owner(owner_state) = &mut self.role else {
             return;
         };
-        let since_ms = owner_state
-            .last_follower_ack_at_ms
-            .max(owner_state.replication_window.retransmitted_at_ms);
         if owner_state.follower_acked_seq < owner_state.replication_limit_seq
-            && context.now.monotonic_ms >= since_ms + RETRANSMIT_INTERVAL_MS
+            && let Some(follower) = owner_state.follower()
+            && owner_state
+                .retransmit_timer
+                .poll(follower, Awaited::Response, context)
         {
-            owner_state.replication_window = ReplicationWindow {
-                retransmitted_at_ms: context.now.monotonic_ms,
-                ..ReplicationWindow::new(owner_state.follower_acked_seq)
-            };
+            owner_state.replication_window = ReplicationWindow::new(owner_state.follower_acked_seq);
             self.replicate_to_follower(context);
             self.resend_early_notify(context);
         }
@@ -128,7 +122,7 @@ impl SlotReplica {
             && owner_state.follower_acked_seq < seq
         {
             owner_state.follower_acked_seq = seq;
-            owner_state.last_follower_ack_at_ms = context.now.monotonic_ms;
+            owner_state.note_follower_progress(context);
             owner_state.replication_window.on_ack(seq);
             owner_state.sent_early_notifications.on_acked(seq);
             self.advance_commit(context);

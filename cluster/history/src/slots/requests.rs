@@ -1,41 +1,63 @@
-//! This node's requests and subscriptions to slot owners, with retries until an owner responds.
+//! This node's requests to slot owners, from their submission to a response or their deadline.
 
-use super::entry::RECORD_RENEWAL_INTERVAL_EPOCHS;
-use super::subscriber::FeedSubscriber;
-use super::{
-    Action, NodeId, Position, Room, SlotMessage, SlotNo, SlotProtocol, SlotRequest, SlotResponse,
-};
+mod send;
+mod table;
+mod window;
+
+use super::resend::{Awaited, ResendTimer};
+use super::{Action, ClockReading, NodeId, SlotNo, SlotProtocol, SlotRequest, SlotResponse};
+pub(crate) use table::RequestClass;
+pub(super) use table::RequestTable;
+use table::{PendingRequest, Stage, Waiter};
 
 /// Time after which a request fails as unavailable.
-pub(super) const REQUEST_TIMEOUT_MS: u64 = 3000;
-/// Interval at which an unanswered request is resent, to the same owner or a new one.
-const RESEND_INTERVAL_MS: u64 = 500;
-/// Retry delay when no owner is known or the node replied `NotOwner`.
-const NO_OWNER_RETRY_DELAY_MS: u64 = 100;
+pub(crate) const REQUEST_TIMEOUT_MS: u64 = 3000;
+/// Time for which the node then goes on with an emit whose sender cannot retry (rule *retry*).
+pub(super) const RETRY_TIMEOUT_MS: u64 = 30_000;
+/// Maximum memory of such emits. The node gives up on those that do not fit.
+pub(super) const MAX_RETRY_QUEUE_BYTES: usize = 16 << 20;
+/// Delay before a refused emit is sent again.
+const REFUSED_RETRY_DELAY_MS: u64 = 100;
+/// Remaining time below which a read leaves a busy route's queue, as its response would be late.
+const MIN_READ_TIME_MS: u64 = 1000;
 
-/// A request that has no response yet.
-#[derive(Clone, Debug)]
-pub(super) struct PendingRequest {
-    /// The driver's id for the request, which differs from its id on the wire.
-    driver_request_id: u64,
-    slot: SlotNo,
-    request: SlotRequest,
-    deadline_ms: u64,
-    retry_at_ms: u64,
+/// The emits that this node retries for their senders.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RetryStatus {
+    /// Emits that are being retried.
+    pub queued_count: u64,
+    /// Memory of those emits.
+    pub queued_bytes: usize,
+    /// Emits on which the node has given up since it started.
+    pub abandoned_count: u64,
+    /// Those among them that got no gap, because their slot was tracking too many rooms.
+    pub unreported_count: u64,
 }
 
 impl SlotProtocol {
-    /// Sends a request to a slot's owner, with retries. [`Action::CompleteRequest`] follows within
-    /// three seconds.
-    ///
-    /// Room positions in a written record may be very old. They are first replaced with equivalent
-    /// positions in the current epoch, so that they stay verifiable after many more epochs.
+    #[cfg(test)]
     pub(crate) fn submit_request(
         &mut self,
         request_id: u64,
         slot: SlotNo,
+        request: SlotRequest,
+        now: ClockReading,
+    ) {
+        self.submit_request_within(REQUEST_TIMEOUT_MS, request_id, slot, request, now);
+    }
+
+    /// Sends a request to a slot's owner, with retries. [`Action::CompleteRequest`] follows within
+    /// `timeout_ms`.
+    ///
+    /// Room positions in a written record may be very old. They are first replaced with equivalent
+    /// positions in the current epoch, so that they stay verifiable after many more epochs.
+    pub(crate) fn submit_request_within(
+        &mut self,
+        timeout_ms: u64,
+        request_id: u64,
+        slot: SlotNo,
         mut request: SlotRequest,
-        now: super::ClockReading,
+        now: ClockReading,
     ) {
         self.node_context.advance_clock(now);
         if let SlotRequest::PutRecoveryRecord { record, .. } = &mut request {
@@ -45,234 +67,200 @@ impl SlotProtocol {
                 *start = renewed.unwrap_or(*start);
             }
         }
+
+        // A new client connects without a record, rather than wait for the end of an outage.
+        let is_new_record = matches!(
+            request,
+            SlotRequest::PutRecoveryRecord {
+                takeover_position: None,
+                ..
+            }
+        );
+        if is_new_record && self.node_context.outage.awaits_quorum {
+            return self.complete_request(request_id, SlotResponse::Unavailable);
+        }
         let pending = PendingRequest {
-            driver_request_id: request_id,
             slot,
             request,
-            deadline_ms: now.monotonic_ms + REQUEST_TIMEOUT_MS,
-            retry_at_ms: now.monotonic_ms,
+            waiter: Waiter::Caller(request_id),
+            deadline_ms: now.monotonic_ms + timeout_ms,
+            stage: Stage::Queued,
+            resend_timer: ResendTimer::default(),
         };
         // Use an id that is unique across boots, as a late response may be meant for an earlier
         // boot.
-        let request_id = self.id_generator.next_id();
-        self.pending_requests.insert(request_id, pending);
-        self.send_request(request_id);
+        let id = self.id_generator.next_id();
+        self.send_or_queue(id, pending);
     }
 
-    fn send_request(&mut self, request_id: u64) {
-        let Some(pending) = self.pending_requests.get(&request_id) else {
+    pub(super) fn on_request_refused(&mut self, from: NodeId, id: u64) {
+        let stage = self.requests.pending.get(&id).map(|it| it.stage);
+        if matches!(stage, Some(Stage::InFlight { route, .. }) if route.owner == from) {
+            let retry_at_ms = self.node_context.now.monotonic_ms + REFUSED_RETRY_DELAY_MS;
+            self.requests.take_back(id, Stage::Refused, retry_at_ms);
+        }
+    }
+
+    pub(super) fn handle_response(&mut self, id: u64, response: SlotResponse) {
+        let Some(pending) = self.requests.remove(id) else {
             return;
         };
-        let slot = pending.slot;
-        let replica = self.replicas.get(usize::from(slot));
-        let owner = replica.and_then(|replica| replica.presumed_owner(&self.node_context));
-        let Some((_, owner)) = owner else {
-            return self.schedule_retry(
-                request_id,
-                self.node_context.now.monotonic_ms + NO_OWNER_RETRY_DELAY_MS,
+        if let Stage::InFlight { route, .. } = pending.stage {
+            let read_bytes = match &response {
+                SlotResponse::Entries { entries, .. } => {
+                    Some(entries.iter().map(|it| it.encoded_len()).sum())
+                }
+                _ => None,
+            };
+            let window = self.requests.windows.entry(route).or_default();
+            window.on_answered(
+                pending.request.estimated_bytes(),
+                read_bytes,
+                self.node_context.now.monotonic_ms,
             );
-        };
-        let request = pending.request.clone();
-        self.schedule_retry(
-            request_id,
-            self.node_context.now.monotonic_ms + RESEND_INTERVAL_MS,
-        );
-        self.node_context.send_message(
-            owner,
-            slot,
-            SlotMessage::Request {
-                request_id,
-                request,
-            },
-        );
+        }
+        let queue = &mut self.requests.queues[usize::from(pending.slot)];
+        if pending.request.class() == RequestClass::Emit && queue.in_flight_emit_count == 0 {
+            queue.probe_at_ms = None;
+        }
+        match pending.waiter {
+            Waiter::Caller(request_id) => self.complete_request(request_id, response),
+            Waiter::RetryQueue => self.requests.retry_status.remove(&pending.request),
+            Waiter::Nobody => {}
+        }
     }
 
-    /// Reacts to a change of a slot's owner without waiting for the next tick: notifies the driver,
-    /// moves the feed, and resends pending requests.
-    pub(super) fn handle_owner_change(&mut self, slot: SlotNo) {
-        let replica = &self.replicas[usize::from(slot)];
-        let owner = replica
-            .presumed_owner(&self.node_context)
-            .map(|(epoch, _)| epoch);
-        let announced = &mut self.announced_epochs[usize::from(slot)];
-        // Any different epoch counts, not only a higher one: that of a dropped branch may be
-        // higher.
-        let Some(epoch) = owner.filter(|epoch| *announced != Some(*epoch)) else {
-            return;
-        };
-        *announced = Some(epoch);
+    fn complete_request(&mut self, request_id: u64, response: SlotResponse) {
         self.node_context
             .queued_actions
-            .push(Action::EpochChanged { slot, epoch });
-        let renewed =
-            self.last_record_renewal_epochs[usize::from(slot)].get_or_insert(epoch.counter);
-        if epoch.counter.abs_diff(*renewed) >= RECORD_RENEWAL_INTERVAL_EPOCHS {
-            *renewed = epoch.counter;
-            self.node_context
-                .queued_actions
-                .push(Action::RenewRecoveryRecords { slot });
-        }
-        if let Some(subscriber) = self.feed_subscribers.get_mut(&slot) {
-            subscriber.reopen_if_owner_changed(
-                replica,
-                &mut self.id_generator,
-                &mut self.node_context,
-            );
-        }
-        let pending = self
-            .pending_requests
-            .iter()
-            .filter(|(_, pending)| pending.slot == slot);
-        let request_ids: Vec<u64> = pending.map(|(request_id, _)| *request_id).collect();
-        request_ids
-            .into_iter()
-            .for_each(|request_id| self.send_request(request_id));
+            .push(Action::CompleteRequest {
+                request_id,
+                response,
+            });
     }
 
-    /// Schedules a request's next retry, no later than its deadline.
-    fn schedule_retry(&mut self, request_id: u64, ms: u64) {
-        if let Some(pending) = self.pending_requests.get_mut(&request_id) {
-            pending.retry_at_ms = ms.min(pending.deadline_ms);
-        }
-    }
-
-    /// Removes a pending request and returns the driver's id for it.
-    fn remove_request(&mut self, request_id: u64) -> Option<u64> {
-        let pending = self.pending_requests.remove(&request_id)?;
-        Some(pending.driver_request_id)
-    }
-
-    /// Resends the requests that are due, and fails those that have timed out.
+    /// Ends the waits that have timed out, and resends the requests that are due.
     pub(super) fn retry_due_requests(&mut self) {
         let now_ms = self.node_context.now.monotonic_ms;
-        let due = self
-            .pending_requests
+        let expired = self
+            .requests
+            .pending
             .iter()
-            .filter(|(_, it)| it.retry_at_ms <= now_ms);
-        let mut due: Vec<_> = due
-            .map(|(wire_id, it)| (it.retry_at_ms, *wire_id))
-            .collect();
-        due.sort_unstable();
-        for (_, wire_id) in due {
-            let is_expired = |pending: &PendingRequest| now_ms >= pending.deadline_ms;
-            if !self.pending_requests.get(&wire_id).is_some_and(is_expired) {
-                self.send_request(wire_id);
-            } else if let Some(request_id) = self.remove_request(wire_id) {
-                let response = SlotResponse::Unavailable;
-                self.node_context
-                    .queued_actions
-                    .push(Action::CompleteRequest {
-                        request_id,
-                        response,
-                    });
-            }
+            .filter(|(_, it)| self.has_expired(it));
+        for id in expired.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.expire_request(id);
         }
-    }
-
-    pub(super) fn handle_response(&mut self, request_id: u64, response: SlotResponse) {
-        let Some(pending) = self.pending_requests.get(&request_id) else {
-            return;
-        };
-        if response == SlotResponse::NotOwner {
-            let retry_ms = self.node_context.now.monotonic_ms + NO_OWNER_RETRY_DELAY_MS;
-            return self.schedule_retry(request_id, pending.retry_at_ms.min(retry_ms));
-        }
-        if let Some(request_id) = self.remove_request(request_id) {
-            self.node_context
-                .queued_actions
-                .push(Action::CompleteRequest {
-                    request_id,
-                    response,
-                });
-        }
-    }
-
-    /// Subscribes to a room for a local socket. [`Action::RoomJoined`] reports the start position,
-    /// unless the room is left or interrupted first.
-    pub(crate) fn join_room(
-        &mut self,
-        request_id: u64,
-        slot: SlotNo,
-        room: &Room,
-        now: super::ClockReading,
-    ) {
-        self.node_context.advance_clock(now);
-        let Some(replica) = self.replicas.get(usize::from(slot)) else {
-            return;
-        };
-        let subscriber = self.feed_subscribers.entry(slot).or_default();
-        subscriber.join_room(slot, room, request_id, &mut self.node_context);
-        subscriber.reopen_if_owner_changed(replica, &mut self.id_generator, &mut self.node_context);
-    }
-
-    /// Unsubscribes from a room that has no local sockets any more.
-    pub(crate) fn leave_room(&mut self, slot: SlotNo, room: &Room, now: super::ClockReading) {
-        self.node_context.advance_clock(now);
-        if let Some(subscriber) = self.feed_subscribers.get_mut(&slot) {
-            subscriber.leave_room(slot, room, &mut self.node_context);
-            self.remove_subscriber_if_no_rooms(slot);
-        }
-    }
-
-    fn remove_subscriber_if_no_rooms(&mut self, slot: SlotNo) {
-        if self
-            .feed_subscribers
-            .get(&slot)
-            .is_some_and(FeedSubscriber::is_empty)
-        {
-            self.feed_subscribers.remove(&slot);
-        }
-    }
-
-    /// Returns the position up to which a room has been delivered here, or `None` if its feed is
-    /// not running.
-    pub(crate) fn room_feed_position(&self, slot: SlotNo, room: &Room) -> Option<Position> {
-        let subscriber = self.feed_subscribers.get(&slot)?;
-        subscriber
-            .delivered_position()
-            .filter(|_| subscriber.is_room_feed_running(room))
-    }
-
-    pub(super) fn handle_feed_data(&mut self, from: NodeId, slot: SlotNo, data: SlotMessage) {
-        let SlotMessage::FeedData { stream_id, .. } = &data else {
-            return;
-        };
-        let stream_id = *stream_id;
-        let Some(subscriber) = self.feed_subscribers.get_mut(&slot) else {
-            return self.node_context.send_message(
-                from,
-                slot,
-                SlotMessage::FeedClose { stream_id },
-            );
-        };
-        let is_gap = subscriber.on_feed_data(slot, data, &mut self.node_context);
-        let is_empty = subscriber.is_empty();
-        if is_gap {
-            self.reopen_feed(slot);
-        } else if is_empty {
-            self.node_context
-                .send_message(from, slot, SlotMessage::FeedClose { stream_id });
-            self.feed_subscribers.remove(&slot);
-        }
-    }
-
-    fn reopen_feed(&mut self, slot: SlotNo) {
-        if let Some(subscriber) = self.feed_subscribers.get_mut(&slot) {
-            subscriber.reopen_stream(slot, &mut self.id_generator, &mut self.node_context);
-        }
-    }
-
-    pub(super) fn on_feed_heartbeat(&mut self, from: NodeId, streams: Vec<(SlotNo, u64, u64)>) {
-        for (slot, stream_id, sent) in streams {
-            let subscriber = self.feed_subscribers.get_mut(&slot);
-            match subscriber.and_then(|it| it.on_heartbeat(from, stream_id, sent)) {
-                Some(true) => self.reopen_feed(slot),
-                Some(false) => {}
-                None => {
-                    self.node_context
-                        .send_message(from, slot, SlotMessage::FeedClose { stream_id })
+        let (requests, context) = (&mut self.requests, &mut self.node_context);
+        let due = requests.pending.iter_mut().filter_map(|(id, pending)| {
+            let is_due = match pending.stage {
+                Stage::Queued => false,
+                Stage::Refused => true,
+                Stage::InFlight { route, .. } => {
+                    pending
+                        .resend_timer
+                        .poll(route.owner, Awaited::Commit, context)
                 }
+            };
+            is_due.then_some(*id)
+        });
+        for id in due.collect::<Vec<_>>() {
+            requests.take_back(id, Stage::Queued, now_ms);
+        }
+        let elapsed_ms =
+            now_ms.saturating_sub(std::mem::replace(&mut requests.last_tick_at_ms, now_ms));
+        requests.windows.retain(|_, window| {
+            window.decay(elapsed_ms);
+            !window.is_unused()
+        });
+        requests.may_send_more = true;
+        self.send_queued_requests();
+    }
+
+    fn has_expired(&self, pending: &PendingRequest) -> bool {
+        let left_ms = pending
+            .deadline_ms
+            .saturating_sub(self.node_context.now.monotonic_ms);
+        match (pending.waiter, pending.stage, pending.request.class()) {
+            (Waiter::Nobody, ..) => false,
+            (Waiter::RetryQueue, ..) => left_ms == 0 || self.requests.gives_up_retries,
+            (_, Stage::Queued, class @ RequestClass::Read)
+                if (1..MIN_READ_TIME_MS).contains(&left_ms) =>
+            {
+                self.usable_route(pending.slot, class)
+                    .is_some_and(|route| !self.has_room(route, 0))
             }
+            _ => left_ms == 0,
         }
     }
+
+    /// Fails a request's caller, and hands the request to the retry queue or gives up on it.
+    fn expire_request(&mut self, id: u64) {
+        let requests = &mut self.requests;
+        let Some(pending) = requests.pending.get_mut(&id) else {
+            return;
+        };
+        let waiter = std::mem::replace(&mut pending.waiter, Waiter::Nobody);
+        if let Some(room) = pending
+            .request
+            .retried_room()
+            .filter(|_| waiter != Waiter::Nobody)
+        {
+            let status = &mut requests.retry_status;
+            if waiter == Waiter::RetryQueue {
+                status.remove(&pending.request);
+            } else if !requests.gives_up_retries && status.try_add(&pending.request) {
+                pending.waiter = Waiter::RetryQueue;
+                pending.deadline_ms += RETRY_TIMEOUT_MS;
+            }
+            if pending.waiter == Waiter::Nobody {
+                let replica = &mut self.replicas[usize::from(pending.slot)];
+                status.abandoned_count += 1;
+                status.unreported_count +=
+                    u64::from(!replica.mark_event_lost(room, &mut self.node_context));
+            }
+        }
+        if pending.waiter == Waiter::Nobody && !matches!(pending.stage, Stage::InFlight { .. }) {
+            requests.remove(id);
+        }
+        if let Waiter::Caller(request_id) = waiter {
+            self.complete_request(request_id, SlotResponse::Unavailable);
+        }
+    }
+
+    /// Gives up on the emits that this node would retry, because it is stopping.
+    pub(crate) fn abandon_retries(&mut self) {
+        self.requests.gives_up_retries = true;
+        let retried = self
+            .requests
+            .pending
+            .iter()
+            .filter(|(_, it)| it.request.retried_room().is_some());
+        for id in retried.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.expire_request(id);
+        }
+    }
+
+    pub(crate) fn retry_status(&self) -> RetryStatus {
+        self.requests.retry_status
+    }
+}
+
+impl RetryStatus {
+    fn try_add(&mut self, request: &SlotRequest) -> bool {
+        let has_room = self.queued_bytes < MAX_RETRY_QUEUE_BYTES;
+        if has_room {
+            self.queued_count += 1;
+            self.queued_bytes += memory_bytes(request);
+        }
+        has_room
+    }
+
+    fn remove(&mut self, request: &SlotRequest) {
+        self.queued_count -= 1;
+        self.queued_bytes -= memory_bytes(request);
+    }
+}
+
+fn memory_bytes(request: &SlotRequest) -> usize {
+    size_of::<PendingRequest>() + request.estimated_bytes()
 }

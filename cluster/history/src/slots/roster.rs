@@ -151,6 +151,7 @@ impl SlotProtocol {
         if !membership.forgotten_nodes.insert(node) {
             return;
         }
+        self.node_context.outage = super::outage::Outage::default();
         membership.voters.remove(&node);
         if membership.voters.is_empty() {
             // No voter is left to agree on a successor, so the remaining nodes start over.

@@ -154,6 +154,12 @@ pub(crate) enum Rule {
     DrainAwaitsRosterRemoval,
     /// The timeouts of an opener grow with the time that the promises took.
     AdaptEpochOpenTimeout,
+    /// Resends and timeouts wait until a ping shows that a message is no longer on its way.
+    TimersAwaitDelivery,
+    /// The requests in flight are limited to what the links have recently carried.
+    LimitRequestsInFlight,
+    /// An owner refuses an emit whose predecessor it has not accepted.
+    AcceptEmitsInOrder,
     /// A node on a cloned disk takes a new identity.
     #[cfg(test)]
     DetectClonedDisk,

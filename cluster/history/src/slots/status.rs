@@ -41,6 +41,14 @@ impl SlotProtocol {
             .sum()
     }
 
+    /// Returns the number of slots whose older entries this node is still fetching.
+    pub(crate) fn backfilling_slot_count(&self) -> usize {
+        self.replicas
+            .iter()
+            .filter(|it| it.backfill.is_some())
+            .count()
+    }
+
     /// Returns this node's view of a slot.
     pub(crate) fn slot_view(&self, slot: SlotNo) -> SlotView {
         let Some(replica) = self.replicas.get(usize::from(slot)) else {

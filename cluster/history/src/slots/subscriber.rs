@@ -9,13 +9,11 @@ use std::sync::Arc;
 
 use super::context::NodeContext;
 use super::replica::SlotReplica;
+use super::resend::{Awaited, ResendTimer};
 use super::rules::Rule;
 use super::{
     Action, Entry, EntryBody, EpochId, IdGenerator, NodeId, Position, Room, SlotMessage, SlotNo,
 };
-
-/// Time to wait for the owner's reply before the stream is reopened.
-const RESPONSE_TIMEOUT_MS: u64 = 700;
 
 #[derive(Clone, Debug, Default)]
 struct JoinedRoom {
@@ -39,7 +37,8 @@ pub(super) struct FeedSubscriber {
     owner_epoch_and_id: Option<(EpochId, NodeId)>,
     stream_id: u64,
     is_stream_open: bool,
-    last_request_at_ms: u64,
+    /// Runs while a request is unanswered, and restarts with each answer.
+    resend_timer: ResendTimer,
     /// Index of the next message that is expected on the stream.
     next_message_index: u64,
     sent_room_change_count: u64,
@@ -123,7 +122,7 @@ impl FeedSubscriber {
         };
         // New requests must not extend the timeout of earlier ones.
         if !self.is_awaiting_response() {
-            self.last_request_at_ms = context.now.monotonic_ms;
+            self.resend_timer = ResendTimer::start(context);
         }
         for (room, joined) in &mut self.rooms {
             if !joined.is_requested_from_owner {
@@ -181,7 +180,8 @@ impl FeedSubscriber {
     ) {
         self.reopen_if_owner_changed(replica, ids, context);
         if self.is_awaiting_response()
-            && context.now.monotonic_ms >= self.last_request_at_ms + RESPONSE_TIMEOUT_MS
+            && let Some((_, owner)) = self.owner_epoch_and_id
+            && self.resend_timer.poll(owner, Awaited::Response, context)
         {
             self.reopen_stream(replica.slot, ids, context);
         }
@@ -197,6 +197,7 @@ impl FeedSubscriber {
         let owner = replica.presumed_owner(context);
         if owner.is_some() && owner != self.owner_epoch_and_id {
             self.owner_epoch_and_id = owner;
+            self.resend_timer = ResendTimer::start(context);
             self.reopen_stream(replica.slot, ids, context);
         }
     }
@@ -211,8 +212,8 @@ impl FeedSubscriber {
             return;
         };
         let stream_id = ids.next_id();
-        (self.stream_id, self.is_stream_open, self.last_request_at_ms) =
-            (stream_id, false, context.now.monotonic_ms);
+        (self.stream_id, self.is_stream_open) = (stream_id, false);
+        self.resend_timer.restart(context);
         (
             self.next_message_index,
             self.sent_room_change_count,
@@ -277,6 +278,9 @@ impl FeedSubscriber {
             return self.is_stream_open;
         }
         self.next_message_index = nth + 1;
+        if nth == 0 || added_room.is_some() || has_more {
+            self.resend_timer = ResendTimer::start(context);
+        }
         for room in interrupted_rooms {
             self.rooms.remove(&room);
             context
@@ -319,7 +323,6 @@ impl FeedSubscriber {
             .owner_epoch_and_id
             .filter(|_| has_more && !self.is_empty())
         {
-            self.last_request_at_ms = context.now.monotonic_ms;
             let (stream_id, nth) = (self.stream_id, self.next_message_index);
             context.send_message(
                 owner,

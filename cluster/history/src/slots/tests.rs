@@ -3,13 +3,15 @@
 
 mod bench;
 mod chunking;
-mod cluster;
+pub(crate) mod cluster;
 mod early_notify;
 mod epochs;
 mod failover;
 mod memory;
 mod multi_room;
+mod outage;
 mod read_room;
+mod resend;
 mod roster;
 
 use bytes::Bytes;

@@ -22,7 +22,7 @@ impl SlotReplica {
         self.retry_catch_up(context);
         self.retransmit_if_stalled(context);
         self.sweep_expired_records(context);
-        self.request_backfill(context);
+        self.retry_backfill(context);
         // Before trimming, so that a single node can write a checkpoint for the log that it loaded.
         self.reconcile_ownership(context);
         self.trim_log(context);
@@ -118,7 +118,7 @@ impl SlotReplica {
                 // be lost.
                 return self.give_up_role(context);
             }
-            if owner_state.is_follower_late(now_ms) {
+            if owner_state.is_follower_late(context) && !context.outage.awaits_quorum {
                 return self.start_opening_epoch(context);
             }
         }
@@ -134,7 +134,11 @@ impl SlotReplica {
         };
         let may_open = owner.is_none()
             || context.opening_slot_count < self.max_concurrent_epoch_opens(context);
-        if may_open && now_ms >= since + wait_ms && now_ms >= self.open_backoff_until_ms {
+        if may_open
+            && !context.outage.awaits_quorum
+            && now_ms >= since + wait_ms
+            && now_ms >= self.open_backoff_until_ms
+        {
             context.opening_slot_count += 1;
             self.start_opening_epoch(context);
         }

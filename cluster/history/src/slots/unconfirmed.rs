@@ -15,6 +15,7 @@ use super::chunk::ChunkBudget;
 use super::context::NodeContext;
 use super::entry::GAP_MARKER_ID_PREFIX;
 use super::replica::{ReplicaRole, SlotReplica};
+use super::resend::ResendTimers;
 use super::rules::Rule;
 use super::{
     Action, Entry, EntryBody, EpochChain, EpochId, LogWrite, NodeId, Position, Room, SlotMessage,
@@ -23,8 +24,7 @@ use super::{
 /// Maximum number of rooms with unconfirmed events in one slot. Emits to further rooms are refused
 /// until the slot has a quorum again.
 const MAX_UNCONFIRMED_ROOMS: usize = 4096;
-/// Interval at which confirmation is requested.
-const CONFIRM_REQUEST_INTERVAL_MS: u64 = 250;
+
 /// Bytes that a position and the length of a room's name take in a message.
 const EVENT_OVERHEAD_BYTES: usize = 28;
 
@@ -33,14 +33,14 @@ const EVENT_OVERHEAD_BYTES: usize = 28;
 pub(super) struct UnconfirmedEvents {
     /// Sequence numbers by room and epoch.
     latest_event_seqs: BTreeMap<(Room, EpochId), u64>,
-    confirmation_requested_at_ms: u64,
+    resend_timers: ResendTimers,
 }
 
 impl UnconfirmedEvents {
     pub(super) fn load(latest_event_seqs: BTreeMap<(Room, EpochId), u64>) -> Self {
         Self {
             latest_event_seqs,
-            confirmation_requested_at_ms: 0,
+            resend_timers: ResendTimers::default(),
         }
     }
 
@@ -116,6 +116,33 @@ impl SlotReplica {
         self.mark_events_unconfirmed(seq, self.log.end_seq, writes, context);
     }
 
+    /// Tracks an event that this node has given up appending, at a position that no branch has, so
+    /// that it becomes a gap (rule *retry*). Returns false if the slot has too many such rooms.
+    pub(super) fn mark_event_lost(&mut self, room: &Room, context: &mut NodeContext) -> bool {
+        let events = &mut self.unconfirmed_events;
+        if !events.can_track_room(room) {
+            return false;
+        }
+        // Real epochs count from 1. Each loss has a position of its own, and so a gap of its own.
+        let earlier = events
+            .positions_in_room(room)
+            .find(|it| it.epoch.counter == 0);
+        let (epoch, seq) = match earlier {
+            Some(earlier) => (earlier.epoch, earlier.seq + 1),
+            None => (
+                EpochId {
+                    counter: 0,
+                    random_tiebreaker: context.next_random(),
+                },
+                1,
+            ),
+        };
+        events.latest_event_seqs.insert((room.clone(), epoch), seq);
+        let write = LogWrite::SetUnconfirmedEvent(room.clone(), epoch, Some(seq));
+        context.store_log_writes(self.slot, vec![write], None);
+        true
+    }
+
     /// Tracks all events of this node's log as unconfirmed.
     pub(super) fn mark_all_events_unconfirmed(&mut self, context: &mut NodeContext) {
         let mut writes = Vec::new();
@@ -181,13 +208,10 @@ impl SlotReplica {
     /// Asks the slot's owner to confirm events. Returns whether a response is expected.
     pub(super) fn request_event_confirmation(&mut self, context: &mut NodeContext) -> bool {
         if self.unconfirmed_events.latest_event_seqs.is_empty() || !context.has_quorum() {
+            self.unconfirmed_events.resend_timers = ResendTimers::default();
             return false;
         }
-        if context.now.monotonic_ms
-            >= self.unconfirmed_events.confirmation_requested_at_ms + CONFIRM_REQUEST_INTERVAL_MS
-        {
-            self.send_confirm_events_request(context);
-        }
+        self.send_confirm_events_request(context);
         true
     }
 
@@ -195,7 +219,9 @@ impl SlotReplica {
         let Some((_, owner)) = self.presumed_owner(context) else {
             return;
         };
-        self.unconfirmed_events.confirmation_requested_at_ms = context.now.monotonic_ms;
+        if !self.unconfirmed_events.resend_timers.poll(owner, context) {
+            return;
+        }
         let mut budget = ChunkBudget::new(&context.settings);
         let latest = self.unconfirmed_events.latest_event_seqs.iter();
         let latest = latest
@@ -266,6 +292,7 @@ impl SlotReplica {
         events: Vec<(Room, Position)>,
         context: &mut NodeContext,
     ) {
+        self.unconfirmed_events.resend_timers = ResendTimers::default();
         let mut writes = Vec::new();
         for (room, position) in events {
             self.unconfirmed_events.remove(&room, position, &mut writes);

@@ -57,6 +57,9 @@ kinds! {
         33 => BallotRejected { ballot, promised_ballot },
         34 => HeldSlotsQuery { requests_roster_removal },
         35 => HeldSlotsResponse { report },
+        36 => Ping { ping },
+        37 => Pong { ping, received_count, sent_count },
+        38 => OrderedRequest { request_id, previous_request_id, request },
     }
     SlotRequest {
         1 => Emit { room, emit_id, payload },

@@ -15,7 +15,10 @@ async fn measure_appends(label: &str, node: &Node) {
     for at in 0..500 {
         let room = bytes_from_str(&format!("trades:u{}", at % 50));
         let (id, started_at) = (bytes_from_str(&format!("{label}{at}")), Instant::now());
-        let done = node.history.submit_append(room, id, payload.clone()).await;
+        let done = node
+            .history
+            .submit_append(room, id, payload.clone(), None)
+            .await;
         done.await.unwrap().unwrap();
         took.push(started_at.elapsed());
     }
@@ -24,7 +27,11 @@ async fn measure_appends(label: &str, node: &Node) {
     for at in 0..20_000 {
         let room = bytes_from_str(&format!("trades:u{}", at % 500));
         let id = bytes_from_str(&format!("{label}-{at}"));
-        waiting.push(node.history.submit_append(room, id, payload.clone()).await);
+        waiting.push(
+            node.history
+                .submit_append(room, id, payload.clone(), None)
+                .await,
+        );
     }
     for done in waiting {
         done.await.unwrap().unwrap();

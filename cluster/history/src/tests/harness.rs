@@ -271,6 +271,7 @@ impl Host {
             was_cluster_member: true,
             empty_room_retention: Duration::from_secs(1),
             max_peer_queue_bytes: 1 << 20,
+            grace_period: Duration::from_secs(10),
         };
         let cluster = loop {
             let started = runtime.spawn(Cluster::start(config.clone(), Arc::new(NoopApplication)));
@@ -335,6 +336,7 @@ impl Host {
             cluster_size: self.cluster_size,
             remove_dead_node_after: Duration::from_secs(300),
             requires_quorum: false,
+            grace_period: Duration::ZERO,
             recovery_window: Duration::from_secs(60),
             log_limits: LogLimits {
                 emit_id_ttl_ms: 60_000,
@@ -419,7 +421,7 @@ impl Node {
         id: &str,
     ) -> Result<AppendReceipt, HistoryError> {
         let (room, id) = (bytes_from_str(room), bytes_from_str(id));
-        let submitted = self.history.submit_append(room, id.clone(), id).await;
+        let submitted = self.history.submit_append(room, id.clone(), id, None).await;
         submitted.await.map_err(|_| HistoryError::ShuttingDown)?
     }
 

@@ -187,6 +187,7 @@ async fn failing_disk_is_retried_while_emits_fail_fast() {
         bytes_from_str("a:u1"),
         bytes_from_str("2"),
         bytes_from_str("2"),
+        None,
     );
     let late = late.await;
     while node.history.storage_failure().is_none() {
@@ -223,7 +224,7 @@ async fn writes_are_batched_while_disk_is_busy() {
         let id = bytes_from_str(&format!("id{id}"));
         submitted.push(
             node.history
-                .submit_append(bytes_from_str("a:u1"), id.clone(), id)
+                .submit_append(bytes_from_str("a:u1"), id.clone(), id, None)
                 .await,
         );
     }
@@ -256,6 +257,7 @@ async fn only_appends_wait_for_a_round_and_only_until_its_timeout() {
             bytes_from_str("a:u1"),
             bytes_from_str(id),
             bytes_from_str(id),
+            None,
         )
     };
     let _hung_disk = host.disk.write_gate.lock().await;
@@ -315,15 +317,16 @@ async fn slow_consumer_causes_backpressure_and_interrupts_feed() {
     // Eight events exceed the backpressure threshold, so the ninth waits.
     for id in 0..8 {
         let id = bytes_from_str(&format!("id{id}"));
-        let receipt = node
-            .history
-            .submit_append(bytes_from_str("a:u1"), id, large.clone().into());
+        let receipt =
+            node.history
+                .submit_append(bytes_from_str("a:u1"), id, large.clone().into(), None);
         submitted.push(receipt.await.await.unwrap().unwrap());
     }
     let more = node.history.submit_append(
         bytes_from_str("a:u1"),
         bytes_from_str("more"),
         bytes_from_str("more"),
+        None,
     );
     let waits = tokio::time::timeout(Duration::from_millis(200), more);
     assert!(waits.await.is_err());

@@ -1,6 +1,6 @@
 //! Node inputs from gossip, timer ticks and shutdown.
 
-use super::{MAX_TICK_INTERVAL_MS, Node, PROCESS_PAUSE_THRESHOLD_MS};
+use super::{MAX_TICK_INTERVAL_MS, Node};
 use crate::proto::{Action, GossipMember, LinkId, LinkRejection, NodeLifecycle};
 
 /// Minimum interval between publications of this node's room summary through gossip, which spreads
@@ -41,10 +41,7 @@ impl Node {
     /// Advances the timers. Returns the latest time at which to call it again.
     pub(crate) fn tick(&mut self, now_ms: u64, random: u64) -> u64 {
         self.rng_state = random;
-        let before_ms = self.last_tick_at_ms.replace(now_ms);
-        if before_ms.is_some_and(|before_ms| now_ms >= before_ms + PROCESS_PAUSE_THRESHOLD_MS) {
-            self.unpaused_since_ms = now_ms;
-        }
+        self.record_tick(now_ms);
         self.room_interest.expire_empty_rooms(now_ms);
         let sent_seq = self
             .outbound_links

@@ -81,6 +81,12 @@ impl Node {
         self.recompute_derived_state(now_ms);
     }
 
+    /// Requests a link to a peer that is expected back, and keeps its backoff short.
+    pub(crate) fn request_prompt_dial(&mut self, address: SocketAddr, now_ms: u64) {
+        self.dialer.shorten_backoff(address);
+        self.request_dial(address, now_ms);
+    }
+
     /// Handles a dial that got no response. Returns `true` for the first of consecutive failures,
     /// which is worth logging.
     pub(crate) fn on_dial_failed(&mut self, address: SocketAddr, now_ms: u64, random: u64) -> bool {

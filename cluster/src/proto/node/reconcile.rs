@@ -116,6 +116,10 @@ impl Node {
                     .map(|it| it.0)
             };
             if slot != inbound.peer_slot {
+                if slot.is_some() && inbound.has_lost_peer_slot {
+                    // The peer may have abandoned this link, and joined rooms since.
+                    inbound.peer_rooms.mark_unsynced();
+                }
                 inbound.has_lost_peer_slot |= inbound.peer_slot.is_some();
                 inbound.peer_slot = slot;
                 let peer = slot.and_then(|slot| self.members.peer(slot));

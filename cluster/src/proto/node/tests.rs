@@ -112,6 +112,57 @@ fn first_node_becomes_ready_after_seed_timeout() {
 }
 
 #[test]
+fn paused_node_listens_before_it_declares_a_peer_dead() {
+    let excuse = |node: &Node, has_left, now_ms| {
+        let mut members = [
+            unconfirmed_member("b", 10, 2),
+            unconfirmed_member("c", 10, 3),
+        ];
+        node.excuse_silence_after_pause(&mut members, |_| has_left, now_ms);
+        members.map(|it| it.is_alive)
+    };
+    let mut node = node_linked_with_b();
+    node.tick(0, 0);
+    assert_eq!(excuse(&node, false, 500), [false, false]);
+    assert_eq!(excuse(&node, false, 5000), [true, false], "before any tick");
+    assert_eq!(excuse(&node, true, 5000), [false, false]);
+    tick_until(&mut node, 5000, 6999);
+    assert_eq!(excuse(&node, false, 6999), [true, false]);
+    assert_eq!(excuse(&node, false, 7000), [false, false]);
+    // Listening time adds up across further pauses.
+    for now_ms in [7000, 10_000, 10_500, 11_000, 13_000, 13_500] {
+        node.tick(now_ms, 0);
+    }
+    assert_eq!(excuse(&node, false, 13_999), [true, false]);
+    assert_eq!(excuse(&node, false, 14_000), [false, false]);
+}
+
+#[test]
+fn peer_rooms_are_not_trusted_after_a_pause_or_an_outage() {
+    let (mut node, rooms) = (node_linked_with_b(), [RoomKey(8)]);
+    node.tick(0, 0);
+    assert_eq!(node.uninterested_peer_mask(&rooms, 0), 1);
+    assert_eq!(node.uninterested_peer_mask(&rooms, 5000), 0);
+    for member in [
+        unconfirmed_member("b", 10, 2),
+        live_member("b", 10, 2, NodeLifecycle::Ready),
+    ] {
+        node.on_gossip(vec![member], 0, 0);
+        assert_eq!(node.uninterested_peer_mask(&rooms, 0), 0);
+    }
+}
+
+#[test]
+fn expected_peer_is_dialed_without_growing_backoff() {
+    let mut node = node_with_peer_b();
+    for now_ms in (0..2000).step_by(200) {
+        node.request_prompt_dial(test_address(2), now_ms);
+        assert!(has_dial_action(&mut node), "at {now_ms}");
+        node.on_dial_failed(test_address(2), now_ms, now_ms);
+    }
+}
+
+#[test]
 fn process_pause_restarts_seed_timeout() {
     let mut node = Node::new(test_settings("a", 1, true), 0);
     node.tick(1, 0);
@@ -407,7 +458,10 @@ fn dead_peer_is_disconnected_and_not_dialed() {
     assert!(!has_dial_action(&mut node));
     node.on_gossip(vec![live_member("b", 10, 2, NodeLifecycle::Ready)], 5000, 0);
     assert!(has_dial_action(&mut node));
-    // The inbound link is still up, and its view is still synced.
+    // The inbound link is still up, but its view is used only after a new snapshot.
+    assert_eq!(node.interested_peer_mask(&[RoomKey(8)]), 1);
+    node.on_control_frame(LinkId(2), snapshot_frame(1, &[7]), 5000)
+        .unwrap();
     assert_eq!(
         (
             node.interested_peer_mask(&[RoomKey(7)]),

@@ -61,7 +61,9 @@ use std::sync::{Arc, Weak};
 
 use acks::PeerAckCollector;
 use bytes::Bytes;
-use tidings_cluster::{ApplicationCallbacks, BoxFuture, ClientTunnel, Cluster, ClusterEvent, Peer};
+use tidings_cluster::{
+    ApplicationCallbacks, BoxFuture, ClientTunnel, Cluster, ClusterEvent, Peer, proto::LostTopics,
+};
 use tidings_common::clock::now_ms;
 use tokio::sync::watch;
 
@@ -153,6 +155,14 @@ impl ClusterRelay {
 impl ApplicationCallbacks for ClusterRelay {
     fn deliver_frames<'a>(&'a self, from: &'a Peer, frames: Vec<Bytes>) -> BoxFuture<'a, ()> {
         Box::pin(self.apply_forwarded_frames(from, frames))
+    }
+
+    fn prepare_for_late_frames<'a>(&'a self, from: &'a Peer) -> BoxFuture<'a, ()> {
+        Box::pin(self.replica.pull_revocations(&from.name))
+    }
+
+    fn on_frames_lost(&self, from: &Peer, topics: &LostTopics) {
+        self.pubsub.disconnect_subscribers_of(topics, &from.name);
     }
 
     fn handle_request<'a>(&'a self, from: &'a Peer, request: Bytes) -> BoxFuture<'a, Bytes> {

@@ -310,7 +310,7 @@ impl Peers {
 }
 
 /// Returns the hash that identifies a room in the cluster.
-fn room_hash(namespace: &str, room: &str) -> RoomKey {
+pub(crate) fn room_hash(namespace: &str, room: &str) -> RoomKey {
     // A namespace ends at the first NUL.
     RoomKey::from_name(&room::room_log_key(namespace, room))
 }

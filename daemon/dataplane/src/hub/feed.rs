@@ -121,6 +121,7 @@ async fn deliver_log_entry(
         slot,
         position: entry.position,
     };
+    let emit_id = tidings_history::slots::visible_emit_id(emit_id);
     let multi_room_emit_id = entry.as_multi_room_event().map(|(_, id)| id.clone());
     if has_subscribers {
         let mut excluded_rooms = part.excluded_rooms.clone();

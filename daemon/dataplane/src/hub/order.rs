@@ -4,11 +4,11 @@
 //! emit therefore waits for the same emitter's earlier recoverable events wherever a client could
 //! receive both. Consecutive recoverable events do not wait, and share disk flushes.
 
-use std::{collections::VecDeque, slice, sync::Arc};
+use std::{collections::VecDeque, slice, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tidings_history::{AppendReceipt, HistoryError};
+use tidings_history::{AppendBatch, AppendReceipt, HistoryError};
 use tokio::time::Instant;
 
 use super::{Hub, overdue::OverdueCounter};
@@ -16,17 +16,23 @@ use crate::{
     cluster::outbound::{Peers, frame::EmitDependency, recent_commits::DEPENDENCY_TTL},
     cursor::{room, slot::SlotNo},
     event::{EmitRequest, NamespaceId, RoomClass, unique_rooms_or_broadcast},
-    recovery::service::CommitFuture,
+    recovery::service::{AppendPolicy, CommitFuture},
     shard::context::DataPlane,
 };
 
 /// Maximum appends tracked per emitter; more than any caller has in flight.
 const MAX_TRACKED_APPENDS: usize = 4096;
 
+/// Time after which the rest of a batch no longer waits for an overloaded cluster.
+const BATCH_ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// An emitter's recent appends, which its next emit may have to wait for. Stays empty for an
 /// emitter of only live events.
 #[derive(Default)]
-pub struct EmitOrderTracker(VecDeque<TrackedLogAppend>);
+pub struct EmitOrderTracker {
+    appends: VecDeque<TrackedLogAppend>,
+    pub(super) append_policy: AppendPolicy,
+}
 
 /// An in-flight append to one recoverable room.
 pub(super) struct PendingLogAppend {
@@ -274,9 +280,32 @@ impl RecipientMasks {
 }
 
 impl EmitOrderTracker {
+    /// Returns the tracker of an emitter that cannot retry, so that the node retries its appends.
+    pub fn with_node_retries() -> Self {
+        Self {
+            append_policy: AppendPolicy::NodeRetries,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the tracker of a request whose emits share one wait for an overloaded cluster.
+    pub fn for_batch() -> Self {
+        let mut batch = AppendBatch::default();
+        batch.deadline = Some(Instant::now() + BATCH_ADMISSION_TIMEOUT);
+        Self {
+            append_policy: AppendPolicy::SenderRetriesBatch(batch),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether an overloaded cluster has refused one of the batch's emits.
+    pub fn is_batch_refused(&self) -> bool {
+        matches!(self.append_policy, AppendPolicy::SenderRetriesBatch(batch) if batch.is_refused())
+    }
+
     /// Returns whether there is nothing to wait for.
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.appends.is_empty()
     }
 
     /// Tracks an append, unless its room has no members anywhere.
@@ -285,10 +314,10 @@ impl EmitOrderTracker {
             return;
         }
         self.prune_finished_appends();
-        if self.0.len() == MAX_TRACKED_APPENDS {
-            self.0.pop_front();
+        if self.appends.len() == MAX_TRACKED_APPENDS {
+            self.appends.pop_front();
         }
-        self.0.push_back(tracked);
+        self.appends.push_back(tracked);
     }
 
     /// Waits, with a timeout, for earlier appends whose audience overlaps `audience`. Returns the
@@ -301,7 +330,7 @@ impl EmitOrderTracker {
         self.prune_finished_appends();
         let is_in_flight = |it: &&TrackedLogAppend| it.commit_future.peek().is_none();
         let before = self
-            .0
+            .appends
             .iter()
             .filter(|it| it.recipient_masks.overlaps(audience));
         let before = before
@@ -312,7 +341,7 @@ impl EmitOrderTracker {
             overdue.wait(join_all(before)).await;
         }
         let mut dependencies = Vec::new();
-        for it in &mut self.0 {
+        for it in &mut self.appends {
             let peers = it.recipient_masks.peer_mask & audience.peer_mask;
             let result = it
                 .commit_future
@@ -331,14 +360,14 @@ impl EmitOrderTracker {
     }
 
     fn prune_finished_appends(&mut self) {
-        while let Some(first) = self.0.front() {
+        while let Some(first) = self.appends.front() {
             let is_known =
                 first.recipient_masks.peer_mask == 0 || first.started_at.elapsed() > DEPENDENCY_TTL;
             let is_over = first.commit_future.peek().is_some() && is_known;
             if !is_over && first.recipient_masks != RecipientMasks::default() {
                 break;
             }
-            self.0.pop_front();
+            self.appends.pop_front();
         }
     }
 }
@@ -455,7 +484,7 @@ mod tests {
         let senders: Vec<CommitSender> = (0..=MAX_TRACKED_APPENDS)
             .map(|_| track_test_append(&mut order, recipient_masks(1, 0)))
             .collect();
-        assert_eq!(order.0.len(), MAX_TRACKED_APPENDS);
+        assert_eq!(order.appends.len(), MAX_TRACKED_APPENDS);
         drop(senders);
     }
 }

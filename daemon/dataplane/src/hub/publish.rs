@@ -35,6 +35,7 @@ use crate::{
     },
     ids,
     linked::servers::reserved_rooms,
+    recovery::service::AppendPolicy,
     shard::context::DataPlane,
 };
 
@@ -171,11 +172,15 @@ impl Hub {
         let has_live = !live_rooms.is_empty() || has_disputed_room;
         let is_mixed = !logged_rooms.is_empty() && (has_live || !conflated_rooms.is_empty());
         let mut excluded_rooms = unique_room_names(&request.excluded_rooms);
+        let mut default_policy = AppendPolicy::default();
+        let policy = order
+            .as_mut()
+            .map_or(&mut default_policy, |it| &mut it.append_policy);
         // Recoverable rooms take precedence: on every node, their members get the event from the
         // log.
         let appends = plane
             .recovery_service
-            .append_to_room_logs(&request, &logged_rooms, &emit_id, has_disputed_room)
+            .append_to_room_logs(&request, &logged_rooms, &emit_id, has_disputed_room, policy)
             .await;
         if has_live || !conflated_rooms.is_empty() {
             for room in recoverable_rooms {

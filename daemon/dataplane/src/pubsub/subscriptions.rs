@@ -158,7 +158,7 @@ fn memory_bytes(name: &[u8]) -> usize {
     SUBSCRIPTION_OVERHEAD_BYTES + name.len()
 }
 
-fn interest_room(kind: SubscriptionKind, name: &[u8]) -> Cow<'_, str> {
+pub(super) fn interest_room(kind: SubscriptionKind, name: &[u8]) -> Cow<'_, str> {
     match kind {
         SubscriptionKind::Pattern => pattern_room(name),
         SubscriptionKind::Channel | SubscriptionKind::ShardChannel => channel_room(name),

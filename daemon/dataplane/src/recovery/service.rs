@@ -25,7 +25,7 @@ use super::{
     socket_state::RecoveryRecordRelease,
 };
 
-pub(crate) use append::CommitFuture;
+pub(crate) use append::{AppendPolicy, CommitFuture};
 
 /// Connection state recovery for shards and emitters: appends events to the log, and manages
 /// sockets' recovery records.

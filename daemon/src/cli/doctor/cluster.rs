@@ -1,5 +1,5 @@
-//! Checks the cluster key, the connectivity to the seed nodes, and the clocks and channels of the
-//! other nodes.
+//! Checks the cluster key, the connectivity to the seed nodes, and the links, clocks and channels
+//! of the other nodes.
 
 use std::{net::SocketAddr, ops::RangeInclusive, os::unix::fs::MetadataExt, path::Path};
 
@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use tidings_cluster::{
     ClusterKey, FRESH_CERTIFICATE_UNIT, ProbeError, ProbeResponse,
     address::{can_reach_address_family, resolve_seed},
+    link_quality::MIN_SUPPORTED_MBIT_PER_SEC,
     probe_cluster_node,
     proto::PROTOCOL_VERSION,
 };
@@ -16,7 +17,10 @@ use tidings_config::ClusterKeySource;
 use super::{CheckContext, Finding};
 use crate::{
     auth::admin_rpc::CLUSTER_STATUS_PATH,
-    cli::{admin, cluster::describe_differing_channels},
+    cli::{
+        admin,
+        cluster::{describe_differing_channels, describe_unsupported_links, format_percentage},
+    },
     gateway::ListenAddresses,
     http::bodies::{cluster::ClusterBody, health::DetailedHealthBody},
 };
@@ -78,7 +82,7 @@ pub(super) async fn check_cluster(context: &CheckContext) -> Vec<Finding> {
     findings
 }
 
-/// Compares the channels and clocks of the running node's peers with its own.
+/// Checks the running node's links, and compares its peers' channels and clocks with its own.
 async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
     if context.node_probe.health_report().is_none() {
         return Vec::new();
@@ -111,8 +115,30 @@ async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
         is_skewed.then(|| assess_probe(name, address, &reached, &probed_at))
     });
     channels
+        .chain(assess_links(&status))
         .chain(join_all(clocks).await.into_iter().flatten())
         .collect()
+}
+
+/// Reports the round trip and loss of each link.
+fn assess_links(status: &ClusterBody) -> impl Iterator<Item = Finding> {
+    let peers = status.peers.iter().flatten();
+    let supported = peers.filter(|it| it.is_alive && !it.has_high_loss && !it.has_high_round_trip);
+    let supported = supported.filter_map(|peer| {
+        let (name, ms) = (&peer.name, peer.round_trip_ms?);
+        let loss = peer
+            .packet_loss
+            .map_or_else(|| "not yet known".to_owned(), format_percentage);
+        let message = format!("link to {name}: round trip {ms:.1} ms, packet loss {loss}");
+        Some(Finding::ok(CHECK_LABEL, message))
+    });
+    let warnings = describe_unsupported_links(status).into_iter();
+    supported.chain(warnings.map(|message| {
+        Finding::warning(CHECK_LABEL, message).with_advice(format!(
+            "repair the network or move the node; a saturated link has the same signs, and needs \
+             at least {MIN_SUPPORTED_MBIT_PER_SEC} Mbit/s"
+        ))
+    }))
 }
 
 fn now_unix_secs() -> i64 {
@@ -136,6 +162,10 @@ fn assess_health_report(report: &DetailedHealthBody) -> Vec<Finding> {
         "events_not_kept" => Some(
             Finding::problem(CHECK_LABEL, "recoverable events are not being committed")
                 .with_advice("run tidings cluster slots to see which nodes are away, and check the disk"),
+        ),
+        "packet_loss" => Some(
+            Finding::problem(CHECK_LABEL, "the node has given up its slots because of packet loss")
+                .with_advice("repair this machine's network; the node then returns by itself"),
         ),
         "peer_unreachable" => Some(
             Finding::problem(

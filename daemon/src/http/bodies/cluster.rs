@@ -82,6 +82,11 @@ pub(crate) struct PeerBody {
     #[serde(rename = "behind")]
     pub(crate) unacked_room_changes: u64,
     pub(crate) round_trip_ms: Option<f64>,
+    #[serde(rename = "highRoundTrip")]
+    pub(crate) has_high_round_trip: bool,
+    pub(crate) packet_loss: Option<f64>,
+    #[serde(rename = "highPacketLoss")]
+    pub(crate) has_high_loss: bool,
     pub(crate) sent_bytes: u64,
     pub(crate) forwarded: u64,
     pub(crate) forwarded_bytes: u64,

@@ -95,7 +95,7 @@ const REPLICATION_METRICS: [MetricDef<ReplicationMetrics>; 5] = metric_defs! {
         "Live peers running a release that does not replicate sessions, users and keys.";
 };
 
-const PEER_METRICS: [MetricDef<PeerStatus>; 6] = metric_defs! {
+const PEER_METRICS: [MetricDef<PeerStatus>; 8] = metric_defs! {
     "cluster_peer_alive" = |it| f64::from(it.is_alive),
         "1 if gossip reports the peer as alive, else 0.";
     "cluster_peer_linked" = |it| f64::from(it.has_outbound_link && it.has_inbound_link),
@@ -108,6 +108,11 @@ const PEER_METRICS: [MetricDef<PeerStatus>; 6] = metric_defs! {
         "Bytes of emits queued for the peer.";
     "cluster_peer_round_trip_seconds" = |it| it.round_trip_time.unwrap_or_default().as_secs_f64(),
         "Round-trip time of the link to the peer.";
+    "cluster_peer_packet_loss_ratio" = |it| it.link_quality.packet_loss.unwrap_or_default(),
+        "Share of the last minute's packets to the peer that were lost; 0 if too few were sent.";
+    "cluster_peer_network_degraded" =
+        |it| f64::from(it.link_quality.has_high_loss || it.link_quality.has_high_round_trip),
+        "1 if the loss or round trip to the peer is outside the supported range, else 0.";
 };
 
 /// Adds the cluster metrics to `page`.
@@ -177,6 +182,9 @@ fn peer_body(peer: &PeerStatus, status: &Status) -> PeerBody {
             .last_room_change_seq
             .saturating_sub(peer.acked_join_seq),
         round_trip_ms: peer.round_trip_time.map(|time| time.as_secs_f64() * 1000.0),
+        has_high_round_trip: peer.link_quality.has_high_round_trip,
+        packet_loss: peer.link_quality.packet_loss,
+        has_high_loss: peer.link_quality.has_high_loss,
         sent_bytes: peer.sent_bytes,
         forwarded: peer.forwarded_frames,
         forwarded_bytes: peer.forwarded_bytes,

@@ -111,7 +111,7 @@ pub(super) async fn handle_emit_batch(
         return Err(ApiError::invalid_params(message));
     }
     let mut pending = FuturesOrdered::new();
-    let mut order = EmitOrderTracker::default();
+    let mut order = EmitOrderTracker::for_batch();
     for (index, item) in items.into_iter().enumerate() {
         pending.push_back(
             begin_ordered_emit(
@@ -122,6 +122,10 @@ pub(super) async fn handle_emit_batch(
             )
             .await,
         );
+        // Refusing the emits one by one would take the CPU from those that were admitted.
+        if index == 0 && order.is_batch_refused() {
+            return Err(ApiError::unavailable("the cluster is overloaded"));
+        }
     }
     let mut results = Vec::with_capacity(pending.len());
     while let Some(outcome) = pending.next().await {

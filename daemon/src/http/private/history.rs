@@ -179,7 +179,7 @@ impl StoredEventResponse {
             event,
         } = LoggedEvent::decode(payload).map_err(unreadable).ok()?;
         excluded_rooms.retain(|room| room != OTHER_ROOMS_MARKER);
-        let id = String::from_utf8_lossy(emit_id);
+        let id = String::from_utf8_lossy(tidings_history::slots::visible_emit_id(emit_id));
         Some(Self {
             offset: offset(entry.position),
             // For an emit to several rooms, the id always includes the room, however many rooms

@@ -125,7 +125,7 @@ pub(in crate::http) async fn remove_cluster_member(api: &PrivateApi, id: &str) -
     ))
 }
 
-const HISTORY_METRICS: [MetricDef<HistoryStats>; 16] = metric_defs! {
+const HISTORY_METRICS: [MetricDef<HistoryStats>; 19] = metric_defs! {
     "history_opens_total" = |it| it.slots_opened as f64, "Slots that this node took ownership of.";
     "history_aborted_total" = |it| it.slot_opens_aborted as f64, "Failed attempts to take ownership of a slot.";
     "history_cuts_total" = |it| it.history_resets as f64,
@@ -138,6 +138,12 @@ const HISTORY_METRICS: [MetricDef<HistoryStats>; 16] = metric_defs! {
         "Rooms with events that this node accepted without a majority and that have not reached \
          one yet.";
     "history_refused_total" = |it| it.requests_rejected as f64, "Emits and records that could not be stored in time.";
+    "history_overloaded_total" = |it| it.emits_overloaded as f64,
+        "Emits refused because the links between the nodes were too busy.";
+    "history_retrying_emits" = |it| it.retries.queued_count as f64,
+        "Emits that this node is retrying because their senders cannot.";
+    "history_abandoned_emits_total" = |it| it.retries.abandoned_count as f64,
+        "Emits that this node has given up retrying.";
     "history_dropped_batches_total" = |it| it.dropped_batches as f64,
         "Batches of replication messages dropped because a peer did not keep up; they are retried.";
     "history_kept_total" = |it| it.emits_with_quorum as f64,
@@ -146,8 +152,9 @@ const HISTORY_METRICS: [MetricDef<HistoryStats>; 16] = metric_defs! {
         "Recoverable emits of this node that were accepted with kept: false.";
     "history_owned_slots" = |it| it.owned_slots as f64,
         "History slots that this node owns, out of 256.";
-    "history_under_copied_slots" = |it| it.under_replicated_slots as f64,
-        "Slots of this node that have too few replicas or are unknown to a majority.";
+    "history_under_copied_slots" = |it| (it.under_replicated_slots + it.backfilling_slots) as f64,
+        "Slots of this node that have too few replicas, are still being copied, or are unknown to \
+         a majority.";
     "history_opening_slots" = |it| it.opening_slots as f64, "Slots that this node is taking ownership of.";
     "history_time_to_own_seconds" = |it| it.last_open_duration_ms as f64 / 1000.0,
         "Time that the latest slot takeover took.";

@@ -7,7 +7,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use tidings_dataplane::memory_budget::ShedAction;
 use tidings_dataplane::pubsub::{
     MAX_CHANNEL_BYTES, MAX_PAYLOAD_BYTES, Message,
     SubscriptionKind::{self, Channel, Pattern, ShardChannel},
@@ -146,17 +145,6 @@ impl CommandExecutor {
     fn subscribe(&mut self, command: &'static str, kind: SubscriptionKind, names: &[Bytes]) {
         if let Err(error) = self.subscriptions.check_limits(kind, names) {
             return self.reply_error(error);
-        }
-        let known = self.subscriptions.names(kind);
-        let is_repeated = names.iter().all(|name| known.contains(&name[..]));
-        // These subscriptions are counted as they are added, so they need no reservation.
-        if !is_repeated
-            && self
-                .server
-                .memory_budget
-                .shed_if_required(ShedAction::RejectSubscription)
-        {
-            return self.reply_error("the node has no memory for more subscriptions");
         }
         for name in names {
             // The reply comes first, because a message can follow at once. It is not written before

@@ -148,6 +148,12 @@ impl Outbox {
 }
 
 impl Subscriber for Outbox {
+    fn disconnect(&self) -> bool {
+        let was_open = !self.state.lock().is_closed;
+        self.close();
+        was_open
+    }
+
     fn deliver(&self, message: &Message, pattern: Option<&[u8]>) {
         let Message {
             is_sharded,

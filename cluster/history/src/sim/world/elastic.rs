@@ -200,9 +200,16 @@ impl World {
             .iter()
             .map(|other| self.boot_of_host(*other))
             .collect();
+        // Hosts that meet only a newcomer without the roster could found a second cluster. Unrelated
+        // histories are exempt from some invariants, and are the subject of `operator`.
         let has_met = visible
             .iter()
-            .any(|other| !self.hosts[*other].is_waiting_to_meet_cluster);
+            .map(|other| &self.hosts[*other])
+            .any(|other| {
+                let has_roster =
+                    self.agreed_rosters.is_empty() || other.disk.membership.agreed_roster.is_some();
+                !other.is_waiting_to_meet_cluster && (has_roster || !other.joined_running_cluster)
+            });
         self.hosts[host].is_waiting_to_meet_cluster &= !has_met;
         let processes = visible.iter().flat_map(|it| &self.hosts[*it].process);
         let is_outdated = (processes.clone()).any(|it| {

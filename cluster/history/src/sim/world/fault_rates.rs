@@ -50,6 +50,10 @@ pub(in crate::sim) struct FaultRates {
     pub(super) remove_dead_voter_after_ms: u64,
     /// Time for which a link stays blocked.
     pub(super) link_outage_ms: u64,
+    /// Time for which a node waits for silent voters.
+    pub(super) grace_period_ms: u64,
+    /// Whether any node runs a version that answers pings.
+    pub(super) supports_ping: bool,
 }
 
 impl Default for FaultRates {
@@ -74,6 +78,8 @@ impl Default for FaultRates {
             has_automatic_membership: false,
             remove_dead_voter_after_ms: 300_000,
             link_outage_ms: 6000,
+            grace_period_ms: 0,
+            supports_ping: true,
         }
     }
 }
@@ -142,6 +148,7 @@ impl FaultRates {
             has_automatic_membership: true,
             remove_dead_voter_after_ms: *rng.pick(&[10_000, 300_000]),
             link_outage_ms: *rng.pick(&[6000, 6000, 16_000]),
+            grace_period_ms: *rng.pick(&[0, 0, 2000, 10_000]),
             ..rates
         }
     }

@@ -299,6 +299,8 @@ impl World {
             // Every fourth node runs an earlier version.
             if !it.id.0.is_multiple_of(4) {
                 view.peers_supporting_early_notify.insert(it.id);
+                view.peers_supporting_ping
+                    .extend(self.fault_rates.supports_ping.then_some(it.id));
             }
             if self.is_host_ready(other) && !(other == host && self.is_node_id_duplicated(host)) {
                 view.ready_nodes.insert(it.id);

@@ -261,6 +261,11 @@ impl World {
         self.max_message_delay_ms = delay_ms;
     }
 
+    /// Makes all nodes behave like a version without pings.
+    pub(in crate::sim) fn disable_pings(&mut self) {
+        self.fault_rates.supports_ping = false;
+    }
+
     /// Stops a host's fsyncs from completing.
     pub(in crate::sim) fn stall_disk(&mut self, id: usize) {
         self.hosts_with_stalled_disk.insert(id - 1);

@@ -8,6 +8,10 @@ use super::super::rows::EntryRow;
 use super::super::{Entry, EpochChain, PrivateSessionId, Room, StoredRecoveryRecord};
 use super::SlotLog;
 
+/// Size of the newest entries that a snapshot has in full. Emits wait for snapshots, so the rest is
+/// left to the backfill.
+const MAX_SNAPSHOT_PAYLOAD_BYTES: usize = 4 << 10;
+
 /// The log state from which an epoch starts, or one chunk of it. Older entries may lack their
 /// payloads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,8 +66,7 @@ enum SnapshotItem<'a> {
 
 impl SlotLog {
     /// Returns the chunk at `cursor` of what a node with this `chain` and `end` lacks, and the
-    /// cursor of the next chunk. Only as many of the newest entries as fit in one chunk keep their
-    /// payloads.
+    /// cursor of the next chunk. Only the newest entries keep their payloads.
     pub(in super::super) fn snapshot_chunk(
         &self,
         chain: &EpochChain,
@@ -84,7 +87,7 @@ impl SlotLog {
                 let (low, _) = self.newest_entries_within_budget(
                     common.max(self.complete_above_seq),
                     self.end_seq,
-                    budget,
+                    budget.strictly_within(MAX_SNAPSHOT_PAYLOAD_BYTES),
                 );
                 (low, SnapshotItemKey::LogEntry { seq: common })
             }

@@ -2,7 +2,8 @@
 
 use std::ops::AddAssign;
 
-use super::super::PrivateSessionId;
+use super::super::requests::RETRY_TIMEOUT_MS;
+use super::super::{PrivateSessionId, RETRIED_ID_PREFIX};
 use super::entries::event_memory_bytes;
 use super::{LogWrite, SlotLog};
 
@@ -87,7 +88,14 @@ impl SlotLog {
                 return Some((0, self.recovery_records.earliest_disconnect(up_to)?.0));
             }
         };
-        Some((size_class, self.entries.get(seq)?.appended_at_ms()))
+        let row = self.entries.get(seq)?;
+        let is_retried_id = kind == Evictable::EmitId
+            && row
+                .event()
+                .is_some_and(|it| it.emit_id.starts_with(RETRIED_ID_PREFIX.as_bytes()));
+        // Such an id ages from its last possible retry.
+        let retry_ms = if is_retried_id { RETRY_TIMEOUT_MS } else { 0 };
+        Some((size_class, row.appended_at_ms() + retry_ms))
     }
 
     /// Drops the item that `next_eviction` has found.

@@ -35,14 +35,14 @@ impl SlotReplica {
         let ReplicaRole::OpeningEpoch(opening) = &mut self.role else {
             return;
         };
-        opening.requested_at_ms = context.now.monotonic_ms;
+
         let assignment = ReplicaAssignment {
             epoch: opening.epoch,
             replica_set: opening.replica_set(context.node_id),
         };
-        let sealed = promisers_with_same_roster(&opening.log_reports_by_node, context);
-        let missing = sealed.filter(|node| !opening.nodes_that_stored_assignment.contains(node));
-        for node in missing.collect::<Vec<_>>() {
+        let mut missing = opening.nodes_without_assignment(context);
+        missing.retain(|node| opening.resend_timers.poll(*node, context));
+        for node in missing {
             let assignment = assignment.clone();
             context.send_message(node, self.slot, SlotMessage::StoreAssignment { assignment });
         }
@@ -118,7 +118,7 @@ fn cluster_size_for_quorum(
 }
 
 /// The nodes that gave their promise under the opener's roster.
-fn promisers_with_same_roster<'a>(
+pub(super) fn promisers_with_same_roster<'a>(
     reports: &'a BTreeMap<NodeId, SealedLogReport>,
     context: &'a NodeContext,
 ) -> impl Iterator<Item = NodeId> + 'a {

@@ -14,12 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::context::WriteContinuation;
 use super::super::message::RosterPaxosPromise;
+use super::super::resend::ResendTimers;
 use super::super::rules::Rule;
 use super::super::{EpochId, NodeId, ReplicaAssignment, SlotMessage, SlotNo, SlotProtocol};
 use super::{AgreedRoster, RosterId};
 
-/// Interval at which unanswered requests are sent again.
-const RESEND_INTERVAL_MS: u64 = 250;
 /// Time after which a proposal is abandoned.
 const PROPOSAL_TIMEOUT_MS: u64 = 5000;
 /// Maximum random backoff after a rejected proposal.
@@ -56,7 +55,8 @@ struct ProposalRound {
     /// Number of acceptors that must respond in each phase.
     quorum_size: usize,
     started_at_ms: u64,
-    sent_at_ms: u64,
+    /// Timers of the requests of each phase.
+    resend_timers: [ResendTimers; 2],
     promises: BTreeMap<NodeId, RosterPaxosPromise>,
     /// The roster that is proposed in the second Paxos phase, once that phase has begun.
     proposal: Option<AgreedRoster>,
@@ -92,7 +92,7 @@ impl SlotProtocol {
             acceptors,
             quorum_size,
             started_at_ms: context.now.monotonic_ms,
-            sent_at_ms: context.now.monotonic_ms,
+            resend_timers: Default::default(),
             promises: BTreeMap::new(),
             proposal: None,
             accepted_by: BTreeSet::new(),
@@ -105,10 +105,14 @@ impl SlotProtocol {
         let Some(round) = &self.roster_proposer.current_round else {
             return;
         };
-        let now_ms = self.node_context.now.monotonic_ms;
-        if now_ms >= round.started_at_ms + PROPOSAL_TIMEOUT_MS {
+        let acceptors = Vec::from_iter(round.acceptors.iter().copied());
+        if self.node_context.have_all_timed_out(
+            &acceptors,
+            round.started_at_ms,
+            PROPOSAL_TIMEOUT_MS,
+        ) {
             self.abandon_paxos_round(0);
-        } else if now_ms >= round.sent_at_ms + RESEND_INTERVAL_MS {
+        } else {
             self.send_paxos_requests();
         }
     }
@@ -129,7 +133,7 @@ impl SlotProtocol {
         ) else {
             return;
         };
-        round.sent_at_ms = context.now.monotonic_ms;
+        let timers = &mut round.resend_timers[usize::from(round.proposal.is_some())];
         let ballot = round.ballot;
         for node in &round.acceptors {
             let message = match &round.proposal {
@@ -144,7 +148,9 @@ impl SlotProtocol {
                 },
                 _ => continue,
             };
-            context.send_message(*node, 0, message);
+            if timers.poll(*node, context) {
+                context.send_message(*node, 0, message);
+            }
         }
     }
 

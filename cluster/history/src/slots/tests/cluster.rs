@@ -6,12 +6,13 @@ use bytes::Bytes;
 
 use crate::slots::*;
 
-pub(super) fn test_slot_settings() -> SlotSettings {
+pub(crate) fn test_slot_settings() -> SlotSettings {
     SlotSettings {
         slot_count: 2,
         cluster_size: 1,
         remove_dead_voter_after_ms: u64::MAX,
         requires_quorum: false,
+        grace_period_ms: 0,
         recovery_window_ms: 120_000,
         log_limits: LogLimits {
             emit_id_ttl_ms: 120_000,
@@ -25,14 +26,14 @@ pub(super) fn test_slot_settings() -> SlotSettings {
 }
 
 /// Returns the position in a `Committed` response, and panics on any other.
-pub(super) fn expect_committed_position(response: SlotResponse) -> Position {
+pub(crate) fn expect_committed_position(response: SlotResponse) -> Position {
     match response {
         SlotResponse::Committed { position, .. } => position,
         other => panic!("{other:?}"),
     }
 }
 
-pub(super) fn new_recovery_record_owner(node: NodeId, connection_id: u64) -> RecoveryRecordOwner {
+pub(crate) fn new_recovery_record_owner(node: NodeId, connection_id: u64) -> RecoveryRecordOwner {
     RecoveryRecordOwner {
         node,
         boot_number: 1,
@@ -41,25 +42,29 @@ pub(super) fn new_recovery_record_owner(node: NodeId, connection_id: u64) -> Rec
 }
 
 /// The nodes of a test, with a shared clock.
-pub(super) struct TestCluster {
-    pub(super) nodes: BTreeMap<NodeId, SlotProtocol>,
-    pub(super) now_ms: u64,
+pub(crate) struct TestCluster {
+    pub(crate) nodes: BTreeMap<NodeId, SlotProtocol>,
+    pub(crate) now_ms: u64,
     /// Each node's actions that the test cluster does not execute itself.
-    pub(super) unhandled_actions: BTreeMap<NodeId, Vec<Action>>,
+    pub(crate) unhandled_actions: BTreeMap<NodeId, Vec<Action>>,
     /// Size of the largest message so far.
-    pub(super) largest_message_bytes: usize,
-    pub(super) message_count: usize,
+    pub(crate) largest_message_bytes: usize,
+    pub(crate) message_count: usize,
     /// Whether messages are encoded to measure their size.
-    pub(super) measures_message_sizes: bool,
+    pub(crate) measures_message_sizes: bool,
     /// Selects the messages to hold back instead of delivering them.
-    pub(super) should_hold_message: fn(&SlotMessage) -> bool,
-    pub(super) held_messages: Vec<(NodeId, NodeId, SlotNo, SlotMessage)>,
+    pub(crate) should_hold_message: fn(&SlotMessage) -> bool,
+    pub(crate) held_messages: Vec<(NodeId, NodeId, SlotNo, SlotMessage)>,
     last_request_id: u64,
 }
 
 impl TestCluster {
     /// Starts `count` nodes and runs until every slot has an owner.
-    pub(super) fn new(count: u64, settings: &SlotSettings) -> Self {
+    pub(crate) fn new(count: u64, settings: &SlotSettings) -> Self {
+        Self::with_rules(count, settings, EnabledRules::default())
+    }
+
+    pub(crate) fn with_rules(count: u64, settings: &SlotSettings, rules: EnabledRules) -> Self {
         let mut cluster = Self {
             nodes: BTreeMap::new(),
             now_ms: 0,
@@ -76,15 +81,7 @@ impl TestCluster {
                 cluster_size: count,
                 ..settings.clone()
             };
-            let node = SlotProtocol::new(
-                NodeId(id),
-                1,
-                settings,
-                Vec::new(),
-                false,
-                id,
-                EnabledRules::default(),
-            );
+            let node = SlotProtocol::new(NodeId(id), 1, settings, Vec::new(), false, id, rules);
             cluster.nodes.insert(NodeId(id), node);
         }
         cluster.mark_all_nodes_ready();
@@ -94,13 +91,13 @@ impl TestCluster {
     }
 
     /// Makes all nodes see each other as alive and ready.
-    pub(super) fn mark_all_nodes_ready(&mut self) {
+    pub(crate) fn mark_all_nodes_ready(&mut self) {
         let all = self.nodes.keys().copied().collect();
         self.set_ready_nodes(&all);
     }
 
     /// Makes all nodes see each other as alive, and only the given ones as ready.
-    pub(super) fn set_ready_nodes(&mut self, ready: &BTreeSet<NodeId>) {
+    pub(crate) fn set_ready_nodes(&mut self, ready: &BTreeSet<NodeId>) {
         let view = ClusterView {
             ready_nodes: ready.clone(),
             ..ClusterView::with_all_nodes_ready(self.nodes.keys().copied())
@@ -112,7 +109,7 @@ impl TestCluster {
     }
 
     /// Makes all nodes appear to lack support for `SlotMessage::EarlyNotify`.
-    pub(super) fn disable_early_notify(&mut self) {
+    pub(crate) fn disable_early_notify(&mut self) {
         let now = self.now();
         let view = ClusterView {
             peers_supporting_early_notify: BTreeSet::new(),
@@ -123,11 +120,11 @@ impl TestCluster {
         }
     }
 
-    pub(super) fn node(&mut self, id: NodeId) -> &mut SlotProtocol {
+    pub(crate) fn node(&mut self, id: NodeId) -> &mut SlotProtocol {
         self.nodes.get_mut(&id).unwrap()
     }
 
-    pub(super) fn now(&self) -> ClockReading {
+    pub(crate) fn now(&self) -> ClockReading {
         ClockReading {
             monotonic_ms: self.now_ms,
             wall_clock_ms: self.now_ms,
@@ -135,7 +132,7 @@ impl TestCluster {
     }
 
     /// Advances the clock in ticks of 100 ms.
-    pub(super) fn run_for(&mut self, ms: u64) {
+    pub(crate) fn run_for(&mut self, ms: u64) {
         let until_ms = self.now_ms + ms;
         while self.now_ms < until_ms {
             self.now_ms += 100;
@@ -146,7 +143,7 @@ impl TestCluster {
     }
 
     /// Executes all nodes' actions until none are left.
-    pub(super) fn run_actions(&mut self) {
+    pub(crate) fn run_actions(&mut self) {
         let now = self.now();
         loop {
             let nodes = self.nodes.iter_mut();
@@ -219,14 +216,14 @@ impl TestCluster {
     }
 
     /// Returns the node that owns a slot.
-    pub(super) fn slot_owner(&self, slot: SlotNo) -> Option<NodeId> {
+    pub(crate) fn slot_owner(&self, slot: SlotNo) -> Option<NodeId> {
         let open = |node: &SlotProtocol| node.replica_snapshot(slot).owned_epoch.is_some();
         let mut nodes = self.nodes.iter();
         nodes.find(|(_, node)| open(node)).map(|(id, _)| *id)
     }
 
     /// Submits a request at a node and runs until it has a response.
-    pub(super) fn request_and_wait(
+    pub(crate) fn request_and_wait(
         &mut self,
         at: NodeId,
         slot: SlotNo,
@@ -250,7 +247,7 @@ impl TestCluster {
     }
 
     /// Joins a room at a node and returns the feed's start position.
-    pub(super) fn join_room(&mut self, at: NodeId, slot: SlotNo, room: &str) -> Position {
+    pub(crate) fn join_room(&mut self, at: NodeId, slot: SlotNo, room: &str) -> Position {
         self.last_request_id += 1;
         let (of, now) = (self.last_request_id, self.now());
         let room = Bytes::copy_from_slice(room.as_bytes());
@@ -269,7 +266,7 @@ impl TestCluster {
     }
 
     /// Emits an event at a node, to a room in slot 0.
-    pub(super) fn emit_event(
+    pub(crate) fn emit_event(
         &mut self,
         at: NodeId,
         room: &str,

@@ -11,6 +11,7 @@ use tidings_codec::{Decode, Encode};
 
 use crate::slots::ids::MAX_SEQ;
 use crate::slots::message::{HeldSlot, HeldSlotsReport, RosterPaxosPromise};
+use crate::slots::ping::Ping;
 use crate::slots::{
     AgreedRoster, Entry, EntryBody, EpochChain, EpochId, LogSnapshot, NodeId, Position,
     QuorumBasis, RecoveryRecord, RecoveryRecordOwner, ReplicaAssignment, RosterId, SealedLogReport,
@@ -311,6 +312,7 @@ fields! {
     AgreedRoster 28 { id, cluster_created_at_ms, voters, epoch_counter_floor }
     RosterPaxosPromise 17 { accepted_proposal, voters, replica_assignments, highest_epoch_counter }
     HeldSlotsReport 20 { roster_id, cluster_size, held_slots }
+    Ping 17 { sent_at_ms, sent_count, is_bulk }
     HeldSlot 19 { slot, epoch, follower, quorum_committed }
 }
 

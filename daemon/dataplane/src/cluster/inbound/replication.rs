@@ -340,6 +340,8 @@ impl Replica {
     pub(super) fn start_replicating_with(self: &Arc<Self>, peer: Arc<str>) {
         let this = self.clone();
         let signals = Arc::new(PeerTaskSignals::default());
+        // A peer that was paused has missed pushes, but never saw this node go down and come up.
+        signals.peer_missed_changes.notify_one();
         let up = |members: &mut ReplicationPeers| {
             members.on_peer_up(peer.clone(), signals.clone(), Instant::now())
         };

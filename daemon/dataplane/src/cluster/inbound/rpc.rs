@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
-use tidings_cluster::{Cluster, Peer};
+use tidings_cluster::{Cluster, Peer, extension::Priority};
 use tidings_common::tail;
 use tidings_storage::{Revocation, Session};
 
@@ -30,7 +30,7 @@ use crate::{
     shard::target::{SocketAction, SocketSelector},
 };
 
-/// Timeout for all requests except acknowledgement collection.
+/// Timeout for all requests except transfers and acknowledgement collection.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request about a peer's own clients and sessions. Never forwarded.
@@ -277,6 +277,17 @@ pub(super) async fn request_peer<T: DeserializeOwned>(
     request: &PeerRequest,
 ) -> Option<T> {
     let response = cluster.request_peer(peer, encode_json(request), REQUEST_TIMEOUT);
+    serde_json::from_slice(&response.await.ok()?).ok()
+}
+
+/// Like `request_peer`, for a request or response that may take long on a slow link.
+pub(super) async fn request_transfer<T: DeserializeOwned>(
+    cluster: &Cluster,
+    peer: &str,
+    request: &PeerRequest,
+    priority: Priority,
+) -> Option<T> {
+    let response = cluster.request_transfer(peer, encode_json(request), priority);
     serde_json::from_slice(&response.await.ok()?).ok()
 }
 

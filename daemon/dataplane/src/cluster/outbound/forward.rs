@@ -141,8 +141,7 @@ impl Peers {
     /// Forwards an encoded message between linked servers to all other peers. Never blocks.
     pub(crate) fn forward_linked_server_message(&self, message: &[u8], skip_nodes: &[String]) {
         if let Some(cluster) = self.cluster() {
-            let peers = peer_mask_from_names(cluster, &cluster.live_peer_names());
-            cluster.forward_frame(peers & !peer_mask_from_names(cluster, skip_nodes), message);
+            cluster.forward_frame(!peer_mask_from_names(cluster, skip_nodes), message);
         }
     }
 
@@ -158,7 +157,7 @@ impl Peers {
             return 0;
         };
         let keys = rooms.iter().map(|room| room_hash(namespace, room.as_ref()));
-        let peers = cluster.interested_peer_mask(&keys.collect::<Vec<_>>());
+        let peers = cluster.recipient_mask(&keys.collect::<Vec<_>>());
         if peers != 0 {
             cluster.forward_frame(peers, &encode());
         }
@@ -221,8 +220,8 @@ impl Peers {
         let rooms = request.rooms.iter().map(String::as_str).chain(everybody);
         let key = |room: &str| room_hash(&request.namespace, room);
         let mut peers = match &request.rooms[..] {
-            [room] if !is_everywhere => cluster.interested_peer_mask(&[key(room)]),
-            _ => cluster.interested_peer_mask(&rooms.map(key).collect::<Vec<_>>()),
+            [room] if !is_everywhere => cluster.recipient_mask(&[key(room)]),
+            _ => cluster.recipient_mask(&rooms.map(key).collect::<Vec<_>>()),
         };
         for room in &request.rooms {
             if let Some(tag) = node_name_hash_of_socket_id(room) {

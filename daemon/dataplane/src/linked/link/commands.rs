@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tidings_common::{clock::now_ms, log_throttle::LogThrottle};
 use tidings_protocol::socket;
 
 use super::{
@@ -71,7 +72,7 @@ impl<H: LinkThread> RequestHandler<H> {
             link_thread,
             last_warned_at: None,
             batched_client_commands: Vec::new(),
-            emit_order_tracker: EmitOrderTracker::default(),
+            emit_order_tracker: EmitOrderTracker::with_node_retries(),
             joins: JoinAnnouncer::default(),
             leaves: PendingLeaves::default(),
         }
@@ -476,7 +477,10 @@ fn start_accepting_clients(node: &LocalNode, server: &LinkedServer) {
 
 /// Waits for an emit's commit, and logs a failure.
 async fn log_commit_failure(pending: PendingEmit) {
-    if let Err(error) = pending.wait_for_commit().await {
-        tracing::warn!(%error, "failed to commit a linked server's emit");
+    static FAILURE_LOG: LogThrottle = LogThrottle::new();
+    if let Err(error) = pending.wait_for_commit().await
+        && let Some(summary) = FAILURE_LOG.record_occurrence(now_ms(), String::new)
+    {
+        tracing::warn!(%error, count = summary.occurrence_count, "failed to commit a linked server's emit");
     }
 }

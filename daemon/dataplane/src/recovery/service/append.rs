@@ -7,7 +7,10 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
-use tidings_history::{AppendReceipt, HistoryError, slots::MULTI_ROOM_ID_SUFFIX};
+use tidings_history::{
+    AppendBatch, AppendReceipt, HistoryError,
+    slots::{MULTI_ROOM_ID_SUFFIX, RETRIED_ID_PREFIX},
+};
 
 use super::RecoveryService;
 use crate::{
@@ -20,6 +23,18 @@ use crate::{
 /// exclusions. With more rooms, the entries are identical copies that shards deduplicate. A node of
 /// an earlier version delivers every copy, once for each of a client's rooms.
 const MAX_ROOMS_FOR_DEDUP_BY_EXCLUSION: usize = 16;
+
+/// What happens to an append that the cluster cannot take in time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum AppendPolicy {
+    /// It fails, and the sender retries.
+    #[default]
+    SenderRetries,
+    /// The same, for the emits of one request.
+    SenderRetriesBatch(AppendBatch),
+    /// The node retries it, because the sender never learns the outcome.
+    NodeRetries,
+}
 
 /// A cloneable future for an append. Resolves once the entry is committed and handed to the local
 /// shards with members in the room.
@@ -39,26 +54,41 @@ impl RecoveryService {
         rooms: &[Arc<str>],
         id: &str,
         has_disputed_room: bool,
+        policy: &mut AppendPolicy,
     ) -> Vec<CommitFuture> {
+        let mut own_batch = AppendBatch::default();
+        let (prefix, mut batch) = match policy {
+            AppendPolicy::SenderRetries => ("", (rooms.len() > 1).then_some(&mut own_batch)),
+            AppendPolicy::SenderRetriesBatch(batch) => ("", Some(batch)),
+            AppendPolicy::NodeRetries => (RETRIED_ID_PREFIX, None),
+        };
+        let deadline = batch.as_ref().and_then(|it| it.deadline);
         let mut except: Vec<&str> = request.excluded_rooms.iter().map(String::as_str).collect();
         let encode = |except: &[&str]| LoggedEvent::encode(except.iter().copied(), &request.event);
         let needs_copies = rooms.len() > MAX_ROOMS_FOR_DEDUP_BY_EXCLUSION
             || (has_disputed_room && rooms.len() > 1);
         let copy = needs_copies.then(|| {
-            let id = format!("{id}{MULTI_ROOM_ID_SUFFIX}");
+            let id = format!("{prefix}{id}{MULTI_ROOM_ID_SUFFIX}");
             (Bytes::from(id), encode(&except))
         });
         let mut submitted = Vec::with_capacity(rooms.len());
         for room in rooms {
             let (id, payload) = copy.clone().unwrap_or_else(|| {
                 let id = match request.rooms.len() {
-                    0 | 1 => id.to_owned(),
-                    _ => format!("{id} {room}"),
+                    0 | 1 => [prefix, id].concat(),
+                    _ => format!("{prefix}{id} {room}"),
                 };
                 (id.into(), encode(&except))
             });
             let key = room::room_log_key(&request.namespace, room);
-            let response = self.event_log.submit_append(key, id, payload).await;
+            let response = self
+                .event_log
+                .submit_append(key, id, payload, batch.as_deref_mut())
+                .await;
+            if let Some(batch) = &mut batch {
+                // The deadline applies between emits only, or a retry might never reach the last rooms.
+                batch.deadline = deadline.filter(|_| submitted.len() + 1 == rooms.len());
+            }
             let history = self.event_log.clone();
             let committed = async move {
                 let done = response.await.unwrap_or(Err(HistoryError::ShuttingDown))?;

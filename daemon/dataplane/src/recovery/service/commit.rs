@@ -28,7 +28,7 @@ impl RecoveryService {
         draft: Option<RecoveryRecordDraft>,
         pending_rooms: Vec<(String, PendingSubscription)>,
     ) -> RecordWriteOutcome {
-        let joined = pending_rooms.into_iter().map(async |(name, joining)| {
+        let joined = pending_rooms.into_iter().map(|(name, joining)| async move {
             let subscription = joining.wait().await?;
             let start_position = subscription.start_position();
             Ok((

@@ -211,7 +211,10 @@ impl ShardState {
         if joined || !connection.can_begin_connect(&namespace) {
             return self.close_connection(key, Reason::ParseError);
         }
-        if !plane.memory_budget.try_admit_subscriptions(1) {
+        // Closing a connection that is in use would lock an admitted client out.
+        if connection.socket_indexes().next().is_none()
+            && !plane.memory_budget.try_admit_subscriptions(1)
+        {
             return self.close_connection(key, Reason::Unavailable);
         }
         let namespace: Arc<str> = namespace.into();

@@ -2,13 +2,14 @@
 
 use std::{iter, time::Duration};
 
-use tidings_cluster::Cluster;
+use futures_util::future::join_all;
+use tidings_cluster::{Cluster, extension::Priority};
 use tidings_common::backoff::Backoff;
 
 use super::{MAX_ROOMS_PER_REQUEST, PeerLatestValue};
 use crate::{
     cluster::{
-        inbound::rpc::{PeerRequest, request_all_peers},
+        inbound::rpc::{PeerRequest, request_transfer},
         outbound::{NamespacedRoom, ROOM_ANNOUNCEMENT_ACK_TIMEOUT},
     },
     event::RoomClass,
@@ -27,7 +28,8 @@ pub(super) async fn fetch_queued_rooms(local: &LocalNode, cluster: &Cluster) {
     };
     let mut rooms = Vec::new();
     while receiver.recv_many(&mut rooms, MAX_ROOMS_PER_REQUEST).await > 0 {
-        fetch_values(local, cluster, &rooms).await;
+        // Clients wait for these values.
+        fetch_values(local, cluster, &rooms, Priority::Normal).await;
         rooms.clear();
     }
 }
@@ -46,7 +48,7 @@ pub(super) async fn refresh_after_gaps(local: &LocalNode, cluster: &Cluster) {
             .await
             .chunks(MAX_ROOMS_PER_REQUEST)
         {
-            is_complete &= fetch_values(local, cluster, rooms).await;
+            is_complete &= fetch_values(local, cluster, rooms, Priority::Bulk).await;
         }
         let pause = if is_complete {
             backoff.reset();
@@ -73,7 +75,12 @@ async fn list_conflated_rooms(local: &LocalNode) -> Vec<NamespacedRoom> {
 
 /// Delivers the newest value of each room. Returns whether all peers took part, and requests a
 /// refresh if not.
-async fn fetch_values(local: &LocalNode, cluster: &Cluster, rooms: &[NamespacedRoom]) -> bool {
+async fn fetch_values(
+    local: &LocalNode,
+    cluster: &Cluster,
+    rooms: &[NamespacedRoom],
+    priority: Priority,
+) -> bool {
     let peers = &local.peers;
     // Peers must know of the room first, or a value emitted in between would be missed.
     let announcement_seq = |(namespace, room): &NamespacedRoom| {
@@ -99,9 +106,13 @@ async fn fetch_values(local: &LocalNode, cluster: &Cluster, rooms: &[NamespacedR
         known_versions: rooms.iter().map(version).collect(),
     };
     let requested_at_ns = peers.clock.now_ns();
-    let (responses, unresponsive) =
-        request_all_peers::<Vec<PeerLatestValue>>(cluster, &request).await;
-    for value in responses.into_iter().flatten() {
+    let names = cluster.live_peer_names();
+    let requests = names
+        .iter()
+        .map(|peer| request_transfer(cluster, peer, &request, priority));
+    let responses: Vec<Option<Vec<PeerLatestValue>>> = join_all(requests).await;
+    let is_complete = is_announced && responses.iter().all(Option::is_some);
+    for value in responses.into_iter().flatten().flatten() {
         value.store(local, requested_at_ns);
     }
     for (namespace, room) in rooms {
@@ -109,7 +120,6 @@ async fn fetch_values(local: &LocalNode, cluster: &Cluster, rooms: &[NamespacedR
             local.hub.release_latest_value(namespace, room).await;
         }
     }
-    let is_complete = is_announced && unresponsive.is_empty();
     if !is_complete {
         peers.latest_value_fetch_queue.request_refresh();
     }

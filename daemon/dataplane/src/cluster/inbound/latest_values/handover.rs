@@ -2,14 +2,14 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use tidings_cluster::Cluster;
+use tidings_cluster::{Cluster, extension::Priority};
 use tokio::time::{Instant, timeout_at};
 
 use super::{MAX_ROOMS_PER_REQUEST, PeerLatestValue, invalidate::send_invalidations};
 use crate::{
     cluster::inbound::{
         ClusterRelay,
-        rpc::{PeerRequest, request_peer},
+        rpc::{PeerRequest, request_transfer},
     },
     hub::LocalNode,
     room_index::LatestValue,
@@ -73,7 +73,8 @@ async fn offer_page(
     for _ in 0..peers.len() {
         if adopted_count < count
             && let Some(peer) = peers.pop_front()
-            && let Some(Some(adopted)) = request_peer(cluster, &peer, &request).await
+            && let Some(Some(adopted)) =
+                request_transfer(cluster, &peer, &request, Priority::Bulk).await
         {
             adopted_count = count.min(adopted).max(adopted_count);
             peers.push_back(peer);

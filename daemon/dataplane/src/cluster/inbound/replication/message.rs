@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tidings_cluster::{RequestError, proto::NodeLifecycle};
+use tidings_cluster::{RequestError, extension::Priority, proto::NodeLifecycle};
 use tidings_storage::{
     Digest, RecordPage, ReplicatedRecord, ReplicatedTable, ScanRequest, StoreError,
 };
@@ -108,11 +108,20 @@ impl Replicator {
             SyncRequest::HandOver => HAND_OVER_TIMEOUT,
             _ => REQUEST_TIMEOUT,
         };
+        // The other tables are small, and a revocation must not wait for a busy link.
+        let transfer_priority = match &request {
+            SyncRequest::GetRecordPage(scan) if scan.table == ReplicatedTable::Sessions => {
+                Some(Priority::Bulk)
+            }
+            SyncRequest::GetRecordPage(_) => Some(Priority::Normal),
+            _ => None,
+        };
         let request = encode_json(&PeerRequest::Replication(request));
-        let response = self
-            .require_cluster()?
-            .request_peer(peer, request, timeout)
-            .await?;
+        let cluster = self.require_cluster()?;
+        let response = match transfer_priority {
+            Some(priority) => cluster.request_transfer(peer, request, priority).await?,
+            None => cluster.request_peer(peer, request, timeout).await?,
+        };
         match serde_json::from_slice(&response) {
             Ok(SyncResponse::Failed(reason)) => Err(SyncError::PeerFailed(reason)),
             Ok(response) => Ok(response),

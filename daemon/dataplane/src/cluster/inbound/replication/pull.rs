@@ -13,12 +13,12 @@ use tidings_storage::{
     Digest, MergeOutcome, RecordPage, ReplicatedRecord, ReplicatedTable, ScanRequest,
     expiry_window_number, window_group_number,
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{
-    MAX_BACKOFF, RETRY_BACKOFF, Replica,
+    MAX_BACKOFF, MIN_BACKOFF, RETRY_BACKOFF, Replica,
     members::{PeerTaskSignals, PullOutcome},
-    message::{SyncError, SyncRequest, SyncResponse},
+    message::{REQUEST_TIMEOUT, SyncError, SyncRequest, SyncResponse},
 };
 
 /// Interval between periodic digest comparisons with each peer.
@@ -187,6 +187,26 @@ impl Replica {
             false => PullOutcome::PulledFromUnsyncedPeer,
         };
         store_error.map_or(Ok(is_complete.then_some(progress)), Err)
+    }
+
+    /// Applies a peer's revocations, so that the events which it has held do not reach a client that
+    /// was logged out before them. Gives up after `REQUEST_TIMEOUT`.
+    pub(in crate::cluster::inbound) async fn pull_revocations(self: &Arc<Self>, peer: &Arc<str>) {
+        let pull = async {
+            let (table, mut scope) = (ReplicatedTable::Revocations, PullScope::Full);
+            // The link to the peer may come up after the one from it.
+            while let Err(SyncError::RequestFailed(_)) = self
+                .pull_table(peer, table, Digest::default(), &mut scope)
+                .await
+            {
+                sleep(MIN_BACKOFF).await;
+            }
+            // Another pull may have stored the rows, and still be closing their sockets.
+            drop(self.merge_lock.write().await);
+        };
+        if timeout(REQUEST_TIMEOUT, pull).await.is_err() {
+            tracing::warn!(%peer, "delivering a peer's late events without having its latest revocations");
+        }
     }
 
     async fn pull_table(

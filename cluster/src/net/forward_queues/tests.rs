@@ -1,0 +1,84 @@
+use super::*;
+use crate::proto::fixtures::test_address;
+
+fn link_peer(queues: &mut ForwardQueues, name: &str, generation: u64, link: u64) -> u64 {
+    let peer = Peer {
+        name: name.into(),
+        generation,
+    };
+    let dropped_count = queues.on_peer_up(0, &peer, test_address(2), 0);
+    queues.on_peer_linked(0, LinkId(link), Arc::default(), true);
+    dropped_count
+}
+
+fn take_chunk(queues: &ForwardQueues, link: u64) -> Option<Bytes> {
+    queues.log_of_link(LinkId(link))?.lock().take_chunk()
+}
+
+/// Returns queues whose peer `b` died at time 0, between a sent frame and another.
+fn with_dead_peer(grace_period_ms: u64) -> ForwardQueues {
+    let mut queues = ForwardQueues::new(100, Duration::from_millis(grace_period_ms));
+    link_peer(&mut queues, "b", 1, 1);
+    queues.push(1, &"sent,".into(), None);
+    assert!(take_chunk(&queues, 1).is_some());
+    queues.on_peer_unlinked(0, 0);
+    queues.on_peer_down(0);
+    queues.push(1, &"held".into(), None);
+    queues
+}
+
+#[test]
+fn held_frames_use_memory_but_cause_no_backpressure() {
+    let mut queues = with_dead_peer(1000);
+    assert_eq!(queues.tick(999, |_| false), 0);
+    assert!(queues.memory_bytes() > 0);
+    assert_eq!(queues.longest_backlog_bytes(), 0);
+    link_peer(&mut queues, "b", 1, 2);
+    assert_eq!(take_chunk(&queues, 1), None);
+    assert_eq!(take_chunk(&queues, 2).unwrap(), "sent,held");
+}
+
+#[test]
+fn held_frames_reach_no_other_run_or_node() {
+    for (name, generation) in [("b", 2), ("c", 1)] {
+        let mut queues = with_dead_peer(1000);
+        assert_eq!(link_peer(&mut queues, name, generation, 2), 2);
+        assert_eq!(queues.push(1, &"new".into(), None), 0);
+        assert_eq!(take_chunk(&queues, 2).unwrap(), "new");
+    }
+}
+
+#[test]
+fn queue_expires_and_is_later_removed() {
+    for grace_period_ms in [0, 1000] {
+        let mut queues = with_dead_peer(grace_period_ms);
+        assert_eq!(queues.tick(grace_period_ms, |_| false), 2);
+        assert_eq!((queues.peer_mask(), queues.memory_bytes()), (0, 0));
+        queues.tick(grace_period_ms + EXPIRED_QUEUE_TTL_MS, |_| false);
+        assert!(queues.queues.is_empty());
+    }
+}
+
+#[test]
+fn nothing_is_held_after_a_clean_departure() {
+    let mut queues = with_dead_peer(1000);
+    assert_eq!(queues.tick(0, |_| true), 0);
+    assert!(queues.queues.is_empty());
+}
+
+#[test]
+fn memory_pressure_drops_the_frames_of_dead_peers_only() {
+    let mut queues = with_dead_peer(1000);
+    assert_eq!((queues.expire_dead_peers(0), queues.memory_bytes()), (2, 0));
+    link_peer(&mut queues, "b", 1, 2);
+    queues.push(1, &"new".into(), None);
+    assert_eq!(queues.expire_dead_peers(0), 0);
+}
+
+#[test]
+fn nothing_is_held_for_an_earlier_release() {
+    let mut queues = with_dead_peer(1000);
+    queues.on_peer_linked(0, LinkId(2), Arc::default(), false);
+    queues.on_peer_unlinked(0, 0);
+    assert_eq!(queues.tick(0, |_| false), 2);
+}
