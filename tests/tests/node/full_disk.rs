@@ -138,7 +138,7 @@ async fn redis_emit_is_delivered_once() {
     fixture.expect_event_once_per_client("e").await;
 }
 
-/// Checks that a Redis publish still gets its reply when its four seconds of retries run past the
+/// Checks that a Redis publish still gets its reply when its three seconds of waiting run past the
 /// connection's ten-second AUTH deadline.
 #[tokio::test]
 async fn redis_emit_after_late_auth_gets_reply() {
@@ -147,7 +147,7 @@ async fn redis_emit_after_late_auth_gets_reply() {
         FullDiskFixture::start(NodeBuilder::new().with_setting("listen.redis", address.as_str()))
             .await;
     let mut stream = TcpStream::connect(address).await.expect("the port is open");
-    sleep(Duration::from_millis(6500)).await;
+    sleep(Duration::from_millis(7500)).await;
     let event = b"\x93\xa1x\x82\xa4data\x91\xa1e\xa3nsp\xa1/\x81\xa5rooms\x91\xa4kept";
     let head = format!(
         "AUTH {API_KEY}\r\n*3\r\n$7\r\nPUBLISH\r\n$12\r\nsocket.io#/#\r\n${}\r\n",

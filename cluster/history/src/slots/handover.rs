@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::context::NodeContext;
 use super::message::{HeldSlot, HeldSlotsReport};
 use super::replica::{ReplicaRole, SlotReplica};
+use super::resend::ResendTimers;
 use super::rules::Rule;
 use super::{NodeId, SlotMessage, SlotNo, SlotProtocol};
 
@@ -23,6 +24,8 @@ pub(super) struct SlotHandover {
     /// quorum.
     forced_leave_at_ms: u64,
     last_query_at_ms: Option<u64>,
+    /// Timers of the unanswered queries.
+    query_timers: ResendTimers,
     /// When a peer last fetched entries.
     last_fetch_served_at_ms: u64,
     held_slots_by_successor: BTreeMap<NodeId, HeldSlotsReport>,
@@ -117,6 +120,7 @@ impl SlotProtocol {
     pub(super) fn on_held_slots_report(&mut self, from: NodeId, report: HeldSlotsReport) {
         if let Some(handover) = &mut self.slot_handover {
             handover.held_slots_by_successor.insert(from, report);
+            handover.query_timers.on_answered(from);
         }
     }
 
@@ -156,6 +160,9 @@ impl SlotProtocol {
             && (handover.progress.pending_slots.is_empty()
                 || (now_ms >= handover.forced_leave_at_ms && breaks_quorum));
         for node in context.live_nodes() {
+            if !handover.query_timers.poll(node, context) {
+                continue;
+            }
             context.send_message(
                 node,
                 0,

@@ -96,6 +96,11 @@ impl ResendTimer {
 pub(super) struct ResendTimers(BTreeMap<NodeId, ResendTimer>);
 
 impl ResendTimers {
+    /// Lets the next request to `peer` leave at once.
+    pub(super) fn on_answered(&mut self, peer: NodeId) {
+        self.0.remove(&peer);
+    }
+
     /// Returns whether to send the request to `peer` now, for the first time or again.
     pub(super) fn poll(&mut self, peer: NodeId, context: &mut NodeContext) -> bool {
         match self.0.get_mut(&peer) {
