@@ -16,8 +16,9 @@ export class LinkedServer {
   isClosed = false;
   #socket;
   #ready;
-  /** By request id, the functions that resolve the emits before a `sync`. */
-  #syncs = [];
+  /** The functions that resolve the emits before the `sync` in flight, and those after it. */
+  #syncing = [];
+  #unsynced = [];
 
   constructor({ address }) {
     const headers = { authorization: `Bearer ${API_KEY}` };
@@ -33,9 +34,17 @@ export class LinkedServer {
     const messages = events.map(({ room, event, args }) => ({
       emit: { nsp: "/", rooms: [room], p: [EVENT_PACKET + JSON.stringify([event, ...args])] },
     }));
-    this.#send([...messages, { sync: { q: this.#syncs.length } }]);
-    const isSynced = new Promise((resolve) => this.#syncs.push(resolve));
+    this.#send(messages);
+    const isSynced = new Promise((resolve) => this.#unsynced.push(resolve));
+    this.#sync();
     return events.map(() => isSynced);
+  }
+
+  /** Sends one `sync` at a time, because each holds the link for a round trip between nodes. */
+  #sync() {
+    if (this.#syncing.length > 0 || this.#unsynced.length === 0) return;
+    this.#syncing = this.#unsynced.splice(0);
+    this.#send([{ sync: { q: 0 } }]);
   }
 
   async #send(messages) {
@@ -44,14 +53,17 @@ export class LinkedServer {
   }
 
   #receive(messages) {
-    for (const { synced } of messages) if (synced) this.#syncs[synced.q](true);
+    if (messages.some(({ synced }) => synced)) {
+      this.#syncing.splice(0).forEach((resolve) => resolve(true));
+      this.#sync();
+    }
     const n = messages.filter(({ hello }) => !hello).length;
     if (n > 0) this.#send([{ done: { n } }]);
   }
 
   #onClose() {
     this.isClosed = true;
-    this.#syncs.forEach((resolve) => resolve(false));
+    [...this.#syncing, ...this.#unsynced].forEach((resolve) => resolve(false));
   }
 }
 

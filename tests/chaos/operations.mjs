@@ -102,6 +102,12 @@ async function changeChannels({ fleet, backend, checks, random }) {
     await fleet.restart(machine);
   }
   if (fleet.ordersClass === "recoverable") backend.recoverableChannels.add("orders");
+  // A client that connected during the rollout may get `recovered: false` at its next reconnect,
+  // which must not count against a later operation.
+  await checks.expectSteady();
+  const connected = backend.clients.filter((client) => !client.isAway);
+  connected.forEach((client) => client.goAway());
+  connected.forEach((client) => client.comeOnline());
 }
 
 /** Cuts the power of all machines, which lose their last writes. One may return late or never. */
