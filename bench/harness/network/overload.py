@@ -1,5 +1,6 @@
 """Offers three times the sustainable rate, and then half of it until service is normal."""
 
+import gc
 import math
 import time
 from collections import Counter
@@ -40,11 +41,14 @@ async def measure(cluster: EmulatedCluster) -> dict[str, Any]:
     baseline = await _run_baseline(backend, NORMAL_FACTOR * sustainable)
     slow_s = max(MIN_SLOW_S, 2 * max(map(audience.latency_s, baseline)))
 
+    # A collection stalls this process, and with it the load, for up to a second.
+    gc.disable()
     started_at, cpu_before = time.monotonic(), time.process_time()
     during = await backend.run_open_loop(FACTOR * sustainable, OVERLOAD_S)
     ended_at, cpu_s = started_at + OVERLOAD_S, time.process_time() - cpu_before
     afterwards = await backend.run_open_loop(NORMAL_FACTOR * sustainable, AFTERWARDS_S)
     await backend.flush()
+    gc.enable()
     audit = await audience.audit(backend.batches)
 
     sent = [it for it in during if it.sent_at < ended_at]
