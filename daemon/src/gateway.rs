@@ -50,12 +50,13 @@ use tidings_common::{
 };
 use tidings_config::{Channel, Config};
 use tidings_dataplane::{
-    cluster::inbound::{AccountObserver, AdminUiView, ClusterRelay, ClusterServices},
     handler::{ApplicationHandler, BoxFuture},
     hub::{Hub, LocalNode, feed},
     ids::IdGenerator,
+    ingress::link,
+    ingress::relay::{AccountObserver, AdminUiView, ClusterRelay, ClusterServices},
     limits::RateLimiter,
-    linked::{link, servers::LinkedServers},
+    linked_servers::LinkedServers,
     recovery::service::RecoveryService,
     room_index::RoomIndex,
     shard::{

@@ -39,17 +39,17 @@
 //! | `handler` | dataplane | the `ApplicationHandler` trait for application logic |
 //! | `limits` | dataplane | limits on events, handshakes, logins and subscriptions |
 //! | `rebalance` | dataplane | PURE: plans how clients are evened out across nodes |
-//! | `cluster::outbound` | dataplane | outbound traffic to other nodes |
-//! | `pubsub` | dataplane | publish and subscribe for opaque messages |
+//! | `peers` | dataplane | outbound traffic to other nodes |
 //! | `recovery` | dataplane | recoverable rooms: event history and socket records |
 //! | `admin_events` | dataplane | events that shards record for the Admin UI |
-//! | `linked::servers` | dataplane | linked Socket.IO servers and their queues |
+//! | `linked_servers` | dataplane | linked Socket.IO servers and their queues |
 //! | `room_index` | dataplane | room state shared by all shards: membership and latest values |
 //! | `transport` | dataplane | a shard's WebSocket and its outbox |
 //! | `shard` | dataplane | threads that own connections, rooms and delivery |
 //! | `hub` | dataplane | routes emits and queries to shards |
-//! | `cluster::inbound` | dataplane | inbound traffic from other nodes, and requests to them |
-//! | `linked::link` | dataplane | protocol spoken with linked servers |
+//! | `ingress::pubsub` | dataplane | publish and subscribe for opaque messages |
+//! | `ingress::relay` | dataplane | inbound traffic from other nodes, and requests to them |
+//! | `ingress::link` | dataplane | protocol spoken with linked servers |
 //! | `test_table` | daemon | PURE: tables for table-driven tests |
 //! | `accept_limit` | daemon | connection limits and eviction on private ports |
 //! | `json` | daemon | PURE: serialization of request and response bodies |

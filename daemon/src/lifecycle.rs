@@ -41,7 +41,7 @@ use tidings_common::{
 };
 use tidings_config::{AuthMode, Config, LogFormat};
 use tidings_dataplane::{
-    cluster::inbound::ClusterQueries, handler::ApplicationHandler, limits::RateLimiter,
+    handler::ApplicationHandler, ingress::relay::ClusterQueries, limits::RateLimiter,
 };
 use tokio::{
     net::{TcpListener, UnixListener},

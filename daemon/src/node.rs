@@ -12,8 +12,8 @@ use std::{
 
 use tidings_common::tls::CertificateHolder;
 use tidings_dataplane::{
-    cluster::inbound::ClusterRelay,
     hub::{Hub, LocalNode},
+    ingress::relay::ClusterRelay,
 };
 use tidings_mongo::Mongo;
 

@@ -26,7 +26,7 @@ use client::{ClientConnection, MAX_CONCURRENT_LARGE_COMMANDS};
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tidings_common::utf8::truncate_utf8;
-use tidings_dataplane::{cluster::inbound::ClusterRelay, hub::LocalNode};
+use tidings_dataplane::{hub::LocalNode, ingress::relay::ClusterRelay};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Semaphore,

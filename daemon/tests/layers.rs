@@ -14,7 +14,7 @@ const SOURCE_DIRS: [&str; 5] = [
 ];
 
 /// Folders of the data plane whose submodules are layers of their own.
-const GROUPS: [&str; 2] = ["cluster", "linked"];
+const GROUPS: [&str; 1] = ["ingress"];
 
 /// The only use of a higher layer within `shard`: a command can be a closure over the state.
 const ALLOWED_SHARD_LAYER_VIOLATION: &str = "command.rs uses state";

@@ -34,7 +34,7 @@ use crate::{
         ClientAck, Conflation, DeliveryMode, EmitRequest, EncodedEmit, EncodedEvent,
         InvalidRoomName, NamespaceId, RoomClass, RoomName, unique_rooms_or_broadcast,
     },
-    linked::servers::reserved_rooms,
+    linked_servers::reserved_rooms,
     room_index::{RoomIndex, UNKNOWN_NAMESPACE_ID},
     shard::{command::ShardHandle, context::DataPlane},
 };

@@ -3,7 +3,6 @@
 
 pub mod admin_events;
 pub mod byte_permits;
-pub mod cluster;
 pub mod compression;
 pub mod connection_options;
 pub mod cursor;
@@ -11,11 +10,12 @@ pub mod event;
 pub mod handler;
 pub mod hub;
 pub mod ids;
+pub mod ingress;
 pub mod limits;
-pub mod linked;
+pub mod linked_servers;
 pub mod login;
 pub mod memory_budget;
-pub mod pubsub;
+pub mod peers;
 pub mod rebalance;
 pub mod recovery;
 pub mod room_index;
@@ -24,7 +24,12 @@ pub mod transport;
 
 // Former public paths.
 #[doc(hidden)]
-pub use self::{
-    cluster::{inbound as relay, outbound as peers},
-    linked::{link, servers as linked_servers},
-};
+pub use ingress::{link, pubsub, relay};
+#[doc(hidden)]
+pub mod cluster {
+    pub use crate::{ingress::relay as inbound, peers as outbound};
+}
+#[doc(hidden)]
+pub mod linked {
+    pub use crate::{ingress::link, linked_servers as servers};
+}

@@ -7,12 +7,12 @@ use tidings_common::{claims::Claims, clock::now_ms, reloadable::Reloadable};
 use tidings_config::Config;
 use tidings_dataplane::{
     admin_events::build_event,
-    cluster::inbound::ClusterQueries,
     event::RoomClass,
     handler::{
         AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
         Effect, NamespaceRules, SocketContext, SocketView,
     },
+    ingress::relay::ClusterQueries,
     limits::RateLimiter,
     login::Login,
 };

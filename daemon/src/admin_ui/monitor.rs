@@ -16,10 +16,10 @@ use tidings_common::clock::now_ms;
 use tidings_config::{AdminUiMode, Config};
 use tidings_dataplane::{
     admin_events::{AdminEvent, AdminEventQueue, AdminSocketView, MAX_LISTED_SOCKETS, build_event},
-    cluster::inbound::{AdminUiView, ClusterQueries},
     event::{EmitRequest, Event},
     handler::{BoxFuture, Effect},
     hub::LocalNode,
+    ingress::relay::{AdminUiView, ClusterQueries},
     shard::state::ShardState,
 };
 use tidings_protocol::reason::Transport;

@@ -1,7 +1,7 @@
 //! Users, sessions, admins and API keys in the embedded store.
 //!
 //! Callers pass in the current time in Unix milliseconds. In a cluster, each change is stored
-//! locally first and then replicated (`cluster/inbound/replication.rs`).
+//! locally first and then replicated (`ingress/relay/replication.rs`).
 //!
 //! | module | contents |
 //! |---|---|
@@ -23,7 +23,7 @@ use tidings_common::{
     reloadable::Reloadable,
 };
 use tidings_config::Secret;
-use tidings_dataplane::cluster::inbound::{
+use tidings_dataplane::ingress::relay::{
     AccountObserver, ClusterServices, Replicator, SessionLookupError,
 };
 

@@ -18,7 +18,7 @@ use tidings_common::{
     clock::now_ms,
     passwords::{PasswordHashingPool, STRONG_PASSWORD_LENGTH_RANGE},
 };
-use tidings_dataplane::cluster::inbound::Replicator;
+use tidings_dataplane::ingress::relay::Replicator;
 use tidings_storage::{AccountTable, Store, StoreError, User};
 
 use super::accounts::{

@@ -11,7 +11,7 @@ use tidings_common::{
     clock::now_ms, passwords::PasswordHashingPool, random, reloadable::Reloadable,
 };
 use tidings_dataplane::{
-    cluster::inbound::{Replicator, SessionLookupError},
+    ingress::relay::{Replicator, SessionLookupError},
     limits::{
         RetryAfter,
         window::{RateLimitDecision, SlidingWindow},

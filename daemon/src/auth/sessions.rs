@@ -9,8 +9,8 @@ use std::sync::Arc;
 use serde_json::value::RawValue;
 use tidings_common::{claims::Claims, cookies, reloadable::Reloadable};
 use tidings_dataplane::{
-    cluster::inbound::{SessionLookup, SessionLookupError},
     ids::ANONYMOUS_USER_NAME,
+    ingress::relay::{SessionLookup, SessionLookupError},
 };
 use tidings_storage::{EXPIRED_SESSION_RETENTION_MS, Session, Store, json};
 

@@ -8,7 +8,7 @@ use known_peers::KnownPeers;
 use tidings_cluster::{Cluster, Config as ClusterConfig, address::advertised_address};
 use tidings_common::clock::now_ms;
 use tidings_config::Config;
-use tidings_dataplane::cluster::inbound::ClusterRelay;
+use tidings_dataplane::ingress::relay::ClusterRelay;
 use tidings_history::slots::rows;
 use tidings_storage::{Store, StoreError};
 

@@ -8,7 +8,7 @@ use tidings_dataplane::{
         AllowedTransports, ConnectionOptions, ConnectionTimeouts, TransportOptions,
     },
     limits::LimitRules,
-    linked::servers::{self, options::OptionCaps},
+    linked_servers::{self, options::OptionCaps},
     shard::{
         command::{Command, ShardHandle},
         context::ShardSettings,
@@ -154,8 +154,8 @@ pub(crate) fn rate_limit_rules(config: &Config) -> LimitRules {
 }
 
 /// Returns the limits for clients of linked servers.
-pub(super) fn linked_server_settings(config: &Config) -> servers::LinkSettings {
-    servers::LinkSettings {
+pub(super) fn linked_server_settings(config: &Config) -> linked_servers::LinkSettings {
+    linked_servers::LinkSettings {
         wait_for_server_timeout: config.link.patience,
         max_queue_bytes: config.link.queue,
         max_events_per_second: config.limits.events_per_second_per_socket,

@@ -5,7 +5,7 @@ use std::{collections::HashSet, sync::Arc, time::Instant};
 
 use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
-use tidings_dataplane::{cluster::inbound::ClusterRelay, hub::LocalNode};
+use tidings_dataplane::{hub::LocalNode, ingress::relay::ClusterRelay};
 use tidings_storage::{ConnectionRecord, RowChange, Store};
 
 use super::{

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::value::to_raw_value;
-use tidings_dataplane::cluster::inbound::ClusterRelay;
+use tidings_dataplane::ingress::relay::ClusterRelay;
 use tidings_storage::Store;
 use tokio::time::{Instant, sleep, timeout_at};
 

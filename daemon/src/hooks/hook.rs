@@ -16,8 +16,8 @@ use tidings_common::{
 };
 use tidings_config as config;
 use tidings_dataplane::{
-    cluster::inbound::ClusterRelay,
     handler::{Effect, EffectSender, SocketContext, SocketView},
+    ingress::relay::ClusterRelay,
 };
 use tidings_protocol::reason::Reason;
 use tokio::sync::{Notify, oneshot};

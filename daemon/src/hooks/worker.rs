@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all, stream};
 use tidings_common::backoff::RequestPermit;
-use tidings_dataplane::{cluster::inbound::ClusterRelay, hub::LocalNode};
+use tidings_dataplane::{hub::LocalNode, ingress::relay::ClusterRelay};
 use tidings_storage::Store;
 use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 

@@ -6,7 +6,7 @@ use hyper::{
     HeaderMap, Response, StatusCode,
     header::{CONNECTION, CONTENT_LENGTH, HeaderName, HeaderValue, TRANSFER_ENCODING},
 };
-use tidings_dataplane::linked::servers::{message::ConnectionInfo, verdict::ConnectVerdict};
+use tidings_dataplane::linked_servers::{message::ConnectionInfo, verdict::ConnectVerdict};
 use tidings_protocol::poll_response::Rejection;
 
 use super::public_state::PublicConnectionContext;

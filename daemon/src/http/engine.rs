@@ -24,7 +24,7 @@ use tidings_dataplane::{
     handler::Handshake,
     ids::{ConnectionLocation, NodeBootHash},
     limits::LimitKind,
-    linked::servers::message::ConnectionInfo,
+    linked_servers::message::ConnectionInfo,
     shard::{connections::HandshakeLimitStatus, polling},
 };
 use tidings_protocol::{

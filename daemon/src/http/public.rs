@@ -10,7 +10,7 @@ use hyper::{
     header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
 };
 use tidings_common::rejection_log::{self, Cause};
-use tidings_dataplane::{handler::BoxFuture, linked::servers::SERVER_ID_HEADER};
+use tidings_dataplane::{handler::BoxFuture, linked_servers::SERVER_ID_HEADER};
 use tokio::sync::oneshot;
 
 use super::{

@@ -16,11 +16,11 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use tidings_dataplane::{
-    cluster::inbound::WebSocketTunnel,
     compression::PerMessageDeflate,
     connection_options::ConnectionOptions,
     handler::Handshake,
     ids::ConnectionLocation,
+    ingress::relay::WebSocketTunnel,
     shard::{
         command::Command, connections::HandshakeLimitStatus, metrics::OpenStreamGuard,
         thread::Shard,

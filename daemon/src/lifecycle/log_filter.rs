@@ -15,9 +15,9 @@ const MODULES_BY_CRATE: [(&str, &str); 2] = [
     ),
     (
         "tidings_dataplane",
-        "admin_events byte_permits cluster compression connection_options cursor event handler hub \
-         ids limits linked login memory_budget pubsub rebalance recovery room_index shard \
-         transport",
+        "admin_events byte_permits compression connection_options cursor event handler hub ids \
+         ingress limits linked_servers login memory_budget peers rebalance recovery room_index \
+         shard transport",
     ),
 ];
 
@@ -39,18 +39,33 @@ const MOVED_MODULES: &[(&str, &str)] = &[
     ("tidings::app::channels", "tidings::channels"),
     ("tidings::app", "tidings::auth"),
     (
-        "tidings_dataplane::peers",
+        "tidings_dataplane::cluster::inbound",
+        "tidings_dataplane::ingress::relay",
+    ),
+    (
         "tidings_dataplane::cluster::outbound",
+        "tidings_dataplane::peers",
+    ),
+    (
+        "tidings_dataplane::linked::link",
+        "tidings_dataplane::ingress::link",
+    ),
+    (
+        "tidings_dataplane::linked::servers",
+        "tidings_dataplane::linked_servers",
+    ),
+    (
+        "tidings_dataplane::link",
+        "tidings_dataplane::ingress::link",
+    ),
+    (
+        "tidings_dataplane::pubsub",
+        "tidings_dataplane::ingress::pubsub",
     ),
     (
         "tidings_dataplane::relay",
-        "tidings_dataplane::cluster::inbound",
+        "tidings_dataplane::ingress::relay",
     ),
-    (
-        "tidings_dataplane::linked_servers",
-        "tidings_dataplane::linked::servers",
-    ),
-    ("tidings_dataplane::link", "tidings_dataplane::linked::link"),
 ];
 
 /// Builds the filter for a `log.level` setting. Span filters in brackets are ignored.
@@ -71,15 +86,16 @@ pub(super) fn build_log_filter(level: &str) -> Targets {
 fn current_targets(target: &str) -> impl Iterator<Item = String> {
     let moved = MOVED_MODULES.iter().find_map(|(former, current)| {
         let rest = target.strip_prefix(former)?;
-        // As a prefix, `link` has always covered both parts of `linked`.
-        (rest.starts_with("::") || (rest.is_empty() && !former.ends_with("::link")))
-            .then(|| format!("{current}{rest}"))
+        (rest.is_empty() || rest.starts_with("::")).then(|| format!("{current}{rest}"))
     });
-    // Targets match by prefix. This one is shorter than the module's path, so that it yields to it.
-    let split_off = (target == "tidings::app").then(|| "tidings::channel".to_owned());
-    split_off
-        .into_iter()
-        .chain([moved.unwrap_or_else(|| target.to_owned())])
+    // Targets match by prefix. These are shorter than the modules' paths, so that they yield to them.
+    let split_off = MOVED_MODULES
+        .iter()
+        .filter(move |(former, current)| {
+            former.starts_with(target) && *former != target && !current.starts_with(target)
+        })
+        .map(|(_, current)| current[..current.len() - 1].to_owned());
+    split_off.chain(moved).chain([target.to_owned()])
 }
 
 /// Rewrites the targets in a `log.level` setting to their actual crates.
@@ -95,7 +111,7 @@ fn qualify_log_targets_with_crate(level: &str) -> String {
         let owner = MODULES_BY_CRATE.iter().find(|(name, modules)| {
             let former = MOVED_MODULES
                 .iter()
-                .filter_map(|(path, _)| path.strip_prefix(name)?.strip_prefix("::"));
+                .filter_map(|(path, _)| path.strip_prefix(name)?.split("::").nth(1));
             modules
                 .split(' ')
                 .chain(former)
@@ -180,11 +196,17 @@ mod tests {
             tidings::app => tidings::channels::subscribe
             tidings::app::auth => tidings::auth::sessions
             tidings::app::channels::stored => tidings::channels::stored
-            tidings::relay::rpc => tidings_dataplane::cluster::inbound::rpc
-            tidings_plane::peers => tidings_dataplane::cluster::outbound::forward
-            tidings::backends => tidings_dataplane::linked::servers
-            tidings::link::wire => tidings_dataplane::linked::link::wire
-            tidings::link => tidings_dataplane::linked::servers
+            tidings::relay::rpc => tidings_dataplane::ingress::relay::rpc
+            tidings::cluster::inbound::rpc => tidings_dataplane::ingress::relay::rpc
+            tidings::cluster => tidings_dataplane::ingress::relay::rpc
+            tidings::cluster => tidings_dataplane::peers::forward
+            tidings_plane::peers => tidings_dataplane::peers::forward
+            tidings::pubsub => tidings_dataplane::ingress::pubsub
+            tidings::backends => tidings_dataplane::linked_servers
+            tidings::linked::servers::queue => tidings_dataplane::linked_servers::queue
+            tidings::linked => tidings_dataplane::ingress::link::wire
+            tidings::link::wire => tidings_dataplane::ingress::link::wire
+            tidings::link => tidings_dataplane::linked_servers
             ",
         ) {
             let filter = build_log_filter(&format!("warn,{former}=debug"));

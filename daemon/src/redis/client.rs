@@ -6,10 +6,10 @@ use bytes::{Bytes, BytesMut};
 use serde_json::{json, value::RawValue};
 use tidings_common::random;
 use tidings_dataplane::{
-    cluster::inbound::linked_servers::InterServerMessage,
     event::EmitRequest,
     hub::{EmitError, LocalNode, order::EmitOrderTracker, publish::PendingEmit},
-    linked::servers::application::ApplicationName,
+    ingress::relay::linked_servers::InterServerMessage,
+    linked_servers::application::ApplicationName,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

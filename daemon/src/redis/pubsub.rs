@@ -18,7 +18,7 @@ use bytes::BytesMut;
 use executor::CommandExecutor;
 use outbox::Outbox;
 use tidings_dataplane::{
-    cluster::inbound::ClusterRelay,
+    ingress::relay::ClusterRelay,
     memory_budget::{MemoryBudget, ShedAction},
 };
 use tokio::{

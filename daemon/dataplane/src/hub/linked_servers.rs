@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     event::{EmitRequest, RoomClass},
-    linked::servers::{
+    linked_servers::{
         message::{ClientCommand, ClientNumber, shard_of_client},
         reserved_rooms,
     },

@@ -13,12 +13,12 @@ use super::{
     Hub, dedup::EmitOrigin, publish::PendingAcks, subscribers::EmitPart, unique_room_names,
 };
 use crate::{
-    cluster::outbound::{
+    event::{AckReport, EmitRequest, RoomClass, unique_rooms_or_broadcast},
+    linked_servers::{application::subscriber_rooms, reserved_rooms},
+    peers::{
         frame::{self, FrameDecodeError, RemoteAckRequest, tag},
         sequence::SequenceNumber,
     },
-    event::{AckReport, EmitRequest, RoomClass, unique_rooms_or_broadcast},
-    linked::servers::{application::subscriber_rooms, reserved_rooms},
     shard::context::DataPlane,
 };
 

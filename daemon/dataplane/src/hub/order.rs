@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use super::{Hub, overdue::OverdueCounter};
 use crate::{
-    cluster::outbound::{Peers, frame::EmitDependency, recent_commits::DEPENDENCY_TTL},
     cursor::{room, slot::SlotNo},
     event::{EmitRequest, NamespaceId, RoomClass, unique_rooms_or_broadcast},
+    peers::{Peers, frame::EmitDependency, recent_commits::DEPENDENCY_TTL},
     recovery::service::{AppendPolicy, CommitFuture},
     shard::context::DataPlane,
 };

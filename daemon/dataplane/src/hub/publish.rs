@@ -26,7 +26,6 @@ use super::{
     tail, unique_room_names,
 };
 use crate::{
-    cluster::outbound::ForwardOptions,
     cursor::slot::LogOffset,
     event::{
         AckReport, AckRequest, BEST_EFFORT_MARKER, ClientAck, DeliveryMode, EmitRequest,
@@ -34,7 +33,8 @@ use crate::{
         unique_rooms_or_broadcast,
     },
     ids,
-    linked::servers::reserved_rooms,
+    linked_servers::reserved_rooms,
+    peers::ForwardOptions,
     recovery::service::AppendPolicy,
     shard::context::DataPlane,
 };

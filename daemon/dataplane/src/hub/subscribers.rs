@@ -21,7 +21,7 @@ use crate::{
         AckReport, BROADCAST_ROOM, EVERYWHERE_MARKER, EmitRequest, Event, RoomClass,
         split_exclusions, unique_rooms_or_broadcast,
     },
-    linked::servers::{
+    linked_servers::{
         LinkedServer,
         application::{split_key, subscriber_rooms},
         message::{MessageToServer, Packet, RoomAction, RoomChange, RoomEvent},

@@ -15,10 +15,10 @@ use super::{
     socket_state::{RecoveryStartMode, ReturningClient},
 };
 use crate::{
-    cluster::outbound::{Peers, room_classes::RoomPattern},
     cursor::room::room_log_key,
     event::{BROADCAST_ROOM, RoomClass},
     handler::ApplicationHandler,
+    peers::{Peers, room_classes::RoomPattern},
 };
 
 const PATTERNS_STORE_KEY: &str = "recoverable_rooms";

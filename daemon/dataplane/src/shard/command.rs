@@ -17,7 +17,7 @@ use crate::{
     byte_permits::{BytePermit, BytePermits},
     event::EncodedEmit,
     handler::{Effect, EffectSender},
-    linked::servers::message::{ClientCommand, ClientNumber},
+    linked_servers::message::{ClientCommand, ClientNumber},
     shard::{jobs::Job, keys::SocketKey, metrics::ShardMetrics, state::ShardState},
     transport::websocket::DetachedWebSocket,
 };

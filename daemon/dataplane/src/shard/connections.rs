@@ -17,7 +17,7 @@ use tidings_protocol::reason::Reason;
 use self::transport::ClosingTransports;
 use crate::{
     connection_options::TransportOptions,
-    linked::servers::LinkedServers,
+    linked_servers::LinkedServers,
     shard::{
         keys::{ConnectionKey, INITIAL_TABLE_CAPACITY},
         metrics::LocalCounters,

@@ -13,13 +13,13 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    cluster::outbound::Peers,
     event::EmitRequest,
     handler::ApplicationHandler,
     ids::IdGenerator,
     limits::RateLimiter,
-    linked::servers::LinkedServers,
+    linked_servers::LinkedServers,
     memory_budget::MemoryBudget,
+    peers::Peers,
     recovery::service::RecoveryService,
     room_index::RoomIndex,
     shard::{command::ShardHandle, jobs::Job},

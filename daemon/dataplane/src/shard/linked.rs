@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use tidings_protocol::reason::Reason;
 
 use crate::{
-    linked::servers::{LinkedServers, message::ClientNumber, selector::ServerSelector},
+    linked_servers::{LinkedServers, message::ClientNumber, selector::ServerSelector},
     shard::{connections::Connection, keys::ConnectionKey},
 };
 

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 use tidings_protocol::reason::Transport;
 
-use crate::{handler::Handshake, linked::servers::application::ApplicationName};
+use crate::{handler::Handshake, linked_servers::application::ApplicationName};
 
 /// Ended session ids, each with its new user, if any. An application can reassign a session to
 /// another user.

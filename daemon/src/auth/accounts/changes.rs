@@ -11,8 +11,8 @@ use std::{sync::Arc, time::Duration};
 
 use tidings_common::clock::now_ms;
 use tidings_dataplane::{
-    cluster::inbound::{EndedSessions, Replicator},
     hub::LocalNode,
+    ingress::relay::{EndedSessions, Replicator},
     login::device_logout_key,
 };
 use tidings_storage::{Revocation, Session, StoreError};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidings_cluster::BoxFuture;
-use tidings_dataplane::cluster::inbound::AccountObserver;
+use tidings_dataplane::ingress::relay::AccountObserver;
 use tidings_storage::{AccountChange, AccountTable, Revocation, StoreError};
 
 use super::{Accounts, AccountsShared, secrets};

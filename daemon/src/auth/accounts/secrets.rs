@@ -9,7 +9,7 @@ use std::sync::Arc;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};
 use tidings_common::random;
-use tidings_dataplane::cluster::inbound::Replicator;
+use tidings_dataplane::ingress::relay::Replicator;
 use tidings_storage::{AccountTable, Store, StoreError};
 
 use crate::auth::cookie::CookieKeyring;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tidings_common::{claims::ClaimSet, random};
-use tidings_dataplane::cluster::inbound::{EndedSessions, SessionLookupError};
+use tidings_dataplane::ingress::relay::{EndedSessions, SessionLookupError};
 use tidings_storage::{Revocation, Session, StoreError};
 
 use super::{

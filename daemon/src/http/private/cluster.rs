@@ -2,7 +2,7 @@
 
 use tidings_cluster::{PeerStatus, Status, TrafficTotals};
 use tidings_common::prometheus::MetricsPage;
-use tidings_dataplane::cluster::inbound::ReplicationMetrics;
+use tidings_dataplane::ingress::relay::ReplicationMetrics;
 
 use super::{
     PrivateApi,

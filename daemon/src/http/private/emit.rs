@@ -7,10 +7,10 @@ use futures_util::{StreamExt, stream::FuturesOrdered};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tidings_dataplane::{
-    cluster::inbound::PendingClusterAcks,
     event::inline_attachments,
     handler::BoxFuture,
     hub::{AckResponses, EmitReceipt, order::EmitOrderTracker, publish::PendingEmit},
+    ingress::relay::PendingClusterAcks,
     memory_budget::ShedAction,
 };
 use tokio::time::Instant;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::value::RawValue;
 use tidings_dataplane::{
     event::{EmitRequest, Event},
-    linked::servers::application::ApplicationName,
+    linked_servers::application::ApplicationName,
 };
 
 use super::{

@@ -3,7 +3,9 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use hyper::{HeaderMap, Request, header::HeaderValue, http::request::Parts};
-use tidings_dataplane::linked::link::{HelloMessage, PublicEndpoint, ServerLink, StreamConnection};
+use tidings_dataplane::ingress::link::{
+    HelloMessage, PublicEndpoint, ServerLink, StreamConnection,
+};
 use tokio::net::TcpStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 

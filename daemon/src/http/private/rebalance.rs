@@ -1,6 +1,6 @@
 //! Starts, reports and stops a rebalance, for the admin socket.
 
-use tidings_dataplane::{cluster::inbound::RebalanceProgress, rebalance::compute_shares};
+use tidings_dataplane::{ingress::relay::RebalanceProgress, rebalance::compute_shares};
 
 use super::{PrivateApi, emit::ApiResult, error::ApiError, response::JsonResponse};
 use crate::{

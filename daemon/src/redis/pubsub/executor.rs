@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tidings_dataplane::pubsub::{
+use tidings_dataplane::ingress::pubsub::{
     MAX_CHANNEL_BYTES, MAX_PAYLOAD_BYTES, Message,
     SubscriptionKind::{self, Channel, Pattern, ShardChannel},
     Subscriptions,

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tidings_common::memory::{MemoryCharge, MemoryUse};
 use tidings_dataplane::{
+    ingress::pubsub::{MIN_SHARED_PAYLOAD_BYTES, Message, Subscriber},
     memory_budget::{MemoryBudget, ShedAction},
-    pubsub::{MIN_SHARED_PAYLOAD_BYTES, Message, Subscriber},
 };
 use tokio::sync::Notify;
 

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use tidings_protocol::reason::{Reason, Transport};
 
-use crate::linked::servers::{
+use crate::linked_servers::{
     LinkedServer,
     message::{ClientNumber, ConnectionInfo, MessageToServer},
 };

@@ -8,7 +8,7 @@ use std::{
 
 use super::LinkedServerClients;
 use crate::{
-    linked::servers::{
+    linked_servers::{
         LinkedServer, LinkedServers,
         message::{ClientNumber, MessageToServer, shard_of_client},
         replay::build_failover_messages,

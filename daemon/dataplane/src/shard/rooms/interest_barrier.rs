@@ -8,7 +8,7 @@ use tidings_protocol::frame::Frame;
 use tokio::sync::oneshot;
 
 use crate::{
-    cluster::outbound::{Peers, ROOM_ANNOUNCEMENT_ACK_TIMEOUT},
+    peers::{Peers, ROOM_ANNOUNCEMENT_ACK_TIMEOUT},
     shard::keys::SocketKey,
 };
 

@@ -9,7 +9,7 @@ use crate::{
     admin_events::AdminSocketView,
     event::BROADCAST_ROOM,
     handler::SocketView,
-    linked::servers::message::LinkedSocketInfo,
+    linked_servers::message::LinkedSocketInfo,
     shard::{
         connections::{Connection, ConnectionTable},
         keys::{SocketIndex, SocketKey},

@@ -7,7 +7,7 @@ use tidings_protocol::reason::Reason;
 
 use super::SocketTable;
 use crate::{
-    linked::servers::{LinkedServers, message::MessageToServer},
+    linked_servers::{LinkedServers, message::MessageToServer},
     shard::{
         LINKED_COMMANDS_LOG_TARGET,
         connections::ConnectionTable,

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 
-use crate::{admin_events::TokenBucket, linked::servers::LinkedServers};
+use crate::{admin_events::TokenBucket, linked_servers::LinkedServers};
 
 /// State of a socket in a linked namespace.
 pub(crate) struct LinkedSocket {

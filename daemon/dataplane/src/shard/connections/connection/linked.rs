@@ -6,7 +6,7 @@ use tidings_protocol::{reason::Reason, socket};
 
 use super::Connection;
 use crate::{
-    linked::servers::{
+    linked_servers::{
         LinkedServer, LinkedServers,
         message::{ClientNumber, ConnectionInfo, Packet},
     },

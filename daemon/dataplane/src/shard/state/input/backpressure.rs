@@ -9,7 +9,7 @@ use std::{collections::VecDeque, time::Instant};
 use tidings_protocol::reason::Reason;
 
 use crate::{
-    linked::servers::message::ClientNumber,
+    linked_servers::message::ClientNumber,
     shard::{keys::ConnectionKey, state::ShardState},
 };
 

@@ -8,7 +8,7 @@ use tidings_protocol::{
 
 use crate::{
     event::RoomName,
-    linked::servers::message::{ClientCommand, ClientNumber, Packet},
+    linked_servers::message::{ClientCommand, ClientNumber, Packet},
     shard::{
         connections::ServerBinding,
         keys::ConnectionKey,

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Instant};
 
 use tidings_protocol::reason::Reason;
 
-use crate::{linked::servers::LinkedServer, shard::state::ShardState};
+use crate::{linked_servers::LinkedServer, shard::state::ShardState};
 
 impl ShardState {
     /// Fails over one batch of a lost server's clients on this shard, and returns their number.

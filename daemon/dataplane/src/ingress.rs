@@ -1,0 +1,11 @@
+//! The data plane's ways in. They use the hub, and nothing below them uses them.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `pubsub` | publish and subscribe for opaque messages |
+//! | `relay` | traffic from other nodes, and requests to them |
+//! | `link` | the protocol spoken with linked servers |
+
+pub mod link;
+pub mod pubsub;
+pub mod relay;

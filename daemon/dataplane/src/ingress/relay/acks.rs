@@ -1,0 +1,221 @@
+//! Emits with acknowledgements across nodes.
+//!
+//! The emit is forwarded like any other, which preserves its order. Each peer collects its own
+//! clients' acknowledgements, and returns them in response to separate requests.
+
+mod collector;
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+
+use super::{
+    ClusterRelay,
+    rpc::{PeerRequest, encode_json},
+};
+use crate::{
+    event::EmitRequest,
+    hub::{
+        AckResponses, EmitError, LocalNode,
+        linked_servers::{add_numeric_aliases_to_emit, is_namespace_wide},
+        order::EmitOrderTracker,
+        publish::{AckProgress, PendingAcks},
+    },
+    peers::{ForwardOptions, frame::RemoteAckRequest},
+};
+pub(super) use collector::PeerAckCollector;
+use collector::{CollectedAcks, PEER_ACK_GRACE_PERIOD};
+
+/// Some of a peer's acknowledgements, or the name of a peer that did not respond.
+type PeerAcks = Result<AckResponses, Arc<str>>;
+
+/// A cluster-wide emit whose acknowledgements are pending.
+#[must_use = "the acknowledgements must be collected"]
+pub struct PendingClusterAcks {
+    local_acks: Vec<PendingAcks>,
+    /// Bounded by the number of recipients. Closes when all peers have finished.
+    peer_acks: UnboundedReceiver<PeerAcks>,
+}
+
+impl ClusterRelay {
+    /// Emits to the whole cluster and requests acknowledgements. The emit follows earlier ones in
+    /// `order` and precedes later ones.
+    pub async fn emit_with_ack(
+        &self,
+        local: &LocalNode,
+        order: &mut EmitOrderTracker,
+        request: EmitRequest,
+        timeout: Duration,
+    ) -> Result<PendingClusterAcks, EmitError> {
+        self.emit_with_ack_skipping_nodes(local, order, request, timeout, &[])
+            .await
+    }
+
+    /// Like `emit_with_ack`, but leaves out the clients of `skip_nodes`.
+    pub async fn emit_with_ack_skipping_nodes(
+        &self,
+        local: &LocalNode,
+        order: &mut EmitOrderTracker,
+        mut request: EmitRequest,
+        timeout: Duration,
+        skip_nodes: &[String],
+    ) -> Result<PendingClusterAcks, EmitError> {
+        add_numeric_aliases_to_emit(local, &mut request);
+        if tidings_common::tail::is_watched() {
+            // The id links the reports of all nodes.
+            request
+                .idempotency_key
+                .get_or_insert_with(crate::ids::new_emit_id);
+        }
+        let hub = &local.hub;
+        let after = hub.wait_for_earlier_emits(local, order, &request).await;
+        let mut local_acks = vec![
+            hub.publish_with_ack(local, request.clone(), timeout)
+                .await?,
+        ];
+        let (peer_acks_tx, peer_acks) = mpsc::unbounded_channel();
+        let new_call = || RemoteAckRequest {
+            ack_collection_id: u64::from_ne_bytes(tidings_common::random::bytes()),
+            timeout,
+        };
+        if !request.local_only && self.peers.server_directory.may_have_servers() {
+            let call = new_call();
+            let (acks, peers) = hub.publish_namespace_event_with_ack(local, &request, call);
+            local_acks.push(acks);
+            self.request_peer_acks(peers, call, &peer_acks_tx);
+        }
+        if let Some(cluster) = self.cluster().filter(|_| !request.local_only) {
+            let call = new_call();
+            let options = ForwardOptions {
+                id: request.idempotency_key.as_deref().unwrap_or_default(),
+                skip_nodes,
+                after: Some(&after),
+                value_version: None,
+                is_namespace_wide: is_namespace_wide(local, &request),
+            };
+            let peers = self
+                .peers
+                .forward_emit_with_ack(cluster, &request, call, options);
+            self.request_peer_acks(peers, call, &peer_acks_tx);
+        }
+        Ok(PendingClusterAcks {
+            local_acks,
+            peer_acks,
+        })
+    }
+
+    /// Fetches a collection from each peer in the background.
+    fn request_peer_acks(
+        &self,
+        peer_mask: u64,
+        call: RemoteAckRequest,
+        acks_tx: &UnboundedSender<PeerAcks>,
+    ) {
+        let Some(cluster) = self.cluster() else {
+            return;
+        };
+        for name in cluster.peer_names_in_mask(peer_mask) {
+            if self.peers.server_directory.read().is_peer_stopping(&name) {
+                continue;
+            }
+            let request = encode_json(&PeerRequest::CollectAcks {
+                from: cluster.node_name().to_string(),
+                collection_id: call.ack_collection_id,
+                timeout_ms: call.timeout.as_millis() as u64,
+                allows_partial: true,
+            });
+            let (cluster, acks_tx) = (cluster.clone(), acks_tx.clone());
+            tokio::spawn(async move {
+                let timeout = call.timeout + 2 * PEER_ACK_GRACE_PERIOD;
+                loop {
+                    let response = cluster.request_peer(&name, request.clone(), timeout).await;
+                    let acks = response
+                        .ok()
+                        .and_then(|it| serde_json::from_slice::<CollectedAcks>(&it).ok());
+                    let has_more = acks.as_ref().is_some_and(|it| it.has_more);
+                    let _ = acks_tx.send(acks.map(AckResponses::from).ok_or_else(|| name.clone()));
+                    if !has_more {
+                        return;
+                    }
+                }
+            });
+        }
+    }
+}
+
+impl PendingClusterAcks {
+    /// Reports acknowledgements as they arrive, and the number of recipients once it is known. If a
+    /// peer does not respond, the number is reported only with `allows_partial_count`.
+    ///
+    /// Returns the sockets that did not acknowledge, and the names of the unresponsive peers.
+    pub async fn for_each_ack(
+        mut self,
+        allows_partial_count: bool,
+        on_progress: impl Fn(AckProgress),
+    ) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
+        // The peers together report one count.
+        let counts = Mutex::new((self.local_acks.len() + 1, 0));
+        let report = |progress| match progress {
+            AckProgress::RecipientCount(count) => {
+                let (awaited, total) = &mut *counts.lock();
+                (*awaited, *total) = (*awaited - 1, *total + count);
+                if *awaited == 0 {
+                    on_progress(AckProgress::RecipientCount(*total));
+                }
+            }
+            progress => on_progress(progress),
+        };
+        let own: Vec<_> = self
+            .local_acks
+            .into_iter()
+            .map(|it| it.for_each_ack(&report))
+            .collect();
+        let (mut unacked, mut unresponsive) = (Vec::new(), Vec::new());
+        let of_peers = async {
+            let mut count = 0;
+            while let Some(result) = self.peer_acks.recv().await {
+                match result {
+                    Ok(acks) => {
+                        count += acks.responses.len() + acks.unacked_socket_ids.len();
+                        unacked.extend(acks.unacked_socket_ids);
+                        acks.responses
+                            .into_iter()
+                            .map(AckProgress::ClientAcked)
+                            .for_each(&report);
+                    }
+                    Err(name) => unresponsive.push(name),
+                }
+            }
+            if allows_partial_count || unresponsive.is_empty() {
+                report(AckProgress::RecipientCount(count));
+            }
+        };
+        let ((), own_unacked) = tokio::join!(of_peers, join_all(own));
+        unacked.extend(own_unacked.into_iter().flatten());
+        unresponsive.sort();
+        unresponsive.dedup();
+        (unacked, unresponsive)
+    }
+
+    /// Collects acknowledgements until all have arrived or the timeout passes. Also returns the
+    /// names of unresponsive peers.
+    pub async fn collect(self) -> (AckResponses, Vec<Arc<str>>) {
+        let responses = Mutex::new(Vec::new());
+        let on_progress = |progress| {
+            if let AckProgress::ClientAcked(ack) = progress {
+                responses.lock().push(ack);
+            }
+        };
+        let (unacked_socket_ids, unresponsive) = self.for_each_ack(true, on_progress).await;
+        let responses = std::mem::take(&mut *responses.lock());
+        (
+            AckResponses {
+                responses,
+                unacked_socket_ids,
+            },
+            unresponsive,
+        )
+    }
+}

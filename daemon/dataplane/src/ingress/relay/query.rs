@@ -1,0 +1,201 @@
+//! Cluster-wide queries and operator actions.
+//!
+//! Each runs concurrently on this node and on all live peers. Results list the peers that did not
+//! respond; nodes known to be dead are skipped.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use tidings_storage::Revocation;
+
+use super::{
+    LocalNodeHandle,
+    removals::{removals_for_action, store_removals},
+    rpc::{PeerRequest, add_room_counts, request_all_peers, request_peer},
+};
+use crate::{
+    hub::LocalNode,
+    peers::Peers,
+    shard::target::{SocketAction, SocketInfo, SocketSelector},
+};
+
+/// The merged result of a cluster-wide query.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterQueryResult<T> {
+    /// The result from this node and the peers that responded.
+    pub merged_value: T,
+    /// Names of the peers that did not respond.
+    pub unresponsive_peers: Vec<Arc<str>>,
+}
+
+/// Runs queries and actions on all nodes. Cheap to clone.
+#[derive(Clone)]
+pub struct ClusterQueries {
+    pub(super) peers: Arc<Peers>,
+    /// The local node, for callers that are built before it.
+    pub local_node: LocalNodeHandle,
+}
+
+impl ClusterQueries {
+    pub(super) fn new(peers: Arc<Peers>, local_node: LocalNodeHandle) -> Self {
+        Self { peers, local_node }
+    }
+
+    /// Returns the sockets that match `target`, sorted by id.
+    pub async fn list_sockets(
+        &self,
+        local: &LocalNode,
+        target: SocketSelector,
+    ) -> ClusterQueryResult<Vec<SocketInfo>> {
+        let request = PeerRequest::ListSockets(target.clone());
+        let (mut merged_value, (theirs, unresponsive_peers)) = self
+            .query_cluster(local.hub.list_sockets(target), &request)
+            .await;
+        merged_value.extend(theirs.into_iter().flatten());
+        merged_value.sort_by(|a, b| (&a.id, &a.namespace).cmp(&(&b.id, &b.namespace)));
+        ClusterQueryResult {
+            merged_value,
+            unresponsive_peers,
+        }
+    }
+
+    /// Returns the number of matching sockets, and a sorted page with at least the first `limit`
+    /// ids after `after`, or all of them if there are fewer.
+    pub async fn list_sockets_page(
+        &self,
+        local: &LocalNode,
+        target: SocketSelector,
+        after: Option<String>,
+        limit: usize,
+    ) -> ClusterQueryResult<(usize, Vec<SocketInfo>)> {
+        let request = PeerRequest::ListSocketsPage {
+            target: target.clone(),
+            after: after.clone(),
+            limit,
+        };
+        let here = local.hub.list_sockets_page(target, after, limit);
+        let ((mut count, mut sockets), (theirs, unresponsive_peers)) =
+            self.query_cluster(here, &request).await;
+        for (more, page) in theirs {
+            count += more;
+            sockets.extend(page);
+        }
+        sockets.sort_by(|a, b| a.id.cmp(&b.id));
+        ClusterQueryResult {
+            merged_value: (count, sockets),
+            unresponsive_peers,
+        }
+    }
+
+    /// Returns the member count of each room in a namespace.
+    pub async fn room_member_counts(
+        &self,
+        local: &LocalNode,
+        namespace: &str,
+    ) -> ClusterQueryResult<BTreeMap<Arc<str>, usize>> {
+        let request = PeerRequest::ListRooms {
+            namespace: namespace.to_owned(),
+        };
+        let (mut merged_value, (theirs, unresponsive_peers)) = self
+            .query_cluster(local.hub.room_member_counts(namespace), &request)
+            .await;
+        for rooms in theirs {
+            add_room_counts(&mut merged_value, rooms);
+        }
+        ClusterQueryResult {
+            merged_value,
+            unresponsive_peers,
+        }
+    }
+
+    /// Applies an action to the matching sockets and returns their number. After a join, later
+    /// emits on any node reach the new members. A leave or disconnect also applies to clients that
+    /// are offline, except at the nodes that are listed as unresponsive.
+    pub async fn apply_socket_action(
+        &self,
+        local: &LocalNode,
+        target: SocketSelector,
+        action: SocketAction,
+    ) -> ClusterQueryResult<usize> {
+        let removals = removals_for_action(local, &target, &action);
+        let request = PeerRequest::ApplySocketAction {
+            target: target.clone(),
+            action: action.clone(),
+            removals: removals.clone(),
+        };
+        let here = self.apply_socket_action_locally(local, target, action, &removals);
+        let (own, (theirs, mut unresponsive_peers)) = self.query_cluster(here, &request).await;
+        unresponsive_peers.extend(own.is_none().then(|| local.node_name().into()));
+        ClusterQueryResult {
+            merged_value: theirs.into_iter().chain([own]).flatten().sum(),
+            unresponsive_peers,
+        }
+    }
+
+    /// Applies an action on this node. Returns the number of sockets, or `None` if the action
+    /// reached only those that are connected.
+    pub(super) async fn apply_socket_action_locally(
+        &self,
+        local: &LocalNode,
+        target: SocketSelector,
+        action: SocketAction,
+        removals: &[Revocation],
+    ) -> Option<usize> {
+        let stored = store_removals(local, removals).await;
+        let count = local.hub.apply_socket_action(local, target, action).await;
+        self.peers.wait_for_all_announcement_acks().await;
+        stored.ok().map(|()| count)
+    }
+
+    /// Sends an event to the handlers of all other nodes, and returns their replies.
+    pub async fn send_event_to_peer_handlers(
+        &self,
+        event: &str,
+        args: Vec<Box<RawValue>>,
+    ) -> ClusterQueryResult<Vec<Box<RawValue>>> {
+        let request = PeerRequest::ServerEvent {
+            event: event.to_owned(),
+            args,
+        };
+        // A handler does not send to itself.
+        let here = std::future::ready(None::<Box<RawValue>>);
+        let (_, (theirs, unresponsive_peers)) = self.query_cluster(here, &request).await;
+        ClusterQueryResult {
+            merged_value: theirs.into_iter().flatten().collect(),
+            unresponsive_peers,
+        }
+    }
+
+    /// Sends an event to the handler of one peer, and returns its reply.
+    pub async fn send_event_to_peer_handler<T: DeserializeOwned>(
+        &self,
+        peer: &str,
+        event: &str,
+        args: Vec<Box<RawValue>>,
+    ) -> Option<T> {
+        let event = event.to_owned();
+        request_peer(
+            self.peers.cluster()?,
+            peer,
+            &PeerRequest::ServerEvent { event, args },
+        )
+        .await
+    }
+
+    /// Runs `here` and sends `request` to all peers concurrently. Returns the local result, the
+    /// peers' results and the unresponsive peers.
+    pub(super) async fn query_cluster<T: DeserializeOwned>(
+        &self,
+        here: impl Future<Output = T>,
+        request: &PeerRequest,
+    ) -> (T, (Vec<T>, Vec<Arc<str>>)) {
+        let there = async {
+            match self.peers.cluster() {
+                Some(cluster) => request_all_peers(cluster, request).await,
+                None => (Vec::new(), Vec::new()),
+            }
+        };
+        tokio::join!(here, there)
+    }
+}

@@ -1,0 +1,390 @@
+//! Requests between nodes, and their dispatch.
+//!
+//! They use JSON, so that adjacent versions interoperate. None of this is on the emit path.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::value::RawValue;
+use tidings_cluster::{Cluster, Peer, extension::Priority};
+use tidings_common::tail;
+use tidings_storage::{Revocation, Session};
+
+use super::{
+    ClusterRelay,
+    latest_values::{
+        PeerLatestValue,
+        fetch::find_newer_values,
+        handover::adopt_values,
+        invalidate::{EventInvalidation, Invalidation, apply_invalidation},
+    },
+    node_summary::{NodeSummary, apply_summary, build_summary},
+    rebalance::RebalanceRequest,
+    replication::SyncRequest,
+};
+use crate::{
+    hub::LocalNode,
+    peers::{NamespacedRoom, server_directory::ServerList},
+    room_index::PresenceChangePage,
+    shard::target::{SocketAction, SocketSelector},
+};
+
+/// Timeout for all requests except transfers and acknowledgement collection.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A request about a peer's own clients and sessions. Never forwarded.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum PeerRequest {
+    /// Lists the matching sockets.
+    #[serde(rename = "Sockets")]
+    ListSockets(SocketSelector),
+    /// Counts the matching sockets and returns one page of them.
+    #[serde(rename = "Page")]
+    ListSocketsPage {
+        target: SocketSelector,
+        after: Option<String>,
+        limit: usize,
+    },
+    /// Lists the rooms of a namespace with their member counts.
+    #[serde(rename = "Rooms")]
+    ListRooms { namespace: String },
+    /// Applies an action to the matching sockets.
+    #[serde(rename = "Act")]
+    ApplySocketAction {
+        target: SocketSelector,
+        #[serde(rename = "act")]
+        action: SocketAction,
+        /// Tombstones to store first, for clients that are offline.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        removals: Vec<Revocation>,
+    },
+    /// Returns the session with this id, if it is valid.
+    #[serde(rename = "Session")]
+    GetSession { id: String },
+    /// Returns the options that a linked server has set for this Engine.IO session, or `null`.
+    GetTransportOptions { sid: String },
+    /// A replication request.
+    #[serde(rename = "Sync")]
+    Replication(SyncRequest),
+    /// A session was created or its expiry changed. Only for releases that do not replicate.
+    #[serde(rename = "Made")]
+    SessionCreated(Session),
+    /// Sessions were revoked. Only for releases that do not replicate.
+    #[serde(rename = "Revoked")]
+    SessionsRevoked(Vec<Revocation>),
+    /// Returns the latest values of conflated rooms, given as namespace and name.
+    #[serde(rename = "Latest")]
+    GetLatestValues {
+        rooms: Vec<NamespacedRoom>,
+        /// For each room, the version up to which values are of no use to the requester.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        known_versions: Vec<u64>,
+    },
+    /// Drops outdated values of conflated rooms.
+    InvalidateLatestValues(Vec<Invalidation>),
+    /// Drops outdated values of rooms that have one per event name.
+    InvalidateEventValues(Vec<EventInvalidation>),
+    /// Stores the values of a draining node.
+    AdoptLatestValues(Vec<PeerLatestValue>),
+    /// Carries the requester's summary, and returns the peer's.
+    ExchangeSummaries(NodeSummary),
+    /// Starts reporting to the Admin UI, and returns the current sockets.
+    #[serde(rename = "Watch")]
+    WatchSockets,
+    /// Tells connected Admin UIs to reload their state.
+    #[serde(rename = "LookAgain")]
+    RefreshAdminView,
+    /// Starts or extends a watch of `tidings tail`, and returns its lines.
+    PollTail { watch: String, filter: tail::Filter },
+    /// An event for the peer's handler.
+    ServerEvent {
+        event: String,
+        args: Vec<Box<RawValue>>,
+    },
+    /// A page of presence changes. The response is the acknowledged sequence number.
+    #[serde(rename = "Presence")]
+    PresenceChanges {
+        node: String,
+        boot: u64,
+        page: PresenceChangePage,
+    },
+    /// Returns the acknowledgements of a forwarded emit.
+    #[serde(rename = "Collect")]
+    CollectAcks {
+        from: String,
+        #[serde(rename = "call")]
+        collection_id: u64,
+        #[serde(rename = "patience_ms")]
+        timeout_ms: u64,
+        /// Whether the response may have only the acknowledgements so far.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        allows_partial: bool,
+    },
+    /// Carries the requester's linked servers, and returns the peer's.
+    ExchangeServerLists(ServerList),
+    /// A request of a rebalance.
+    Rebalance(RebalanceRequest),
+    /// Returns the number of pub/sub subscribers of each channel.
+    CountSubscribers {
+        is_sharded: bool,
+        channels: Vec<Vec<u8>>,
+    },
+}
+
+impl ClusterRelay {
+    /// Decodes and serves a peer's request.
+    pub(super) async fn handle_rpc(&self, from: &Peer, request: Bytes) -> Bytes {
+        match (serde_json::from_slice(&request), self.local_node.upgrade()) {
+            // Replication needs only the store, which is ready before the rest of the node.
+            (Ok(PeerRequest::Replication(request)), _) => {
+                self.replica
+                    .respond_to_sync_request(&from.name, request)
+                    .await
+            }
+            // An empty response would make this node count as one of an earlier release.
+            (Ok(PeerRequest::ExchangeServerLists(list)), _) => {
+                encode_json(&self.exchange_server_lists(from, list))
+            }
+            (Ok(PeerRequest::Rebalance(request)), _) => {
+                self.rebalancer.handle_request(request).await
+            }
+            (
+                Ok(PeerRequest::CountSubscribers {
+                    is_sharded,
+                    channels,
+                }),
+                _,
+            ) => encode_json(&self.pubsub.count_subscribers(is_sharded, &channels)),
+            (Ok(request), Some(local)) => self.dispatch_rpc(local, from, request).await,
+            // An empty response makes the peer count this node as unresponsive.
+            _ => Bytes::new(),
+        }
+    }
+
+    async fn dispatch_rpc(
+        &self,
+        local: Arc<LocalNode>,
+        from: &Peer,
+        request: PeerRequest,
+    ) -> Bytes {
+        let hub = &local.hub;
+        match request {
+            PeerRequest::Replication(_)
+            | PeerRequest::ExchangeServerLists(_)
+            | PeerRequest::Rebalance(_)
+            | PeerRequest::CountSubscribers { .. } => Bytes::new(),
+
+            PeerRequest::ListSockets(target) => encode_json(&hub.list_sockets(target).await),
+            PeerRequest::ListSocketsPage {
+                target,
+                after,
+                limit,
+            } => encode_json(&hub.list_sockets_page(target, after, limit).await),
+            PeerRequest::ListRooms { namespace } => {
+                encode_json(&hub.room_member_counts(&namespace).await)
+            }
+            PeerRequest::ApplySocketAction {
+                target,
+                action,
+                removals,
+            } => {
+                let count = self
+                    .queries
+                    .apply_socket_action_locally(&local, target, action, &removals);
+                count.await.as_ref().map(encode_json).unwrap_or_default()
+            }
+            PeerRequest::GetSession { id } => self.session_lookup.respond_with_session(&id).await,
+            PeerRequest::GetTransportOptions { sid } => {
+                encode_json(&local.overridden_transport_options(&sid).await)
+            }
+            PeerRequest::SessionCreated(session) => {
+                encode_json(&self.session_lookup.receive_legacy_session(session).await)
+            }
+            PeerRequest::SessionsRevoked(revocations) => {
+                match self
+                    .replica
+                    .apply_legacy_revocations(&local, revocations)
+                    .await
+                {
+                    Some(count) => encode_json(&count),
+                    None => Bytes::new(),
+                }
+            }
+            PeerRequest::GetLatestValues {
+                rooms,
+                known_versions,
+            } => encode_json(&find_newer_values(&local, &rooms, known_versions)),
+            PeerRequest::InvalidateLatestValues(invalidations) => {
+                for invalidation in invalidations {
+                    apply_invalidation(&local, invalidation, None);
+                }
+                encode_json(&())
+            }
+            PeerRequest::InvalidateEventValues(invalidations) => {
+                for (invalidation, name) in invalidations {
+                    apply_invalidation(&local, invalidation, Some(&name));
+                }
+                encode_json(&())
+            }
+            PeerRequest::AdoptLatestValues(values) => encode_json(&adopt_values(&local, values)),
+            PeerRequest::ExchangeSummaries(summary) => {
+                apply_summary(&local, &from.name, summary);
+                encode_json(&build_summary(&local, &from.name))
+            }
+            PeerRequest::WatchSockets => match self.watch_local_sockets().await {
+                Some(sockets) => encode_json(&sockets),
+                None => Bytes::new(),
+            },
+            PeerRequest::PollTail { watch, filter } => {
+                encode_json(&tail::poll(&watch, &filter, local.node_name()))
+            }
+            PeerRequest::RefreshAdminView => {
+                self.refresh_local_admin_view().await;
+                encode_json(&())
+            }
+            PeerRequest::ServerEvent { event, args } => {
+                encode_json(&local.client_handler.on_event_from_peer(&event, &args))
+            }
+            PeerRequest::PresenceChanges { node, boot, page } => encode_json(
+                &local
+                    .room_index
+                    .presence
+                    .apply_peer_changes(&node, boot, page),
+            ),
+            PeerRequest::CollectAcks {
+                from,
+                collection_id,
+                timeout_ms,
+                allows_partial,
+            } => {
+                let timeout = Duration::from_millis(timeout_ms);
+                encode_json(
+                    &self
+                        .ack_collector
+                        .wait_for_acks((from.into(), collection_id), timeout, allows_partial)
+                        .await,
+                )
+            }
+        }
+    }
+}
+
+/// Sends a request to one peer. Returns `None` if it does not respond or does not know the request.
+pub(super) async fn request_peer<T: DeserializeOwned>(
+    cluster: &Cluster,
+    peer: &str,
+    request: &PeerRequest,
+) -> Option<T> {
+    let response = cluster.request_peer(peer, encode_json(request), REQUEST_TIMEOUT);
+    serde_json::from_slice(&response.await.ok()?).ok()
+}
+
+/// Like `request_peer`, for a request or response that may take long on a slow link.
+pub(super) async fn request_transfer<T: DeserializeOwned>(
+    cluster: &Cluster,
+    peer: &str,
+    request: &PeerRequest,
+    priority: Priority,
+) -> Option<T> {
+    let response = cluster.request_transfer(peer, encode_json(request), priority);
+    serde_json::from_slice(&response.await.ok()?).ok()
+}
+
+/// Sends a request to all live peers. Returns the decoded responses and the names of the peers that
+/// gave none.
+pub(super) async fn request_all_peers<T: DeserializeOwned>(
+    cluster: &Cluster,
+    request: &PeerRequest,
+) -> (Vec<T>, Vec<Arc<str>>) {
+    request_peers(
+        cluster,
+        &cluster.live_peer_names(),
+        request,
+        REQUEST_TIMEOUT,
+    )
+    .await
+}
+
+/// Sends a request to `peers`. Returns the decoded responses and the names of the peers that gave
+/// none.
+pub(super) async fn request_peers<T: DeserializeOwned>(
+    cluster: &Cluster,
+    peers: &[Arc<str>],
+    request: &PeerRequest,
+    timeout: Duration,
+) -> (Vec<T>, Vec<Arc<str>>) {
+    let responses = cluster
+        .request_peers(peers, encode_json(request), timeout)
+        .await;
+    let mut unresponsive: Vec<Arc<str>> = responses
+        .failed_peers
+        .into_iter()
+        .map(|(name, _)| name)
+        .collect();
+    let mut read = Vec::new();
+    for (name, response) in responses.responses {
+        match serde_json::from_slice(&response) {
+            Ok(response) => read.push(response),
+            Err(_) => unresponsive.push(name),
+        }
+    }
+    unresponsive.sort();
+    (read, unresponsive)
+}
+
+/// Encodes a request or response as JSON.
+pub(super) fn encode_json(value: &impl Serialize) -> Bytes {
+    // Cannot fail: JSON can represent all keys and values of these types.
+    serde_json::to_vec(value)
+        .map(Bytes::from)
+        .unwrap_or_default()
+}
+
+/// Adds the member counts in `more` to `into`.
+pub(super) fn add_room_counts(
+    into: &mut BTreeMap<Arc<str>, usize>,
+    more: BTreeMap<Arc<str>, usize>,
+) {
+    for (room, members) in more {
+        *into.entry(room).or_default() += members;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::{Strategy, proptest};
+    use tidings_test_support::{assert_memory_bound, json_text_strategy};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn decode_memory_is_bounded(
+            fields in json_text_strategy(&["target", "act", "rooms", "limit", "namespace", "id", "page", "args", "event", "Push", "records", "Records", "windows"]),
+            kind in "(Sockets|Page|Rooms|Act|Session|Made|Revoked|Latest|ServerEvent|Presence|Sync)"
+                .prop_map(|kind| format!("{{\"{kind}\":")),
+        ) {
+            let request = kind + &fields + "}";
+            assert_memory_bound(60, request.as_bytes(), || {
+                serde_json::from_str::<PeerRequest>(&request).is_ok()
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod golden {
+    use tidings_test_support::golden::GoldenSamples;
+
+    use super::*;
+
+    #[test]
+    fn wire_format_is_unchanged() {
+        GoldenSamples::load("cluster", "request")
+            .assert_round_trip::<PeerRequest>()
+            .assert_covers_fields_and_variants::<SocketAction>()
+            .assert_covers_fields_and_variants::<SocketSelector>()
+            .assert_covers_fields_and_variants::<SyncRequest>();
+    }
+}
