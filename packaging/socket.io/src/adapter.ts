@@ -11,7 +11,7 @@ import { forEachSocket, LocalDelivery } from "./local-delivery";
 import { Memberships } from "./memberships";
 import { type DataPacket, PacketCodec } from "./packet-codec";
 import { Recovery, type SavedSession } from "./recovery";
-import { ALL_CONNECTED, decodeRoom, encodeRoom, RoomNames, SERVER_DELIVERY } from "./room-names";
+import { decodeRoom, encodeRoom, RoomNames, SERVER_DELIVERY } from "./room-names";
 import { Subscriptions } from "./subscriptions";
 import type { Packet, RoomAction, RoomEvent, SocketChange } from "./words";
 
@@ -310,24 +310,42 @@ export class LinkAdapter extends Adapter {
     super.broadcastWithAck(packet, decodeSelection(opts), (count) => respond({ count }), onAck);
   }
 
-  /** Changes the selected sockets of other servers. Nodes change those that they serve before this server's next broadcast. */
+  /**
+   * Changes the selected sockets that are not this server's. Even a single server has such recipients: offline clients,
+   * and those of the node's own namespaces. Nodes change the sockets that they serve before this server's next broadcast.
+   */
   private changeRemoteSockets(type: MessageType, options: BroadcastOptions, change: SocketChange, rooms: Room[]): void {
     const { cluster, links, names, nsp } = this.context;
-    if (options.flags?.local || (links.isClosed && cluster.isAlone)) return;
+    // A single server that cleans up after `close` must not disconnect the clients of its successor.
+    const isCleanup = links.isClosed && cluster.isAlone && change.disconnect !== undefined && options.rooms.size === 0;
+    if (options.flags?.local || isCleanup) return;
     if (!links.isQueueing && !links.hasLegacyNode && !cluster.servers.isComplete) {
       links.reportLoss("the nodes have not all met yet, so a change of sockets may miss other servers");
     }
     const isAppliedByNodes = (links.hasSubscriptions || !links.primary) && rooms.every((room) => names.isReversible(room));
-    if (isAppliedByNodes && !(cluster.isAlone && change.join)) {
+    if (isAppliedByNodes) {
       const { rooms: selected, except } = names.target(options);
-      // A single server has changed all connected sockets, but a removal must also reach the clients that are offline.
-      const done = cluster.isAlone ? ALL_CONNECTED : SERVER_DELIVERY;
-      links.send({ action: { nsp: nsp.name, rooms: selected, except: [...except, done], ...change } });
+      const exempt = this.findExemptSockets(options, change, rooms).map((id) => names.key(id));
+      links.send({ action: { nsp: nsp.name, rooms: selected, except: [...except, ...exempt, SERVER_DELIVERY], ...change } });
     }
     const close = change.disconnect === "connection";
     // Sent even without other servers: the news of one may be waiting to be read.
     const data = { opts: encodeSelection(options), rooms: rooms.map(encodeRoom), close };
-    this.send(type, { ...data, isAppliedByNodes: isAppliedByNodes && !cluster.isAlone });
+    this.send(type, { ...data, isAppliedByNodes });
+  }
+
+  /**
+   * Returns this server's sockets for which a node must not repeat a change that was just applied here. Repeating it has
+   * no effect, unless a listener has meanwhile reversed the change or moved a socket into the selection.
+   */
+  private findExemptSockets(options: BroadcastOptions, change: SocketChange, rooms: Room[]): SocketId[] {
+    const ids: SocketId[] = [];
+    const isJoin = change.join !== undefined;
+    forEachSocket(this, options, (socket) => {
+      const wouldChange = change.disconnect !== undefined || rooms.some((room) => socket.rooms.has(room) !== isJoin);
+      if (wouldChange && this.memberships.isChangedByNode(socket.id)) ids.push(socket.id);
+    });
+    return ids;
   }
 
   private forEachSelected({ opts, isAppliedByNodes }: MessageData, action: (socket: Socket) => void): void {

@@ -66,18 +66,20 @@ export function drainBeforeExit(all: Exchange[]): void {
  * Returns the unsent messages that an exiting process should still send. Engine.IO writes a client's first packet of a
  * tick at once and buffers the others, so a DISCONNECT behind an event is lost in an exit, and the client reconnects.
  * Sending it would keep the clients of `emit(); disconnectSockets(); exit()` away for good.
+ *
+ * Such a DISCONNECT therefore becomes a close of the connection. The `action` that follows for the clients of other
+ * servers then no longer finds this one.
  */
-export function withoutLateDisconnects(messages: ToNode[]): ToNode[] {
+export function replaceLateDisconnects(messages: ToNode[]): ToNode[] {
   const writtenTo = new Set<number>();
   let hasBroadcast = false;
-  return messages.filter((message) => {
+  return messages.map((message) => {
     if ("emit" in message || "ask" in message) hasBroadcast = true;
-    if ("action" in message) return !message.action.disconnect || (!hasBroadcast && writtenTo.size === 0);
-    if (!("packet" in message)) return true;
+    if (!("packet" in message)) return message;
     const { c, p } = message.packet;
     const isLate = hasBroadcast || writtenTo.has(c);
     writtenTo.add(c);
-    return !(isLate && p[0].startsWith(DISCONNECT));
+    return isLate && p[0].startsWith(DISCONNECT) ? { close: { c } } : message;
   });
 }
 

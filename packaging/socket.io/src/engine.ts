@@ -5,7 +5,7 @@ import { Server as EngineIoServer, type Socket as EngineIoSocket } from "engine.
 import { admit, idGenerationFailure, type Middleware, type Refusal, refuse, type Rules, told, unsent } from "./admission";
 import { BoundEngine, type ForeignEngine } from "./bound-engine";
 import { Connection } from "./connection";
-import { addExitHook, DRAIN_TIMEOUT_MS, removeExitHook, withoutLateDisconnects } from "./drain";
+import { addExitHook, DRAIN_TIMEOUT_MS, removeExitHook, replaceLateDisconnects } from "./drain";
 import { Handshakes } from "./handshakes";
 import { type Feature, hasCustomParser, InProcessEngine } from "./in-process";
 import type { Cors } from "./internals";
@@ -216,7 +216,7 @@ export class Engine extends EventEmitter {
 
   /** Delivers what was sent in the turn in which the process exits. */
   private readonly flushBeforeExit = (): void => {
-    for (const link of this.links.linked) link.revise(withoutLateDisconnects);
+    for (const link of this.links.linked) link.revise(replaceLateDisconnects);
     this.closeProxiedClients();
     this.links.flushBeforeExit();
     this.proxy.drainBeforeExit();

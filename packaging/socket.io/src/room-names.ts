@@ -16,9 +16,6 @@ export const WHOLE_NAMESPACE = "";
 /** Starts the keys that are reserved by the link protocol or by this package. */
 export const RESERVED = APPLICATION_MARK + APPLICATION_MARK;
 
-/** The node's room of all connected sockets. */
-export const ALL_CONNECTED = "";
-
 /** The node's room of the sockets to which their server forwards live events itself. */
 export const SERVER_DELIVERY = `${RESERVED}server-delivery`;
 

@@ -24,6 +24,10 @@ const DISCONNECTED = ["goodbye", "io server disconnect"];
 const SCENARIOS = {
   "exit": { run: (io) => (io.emit("goodbye"), exit()), expected: LOST },
   "disconnect, exit": { run: (io) => (io.disconnectSockets(), exit()), expected: ["io server disconnect"] },
+  "emit, disconnect from the namespace, exit": {
+    run: (io) => (io.emit("goodbye"), io.disconnectSockets(), exit()),
+    expected: LOST,
+  },
   "emit, disconnect, close, exit": {
     run: (io) => (io.emit("goodbye"), io.disconnectSockets(true), io.close(), exit()),
     expected: LOST,

@@ -95,6 +95,13 @@ cases! {
 }
 
 #[tokio::test]
+async fn actions_of_single_and_exiting_servers_take_effect() {
+    ClientScript::javascript("link/actions.mjs")
+        .run_with_own_nodes()
+        .await;
+}
+
+#[tokio::test]
 async fn server_options_hold_for_requests_that_reach_another_node() {
     let cluster = start_two_nodes().await;
     ClientScript::javascript("link/option-cluster.mjs")
