@@ -18,7 +18,7 @@ UPGRADE_HEADERS = {
 }
 # Frame header fields, from RFC 6455 and RFC 7692.
 FINAL, COMPRESSED, OPCODE, MASKED = 0x80, 0x40, 0x0F, 0x80
-TEXT, CLOSE = 1, 8
+TEXT, BINARY, CLOSE = 1, 2, 8
 LENGTH_16, LENGTH_64 = 126, 127
 DEFLATE_TRAILER = b"\x00\x00\xff\xff"
 # A mask of zeros leaves the payload unchanged.
@@ -112,10 +112,10 @@ class Polling:
         return response.body
 
 
-def encode_frame(packet: bytes) -> bytes:
+def encode_frame(packet: bytes, opcode: int = TEXT) -> bytes:
     """Returns a client's WebSocket frame for a packet of less than 64 KiB."""
     if len(packet) < LENGTH_16:
-        header = struct.pack("!BB", FINAL | TEXT, MASKED | len(packet))
+        header = struct.pack("!BB", FINAL | opcode, MASKED | len(packet))
     else:
-        header = struct.pack("!BBH", FINAL | TEXT, MASKED | LENGTH_16, len(packet))
+        header = struct.pack("!BBH", FINAL | opcode, MASKED | LENGTH_16, len(packet))
     return header + MASK + packet

@@ -1,5 +1,6 @@
 """Three nodes with default settings, on networks that `tidings-network` emulates."""
 
+import json
 import os
 import socket
 import subprocess
@@ -69,6 +70,36 @@ class LossyCluster(EmulatedCluster):
     name = "80 ms, 1 % loss"
     rtt_ms = 80
     loss = 0.01
+
+
+class CommandCluster(EmulatedCluster):
+    """A distant cluster that takes commands from every kind of sender."""
+
+    name = "30 ms"
+    rtt_ms = 30
+    starts_together = True
+    settings = {"TIDINGS_LISTEN__REDIS": "127.0.0.1:0"}
+    # The number of rooms that each user has only to be removed from them.
+    seats = 9
+
+    def gather(self) -> None:
+        self.hook_listener = self._stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        rooms = ["own:{user}", *(f"seat{it}:{{user}}" for it in range(self.seats))]
+        self.channels = f"""
+[channels.feed]
+rooms = {json.dumps(rooms)}
+class = "recoverable"
+[[namespaces]]
+name = "/"
+[[namespaces]]
+name = "/linked"
+linked = true
+[[hooks]]
+url = "http://127.0.0.1:{self.hook_listener.getsockname()[1]}"
+events = ["command"]
+secret = "only-for-measuring"
+"""
+        super().gather()
 
 
 def inherited_settings() -> dict[str, str]:

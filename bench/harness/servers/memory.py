@@ -99,6 +99,8 @@ class Deployment(Several):
     settings: Mapping[str, str] = {}
     tls = False
     cap_bytes: int | None = None
+    # Saves time, but `_prepare_node` must then provide the seeds.
+    starts_together = False
 
     @property
     def is_cluster(self) -> bool:
@@ -111,12 +113,15 @@ class Deployment(Several):
         for number in range(1, self.count + 1):
             config = self.channels
             if self.is_cluster:
-                seeds = [node.cluster for node in self.members]
+                seeds = [] if self.starts_together else [node.cluster for node in self.members]
                 config += member_config(f"node-{number}", key, seeds) + f"size = {self.count}\n"
             environment = self._prepare_node(f"node-{number}")
             launcher = self._create_cap()
             node = self.begin(MemoryNode, config=config, environment=environment, launcher=launcher)
-            node.serve()
+            if not self.starts_together:
+                node.serve()
+        if self.starts_together:
+            self._serve_all()
         self._settle()
 
     def address_for(self, user: int) -> str:
@@ -126,8 +131,7 @@ class Deployment(Several):
     def restart(self) -> None:
         """Kills and restarts all nodes together, so that none hands its history to the others."""
         self._kill()
-        with ThreadPoolExecutor(self.count) as pool:
-            list(pool.map(MemoryNode.serve, self.members))
+        self._serve_all()
         self._settle()
 
     def memory_kib(self) -> dict[str, int]:
@@ -141,6 +145,10 @@ class Deployment(Several):
     def _prepare_node(self, name: str) -> dict[str, str]:
         """Returns the environment of a node that is about to start."""
         return {**ENVIRONMENT, **self.settings}
+
+    def _serve_all(self) -> None:
+        with ThreadPoolExecutor(self.count) as pool:
+            list(pool.map(MemoryNode.serve, self.members))
 
     def _kill(self) -> None:
         processes = [node.process for node in self.members if node.process]

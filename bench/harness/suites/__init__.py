@@ -73,7 +73,7 @@ SUITES = {
     ),
     "sustained": Suite("five minutes of replicated events", sustained.suite, default_rounds=1),
     "network": Suite(
-        "overload, a burst and a crash on slow and lossy networks",
+        "overload, a burst, a crash and mixed commands on slow and lossy networks",
         network.suite,
         default_rounds=1,
         rows=network.ROWS,

@@ -1,4 +1,4 @@
-"""Overload, a burst and a crash, on loopback and on a slow and a lossy network.
+"""Overload, a burst, a crash and mixed commands, on loopback and on a slow and a lossy network.
 
 Each load gets a new cluster. Nodes have HS256 tokens, one recoverable room per user and no
 connection limit per address. Other settings are the defaults, or come from the environment.
@@ -9,9 +9,16 @@ from dataclasses import replace
 from typing import TypeVar
 
 from ..figures import at
-from ..model import Bar, Figure, Scenario, entries
-from ..network import burst, crash, overload
-from ..servers.emulated import EmulatedCluster, LossyCluster, SlowCluster, inherited_settings
+from ..model import Bar, Figure, Scenario, entries, entry
+from ..network import burst, commands, crash, overload
+from ..network.senders import SENDERS, Kind
+from ..servers.emulated import (
+    CommandCluster,
+    EmulatedCluster,
+    LossyCluster,
+    SlowCluster,
+    inherited_settings,
+)
 from ..session import Session
 from .memory import async_runner
 
@@ -24,6 +31,8 @@ BYTES = Figure("bytes, burst / paced", at("ratio"), drawn=True)
 BACK = Figure("s until all are back", at("back_s"), 1, drawn=True)
 RESETS = Figure("recovered: false", at("failed_recoveries"), 0)
 FAULTS = Figure("events missing or repeated", at("faults"), 0)
+RATE = Figure("commands/s", at("rate"), 0, drawn=True)
+P99 = Figure("p99 in round trips", at("p99"), 1, drawn=True)
 
 OVERLOAD = Scenario(
     f"{overload.FACTOR} times the sustainable rate for {overload.OVERLOAD_S} s",
@@ -76,24 +85,45 @@ CRASH = Scenario(
     ),
     (Bar("crash", BACK, 30), Bar("crash", FAULTS, 0)),
 )
+COMMANDS = Scenario(
+    f"{commands.RATE:,} commands/s from one sender, at {CommandCluster.name}",
+    async_runner(commands.measure),
+    (),
+    (
+        RATE,
+        P99,
+        FAULTS,
+        Figure("p50", at("p50"), 1),
+        *(Figure(f"p99, {it.value}", at("p99_by_kind", it.value), 1) for it in Kind),
+        Figure("p99 of the load's lag, ms", at("lag_ms"), 0),
+        Figure("load cores", at("load_cores")),
+    ),
+    (
+        Bar("commands", RATE, at_least=0.99 * commands.RATE),
+        Bar("commands", P99, 5),
+        Bar("commands", FAULTS, 0),
+    ),
+)
 
-LOADS = {"overload": OVERLOAD, "burst": BURST, "crash": CRASH}
+LOADS = {"overload": OVERLOAD, "burst": BURST, "crash": CRASH, "commands": COMMANDS}
 NETWORKS = {"loopback": EmulatedCluster, "slow": SlowCluster, "lossy": LossyCluster}
-ROWS = (*LOADS, *NETWORKS)
+ROWS = (*LOADS, *NETWORKS, *SENDERS)
 
 
 def suite(session: Session) -> None:
-    """Measures the selected loads on the selected networks."""
+    """Measures the selected loads on the selected networks, or `commands` with the selected senders."""
     if settings := inherited_settings():
         session.versions["settings from the environment"] = ", ".join(settings)
     networks = entries(*_select(session, NETWORKS))
+    senders = tuple(entry(CommandCluster, it.name, sender=it) for it in _select(session, SENDERS))
     for load in _select(session, LOADS):
+        variants = senders if load is COMMANDS else networks
         bars = tuple(
             replace(bar, title=f"{bar.title}, {it.name}: {bar.figure.title}", entry=it.name)
-            for it in networks
+            for it in variants
             for bar in load.bars
         )
-        session.measure(replace(load, entries=networks, bars=bars))
+        session.measure(replace(load, entries=variants, bars=bars))
 
 
 def _select(session: Session, choices: Mapping[str, T]) -> list[T]:
