@@ -1,0 +1,93 @@
+// PURE: compares a client's timeline with the model's expectations.
+//
+// An entry of a timeline has a `type`, the time `at`, and the `index` of the step then running.
+// A violation has a `kind`, by which the report groups it, and a `detail`.
+import { BACKEND_NODE, classOf, keyOf } from "./program.mjs";
+
+/** How long a live event waits for a recoverable one: "Ordering" in docs/http-api.md. */
+const STORE_WAIT_MS = 1000;
+const PEER_WAIT_MS = 50;
+
+/** Returns what the client must still receive, although no removal sets a deadline for it. */
+export function findOutstanding(client, timeline) {
+  const events = client.expectations
+    .filter((it) => it.verdict === "must" && !it.before && !arrivalOf(it, timeline))
+    .map((it) => violation("rule 3", it, "did not reach a member"));
+  const notices = [...client.notices.values()]
+    .filter((leave) => !timeline.some((entry) => isNoticeOf(leave, entry)))
+    .map((leave) => ({ kind: `no rooms:lost after ${describe(leave)}`, detail: `step ${leave.index}` }));
+  return [...events, ...notices];
+}
+
+export function findViolations(client, timeline, { isClustered }) {
+  const checks = [checkDeadline, checkAbsence, checkUniqueness];
+  return [
+    ...client.expectations.flatMap((it) => checks.flatMap((check) => check(it, timeline, client) ?? [])),
+    ...checkOrder(client, timeline, isClustered),
+  ];
+}
+
+function checkDeadline(it, timeline) {
+  if (it.verdict !== "must" || !it.before) return;
+  const arrival = arrivalOf(it, timeline);
+  if (arrival && !isLate(arrival, it.before, timeline)) return;
+  const problem = `${arrival ? "overtaken by" : "lost before"} ${describe(it.before)}`;
+  return { ...violation("rule 1", it, problem), missedRemoval: it.before };
+}
+
+/** Compares with the connection's last notice, because an earlier one can be another removal's. */
+function isLate(arrival, removal, timeline) {
+  if (removal.type !== "leave") return false;
+  const entries = timeline.filter(({ connection }) => connection === arrival.connection);
+  const notice = entries.findLastIndex((entry) => isNoticeOf(removal, entry));
+  return notice >= 0 && notice < entries.indexOf(arrival);
+}
+
+function checkAbsence(it, timeline, { user }) {
+  const arrival = arrivalOf(it, timeline);
+  if (it.verdict !== "never" || !arrival || arrival.index >= it.until) return;
+  if (it.emit.except === user) return violation("rule 2", it, "reached an excepted user");
+  return violation("rule 2", it, it.after ? `arrived after ${describe(it.after)}` : "reached a non-member");
+}
+
+function checkUniqueness(it, timeline) {
+  const count = timeline.filter(({ id }) => id === it.emit.id).length;
+  if (count > 1 && classOf(it.emit) !== "conflated") return violation("duplicate", it, "arrived twice");
+}
+
+function* checkOrder({ expectations }, timeline, isClustered) {
+  const arrived = expectations
+    .map((it) => ({ ...it, arrival: arrivalOf(it, timeline) }))
+    .filter((it) => it.verdict === "must" && it.arrival && classOf(it.emit) !== "conflated");
+  for (const [position, second] of arrived.entries()) {
+    for (const first of arrived.slice(0, position)) {
+      const isInOrder = timeline.indexOf(first.arrival) < timeline.indexOf(second.arrival);
+      if (isInOrder || mayOvertake(first, second, isClustered)) continue;
+      const overtaken = describe({ ...first.emit, during: first.during });
+      const { kind } = violation("order", second, `overtook a ${classOf(first.emit)} ${overtaken}`);
+      yield { kind, detail: `events ${first.emit.id} and ${second.emit.id}` };
+    }
+  }
+}
+
+function mayOvertake({ emit: first, arrival, isMissed, followsAck }, { emit: second, node }, isClustered) {
+  // A room's events wait for its snapshot: "Subscriptions" in docs/hooks.md.
+  if (followsAck && first.room !== second.room) return true;
+  const isRemote = node !== BACKEND_NODE;
+  if (classOf(first) === "live") {
+    const isOneRequest = first.index === second.index && ["batch", "stream"].includes(first.way);
+    return classOf(second) === "recoverable" && isRemote && !isOneRequest;
+  }
+  const waitedMs = arrival.at - second.sentAt;
+  if (classOf(second) === "live") return waitedMs >= (isRemote ? PEER_WAIT_MS : STORE_WAIT_MS);
+  if (keyOf(first.room) !== keyOf(second.room) && (isClustered || isMissed)) return true;
+  return first.index !== second.index && waitedMs >= STORE_WAIT_MS;
+}
+
+const arrivalOf = ({ emit }, timeline) => timeline.find(({ id }) => id === emit.id);
+const isNoticeOf = (leave, { rooms, index }) => rooms?.includes(leave.room) && index >= leave.index;
+const describe = ({ type, way, during }) => `${type} (${way})${during ? ` during ${during}` : ""}`;
+
+function violation(rule, { emit }, problem) {
+  return { kind: `${rule}: ${classOf(emit)} event ${problem}`, detail: `event ${emit.id} (${emit.way})` };
+}

@@ -1,0 +1,178 @@
+// PURE: draws a program. Its steps come in episodes, so that emits and removals meet in one room.
+import { Model } from "./model.mjs";
+import { BACKEND_NODE, CRASHING_NODE, ROOMS, SENTINEL_ROOMS } from "./program.mjs";
+
+const USERS = { ann1: "ann", ann2: "ann", bob1: "bob" };
+
+export function generateProgram(random, setup) {
+  return new Generator(random, setup).generate();
+}
+
+class Generator {
+  steps = [];
+  emitCount = 0;
+
+  constructor(random, setup) {
+    Object.assign(this, { random, setup, nodeCount: setup.nodeCount });
+    this.clients = Object.entries(USERS).map(([name, user]) => ({
+      name,
+      user,
+      login: random.pick(["session", "token"]),
+      transport: random.chance(0.1) ? "polling" : "websocket",
+    }));
+    this.model = new Model(this.clients);
+  }
+
+  generate() {
+    const { random, model } = this;
+    for (const client of model.clients) this.connect(client);
+    const count = random.integer(1, 3);
+    for (let episode = 0; episode < count; episode++) {
+      const client = random.pick(this.online());
+      const hasCrash = episode === 0 && this.setup.shape === "crash";
+      const room = hasCrash && random.chance(0.5) ? "log:a" : random.pick(ROOMS);
+      if (client) this.episode(client, room, hasCrash);
+    }
+    const remote = this.online().find(({ node }) => node !== BACKEND_NODE);
+    if (remote && random.chance(0.05)) this.farewellAfterBurst(remote);
+    else if (remote && random.chance(0.3)) this.storedFarewell(remote);
+    this.sentinels();
+    return { clients: this.clients, steps: this.steps };
+  }
+
+  episode(client, room, hasCrash) {
+    const { random, model } = this;
+    for (const each of this.online()) {
+      if (random.chance(0.7)) this.subscribe(each, room);
+      if (random.chance(0.3)) this.subscribe(each, random.pick(ROOMS));
+    }
+    if (hasCrash) this.crash(client, room);
+    else this.complicate(client, room);
+    this.send(client, this.commands(client, room));
+    if (client.subscription) this.add({ type: "await", client: client.name });
+    for (const each of model.clients) {
+      if (each.status === "offline" || (each.status === "closed" && random.chance(0.6))) this.connect(each);
+    }
+    if (client.status === "online" && random.chance(0.3)) this.subscribe(client, room);
+    if (random.chance(0.7)) this.send(client, this.emits(client, room, 1));
+  }
+
+  /** Removes a client while its last event is queued behind those of strangers. */
+  farewellAfterBurst(client) {
+    const removal = this.random.pick([{ type: "logout" }, { type: "disconnect", close: false }]);
+    this.add({ type: "burst" });
+    this.send(client, [{ type: "emit", user: client.user }, { ...removal, client: client.name }]);
+  }
+
+  /** Logs a client out while its last event may still be on its way from a third node. */
+  storedFarewell(client) {
+    this.subscribe(client, "log:a");
+    this.send(client, [{ type: "emit", room: "log:a" }, { type: "logout", client: client.name }]);
+  }
+
+  complicate({ name: client, rooms }, room) {
+    const { random } = this;
+    const newRoom = rooms.has(room) ? random.pick(ROOMS.filter((it) => !rooms.has(it))) : room;
+    const subscribe = (slowHook) => this.add({ type: "subscribe", client, room: newRoom, slowHook });
+    random.weighted(
+      [5, () => {}],
+      [2, () => this.add({ type: "drop", client })],
+      [newRoom === room ? 6 : 0, () => subscribe("subscribe")],
+      [newRoom ? 3 : 0, () => subscribe("snapshot")],
+    );
+  }
+
+  commands(client, room) {
+    const { random } = this;
+    const selector = () => (random.chance(0.6) ? { user: client.user } : { client: client.name });
+    const action = () =>
+      random.weighted(
+        [client.rooms.has(room) ? 2 : 12, () => ({ type: "join", room, ...selector() })],
+        [6, () => ({ type: "leave", room, ...selector() })],
+        [1, () => ({ type: "leave", room, membersOf: room })],
+        [2, () => ({ type: "disconnect", ...selector(), close: random.chance(0.5) })],
+        [3, () => ({ type: "logout", ...selector() })],
+      );
+    const rest = random.list(1, 2, () => [action(), ...this.emits(client, room, 0)]);
+    return [...this.emits(client, room, 1), ...rest.flat()];
+  }
+
+  emits({ user }, room, min) {
+    const { random } = this;
+    return random.list(min, 3, () => ({
+      type: "emit",
+      ...random.pick([{ room }, { room }, { room }, { room }, { user }, { room: random.pick(ROOMS) }]),
+      ...(random.chance(0.15) && { except: random.pick(Object.values(USERS)) }),
+      ...(random.chance(0.04) && { volatile: true }),
+    }));
+  }
+
+  /** Splits commands into steps, each for a way that can express its part. */
+  send(client, commands) {
+    const { random } = this;
+    while (commands.length > 0) {
+      const way = random.pick(this.setup.ways.filter((it) => canExpress(it, commands[0], client)));
+      const part = [commands.shift()];
+      const isFull = () => way === "http" || (way === "hook" && part.at(-1).type === "disconnect");
+      while (commands.length > 0 && !isFull() && canExpress(way, commands[0], client) && random.chance(0.9)) {
+        part.push(commands.shift());
+      }
+      if (way !== "hook") this.add({ type: "send", way, commands: part });
+      else this.add({ type: "send", way, client: client.name, commands: part.map((it) => forHook(it, client)) });
+    }
+  }
+
+  connect({ name }) {
+    this.add({ type: "connect", client: name, node: this.random.integer(0, this.nodeCount - 1) });
+  }
+
+  subscribe({ name, rooms }, room) {
+    if (rooms.has(room)) return;
+    this.add({ type: "subscribe", client: name, room });
+    this.add({ type: "await", client: name });
+  }
+
+  crash(client, room) {
+    for (const { name, node } of this.online()) if (node === CRASHING_NODE) this.add({ type: "drop", client: name });
+    this.add({ type: "crash" });
+    this.nodeCount -= 1;
+    // An emit before the leave would often wait until the failover is over.
+    if (this.random.chance(0.4)) this.send(client, [{ type: "leave", room, membersOf: room }, { type: "emit", room }]);
+  }
+
+  /** Ends the program with events that follow any forbidden one. */
+  sentinels() {
+    const users = [...new Set(this.online().map(({ user }) => user))];
+    if (users.length === 0) return;
+    const joins = SENTINEL_ROOMS.map((room) => ({ type: "join", room, users }));
+    // A second conflated value waits for the interval, as a forbidden one would.
+    const rooms = [...SENTINEL_ROOMS, "last:end"].map((room) => ({ type: "emit", room }));
+    this.add({ type: "send", way: "http", commands: joins });
+    this.add({ type: "send", way: "batch", commands: [...rooms, ...users.map((user) => ({ type: "emit", user }))] });
+  }
+
+  online() {
+    return this.model.clients.filter(({ status }) => status === "online");
+  }
+
+  add(step) {
+    for (const command of step.commands ?? []) if (command.type === "emit") command.id = ++this.emitCount;
+    step.index = this.steps.length;
+    this.steps.push(step);
+    this.model.apply({ ...step, isRecovered: true });
+  }
+}
+
+function canExpress(way, { type, except, volatile }, client) {
+  if (type === "logout") return way === "http";
+  if (way === "batch" || way === "stream") return type === "emit";
+  if (way === "admin") return !except && !volatile;
+  if (way === "hook") return client.status === "online" && client.node === BACKEND_NODE && !client.subscription;
+  return true;
+}
+
+/** A hook's actions apply to the client whose event it answers. */
+function forHook(command, { name }) {
+  const { type, room, close } = command;
+  return type === "emit" ? command : { type, room, close, client: name };
+}

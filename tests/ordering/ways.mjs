@@ -1,0 +1,137 @@
+// The ways into a node. Each is a function that sends commands with global names, and resolves once
+// they are confirmed, if possible with one `{ hasFailed?, unreachable? }` for each.
+import assert from "node:assert/strict";
+import { Emitter } from "@socket.io/redis-emitter";
+import Redis from "ioredis";
+import { operator } from "../clients/lib/admin.mjs";
+import { until } from "../clients/lib/check.mjs";
+import { API_KEY } from "../clients/lib/node.mjs";
+import { classOf } from "./program.mjs";
+import { ADMIN_LOGIN } from "./setup.mjs";
+
+const STORE_TIMEOUT_MS = 30_000;
+/** Exceeds the threshold for compression. */
+const PADDING = "x".repeat(1100);
+
+const dataOf = ({ id }) => (id % 4 === 0 ? { id, padding: PADDING } : { id });
+const bodyOf = (emit) => ({ room: emit.target, except: emit.except, volatile: emit.volatile, event: "note", data: dataOf(emit) });
+
+export async function openWays(fleet) {
+  const { backendNode: node, setup } = fleet;
+  return {
+    http: (commands) => Promise.all(commands.map((command) => sendRequest(node, command))),
+    batch: (commands) => sendBatch(node, commands),
+    stream: (commands) => sendStream(node, commands),
+    redis: (commands) => sendToRedisPort(node, commands),
+    hook: sendHookResponse,
+    link: setup.link && (await openLink(fleet)),
+    admin: setup.admin && (await openAdminUi(fleet)),
+  };
+}
+
+function parseResult({ error, kept, unreachable }) {
+  assert.ok(!error || error.code === "unavailable", error?.message);
+  return {
+    hasFailed: Boolean(error) || kept === false || undefined,
+    unreachable: unreachable?.map((name) => Number(/node-(\d)/.exec(name)[1])),
+  };
+}
+
+function routeOf(command) {
+  const { type, room, users, client, target, close } = command;
+  if (type === "emit") return ["POST", "/emit", bodyOf(command)];
+  if (type === "disconnect") return ["POST", `${client ? `/sockets/${client.id}` : `/users/${users[0]}`}/disconnect`, { close }];
+  if (type === "logout") {
+    if (!client) return ["DELETE", `/users/${users[0]}/sessions`];
+    if (client.login === "token") return ["DELETE", `/users/${client.userId}/devices/${client.name}`];
+    return ["DELETE", `/sessions/${encodeURIComponent(client.auth.sessionID)}`];
+  }
+  return ["POST", `/rooms/${room}/${type}`, users ? { users } : { [client ? "sockets" : "rooms"]: [target] }];
+}
+
+async function sendRequest(node, command) {
+  const [method, path, body] = routeOf(command);
+  const response = await node.request(method, `/api/v1${path}`, body);
+  const result = JSON.parse((await response.text()) || "{}");
+  const isAlreadyGone = response.status === 404 && command.client;
+  return isAlreadyGone ? {} : parseResult(result);
+}
+
+async function sendBatch(node, commands) {
+  const response = await (await node.request("POST", "/api/v1/emit/batch", commands.map(bodyOf))).json();
+  return commands.map((_, position) => parseResult(response.results?.[position] ?? response));
+}
+
+async function sendStream(node, commands) {
+  const body = commands.map((command) => `${JSON.stringify(bodyOf(command))}\n`).join("");
+  const headers = { authorization: `Bearer ${API_KEY}` };
+  const response = await fetch(`${node.privateUrl}/api/v1/emit/stream`, { method: "POST", headers, body });
+  return (await response.text()).trim().split("\n").map((line) => parseResult(JSON.parse(line)));
+}
+
+/** Calls the methods that a Redis emitter and a server have in common. */
+function broadcast(io, command) {
+  const { type, target, room, except = [], volatile, close } = command;
+  const selection = io.to(target).except(except);
+  if (type === "emit") (volatile ? selection.volatile : selection).emit("note", dataOf(command));
+  if (type === "join") selection.socketsJoin(room);
+  if (type === "leave") selection.socketsLeave(room);
+  if (type === "disconnect") selection.disconnectSockets(close);
+}
+
+async function sendToRedisPort(node, commands) {
+  const redis = new Redis(node.emitterUrl, { retryStrategy: null, enableReadyCheck: false });
+  const replies = [];
+  const emitter = new Emitter({ publish: (...args) => replies.push(redis.publish(...args)) });
+  for (const command of commands) broadcast(emitter, command);
+  const counts = await Promise.all(replies).finally(() => redis.disconnect());
+  return counts.map((count, position) => (count === 0 && commands[position].type === "emit" ? { hasFailed: true } : {}));
+}
+
+async function sendHookResponse(commands, client) {
+  const actions = commands.map((it) => ({ [it.type]: it.type === "emit" ? bodyOf(it) : (it.room ?? it.close) }));
+  const response = await client.request("perform", actions);
+  assert.ok(response?.ok || commands.at(-1).type === "disconnect", "a hook's response was not acknowledged");
+}
+
+/** Stands in for a response: a later event has reached all nodes, and the emits are stored. */
+async function confirm(fleet, commands, emit) {
+  await fleet.sendMarker(emit);
+  const stored = commands.filter((it) => it.type === "emit" && classOf(it) === "recoverable" && !it.volatile);
+  for (const [room, lastId] of new Map(stored.map(({ room, id }) => [room, id]))) {
+    const isStored = async () => {
+      const { events } = await (await fleet.backendNode.request("GET", `/api/v1/rooms/${room}/history`)).json();
+      return events?.some(({ args }) => args[0].id === lastId);
+    };
+    await until("a recoverable emit is stored", isStored, STORE_TIMEOUT_MS);
+  }
+}
+
+/** Starts two servers, because a single one takes its own clients for all that there are. */
+async function openLink(fleet) {
+  // Imported late, so that runs without this way need no installed package.
+  const { startServer } = await import("../clients/adapter/support.mjs");
+  process.env.TIDINGS_API_KEY = API_KEY;
+  const start = () => startServer(fleet.defer, fleet.setup.link, { tidings: fleet.backendNode.privateUrl });
+  const { io, linked } = await start();
+  await Promise.all([linked, (await start()).linked]);
+  await until("the servers know each other", async () => (await io.of("/").adapter.serverCount()) === 2);
+  return (commands) => {
+    for (const command of commands) broadcast(io, command);
+    return confirm(fleet, commands, (room, ...event) => io.to(room).emit(...event));
+  };
+}
+
+async function openAdminUi(fleet) {
+  const { socket } = await operator(fleet.backendNode.url, ADMIN_LOGIN, fleet.defer);
+  socket.offAny();
+  return (commands) => {
+    for (const command of commands) {
+      const { type, target, room, close } = command;
+      if (type === "emit") socket.emit("emit", "/", target, "note", dataOf(command));
+      else if (type === "disconnect") socket.emit("_disconnect", "/", close, target);
+      else socket.emit(type, "/", room, target);
+    }
+    return confirm(fleet, commands, (...event) => socket.emit("emit", "/", ...event));
+  };
+}
