@@ -125,7 +125,10 @@ impl LatestValues {
         let mut stripe = self.lock_stripe(&emit.rooms[0]);
         match stripe.value_mut(emit) {
             Some(known) if known.version >= version => {}
-            Some(known) if known.encoded_emit.encoded_event.is_encoding_of(event) => {
+            Some(known)
+                if known.encoded_emit.excluded_rooms == emit.excluded_rooms
+                    && known.encoded_emit.encoded_event.is_encoding_of(event) =>
+            {
                 known.version = version
             }
             _ => self.store(stripe, emit, version, true),
