@@ -21,7 +21,7 @@ use tidings_protocol::{
 use crate::{
     cursor::range::HistoryRange,
     event::{EmitRequest, Event, RoomClass},
-    login::{JoinLog, Login, LossReason},
+    login::{JoinLog, Login, LossReason, RemovalLog, RequestTicket},
     memory_budget::MemoryBudget,
 };
 
@@ -312,6 +312,9 @@ pub struct SocketView<'a> {
 pub type SocketCallback = Box<dyn FnOnce(&mut SocketContext<'_>) + Send>;
 
 /// A handle for sending effects to a socket later, from any thread.
+///
+/// It serves one request. Its joins are skipped for rooms that the socket was removed from after
+/// that request began, unless the removal came through this handle or an older one.
 #[derive(Clone)]
 pub struct EffectSender(Arc<dyn Fn(Vec<Effect>) -> BoxFuture<()> + Send + Sync>);
 
@@ -400,6 +403,7 @@ pub struct SocketContext<'a> {
     pub memory_budget: &'a MemoryBudget,
     /// Effects requested so far.
     pub requested_effects: &'a mut Vec<Effect>,
+    pub(crate) removal_log: &'a RemovalLog,
 }
 
 impl SocketContext<'_> {
@@ -415,6 +419,28 @@ impl SocketContext<'_> {
             args: vec![arg],
             attachments: Vec::new(),
         });
+    }
+
+    /// Returns a ticket with which a request that completes later can look up removals since now.
+    pub fn request_ticket(&self) -> RequestTicket {
+        self.removal_log.ticket()
+    }
+
+    /// Returns whether a removal keeps the request of `ticket` from joining `room`.
+    pub fn is_join_cancelled(&self, ticket: &RequestTicket, room: &Arc<str>) -> bool {
+        let is_member = |room: &str| self.rooms.iter().any(|it| **it == *room);
+        self.removal_log.cancels_join(
+            ticket,
+            (self.socket.namespace, self.socket.id),
+            room,
+            is_member,
+        )
+    }
+
+    /// Returns whether the socket was removed from `room` after the request of `ticket` began.
+    pub fn was_removed_since(&self, ticket: &RequestTicket, room: &Arc<str>) -> bool {
+        self.removal_log
+            .was_removed_since(ticket, self.socket.id, room)
     }
 
     /// Requests an arbitrary effect.

@@ -8,6 +8,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `event` | log format of an event and its exclusions |
+//! | `exclusions` | PURE: the recipient check that replays share with live delivery |
 //! | `record` | the socket state stored in a recovery record |
 //! | `copies` | PURE: deduplicates an emit that was copied to many rooms |
 //! | `replay` | missed events, shared by the clients that replay them |
@@ -17,6 +18,7 @@
 //! | `store_adapter` | connects the log to the store, and loads it at startup |
 //! | `service` | the recovery API for shards and emitters |
 //! | `removals` | keeps a client from recovering what it was removed from while offline |
+//! | `unrecorded` | stores the removals that a record lacked when its connection ended |
 //! | `classes` | keeps a client from recovering across a change of its rooms' classes |
 //! | `metrics` | counts attempts to recover |
 //! | `reconnect_allowance` | exempts reconnecting clients from per-address limits |
@@ -25,6 +27,7 @@ pub mod catch_up;
 mod classes;
 pub(crate) mod copies;
 pub mod event;
+pub(crate) mod exclusions;
 pub mod metrics;
 pub(crate) mod reader;
 pub mod reconnect_allowance;
@@ -34,3 +37,4 @@ pub(crate) mod replay;
 pub mod service;
 pub(crate) mod socket_state;
 pub mod store_adapter;
+pub mod unrecorded;

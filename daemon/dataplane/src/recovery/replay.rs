@@ -21,7 +21,8 @@ use crate::{
         room::split_room_log_key,
         slot::{EpochId, LogOffset, Position, SlotNo},
     },
-    event::{EncodedEvent, ExtraArgs, split_exclusions},
+    event::{EncodedEvent, ExtraArgs},
+    recovery::exclusions::Exclusions,
 };
 
 /// Memory of a [`MissedEvent`] apart from its frames and exclusions.
@@ -165,9 +166,7 @@ impl MissedEvent {
         is_member: impl Fn(&str) -> bool,
         has_events_of: impl Fn(&str) -> bool,
     ) -> bool {
-        let (excluded_rooms, other_rooms) = split_exclusions(&self.excluded_rooms);
-        !excluded_rooms.iter().any(|room| is_member(room))
-            && !other_rooms.iter().any(|room| has_events_of(room))
+        Exclusions::new(&self.excluded_rooms).allow(is_member, has_events_of)
     }
 
     pub(super) fn memory_bytes(&self) -> usize {

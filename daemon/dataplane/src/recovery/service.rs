@@ -45,6 +45,7 @@ pub struct RecoveryService {
     record_releases_to_retry: Mutex<Vec<RecoveryRecordRelease>>,
     reconnect_limit_exemptions: ReconnectLimitExemptions,
     pub(super) dropped_patterns: std::sync::OnceLock<super::classes::DroppedPatterns>,
+    pub(super) removal_replicator: std::sync::OnceLock<super::unrecorded::RemovalReplicator>,
     /// Counts clients' attempts to recover.
     pub metrics: RecoveryMetrics,
 }
@@ -69,6 +70,7 @@ impl RecoveryService {
             record_releases_to_retry: Mutex::default(),
             reconnect_limit_exemptions: ReconnectLimitExemptions::default(),
             dropped_patterns: Default::default(),
+            removal_replicator: Default::default(),
             metrics: RecoveryMetrics::default(),
         }
     }

@@ -229,10 +229,10 @@ pub(crate) struct RecoveryState {
     replay_end_by_room: SmallMap<String, Position>,
     /// Frames to send once the record is committed.
     pub(crate) frames_awaiting_commit: Vec<Frame>,
-    /// Senders that are dropped, which wakes their receivers, once no record write is in flight or
-    /// the socket is gone.
+    /// Signalled once all record writes are committed, and dropped if the socket ends first.
     pub(crate) record_write_waiters: Vec<oneshot::Sender<()>>,
     is_record_io_in_flight: bool,
+    is_reading_missed_events: bool,
     needs_record_rewrite: bool,
     /// Retries since the last committed write.
     record_write_retries: u8,
@@ -446,6 +446,46 @@ impl RecoveryState {
         true
     }
 
+    /// Leaves a room without waiting for the record. A rejoin starts a new feed.
+    pub(crate) fn remove_room(&mut self, room: &str) {
+        self.rooms_awaiting_subscription.remove(room);
+        self.room_subscriptions.remove(room);
+        self.rooms_being_left.remove(room);
+        self.rooms_left_in_pending_write.remove(room);
+    }
+
+    /// Returns whether `room` was joined after the last write began.
+    pub(crate) fn awaits_subscription(&self, room: &str) -> bool {
+        self.rooms_awaiting_subscription.contains_key(room)
+    }
+
+    /// Returns whether the client has asked for earlier events of `room` that are not queued yet.
+    pub(crate) fn awaits_catch_up(&self, room: &str) -> bool {
+        self.catch_ups.as_ref().is_some_and(|state| {
+            state
+                .log
+                .get(room)
+                .is_some_and(|it| it.number > state.queued_number)
+        })
+    }
+
+    /// Returns whether a replay has covered the event at `position`.
+    pub(crate) fn was_replayed(&self, room: &str, position: Position) -> bool {
+        self.replay_end_by_room
+            .get(room)
+            .is_some_and(|end| position <= *end)
+    }
+
+    pub(crate) fn is_reading_missed_events(&self) -> bool {
+        self.is_reading_missed_events
+    }
+
+    /// Returns the version of the last write that has started or is scheduled.
+    pub(crate) fn last_scheduled_version(&self) -> u64 {
+        let started = self.recovery_record.as_ref().map_or(0, |it| it.version);
+        started + u64::from(self.needs_record_rewrite)
+    }
+
     /// Cancels a pending leave. Returns `true` if there was one.
     pub(crate) fn cancel_room_leave(&mut self, room: &str) -> bool {
         self.rooms_being_left.remove(room)
@@ -491,6 +531,7 @@ impl RecoveryState {
     /// Blocks writes while missed events are being read. One follows if `needs_rewrite`.
     pub(crate) fn begin_reading_missed_events(&mut self, needs_rewrite: bool) {
         self.is_record_io_in_flight = true;
+        self.is_reading_missed_events = true;
         self.needs_record_rewrite |= needs_rewrite;
     }
 
@@ -515,6 +556,7 @@ impl RecoveryState {
     /// rejoined and can now be left.
     pub(crate) fn end_record_write(&mut self) -> (bool, Vec<String>) {
         self.is_record_io_in_flight = false;
+        self.is_reading_missed_events = false;
         let leaving_in_write = std::mem::take(&mut self.rooms_left_in_pending_write).into_iter();
         let left = leaving_in_write
             .filter(|room| self.rooms_being_left.remove(room))

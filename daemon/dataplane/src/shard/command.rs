@@ -18,6 +18,7 @@ use crate::{
     event::EncodedEmit,
     handler::{Effect, EffectSender},
     linked_servers::message::{ClientCommand, ClientNumber},
+    login::RequestTicket,
     shard::{jobs::Job, keys::SocketKey, metrics::ShardMetrics, state::ShardState},
     transport::websocket::DetachedWebSocket,
 };
@@ -165,16 +166,14 @@ impl ShardHandle {
     }
 
     /// Returns a sender through which a handler applies effects to one of this shard's sockets.
-    pub(super) fn effect_sender(&self, socket: SocketKey) -> EffectSender {
+    pub(super) fn effect_sender(&self, socket: SocketKey, ticket: RequestTicket) -> EffectSender {
         let shard = self.clone();
         EffectSender::new(move |effects| {
-            let shard = shard.clone();
+            let (shard, ticket) = (shard.clone(), ticket.clone());
             Box::pin(async move {
-                let done = Command::ApplyHandlerEffects {
-                    socket,
-                    effects,
-                    snapshot_id: None,
-                };
+                let done = Command::from_closure(move |state| {
+                    state.apply_response(socket, effects, &ticket)
+                });
                 let _ = shard.mailbox.send(done).await;
                 // A client is waiting, so skip the cooldown.
                 shard.metrics.request_flush_cooldown_skip();

@@ -156,6 +156,17 @@ impl DeliveryState {
             .values_for_new_member(namespace, room, member)
     }
 
+    /// Returns the values to send to a member that cannot wait for the end of the interval.
+    pub(super) fn take_pending_conflated_values(
+        &mut self,
+        namespace: NamespaceId,
+        room: &str,
+        member: SocketIndex,
+    ) -> Vec<Arc<EncodedEmit>> {
+        self.conflator
+            .take_pending_for_member(namespace, room, member)
+    }
+
     /// Drops the values of a room that became empty, and cancels its timers.
     pub(super) fn remove_conflated_room(
         &mut self,

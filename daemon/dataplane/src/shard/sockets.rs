@@ -10,6 +10,7 @@ mod login;
 mod membership;
 mod overload;
 mod packets;
+mod removal_buffer;
 mod sessions;
 mod snapshot_buffer;
 mod socket;
@@ -37,6 +38,7 @@ pub(super) use self::{
     connect_buffer::BufferedItem,
     linked_socket::LinkedSocket,
     overload::ClientBehind,
+    removal_buffer::HeldOutput,
     socket::{ConnectPhase, Socket},
 };
 
@@ -123,9 +125,17 @@ impl SocketTable {
         self.get_mut(key)?.recovery_state.as_deref_mut()
     }
 
-    /// Returns a receiver that closes when the socket's in-flight recovery record write is done or
-    /// the socket is gone. The inner `None` means that there is no write, and the outer one that
-    /// there is no socket.
+    /// Takes a socket's oldest held output, unless that waits for a record above `version`.
+    pub(super) fn pop_held_output(&mut self, key: SocketKey, version: u64) -> Option<HeldOutput> {
+        self.get_mut(key)?
+            .removal_buffer
+            .as_mut()?
+            .pop_up_to(version)
+    }
+
+    /// Returns a receiver that gets `Ok` when the socket's pending record writes are committed, and
+    /// an error if the socket ends first. The inner `None` means that there is no write, and the
+    /// outer one that there is no socket.
     pub(super) fn watch_recovery_record_write(
         &mut self,
         key: SocketKey,

@@ -20,6 +20,7 @@
 //! | `records` | feeds and records of recoverable sockets |
 //! | `linked` | commands from linked servers, and failover |
 //! | `eviction` | taking rooms from a socket, and telling its client |
+//! | `disconnect` | disconnects that a backend or a logout causes |
 //! | `sessions`, `logins` | the end, renewal and expiry of sessions and of other logins |
 //! | `query` | queries and actions of operators and the Admin UI |
 //! | `control_plane` | jobs that must not block the shard |
@@ -34,6 +35,7 @@ mod close;
 mod connect;
 mod control_plane;
 mod deliver;
+mod disconnect;
 mod effects;
 mod eviction;
 mod input;
@@ -55,19 +57,22 @@ use std::{
 use tidings_protocol::reason::Reason;
 use tokio::sync::Notify;
 
-use crate::shard::{
-    admin::AdminReporter,
-    connections::{ConnectionTable, OutboxLimits},
-    context::DataPlane,
-    delivery::DeliveryState,
-    jobs::JobBacklog,
-    linked::LinkedServerClients,
-    loop_status::EventLoopStatus,
-    metrics::{LocalCounters, ShardMetrics},
-    recovery::RecoveryTracker,
-    rooms::{PeerAckBarrier, Rooms},
-    sockets::{Socket, SocketTable},
-    timers::{TimerKey, Timers},
+use crate::{
+    login::RemovalLog,
+    shard::{
+        admin::AdminReporter,
+        connections::{ConnectionTable, OutboxLimits},
+        context::DataPlane,
+        delivery::DeliveryState,
+        jobs::JobBacklog,
+        linked::LinkedServerClients,
+        loop_status::EventLoopStatus,
+        metrics::{LocalCounters, ShardMetrics},
+        recovery::RecoveryTracker,
+        rooms::{PeerAckBarrier, Rooms},
+        sockets::{Socket, SocketTable},
+        timers::{TimerKey, Timers},
+    },
 };
 
 pub use self::cell::ShardStateCell;
@@ -85,6 +90,7 @@ pub struct ShardState {
     pub(super) connections: ConnectionTable,
     pub(crate) sockets: SocketTable,
     rooms: Rooms,
+    removal_log: RemovalLog,
     peer_ack_barrier: PeerAckBarrier,
     pub(super) delivery: DeliveryState,
     pub(super) recovery_tracker: RecoveryTracker,
@@ -115,6 +121,7 @@ impl ShardState {
             counters: LocalCounters::default(),
             sockets: SocketTable::default(),
             rooms: Rooms::default(),
+            removal_log: RemovalLog::default(),
             peer_ack_barrier: PeerAckBarrier::default(),
             delivery: DeliveryState::new(Instant::now()),
             linked_clients: LinkedServerClients::default(),
@@ -180,6 +187,7 @@ impl ShardState {
     /// Returns whether `sweep_expired` could have work. If not, the loop sleeps until it is woken.
     pub(super) fn needs_expiry_sweep(&self) -> bool {
         !self.connections.is_empty()
+            || !self.removal_log.is_empty()
             || self.sockets.has_ended_sessions()
             || !self.recovery_tracker.multi_room_emit_tracker.is_empty()
     }
@@ -189,6 +197,7 @@ impl ShardState {
     pub(super) fn sweep_expired(&mut self, now: Instant, now_ms: u64) {
         self.connections.closing.expire_final_responses(now);
         self.sockets.expire_ended_sessions(now);
+        self.removal_log.sweep();
         self.recovery_tracker.multi_room_emit_tracker.sweep(now);
         let servers = &self.data_plane.linked_servers;
         let late = self.linked_clients.connections_past_wait_timeout(
@@ -206,7 +215,7 @@ impl ShardState {
         let has_expired =
             |_, socket: &Socket| socket.session_expires_at_ms.is_some_and(|at| at <= now_ms);
         for key in self.sockets.keys_matching(has_expired) {
-            self.disconnect_socket(key, false);
+            self.disconnect_logged_out_socket(key);
         }
         self.sweep_external_logins(now_ms);
     }

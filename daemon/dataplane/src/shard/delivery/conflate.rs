@@ -45,7 +45,7 @@ struct ConflatedRoomState<T> {
     interval_ends_at: Option<Instant>,
     /// The value to deliver when the interval ends.
     pending_value: Option<T>,
-    /// The members that got the pending value when they joined.
+    /// The members that got the pending value when they joined or were removed.
     early_recipients: HashSet<SocketIndex>,
 }
 
@@ -182,6 +182,26 @@ impl<T: Clone> Conflator<T> {
                 .cloned()
         };
         numbers.iter().filter_map(newest_value).collect()
+    }
+
+    /// Returns the pending values that a member lacks, in order, and notes that it has them.
+    pub(crate) fn take_pending_for_member(
+        &mut self,
+        namespace: NamespaceId,
+        room: &str,
+        member: SocketIndex,
+    ) -> Vec<T> {
+        let names = self.room_index_by_name.get_mut(&namespace);
+        let Some(numbers) = names.and_then(|it| it.get_mut(room)) else {
+            return Vec::new();
+        };
+        numbers.sort_unstable_by_key(|it| self.room_states[*it].newest_value_stamp);
+        let pending_value = |number: &usize| {
+            let state = &mut self.room_states[*number];
+            let value = state.pending_value.as_ref()?;
+            state.early_recipients.insert(member).then(|| value.clone())
+        };
+        numbers.iter().filter_map(pending_value).collect()
     }
 
     /// Removes an empty room. Returns the keys and deadlines of its armed timers.

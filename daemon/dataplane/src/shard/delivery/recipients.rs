@@ -1,7 +1,8 @@
 //! PURE: selects the recipients of an emit, so that a socket in several of its rooms gets it once.
 
 use crate::{
-    event::{EncodedEmit, split_exclusions},
+    event::EncodedEmit,
+    recovery::exclusions::Exclusions,
     shard::{keys::SocketIndex, rooms::Rooms},
 };
 
@@ -45,8 +46,12 @@ impl RecipientSelector {
             let members = rooms.members(emit.namespace_id, room).iter().copied();
             members.chain(find_socket(room))
         };
-        let (excluded_rooms, other_rooms) = split_exclusions(&emit.excluded_rooms);
-        let excluded = excluded_rooms.iter().flat_map(|room| members(room));
+        // `Exclusions::allow` for all sockets at once.
+        let Exclusions {
+            except,
+            other_rooms,
+        } = Exclusions::new(&emit.excluded_rooms);
+        let excluded = except.iter().flat_map(|room| members(room));
         let served = other_rooms.iter().flat_map(|room| members(room));
         for index in excluded.chain(served.filter(|index| !wants_each_room(*index))) {
             self.last_seen_epoch_by_socket[index as usize] = self.selection_epoch;

@@ -36,6 +36,13 @@ impl PreConnectBuffer {
             .set(self.items.capacity() * size_of::<BufferedItem>());
     }
 
+    pub(crate) fn emits(&self) -> impl Iterator<Item = &Arc<EncodedEmit>> {
+        self.items.iter().filter_map(|item| match item {
+            BufferedItem::Emit(emit) => Some(emit),
+            BufferedItem::DirectFrames(_) => None,
+        })
+    }
+
     pub(crate) fn total_bytes(&self) -> usize {
         self.total_bytes
     }

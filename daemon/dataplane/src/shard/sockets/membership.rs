@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidings_common::claims::Claims;
 use tidings_protocol::frame::Frame;
 
-use super::{Socket, SocketTable};
+use super::{HeldOutput, Socket, SocketTable};
 use crate::{
     event::RoomClass,
     handler::{ApplicationHandler, BoxFuture, Effect},
@@ -23,12 +23,29 @@ impl Socket {
         }
     }
 
+    /// Notes removals that the next write of the record will commit, if there is a record.
+    pub(crate) fn note_removals(&mut self, rooms: &[Arc<str>], removed_ms: Option<u64>) {
+        if let Some(version) = self.recovery_record().map(|it| it.version + 1) {
+            let buffer = self.removal_buffer.get_or_insert_default();
+            for room in rooms {
+                buffer.add_removal(room, version, removed_ms);
+            }
+        }
+    }
+
     /// Defers an acknowledgement until the record write in flight is done. Returns the frames if
     /// there is no such write.
     pub(crate) fn defer_ack_until_commit(&mut self, frames: Vec<Frame>) -> Option<Vec<Frame>> {
         match &mut self.recovery_state {
             Some(recovery) if recovery.is_record_io_in_flight() => {
                 recovery.frames_awaiting_commit.extend(frames);
+                if let Some(buffer) = &mut self.removal_buffer {
+                    let replies = std::mem::take(&mut recovery.frames_awaiting_commit);
+                    buffer.push(
+                        recovery.last_scheduled_version(),
+                        HeldOutput::Reply(replies),
+                    );
+                }
                 None
             }
             _ => Some(frames),

@@ -39,13 +39,29 @@ impl Socket {
         socket::encode_connect_reply(&self.namespace_name, &self.id, pid.or_else(from_server))
     }
 
-    /// Encodes the notice of lost rooms, unless there are none or the socket is not admitted yet.
+    /// Encodes a DISCONNECT for a client that would ignore it without a CONNECT reply. The client
+    /// is not admitted, so it gets no `pid`, and only the events that were sent to its id.
+    pub(crate) fn encode_early_disconnect(&self) -> Vec<Frame> {
+        let mut frames = vec![socket::encode_connect_reply(
+            &self.namespace_name,
+            &self.id,
+            None,
+        )];
+        let emits = self.pre_connect_buffer.iter().flat_map(|it| it.emits());
+        for emit in emits.filter(|it| it.rooms.contains(&self.id)) {
+            frames.extend_from_slice(emit.encoded_event.frames_without_recovery());
+        }
+        frames.push(socket::encode_disconnect(&self.namespace_name));
+        frames
+    }
+
+    /// Encodes the notice of lost rooms, unless there are none or the socket is not connected yet.
     pub(crate) fn encode_loss_notice(
         &self,
         rooms: &[Arc<str>],
         reason: LossReason,
     ) -> Option<Vec<Frame>> {
-        if !self.connect_phase.is_admitted() || rooms.is_empty() {
+        if !self.is_connected() || rooms.is_empty() {
             return None;
         }
         let notice = to_raw_value(&json!({ "rooms": rooms, "reason": reason }));

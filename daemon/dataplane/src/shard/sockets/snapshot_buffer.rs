@@ -78,13 +78,35 @@ impl SnapshotBuffer {
     /// Returns whether an emit must be buffered. Recoverable ones always are, because rooms share
     /// slots and the cursor must not pass a buffered event.
     pub(crate) fn must_buffer_emit(&self, emit: &EncodedEmit) -> bool {
+        matches!(emit.delivery_mode, DeliveryMode::Recoverable { .. }) || self.awaits_snapshot(emit)
+    }
+
+    /// Returns whether the snapshot of one of an emit's own rooms is pending.
+    pub(crate) fn awaits_snapshot(&self, emit: &EncodedEmit) -> bool {
         let is_of = |room| {
             self.pending_snapshots
                 .iter()
                 .any(|work| work.rooms.contains(room))
         };
-        matches!(emit.delivery_mode, DeliveryMode::Recoverable { .. })
-            || emit.rooms.iter().any(is_of)
+        emit.rooms.iter().any(is_of)
+    }
+
+    /// Ends the wait for the snapshots of rooms that the socket has lost.
+    pub(crate) fn stop_buffering(&mut self, lost: &HashSet<&str>, socket_id: &Arc<str>) {
+        for PendingSnapshot { rooms, .. } in &mut self.pending_snapshots {
+            rooms.retain(|room| !lost.contains(&**room));
+            // The socket's own room waits only for the presence lists of the others.
+            if rooms.iter().all(|room| room == socket_id) {
+                rooms.clear();
+            }
+        }
+    }
+
+    /// Takes all emits in order, with only the newest value of each conflated room.
+    pub(crate) fn take_emits(&mut self) -> Vec<Arc<EncodedEmit>> {
+        self.total_bytes = 0;
+        self.charge.set(0);
+        drop_superseded_values(std::mem::take(&mut self.buffered_emits))
     }
 
     /// Buffers an emit.
@@ -104,18 +126,15 @@ impl SnapshotBuffer {
     pub(crate) fn complete_snapshot(&mut self, snapshot_id: u64) -> Vec<Arc<EncodedEmit>> {
         self.pending_snapshots
             .retain(|work| work.snapshot_id != snapshot_id);
-        let held = std::mem::take(&mut self.buffered_emits);
-        self.total_bytes = 0;
-        self.charge.set(0);
         let mut released = Vec::new();
-        for emit in held {
+        for emit in self.take_emits() {
             let waits = !self.pending_snapshots.is_empty() && self.must_buffer_emit(&emit);
             match waits {
                 true => self.push(emit),
                 false => released.push(emit),
             }
         }
-        drop_superseded_values(released)
+        released
     }
 }
 

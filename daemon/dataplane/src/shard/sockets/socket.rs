@@ -6,7 +6,8 @@ use serde_json::value::RawValue;
 use tokio::sync::oneshot;
 
 use super::{
-    connect_buffer::PreConnectBuffer, linked_socket::LinkedSocket, snapshot_buffer::SnapshotBuffer,
+    connect_buffer::PreConnectBuffer, linked_socket::LinkedSocket, removal_buffer::RemovalBuffer,
+    snapshot_buffer::SnapshotBuffer,
 };
 use crate::{
     event::{AckRequest, DeliveryMode, NamespaceId},
@@ -42,6 +43,8 @@ pub(crate) struct Socket {
     pub(crate) pre_connect_buffer: Option<Box<PreConnectBuffer>>,
     /// Buffer for emits that arrive while subscription snapshots are pending; `None` otherwise.
     pub(crate) snapshot_buffer: Option<Box<SnapshotBuffer>>,
+    /// Present while the recovery record lacks a removal, or output waits behind one.
+    pub(crate) removal_buffer: Option<Box<RemovalBuffer>>,
     /// Emits that await this client's acknowledgement, by packet id.
     pub(crate) pending_acks: HashMap<u64, Arc<AckRequest>>,
     /// The CONNECT payload, if the handler retains it.
@@ -99,7 +102,7 @@ impl Socket {
             && (self.connect_phase.is_admitted() || self.is_recovered || is_logged)
     }
 
-    /// Returns the bytes of output that are held back for the CONNECT reply or for snapshots.
+    /// Returns the bytes of output that are held back for the CONNECT reply, snapshots or removals.
     pub(crate) fn held_bytes(&self) -> usize {
         let for_connect = self
             .pre_connect_buffer
@@ -109,7 +112,18 @@ impl Socket {
             .snapshot_buffer
             .as_deref()
             .map(SnapshotBuffer::total_bytes);
-        for_connect.unwrap_or(0) + for_snapshots.unwrap_or(0)
+        let for_removals = self
+            .removal_buffer
+            .as_deref()
+            .map(RemovalBuffer::total_bytes);
+        for_connect.unwrap_or(0) + for_snapshots.unwrap_or(0) + for_removals.unwrap_or(0)
+    }
+
+    /// Returns whether output must wait until a removal is committed.
+    pub(crate) fn awaits_removal_commit(&self) -> bool {
+        self.removal_buffer
+            .as_deref()
+            .is_some_and(RemovalBuffer::delays_output)
     }
 
     /// Returns the socket's recovery record, if it has a `pid`.

@@ -9,16 +9,15 @@ use std::{
 };
 
 use tidings_common::rejection_log;
-use tidings_protocol::{reason::Reason, socket};
+use tidings_protocol::reason::Reason;
 
 use super::ShardState;
 use crate::{
     event::AckReport,
     shard::{
-        keys::{ConnectionKey, SocketIndex, SocketKey},
+        keys::{ConnectionKey, SocketIndex},
         metrics::ConnectOutcome,
     },
-    transport::outbox::DropPolicy,
 };
 
 /// Minimum age for a lost connection to earn a reconnect beyond its address's limit, so that a
@@ -111,6 +110,7 @@ impl ShardState {
             self.on_room_emptied(namespace, &room);
         }
         let socket = self.sockets.remove(index);
+        self.store_uncommitted_removals(&socket, reason);
         self.metrics.socket_count.fetch_sub(1, Relaxed);
         self.data_plane
             .room_index
@@ -142,40 +142,6 @@ impl ShardState {
         }
         if let Some(connection) = self.connections.get_mut(socket.connection_key) {
             connection.remove_socket(index);
-        }
-    }
-
-    /// Disconnects a socket from its namespace, and closes the connection too if `close` is set.
-    pub(crate) fn disconnect_socket(&mut self, key: SocketKey, close: bool) {
-        let Some(socket) = self.sockets.get(key) else {
-            return;
-        };
-        let (connection, name) = (socket.connection_key, socket.namespace_name.clone());
-        if close && socket.linked_server_state.is_some() {
-            // Disconnect each socket first, as Socket.IO's `disconnect(true)` does. A client would
-            // reconnect a namespace that got no DISCONNECT.
-            if let Some(own) = self.connections.get(connection) {
-                for socket in self.sockets.connected_keys_of(own) {
-                    self.disconnect_socket(socket, false);
-                }
-            }
-            return self.close_connection(connection, Reason::ForcedClose);
-        }
-        if socket.pre_connect_buffer.is_some() {
-            // A client that awaits its CONNECT reply ignores DISCONNECT and would wait forever.
-            // Close instead, so that it retries.
-            return self.close_connection(connection, Reason::Unavailable);
-        }
-        self.send_frames(
-            connection,
-            &[socket::encode_disconnect(&name)],
-            DropPolicy::Never,
-        );
-        if self.sockets.contains(key) {
-            self.tear_down_socket(key.index, Reason::ServerDisconnect);
-        }
-        if close {
-            self.close_connection(connection, Reason::ForcedClose);
         }
     }
 }

@@ -148,8 +148,7 @@ pub(super) async fn wait_for_recovery_record_commit(
             .sockets
             .watch_recovery_record_write(socket)?;
         match write_done {
-            // The sender signals by being dropped.
-            Some(write_done) => drop(write_done.await),
+            Some(write_done) => write_done.await.ok()?,
             None => return wait_for_peer_room_acks(state, socket).await,
         }
     }
@@ -391,6 +390,7 @@ impl ShardState {
             room_announcement_seq: 0,
             pre_connect_buffer: Some(Box::default()),
             snapshot_buffer: None,
+            removal_buffer: None,
             pending_acks: HashMap::new(),
             auth_payload,
             wants_room_names,

@@ -3,6 +3,7 @@
 
 mod batch;
 mod conflated;
+mod recipient;
 
 use std::{slice, sync::Arc, time::Instant};
 
@@ -10,10 +11,33 @@ use tidings_protocol::frame::Frame;
 
 use super::ShardState;
 use crate::{
+    cursor::slot::LogOffset,
     event::{AckReport, DeliveryMode, EncodedEmit},
-    shard::{keys::SocketIndex, sockets::BufferedItem},
+    recovery::socket_state::RecoveryState,
+    shard::{
+        keys::SocketIndex,
+        sockets::{BufferedItem, HeldOutput},
+    },
     transport::outbox::DropPolicy,
 };
+
+/// The effect of a recoverable event on its recipient's cursor.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CursorUpdate {
+    Advance,
+    /// The event is one of a lost room's last, and overtakes others of its slot.
+    Keep,
+}
+
+impl CursorUpdate {
+    /// Updates the cursor. Returns `false` if a replay has already covered the event.
+    fn apply(self, recovery: &mut RecoveryState, room: &str, offset: LogOffset) -> bool {
+        match self {
+            Self::Advance => recovery.try_advance_cursor(room, offset),
+            Self::Keep => !recovery.was_replayed(room, offset.position),
+        }
+    }
+}
 
 impl ShardState {
     /// Delivers an emit to its recipients on this shard.
@@ -94,7 +118,6 @@ impl ShardState {
         if !socket.receives(&emit.delivery_mode) {
             return;
         }
-        let connection = socket.connection_key;
         if let Some(held) = &mut socket.pre_connect_buffer {
             held.push(BufferedItem::Emit(emit.clone()));
             return self.check_held_output(index);
@@ -105,6 +128,19 @@ impl ShardState {
             buffer.push(emit.clone());
             return self.check_held_output(index);
         }
+        self.send_emit(index, emit, CursorUpdate::Advance);
+    }
+
+    /// Queues an emit for an existing socket, or holds it until a removal is committed.
+    #[inline]
+    pub(super) fn send_emit(
+        &mut self,
+        index: SocketIndex,
+        emit: &Arc<EncodedEmit>,
+        cursor_update: CursorUpdate,
+    ) {
+        let socket = &mut self.sockets[index];
+        let connection = socket.connection_key;
         if let DeliveryMode::Recoverable {
             offset,
             multi_room_emit_id: Some(id),
@@ -120,19 +156,11 @@ impl ShardState {
                 offset.position,
             ) {
                 // The socket already got this emit through another room.
-                recovery.try_advance_cursor(room, *offset);
+                cursor_update.apply(recovery, room, *offset);
                 return;
             }
         }
-        let policy = match &emit.delivery_mode {
-            DeliveryMode::Live
-            | DeliveryMode::AckRequested(_)
-            | DeliveryMode::Recoverable { .. } => DropPolicy::Never,
-            DeliveryMode::Volatile | DeliveryMode::BestEffort => DropPolicy::WhenFull,
-            DeliveryMode::Conflated { conflation_key, .. } => {
-                DropPolicy::ReplaceByKey(*conflation_key)
-            }
-        };
+        let policy = drop_policy(&emit.delivery_mode);
         if let DeliveryMode::AckRequested(call) = &emit.delivery_mode {
             socket.pending_acks.insert(call.packet_id, call.clone());
         }
@@ -144,16 +172,31 @@ impl ShardState {
             let is_own = |room: &&str| self.rooms.has_member(socket.namespace, room, index);
             extra.push_rooms(emit.rooms.iter().map(|room| &**room).filter(is_own));
         }
+        let mut offset = None;
         if let DeliveryMode::Recoverable { offset: logged, .. } = &emit.delivery_mode
             && let Some(recovery) = &mut socket.recovery_state
         {
             // A log entry always has exactly one room.
-            if !recovery.try_advance_cursor(&emit.rooms[0], *logged) {
+            if !cursor_update.apply(recovery, &emit.rooms[0], *logged) {
                 return;
             }
             if recovery.has_recovery_record() {
-                extra.push_offset(recovery.cursor(), recovery.catch_up_progress());
+                offset = Some((recovery.cursor(), recovery.catch_up_progress()));
             }
+        }
+        if let Some(buffer) = &mut socket.removal_buffer
+            && let Some(version) = buffer.version_awaited_by(emit)
+        {
+            let held = HeldOutput::Emit {
+                emit: emit.clone(),
+                room_names: std::mem::take(extra),
+                offset: offset.map(|(cursor, progress)| (cursor.clone(), progress)),
+            };
+            buffer.push(version, held);
+            return self.check_held_output(index);
+        }
+        if let Some((cursor, progress)) = offset {
+            extra.push_offset(cursor, progress);
         }
         if matches!(emit.delivery_mode, DeliveryMode::Volatile)
             && self
@@ -174,5 +217,15 @@ impl ShardState {
             client.queue_event(event, extra, policy, limits, counters)
         };
         self.schedule_flush_or_close(connection, queued);
+    }
+}
+
+pub(super) fn drop_policy(mode: &DeliveryMode) -> DropPolicy {
+    match mode {
+        DeliveryMode::Live | DeliveryMode::AckRequested(_) | DeliveryMode::Recoverable { .. } => {
+            DropPolicy::Never
+        }
+        DeliveryMode::Volatile | DeliveryMode::BestEffort => DropPolicy::WhenFull,
+        DeliveryMode::Conflated { conflation_key, .. } => DropPolicy::ReplaceByKey(*conflation_key),
     }
 }

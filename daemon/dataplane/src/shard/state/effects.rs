@@ -13,6 +13,7 @@ use super::ShardState;
 use crate::{
     event::{EmitRequest, EncodedEvent, Event, RoomName},
     handler::{Effect, SocketContext},
+    login::RequestTicket,
     shard::{
         context::DataPlane,
         keys::{SocketIndex, SocketKey},
@@ -20,6 +21,26 @@ use crate::{
     },
     transport::outbox::DropPolicy,
 };
+
+/// The source of effects, which callbacks among them inherit.
+#[derive(Clone, Copy)]
+pub(super) enum EffectOrigin<'a> {
+    /// A decision that was made just now.
+    Immediate,
+    /// A finished snapshot. Its joins are confirmed, so its acknowledgement does not wait.
+    Snapshot,
+    /// The response to a request, whose joins a removal may have cancelled.
+    Response(&'a RequestTicket),
+}
+
+impl<'a> EffectOrigin<'a> {
+    fn ticket(self) -> Option<&'a RequestTicket> {
+        match self {
+            Self::Response(ticket) => Some(ticket),
+            Self::Immediate | Self::Snapshot => None,
+        }
+    }
+}
 
 impl ShardState {
     /// Calls the handler and applies its effects. If it panics, discards the effects and closes the
@@ -29,6 +50,16 @@ impl ShardState {
         index: SocketIndex,
         decide: impl FnOnce(&mut SocketContext<'_>),
     ) {
+        self.call_handler_from(index, decide, EffectOrigin::Immediate);
+    }
+
+    fn call_handler_from(
+        &mut self,
+        index: SocketIndex,
+        decide: impl FnOnce(&mut SocketContext<'_>),
+        origin: EffectOrigin<'_>,
+    ) {
+        self.removal_log.begin_request();
         let rooms: Vec<Arc<str>> = self.rooms.rooms_of_socket(index).cloned().collect();
         let mut effects = Vec::new();
         let outcome = self
@@ -40,13 +71,14 @@ impl ShardState {
                     rooms: &rooms,
                     memory_budget: &self.data_plane.memory_budget,
                     requested_effects: &mut effects,
+                    removal_log: &self.removal_log,
                 };
                 catch_unwind(AssertUnwindSafe(|| decide(&mut context)))
             });
         match outcome {
             Some(Ok(())) => {
                 let key = self.sockets.key_of(index);
-                self.apply_effects(key, effects);
+                self.apply_effects_from(key, effects, origin);
             }
             Some(Err(_)) => {
                 self.counters.handler_panic_count += 1;
@@ -60,24 +92,36 @@ impl ShardState {
     /// Applies effects in order. An acknowledgement that follows a room change waits until the
     /// socket's record is committed and peers know of the change.
     pub(in crate::shard) fn apply_effects(&mut self, key: SocketKey, effects: Vec<Effect>) {
-        self.apply_effects_inner(key, effects, false);
+        self.apply_effects_from(key, effects, EffectOrigin::Immediate);
     }
 
-    /// Implements `apply_effects`. If `joins_confirmed`, acknowledgements do not wait for joins
-    /// that preceded this call.
-    pub(super) fn apply_effects_inner(
+    /// Applies the effects that answer the request of `ticket`.
+    pub(in crate::shard) fn apply_response(
         &mut self,
         key: SocketKey,
         effects: Vec<Effect>,
-        joins_confirmed: bool,
+        ticket: &RequestTicket,
+    ) {
+        self.apply_effects_from(key, effects, EffectOrigin::Response(ticket));
+    }
+
+    pub(super) fn apply_effects_from(
+        &mut self,
+        key: SocketKey,
+        effects: Vec<Effect>,
+        origin: EffectOrigin<'_>,
     ) {
         let mut rooms_changed = false;
-        let mut must_wait = !joins_confirmed;
+        let mut must_wait = !matches!(origin, EffectOrigin::Snapshot);
         for effect in effects {
             if !self.sockets.contains(key) {
                 return;
             }
             match effect {
+                Effect::JoinRoom(room)
+                    if origin
+                        .ticket()
+                        .is_some_and(|it| self.is_join_cancelled(key, it, &room)) => {}
                 Effect::JoinRoom(room) => match RoomName::new(room) {
                     Ok(room) if self.join_or_cancel_pending_leave(key, &room) => {
                         rooms_changed = true;
@@ -105,7 +149,7 @@ impl ShardState {
                 }
                 Effect::EvictFromRooms(rooms, reason) => {
                     must_wait = true;
-                    self.evict_from_rooms(key, rooms, reason);
+                    self.evict_in_response_to(origin.ticket(), key, rooms, reason);
                 }
                 Effect::ReadAndSendSnapshot {
                     buffered_rooms,
@@ -143,16 +187,19 @@ impl ShardState {
                 }
                 Effect::CloseForRetry => self.close_for_connect_retry(key),
                 Effect::ExpireLogin => self.expire_login(key),
-                Effect::ProvideEffectSender(take) => {
-                    take(self.data_plane.shards[self.index].effect_sender(key))
-                }
+                Effect::ProvideEffectSender(take) => take(
+                    self.data_plane.shards[self.index]
+                        .effect_sender(key, self.removal_log.ticket()),
+                ),
                 Effect::Broadcast(request) => self.data_plane.queue_handler_broadcast(request),
                 Effect::SpawnTask(work) => {
                     let job = self.data_plane.shards[self.index].effects_job(key, None, work);
                     // Not tied to the connection: the request completes even if that closes.
                     self.job_backlog.submit(job, None, &self.connections);
                 }
-                Effect::RunCallback(decision) => self.call_handler(key.index, decision),
+                Effect::RunCallback(decision) => {
+                    self.call_handler_from(key.index, decision, origin)
+                }
             }
         }
         if rooms_changed {

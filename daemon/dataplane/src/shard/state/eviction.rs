@@ -1,54 +1,158 @@
 //! Takes rooms from a socket, and tells its client.
 //!
+//! A removal cancels pending joins, sends the events that precede it (`flush`), and ends the
+//! membership, all in one step. The notice and later events wait for the record (`commit`).
+//!
 //! The notice may go to a connection that is already dead, so recent losses are kept in the recovery
 //! record and reported again after a recovery.
+
+mod commit;
+mod flush;
 
 use std::sync::Arc;
 
 use tidings_common::clock::now_ms;
+use tidings_protocol::reason::Reason;
 
 use super::ShardState;
 use crate::{
-    login::LossReason,
-    shard::{admin::tail, keys::SocketKey, rooms::BarrierAction},
+    event::{BROADCAST_ROOM, RoomClass},
+    login::{LossReason, RequestTicket},
+    shard::{admin::tail, keys::SocketKey, rooms::BarrierAction, target::SocketSelector},
 };
 
 impl ShardState {
+    /// Removes a socket from rooms at once, and tells its client, its server and the handler.
     pub(super) fn evict_from_rooms(
+        &mut self,
+        key: SocketKey,
+        rooms: Vec<Arc<str>>,
+        reason: LossReason,
+    ) {
+        self.evict_in_response_to(None, key, rooms, reason);
+    }
+
+    /// Like `evict_from_rooms`, but spares the joins of the request `cause` and of later ones.
+    pub(super) fn evict_in_response_to(
+        &mut self,
+        cause: Option<&RequestTicket>,
+        key: SocketKey,
+        rooms: Vec<Arc<str>>,
+        reason: LossReason,
+    ) {
+        let Some(lost) = self.remove_from_rooms(key, rooms, reason, cause) else {
+            return;
+        };
+        if lost.is_empty() {
+            return self.write_recovery_record(key);
+        }
+        self.record_and_report_loss(key, &lost, reason);
+    }
+
+    /// Cancels the pending joins of those `rooms` whose own members `target` selects. A socket that
+    /// is about to join is no member yet, so a leave does not find it.
+    pub fn cancel_pending_joins(&mut self, target: &SocketSelector, rooms: &[String]) {
+        for room in rooms.iter().filter(|room| target.rooms.contains(room)) {
+            self.removal_log
+                .record_for_room(target.namespace.as_deref(), room, &target.except);
+        }
+    }
+
+    /// Returns whether a removal keeps an existing socket's request from joining `room`.
+    pub(super) fn is_join_cancelled(
+        &self,
+        key: SocketKey,
+        ticket: &RequestTicket,
+        room: &Arc<str>,
+    ) -> bool {
+        let socket = &self.sockets[key.index];
+        let is_member = |room: &str| self.is_in_room(key, room);
+        self.removal_log.cancels_join(
+            ticket,
+            (&socket.namespace_name, &socket.id),
+            room,
+            is_member,
+        )
+    }
+
+    /// Removes a socket from rooms without telling anyone. Returns those that its client was not
+    /// leaving anyway. The caller must write the record, unless the result is `None`.
+    pub(super) fn remove_from_rooms(
         &mut self,
         key: SocketKey,
         mut rooms: Vec<Arc<str>>,
         reason: LossReason,
-    ) {
+        cause: Option<&RequestTicket>,
+    ) -> Option<Vec<Arc<str>>> {
+        let socket = self.sockets.get(key)?;
+        for room in &rooms {
+            self.removal_log.record_for_socket(&socket.id, room, cause);
+        }
         rooms.retain(|room| {
-            let is_leaving = self
-                .sockets
-                .recovery_state_mut(key)
-                .is_some_and(|it| it.is_leaving_room(room));
-            let has_left = !is_leaving
-                && self.sockets.contains(key)
-                && self.leave_room_after_record_commit(key, room);
-            if has_left {
-                self.sockets
-                    .notify_server_of_room_change(key, room, false, &self.connections);
-            }
-            has_left
+            **room != *BROADCAST_ROOM && self.rooms.has_member(socket.namespace, room, key.index)
         });
+        if rooms.is_empty() {
+            return None;
+        }
+        // Noted first, because the flush may close the connection.
+        self.sockets[key.index].note_removals(&rooms, (reason == LossReason::Removed).then(now_ms));
+        self.flush_before_leave(key, &rooms);
+        self.sockets.get(key)?;
+        rooms.retain(|room| self.end_membership(key, room));
+        let socket = &self.sockets[key.index];
+        if socket.awaits_removal_commit()
+            && socket
+                .recovery_state
+                .as_ref()
+                .is_some_and(|it| it.is_reading_missed_events())
+        {
+            // The read may return events from after the removal. The client's retry omits the room.
+            self.close_connection(socket.connection_key, Reason::Unavailable);
+            return None;
+        }
+        Some(rooms)
+    }
+
+    /// Stops a room's events. Returns whether the socket was a member that meant to stay.
+    fn end_membership(&mut self, key: SocketKey, room: &str) -> bool {
+        let socket = &mut self.sockets[key.index];
+        let class = self
+            .data_plane
+            .client_handler
+            .room_class(&socket.namespace_name, room);
+        let mut was_leaving = false;
+        if class == RoomClass::Recoverable
+            && let Some(recovery) = &mut socket.recovery_state
+        {
+            was_leaving = recovery.is_leaving_room(room);
+            recovery.remove_room(room);
+            if let Some(buffer) = &mut socket.removal_buffer {
+                buffer.hold_cursor_for(room);
+            }
+        }
+        self.leave_room(key.index, room) && !was_leaving
+    }
+
+    fn record_and_report_loss(&mut self, key: SocketKey, rooms: &[Arc<str>], reason: LossReason) {
+        for room in rooms {
+            self.sockets
+                .notify_server_of_room_change(key, room, false, &self.connections);
+        }
         self.sockets
             .forget_old_losses(key, self.data_plane.recovery_service.recovery_window());
-        let Some(socket) = self.sockets.get_mut(key).filter(|_| !rooms.is_empty()) else {
+        let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
-        tail::report_evicted(socket, &rooms, reason);
+        tail::report_evicted(socket, rooms, reason);
         let handler = self.data_plane.client_handler.clone();
-        let mut reported = rooms.clone();
+        let mut reported = rooms.to_vec();
         reported.retain(|room| handler.reports_room_loss(&socket.namespace_name, room));
-        if socket.has_recovery_record() {
+        if socket.has_recovery_record() || !socket.is_connected() {
             for room in &reported {
                 socket.join_log.record_loss(room.clone(), reason, now_ms());
             }
         }
-        self.call_handler(key.index, |context| handler.on_rooms_lost(context, &rooms));
+        self.call_handler(key.index, |context| handler.on_rooms_lost(context, rooms));
         self.write_recovery_record(key);
         if let Some(socket) = self.sockets.get(key)
             && let Some(notice) = socket.encode_loss_notice(&reported, reason)

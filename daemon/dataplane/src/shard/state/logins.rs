@@ -16,7 +16,7 @@ impl ShardState {
             login.is_some_and(|it| it.is_revoked(user, |key| logout_ms_by_user.get(key).copied()))
         });
         for key in revoked {
-            self.disconnect_socket(key, false);
+            self.disconnect_logged_out_socket(key);
         }
     }
 
@@ -73,7 +73,7 @@ impl ShardState {
         let socket = &mut self.sockets[key.index];
         let store = self.data_plane.recovery_service.store();
         if login.is_revoked(socket.user.as_deref(), |key| store.user_revoked_at_ms(key)) {
-            return self.disconnect_socket(key, false);
+            return self.disconnect_logged_out_socket(key);
         }
         if socket.set_login(Some(login), &*self.data_plane.client_handler) {
             self.write_recovery_record(key);

@@ -164,7 +164,7 @@ impl ShardState {
         has_joined
     }
 
-    /// Leaves a room, and returns whether the socket's rooms changed.
+    /// Leaves a room at the client's request, and returns whether the socket's rooms changed.
     ///
     /// A recoverable room keeps delivering until a record without it is committed. Otherwise other
     /// rooms of the slot would advance the cursor, and a client that recovered in between would

@@ -115,6 +115,7 @@ impl ShardState {
         };
         let connection = socket.connection_key;
         let is_connecting = socket.pre_connect_buffer.is_some();
+        let delays_output = socket.awaits_removal_commit();
         let is_new = is_connecting && !socket.is_recovered;
         let Some(recovery) = self.sockets.recovery_state_mut(key) else {
             return;
@@ -122,9 +123,11 @@ impl ShardState {
         let (needs_rewrite, left) = recovery.end_record_write();
         match outcome {
             RecordWriteOutcome::Committed {
-                room_subscriptions,
+                mut room_subscriptions,
                 write_receipt,
             } => {
+                // A room that was left and rejoined during the write starts at the rejoin.
+                room_subscriptions.retain(|(room, _)| !recovery.awaits_subscription(room));
                 if let Some(written) = write_receipt {
                     recovery.on_record_committed(written);
                 }
@@ -142,7 +145,11 @@ impl ShardState {
                 // A write that nobody waits for, such as the rewrite after a change of owner, is no
                 // reason to disconnect the client.
                 let changes_feeds = !room_subscriptions.is_empty() || !left.is_empty();
-                if !is_connecting && !changes_feeds && recovery.try_retry_record_write() {
+                if !is_connecting
+                    && !changes_feeds
+                    && !delays_output
+                    && recovery.try_retry_record_write()
+                {
                     return self.write_recovery_record(key);
                 }
                 return self.close_connection(connection, Reason::Unavailable);
@@ -152,6 +159,7 @@ impl ShardState {
                 return self.close_connection(connection, reason);
             }
         }
+        self.release_committed_output(key);
         if !self.sockets.contains(key) {
             return;
         }
@@ -180,8 +188,9 @@ impl ShardState {
         };
         let connection = socket.connection_key;
         if let Some(recovery) = &mut socket.recovery_state {
-            // Dropping the senders wakes the waiters.
-            recovery.record_write_waiters = Vec::new();
+            for waiter in std::mem::take(&mut recovery.record_write_waiters) {
+                let _ = waiter.send(());
+            }
             let waiting = std::mem::take(&mut recovery.frames_awaiting_commit);
             self.send_frames(connection, &waiting, DropPolicy::Never);
             self.start_ready_snapshots(key);

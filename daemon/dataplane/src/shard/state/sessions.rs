@@ -13,7 +13,7 @@ impl ShardState {
             socket.user.as_deref() == Some(user) && socket.session.as_ref().is_some_and(has_ended)
         });
         for key in &ended {
-            self.disconnect_socket(*key, false);
+            self.disconnect_logged_out_socket(*key);
         }
         let sessions = sessions.iter().map(|session| (session.clone(), None));
         self.sockets.remember_ended_sessions(sessions);
@@ -34,7 +34,7 @@ impl ShardState {
             owner.is_some_and(|user| user.is_none() || user.as_deref() != socket.user.as_deref())
         };
         for key in self.sockets.keys_matching(is_gone) {
-            self.disconnect_socket(key, false);
+            self.disconnect_logged_out_socket(key);
         }
         let ended = ended
             .iter()

@@ -107,7 +107,7 @@ impl ShardState {
                     if matches!(emit.delivery_mode, DeliveryMode::Conflated { .. }) => {}
                 BufferedItem::Emit(emit) => self.deliver_to_socket(key.index, &emit),
                 BufferedItem::DirectFrames(frames) => {
-                    self.send_frames(connection, &frames, DropPolicy::Never)
+                    self.send_packet_in_order(key, frames, DropPolicy::Never)
                 }
             }
             if !self.sockets.contains(key) {
@@ -131,10 +131,7 @@ impl ShardState {
         self.call_handler(key.index, |context| handler.on_connected(context));
         self.report_recent_losses(key);
         if let Some(leave) = disconnect {
-            self.send_frames(connection, &[leave], DropPolicy::Never);
-            if self.sockets.contains(key) {
-                self.tear_down_socket(key.index, Reason::ServerDisconnect);
-            }
+            self.send_disconnect(key, leave);
         }
         self.close_if_server_requested(connection);
     }

@@ -53,7 +53,9 @@ impl ShardState {
         };
         let key = socket.connection_key;
         let has_pid = socket.has_recovery_record();
-        let is_held = socket.pre_connect_buffer.is_some() || socket.snapshot_buffer.is_some();
+        let is_held = socket.pre_connect_buffer.is_some()
+            || socket.snapshot_buffer.is_some()
+            || socket.awaits_removal_commit();
         let room = &*emits[0].rooms[0];
         let names_room = socket.wants_room_names
             && room != BROADCAST_ROOM

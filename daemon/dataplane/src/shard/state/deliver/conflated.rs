@@ -4,7 +4,11 @@ use std::{slice, sync::Arc, time::Instant};
 
 use crate::{
     event::{EncodedEmit, NamespaceId},
-    shard::{delivery::ConflateOutcome, keys::SocketIndex, state::ShardState},
+    shard::{
+        delivery::ConflateOutcome,
+        keys::{SocketIndex, SocketKey},
+        state::ShardState,
+    },
 };
 
 impl ShardState {
@@ -68,7 +72,9 @@ impl ShardState {
             );
             if outcome == Some(ConflateOutcome::DeliverNow) {
                 self.deliver_to_recipients(&latest);
-                delivered.push(latest);
+                if self.is_recipient(member, &latest) {
+                    delivered.push(latest);
+                }
             }
             // A delivery closes a connection whose outbox overflows.
             if !self.sockets.contains(member) {
@@ -79,17 +85,38 @@ impl ShardState {
             .delivery
             .conflated_values_for_new_member(namespace, room, index)
         {
-            if !self.sockets.contains(member) || delivered.iter().any(|it| Arc::ptr_eq(it, &emit)) {
-                continue;
+            if self.is_late_recipient(member, &emit)
+                && !delivered.iter().any(|it| Arc::ptr_eq(it, &emit))
+            {
+                self.deliver_value_to_socket(index, &emit);
             }
-            let emits = slice::from_ref(&emit);
-            self.admin_reporter.report_sent_emits(
-                &[index],
-                emits,
-                &self.sockets,
-                &self.data_plane.room_index,
-            );
-            self.deliver_to_socket(index, &emit);
         }
+    }
+
+    /// Sends a socket the values of `rooms` that wait for the end of their interval.
+    pub(in crate::shard) fn flush_conflated_values(&mut self, key: SocketKey, rooms: &[Arc<str>]) {
+        let Some(namespace) = self.sockets.get(key).map(|it| it.namespace) else {
+            return;
+        };
+        for room in rooms {
+            for emit in self
+                .delivery
+                .take_pending_conflated_values(namespace, room, key.index)
+            {
+                if self.is_recipient(key, &emit) {
+                    self.deliver_value_to_socket(key.index, &emit);
+                }
+            }
+        }
+    }
+
+    fn deliver_value_to_socket(&mut self, index: SocketIndex, emit: &Arc<EncodedEmit>) {
+        self.admin_reporter.report_sent_emits(
+            &[index],
+            slice::from_ref(emit),
+            &self.sockets,
+            &self.data_plane.room_index,
+        );
+        self.deliver_to_socket(index, emit);
     }
 }

@@ -9,6 +9,7 @@ use tidings_protocol::{
 use crate::{
     event::RoomName,
     linked_servers::message::{ClientCommand, ClientNumber, Packet},
+    login::LossReason,
     shard::{
         connections::ServerBinding,
         keys::ConnectionKey,
@@ -114,8 +115,7 @@ impl ShardState {
                     held.defer_disconnect(text);
                     return;
                 }
-                self.send_frames(key, &[text], DropPolicy::Never);
-                return self.tear_down_socket(index, Reason::ServerDisconnect);
+                return self.send_disconnect(self.sockets.key_of(index), text);
             }
             PacketKind::Event | PacketKind::BinaryEvent => {
                 // A client with a `pid` takes any trailing string for its offset, so append a
@@ -146,10 +146,16 @@ impl ShardState {
                     .connections
                     .drops_volatile_event(key, &mut self.counters)
                 {
-                    self.send_frames(key, &frames, DropPolicy::WhenFull);
+                    self.send_packet_in_order(
+                        self.sockets.key_of(index),
+                        frames,
+                        DropPolicy::WhenFull,
+                    );
                 }
             }
-            None => self.send_frames(key, &frames, DropPolicy::Never),
+            None => {
+                self.send_packet_in_order(self.sockets.key_of(index), frames, DropPolicy::Never)
+            }
         }
     }
 
@@ -166,6 +172,9 @@ impl ShardState {
                 .sockets_of_connection(connection)
                 .any(Socket::awaits_connect_reply)
         {
+            for socket in self.sockets.connected_keys_of(connection) {
+                self.flush_before_end(socket, Reason::ForcedClose);
+            }
             self.close_connection(key, Reason::ForcedClose);
         }
     }
@@ -185,7 +194,7 @@ impl ShardState {
             return;
         };
         let key = self.sockets.key_of(index);
-        let mut changed = false;
+        let (mut changed, mut left) = (false, Vec::new());
         for room in rooms {
             let Some(socket) = self.sockets.get(key) else {
                 return;
@@ -194,13 +203,16 @@ impl ShardState {
             if **room == *socket.id && self.data_plane.id_generator.is_local_socket_id(room) {
                 continue;
             }
-            changed |= match RoomName::new(room.as_str()) {
-                Ok(room) if joins => self.join_or_cancel_pending_leave(key, &room),
-                Ok(room) => self.leave_room_after_record_commit(key, &room),
+            match RoomName::new(room.as_str()) {
+                Ok(room) if joins => changed |= self.join_or_cancel_pending_leave(key, &room),
+                Ok(_) => left.push(room.as_str().into()),
                 // The link has already logged the invalid name.
-                Err(_) => false,
-            };
+                Err(_) => {}
+            }
         }
+        changed |= self
+            .remove_from_rooms(key, left, LossReason::Removed, None)
+            .is_some();
         if changed {
             self.write_recovery_record(key);
         }

@@ -136,6 +136,15 @@ async fn run_catch_up(
             .close_connection(connection, Reason::Unavailable);
         return None;
     };
+    // A replay carries the cursor too.
+    while state.borrow().sockets.get(key)?.awaits_removal_commit() {
+        let write = state
+            .borrow_mut()
+            .sockets
+            .watch_recovery_record_write(key)?;
+        let Some(committed) = write else { break };
+        committed.await.ok()?;
+    }
     let event_count = reads.iter().map(|it| it.found.events.len()).sum();
     let mut is_complete = reads.len() == rooms.len();
     state.borrow_mut().run_step_and_flush(|state| {

@@ -1,14 +1,17 @@
 //! Starts and completes the snapshots of subscriptions. `SnapshotBuffer` holds the emits that
 //! arrive in between.
 
-use std::{panic::AssertUnwindSafe, sync::Arc};
+use std::panic::AssertUnwindSafe;
 
 use futures_util::FutureExt;
 use tidings_protocol::reason::Reason;
 
 use crate::{
     handler::Effect,
-    shard::{keys::SocketKey, state::ShardState},
+    shard::{
+        keys::SocketKey,
+        state::{ShardState, effects::EffectOrigin},
+    },
 };
 
 impl ShardState {
@@ -49,7 +52,7 @@ impl ShardState {
         snapshot_id: u64,
         effects: Vec<Effect>,
     ) {
-        self.apply_effects_inner(key, effects, true);
+        self.apply_effects_from(key, effects, EffectOrigin::Snapshot);
         let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
@@ -60,17 +63,9 @@ impl ShardState {
         if !buffer.has_pending_snapshots() {
             socket.snapshot_buffer = None;
         }
-        let namespace = socket.namespace;
         for emit in emits {
-            let Some(socket) = self.sockets.get_mut(key) else {
-                return;
-            };
-            let id = socket.id.clone();
-            let rooms = &self.rooms;
-            // The socket may have left the room meanwhile.
-            let is_in =
-                |room: &Arc<str>| *room == id || rooms.has_member(namespace, room, key.index);
-            if emit.rooms.iter().any(is_in) {
+            // The client may have unsubscribed meanwhile.
+            if self.is_in_any_room_of(key, &emit) {
                 self.deliver_to_socket(key.index, &emit);
             }
         }
