@@ -19,6 +19,7 @@
 //! | `linked` | namespaces handled by linked servers |
 //! | `hook_calls` | forwards events and authorization to hooks |
 //! | `pending` | subscriptions awaiting a hook's authorization |
+//! | `removed` | applies a backend's removals to pending subscriptions |
 //! | `reply` | PURE: replies to clients |
 //! | `tail` | reports refusals to `tidings tail` |
 
@@ -30,6 +31,7 @@ mod hook_calls;
 mod linked;
 mod params;
 mod pending;
+mod removed;
 mod renewal;
 mod reply;
 mod snapshot;

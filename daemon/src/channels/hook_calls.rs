@@ -13,6 +13,7 @@ use tidings_protocol::socket::RESERVED_EVENT_NAMES;
 use super::{
     ChannelHandler,
     params::{EventError, RawParams, Subscription, ValidatedSubscriptions},
+    removed::reject_cancelled,
     reply::{error_event, error_reply, to_raw_json},
     snapshot::{SnapshotQueries, SnapshotReplyField},
     stored::{ReplyMode, send_subscription_reply},
@@ -178,6 +179,7 @@ impl ChannelHandler {
             expects_ack: reply_mode.ack_id().is_some(),
         };
         let pending = self.pending_subscriptions.register(context.socket.id);
+        let ticket = context.request_ticket();
         let (channels, channel_name) = (self.clone(), channel_name.to_owned());
         let on_allowed = move |context: &mut SocketContext<'_>| {
             let mut selection = selection;
@@ -190,6 +192,7 @@ impl ChannelHandler {
             selection
                 .accepted_subscriptions
                 .retain(|subscriptions| !was_left(subscriptions));
+            reject_cancelled(context, &ticket, &mut selection);
             let now = channels.channels.load();
             let channel = now
                 .get(&channel_name)

@@ -60,7 +60,7 @@ pub(super) struct RejectedParamValue {
 pub(super) type RawParams = BTreeMap<String, Box<RawValue>>;
 
 /// One requested subscription: the value that identifies it to the client, and its rooms.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Subscription {
     pub(super) client_facing_id: String,
     pub(super) rooms: Vec<Arc<str>>,

@@ -1,4 +1,4 @@
-//! Tracks subscriptions that await a hook's authorization, so that a room the client unsubscribes
+//! Tracks subscriptions that await a hook or a snapshot, so that a room the client unsubscribes
 //! from in the meantime is not joined.
 
 use std::{collections::HashMap, sync::Arc};

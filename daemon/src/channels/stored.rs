@@ -4,12 +4,14 @@ use tidings_config::StoredList;
 use tidings_dataplane::{
     event::Event,
     handler::{Effect, SocketContext},
+    login::RequestTicket,
 };
 
 use super::{
     ChannelHandler,
     access::{check_channel_access, parse_claims},
     params::{EventError, expand_subscriptions, params_from_variable_values},
+    removed::reject_cancelled,
     reply::{SubscribeReply, error_event, error_reply, to_raw_json},
     subscribe::{EventOutcome, channel_removed_error, socket_user_id},
 };
@@ -55,6 +57,7 @@ impl ChannelHandler {
         let snapshots = self.snapshot_reader.as_ref();
         let reading =
             snapshots.map(|snapshots| snapshots.read_saved_subscription_list(stored, &user));
+        let ticket = context.request_ticket();
         let (channels, name) = (self.clone(), name.to_owned());
         context.push_effect(Effect::SpawnTask(Box::pin(async move {
             let read = match reading {
@@ -63,7 +66,8 @@ impl ChannelHandler {
             };
             vec![Effect::RunCallback(Box::new(move |context| {
                 let outcome = read.and_then(|values| {
-                    channels.subscribe_with_variable_values(context, &name, values, reply_mode)
+                    channels
+                        .subscribe_with_variable_values(context, &name, values, &ticket, reply_mode)
                 });
                 send_subscription_reply(context, &name, outcome, reply_mode);
             }))]
@@ -75,6 +79,7 @@ impl ChannelHandler {
         context: &mut SocketContext<'_>,
         name: &str,
         values: Vec<String>,
+        ticket: &RequestTicket,
         reply_mode: ReplyMode,
     ) -> Result<EventOutcome, EventError> {
         let channels = self.channels.load();
@@ -91,7 +96,9 @@ impl ChannelHandler {
         }
         let params = params_from_variable_values(channel, values);
         let claims = parse_claims(context.socket.login);
-        let selection = expand_subscriptions(channel, &params, &socket_user_id(context), &claims)?;
+        let mut selection =
+            expand_subscriptions(channel, &params, &socket_user_id(context), &claims)?;
+        reject_cancelled(context, ticket, &mut selection);
         self.authorize_and_subscribe(context, name, channel, &params, selection, reply_mode)
     }
 }

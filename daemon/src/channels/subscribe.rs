@@ -31,7 +31,8 @@ use super::{
         EventError, RejectedParamValue, Subscription, ValidatedSubscriptions, expand_subscriptions,
         lacks_variable_values, parse_params,
     },
-    reply::{SubscribeReply, UnsubscribeReply, serialize_with_extra_field, to_raw_json},
+    removed::DeferredAck,
+    reply::{SubscribeReply, UnsubscribeReply, to_raw_json},
     snapshot::SnapshotReplyField,
     stored::ReplyMode,
     tail,
@@ -147,20 +148,17 @@ impl ChannelHandler {
             .then(|| self.next_snapshot_request_id.fetch_add(1, Relaxed));
         let (mut joined_values, mut claimed, mut joins) = (Vec::new(), Vec::new(), Vec::new());
         let mut rejected_values = selection.rejected_values;
-        for Subscription {
-            client_facing_id,
-            rooms,
-            ..
-        } in selection.accepted_subscriptions
-        {
-            match self.reserve_subscription_quota(context, user, &rooms, claim) {
+        let mut subscriptions = Vec::new();
+        for subscription in selection.accepted_subscriptions {
+            match self.reserve_subscription_quota(context, user, &subscription.rooms, claim) {
                 Ok(new) => {
                     joins.extend(new.into_iter().map(Effect::JoinRoom));
-                    joined_values.push(client_facing_id);
-                    claimed.extend(rooms);
+                    joined_values.push(subscription.client_facing_id.clone());
+                    claimed.extend_from_slice(&subscription.rooms);
+                    subscriptions.push(subscription);
                 }
                 Err(message) => rejected_values.push(RejectedParamValue {
-                    value: to_raw_json(&client_facing_id),
+                    value: to_raw_json(&subscription.client_facing_id),
                     code: "subscription_limit",
                     message,
                 }),
@@ -208,6 +206,16 @@ impl ChannelHandler {
                 };
                 Box::pin(async move { request.confirm_or_roll_back(ack, result.await) })
             });
+        let is_deferred = snapshot.is_some() || selection.history.is_some();
+        let ack = ack.filter(|_| is_deferred).map(|id| DeferredAck {
+            id,
+            handler: self.clone(),
+            channel_name: channel_name.to_owned(),
+            subscriptions,
+            history: selection.history.clone(),
+            ticket: context.request_ticket(),
+            pending: self.pending_subscriptions.register(context.socket.id),
+        });
         if let Some(history) = selection.history {
             let rooms = claimed
                 .iter()
@@ -239,7 +247,7 @@ impl ChannelHandler {
     fn prepare_catch_up_reply(
         &self,
         user: &str,
-        ack: Option<u64>,
+        ack: Option<DeferredAck>,
         mut reply: SubscribeReply,
         snapshot: Option<PendingSnapshot>,
     ) -> BoxFuture<Result<CatchUpReply, Vec<Effect>>> {
@@ -410,26 +418,9 @@ impl SubscriptionAwaitingSnapshot {
 }
 
 fn acknowledge(
-    ack: Option<u64>,
-    mut reply: SubscribeReply,
+    ack: Option<DeferredAck>,
+    reply: SubscribeReply,
     snapshot: Option<SnapshotReplyField>,
 ) -> Vec<Effect> {
-    let Some(id) = ack else { return Vec::new() };
-    let encode = move |reply: &SubscribeReply| Effect::Ack {
-        id,
-        args: vec![match snapshot {
-            Some((name, snapshot)) => serialize_with_extra_field(reply, name, &snapshot),
-            None => to_raw_json(reply),
-        }],
-        attachments: Vec::new(),
-    };
-    let Some(mut rooms) = reply.rooms.clone() else {
-        return vec![encode(&reply)];
-    };
-    // The client could not match an earlier `rooms:lost` with this subscription.
-    vec![Effect::RunCallback(Box::new(move |context| {
-        rooms.retain(|room| !context.rooms.contains(room));
-        reply.lost_rooms = rooms;
-        context.push_effect(encode(&reply));
-    }))]
+    Vec::from_iter(ack.map(|ack| ack.into_effect(reply, snapshot)))
 }
