@@ -10,5 +10,6 @@ mod logout;
 mod presence;
 mod recovery;
 mod released_formats;
+mod removal;
 mod sessions;
 mod trading;
