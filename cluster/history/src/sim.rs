@@ -48,6 +48,13 @@ fn run_with_random_faults(seed: u64, rules: EnabledRules) -> Result<SimStats, St
     run_simulation(seed, rng, rates, rules)
 }
 
+/// Runs one world in which a backend causes half of the leaves.
+fn run_with_removals(seed: u64, rules: EnabledRules) -> Result<SimStats, String> {
+    let mut rng = SimRng::new(seed);
+    let rates = FaultRates::random(&mut rng).with_removals();
+    run_simulation(seed, rng, rates, rules)
+}
+
 fn run_simulation(
     seed: u64,
     rng: SimRng,
@@ -59,6 +66,15 @@ fn run_simulation(
     let mut world = World::new(rng, kind, rates, rules);
     world.run().map_err(|error| format!("{label}: {error}"))?;
     Ok(world.stats)
+}
+
+#[test]
+fn invariants_hold_with_removals() {
+    run_seeds_in_parallel(
+        seed_range(100),
+        |seed| run_with_removals(seed, EnabledRules::default()),
+        SimStats::add,
+    );
 }
 
 #[test]

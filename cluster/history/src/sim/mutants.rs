@@ -10,7 +10,7 @@
 //! `RetryClientAheadOfFeed` checks.
 
 use super::world::SimStats;
-use super::{run_with_default_faults, run_with_random_faults};
+use super::{run_with_default_faults, run_with_random_faults, run_with_removals};
 use crate::slots::{EnabledRules, Rule};
 
 /// Number of seeds to search if the known seed no longer fails.
@@ -80,4 +80,9 @@ mutation_tests! {
     record_and_cursor_must_share_branch: JoinAndCursorMustBeInOwnerLog 1565,
     client_must_not_be_ahead_of_feed: RetryClientAheadOfFeed 1565,
     restarted_node_does_not_serve_base: RestartInvalidatesPromise 2370,
+}
+
+mutation_tests! {
+    run_with_removals:
+    removal_holds_events_until_record_commit: HoldEventsAfterRemoval 49,
 }

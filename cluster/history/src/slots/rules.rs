@@ -100,6 +100,10 @@ pub(crate) enum Rule {
     /// committed.
     #[cfg(test)]
     LeaveRoomAfterRecordCommit,
+    /// A socket that is removed from a room receives no events until its record without that room is
+    /// committed.
+    #[cfg(test)]
+    HoldEventsAfterRemoval,
     /// A recovery reads only up to the feed's position.
     ReadOnlyUpToFeedPosition,
     /// A client that is ahead of the feed must retry.

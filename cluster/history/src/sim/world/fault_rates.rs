@@ -34,6 +34,8 @@ pub(in crate::sim) struct FaultRates {
     pub(super) input_batching_ms: u64,
     /// Chance per step that a client joins or leaves a room.
     pub(super) join_or_leave_percent: u64,
+    /// Whether half of the leaves are removals by a backend.
+    pub(super) has_removals: bool,
     pub(super) disconnect_percent: u64,
     /// Interval between random operations.
     pub(super) operation_interval_ms: u64,
@@ -70,6 +72,7 @@ impl Default for FaultRates {
             gossip_poll_interval_ms: 500,
             input_batching_ms: 0,
             join_or_leave_percent: 12,
+            has_removals: false,
             disconnect_percent: 5,
             operation_interval_ms: 60,
             max_host_downtime_ms: 3000,
@@ -85,6 +88,13 @@ impl Default for FaultRates {
 }
 
 impl FaultRates {
+    pub(in crate::sim) fn with_removals(self) -> Self {
+        Self {
+            has_removals: true,
+            ..self
+        }
+    }
+
     /// Returns rates without any random faults.
     pub(in crate::sim) fn fault_free(hosts: usize) -> Self {
         Self {
@@ -116,6 +126,7 @@ impl FaultRates {
             gossip_poll_interval_ms: *rng.pick(&[500, 500, 3000, 50]),
             input_batching_ms: *rng.pick(&[0, 0, 20, 100]),
             join_or_leave_percent: *rng.pick(&[12, 12, 60]),
+            has_removals: false,
             disconnect_percent: *rng.pick(&[5, 5, 30]),
             operation_interval_ms: *rng.pick(&[60, 60, 10]),
             max_host_downtime_ms: *rng.pick(&[3000, 100, 500]),

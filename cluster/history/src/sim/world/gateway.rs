@@ -26,6 +26,8 @@ pub(super) struct RoomMembership {
     /// The socket receives all events until then: if the client reconnects earlier, it is still in
     /// the room and its cursor must be valid for it.
     pub(super) is_leaving: bool,
+    /// Whether a backend caused the leave. The room's events then stop at once, and all others wait.
+    pub(super) is_removed: bool,
 }
 
 /// Stage of a socket's connection setup.
@@ -50,6 +52,8 @@ pub(super) struct Socket {
     pub(super) room_memberships: BTreeMap<Room, RoomMembership>,
     pub(super) delivery_cursor: DeliveryCursor,
     pub(super) buffered_entries: Vec<(SlotNo, Arc<Entry>)>,
+    /// Entries that wait until no removal is uncommitted.
+    pub(super) held_entries: Vec<(SlotNo, Entry)>,
     /// Whether a write of the socket's recovery record is in flight.
     pub(super) is_writing_record: bool,
     pub(super) needs_record_rewrite: bool,
@@ -333,6 +337,7 @@ impl World {
             };
             self.send_frame(host, conn, client, frame);
         }
+        self.release_held_entries(host, conn);
         if needs_rewrite {
             self.write_recovery_record(host, conn);
         }

@@ -83,6 +83,7 @@ impl World {
                 join_position: join_positions.get(room).copied(),
                 delivered_up_to: *start,
                 is_leaving: false,
+                is_removed: false,
             };
             socket.room_memberships.insert(room.clone(), member);
         }

@@ -59,10 +59,16 @@ impl World {
         let EntryBody::Event { room, .. } = &entry.body else {
             return;
         };
+        let may_hold = self.enabled_rules.is_enabled(Rule::HoldEventsAfterRemoval);
         let Some(socket) = self.socket_mut(host, conn) else {
             return;
         };
-        let Some(member) = socket.room_memberships.get_mut(room) else {
+        let must_hold = may_hold && socket.room_memberships.values().any(|it| it.is_removed);
+        let Some(member) = socket
+            .room_memberships
+            .get_mut(room)
+            .filter(|it| !it.is_removed)
+        else {
             return;
         };
         let Some(join_position) = member
@@ -71,6 +77,9 @@ impl World {
         else {
             return;
         };
+        if must_hold {
+            return socket.held_entries.push((slot, entry.clone()));
+        }
         member.delivered_up_to = entry.position;
         // Overwrite instead of taking the maximum: the old position may be on another branch.
         socket.delivery_cursor.insert(slot, entry.position);
@@ -84,6 +93,16 @@ impl World {
         };
         let client = socket.client_index;
         self.send_frame(host, conn, client, frame);
+    }
+
+    /// Sends the held entries, unless another removal still holds them.
+    pub(super) fn release_held_entries(&mut self, host: usize, conn: u64) {
+        let held = self
+            .socket_mut(host, conn)
+            .map(|it| std::mem::take(&mut it.held_entries));
+        for (slot, entry) in held.into_iter().flatten() {
+            self.send_event(host, conn, slot, &entry);
+        }
     }
 
     pub(super) fn send_frame(&mut self, host: usize, conn: u64, client: usize, frame: Frame) {
@@ -201,6 +220,7 @@ impl World {
         let early = !self
             .enabled_rules
             .is_enabled(Rule::LeaveRoomAfterRecordCommit);
+        let is_removal = self.fault_rates.has_removals && self.rng.true_with_percent_chance(50);
         let is_here = self.is_current_boot(host, boot);
         let socket = self.socket_mut(host, conn).filter(|_| is_here);
         let Some(socket) = socket.filter(|it| matches!(it.phase, SocketPhase::Live)) else {
@@ -218,7 +238,7 @@ impl World {
                 },
             ) => return Ok(()),
             Some(member) => {
-                member.is_leaving = true;
+                (member.is_leaving, member.is_removed) = (true, is_removal);
                 if early {
                     socket.room_memberships.remove(room);
                 }
@@ -240,6 +260,7 @@ impl World {
                     join_position: None,
                     delivered_up_to: Position::default(),
                     is_leaving: false,
+                    is_removed: false,
                 };
                 socket.room_memberships.insert(room.clone(), member);
                 self.join_room(host, conn, slot, room);
