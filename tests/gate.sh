@@ -39,6 +39,7 @@ build_programs() {
 }
 
 chaos() { tests/isolate tests/chaos/run --logs "$target/chaos" "$@" "$daemon"; }
+ordering() { TIDINGS_PACKAGES=$(realpath "$target/npm") tests/ordering/run --logs "$target/ordering" "$@" "$daemon"; }
 
 # Keeps root from creating namespaces, so that a test in the wrong part fails for everyone.
 without_namespaces() {
@@ -73,6 +74,7 @@ run_clients() {
     step 'clients and services' without_namespaces "${behaviour_tests[@]}" --test-threads "$threads" \
         "${others[@]/#/--skip=}"
     step 'heavy tests' without_namespaces "${behaviour_tests[@]}" --test-threads 1 "${heavy_filters[@]}"
+    step 'ordering test' ordering --seeds 1-4 --programs 1-50 --jobs 2
 }
 
 run_faults() {

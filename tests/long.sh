@@ -6,7 +6,7 @@
 long_parts=(
     builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
     balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a chaos differential differential-redis latency
-    deploy system
+    ordering deploy system
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -57,6 +57,7 @@ run_long_part() {
             TIDINGS_PREVIOUS=$program step "upgrade from $commit" cluster_soak "${upgrade_filters[@]}"
             ;;
         chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
+        ordering) step '2,000 programs against the ordering model' ordering --seeds 1-20 --jobs 2 ;;
         differential)
             DIFFERENTIAL_PROGRAMS=2000 step '2,000 programs against Socket.IO' nodes node 1 differential::random
             ;;

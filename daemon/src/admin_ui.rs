@@ -8,6 +8,7 @@
 //! | `handler` | serves the admin namespace alongside the application's |
 //! | `login` | operator authentication |
 //! | `command` | PURE: parses the UI's commands |
+//! | `executor` | runs them in order |
 //! | `monitor` | per-node task that streams events and statistics to operators |
 //! | `stats` | per-second traffic statistics |
 //!
@@ -17,6 +18,7 @@
 //! collected.
 
 mod command;
+mod executor;
 mod handler;
 mod login;
 mod monitor;

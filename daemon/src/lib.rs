@@ -49,6 +49,7 @@
 //! | `hub` | dataplane | routes emits and queries to shards |
 //! | `ingress::pubsub` | dataplane | publish and subscribe for opaque messages |
 //! | `ingress::relay` | dataplane | inbound traffic from other nodes, and requests to them |
+//! | `ingress::sender` | dataplane | runs one sender's emits, joins and removals in order |
 //! | `ingress::link` | dataplane | protocol spoken with linked servers |
 //! | `test_table` | daemon | PURE: tables for table-driven tests |
 //! | `accept_limit` | daemon | connection limits and eviction on private ports |

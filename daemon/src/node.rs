@@ -13,7 +13,7 @@ use std::{
 use tidings_common::tls::CertificateHolder;
 use tidings_dataplane::{
     hub::{Hub, LocalNode},
-    ingress::relay::ClusterRelay,
+    ingress::{relay::ClusterRelay, sender::OrderedSender},
 };
 use tidings_mongo::Mongo;
 
@@ -63,6 +63,11 @@ impl Node {
     /// Returns the hub, which routes emits to the shards.
     pub fn hub(&self) -> &Hub {
         &self.local_node.hub
+    }
+
+    /// Returns a sender for the commands of one request or stream.
+    pub fn new_sender(&self) -> OrderedSender {
+        OrderedSender::new(self.local_node.clone())
     }
 
     /// Returns the relay, which reaches other nodes and queries sockets and rooms across the

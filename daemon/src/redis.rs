@@ -5,6 +5,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `client` | serves one connection of an emitter |
+//! | `replies` | keeps an emitter's replies in order |
 //! | `pubsub` | serves `listen.pubsub` |
 //! | `session` | authentication and protocol version of a connection |
 //! | `resp` | PURE: the RESP wire format |
@@ -17,6 +18,7 @@ mod commands;
 mod emitter_message;
 mod message_pack;
 mod pubsub;
+mod replies;
 mod resp;
 mod session;
 
@@ -26,7 +28,7 @@ use client::{ClientConnection, MAX_CONCURRENT_LARGE_COMMANDS};
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tidings_common::utf8::truncate_utf8;
-use tidings_dataplane::{hub::LocalNode, ingress::relay::ClusterRelay};
+use tidings_dataplane::hub::LocalNode;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Semaphore,
@@ -76,7 +78,6 @@ impl PublishErrorLog {
 pub(crate) struct RedisServer {
     api_keys: ApiKeys,
     local_node: Arc<LocalNode>,
-    cluster_relay: Arc<ClusterRelay>,
     /// Maximum size of one event.
     max_event_bytes: usize,
     /// Limits the number of large commands being read at once.
@@ -89,13 +90,11 @@ impl RedisServer {
     pub(crate) fn new(
         api_keys: ApiKeys,
         local_node: Arc<LocalNode>,
-        cluster_relay: Arc<ClusterRelay>,
         max_event_bytes: usize,
     ) -> Self {
         Self {
             api_keys,
             local_node,
-            cluster_relay,
             max_event_bytes,
             large_command_permits: Semaphore::new(MAX_CONCURRENT_LARGE_COMMANDS),
             publish_error_log: PublishErrorLog::default(),

@@ -74,10 +74,7 @@ function mayOvertake({ emit: first, arrival, isMissed, followsAck }, { emit: sec
   // A room's events wait for its snapshot: "Subscriptions" in docs/hooks.md.
   if (followsAck && first.room !== second.room) return true;
   const isRemote = node !== BACKEND_NODE;
-  if (classOf(first) === "live") {
-    const isOneRequest = first.index === second.index && ["batch", "stream"].includes(first.way);
-    return classOf(second) === "recoverable" && isRemote && !isOneRequest;
-  }
+  if (classOf(first) === "live") return classOf(second) === "recoverable" && isRemote;
   const waitedMs = arrival.at - second.sentAt;
   if (classOf(second) === "live") return waitedMs >= (isRemote ? PEER_WAIT_MS : STORE_WAIT_MS);
   if (keyOf(first.room) !== keyOf(second.room) && (isClustered || isMissed)) return true;

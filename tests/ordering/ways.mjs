@@ -116,8 +116,10 @@ async function openLink(fleet) {
   const { io, linked } = await start();
   await Promise.all([linked, (await start()).linked]);
   await until("the servers know each other", async () => (await io.of("/").adapter.serverCount()) === 2);
-  return (commands) => {
+  return async (commands) => {
     for (const command of commands) broadcast(io, command);
+    // Unlike an event for other clients, a request to the other server follows all of them.
+    await io.in("nobody").fetchSockets();
     return confirm(fleet, commands, (room, ...event) => io.to(room).emit(...event));
   };
 }

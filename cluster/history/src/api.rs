@@ -143,6 +143,21 @@ impl History {
             .await;
     }
 
+    /// Returns the position up to which a room's entries have been queued for the daemon, or `None`
+    /// if this node has no running feed for the room.
+    pub async fn feed_position(&self, room: Room) -> Option<Position> {
+        let (position_tx, rx) = oneshot::channel();
+        let slot = self.slot_of_room(&room);
+        self.send_to_driver(DriverInput::QueryFeedPosition {
+            slot,
+            room,
+            feed: None,
+            position_tx,
+        })
+        .ok()?;
+        rx.await.ok()?
+    }
+
     /// Subscribes to a room, on whichever node owns its slot.
     ///
     /// The request is sent immediately, so if this node owns the slot, no event that is submitted

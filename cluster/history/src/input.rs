@@ -39,7 +39,7 @@ pub(super) enum DriverInput {
     QueryFeedPosition {
         slot: SlotNo,
         room: Room,
-        feed: FeedHandle,
+        feed: Option<FeedHandle>,
         position_tx: oneshot::Sender<Option<Position>>,
     },
     /// Messages from a peer.

@@ -183,7 +183,7 @@ impl History {
         self.send_to_driver(DriverInput::QueryFeedPosition {
             slot: subscription.slot(),
             room: subscription.room().clone(),
-            feed: subscription.feed_handle(),
+            feed: Some(subscription.feed_handle()),
             position_tx,
         })?;
         rx.await.map_err(|_| HistoryError::ShuttingDown)

@@ -1,6 +1,7 @@
 //! Event types, from an emit request to the encoded frames that shards deliver.
 
 mod extra_args;
+mod options;
 mod room;
 
 use std::{
@@ -26,6 +27,8 @@ use crate::{
 };
 
 pub(crate) use extra_args::ExtraArgs;
+pub use options::Emit;
+pub(crate) use options::EmitOptions;
 pub use room::{InvalidRoomName, MAX_ROOM_NAME_BYTES, RoomName};
 
 /// Node-local id of a namespace.
@@ -33,10 +36,6 @@ pub type NamespaceId = u32;
 
 /// The implicit room of all sockets in a namespace. Its name is invalid for clients and backends.
 pub const BROADCAST_ROOM: &str = "";
-
-/// An exclusion that names no sockets, but routes an emit to every node and linked server with
-/// sockets in its namespace. They may have joined its rooms too recently for others to know.
-pub(crate) const EVERYWHERE_MARKER: &str = "\u{1}\u{1}emit:everywhere";
 
 /// Separates the exclusions that an emitter asked for from the emit's other rooms, whose members
 /// get the event there. To a node of an earlier release, it is a room without members.
@@ -127,19 +126,6 @@ pub struct EmitRequest {
     pub local_only: bool,
 }
 
-impl EmitRequest {
-    /// Makes the emit one that is never stored, and is dropped rather than overflow an outbox.
-    /// Unlike a volatile one, it waits for a client that is briefly busy.
-    pub fn into_best_effort(mut self) -> Self {
-        self.volatile = true;
-        self.excluded_rooms.push(BEST_EFFORT_MARKER.to_owned());
-        self
-    }
-}
-
-/// An exclusion that names no socket. It passes unchanged through peers of any version.
-pub(crate) const BEST_EFFORT_MARKER: &str = "\u{1}\u{1}emit:best-effort";
-
 /// Delivery mode of an emit.
 #[derive(Clone, Debug)]
 pub(crate) enum DeliveryMode {
@@ -204,7 +190,7 @@ pub struct EncodedEmit {
 }
 
 /// Deviations from the usual encoding of an event, which only linked servers ask for.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EncodingOptions {
     /// Whether clients get the event's name as a number.
     pub(crate) has_numeric_name: bool,

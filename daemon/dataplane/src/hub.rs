@@ -1,20 +1,21 @@
 //! The hub routes emits to the shards that have members, and fans queries out to all shards.
 
 mod ack_ids;
+pub(crate) mod actions;
+pub(crate) mod audience;
 pub mod backpressure;
 pub(crate) mod conflated;
 mod dedup;
 mod delivery_watermark;
-mod disputed_rooms;
+pub(crate) mod disputed_rooms;
 pub mod feed;
 pub mod linked_servers;
 mod local_node;
 mod namespace_events;
 pub mod order;
-mod overdue;
+mod plan;
 pub mod publish;
 pub mod query;
-pub(crate) mod room_changes;
 mod shed;
 pub(crate) mod subscribers;
 mod tail;
@@ -27,14 +28,14 @@ use std::{
 pub use crate::event::IDEMPOTENCY_WINDOW;
 use ack_ids::AckIdGenerator;
 use tidings_common::histogram::Histogram;
+use tokio_util::task::TaskTracker;
 
 use crate::{
     cursor::slot::{LogOffset, SlotNo},
     event::{
-        ClientAck, Conflation, DeliveryMode, EmitRequest, EncodedEmit, EncodedEvent,
-        InvalidRoomName, NamespaceId, RoomClass, RoomName, unique_rooms_or_broadcast,
+        ClientAck, DeliveryMode, Emit, EmitRequest, EncodedEmit, EncodedEvent, InvalidRoomName,
+        NamespaceId, RoomName, unique_rooms_or_broadcast,
     },
-    linked_servers::reserved_rooms,
     room_index::{RoomIndex, UNKNOWN_NAMESPACE_ID},
     shard::{command::ShardHandle, context::DataPlane},
 };
@@ -105,11 +106,10 @@ pub struct Hub {
     room_index: Arc<RoomIndex>,
     /// Deduplicates retries of partly delivered emits.
     emit_deduplicator: dedup::EmitDeduplicator,
-    /// Counts log appends that are still in flight although a later emit has timed out waiting for
-    /// them.
-    overdue_log_appends: overdue::OverdueCounter,
-    /// Sets the timeout of the waits that keep joins, leaves and disconnects in order with emits.
-    pub(crate) overdue_room_changes: overdue::OverdueCounter,
+    /// Counts the commands that stopped waiting for earlier ones.
+    pub order_timeouts: order::OrderTimeouts,
+    /// Has a token for each command in a sender's queue, so that a drain can wait for them.
+    pub queued_commands: TaskTracker,
     delivery_watermarks: delivery_watermark::DeliveryWatermarks,
     /// Time from accepting an emit to its commit in all recoverable rooms.
     pub commit_latency: Arc<Histogram>,
@@ -126,8 +126,8 @@ impl Hub {
             shards,
             room_index,
             emit_deduplicator: dedup::EmitDeduplicator::default(),
-            overdue_log_appends: overdue::OverdueCounter::default(),
-            overdue_room_changes: overdue::OverdueCounter::default(),
+            order_timeouts: order::OrderTimeouts::default(),
+            queued_commands: TaskTracker::new(),
             delivery_watermarks: delivery_watermark::DeliveryWatermarks::default(),
             commit_latency: Arc::default(),
             ack_id_generator: AckIdGenerator::new(),
@@ -189,47 +189,20 @@ impl Hub {
             .await;
     }
 
-    fn group_rooms_by_delivery_class(
+    /// Checks an emit, and returns the current id of its namespace.
+    pub(crate) fn validate_emit(
         &self,
         plane: &DataPlane,
-        request: &EmitRequest,
-    ) -> RoomsByDeliveryClass {
-        // Volatile, node-local and forwarded emits bypass the log.
-        let skips_history = request.volatile || request.local_only;
-        let mut rooms = RoomsByDeliveryClass::default();
-        if linked_servers::skips_own_clients(plane, &request.excluded_rooms) {
-            rooms.live_rooms = unique_rooms_or_broadcast(&request.rooms);
-            return rooms;
-        }
-        for room in unique_rooms_or_broadcast(&request.rooms) {
-            let class = plane.client_handler.room_class(&request.namespace, &room);
-            if !skips_history {
-                let is_recoverable = class == RoomClass::Recoverable;
-                let is_disputed = plane.peers.cluster().is_some()
-                    && plane.peers.room_classes().is_disputed(
-                        &request.namespace,
-                        &room,
-                        is_recoverable,
-                    );
-                rooms.has_disputed_room |= is_disputed;
-                if is_disputed && !is_recoverable {
-                    rooms.rooms_recoverable_on_peers.push(room.clone());
-                }
-            }
-            match class {
-                RoomClass::Recoverable if !skips_history => rooms.recoverable_rooms.push(room),
-                RoomClass::Live | RoomClass::Recoverable => rooms.live_rooms.push(room),
-                RoomClass::Conflated(settings) => rooms.conflated_rooms.push((room, settings)),
-            }
-        }
-        rooms
+        emit: &Emit,
+    ) -> Result<NamespaceId, EmitError> {
+        self.check_emit(plane, emit)
+            .inspect_err(|error| tail::report_refused(&emit.request, error))
     }
 
-    fn validate_emit(
-        &self,
-        plane: &DataPlane,
-        request: &EmitRequest,
-    ) -> Result<NamespaceId, EmitError> {
+    fn check_emit(&self, plane: &DataPlane, emit: &Emit) -> Result<NamespaceId, EmitError> {
+        let Emit {
+            request, options, ..
+        } = emit;
         if plane.is_closed() {
             return Err(EmitError::NodeDraining);
         }
@@ -241,14 +214,14 @@ impl Hub {
         let rules = plane.client_handler.namespace_rules(name);
         // A server that holds its own clients may use namespaces that the node does not serve.
         if rules.is_none()
-            && reserved_rooms::find_sender(&request.excluded_rooms).is_none()
+            && options.server_id.is_none()
             && !linked_servers::may_use_namespace(plane, name)
         {
             return Err(unknown());
         }
         let known = &self.room_index.namespaces;
         let namespace = match rules.is_some_and(|rules| rules.is_configured_by_name) {
-            _ if linked_servers::skips_own_clients(plane, &request.excluded_rooms) => {
+            _ if linked_servers::skips_own_clients(plane, options.is_from_adapter) => {
                 UNKNOWN_NAMESPACE_ID
             }
             true => known.get_or_create_id(name).ok_or_else(unknown)?,
@@ -299,21 +272,6 @@ impl Hub {
         }
         shard_count
     }
-}
-
-/// An emit's target rooms, grouped by `RoomClass`.
-#[derive(Default)]
-struct RoomsByDeliveryClass {
-    /// Rooms with at-most-once delivery, which all share a single encoded emit.
-    live_rooms: Vec<Arc<str>>,
-    /// Conflated rooms, each with its settings. Each room gets its own emit.
-    conflated_rooms: Vec<(Arc<str>, Conflation)>,
-    /// Rooms that each get their own log entry.
-    recoverable_rooms: Vec<Arc<str>>,
-    /// Live and conflated rooms that get a log entry as well.
-    rooms_recoverable_on_peers: Vec<Arc<str>>,
-    /// Whether nodes disagree on whether one of the rooms is recoverable.
-    has_disputed_room: bool,
 }
 
 /// One target room of an emit, with its exclusions.

@@ -381,6 +381,11 @@ impl LinkedServers {
         self.availability_changed.notify_one();
     }
 
+    /// Stops assigning clients to `server`.
+    pub(crate) fn mark_leaving(&self, server: &LinkedServer) {
+        server.accepts_clients.store(false, Relaxed);
+    }
+
     /// Returns whether any server, present or past, has used this URL path.
     pub fn is_known_url_path(&self, path: &str) -> bool {
         let path = selector::trim_trailing_slash(path);

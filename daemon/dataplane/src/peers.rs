@@ -5,7 +5,8 @@
 //! | module | contents |
 //! |---|---|
 //! | `frame` | PURE: wire format of a forwarded emit |
-//! | `recent_commits` | PURE: recoverable events that peers must deliver before the next emit |
+//! | `commits` | PURE: recoverable events that peers must deliver before the next command |
+//! | `flush` | waits until peers have applied what was forwarded |
 //! | `forward` | forwards emits to interested peers |
 //! | `first_members` | conflated rooms whose latest value must be fetched from peers |
 //! | `changed_values` | conflated rooms whose older values peers must drop |
@@ -16,10 +17,11 @@
 
 pub(crate) mod changed_values;
 mod clock;
+mod commits;
 mod first_members;
+mod flush;
 mod forward;
 pub(crate) mod frame;
-pub(crate) mod recent_commits;
 pub(crate) mod room_classes;
 pub mod sequence;
 pub mod server_directory;
@@ -40,7 +42,10 @@ use tidings_cluster::{
     proto::{NodeLifecycle, RoomKey},
 };
 use tidings_common::clock::now_ms;
-use tokio::{sync::Notify, time::timeout};
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -48,10 +53,10 @@ use crate::{
     ids::{NodeBootHash, NodeNameHash, node_boot_hash, node_name_hash},
 };
 pub use clock::ClusterClock;
+use commits::UnsentCommits;
 use first_members::LatestValueFetchQueue;
 pub(crate) use first_members::NamespacedRoom;
 pub(crate) use forward::ForwardOptions;
-use recent_commits::RecentCommits;
 use room_classes::{PeerRoomClasses, RoomPattern};
 use sequence::Sequencer;
 use server_directory::ServerDirectory;
@@ -77,10 +82,8 @@ pub struct Peers {
     pub(crate) latest_value_fetch_queue: LatestValueFetchQueue,
     /// Whether `wait_for_forward_capacity` has timed out, and there has been no capacity since.
     is_forwarding_congested: AtomicBool,
-    recent_commits: Mutex<RecentCommits>,
-    /// Recent commits that peers must deliver before the next leave or disconnect. Separate from
-    /// `recent_commits`, because peers wait only briefly for the dependencies of an emit.
-    removal_dependencies: Mutex<RecentCommits>,
+    unsent_commits: Mutex<UnsentCommits>,
+    flushes: watch::Sender<flush::Flushes>,
     /// Notified when peers acknowledge more interest announcements.
     notify_room_announcement_acked: Notify,
     /// Number of replies sent to clients before all peers had acknowledged their rooms.
@@ -99,6 +102,8 @@ struct LivePeer {
     generation: u64,
     /// The peer's last reported `Cluster::forwarding_epoch` for this node.
     forwarding_epoch: Option<(u64, u64)>,
+    /// Whether the peer has reported that it takes actions among the forwarded frames.
+    has_ordered_actions: bool,
     /// Cancelled when gossip reports the peer as down. The connections to the peer notice that much
     /// later.
     cancelled_when_down: CancellationToken,
@@ -158,16 +163,11 @@ impl Peers {
     }
 
     /// Waits until peers have acknowledged all announcements so far, after which emits on any node
-    /// reach the new members. Times out, because a peer may be failing.
-    pub(crate) async fn wait_for_all_announcement_acks(&self) {
-        let Some(cluster) = self.cluster() else {
-            return;
-        };
-        self.wait_for_room_announcement_ack(
-            cluster.last_room_change_seq(),
-            ROOM_ANNOUNCEMENT_ACK_TIMEOUT,
-        )
-        .await;
+    /// reach the new members. Returns `false` after a timeout.
+    pub(crate) async fn wait_for_all_announcement_acks(&self) -> bool {
+        let seq = self.cluster().map_or(0, Cluster::last_room_change_seq);
+        self.wait_for_room_announcement_ack(seq, ROOM_ANNOUNCEMENT_ACK_TIMEOUT)
+            .await
     }
 
     /// Waits up to `limit` for every ready peer to acknowledge `interest_seq`. Returns whether they
@@ -215,6 +215,25 @@ impl Peers {
         self.live_peers().name_by_boot_hash.get(&boot).cloned()
     }
 
+    /// Returns the names of the live peers.
+    pub(crate) fn live_peer_names(&self) -> Vec<Arc<str>> {
+        self.cluster()
+            .map(Cluster::live_peer_names)
+            .unwrap_or_default()
+    }
+
+    /// Returns the live peers that run an earlier release, or have not said yet.
+    pub(crate) fn peers_without_ordered_actions(&self) -> Vec<Arc<str>> {
+        let (mut names, live) = (self.live_peer_names(), self.live_peers());
+        names.retain(|name| {
+            !live
+                .by_name
+                .get(name)
+                .is_some_and(|it| it.has_ordered_actions)
+        });
+        names
+    }
+
     /// Returns the live peers whose name hashes to `tag`.
     fn peers_by_name_hash(&self, tag: NodeNameHash) -> Vec<Arc<str>> {
         let live = self.live_peers();
@@ -257,6 +276,7 @@ impl Peers {
         let entry = LivePeer {
             generation: peer.generation,
             forwarding_epoch: None,
+            has_ordered_actions: false,
             cancelled_when_down: token.clone(),
         };
         self.room_classes_mut().remove_peer(&peer.name, now_ms());
@@ -271,11 +291,13 @@ impl Peers {
         name: &Arc<str>,
         recoverable_rooms: Option<Vec<RoomPattern>>,
         forwarding_epoch: Option<(u64, u64)>,
+        has_ordered_actions: bool,
     ) {
         let mut live = self.live_peers.write();
         let Some(peer) = live.by_name.get_mut(name) else {
             return;
         };
+        peer.has_ordered_actions = has_ordered_actions;
         if std::mem::replace(&mut peer.forwarding_epoch, forwarding_epoch) != forwarding_epoch {
             self.latest_value_fetch_queue.request_refresh();
         }
@@ -291,6 +313,7 @@ impl Peers {
         let mut live = self.live_peers.write();
         live.name_by_boot_hash.retain(|_, other| **other != *name);
         live.by_name.remove(name);
+        self.flushes.send_modify(|it| it.remove_peer(name));
         self.room_classes_mut().remove_peer(name, now_ms());
         // Its last values may have reached only other nodes.
         self.latest_value_fetch_queue.request_refresh();

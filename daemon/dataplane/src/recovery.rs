@@ -37,4 +37,4 @@ pub(crate) mod replay;
 pub mod service;
 pub(crate) mod socket_state;
 pub mod store_adapter;
-pub mod unrecorded;
+pub(crate) mod unrecorded;

@@ -17,9 +17,11 @@ use tidings_dataplane::{
     login::Login,
 };
 use tidings_protocol::{engine::RawMessage, reason::Reason};
+use tokio::sync::mpsc;
 
 use super::{
     command::AdminCommand,
+    executor,
     login::{OperatorAccount, OperatorAuth},
     monitor::AdminUiMonitor,
 };
@@ -31,8 +33,7 @@ pub struct AdminUiHandler {
     inner_handler: Arc<dyn ApplicationHandler>,
     monitor: Arc<AdminUiMonitor>,
     operator_auth: Arc<OperatorAuth>,
-    /// Executes commands across the cluster.
-    cluster_queries: ClusterQueries,
+    command_tx: mpsc::Sender<AdminCommand>,
     is_read_only: bool,
 }
 
@@ -52,7 +53,7 @@ impl AdminUiHandler {
             inner_handler,
             monitor: Arc::new(monitor),
             operator_auth: Arc::new(OperatorAuth::new(operator, keyring, limits)),
-            cluster_queries,
+            command_tx: executor::spawn(cluster_queries.local_node),
             is_read_only: config.admin_ui.read_only,
         }
     }
@@ -100,19 +101,14 @@ impl AdminUiHandler {
             return tracing::warn!(%ip, %operator, refused, "rejected a command because the admin UI is read-only");
         }
         tracing::info!(%ip, %operator, act = admin_command.describe(), "executing an admin UI command");
-        match admin_command {
-            AdminCommand::Emit(request) => context.push_effect(Effect::Broadcast(request)),
-            AdminCommand::SocketAction(target, act) => {
-                let queries = self.cluster_queries.clone();
-                context.push_effect(Effect::SpawnTask(Box::pin(async move {
-                    queries.apply_socket_action_and_log(target, act).await;
-                    Vec::new()
-                })));
-            }
+        if self.command_tx.try_send(admin_command).is_err() {
+            tracing::warn!(%ip, %operator, "dropped an admin UI command because too many are waiting");
         }
     }
 }
 
+// A default method would hide that of the inner handler.
+#[deny(clippy::missing_trait_methods)]
 impl ApplicationHandler for AdminUiHandler {
     fn namespace_rules(&self, name: &str) -> Option<NamespaceRules> {
         match self.is_admin_namespace(name) {
@@ -191,6 +187,16 @@ impl ApplicationHandler for AdminUiHandler {
     ) -> bool {
         self.inner_handler
             .is_room_permitted(namespace, user, login, room)
+    }
+
+    fn reports_room_loss(&self, namespace: &str, room: &str) -> bool {
+        !self.is_admin_namespace(namespace) && self.inner_handler.reports_room_loss(namespace, room)
+    }
+
+    fn on_rooms_lost(&self, context: &mut SocketContext<'_>, rooms: &[Arc<str>]) {
+        if !self.is_admin_namespace(context.socket.namespace) {
+            self.inner_handler.on_rooms_lost(context, rooms);
+        }
     }
 
     fn on_claims_changed(&self, context: &mut SocketContext<'_>) {

@@ -29,7 +29,6 @@ use tidings_dataplane::ingress::relay::{
 
 use super::{admins::AdminAccounts, cookie::CookieKeyring, keys::ApiKeys};
 pub use changes::RevokedSessions;
-use changes::run_to_completion;
 use serde::{Deserialize, Serialize};
 pub use sessions::SessionView;
 use std::sync::{Arc, Weak};
@@ -242,7 +241,7 @@ impl Accounts {
     ) -> Result<RevokedSessions, AccountError> {
         let password_hash = self.0.password_hashing_pool.hash(password).await?;
         let (this, name) = (self.clone(), name.to_owned());
-        run_to_completion(async move {
+        self.end_logins(async move {
             let ended = {
                 let _changes = this.0.write_lock.lock().await;
                 let user = this.require_user(&name).await?;
@@ -265,7 +264,7 @@ impl Accounts {
         now_ms: u64,
     ) -> Result<RevokedSessions, AccountError> {
         let (this, name) = (self.clone(), name.to_owned());
-        run_to_completion(async move {
+        self.end_logins(async move {
             let ended = {
                 let _changes = this.0.write_lock.lock().await;
                 this.require_user(&name).await?;

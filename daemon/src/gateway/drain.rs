@@ -92,7 +92,12 @@ impl Gateway {
         node.advance_phase(NodePhase::Closed);
         shutdown_token.cancel();
         tasks.close();
-        let finished = timeout_at(deadline, tasks.wait()).await;
+        node.hub.queued_commands.close();
+        let accepted_work = async {
+            tasks.wait().await;
+            node.hub.queued_commands.wait().await;
+        };
+        let finished = timeout_at(deadline, accepted_work).await;
         let relay = node.relay.clone();
         let state = tokio::spawn(async move {
             let values = relay.hand_over_latest_values(handover_deadline(deadline));

@@ -10,7 +10,7 @@ use tidings_cluster::{Cluster, aligned_timer};
 use tidings_common::{clock::now_ms, expiring_map, rejection_log};
 use tidings_dataplane::{
     event::EmitRequest,
-    hub::order::EmitOrderTracker,
+    ingress::sender::OrderedSender,
     limits::{RateLimiter, SYNC_INTERVAL},
     recovery::reconnect_allowance::ReconnectLimitExemptions,
     shard::jobs::Job,
@@ -86,9 +86,8 @@ pub(super) async fn publish_emits_from_handlers(
         };
         let Some(request) = request else { return };
         let emit = async {
-            let mut order = EmitOrderTracker::with_node_retries();
-            node.hub
-                .publish_ordered(&node, &mut order, request)
+            OrderedSender::with_node_retries(node.local_node.clone())
+                .emit(request)
                 .await?
                 .wait_for_commit()
                 .await

@@ -32,12 +32,8 @@ impl RedisListeners {
     pub(super) fn start(self, gateway: &Gateway, api_keys: &ApiKeys, config: &Config) {
         let (local_node, relay) = (&gateway.node().local_node, gateway.node().relay());
         if let Some(listener) = self.emitters {
-            let server = RedisServer::new(
-                api_keys.clone(),
-                local_node.clone(),
-                relay.clone(),
-                config.limits.api_body,
-            );
+            let server =
+                RedisServer::new(api_keys.clone(), local_node.clone(), config.limits.api_body);
             gateway.spawn_graceful_shutdown_task(
                 Arc::new(server).serve(listener, gateway.shutdown_token()),
             );

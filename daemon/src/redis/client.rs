@@ -7,8 +7,12 @@ use serde_json::{json, value::RawValue};
 use tidings_common::random;
 use tidings_dataplane::{
     event::EmitRequest,
-    hub::{EmitError, LocalNode, order::EmitOrderTracker, publish::PendingEmit},
-    ingress::relay::linked_servers::InterServerMessage,
+    handler::BoxFuture,
+    hub::{EmitError, LocalNode, publish::PendingEmit},
+    ingress::{
+        relay::linked_servers::InterServerMessage,
+        sender::{OrderedSender, Submitted},
+    },
     linked_servers::application::ApplicationName,
 };
 use tokio::{
@@ -21,6 +25,7 @@ use super::{
     RedisServer,
     commands::{self, Command, Port},
     emitter_message::{self, EmitterAction},
+    replies::{PendingReplies, PendingReply},
     resp::{self, ParsedCommand, Reply, SkippedCommand},
     session::{AUTH_TIMEOUT, Session},
 };
@@ -28,9 +33,6 @@ use crate::{accept_limit::ConnectionPermit, auth::keys::Scope};
 
 /// Maximum number of arguments in a command. No supported command has more.
 const MAX_ARGS: usize = 16;
-
-/// Maximum number of pipelined commands started before the first reply is awaited.
-const MAX_PIPELINED_COMMANDS: usize = 1000;
 
 /// Number of commands executed before yielding to other tasks.
 const COMMANDS_PER_YIELD: usize = 16;
@@ -53,20 +55,23 @@ const MIN_EMIT_RETRY_WINDOW: Duration = Duration::from_millis(500);
 /// Delay between retries of an emit while the node is joining.
 const EMIT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// The reply to a successful PUBLISH. Redis would give the number of subscribed servers.
+const PUBLISHED: Reply = Reply::Integer(1);
+
 /// State of one connection to the Redis port.
 pub(super) struct ClientConnection {
     server: Arc<RedisServer>,
     session: Session,
-    /// Keeps this connection's emits in order.
-    emit_order_tracker: EmitOrderTracker,
+    sender: OrderedSender,
+    replies: PendingReplies,
     /// Retry deadline for the most recently read commands.
     emit_retry_deadline: Instant,
 }
 
-/// Result of starting a command: a reply, or an emit that must be awaited.
+/// Result of starting a command: a reply, or the wait for one.
 enum CommandOutcome {
     ReplyReady(Reply),
-    EmitPending(Box<RetryableEmit>),
+    Pending(BoxFuture<Reply>),
     /// A final reply, after which the connection is closed.
     ReplyAndClose(Reply),
 }
@@ -75,8 +80,9 @@ impl ClientConnection {
     pub(super) fn new(server: Arc<RedisServer>) -> Self {
         Self {
             session: Session::new(Port::Emitters, server.api_keys.clone()),
+            sender: OrderedSender::with_node_retries(server.local_node.clone()),
             server,
-            emit_order_tracker: EmitOrderTracker::with_node_retries(),
+            replies: PendingReplies::default(),
             emit_retry_deadline: Instant::now(),
         }
     }
@@ -129,8 +135,8 @@ impl ClientConnection {
         }
     }
 
-    /// Reads once, then executes and replies to all complete commands. Returns `false` when the
-    /// connection should close.
+    /// Reads once and executes all complete commands, or writes replies that have become ready.
+    /// Returns `false` when the connection should close.
     ///
     /// A command that is still incomplete at `retry_deadline` is skipped, and the connection stays
     /// open.
@@ -142,13 +148,25 @@ impl ClientConnection {
     ) -> bool {
         buffer.unparsed_bytes.reserve(READ_CHUNK_BYTES);
         let read = stream.read_buf(&mut buffer.unparsed_bytes);
-        let read = match retry_deadline {
-            None => Ok(read.await),
-            Some(retry_deadline) => timeout_at(retry_deadline, read).await,
+        let read = async {
+            match retry_deadline {
+                None => Ok(read.await),
+                Some(retry_deadline) => timeout_at(retry_deadline, read).await,
+            }
+        };
+        // Both are cancel-safe.
+        let read = tokio::select! {
+            read = read => read,
+            () = self.replies.wait_for_oldest(), if !self.replies.is_empty() => {
+                return self.write_ready_replies(stream).await;
+            }
         };
         match read {
             Ok(Ok(1..)) => {}
-            Ok(_) => return false,
+            Ok(_) => {
+                self.write_replies_while(stream, |it| !it.is_empty()).await;
+                return false;
+            }
             Err(_) if buffer.skip_stalled_command() => {}
             Err(_) => return false,
         }
@@ -163,86 +181,91 @@ impl ClientConnection {
         buffer: &mut resp::CommandBuffer,
     ) -> bool {
         buffer.update_charge();
-        let (replies, is_last) = self.execute_buffered_commands(buffer).await;
+        let is_open = self.execute_buffered_commands(stream, buffer).await;
         buffer.update_charge();
         if buffer.unparsed_bytes.is_empty() {
             // Release the buffer, which would otherwise stay as large as the largest command.
             buffer.unparsed_bytes = BytesMut::new();
         }
-        let mut bytes = Vec::new();
-        for reply in replies {
-            reply.encode_into(self.session.uses_resp3, &mut bytes);
+        if !is_open {
+            self.write_replies_while(stream, |it| !it.is_empty()).await;
         }
-        let written = timeout(READ_WRITE_TIMEOUT, stream.write_all(&bytes)).await;
-        matches!(written, Ok(Ok(()))) && !is_last
+        is_open && self.write_ready_replies(stream).await
+    }
+
+    /// Returns `false` if the connection has failed.
+    async fn write_ready_replies(&mut self, stream: &mut TcpStream) -> bool {
+        let bytes = self.replies.encode_ready(self.session.uses_resp3);
+        matches!(
+            timeout(READ_WRITE_TIMEOUT, stream.write_all(&bytes)).await,
+            Ok(Ok(()))
+        )
+    }
+
+    /// Like `write_ready_replies`, but waits for replies for as long as `condition` holds.
+    async fn write_replies_while(
+        &mut self,
+        stream: &mut TcpStream,
+        condition: fn(&PendingReplies) -> bool,
+    ) -> bool {
+        while condition(&self.replies) {
+            self.replies.wait_for_oldest().await;
+            if !self.write_ready_replies(stream).await {
+                return false;
+            }
+        }
+        true
     }
 
     /// Executes the buffered commands, stopping early after a successful authentication. Returns
-    /// the replies, and whether to close the connection after them.
+    /// `false` if the connection should close after their replies.
     async fn execute_buffered_commands(
         &mut self,
+        stream: &mut TcpStream,
         buffer: &mut resp::CommandBuffer,
-    ) -> (Vec<Reply>, bool) {
-        let mut replies = Vec::new();
-        let was_unauthenticated = !self.session.is_authenticated();
+    ) -> bool {
+        let was_authenticated = self.session.is_authenticated();
         self.emit_retry_deadline = Instant::now() + EMIT_RETRY_TIMEOUT;
         // The key may have been revoked since the last read.
         if let Err(reply) = self.session.recheck_key().await {
-            return (vec![reply], true);
+            self.replies.push(PendingReply::Done(reply));
+            return false;
         }
-        loop {
-            let mut pipeline = Vec::new();
-            let mut has_more = true;
-            while pipeline.len() < MAX_PIPELINED_COMMANDS && has_more {
-                match buffer.next_command(
-                    self.session
-                        .command_limits(MAX_ARGS, self.server.max_event_bytes),
-                ) {
-                    Ok(Some(ParsedCommand::NameAndArgs(args))) if args.is_empty() => {}
-                    Ok(Some(ParsedCommand::NameAndArgs(args))) => {
-                        pipeline.push(self.execute_command(&args).await)
-                    }
-                    Ok(Some(ParsedCommand::Skipped(skipped))) => pipeline.push(
-                        CommandOutcome::ReplyReady(self.reply_to_skipped_command(&skipped)),
-                    ),
-                    Ok(None) => has_more = false,
-                    Err(error) => pipeline.push(CommandOutcome::ReplyAndClose(Reply::Error(
-                        format!("ERR {error}"),
-                    ))),
+        for count in 1_usize.. {
+            let limits = self
+                .session
+                .command_limits(MAX_ARGS, self.server.max_event_bytes);
+            let outcome = match buffer.next_command(limits) {
+                Ok(Some(ParsedCommand::NameAndArgs(args))) if args.is_empty() => continue,
+                Ok(Some(ParsedCommand::NameAndArgs(args))) => self.execute_command(&args).await,
+                Ok(Some(ParsedCommand::Skipped(skipped))) => {
+                    CommandOutcome::ReplyReady(self.reply_to_skipped_command(&skipped))
                 }
-                if matches!(pipeline.last(), Some(CommandOutcome::ReplyAndClose(_))) {
-                    break;
+                Ok(None) => break,
+                Err(error) => CommandOutcome::ReplyAndClose(Reply::Error(format!("ERR {error}"))),
+            };
+            let is_last = matches!(outcome, CommandOutcome::ReplyAndClose(_));
+            self.replies.push(match outcome {
+                CommandOutcome::ReplyReady(reply) | CommandOutcome::ReplyAndClose(reply) => {
+                    PendingReply::Done(reply)
                 }
-                if was_unauthenticated && self.session.is_authenticated() {
-                    has_more = false;
-                }
-                if pipeline.len() % COMMANDS_PER_YIELD == 0 {
-                    // Let other tasks run.
-                    tokio::task::yield_now().await;
-                }
+                CommandOutcome::Pending(reply) => PendingReply::Future(reply),
+            });
+            if is_last
+                || !self
+                    .write_replies_while(stream, PendingReplies::is_full)
+                    .await
+            {
+                return false;
             }
-            for outcome in pipeline {
-                match outcome {
-                    CommandOutcome::ReplyReady(reply) => replies.push(reply),
-                    CommandOutcome::EmitPending(pending) => {
-                        let server = &self.server;
-                        let committed = wait_for_commit(*pending).await;
-                        replies.push(match committed {
-                            // Redis would reply with the number of subscribed servers.
-                            Ok(()) => Reply::Integer(1),
-                            Err(reason) => server.publish_error_log.log_and_build_reply(&reason),
-                        });
-                    }
-                    CommandOutcome::ReplyAndClose(reply) => {
-                        replies.push(reply);
-                        return (replies, true);
-                    }
-                }
+            if !was_authenticated && self.session.is_authenticated() {
+                break;
             }
-            if !has_more {
-                return (replies, false);
+            if count.is_multiple_of(COMMANDS_PER_YIELD) {
+                tokio::task::yield_now().await;
             }
         }
+        true
     }
 
     /// Returns the reply to a command that was skipped. A PUBLISH is only logged, so that emitters
@@ -291,7 +314,6 @@ impl ClientConnection {
     async fn publish(&mut self, channel: &str, message: &Bytes) -> CommandOutcome {
         let RedisServer {
             local_node,
-            cluster_relay,
             publish_error_log,
             ..
         } = &*self.server;
@@ -314,16 +336,17 @@ impl ClientConnection {
                 if let Some(application) = application {
                     application.restrict(&mut request.rooms, &mut request.excluded_rooms);
                 }
-                match begin_emit(
-                    local_node,
-                    &mut self.emit_order_tracker,
-                    self.emit_retry_deadline,
-                    request,
-                )
-                .await
-                {
-                    Ok(pending) => CommandOutcome::EmitPending(Box::new(pending)),
-                    Err(reason) => report_failure(&reason),
+                let deadline = self
+                    .emit_retry_deadline
+                    .max(Instant::now() + MIN_EMIT_RETRY_WINDOW);
+                match submit_emit(&mut self.sender, deadline, request).await {
+                    Ok(emit) if emit.is_complete() => CommandOutcome::ReplyReady(PUBLISHED),
+                    Ok(emit) => CommandOutcome::Pending(Box::pin(reply_after_commit(
+                        self.server.clone(),
+                        emit,
+                        deadline,
+                    ))),
+                    Err(error) => report_failure(&error.to_string()),
                 }
             }
             EmitterAction::SocketAction(..) if !self.session.scopes.contains(Scope::Admin) => {
@@ -333,27 +356,16 @@ impl ClientConnection {
                 if let Some(application) = application {
                     target.restrict(&mut act, application);
                 }
-                // Deliver earlier emits first, so that a client receives them before it is removed.
-                cluster_relay
-                    .wait_before_action(local_node, &mut self.emit_order_tracker, &act)
-                    .await;
-                let found = cluster_relay
-                    .queries
-                    .apply_socket_action(local_node, target, act)
-                    .await;
-                if !found.unresponsive_peers.is_empty() {
-                    tracing::warn!(silent = ?found.unresponsive_peers, "some nodes did not confirm an emitter's socket action");
-                }
-                CommandOutcome::ReplyReady(Reply::Integer(
-                    i64::try_from(found.merged_value).unwrap_or(i64::MAX),
-                ))
+                let confirmed = self.sender.apply_action(target, act).await;
+                CommandOutcome::Pending(Box::pin(async {
+                    Reply::Integer(confirmed.await.merged_value.try_into().unwrap_or(i64::MAX))
+                }))
             }
             EmitterAction::ServerSideEmit(namespace, args) => {
-                cluster_relay.send_to_linked_servers(
-                    local_node,
-                    &encode_server_side_emit(application, &namespace, &args),
-                );
-                CommandOutcome::ReplyReady(Reply::Integer(1))
+                self.sender
+                    .send_to_servers(encode_server_side_emit(application, &namespace, &args))
+                    .await;
+                CommandOutcome::ReplyReady(PUBLISHED)
             }
         }
     }
@@ -370,49 +382,36 @@ fn select_application<'a>(local: &LocalNode, key: &'a str) -> Option<Application
     }
 }
 
-/// An accepted emit, whose reply is due at `retry_deadline`.
-struct RetryableEmit {
-    pending_emit: PendingEmit,
-    retry_deadline: Instant,
-}
-
-/// Starts an emit, ordered after the connection's earlier ones.
-async fn begin_emit(
-    local: &LocalNode,
-    order: &mut EmitOrderTracker,
+/// Submits an emit, retrying until `deadline` while the node joins its cluster.
+async fn submit_emit(
+    sender: &mut OrderedSender,
     deadline: Instant,
     mut request: EmitRequest,
-) -> Result<RetryableEmit, String> {
+) -> Result<Submitted<PendingEmit>, EmitError> {
     // The id deduplicates retries.
     request.idempotency_key = Some(format!("redis:{}", random::base62_string(16)));
-    let retry_deadline = deadline.max(Instant::now() + MIN_EMIT_RETRY_WINDOW);
     loop {
-        match local
-            .hub
-            .publish_ordered(local, order, request.clone())
-            .await
-        {
-            Ok(pending_emit) => {
-                return Ok(RetryableEmit {
-                    pending_emit,
-                    retry_deadline,
-                });
-            }
-            Err(EmitError::NodeJoiningCluster) if Instant::now() < retry_deadline => {
+        match sender.emit(request.clone()).await {
+            Err(EmitError::NodeJoiningCluster) if Instant::now() < deadline => {
                 sleep(EMIT_RETRY_DELAY).await
             }
-            Err(error) => return Err(error.to_string()),
+            result => return result,
         }
     }
 }
 
-/// Waits until an emit to recoverable rooms is committed. If that takes too long, the history
-/// goes on trying.
-async fn wait_for_commit(emit: RetryableEmit) -> Result<(), String> {
-    match timeout_at(emit.retry_deadline, emit.pending_emit.wait_for_commit()).await {
-        Ok(commit) => commit.map(drop).map_err(|error| error.to_string()),
-        Err(_) => Err("timed out committing the event; the node retries".to_owned()),
-    }
+/// Waits until an emit is committed. If that takes too long, the history goes on trying.
+async fn reply_after_commit(
+    server: Arc<RedisServer>,
+    emit: Submitted<PendingEmit>,
+    deadline: Instant,
+) -> Reply {
+    let reason = match timeout_at(deadline, emit.wait_for_commit()).await {
+        Ok(Ok(_)) => return PUBLISHED,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "timed out committing the event; the node retries".to_owned(),
+    };
+    server.publish_error_log.log_and_build_reply(&reason)
 }
 
 /// Encodes a `serverSideEmit` in the format that linked servers use among themselves.

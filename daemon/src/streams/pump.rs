@@ -19,6 +19,7 @@ use tidings_dataplane::{
     event::{DATABASE_CHANGE_ID_PREFIX, EmitRequest, Event},
     handler::BoxFuture,
     hub::{EmitError, LocalNode},
+    ingress::sender::OrderedSender,
 };
 use tidings_mongo::{
     ChangeEvent, ChangeReadOutcome, ChangeReader, ChangeStreamError, ChangedDocument, Mongo,
@@ -185,12 +186,9 @@ impl StreamContext {
             // Do not emit past the lease: another node may hold it, and this task will be stopped
             // soon.
             if Instant::now() < *lease_deadline.borrow() {
-                match self
-                    .local_node
-                    .hub
-                    .emit(&self.local_node, request.clone())
-                    .await
-                {
+                let mut sender = OrderedSender::new(self.local_node.clone());
+                let emit = async { sender.emit(request.clone()).await?.wait_for_commit().await };
+                match emit.await {
                     Ok(_) => {
                         self.metrics.emitted_changes.fetch_add(1, Relaxed);
                         return;

@@ -30,6 +30,7 @@ mod rebalance;
 mod recovery_soak;
 mod redis_replacement;
 mod relayed;
+mod removal_order;
 mod restored;
 mod shared_state;
 mod slow_links;

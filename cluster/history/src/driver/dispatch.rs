@@ -80,7 +80,12 @@ impl Driver {
                 feed,
                 position_tx: response,
             } => {
-                let is_fed = self.subscriptions.is_current_feed(slot, &room, &feed);
+                if feed.is_none() {
+                    // The caller next waits for the entries up to the position.
+                    self.run_actions();
+                }
+                let is_fed =
+                    feed.is_none_or(|feed| self.subscriptions.is_current_feed(slot, &room, &feed));
                 let up_to = self
                     .slot_protocol
                     .room_feed_position(slot, &room)

@@ -6,42 +6,27 @@
 use std::{collections::HashSet, sync::Arc};
 
 use crate::{
-    event::{EmitRequest, RoomClass},
+    event::{Emit, EmitRequest, RoomClass},
     handler::ApplicationHandler,
 };
 
-/// Prefix of an exclusion that names no sockets, but a room in whose log the emit is.
-const LOGGED_ROOM_MARKER_PREFIX: &str = "\u{1}\u{1}emit:logged:";
-
-/// Returns the emit to forward to the peers that call `exclude_logged_rooms`.
-pub(super) fn mark_logged_rooms(mut request: EmitRequest, rooms: &[Arc<str>]) -> EmitRequest {
-    let markers = rooms
-        .iter()
-        .map(|room| format!("{LOGGED_ROOM_MARKER_PREFIX}{room}"));
-    request.excluded_rooms.extend(markers);
-    request
-}
-
-/// Excludes from a forwarded emit the rooms that this node serves from the log. Returns `None` if
+/// Excludes from a copy of an emit the rooms that this node serves from the log. Returns `None` if
 /// no room is left.
-pub(super) fn exclude_logged_rooms(
-    mut request: EmitRequest,
+pub(crate) fn exclude_logged_rooms(
+    mut emit: Emit,
     handler: &dyn ApplicationHandler,
-) -> Option<EmitRequest> {
-    let rooms: Vec<Arc<str>> = request
-        .excluded_rooms
-        .extract_if(.., |it| it.starts_with(LOGGED_ROOM_MARKER_PREFIX))
-        .map(|marker| Arc::from(&marker[LOGGED_ROOM_MARKER_PREFIX.len()..]))
-        .filter(|room| handler.room_class(&request.namespace, room) == RoomClass::Recoverable)
-        .collect();
-    exclude_rooms(request, &rooms)
+) -> Option<Emit> {
+    let mut rooms = std::mem::take(&mut emit.options.logged_rooms);
+    rooms
+        .retain(|room| handler.room_class(&emit.request.namespace, room) == RoomClass::Recoverable);
+    exclude_rooms(&mut emit.request, &rooms).then_some(emit)
 }
 
-/// Turns some of an emit's rooms into exclusions. Returns `None` if no room is left.
-pub(super) fn exclude_rooms(mut request: EmitRequest, rooms: &[Arc<str>]) -> Option<EmitRequest> {
+/// Turns some of an emit's rooms into exclusions. Returns whether a room is left.
+pub(super) fn exclude_rooms(request: &mut EmitRequest, rooms: &[Arc<str>]) -> bool {
     match rooms.len() {
-        0 => return Some(request),
-        count if count >= request.rooms.len() => return None,
+        0 => return true,
+        count if count >= request.rooms.len() => return false,
         _ => {}
     }
     let excluded: HashSet<&str> = rooms.iter().map(|room| &**room).collect();
@@ -51,5 +36,5 @@ pub(super) fn exclude_rooms(mut request: EmitRequest, rooms: &[Arc<str>]) -> Opt
     request
         .excluded_rooms
         .extend(rooms.iter().map(|room| room.to_string()));
-    (!request.rooms.is_empty()).then_some(request)
+    !request.rooms.is_empty()
 }

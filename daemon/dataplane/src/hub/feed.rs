@@ -18,7 +18,7 @@ use crate::{
         room,
         slot::{LogOffset, SlotNo},
     },
-    event::{DeliveryMode, EncodedEvent},
+    event::{DeliveryMode, EmitOptions, EncodedEvent},
     recovery::event::LoggedEvent,
 };
 
@@ -39,13 +39,13 @@ pub async fn dispatch_history_events(
                     deliver_log_entry(&node, slot, entry, &mut delivered_copies).await;
                 }
                 if let Some(last) = entries.last() {
-                    node.hub
-                        .delivery_watermarks
-                        .advance(slot, last.position.seq);
+                    node.hub.delivery_watermarks.set(slot, last.position.seq);
                 }
                 drop(delivery_guard);
             }
-            HistoryEvent::RoomFeedInterrupted { room, .. } => {
+            HistoryEvent::RoomFeedInterrupted { slot, room } => {
+                // After a reset of the history, sequence numbers start again.
+                node.hub.delivery_watermarks.set(slot, 0);
                 if let Some((namespace, name)) = room::split_room_log_key(&room) {
                     let start_feed = || start_room_feed(&node, namespace, name);
                     let subscriptions = &node.linked_servers.subscriptions;
@@ -102,12 +102,13 @@ async fn deliver_log_entry(
     if shards == 0 && !has_subscribers {
         return;
     }
-    let logged = match LoggedEvent::decode(payload) {
+    let mut logged = match LoggedEvent::decode(payload) {
         Ok(logged) => logged,
         Err(error) => {
             return tracing::error!(%error, "failed to decode a recoverable event; it was not delivered");
         }
     };
+    let options = EmitOptions::take_from(&mut logged.excluded_rooms);
     let part = RoomTarget {
         namespace_id: number,
         room,
@@ -134,6 +135,7 @@ async fn deliver_log_entry(
             excluded_rooms: &excluded_rooms,
             event: &logged.event,
             volatile: false,
+            options: &options,
             emit_id: &String::from_utf8_lossy(emit_id),
         };
         for_servers.send_to_subscribers(node);

@@ -4,13 +4,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{
-    EmitError, Hub,
-    order::{EmitOrderTracker, RecipientMasks},
-    publish::{EmitSource, PendingEmit},
-};
+use super::Hub;
 use crate::{
-    event::{EmitRequest, RoomClass},
+    event::{Emit, RoomClass},
     linked_servers::{
         message::{ClientCommand, ClientNumber, shard_of_client},
         reserved_rooms,
@@ -23,17 +19,6 @@ const FAILOVER_BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// Maximum time that the next failover batch waits for busy servers.
 const BUSY_SERVER_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The nodes that a linked server's emit must reach. A server that is linked to several nodes sends
-/// the emit to each.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EmitNodeScope {
-    /// Whether to deliver only to this node's clients, because another node forwards the emit to
-    /// the rest of the cluster.
-    pub local_only: bool,
-    /// Nodes that get the emit directly from the server.
-    pub excluded_nodes: Vec<String>,
-}
 
 /// A linked server's commands for the clients of one shard, in order.
 pub(crate) type ShardCommands = Vec<(ClientNumber, ClientCommand)>;
@@ -82,30 +67,13 @@ impl LinkThread for ShardStateCell {
 }
 
 impl Hub {
-    /// Applies a linked server's commands in order. Waits for mailbox space, and for the server's
-    /// earlier emits to these clients.
+    /// Applies a linked server's commands in order. Waits for mailbox space.
     pub(crate) async fn apply_client_commands(
         &self,
-        order: &mut EmitOrderTracker,
         linked_server_id: u64,
         commands: ShardCommands,
         link_thread: &impl LinkThread,
     ) {
-        if !order.is_empty() {
-            let follows = commands
-                .iter()
-                .filter(|(_, command)| command.must_wait_for_earlier_emits());
-            let shard_mask = follows.fold(0, |all, (client, _)| {
-                all | 1_u64 << shard_of_client(*client)
-            });
-            let listeners = RecipientMasks {
-                shard_mask,
-                peer_mask: 0,
-            };
-            order
-                .wait_for_overlapping_appends(&self.overdue_log_appends, listeners)
-                .await;
-        }
         let mut by_shard: Vec<Vec<_>> = self.shards.iter().map(|_| Vec::new()).collect();
         for (client, command) in commands {
             if let Some(commands) = by_shard.get_mut(shard_of_client(client)) {
@@ -127,7 +95,10 @@ impl Hub {
             let Ok(permit) = shard.mailbox.reserve().await else {
                 continue;
             };
-            if commands.iter().any(|(_, command)| command.may_join_rooms()) {
+            if commands
+                .iter()
+                .any(|(_, command)| command.may_change_rooms())
+            {
                 shard.metrics.increment_pending_join_batches();
             }
             // Clients are waiting for replies, so skip the cooldown.
@@ -154,53 +125,6 @@ impl Hub {
                 });
                 let _ = shard.mailbox.send(resume).await;
             }
-        }
-    }
-
-    /// Publishes a linked server's emit. Returns `None` if this node has nothing to deliver.
-    pub async fn publish_from_linked_server(
-        &self,
-        plane: &DataPlane,
-        order: &mut EmitOrderTracker,
-        mut request: EmitRequest,
-        scope: &EmitNodeScope,
-    ) -> Result<Option<PendingEmit>, EmitError> {
-        let class = |room: &String| plane.client_handler.room_class(&request.namespace, room);
-        let volatile = request.volatile;
-        let is_recoverable = |room: &String| !volatile && class(room) == RoomClass::Recoverable;
-        if !scope.local_only && request.rooms.iter().any(is_recoverable) {
-            self.wait_for_pending_room_joins().await;
-        }
-        if scope.local_only {
-            request.local_only = true;
-            // The forwarding node appends to the recoverable rooms.
-            let (recoverable, others): (Vec<_>, Vec<_>) =
-                request.rooms.into_iter().partition(is_recoverable);
-            if others.is_empty() && !recoverable.is_empty() {
-                return Ok(None);
-            }
-            request.rooms = others;
-            request.excluded_rooms.extend(recoverable);
-        }
-        let pending = self.publish_skipping_nodes(
-            plane,
-            Some(order),
-            request,
-            &scope.excluded_nodes,
-            EmitSource::Local,
-        );
-        pending.await.map(Some)
-    }
-
-    /// Waits until shards have applied pending joins, because a socket gets a recoverable room's
-    /// events only from its join onwards.
-    async fn wait_for_pending_room_joins(&self) {
-        if self
-            .shards
-            .iter()
-            .any(|shard| shard.metrics.has_pending_room_joins())
-        {
-            self.query_shards(|_| ()).await;
         }
     }
 
@@ -243,11 +167,8 @@ impl Hub {
 
 /// Returns whether an emit or action is an adapter's, and this node's clients belong to another
 /// application: that of the default settings, which no linked server has replaced.
-pub(crate) fn skips_own_clients(plane: &DataPlane, excluded_rooms: &[String]) -> bool {
-    excluded_rooms
-        .iter()
-        .any(|it| it == reserved_rooms::ADAPTER_MARKER)
-        && plane.client_handler.can_cede_namespaces()
+pub(crate) fn skips_own_clients(plane: &DataPlane, is_from_adapter: bool) -> bool {
+    is_from_adapter && plane.client_handler.can_cede_namespaces()
 }
 
 /// Returns whether a linked server may hold sockets in a namespace that this node does not serve.
@@ -261,11 +182,11 @@ pub(super) fn may_use_namespace(plane: &DataPlane, namespace: &str) -> bool {
 
 /// Returns whether linked servers may have joined sockets to an emit's live rooms. They do not wait
 /// until peers know of a join, so the emit must reach every node with sockets in the namespace.
-pub(crate) fn is_namespace_wide(plane: &DataPlane, request: &EmitRequest) -> bool {
+pub(crate) fn is_namespace_wide(plane: &DataPlane, emit: &Emit) -> bool {
     let (handler, directory) = (&plane.client_handler, &plane.peers.server_directory);
     directory.may_have_servers()
-        && (handler.is_namespace_linked(&request.namespace)
-            || reserved_rooms::find_sender(&request.excluded_rooms).is_some()
+        && (handler.is_namespace_linked(&emit.request.namespace)
+            || emit.options.server_id.is_some()
             || handler.can_cede_namespaces() && directory.read().has_servers())
 }
 
@@ -284,8 +205,9 @@ pub(crate) fn add_numeric_aliases(plane: &DataPlane, namespace: &str, rooms: &mu
 
 /// Applies `add_numeric_aliases` to an emit, unless a linked server sent it or a peer has already
 /// done so.
-pub(crate) fn add_numeric_aliases_to_emit(plane: &DataPlane, request: &mut EmitRequest) {
-    if !request.local_only && reserved_rooms::find_sender(&request.excluded_rooms).is_none() {
+pub(crate) fn add_numeric_aliases_to_emit(plane: &DataPlane, emit: &mut Emit) {
+    let request = &mut emit.request;
+    if !request.local_only && emit.options.server_id.is_none() {
         add_numeric_aliases(plane, &request.namespace, &mut request.rooms);
         add_numeric_aliases(plane, &request.namespace, &mut request.excluded_rooms);
     }

@@ -13,8 +13,8 @@ use super::{
     Hub, dedup::EmitOrigin, publish::PendingAcks, subscribers::EmitPart, unique_room_names,
 };
 use crate::{
-    event::{AckReport, EmitRequest, RoomClass, unique_rooms_or_broadcast},
-    linked_servers::{application::subscriber_rooms, reserved_rooms},
+    event::{AckReport, Emit, RoomClass, unique_rooms_or_broadcast},
+    linked_servers::application::subscriber_rooms,
     peers::{
         frame::{self, FrameDecodeError, RemoteAckRequest, tag},
         sequence::SequenceNumber,
@@ -25,7 +25,7 @@ use crate::{
 /// An emit on its way to namespace subscribers.
 #[derive(Clone, Copy)]
 pub(super) struct NamespaceEvent<'a> {
-    pub(super) request: &'a EmitRequest,
+    pub(super) emit: &'a Emit,
     pub(super) emit_id: &'a str,
     /// Whether its sender may retry the emit, and expects it to be delivered once.
     pub(super) needs_dedup: bool,
@@ -39,14 +39,14 @@ impl NamespaceEvent<'_> {
         sequence: SequenceNumber,
         call: Option<RemoteAckRequest>,
     ) -> u64 {
-        let request = self.request;
+        let request = &self.emit.request;
         let rooms = subscriber_rooms(&request.rooms, &request.excluded_rooms);
         plane
             .peers
             .forward_to_rooms(&request.namespace, &rooms, || {
                 let mut bytes = vec![tag::NAMESPACE_EVENT, self.needs_dedup.into()];
                 sequence.write_to(&mut bytes);
-                bytes.extend(frame::encode(request, self.emit_id, call, &[]));
+                bytes.extend(frame::encode(self.emit, self.emit_id, call, &[]));
                 bytes
             })
     }
@@ -55,10 +55,10 @@ impl NamespaceEvent<'_> {
     fn is_live_room(self, plane: &DataPlane, room: &str) -> bool {
         match plane
             .client_handler
-            .room_class(&self.request.namespace, room)
+            .room_class(&self.emit.request.namespace, room)
         {
             RoomClass::Live => true,
-            RoomClass::Recoverable => self.request.volatile,
+            RoomClass::Recoverable => self.emit.request.volatile,
             RoomClass::Conflated(_) => false,
         }
     }
@@ -67,25 +67,29 @@ impl NamespaceEvent<'_> {
 impl Hub {
     /// Sends an emit that has started on this node.
     pub(super) fn publish_namespace_event(&self, plane: &DataPlane, event: NamespaceEvent<'_>) {
-        let send = |request: &EmitRequest| {
-            let event = NamespaceEvent { request, ..event };
+        let send = |emit: &Emit| {
+            let event = NamespaceEvent { emit, ..event };
             plane.peers.sequencer.send(|sequence| {
                 self.deliver_namespace_event(plane, event, Some(sequence), None);
                 event.forward(plane, sequence, None);
             });
         };
         let is_live = |room: &String| event.is_live_room(plane, room);
-        let rooms = &event.request.rooms;
-        if event.request.local_only {
+        let rooms = &event.emit.request.rooms;
+        if event.emit.request.local_only {
             self.deliver_namespace_event(plane, event, None, None);
         } else if rooms.iter().all(is_live) || !rooms.iter().any(is_live) {
-            send(event.request);
+            send(event.emit);
         } else {
-            let mut part = event.request.clone();
-            let live_rooms = part.rooms.extract_if(.., |room| is_live(room)).collect();
+            let mut part = event.emit.clone();
+            let live_rooms = part
+                .request
+                .rooms
+                .extract_if(.., |room| is_live(room))
+                .collect();
             send(&part);
-            part.excluded_rooms.append(&mut part.rooms);
-            part.rooms = live_rooms;
+            part.request.excluded_rooms.append(&mut part.request.rooms);
+            part.request.rooms = live_rooms;
             send(&part);
         }
     }
@@ -95,11 +99,11 @@ impl Hub {
     pub(crate) fn publish_namespace_event_with_ack(
         &self,
         plane: &DataPlane,
-        request: &EmitRequest,
+        emit: &Emit,
         call: RemoteAckRequest,
     ) -> (PendingAcks, u64) {
         let event = NamespaceEvent {
-            request,
+            emit,
             emit_id: "",
             needs_dedup: false,
         };
@@ -117,13 +121,15 @@ impl Hub {
     ) -> Result<Option<(RemoteAckRequest, PendingAcks)>, FrameDecodeError> {
         let [_tag, needs_dedup] = bytes.try_get_u16().or(Err(FrameDecodeError))?.to_be_bytes();
         let sequence = SequenceNumber::read_from(&mut bytes).ok_or(FrameDecodeError)?;
-        let emit = frame::decode(bytes)?;
+        let frame::ForwardedEmit {
+            emit, ack_request, ..
+        } = frame::decode(bytes)?;
         let event = NamespaceEvent {
-            request: &emit.request,
+            emit: &emit,
             emit_id: emit.request.idempotency_key.as_deref().unwrap_or_default(),
             needs_dedup: needs_dedup != 0,
         };
-        let Some(call) = emit.ack_request else {
+        let Some(call) = ack_request else {
             self.deliver_namespace_event(plane, event, Some(sequence), None);
             return Ok(None);
         };
@@ -154,12 +160,12 @@ impl Hub {
         sequence: Option<SequenceNumber>,
         report_tx: Option<&UnboundedSender<AckReport>>,
     ) -> usize {
-        let (request, linked) = (event.request, &plane.linked_servers);
+        let (request, linked) = (&event.emit.request, &plane.linked_servers);
         let subscribed = subscriber_rooms(&request.rooms, &request.excluded_rooms);
         let mut servers = linked
             .subscriptions
             .subscribers(&request.namespace, &subscribed);
-        let sender = reserved_rooms::find_sender(&request.excluded_rooms);
+        let sender = event.emit.options.server_id.as_deref();
         servers.retain(|it| Some(&*it.info.id) != sender);
         if servers.is_empty() {
             return 0;
@@ -180,10 +186,8 @@ impl Hub {
             linked.exclude_server_delivery(&mut excluded_rooms);
         }
         let mut queued =
-            EmitPart::of(request, event.emit_id, &rooms, &excluded_rooms).to_room_event();
-        queued
-            .excluded_rooms
-            .retain(|it| !reserved_rooms::is_node_marker(it));
+            EmitPart::of(event.emit, event.emit_id, &rooms, &excluded_rooms).to_room_event();
+
         queued.sequence = sequence;
         let queued = Arc::new(queued);
         for server in &servers {

@@ -1,9 +1,8 @@
-//! Queries across all shards, and operator actions on sockets and rooms.
+//! Queries across all shards, and changes to the sessions of their sockets.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
-    time::Duration,
 };
 
 use tidings_common::claims::Claims;
@@ -11,10 +10,8 @@ use tidings_history::slots::RecoveryRecordOwner;
 use tidings_storage::{Revocation, Session};
 use tokio::sync::oneshot;
 
-use super::{Hub, linked_servers::add_numeric_aliases, subscribers};
-use crate::shard::{
-    command::Command, context::DataPlane, state::ShardState, target::NewUserByEndedSession,
-};
+use super::Hub;
+use crate::shard::{command::Command, state::ShardState, target::NewUserByEndedSession};
 
 pub use crate::shard::target::{SocketAction, SocketInfo, SocketSelector};
 
@@ -68,45 +65,6 @@ impl Hub {
             }
         }
         all
-    }
-
-    /// Applies an action to the matching sockets, including those that linked servers hold, and
-    /// returns their number.
-    pub async fn apply_socket_action(
-        &self,
-        plane: &DataPlane,
-        mut target: SocketSelector,
-        mut action: SocketAction,
-    ) -> usize {
-        if let Some(namespace) = &target.namespace {
-            add_numeric_aliases(plane, namespace, &mut target.rooms);
-            add_numeric_aliases(plane, namespace, &mut target.except);
-            if let SocketAction::Leave(rooms) = &mut action {
-                add_numeric_aliases(plane, namespace, rooms);
-            }
-        }
-        let (in_shards, in_servers) = tokio::join!(
-            self.apply_socket_action_in_shards(target.clone(), action.clone()),
-            subscribers::apply_socket_action(plane, &target, &action),
-        );
-        in_shards + in_servers
-    }
-
-    /// Waits up to a second for joins of recoverable rooms to take effect.
-    async fn apply_socket_action_in_shards(
-        &self,
-        target: SocketSelector,
-        act: SocketAction,
-    ) -> usize {
-        const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
-        let (target, act) = (Arc::new(target), Arc::new(act));
-        let results = self
-            .query_shards(move |state| state.apply_socket_action(&target, &act))
-            .await;
-        let (counts, pending_commits): (Vec<usize>, Vec<Vec<_>>) = results.into_iter().unzip();
-        let committed = futures_util::future::join_all(pending_commits.into_iter().flatten());
-        let _ = tokio::time::timeout(COMMIT_TIMEOUT, committed).await;
-        counts.into_iter().sum()
     }
 
     /// Disconnects a user's sockets in the given sessions, and returns their number.

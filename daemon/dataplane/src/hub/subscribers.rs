@@ -15,17 +15,17 @@ use tidings_protocol::socket;
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::actions::ActionOutcome;
 use crate::{
     cursor::room::room_log_key,
     event::{
-        AckReport, BROADCAST_ROOM, EVERYWHERE_MARKER, EmitRequest, Event, RoomClass,
-        split_exclusions, unique_rooms_or_broadcast,
+        AckReport, BROADCAST_ROOM, Emit, EmitOptions, Event, RoomClass, split_exclusions,
+        unique_rooms_or_broadcast,
     },
     linked_servers::{
         LinkedServer,
         application::{split_key, subscriber_rooms},
         message::{MessageToServer, Packet, RoomAction, RoomChange, RoomEvent},
-        reserved_rooms,
         subscriptions::FeedTask,
     },
     shard::{
@@ -47,18 +47,23 @@ pub(super) struct EmitPart<'a> {
     pub(super) excluded_rooms: &'a [Arc<str>],
     pub(super) event: &'a Event,
     pub(super) volatile: bool,
+    pub(super) options: &'a EmitOptions,
     pub(super) emit_id: &'a str,
 }
 
 impl<'a> EmitPart<'a> {
     pub(super) fn of(
-        request: &'a EmitRequest,
+        emit: &'a Emit,
         emit_id: &'a str,
         rooms: &'a [Arc<str>],
         excluded_rooms: &'a [Arc<str>],
     ) -> Self {
+        let Emit {
+            request, options, ..
+        } = emit;
         Self {
             namespace: &request.namespace,
+            options,
             rooms,
             excluded_rooms,
             event: &request.event,
@@ -100,11 +105,7 @@ impl<'a> EmitPart<'a> {
 
     fn subscribers(&self, plane: &DataPlane) -> Vec<Arc<LinkedServer>> {
         let subscriptions = &plane.linked_servers.subscriptions;
-        let mut servers = match self
-            .excluded_rooms
-            .iter()
-            .any(|it| **it == *EVERYWHERE_MARKER)
-        {
+        let mut servers = match self.options.is_everywhere {
             true => subscriptions.subscribers(self.namespace, &[BROADCAST_ROOM]),
             false => subscriptions.subscribers(self.namespace, self.rooms),
         };
@@ -121,22 +122,24 @@ impl<'a> EmitPart<'a> {
                 servers.push(server);
             }
         }
-        servers.retain(|it| Some(&*it.info.id) != reserved_rooms::find_sender(self.excluded_rooms));
+        servers.retain(|it| Some(&*it.info.id) != self.options.server_id.as_deref());
         servers
     }
 
     pub(super) fn to_room_event(&self) -> RoomEvent {
-        let options = reserved_rooms::encoding_options(self.excluded_rooms);
+        let options = self.options.encoding;
         let attachments = &self.event.attachments;
         let mut data = format!("[{}", options.name_as_json(&self.event.name));
         for arg in &self.event.args {
             data.extend([",", arg.get()]);
         }
         data.push(']');
+        let mut excluded_rooms = <[_; 2]>::from(split_exclusions(self.excluded_rooms)).concat();
+        excluded_rooms.extend(self.options.to_server_marker());
         RoomEvent {
             namespace: self.namespace.to_owned(),
             rooms: self.rooms.to_vec(),
-            excluded_rooms: <[_; 2]>::from(split_exclusions(self.excluded_rooms)).concat(),
+            excluded_rooms,
             volatile: self.volatile,
             emit_id: self.emit_id.to_owned(),
             sequence: None,
@@ -152,23 +155,21 @@ impl<'a> EmitPart<'a> {
     }
 }
 
-/// Has the subscribers apply an action to the sockets that they hold, and returns the number of
-/// those. Selectors by user never match, because only the node knows users.
-pub(super) async fn apply_socket_action(
+/// Has the subscribers apply an action to the sockets that they hold.
+/// Returns `None` if it cannot select any. Selectors by user never match, because only the node knows users.
+pub(super) fn start_socket_action(
     plane: &DataPlane,
     target: &SocketSelector,
     action: &SocketAction,
-) -> usize {
+) -> Option<impl Future<Output = ActionOutcome> + use<>> {
     let change = match action {
         SocketAction::Join(rooms) => RoomChange::Join(rooms.clone()),
         SocketAction::Leave(rooms) => RoomChange::Leave(rooms.clone()),
         SocketAction::Disconnect { close } => RoomChange::Disconnect { close: *close },
-        SocketAction::CloseTransport => return 0,
+        SocketAction::CloseTransport => return None,
     };
     let selects_rooms = target.everybody || !target.rooms.is_empty();
-    let Some(namespace) = target.namespace.as_ref().filter(|_| selects_rooms) else {
-        return 0;
-    };
+    let namespace = target.namespace.as_ref().filter(|_| selects_rooms)?;
     let names = if target.everybody {
         &[]
     } else {
@@ -196,16 +197,21 @@ pub(super) async fn apply_socket_action(
         let request_id = server.request_reports(report_tx.clone());
         server.send(MessageToServer::RoomAction(action.clone(), request_id));
     }
-    let mut count = 0;
-    let collect = async {
-        for _ in &servers {
-            if let Some(AckReport::SentToSockets(sockets)) = report_rx.recv().await {
-                count += sockets.len();
+    Some(async move {
+        let mut sockets = 0;
+        let collect = async {
+            for _ in &servers {
+                if let Some(AckReport::SentToSockets(ids)) = report_rx.recv().await {
+                    sockets += ids.len();
+                }
             }
+        };
+        let is_confirmed = timeout(ACTION_TIMEOUT, collect).await.is_ok();
+        ActionOutcome {
+            sockets,
+            is_confirmed,
         }
-    };
-    let _ = timeout(ACTION_TIMEOUT, collect).await;
-    count
+    })
 }
 
 /// Subscribes this node to a room's feed, if the room is recoverable.
@@ -275,6 +281,7 @@ mod tests {
             attachments: vec![buffer.slice(..1)],
         };
         let part = EmitPart {
+            options: &EmitOptions::default(),
             namespace: "/",
             rooms: &[],
             excluded_rooms: &[],

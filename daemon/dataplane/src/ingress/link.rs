@@ -7,15 +7,12 @@
 //! | `read_buffer` | frees the read buffer after a large message |
 //! | `subscriptions` | the rooms that a server has subscribed to |
 //! | `roster` | tells a server of the application's other servers, and of a drain |
-//! | `commands` | executes a server's requests in order |
-//! | `joins`, `leaves` | keep later requests from overtaking a change of rooms |
+//! | `commands` | passes a server's requests to its sender |
 //! | `idle` | the idle timeout |
 //! | `streams` | a second WebSocket, which multiplexes the clients that a server proxies |
 
 mod commands;
 mod idle;
-mod joins;
-mod leaves;
 mod read_buffer;
 mod roster;
 mod streams;
@@ -283,13 +280,13 @@ impl ServerLink {
                 }
             }
         };
+        let mut handler = RequestHandler::new(
+            local_node.clone(),
+            cluster_relay,
+            server.clone(),
+            link_thread,
+        );
         let reading = async {
-            let mut handler = RequestHandler::new(
-                local_node.clone(),
-                cluster_relay.clone(),
-                server.clone(),
-                link_thread,
-            );
             if handler.execute_batch(rest).await.is_break() {
                 return CloseReason::ServerLeft;
             }
@@ -297,7 +294,16 @@ impl ServerLink {
             handler.wait_until_announced().await;
             let mut buffer_shrinker = ReadBufferShrinker::default();
             loop {
-                let Some(Ok(message)) = idle_timer.run_during(incoming.next()).await else {
+                // Both are cancel-safe.
+                let message = tokio::select! {
+                    biased;
+                    Some(request) = handler.next_due() => {
+                        handler.complete(request).await;
+                        continue;
+                    }
+                    message = idle_timer.run_during(incoming.next()) => message,
+                };
+                let Some(Ok(message)) = message else {
                     return CloseReason::ConnectionEnded;
                 };
                 buffer_shrinker.on_message(&message);
@@ -326,7 +332,9 @@ impl ServerLink {
             reason = watchdog => reason.unwrap_or(CloseReason::ConnectionEnded),
         };
         drop(both);
-        unregister_lost_server(&local_node, &cluster_relay, &server, &reason);
+        handler.finish().await;
+        drop(handler);
+        unregister_lost_server(&local_node, &server, &reason);
         if let Some(frame) = reason.close_frame() {
             let _ = timeout(HANDSHAKE_TIMEOUT, out.send(Message::Close(Some(frame)))).await;
         }
@@ -406,12 +414,7 @@ fn server_info_from_ready(ready: ReadyMessage) -> ServerInfo {
 }
 
 /// Marks a server as lost, which starts failover, and notifies the other servers.
-fn unregister_lost_server(
-    local: &LocalNode,
-    relay: &ClusterRelay,
-    server: &Arc<LinkedServer>,
-    reason: &CloseReason,
-) {
+fn unregister_lost_server(local: &LocalNode, server: &Arc<LinkedServer>, reason: &CloseReason) {
     let info = &server.info;
     let clients = server.client_count();
     match reason {
@@ -433,7 +436,7 @@ fn unregister_lost_server(
         recipient_id: None,
         body: None,
     };
-    relay.send_to_linked_servers(local, &message);
+    message.send(local);
 }
 
 /// Fails over the clients of lost servers for as long as the node runs.

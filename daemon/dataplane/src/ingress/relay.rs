@@ -12,6 +12,7 @@
 //! | `emit` | applies forwarded frames |
 //! | `linked_servers` | messages between linked servers |
 //! | `server_directory` | exchanges the lists of linked servers |
+//! | `actions` | applies joins, leaves and disconnects on all nodes |
 //! | `barrier` | waits until peers have applied what was forwarded |
 //! | `pubsub` | counts pub/sub subscribers across nodes |
 //! | `acks` | collects acknowledgements across nodes |
@@ -27,14 +28,15 @@
 //! | `tunnel_header` | PURE: wire format of the header that opens a WebSocket tunnel |
 //! | `transport_options` | looks up the options of a connection on another node |
 //! | `client_proxy` | proxies clients to the node that holds their connection |
-//! | `query` | cluster-wide queries and operator actions |
+//! | `query` | cluster-wide queries |
 //! | `rebalance` | moves clients from nodes above their share |
 //! | `admin_watchers` | the Admin UI across nodes |
 //! | `tail` | collects the lines of `tidings tail` |
 
-mod acks;
+pub(super) mod acks;
+pub(super) mod actions;
 mod admin_watchers;
-mod barrier;
+pub(super) mod barrier;
 mod client_proxy;
 mod emit;
 mod latest_values;
@@ -44,9 +46,9 @@ mod node_summary;
 mod presence;
 mod proxied_request;
 mod pubsub;
-mod query;
+pub(super) mod query;
 mod rebalance;
-mod removals;
+pub(super) mod removals;
 mod replication;
 mod revocation;
 mod rpc;
@@ -65,7 +67,6 @@ use tidings_cluster::{
     ApplicationCallbacks, BoxFuture, ClientTunnel, Cluster, ClusterEvent, Peer, proto::LostTopics,
 };
 use tidings_common::clock::now_ms;
-use tokio::sync::watch;
 
 use crate::{ingress::pubsub::PubSub, peers::Peers};
 pub use acks::PendingClusterAcks;
@@ -93,7 +94,7 @@ pub struct ClusterRelay {
     /// The channels of `listen.pubsub`.
     pub pubsub: Arc<PubSub>,
     ack_collector: PeerAckCollector,
-    flushes: watch::Sender<barrier::Flushes>,
+    action_inbox: actions::ActionInbox,
     session_lookup: Arc<SessionLookup>,
     /// Sends changes of the shared state to peers.
     pub replicator: Arc<Replicator>,
@@ -101,7 +102,7 @@ pub struct ClusterRelay {
     pub replica: Arc<Replica>,
     /// Connects clients to the node that holds their connection.
     pub client_proxy: ClientProxy,
-    /// Queries and changes the sockets of all nodes.
+    /// Queries the sockets of all nodes.
     pub queries: ClusterQueries,
     /// Evens out the clients of all nodes.
     pub rebalancer: Arc<Rebalancer>,
@@ -128,7 +129,7 @@ impl ClusterRelay {
             client_proxy: ClientProxy::new(peers.clone(), local_node.clone()),
             rebalancer: Arc::new(Rebalancer::new(local_node.clone())),
             replica: Arc::new(replica),
-            flushes: watch::Sender::default(),
+            action_inbox: actions::ActionInbox::default(),
             ack_collector: PeerAckCollector::default(),
             peers,
             local_node,
@@ -201,7 +202,7 @@ impl ApplicationCallbacks for ClusterRelay {
             }
             ClusterEvent::PeerDown(name) => {
                 self.peers.on_peer_down(&name);
-                self.flushes.send_modify(|it| it.remove_peer(&name));
+
                 self.replica.stop_replicating_with(&name);
                 self.refresh_admin_view_after_peer_loss();
                 if let Some(local) = self.local_node.upgrade() {

@@ -256,12 +256,20 @@ impl ClientCommand {
         }
     }
 
-    /// Returns whether the command may add a socket to rooms, which admitting it also does.
-    pub(crate) fn may_join_rooms(&self) -> bool {
+    /// Returns whether the command ends a socket or its connection.
+    pub(crate) fn is_disconnect(&self) -> bool {
         match self {
-            Self::SendPacket { packet, .. } => packet.text.starts_with('0'),
-            Self::JoinRooms(..) => true,
-            Self::CloseConnection | Self::LeaveRooms(..) | Self::SetSocketData(..) => false,
+            Self::SendPacket { packet, .. } => packet.text.starts_with('1'),
+            _ => *self == Self::CloseConnection,
+        }
+    }
+
+    /// Returns whether the command may change a socket's rooms, as admitting it also does.
+    pub(crate) fn may_change_rooms(&self) -> bool {
+        match self {
+            Self::SendPacket { packet, .. } => packet.text.starts_with(['0', '1']),
+            Self::JoinRooms(..) | Self::LeaveRooms(..) | Self::CloseConnection => true,
+            Self::SetSocketData(..) => false,
         }
     }
 }

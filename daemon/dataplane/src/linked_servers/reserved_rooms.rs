@@ -1,25 +1,6 @@
 //! PURE: room names with a special meaning for linked servers. `docs/link.md` lists them.
 
-use std::sync::Arc;
-
 use super::application::split_key;
-use crate::event::EncodingOptions;
-
-/// Prefix of exclusions that name no sockets, but mark a property of a linked server's emit. As
-/// exclusions, they pass unchanged through peers of any version.
-const MARKER_PREFIX: &str = "\u{1}\u{1}emit:";
-
-/// Prefix of the marker with the id of the server that sent the emit.
-const SENDER_PREFIX: &str = "\u{1}\u{1}emit:from:";
-
-/// Marks an event whose name is a number rather than a string.
-pub(crate) const NUMERIC_NAME_MARKER: &str = "\u{1}\u{1}emit:numeric-name";
-
-/// Marks an event that must not be compressed.
-const UNCOMPRESSED_MARKER: &str = "\u{1}\u{1}emit:uncompressed";
-
-/// Marks an emit or action of an adapter.
-pub(crate) const ADAPTER_MARKER: &str = "\u{1}\u{1}emit:adapter";
 
 /// The room to which a server subscribes for all events of its application in a namespace. The
 /// events for all applications are sent to it, and the others to `application_events_room`.
@@ -42,36 +23,6 @@ pub(crate) fn is_roll_call_room(key: &str) -> bool {
     split_key(key).1 == ROLL_CALL_ROOM
 }
 
-/// Returns whether an exclusion is a marker that only nodes read.
-pub(crate) fn is_node_marker(room: &str) -> bool {
-    room.starts_with(MARKER_PREFIX) && room != UNCOMPRESSED_MARKER
-}
-
-/// Returns the exclusion that marks an emit as sent by the server with this id.
-pub(crate) fn sender_marker(server_id: &str) -> String {
-    format!("{SENDER_PREFIX}{server_id}")
-}
-
-/// Returns the id of the linked server that sent an emit with these exclusions, if any did.
-pub(crate) fn find_sender(excluded_rooms: &[impl AsRef<str>]) -> Option<&str> {
-    let mut rooms = excluded_rooms.iter();
-    rooms.find_map(|room| room.as_ref().strip_prefix(SENDER_PREFIX))
-}
-
-/// Returns the encoding that the markers among an emit's exclusions ask for.
-pub(crate) fn encoding_options(excluded_rooms: &[Arc<str>]) -> EncodingOptions {
-    let has = |marker: &str| excluded_rooms.iter().any(|room| **room == *marker);
-    EncodingOptions {
-        has_numeric_name: has(NUMERIC_NAME_MARKER),
-        is_uncompressed: has(UNCOMPRESSED_MARKER),
-    }
-}
-
-/// Removes the markers, which shards need not look up.
-pub(crate) fn remove_markers(excluded_rooms: &mut Vec<Arc<str>>) {
-    excluded_rooms.retain(|room| !room.starts_with(MARKER_PREFIX));
-}
-
 /// Returns the room of the number that `key` spells, if it spells one. Backends name rooms only by
 /// text, so their `"42"` also means a server's room `42`.
 pub(crate) fn numeric_alias(key: &str) -> Option<String> {
@@ -87,15 +38,6 @@ pub(crate) fn numeric_alias(key: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sender_marker_is_found_and_removed() {
-        let mut rooms: Vec<Arc<str>> = vec!["a".into(), sender_marker("s1").into()];
-        assert_eq!(find_sender(&rooms), Some("s1"));
-        remove_markers(&mut rooms);
-        assert_eq!(rooms, ["a".into()]);
-        assert_eq!(find_sender(&rooms), None);
-    }
 
     #[test]
     fn only_numbers_have_a_numeric_alias() {

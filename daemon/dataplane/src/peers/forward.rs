@@ -9,11 +9,11 @@ use tidings_cluster::Cluster;
 
 use super::{
     Peers,
-    frame::{self, EmitDependency, RemoteAckRequest},
+    frame::{self, EmitDependency, RemoteAckRequest, tag},
     room_hash,
 };
 use crate::{
-    event::{BROADCAST_ROOM, EVERYWHERE_MARKER, EmitRequest},
+    event::{BROADCAST_ROOM, Emit},
     ids::node_name_hash_of_socket_id,
 };
 
@@ -21,10 +21,10 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(crate) struct ForwardOptions<'a> {
     pub(crate) id: &'a str,
-    /// Nodes that receive the emit another way.
-    pub(crate) skip_nodes: &'a [String],
-    /// The recoverable events that the emit must follow; `None` if all its rooms are conflated.
-    pub(crate) after: Option<&'a [EmitDependency]>,
+    /// Whether the emit follows the commits so far. Conflated values do not.
+    pub(crate) is_ordered: bool,
+    /// Asks the peers to collect acknowledgements.
+    pub(crate) ack_request: Option<RemoteAckRequest>,
     /// The emit's version as a value of conflated rooms.
     pub(crate) value_version: Option<u64>,
     /// Whether the emit goes to every peer with sockets in its namespace, whatever their rooms.
@@ -35,113 +35,80 @@ impl Peers {
     /// Returns the bitmask of peers that have reported their recoverable rooms.
     pub(crate) fn peer_mask_with_known_classes(&self) -> u64 {
         let names: Vec<_> = self.room_classes().known_peers().cloned().collect();
-        self.cluster()
-            .map_or(0, |cluster| peer_mask_from_names(cluster, &names))
+        self.mask_of(&names)
     }
 
-    /// Forwards a locally delivered emit to the interested peers in `peer_mask`. Never blocks.
+    /// Forwards a locally delivered emit to the interested peers in `peer_mask`, and returns their
+    /// bitmask. Never blocks.
     pub(crate) fn forward_emit(
         &self,
-        request: &EmitRequest,
+        emit: &Emit,
         peer_mask: u64,
         options: ForwardOptions<'_>,
-    ) {
+    ) -> u64 {
         let Some(cluster) = self.cluster() else {
-            return;
+            return 0;
         };
         let peers = peer_mask
-            & self.interested_peer_mask(cluster, request, options.is_namespace_wide)
-            & !peer_mask_from_names(cluster, options.skip_nodes);
-        let send = |after: &[EmitDependency]| {
-            let mut bytes = frame::encode(request, options.id, None, after);
+            & self.interested_peer_mask(cluster, emit, options.is_namespace_wide)
+            & !peer_mask_from_names(cluster, &emit.skip_nodes);
+        let encode = |commits: &[EmitDependency]| {
+            let mut bytes = frame::encode(emit, options.id, options.ack_request, commits);
             if let Some(version) = options.value_version {
                 frame::append_value_version(&mut bytes, version);
             }
-            cluster.forward_frame(peers, &bytes)
+            bytes
         };
-        match options.after {
+        match options.is_ordered {
             _ if peers == 0 => {}
-            Some(after) => self.send_with_emit_dependencies(peers, after, send),
-            None => send(&[]),
-        }
-    }
-
-    /// Forwards an emit whose acknowledgements the peers collect. Returns the bitmask of those
-    /// peers.
-    pub(crate) fn forward_emit_with_ack(
-        &self,
-        cluster: &Cluster,
-        request: &EmitRequest,
-        call: RemoteAckRequest,
-        options: ForwardOptions<'_>,
-    ) -> u64 {
-        let peers = self.interested_peer_mask(cluster, request, options.is_namespace_wide)
-            & !peer_mask_from_names(cluster, options.skip_nodes);
-        if peers != 0 {
-            let (id, after) = (options.id, options.after.unwrap_or_default());
-            self.send_with_emit_dependencies(peers, after, |after| {
-                cluster.forward_frame(peers, &frame::encode(request, id, Some(call), after));
-            });
+            true => self.forward_with_commits(peers, encode),
+            false => cluster.forward_frame(peers, &encode(&[])),
         }
         peers
     }
 
-    /// Records a commit in a room with members on `peers`, just before its emitter gets the result.
-    pub(crate) fn record_recent_commit(&self, dependency: EmitDependency, peers: u64) {
-        let now = Instant::now();
-        self.removal_dependencies
-            .lock()
-            .add(dependency.clone(), peers, now);
-        self.recent_commits.lock().add(dependency, peers, now);
-    }
-
-    /// Calls `send` with `after` plus the recent commits that no earlier call has listed, unless there
-    /// are none. `send` must forward them to all peers.
-    pub(crate) fn send_removal_dependencies(
-        &self,
-        after: &[EmitDependency],
-        send: impl FnOnce(&[EmitDependency]),
-    ) {
-        // Held while sending, so that a concurrent removal cannot overtake the list.
-        let mut commits = self.removal_dependencies.lock();
-        let mut dependencies = commits.take_dependencies(u64::MAX, Instant::now());
-        dependencies.extend_from_slice(after);
-        if !dependencies.is_empty() {
-            send(&dependencies);
+    /// Records a commit in a room with members on `peers`. Call before its emitter gets the result.
+    pub(crate) fn record_commit(&self, commit: EmitDependency, peers: u64) {
+        let mut commits = self.unsent_commits.lock();
+        commits.add(commit, peers);
+        if let Some(cluster) = self.cluster().filter(|_| commits.is_full()) {
+            let mut bytes = vec![tag::COMMITS];
+            frame::append_dependencies(&mut bytes, &commits.take_all());
+            cluster.forward_frame(
+                !peer_mask_from_names(cluster, &self.peers_without_ordered_actions()),
+                &bytes,
+            );
         }
     }
 
-    /// Calls `send` with the dependencies in `after` plus the recent commits that `peers` do not
-    /// know of yet.
-    fn send_with_emit_dependencies(
-        &self,
-        peers: u64,
-        after: &[EmitDependency],
-        send: impl FnOnce(&[EmitDependency]),
-    ) {
-        // A later removal needs these too: the emitter's tracker returns each only once, and
-        // `record_recent_commit` may not have run yet.
-        for dependency in after {
-            self.removal_dependencies
-                .lock()
-                .add(dependency.clone(), peers, Instant::now());
-        }
-        let mut commits = self.recent_commits.lock();
-        if commits.is_empty() {
-            drop(commits);
-            return send(after);
-        }
-        let mut dependencies = commits.take_dependencies(peers, Instant::now());
-        dependencies.extend_from_slice(after);
-        // Send under the lock, so that a concurrent emit that finds no dependencies left cannot
-        // overtake this one.
-        send(&dependencies);
+    /// Forwards to all peers a frame that names the commits since the last such frame.
+    pub(crate) fn forward_fence(&self, encode: impl FnOnce(&[EmitDependency]) -> Vec<u8>) {
+        let mut unsent = self.unsent_commits.lock();
+        self.forward_frame(u64::MAX, || encode(&unsent.take_all()));
     }
 
-    /// Forwards an encoded message between linked servers to all other peers. Never blocks.
-    pub(crate) fn forward_linked_server_message(&self, message: &[u8], skip_nodes: &[String]) {
-        if let Some(cluster) = self.cluster() {
-            cluster.forward_frame(!peer_mask_from_names(cluster, skip_nodes), message);
+    /// Forwards a frame that names the commits which `peers` have not been told of.
+    fn forward_with_commits(&self, peers: u64, encode: impl FnOnce(&[EmitDependency]) -> Vec<u8>) {
+        let Some(cluster) = self.cluster() else {
+            return;
+        };
+        let mut unsent = self.unsent_commits.lock();
+        let commits = unsent.take(peers);
+        // A concurrent frame that finds no commits left must not overtake this one.
+        let _lock = (!commits.is_empty()).then_some(unsent);
+        cluster.forward_frame(peers, &encode(&commits));
+    }
+
+    /// Returns the bitmask of the named peers.
+    pub(crate) fn mask_of(&self, names: &[impl AsRef<str>]) -> u64 {
+        self.cluster()
+            .map_or(0, |cluster| peer_mask_from_names(cluster, names))
+    }
+
+    /// Forwards a frame to the peers in a bitmask. Never blocks.
+    pub(crate) fn forward_frame(&self, peers: u64, encode: impl FnOnce() -> Vec<u8>) {
+        if let Some(cluster) = self.cluster().filter(|_| peers != 0) {
+            cluster.forward_frame(peers, &encode());
         }
     }
 
@@ -188,14 +155,6 @@ impl Peers {
         self.is_forwarding_congested.store(false, Relaxed);
     }
 
-    /// Returns the bitmask of peers that may have members in an emit's rooms.
-    pub(crate) fn peer_mask_for_emit(&self, request: &EmitRequest) -> u64 {
-        let cluster = self.cluster();
-        cluster.map_or(0, |cluster| {
-            self.interested_peer_mask(cluster, request, false)
-        })
-    }
-
     /// Returns the bitmask of peers that may have members in `room`, which must not be a socket id.
     pub(crate) fn peer_mask_for_room(&self, namespace: &str, room: &str) -> u64 {
         let cluster = self.cluster();
@@ -205,17 +164,11 @@ impl Peers {
     }
 
     /// Returns the bitmask of peers that announced any of the rooms or that a socket id points to.
-    fn interested_peer_mask(
-        &self,
-        cluster: &Cluster,
-        request: &EmitRequest,
-        is_namespace_wide: bool,
-    ) -> u64 {
-        let is_everywhere = is_namespace_wide
-            || request
-                .excluded_rooms
-                .iter()
-                .any(|it| it == EVERYWHERE_MARKER);
+    fn interested_peer_mask(&self, cluster: &Cluster, emit: &Emit, is_namespace_wide: bool) -> u64 {
+        let (request, is_everywhere) = (
+            &emit.request,
+            is_namespace_wide || emit.options.is_everywhere,
+        );
         let everybody = (request.rooms.is_empty() || is_everywhere).then_some(BROADCAST_ROOM);
         let rooms = request.rooms.iter().map(String::as_str).chain(everybody);
         let key = |room: &str| room_hash(&request.namespace, room);
@@ -239,26 +192,4 @@ fn peer_mask_from_names(cluster: &Cluster, names: &[impl AsRef<str>]) -> u64 {
     names
         .iter()
         .fold(0, |all, name| all | cluster.mask_of_peer(name.as_ref()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn emits_and_removals_do_not_take_each_others_dependencies() {
-        let peers = Peers::default();
-        let event = |log_seq| EmitDependency {
-            room_key: "room".into(),
-            log_seq,
-        };
-        let (mut by_emits, mut by_removals) = (Vec::new(), Vec::new());
-        peers.record_recent_commit(event(1), 1);
-        peers.send_removal_dependencies(&[], |it| by_removals.extend_from_slice(it));
-        peers.record_recent_commit(event(2), 1);
-        peers.send_with_emit_dependencies(1, &[event(3)], |it| by_emits.extend_from_slice(it));
-        peers.send_removal_dependencies(&[], |it| by_removals.extend_from_slice(it));
-        assert_eq!(by_emits, [1, 2, 3].map(event));
-        assert_eq!(by_removals, by_emits);
-    }
 }

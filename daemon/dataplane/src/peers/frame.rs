@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use tidings_codec::{Decode, Encode};
 
-use crate::event::{EmitRequest, Event};
+use crate::event::{Emit, EmitRequest, Event};
 
 /// The first byte of each kind of forwarded frame.
 pub(crate) mod tag {
@@ -16,6 +16,8 @@ pub(crate) mod tag {
     pub(crate) const FLUSH_REQUEST: u8 = 4;
     pub(crate) const FLUSH_RESPONSE: u8 = 5;
     pub(crate) const PUBSUB_MESSAGE: u8 = 6;
+    pub(crate) const COMMITS: u8 = 7;
+    pub(crate) const ACTION: u8 = 8;
 }
 
 const FLAG_VOLATILE: u8 = 1;
@@ -24,7 +26,7 @@ const FLAG_ACK_REQUESTED: u8 = 2;
 /// An emit received from a peer.
 #[derive(Debug)]
 pub(crate) struct ForwardedEmit {
-    pub(crate) request: EmitRequest,
+    pub(crate) emit: Emit,
     /// The request to collect acknowledgements from this node's clients, if the emitter wants them.
     pub(crate) ack_request: Option<RemoteAckRequest>,
     /// Earlier recoverable events that must be delivered first.
@@ -62,13 +64,14 @@ pub(crate) struct FrameDecodeError;
 ///
 /// Dependencies follow as pairs of room and sequence number, which earlier versions ignore.
 pub(crate) fn encode(
-    request: &EmitRequest,
+    emit: &Emit,
     id: &str,
     call: Option<RemoteAckRequest>,
     after: &[EmitDependency],
 ) -> Vec<u8> {
     /// Capacity reserved for the fields before the event.
     const TYPICAL_HEADER_BYTES: usize = 128;
+    let request = &emit.request;
     let event_len = request.event.serialized_len();
     let mut bytes = Vec::with_capacity(TYPICAL_HEADER_BYTES + event_len);
     bytes.put_u8(tag::EMIT);
@@ -88,7 +91,9 @@ pub(crate) fn encode(
     bytes.put_length_prefixed::<u32>(&request.namespace);
     bytes.put_length_prefixed::<u32>(id);
     bytes.put_list(request.rooms.iter());
-    bytes.put_list(request.excluded_rooms.iter());
+    let markers = emit.options.to_markers();
+    let exclusions: Vec<_> = request.excluded_rooms.iter().chain(&markers).collect();
+    bytes.put_list(exclusions.into_iter());
     bytes.put_u32(event_len as u32);
     request.event.write_to(&mut bytes);
     append_dependencies(&mut bytes, after);
@@ -149,7 +154,7 @@ fn read_forwarded_emit(rest: &mut Bytes) -> Option<ForwardedEmit> {
     let mut dependencies = read_dependencies(rest)?;
     let version = dependencies.pop_if(|it| it.room_key.is_empty());
     Some(ForwardedEmit {
-        request,
+        emit: request.into(),
         ack_request,
         dependencies,
         value_version: version.map(|it| it.log_seq),
@@ -189,13 +194,13 @@ mod tests {
             let call = call.map(|(ack_collection_id, ms)| RemoteAckRequest { ack_collection_id, timeout: Duration::from_millis(ms) });
             let after = after.into_iter().map(|(room, log_seq)| EmitDependency { room_key: room.into(), log_seq });
             let after: Vec<EmitDependency> = after.collect();
-            let mut bytes = encode(&request, "i 1", call, &after);
+            let mut bytes = encode(&request.clone().into(), "i 1", call, &after);
             append_value_version(&mut bytes, version);
             let back = decode(bytes.into()).unwrap();
             prop_assert_eq!((back.ack_request, back.dependencies), (call, after));
             prop_assert_eq!(back.value_version, Some(version));
-            let bytes = Bytes::from(encode(&request, "i 1", call, &[]));
-            prop_assert_eq!(format!("{:?}", back.request), format!("{request:?}"));
+            let bytes = Bytes::from(encode(&request.clone().into(), "i 1", call, &[]));
+            prop_assert_eq!(format!("{:?}", back.emit.request), format!("{request:?}"));
             for len in 0..bytes.len() {
                 prop_assert_eq!(decode(bytes.slice(..len)).err(), Some(FrameDecodeError));
             }
@@ -213,7 +218,7 @@ mod tests {
                     idempotency_key: None,
                     local_only: true,
                 };
-                encode(&request, "i", None, &[])
+                encode(&request.clone().into(), "i", None, &[])
             })),
         ) {
             assert_memory_bound(60, &bytes, || decode(Bytes::copy_from_slice(&bytes)).is_ok());
@@ -252,7 +257,7 @@ mod tests {
             b"\0\0\0\x01k\0\0\0\0\0\0\0\x07",
         ];
         assert_eq!(
-            encode(&request, "id", Some(call), &after),
+            encode(&request.clone().into(), "id", Some(call), &after),
             expected.concat()
         );
     }

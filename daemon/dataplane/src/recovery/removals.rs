@@ -3,7 +3,7 @@
 //! Its record may be in any slot and may seem to be in use, so removals do not change records. They
 //! are stored on every node, and applied when the client returns.
 //!
-//! **Invariant:** a node stores a removal before it applies it to its sockets, and a returning client
+//! **Invariant:** a node records a removal before it applies it to its sockets, and a returning client
 //! is checked again after its socket exists. One of the two therefore sees the other.
 
 use tidings_common::clock::now_ms;
@@ -85,7 +85,9 @@ impl RecoveryService {
         let subjects = rooms.clone().cloned().chain([BROADCAST_ROOM.to_owned()]);
         let subjects = subjects.map(RemovalSubject::Member);
         let subjects = subjects.chain(user.map(|user| RemovalSubject::User(user.to_string())));
-        let mut removals = self.store().list_removals(subjects.collect()).await?;
+        let subjects: Vec<_> = subjects.collect();
+        let mut removals = self.removal_writes.list(&subjects);
+        removals.extend(self.store().list_removals(subjects).await?);
         removals.retain(|it| {
             it.namespace.iter().all(|name| *name == returning.namespace)
                 && it.room.iter().all(|room| returning.rooms.contains(room))

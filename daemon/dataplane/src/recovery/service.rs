@@ -5,6 +5,7 @@ mod claim;
 mod commit;
 mod missed_events;
 mod release;
+mod removal_writes;
 
 use std::{
     collections::HashSet,
@@ -25,7 +26,7 @@ use super::{
     socket_state::RecoveryRecordRelease,
 };
 
-pub(crate) use append::{AppendPolicy, CommitFuture};
+pub(crate) use append::AppendPolicy;
 
 /// Connection state recovery for shards and emitters: appends events to the log, and manages
 /// sockets' recovery records.
@@ -38,6 +39,7 @@ pub struct RecoveryService {
     /// Maximum time for which a disconnected client can recover.
     recovery_window: Duration,
     replay_cache: ReplayCache,
+    pub(super) removal_writes: removal_writes::RemovalWrites,
     /// The `pid`s of permanently ended sockets whose records are about to be deleted.
     ended_private_session_ids: Mutex<HashSet<Arc<str>>>,
     /// Releases of recovery records that did not reach the slot's owner. They are retried, because
@@ -66,6 +68,7 @@ impl RecoveryService {
             connection_counter: AtomicU64::new(0),
             recovery_window,
             replay_cache: ReplayCache::default(),
+            removal_writes: Default::default(),
             ended_private_session_ids: Mutex::default(),
             record_releases_to_retry: Mutex::default(),
             reconnect_limit_exemptions: ReconnectLimitExemptions::default(),

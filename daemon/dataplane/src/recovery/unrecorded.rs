@@ -1,21 +1,16 @@
 //! Stores tombstones for the removals that a socket's record lacked when its connection ended.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use futures_util::future::OptionFuture;
 use tidings_common::clock::now_ms;
 use tidings_storage::{Removal, RemovalSubject, ReplicatedRecord};
 
 use super::service::RecoveryService;
 use crate::handler::BoxFuture;
 
-/// How much longer than the recovery window a tombstone is kept. The window starts only when the
-/// record's release is committed.
-const RETENTION_MARGIN: Duration = Duration::from_secs(15 * 60);
-
 /// Pushes tombstones to the peers. If it is given a socket id, another connection has recovered that
 /// socket, whose transport it must then close so that the next recovery applies the tombstones.
-pub type RemovalReplicator =
+pub(crate) type RemovalReplicator =
     Box<dyn Fn(Vec<ReplicatedRecord>, Option<Arc<str>>) -> BoxFuture<()> + Send + Sync>;
 
 /// The rooms that a closed socket was removed from, and that its record may still have.
@@ -30,30 +25,32 @@ pub(crate) struct UnrecordedRemovals {
 
 impl RecoveryService {
     /// Sets the way in which tombstones reach peers ahead of anti-entropy. Later calls do nothing.
-    pub fn set_removal_replicator(&self, replicator: RemovalReplicator) {
+    pub(crate) fn set_removal_replicator(&self, replicator: RemovalReplicator) {
         let _ = self.removal_replicator.set(replicator);
     }
 
     /// Keeps a socket from recovering the rooms of `removals`.
     pub(crate) async fn store_unrecorded_removals(&self, removals: UnrecordedRemovals) {
-        let retention_ms = (self.recovery_window() + RETENTION_MARGIN).as_millis() as u64;
-        let tombstones = removals.to_tombstones(now_ms().saturating_add(retention_ms));
-        let storing = self
-            .store()
-            .merge_peer_records(tombstones.clone(), now_ms(), true);
-        let replaced = removals.is_replaced.then_some(removals.socket_id);
-        let pushing = self
-            .removal_replicator
-            .get()
-            .map(|push| push(tombstones, replaced));
-        if let (Err(error), _) = tokio::join!(storing, OptionFuture::from(pushing)) {
-            tracing::warn!(%error, "failed to store a removal; the client may recover the room");
+        let (stored, expires_ms) = (removals.to_removals(), self.removal_expiry_ms(now_ms()));
+        let tombstones = stored
+            .iter()
+            .map(|it| ReplicatedRecord::Revocation(it.to_tombstone(expires_ms)))
+            .collect();
+        let storing = self.store_removals(stored, expires_ms);
+        if let Some(push) = self.removal_replicator.get() {
+            push(
+                tombstones,
+                removals.is_replaced.then_some(removals.socket_id),
+            )
+            .await;
         }
+        // A failure is logged already.
+        let _ = storing.await;
     }
 }
 
 impl UnrecordedRemovals {
-    fn to_tombstones(&self, expires_ms: u64) -> Vec<ReplicatedRecord> {
+    fn to_removals(&self) -> Vec<Removal> {
         let removals = self.rooms.iter().map(|(room, removed_ms)| Removal {
             subject: RemovalSubject::Member(self.socket_id.to_string()),
             namespace: Some(self.namespace.to_string()),
@@ -61,8 +58,6 @@ impl UnrecordedRemovals {
             except: Vec::new(),
             removed_ms: *removed_ms,
         });
-        removals
-            .map(|it| ReplicatedRecord::Revocation(it.to_tombstone(expires_ms)))
-            .collect()
+        removals.collect()
     }
 }

@@ -155,7 +155,7 @@ impl ShardMetrics {
     }
 
     /// Removes a command batch from the pending count, once its joins are applied.
-    pub(super) fn decrement_pending_join_batches(&self) {
+    pub(crate) fn decrement_pending_join_batches(&self) {
         self.pending_room_join_batches.fetch_sub(1, AcqRel);
     }
 

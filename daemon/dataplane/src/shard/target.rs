@@ -5,7 +5,10 @@ use std::{collections::HashMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 use tidings_protocol::reason::Transport;
 
-use crate::{handler::Handshake, linked_servers::application::ApplicationName};
+use crate::{
+    handler::Handshake,
+    linked_servers::{application::ApplicationName, message::ClientNumber},
+};
 
 /// Ended session ids, each with its new user, if any. An application can reassign a session to
 /// another user.
@@ -139,6 +142,47 @@ pub enum SocketAction {
     },
     /// Closes the transport without a DISCONNECT packet, like a network failure.
     CloseTransport,
+}
+
+impl SocketAction {
+    pub(crate) fn is_join(&self) -> bool {
+        matches!(self, Self::Join(_))
+    }
+
+    /// Returns the rooms that are joined or left.
+    pub(crate) fn rooms(&self) -> &[String] {
+        match self {
+            Self::Join(rooms) | Self::Leave(rooms) => rooms,
+            Self::Disconnect { .. } | Self::CloseTransport => &[],
+        }
+    }
+}
+
+/// An action with the sockets that it applies to.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ActionCommand {
+    pub(crate) target: SocketSelector,
+    pub(crate) action: SocketAction,
+    pub(crate) source: ActionSource,
+}
+
+/// The sender of an action. Servers and adapters tell each other of theirs, so those apply only to
+/// the sockets that nodes hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ActionSource {
+    Backend,
+    Server,
+    Adapter,
+}
+
+/// A name for some of the clients that a command affects.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Recipient {
+    /// The members of a room, given as namespace and name.
+    Room(Arc<str>, Arc<str>),
+    User(Arc<str>),
+    /// A client of a server that is linked to this node.
+    Client(ClientNumber),
 }
 
 #[cfg(test)]

@@ -381,7 +381,7 @@ impl Shard {
             } => {
                 let joins = commands
                     .iter()
-                    .any(|(_, client_command)| client_command.may_join_rooms());
+                    .any(|(_, client_command)| client_command.may_change_rooms());
                 state.apply_linked_server_commands(linked_server_id, commands);
                 if joins {
                     state.metrics.decrement_pending_join_batches();

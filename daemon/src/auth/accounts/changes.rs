@@ -12,7 +12,10 @@ use std::{sync::Arc, time::Duration};
 use tidings_common::clock::now_ms;
 use tidings_dataplane::{
     hub::LocalNode,
-    ingress::relay::{EndedSessions, Replicator},
+    ingress::{
+        relay::{EndedSessions, Replicator},
+        sender::OrderedSender,
+    },
     login::device_logout_key,
 };
 use tidings_storage::{Revocation, Session, StoreError};
@@ -107,7 +110,7 @@ impl Accounts {
             expires_ms: now_ms.saturating_add(self.0.device_logout_ttl.as_millis() as u64),
         };
         let this = self.clone();
-        run_to_completion(async move {
+        self.end_logins(async move {
             let sessions = this
                 .0
                 .store
@@ -121,6 +124,21 @@ impl Accounts {
                 .await)
         })
         .await
+    }
+
+    /// Runs `revoke` after the events that this node has acknowledged, and completes it even if the
+    /// caller is cancelled.
+    pub(super) async fn end_logins<T: Send + 'static>(
+        &self,
+        revoke: impl Future<Output = Result<T, AccountError>> + Send + 'static,
+    ) -> Result<T, AccountError> {
+        match self.replicator_and_local_node() {
+            Some((_, local)) => {
+                run_to_completion(async { OrderedSender::new(local).end_logins(revoke).await })
+                    .await
+            }
+            None => run_to_completion(revoke).await,
+        }
     }
 
     /// Returns when a tombstone may be dropped: after every copy of the revoked sessions has

@@ -9,8 +9,8 @@ use tidings_dataplane::ingress::relay::{EndedSessions, SessionLookupError};
 use tidings_storage::{Revocation, Session, StoreError};
 
 use super::{
-    AccountError, Accounts, RevokedSessions, changes::run_to_completion, format_rfc3339,
-    invalid_argument_error, is_valid_session_id, validate_user_id,
+    AccountError, Accounts, RevokedSessions, format_rfc3339, invalid_argument_error,
+    is_valid_session_id, validate_user_id,
 };
 
 const MIN_SESSION_TTL: Duration = Duration::from_secs(1);
@@ -88,17 +88,33 @@ impl Accounts {
             claims: claims.map(Into::into),
             ..self.build_session(user, ttl, id, now_ms)?
         };
-        if has_custom_id {
-            // The id may exist on another node. If the lookup fails, trust the caller.
-            let _ = self.find_session(&session.id).await;
+        // The id may exist on another node. If the lookup fails, trust the caller.
+        if has_custom_id
+            && let Ok(Some(existing)) = self.find_session(&session.id).await
+            && existing.claims != session.claims
+        {
+            // Its sockets may lose rooms.
+            let this = self.clone();
+            return self
+                .end_logins(async move { this.put_session(session, true, now_ms).await })
+                .await;
         }
+        self.put_session(session, has_custom_id, now_ms).await
+    }
+
+    async fn put_session(
+        &self,
+        session: Session,
+        has_custom_id: bool,
+        now_ms: u64,
+    ) -> Result<Session, AccountError> {
         let (session, replication) = {
             let _changes = self.0.write_lock.lock().await;
             let replaced = match has_custom_id {
                 true => self.0.store.get_session(&session.id).await?,
                 false => None,
             };
-            let is_taken = |it: &Session| it.user != user && it.expires_ms > now_ms;
+            let is_taken = |it: &Session| it.user != session.user && it.expires_ms > now_ms;
             if replaced.as_ref().is_some_and(is_taken) {
                 return Err(AccountError::AlreadyExists("session"));
             }
@@ -175,7 +191,7 @@ impl Accounts {
             return Err(missing());
         }
         let (this, id) = (self.clone(), id.to_owned());
-        run_to_completion(async move {
+        self.end_logins(async move {
             this.find_session(&id).await?;
             let ended = {
                 let _changes = this.0.write_lock.lock().await;
@@ -224,7 +240,7 @@ impl Accounts {
     ) -> Result<RevokedSessions, AccountError> {
         validate_user_id(user)?;
         let (this, user) = (self.clone(), user.to_owned());
-        run_to_completion(async move {
+        self.end_logins(async move {
             let ended = {
                 let _changes = this.0.write_lock.lock().await;
                 this.revoke_user_sessions_in_store(&user, now_ms).await?

@@ -9,8 +9,11 @@ use serde_json::value::RawValue;
 use tidings_dataplane::{
     event::inline_attachments,
     handler::BoxFuture,
-    hub::{AckResponses, EmitReceipt, order::EmitOrderTracker, publish::PendingEmit},
-    ingress::relay::PendingClusterAcks,
+    hub::{AckResponses, EmitReceipt, publish::PendingEmit},
+    ingress::{
+        relay::PendingClusterAcks,
+        sender::{OrderedSender, Submitted},
+    },
     memory_budget::ShedAction,
 };
 use tokio::time::Instant;
@@ -33,8 +36,8 @@ pub(super) type ApiResult = Result<JsonResponse, ApiError>;
 
 /// An accepted emit that is waiting for its commit or its acknowledgements.
 enum InFlightEmit {
-    WithoutAck(PendingEmit),
-    WithAck(PendingClusterAcks),
+    WithoutAck(Submitted<PendingEmit>),
+    WithAck(Submitted<PendingClusterAcks>),
 }
 
 /// State of an emit after it has been started.
@@ -85,7 +88,7 @@ pub(super) async fn handle_single_emit(
     body: &[u8],
 ) -> ApiResult {
     check_memory(api)?;
-    let stage = parse_and_start_emit(api, &mut EmitOrderTracker::default(), key, body).await;
+    let stage = parse_and_start_emit(api, &mut api.node.new_sender(), key, body).await;
     await_emit_result(api.clone(), stage).await
 }
 
@@ -111,19 +114,19 @@ pub(super) async fn handle_emit_batch(
         return Err(ApiError::invalid_params(message));
     }
     let mut pending = FuturesOrdered::new();
-    let mut order = EmitOrderTracker::for_batch();
+    let mut sender = OrderedSender::for_batch(api.node.local_node.clone());
     for (index, item) in items.into_iter().enumerate() {
         pending.push_back(
             begin_ordered_emit(
                 api,
-                &mut order,
+                &mut sender,
                 derive_item_idempotency_key(key, index),
                 item.get().as_bytes(),
             )
             .await,
         );
         // Refusing the emits one by one would take the CPU from those that were admitted.
-        if index == 0 && order.is_batch_refused() {
+        if index == 0 && sender.is_batch_refused() {
             return Err(ApiError::unavailable("the cluster is overloaded"));
         }
     }
@@ -161,21 +164,21 @@ pub(super) fn encode_result_item(outcome: ApiResult) -> Bytes {
     }
 }
 
-/// Starts an emit, ordered before later ones with the same `order`. The returned future yields the
+/// Starts an emit, ordered before later ones with the same `sender`. The returned future yields the
 /// result; dropping it does not cancel the emit.
 pub(super) async fn begin_ordered_emit(
     api: &Arc<PrivateApi>,
-    order: &mut EmitOrderTracker,
+    sender: &mut OrderedSender,
     key: Option<String>,
     body: &[u8],
 ) -> BoxFuture<ApiResult> {
-    let stage = parse_and_start_emit(api, order, key, body).await;
+    let stage = parse_and_start_emit(api, sender, key, body).await;
     Box::pin(await_emit_result(api.clone(), stage))
 }
 
 async fn parse_and_start_emit(
     api: &PrivateApi,
-    order: &mut EmitOrderTracker,
+    sender: &mut OrderedSender,
     key: Option<String>,
     body: &[u8],
 ) -> EmitStage {
@@ -184,7 +187,7 @@ async fn parse_and_start_emit(
     match EmitCommand::parse(body, by_path) {
         Ok(mut command) => {
             command.request.idempotency_key = command.request.idempotency_key.or(key);
-            start_idempotent_emit(api, order, command).await
+            start_idempotent_emit(api, sender, command).await
         }
         Err(error) => EmitStage::Done(Err(error)),
     }
@@ -193,13 +196,13 @@ async fn parse_and_start_emit(
 /// Executes an emit that has already been parsed.
 pub(super) async fn execute_emit(api: &Arc<PrivateApi>, command: EmitCommand) -> ApiResult {
     check_memory(api)?;
-    let stage = start_idempotent_emit(api, &mut EmitOrderTracker::default(), command).await;
+    let stage = start_idempotent_emit(api, &mut api.node.new_sender(), command).await;
     await_emit_result(api.clone(), stage).await
 }
 
 async fn start_idempotent_emit(
     api: &PrivateApi,
-    order: &mut EmitOrderTracker,
+    sender: &mut OrderedSender,
     command: EmitCommand,
 ) -> EmitStage {
     let guard = match claim_idempotency_key(api, &command) {
@@ -210,7 +213,7 @@ async fn start_idempotent_emit(
             return EmitStage::AwaitingEmitWithSameKey(Box::new(command), first);
         }
     };
-    match publish_emit(api, order, command).await {
+    match publish_emit(sender, command).await {
         Ok(in_flight) => EmitStage::InFlight(in_flight, guard),
         Err(error) => EmitStage::Done(Err(error)),
     }
@@ -236,8 +239,8 @@ async fn await_original_emit_or_send(
     command: EmitCommand,
     mut first: ResponseWaiter,
 ) -> ApiResult {
-    // Use a new order, since the caller's later emits have not waited for this one.
-    let mut order = EmitOrderTracker::default();
+    // Use a new sender, since the caller's later emits have not waited for this one.
+    let mut sender = api.node.new_sender();
     loop {
         if let Some(response) = first.wait().await {
             return Ok(response);
@@ -247,17 +250,14 @@ async fn await_original_emit_or_send(
             Some(KeyClaimOutcome::InFlight(other)) => first = other,
             Some(KeyClaimOutcome::Claimed(guard)) => {
                 return await_and_cache_response(
-                    publish_emit(api, &mut order, command).await?,
+                    publish_emit(&mut sender, command).await?,
                     Some(guard),
                 )
                 .await;
             }
             None => {
-                return await_and_cache_response(
-                    publish_emit(api, &mut order, command).await?,
-                    None,
-                )
-                .await;
+                return await_and_cache_response(publish_emit(&mut sender, command).await?, None)
+                    .await;
             }
         }
     }
@@ -269,22 +269,13 @@ fn claim_idempotency_key(api: &PrivateApi, command: &EmitCommand) -> Option<KeyC
 }
 
 async fn publish_emit(
-    api: &PrivateApi,
-    order: &mut EmitOrderTracker,
+    sender: &mut OrderedSender,
     command: EmitCommand,
 ) -> Result<InFlightEmit, ApiError> {
-    let node = &*api.node;
     Ok(match command.ack_timeout {
-        None => InFlightEmit::WithoutAck(
-            node.hub()
-                .publish_ordered(node, order, command.request)
-                .await?,
-        ),
+        None => InFlightEmit::WithoutAck(sender.emit(command.request).await?),
         Some(timeout) => {
-            let acks = node
-                .relay()
-                .emit_with_ack(node, order, command.request, timeout);
-            InFlightEmit::WithAck(acks.await?)
+            InFlightEmit::WithAck(sender.emit_with_ack(command.request, timeout).await?)
         }
     })
 }
@@ -296,7 +287,7 @@ async fn await_and_cache_response(
     let response = match in_flight {
         InFlightEmit::WithoutAck(pending) => accepted_response(pending.wait_for_commit().await?),
         InFlightEmit::WithAck(acks) => {
-            let (responses, unreachable) = acks.collect().await;
+            let (responses, unreachable) = acks.wait_for_start().await?.collect().await;
             build_acks_response(responses, &unreachable)
         }
     };

@@ -3,7 +3,6 @@
 use serde::Serialize;
 use tidings_dataplane::{
     event::RoomName,
-    hub::order::EmitOrderTracker,
     shard::target::{SocketAction, SocketSelector},
 };
 
@@ -70,14 +69,8 @@ async fn apply_socket_action(
     target: SocketSelector,
     action: SocketAction,
 ) -> ApiResult {
-    let relay = api.node.relay();
-    relay
-        .wait_before_action(&api.node, &mut EmitOrderTracker::default(), &action)
-        .await;
-    let result = relay
-        .queries
-        .apply_socket_action(&api.node, target, action)
-        .await;
+    let confirmed = api.node.new_sender().apply_action(target, action).await;
+    let result = confirmed.await;
     let body = AffectedBody {
         sockets: result.merged_value,
     };

@@ -11,6 +11,7 @@ use tidings_common::{
     histogram::HistogramSnapshot,
     prometheus::{self, MetricsPage},
 };
+use tidings_dataplane::hub::order::OrderTimeout;
 use tidings_dataplane::{
     limits::LimitKind,
     shard::metrics::{ConnectOutcome, ShardMetrics},
@@ -262,6 +263,10 @@ fn write_node_metrics(node: &Node, page: &mut MetricsPage) {
     let commit_latency = HistogramSnapshot::merge([&*node.hub().commit_latency]);
     let help = "Time from accepting an emit to recoverable rooms until the history stored it.";
     page.add_histogram("emit_keep_seconds", help, &commit_latency);
+    let timeouts =
+        OrderTimeout::ALL.map(|it| ([it.name()], node.hub().order_timeouts.count(it) as f64));
+    let help = "Emits and actions that stopped waiting for earlier ones, and actions that a node did not confirm.";
+    page.add_family("ordering_timeouts_total", help, ["kind"], timeouts);
     let jobs = node.control_plane_job_tx.max_capacity() - node.control_plane_job_tx.capacity();
     let help = "Shard jobs queued for the control plane, at most 4096.";
     page.add_metric("jobs", help, jobs as f64);

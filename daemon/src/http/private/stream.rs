@@ -9,10 +9,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, StreamExt, stream::FuturesOrdered};
 use hyper::{HeaderMap, body::Body};
-use tidings_dataplane::{
-    handler::BoxFuture,
-    hub::{backpressure::wait_for_memory, order::EmitOrderTracker},
-};
+use tidings_dataplane::{handler::BoxFuture, hub::backpressure::wait_for_memory};
 use tokio::{
     sync::mpsc,
     time::{Interval, MissedTickBehavior},
@@ -28,7 +25,7 @@ use super::{
 use crate::auth::keys::Scope;
 
 /// Maximum number of lines in flight. Reading pauses at this limit.
-const MAX_IN_FLIGHT_LINES: usize = 256;
+const MAX_IN_FLIGHT_LINES: usize = 1024;
 
 /// Maximum number of response chunks buffered for the connection.
 pub(super) const MAX_BUFFERED_CHUNKS: usize = 4;
@@ -63,7 +60,7 @@ pub(super) async fn serve_emit_stream<B>(
 {
     let mut lines = LineReader::new(body, api.max_body_bytes, api.body_memory_budget.clone());
     let mut in_flight: FuturesOrdered<BoxFuture<ApiResult>> = FuturesOrdered::new();
-    let mut order = EmitOrderTracker::default();
+    let mut sender = api.node.new_sender();
     let mut checks = tokio::time::interval(API_KEY_RECHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut is_open, mut count) = (true, 0);
@@ -85,7 +82,7 @@ pub(super) async fn serve_emit_stream<B>(
                 wait_for_memory(&api.node.memory_budget).await;
                 let key = emit::derive_item_idempotency_key(key.as_deref(), count);
                 count += 1;
-                in_flight.push_back(emit::begin_ordered_emit(&api, &mut order, key, &line).await);
+                in_flight.push_back(emit::begin_ordered_emit(&api, &mut sender, key, &line).await);
             }
             StreamLoopEvent::LineReceived(Line::TooLong) => {
                 count += 1;

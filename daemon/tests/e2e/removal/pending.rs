@@ -6,7 +6,6 @@ use super::{assert_not_in_room, emit_action, expect_events, remove_bob, start_no
 
 tidings_harness::cases! {
     user_leave_cancels_subscription: check_leave_cancels_subscription(json!({"users": ["bob"]})),
-    #[ignore = "socket actions do not call `cancel_pending_joins` yet"]
     room_leave_cancels_subscription: check_leave_cancels_subscription(json!({"rooms": ["chat:1"]})),
 }
 

@@ -20,10 +20,7 @@ use tidings::{
         Effect, NamespaceRules, SocketContext, SocketView,
     },
     http::public::{AppRoutes, PublicRequest},
-    hub::{
-        order::EmitOrderTracker,
-        query::{SocketAction, SocketInfo, SocketSelector},
-    },
+    hub::query::{SocketAction, SocketInfo, SocketSelector},
     node::Node,
     shard::connections::state_machine::Reason,
 };
@@ -212,9 +209,9 @@ async fn run_control_operation(
     let target = parse_socket_selector(&namespace, body)?;
     let (hub, relay) = (node.hub(), node.relay());
     let act = async |act| {
-        relay
-            .queries
-            .apply_socket_action(node, target.clone(), act)
+        node.new_sender()
+            .apply_action(target.clone(), act)
+            .await
             .await;
         Ok(json!({ "ok": true }))
     };
@@ -300,10 +297,13 @@ async fn emit_with_ack(
         .map(Duration::from_millis);
     let request = parse_emit_request(namespace, body)?;
     let timeout = timeout.unwrap_or(DEFAULT_ACK_TIMEOUT);
-    let mut order = EmitOrderTracker::default();
-    let pending = node
-        .relay()
-        .emit_with_ack(node, &mut order, request, timeout);
+    let pending = async {
+        node.new_sender()
+            .emit_with_ack(request, timeout)
+            .await?
+            .wait_for_start()
+            .await
+    };
     let pending = pending.await.map_err(|error| error.to_string())?;
     let (collected, unreachable) = pending.collect().await;
     let err = (!collected.unacked_socket_ids.is_empty() || !unreachable.is_empty())

@@ -1,30 +1,34 @@
-//! Executes a linked server's requests in order.
+//! Turns a linked server's requests into commands for its sender.
 
 use std::{
+    collections::VecDeque,
     ops::ControlFlow,
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use futures_util::FutureExt;
 use tidings_common::{clock::now_ms, log_throttle::LogThrottle};
 use tidings_protocol::socket;
 
 use super::{
-    joins::JoinAnnouncer,
-    leaves::PendingLeaves,
     roster::DirectoryEntry,
     subscriptions::LinkSubscriptions,
     wire::{ActionMessage, DisconnectScope, EmitMessage, LinkedServerRequest},
 };
 use crate::{
-    event::{AckReport, EmitRequest, Event, RoomName},
+    event::{AckReport, Emit, EmitRequest, Event, RoomName},
+    handler::BoxFuture,
     hub::{
         LocalNode,
-        linked_servers::{EmitNodeScope, LinkThread},
-        order::EmitOrderTracker,
+        disputed_rooms::exclude_logged_rooms,
+        linked_servers::LinkThread,
         publish::{AckProgress, PendingEmit},
     },
-    ingress::relay::{ClusterRelay, linked_servers::InterServerMessage},
+    ingress::{
+        relay::{ClusterRelay, actions::NodeScope, linked_servers::InterServerMessage},
+        sender::{OrderedSender, Submitted, UpcomingRooms},
+    },
     linked_servers::{
         LinkedServer,
         message::{ClientCommand, ClientNumber, DEFAULT_ACK_TIMEOUT, MessageToServer, Packet},
@@ -32,8 +36,18 @@ use crate::{
         verdict::ConnectVerdict,
     },
     peers::ROOM_ANNOUNCEMENT_ACK_TIMEOUT,
-    shard::target::{SocketAction, SocketSelector},
+    shard::target::{ActionCommand, ActionSource, SocketAction, SocketSelector},
 };
+
+/// Number of deferred requests at which the link is no longer read.
+const MAX_DEFERRED_REQUESTS: usize = 4096;
+
+/// A request that is completed after the server's earlier commands.
+pub(super) enum DeferredRequest {
+    Sync(u64),
+    Barrier(u64),
+    AckMessages(u64),
+}
 
 /// Executes the requests of one linked server.
 pub(super) struct RequestHandler<H> {
@@ -48,10 +62,9 @@ pub(super) struct RequestHandler<H> {
     last_warned_at: Option<Instant>,
     /// Commands batched until the next emit.
     batched_client_commands: Vec<(ClientNumber, ClientCommand)>,
-    /// Preserves the order of the server's emits.
-    emit_order_tracker: EmitOrderTracker,
-    joins: JoinAnnouncer,
-    leaves: PendingLeaves,
+    sender: OrderedSender,
+    /// In order, each with a future for when it is due.
+    deferred: VecDeque<(DeferredRequest, BoxFuture<()>)>,
 }
 
 impl<H: LinkThread> RequestHandler<H> {
@@ -62,6 +75,7 @@ impl<H: LinkThread> RequestHandler<H> {
         link_thread: H,
     ) -> Self {
         Self {
+            sender: OrderedSender::with_node_retries(local_node.clone()),
             subscriptions: LinkSubscriptions::new(local_node.clone(), linked_server.clone()),
             directory_entry: DirectoryEntry::new(local_node.clone(), linked_server.clone()),
             local_node,
@@ -70,9 +84,7 @@ impl<H: LinkThread> RequestHandler<H> {
             link_thread,
             last_warned_at: None,
             batched_client_commands: Vec::new(),
-            emit_order_tracker: EmitOrderTracker::with_node_retries(),
-            joins: JoinAnnouncer::default(),
-            leaves: PendingLeaves::default(),
+            deferred: VecDeque::new(),
         }
     }
 
@@ -82,7 +94,9 @@ impl<H: LinkThread> RequestHandler<H> {
         &mut self,
         requests: Vec<LinkedServerRequest>,
     ) -> ControlFlow<()> {
-        let _feeds = self.joins.announce(&self.local_node, &requests).await;
+        self.sender
+            .announce(requests.iter().filter_map(upcoming_rooms))
+            .await;
         for requests in requests {
             match requests {
                 LinkedServerRequest::SendPacket {
@@ -106,10 +120,6 @@ impl<H: LinkThread> RequestHandler<H> {
                         .push((client, ClientCommand::JoinRooms(nsp, rooms)));
                 }
                 LinkedServerRequest::LeaveRooms { client, nsp, rooms } => {
-                    if self.leaves.is_full() {
-                        self.flush_room_changes().await;
-                    }
-                    self.leaves.add(&self.local_node, &nsp, &rooms);
                     self.batched_client_commands
                         .push((client, ClientCommand::LeaveRooms(nsp, rooms)));
                 }
@@ -134,16 +144,14 @@ impl<H: LinkThread> RequestHandler<H> {
                     to: recipient_id,
                     body,
                 } => {
-                    // The recipient may respond with an emit to a room that was just joined or left.
-                    self.flush_room_changes().await;
+                    self.flush_client_commands().await;
                     self.relay.peers.wait_for_forward_capacity(body.len()).await;
                     let message = InterServerMessage {
                         sender_id: self.linked_server.info.id.to_string(),
                         recipient_id,
                         body: Some(body),
                     };
-                    self.relay
-                        .send_to_linked_servers(&self.local_node, &message);
+                    self.sender.send_to_servers(message).await;
                 }
                 LinkedServerRequest::Subscribe { nsp, rooms } => {
                     // Other servers can reach this one only on a link with subscriptions.
@@ -173,28 +181,18 @@ impl<H: LinkThread> RequestHandler<H> {
                     packet,
                 } => self.report_ack(request_id, socket_id, packet),
                 LinkedServerRequest::Action(action) => {
-                    self.flush_room_changes().await;
+                    self.flush_client_commands().await;
                     self.apply_socket_action(action).await;
                 }
                 LinkedServerRequest::Sync { request_id } => {
-                    self.wait_until_applied().await;
-                    self.directory_entry.send_roster_if_changed();
-                    self.linked_server.send(MessageToServer::Synced(request_id));
+                    self.defer(DeferredRequest::Sync(request_id)).await
                 }
                 LinkedServerRequest::Barrier { request_id } => {
-                    self.wait_until_applied().await;
-                    self.relay
-                        .order_after_emits(&self.local_node, &mut self.emit_order_tracker)
-                        .await;
-                    self.start_barrier(request_id);
+                    self.defer(DeferredRequest::Barrier(request_id)).await
                 }
                 LinkedServerRequest::Drained {} => self.directory_entry.end_handover(),
                 LinkedServerRequest::AckMessages { count } => {
-                    // Apply the server's replies before releasing the messages that caused them.
-                    self.flush_client_commands().await;
-                    let limit = self.local_node.linked_servers.settings.max_queue_bytes;
-                    let clients = self.linked_server.acknowledge_messages(count, limit);
-                    self.local_node.hub.resume_paused_clients(clients).await;
+                    self.defer(DeferredRequest::AckMessages(count)).await;
                 }
                 LinkedServerRequest::StartVettingClients {} => {
                     self.linked_server.require_connect_verdicts()
@@ -224,6 +222,7 @@ impl<H: LinkThread> RequestHandler<H> {
                 LinkedServerRequest::Ready(_) => {}
                 LinkedServerRequest::Bye {} => {
                     self.flush_client_commands().await;
+                    self.complete_deferred_beyond(0).await;
                     return ControlFlow::Break(());
                 }
             }
@@ -240,19 +239,69 @@ impl<H: LinkThread> RequestHandler<H> {
         }
     }
 
-    async fn wait_until_applied(&mut self) {
-        self.flush_room_changes().await;
-        let hub = &self.local_node.hub;
-        hub.wait_for_local_delivery(&mut self.emit_order_tracker)
-            .await;
-        hub.query_shards(|_| ()).await;
+    async fn defer(&mut self, request: DeferredRequest) {
+        self.flush_client_commands().await;
+        let due = match request {
+            // The server's replies are applied before the messages that caused them are released.
+            DeferredRequest::AckMessages(_) => match self.sender.watch_start().await {
+                Some(started) => started.map(drop).boxed(),
+                None => return self.complete(request).await,
+            },
+            // A task, because a future that waits for a mailbox must not stop being polled.
+            _ => tokio::spawn(self.sender.sync().await).map(drop).boxed(),
+        };
+        self.deferred.push_back((request, due));
+        self.complete_deferred_beyond(MAX_DEFERRED_REQUESTS).await;
+    }
+
+    /// Waits until the oldest deferred request is due, if there is one. Cancel-safe.
+    pub(super) async fn next_due(&mut self) -> Option<DeferredRequest> {
+        self.deferred.front_mut()?.1.as_mut().await;
+        self.deferred.pop_front().map(|(request, _)| request)
+    }
+
+    pub(super) async fn complete(&mut self, request: DeferredRequest) {
+        match request {
+            DeferredRequest::Sync(request_id) => {
+                self.directory_entry.send_roster_if_changed();
+                self.linked_server.send(MessageToServer::Synced(request_id));
+            }
+            DeferredRequest::Barrier(request_id) => self.start_barrier(request_id),
+            DeferredRequest::AckMessages(count) => {
+                let limit = self.local_node.linked_servers.settings.max_queue_bytes;
+                let clients = self.linked_server.acknowledge_messages(count, limit);
+                self.local_node.hub.resume_paused_clients(clients).await;
+            }
+        }
+    }
+
+    /// Completes the requests so far, which must happen before the server's clients fail over.
+    pub(super) async fn finish(&mut self) {
+        self.local_node
+            .linked_servers
+            .mark_leaving(&self.linked_server);
+        self.deferred
+            .retain(|(request, _)| matches!(request, DeferredRequest::AckMessages(_)));
+        if let Some(started) = self.sender.watch_start().await {
+            let _ = started.await;
+        }
+        self.complete_deferred_beyond(0).await;
+    }
+
+    async fn complete_deferred_beyond(&mut self, count: usize) {
+        while self.deferred.len() > count
+            && let Some(request) = self.next_due().await
+        {
+            self.complete(request).await;
+        }
     }
 
     /// Responds in the background, so that a failing peer delays no later request.
     fn start_barrier(&self, request_id: u64) {
         let (relay, server) = (self.relay.clone(), self.linked_server.clone());
+        let node = self.local_node.clone();
         tokio::spawn(async move {
-            if !relay.wait_for_barrier().await {
+            if !relay.wait_for_barrier(&node).await {
                 tracing::warn!(
                     backend = &*server.info.name,
                     "a node has not confirmed a barrier in time; the linked server may miss its events"
@@ -265,44 +314,28 @@ impl<H: LinkThread> RequestHandler<H> {
     async fn flush_client_commands(&mut self) {
         if !self.batched_client_commands.is_empty() {
             let commands = std::mem::take(&mut self.batched_client_commands);
-            let hub = &self.local_node.hub;
-            hub.apply_client_commands(
-                &mut self.emit_order_tracker,
-                self.linked_server.local_id,
-                commands,
-                &self.link_thread,
-            )
-            .await;
+            self.sender
+                .apply_client_commands(self.linked_server.local_id, commands, &self.link_thread)
+                .await;
         }
     }
 
-    /// Like `flush_client_commands`, but also waits until leaves have taken effect.
-    async fn flush_room_changes(&mut self) {
-        self.flush_client_commands().await;
-        self.leaves.wait_for_all(&self.local_node).await;
-    }
-
-    /// Applies the earlier requests that decide who receives an emit, and waits for capacity.
+    /// Submits the requests before an emit, and waits for capacity.
     async fn prepare_emit(&mut self, emit: &EmitMessage) {
         self.flush_client_commands().await;
-        let rooms = emit.rooms.iter().chain(&emit.except);
-        self.leaves
-            .wait_for_rooms(&self.local_node, &emit.nsp, rooms)
-            .await;
         let bytes = emit.packet.byte_len();
         self.relay.peers.wait_for_forward_capacity(bytes).await;
     }
 
     /// Applies an action on all nodes, in order with the server's emits.
-    async fn apply_socket_action(&mut self, mut message: ActionMessage) {
-        if self.linked_server.info.is_adapter {
-            message
-                .except
-                .push(reserved_rooms::ADAPTER_MARKER.to_owned());
-        }
-        let scope = EmitNodeScope {
+    async fn apply_socket_action(&mut self, message: ActionMessage) {
+        let source = match self.linked_server.info.is_adapter {
+            true => ActionSource::Adapter,
+            false => ActionSource::Server,
+        };
+        let scope = NodeScope {
             local_only: message.local_only,
-            excluded_nodes: message.skip_nodes,
+            skip_nodes: message.skip_nodes,
         };
         let action = match message.disconnect {
             Some(scope) => SocketAction::Disconnect {
@@ -318,15 +351,18 @@ impl<H: LinkThread> RequestHandler<H> {
             except: message.except,
             users: Vec::new(),
         };
-        let node = &self.local_node;
-        let order = &mut self.emit_order_tracker;
-        match action {
-            SocketAction::Join(_) => node.hub.wait_for_local_delivery(order).await,
-            _ => self.relay.order_after_emits(node, order).await,
-        }
-        self.relay
-            .apply_server_action(node, target, action, &scope)
-            .await;
+        drop(
+            self.sender
+                .submit_action(
+                    ActionCommand {
+                        target,
+                        action,
+                        source,
+                    },
+                    scope,
+                )
+                .await,
+        );
     }
 
     /// Passes on the acknowledgement of a socket that the server holds itself.
@@ -342,42 +378,39 @@ impl<H: LinkThread> RequestHandler<H> {
         }
     }
 
-    async fn emit(&mut self, emit: EmitMessage) {
-        let Some((request, scope)) = self.build_emit_request(emit) else {
+    async fn emit(&mut self, message: EmitMessage) {
+        let Some(mut emit) = self.decode_emit(message) else {
             return;
         };
-        let hub = &self.local_node.hub;
-        let pending = hub.publish_from_linked_server(
-            &self.local_node,
-            &mut self.emit_order_tracker,
-            request,
-            &scope,
-        );
-        match pending.await {
-            Ok(Some(pending)) if pending.needs_log_commit() => {
-                // The server does not await the commit. If the append waited, an emit that the
-                // server's next message causes on another node could overtake it.
-                self.local_node.recovery_service.event_log().flush_appends();
-                tokio::spawn(log_commit_failure(pending));
-            }
-            Ok(_) => {}
+        if emit.request.local_only && !emit.request.volatile {
+            // The forwarding node appends to the recoverable rooms.
+            emit.options.logged_rooms = emit
+                .request
+                .rooms
+                .iter()
+                .map(|it| it.as_str().into())
+                .collect();
+        }
+        let Some(emit) = exclude_logged_rooms(emit, &*self.local_node.client_handler) else {
+            return;
+        };
+        match self.sender.emit(emit).await {
+            Ok(submitted) if submitted.is_complete() => {}
+            Ok(submitted) => drop(tokio::spawn(log_commit_failure(submitted))),
             Err(error) => self.warn_request_rejected(&error),
         }
     }
 
-    async fn emit_with_ack(&mut self, request_id: u64, emit: EmitMessage, ack_timeout: Duration) {
-        let Some((mut request, scope)) = self.build_emit_request(emit) else {
+    async fn emit_with_ack(
+        &mut self,
+        request_id: u64,
+        message: EmitMessage,
+        ack_timeout: Duration,
+    ) {
+        let Some(emit) = self.decode_emit(message) else {
             return;
         };
-        request.local_only = scope.local_only;
-        let pending = self.relay.emit_with_ack_skipping_nodes(
-            &self.local_node,
-            &mut self.emit_order_tracker,
-            request,
-            ack_timeout,
-            &scope.excluded_nodes,
-        );
-        let pending = match pending.await {
+        let pending = match self.sender.emit_with_ack(emit, ack_timeout).await {
             Ok(pending) => pending,
             Err(error) => return self.warn_request_rejected(&error),
         };
@@ -386,6 +419,12 @@ impl<H: LinkThread> RequestHandler<H> {
             .linked_servers
             .handover_blockers
             .spawn(async move {
+                let pending = match pending.wait_for_start().await {
+                    Ok(pending) => pending,
+                    Err(error) => {
+                        return tracing::warn!(%error, "failed to send a linked server's emit");
+                    }
+                };
                 let on_progress = |progress| match progress {
                     AckProgress::RecipientCount(clients) => {
                         server.send(MessageToServer::EmitRecipientCount(request_id, clients))
@@ -405,15 +444,15 @@ impl<H: LinkThread> RequestHandler<H> {
     }
 
     /// Converts a server's emit for the hub. Returns `None` if its packet is not an event.
-    fn build_emit_request(&mut self, emit: EmitMessage) -> Option<(EmitRequest, EmitNodeScope)> {
+    fn decode_emit(&mut self, emit: EmitMessage) -> Option<Emit> {
         let EmitMessage {
             nsp,
             rooms,
-            except: mut excluded_rooms,
+            except: excluded_rooms,
             volatile,
             packet: Packet { text, attachments },
             local_only,
-            skip_nodes: excluded_nodes,
+            skip_nodes,
         } = emit;
         let data = socket::decode_envelope(&text)
             .ok()
@@ -423,13 +462,6 @@ impl<H: LinkThread> RequestHandler<H> {
             return None;
         };
         let name_json = data.map(|data| data.trim_start_matches(['[', ' ', '\t', '\r', '\n']));
-        if name_json.is_some_and(|name| !name.starts_with('"')) {
-            excluded_rooms.push(reserved_rooms::NUMERIC_NAME_MARKER.to_owned());
-        }
-        excluded_rooms.push(reserved_rooms::sender_marker(&self.linked_server.info.id));
-        if self.linked_server.info.is_adapter {
-            excluded_rooms.push(reserved_rooms::ADAPTER_MARKER.to_owned());
-        }
         let request = EmitRequest {
             namespace: nsp,
             rooms,
@@ -441,13 +473,17 @@ impl<H: LinkThread> RequestHandler<H> {
             },
             volatile,
             idempotency_key: None,
-            local_only: false,
-        };
-        let scope = EmitNodeScope {
             local_only,
-            excluded_nodes,
         };
-        Some((request, scope))
+        let mut emit = Emit {
+            skip_nodes,
+            ..request.into()
+        };
+        emit.options.server_id = Some(self.linked_server.info.id.clone());
+        emit.options.is_from_adapter = self.linked_server.info.is_adapter;
+        emit.options.encoding.has_numeric_name =
+            name_json.is_some_and(|name| !name.starts_with('"'));
+        Some(emit)
     }
 
     fn warn_request_rejected(&mut self, error: &dyn std::fmt::Display) {
@@ -462,6 +498,19 @@ impl<H: LinkThread> RequestHandler<H> {
     }
 }
 
+fn upcoming_rooms(request: &LinkedServerRequest) -> Option<UpcomingRooms<'_>> {
+    let (namespace, rooms, is_join) = match request {
+        LinkedServerRequest::JoinRooms { nsp, rooms, .. } => (nsp, rooms, true),
+        LinkedServerRequest::Subscribe { nsp, rooms } => (nsp, rooms, false),
+        _ => return None,
+    };
+    Some(UpcomingRooms {
+        namespace,
+        rooms,
+        is_join,
+    })
+}
+
 /// Starts assigning clients to a server, and warns if the configuration gives it none.
 fn start_accepting_clients(node: &LocalNode, server: &LinkedServer) {
     node.linked_servers.mark_accepting_clients(server);
@@ -474,7 +523,7 @@ fn start_accepting_clients(node: &LocalNode, server: &LinkedServer) {
 }
 
 /// Waits for an emit's commit, and logs a failure.
-async fn log_commit_failure(pending: PendingEmit) {
+async fn log_commit_failure(pending: Submitted<PendingEmit>) {
     static FAILURE_LOG: LogThrottle = LogThrottle::new();
     if let Err(error) = pending.wait_for_commit().await
         && let Some(summary) = FAILURE_LOG.record_occurrence(now_ms(), String::new)

@@ -11,16 +11,12 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
-use super::{
-    ClusterRelay,
-    rpc::{PeerRequest, encode_json},
-};
+use super::rpc::{PeerRequest, encode_json};
 use crate::{
-    event::EmitRequest,
+    event::Emit,
     hub::{
         AckResponses, EmitError, LocalNode,
-        linked_servers::{add_numeric_aliases_to_emit, is_namespace_wide},
-        order::EmitOrderTracker,
+        linked_servers::is_namespace_wide,
         publish::{AckProgress, PendingAcks},
     },
     peers::{ForwardOptions, frame::RemoteAckRequest},
@@ -39,109 +35,84 @@ pub struct PendingClusterAcks {
     peer_acks: UnboundedReceiver<PeerAcks>,
 }
 
-impl ClusterRelay {
-    /// Emits to the whole cluster and requests acknowledgements. The emit follows earlier ones in
-    /// `order` and precedes later ones.
-    pub async fn emit_with_ack(
-        &self,
-        local: &LocalNode,
-        order: &mut EmitOrderTracker,
-        request: EmitRequest,
-        timeout: Duration,
-    ) -> Result<PendingClusterAcks, EmitError> {
-        self.emit_with_ack_skipping_nodes(local, order, request, timeout, &[])
-            .await
+/// Emits to the whole cluster and requests acknowledgements.
+pub(crate) async fn emit_with_ack(
+    local: &LocalNode,
+    mut emit: Emit,
+    timeout: Duration,
+) -> Result<PendingClusterAcks, EmitError> {
+    if tidings_common::tail::is_watched() {
+        // The id links the reports of all nodes.
+        emit.request
+            .idempotency_key
+            .get_or_insert_with(crate::ids::new_emit_id);
     }
-
-    /// Like `emit_with_ack`, but leaves out the clients of `skip_nodes`.
-    pub async fn emit_with_ack_skipping_nodes(
-        &self,
-        local: &LocalNode,
-        order: &mut EmitOrderTracker,
-        mut request: EmitRequest,
-        timeout: Duration,
-        skip_nodes: &[String],
-    ) -> Result<PendingClusterAcks, EmitError> {
-        add_numeric_aliases_to_emit(local, &mut request);
-        if tidings_common::tail::is_watched() {
-            // The id links the reports of all nodes.
-            request
-                .idempotency_key
-                .get_or_insert_with(crate::ids::new_emit_id);
-        }
-        let hub = &local.hub;
-        let after = hub.wait_for_earlier_emits(local, order, &request).await;
-        let mut local_acks = vec![
-            hub.publish_with_ack(local, request.clone(), timeout)
-                .await?,
-        ];
-        let (peer_acks_tx, peer_acks) = mpsc::unbounded_channel();
-        let new_call = || RemoteAckRequest {
-            ack_collection_id: u64::from_ne_bytes(tidings_common::random::bytes()),
-            timeout,
-        };
-        if !request.local_only && self.peers.server_directory.may_have_servers() {
-            let call = new_call();
-            let (acks, peers) = hub.publish_namespace_event_with_ack(local, &request, call);
-            local_acks.push(acks);
-            self.request_peer_acks(peers, call, &peer_acks_tx);
-        }
-        if let Some(cluster) = self.cluster().filter(|_| !request.local_only) {
-            let call = new_call();
-            let options = ForwardOptions {
-                id: request.idempotency_key.as_deref().unwrap_or_default(),
-                skip_nodes,
-                after: Some(&after),
-                value_version: None,
-                is_namespace_wide: is_namespace_wide(local, &request),
-            };
-            let peers = self
-                .peers
-                .forward_emit_with_ack(cluster, &request, call, options);
-            self.request_peer_acks(peers, call, &peer_acks_tx);
-        }
-        Ok(PendingClusterAcks {
-            local_acks,
-            peer_acks,
-        })
+    let (hub, request) = (&local.hub, &emit.request);
+    let mut local_acks = vec![hub.publish_with_ack(local, &emit, timeout).await?];
+    let (peer_acks_tx, peer_acks) = mpsc::unbounded_channel();
+    let new_call = || RemoteAckRequest {
+        ack_collection_id: u64::from_ne_bytes(tidings_common::random::bytes()),
+        timeout,
+    };
+    if !request.local_only && local.peers.server_directory.may_have_servers() {
+        let call = new_call();
+        let (acks, peers) = hub.publish_namespace_event_with_ack(local, &emit, call);
+        local_acks.push(acks);
+        request_peer_acks(local, peers, call, &peer_acks_tx);
     }
-
-    /// Fetches a collection from each peer in the background.
-    fn request_peer_acks(
-        &self,
-        peer_mask: u64,
-        call: RemoteAckRequest,
-        acks_tx: &UnboundedSender<PeerAcks>,
-    ) {
-        let Some(cluster) = self.cluster() else {
-            return;
+    if !request.local_only && local.peers.cluster().is_some() {
+        let call = new_call();
+        let options = ForwardOptions {
+            id: request.idempotency_key.as_deref().unwrap_or_default(),
+            is_ordered: true,
+            ack_request: Some(call),
+            value_version: None,
+            is_namespace_wide: is_namespace_wide(local, &emit),
         };
-        for name in cluster.peer_names_in_mask(peer_mask) {
-            if self.peers.server_directory.read().is_peer_stopping(&name) {
-                continue;
-            }
-            let request = encode_json(&PeerRequest::CollectAcks {
-                from: cluster.node_name().to_string(),
-                collection_id: call.ack_collection_id,
-                timeout_ms: call.timeout.as_millis() as u64,
-                allows_partial: true,
-            });
-            let (cluster, acks_tx) = (cluster.clone(), acks_tx.clone());
-            tokio::spawn(async move {
-                let timeout = call.timeout + 2 * PEER_ACK_GRACE_PERIOD;
-                loop {
-                    let response = cluster.request_peer(&name, request.clone(), timeout).await;
-                    let acks = response
-                        .ok()
-                        .and_then(|it| serde_json::from_slice::<CollectedAcks>(&it).ok());
-                    let has_more = acks.as_ref().is_some_and(|it| it.has_more);
-                    let _ = acks_tx.send(acks.map(AckResponses::from).ok_or_else(|| name.clone()));
-                    if !has_more {
-                        return;
-                    }
+        let peers = local.peers.forward_emit(&emit, u64::MAX, options);
+        request_peer_acks(local, peers, call, &peer_acks_tx);
+    }
+    Ok(PendingClusterAcks {
+        local_acks,
+        peer_acks,
+    })
+}
+
+/// Fetches a collection from each peer in the background.
+fn request_peer_acks(
+    local: &LocalNode,
+    peer_mask: u64,
+    call: RemoteAckRequest,
+    acks_tx: &UnboundedSender<PeerAcks>,
+) {
+    let Some(cluster) = local.peers.cluster() else {
+        return;
+    };
+    for name in cluster.peer_names_in_mask(peer_mask) {
+        if local.peers.server_directory.read().is_peer_stopping(&name) {
+            continue;
+        }
+        let request = encode_json(&PeerRequest::CollectAcks {
+            from: cluster.node_name().to_string(),
+            collection_id: call.ack_collection_id,
+            timeout_ms: call.timeout.as_millis() as u64,
+            allows_partial: true,
+        });
+        let (cluster, acks_tx) = (cluster.clone(), acks_tx.clone());
+        tokio::spawn(async move {
+            let timeout = call.timeout + 2 * PEER_ACK_GRACE_PERIOD;
+            loop {
+                let response = cluster.request_peer(&name, request.clone(), timeout).await;
+                let acks = response
+                    .ok()
+                    .and_then(|it| serde_json::from_slice::<CollectedAcks>(&it).ok());
+                let has_more = acks.as_ref().is_some_and(|it| it.has_more);
+                let _ = acks_tx.send(acks.map(AckResponses::from).ok_or_else(|| name.clone()));
+                if !has_more {
+                    return;
                 }
-            });
-        }
+            }
+        });
     }
 }
 

@@ -5,11 +5,7 @@ use std::sync::Arc;
 use serde_json::value::RawValue;
 
 use super::{ClusterQueries, ClusterRelay, rpc::PeerRequest};
-use crate::{
-    handler::BoxFuture,
-    hub::LocalNode,
-    shard::target::{SocketAction, SocketSelector},
-};
+use crate::{handler::BoxFuture, hub::LocalNode};
 
 /// The Admin UI's view of this node's sockets.
 pub trait AdminUiView: Send + Sync {
@@ -41,16 +37,6 @@ impl ClusterQueries {
         let here = admin_view.resend_full_state();
         self.query_cluster(here, &PeerRequest::RefreshAdminView)
             .await;
-    }
-
-    /// Applies an action on all nodes for a caller that needs no result. Logs unresponsive peers.
-    pub async fn apply_socket_action_and_log(&self, target: SocketSelector, action: SocketAction) {
-        if let Some(local) = self.local_node.upgrade() {
-            let done = self.apply_socket_action(&local, target, action).await;
-            if !done.unresponsive_peers.is_empty() {
-                tracing::warn!(silent = ?done.unresponsive_peers, "some nodes did not confirm a socket action");
-            }
-        }
     }
 
     /// Returns whether a room has members on this node or on a peer.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tidings_cluster::Peer;
 
-use super::ClusterRelay;
+use super::{ClusterRelay, linked_servers::receive_server_message};
 use crate::{
     hub::LocalNode,
     peers::frame::{self, ForwardedEmit, FrameDecodeError, tag},
@@ -17,7 +17,7 @@ impl ClusterRelay {
         };
         for bytes in frames {
             if let Err(error) = self.apply_frame(&local, from, bytes).await {
-                tracing::warn!(peer = %from.name, %error, "failed to decode an emit forwarded by a peer");
+                tracing::warn!(peer = %from.name, %error, "failed to decode a frame forwarded by a peer");
             }
         }
     }
@@ -29,34 +29,49 @@ impl ClusterRelay {
         bytes: Bytes,
     ) -> Result<(), FrameDecodeError> {
         match bytes.first().copied().unwrap_or_default() {
-            tag::SERVER_MESSAGE => self.receive_server_message(local, &bytes).await,
+            tag::SERVER_MESSAGE => receive_server_message(local, &from.name, &bytes).await?,
+            tag::ACTION => {
+                let action = serde_json::from_slice(&bytes[1..]).or(Err(FrameDecodeError))?;
+                self.action_inbox.receive(local, &from.name, action).await;
+            }
+            tag::COMMITS => {
+                let commits =
+                    frame::read_dependencies(&mut bytes.slice(1..)).ok_or(FrameDecodeError)?;
+                local.hub.expect_commits(local, &from.name, commits).await;
+            }
             tag::NAMESPACE_EVENT => {
                 if let Some((call, acks)) = local.hub.receive_namespace_event(local, bytes)? {
                     let key = (from.name.clone(), call.ack_collection_id);
                     self.ack_collector.start(local, key, Some(acks));
                 }
             }
-            tag::FLUSH_REQUEST | tag::FLUSH_RESPONSE => self.receive_flush_frame(from, bytes)?,
+            tag::FLUSH_REQUEST | tag::FLUSH_RESPONSE => {
+                self.peers.receive_flush_frame(from, bytes)?
+            }
             tag::PUBSUB_MESSAGE => self.pubsub.receive(bytes)?,
             _ => self.apply_emit(local, from, frame::decode(bytes)?).await,
         }
         Ok(())
     }
 
-    async fn apply_emit(&self, local: &LocalNode, from: &Peer, emit: ForwardedEmit) {
+    async fn apply_emit(&self, local: &LocalNode, from: &Peer, forwarded: ForwardedEmit) {
+        let ForwardedEmit {
+            emit,
+            ack_request,
+            dependencies,
+            value_version,
+        } = forwarded;
         let hub = &local.hub;
-        hub.wait_for_emit_dependencies(local, emit.dependencies)
-            .await;
-        if let Some(call) = emit.ack_request {
-            let acks = hub
-                .publish_with_ack(local, emit.request, call.timeout)
-                .await;
+        // Conflated values wait for nothing.
+        if value_version.is_none() || emit.request.rooms.len() > 1 || !dependencies.is_empty() {
+            hub.expect_commits(local, &from.name, dependencies).await;
+            hub.fence_emit(&from.name).await;
+        }
+        if let Some(call) = ack_request {
+            let acks = hub.publish_with_ack(local, &emit, call.timeout).await;
             let key = (from.name.clone(), call.ack_collection_id);
             self.ack_collector.start(local, key, acks.ok());
-        } else if let Err(error) = hub
-            .publish_forwarded(local, emit.request, emit.value_version)
-            .await
-        {
+        } else if let Err(error) = hub.publish_forwarded(local, emit, value_version).await {
             // Only log it: the peer has already responded to the emitter.
             tracing::debug!(peer = %from.name, %error, "rejected an emit forwarded by a peer");
         }

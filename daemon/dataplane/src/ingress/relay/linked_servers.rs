@@ -1,31 +1,22 @@
-//! Messages between linked servers, on the same node or on different ones, and their actions on the
-//! sockets of other nodes.
+//! Messages between linked servers, on the same node or on different ones.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tidings_codec::{Decode, Encode};
-use tidings_history::slots::Room;
 
-use super::ClusterRelay;
+use super::actions::legacy::receive_server_action;
 use crate::{
-    hub::{
-        LocalNode,
-        linked_servers::{EmitNodeScope, skips_own_clients},
-        order::EmitOrderTracker,
-        room_changes::{recoverable_rooms, rooms_with_remote_feeds},
-    },
+    hub::LocalNode,
     linked_servers::{LinkedServers, message::MessageToServer},
     peers::{
-        frame::{self, tag},
+        frame::{self, FrameDecodeError, tag},
         sequence::SequenceNumber,
     },
-    shard::target::{SocketAction, SocketSelector},
 };
 
-/// Recipient of a message whose body is a socket action for the node itself. Older nodes find no
-/// server with this id, and ignore the message.
-const NODE_RECIPIENT_ID: &str = "\u{1}node";
+/// Recipient of a message whose body is a socket action for the node itself. No server has this id.
+pub(super) const NODE_RECIPIENT_ID: &str = "\u{1}node";
 
 /// Like `NODE_RECIPIENT_ID`, for a body that lists events which the node must deliver before it
 /// applies the sender's next frame.
@@ -43,6 +34,16 @@ pub struct InterServerMessage {
 }
 
 impl InterServerMessage {
+    /// Sends the message to its recipients on this node and on peers. Never blocks.
+    pub(crate) fn send(&self, local: &LocalNode) {
+        local.peers.sequencer.send(|sequence| {
+            self.deliver_locally(&local.linked_servers, Some(sequence));
+            local
+                .peers
+                .forward_frame(u64::MAX, || self.encode(Some(sequence)).into());
+        });
+    }
+
     /// Encodes the tag, a flag for the body's presence, and a length-prefixed list of sender,
     /// recipient and body. Absent fields are empty. Earlier releases ignore the sequence number
     /// at the end.
@@ -96,125 +97,47 @@ impl InterServerMessage {
     }
 }
 
-impl ClusterRelay {
-    /// Sends a local server's message to its recipients on this node and on peers. Never blocks.
-    pub fn send_to_linked_servers(&self, local: &LocalNode, message: &InterServerMessage) {
-        self.peers.sequencer.send(|sequence| {
-            message.deliver_locally(&local.linked_servers, Some(sequence));
-            self.peers
-                .forward_linked_server_message(&message.encode(Some(sequence)), &[]);
-        });
-    }
-
-    /// Applies a local server's action to the sockets of all nodes. Unlike a request to peers, a
-    /// forwarded message keeps its place among the forwarded emits.
-    pub(crate) async fn apply_server_action(
-        self: &Arc<Self>,
-        local: &LocalNode,
-        target: SocketSelector,
-        action: SocketAction,
-        scope: &EmitNodeScope,
-    ) {
-        if scope.local_only {
-            return apply_in_shards(local, target, action).await;
-        }
-        if !skips_own_clients(local, &target.except) {
-            self.store_server_removals(local, &target, &action).await;
-        }
-        let message = InterServerMessage {
-            sender_id: local.node_name().to_owned(),
-            recipient_id: Some(NODE_RECIPIENT_ID.to_owned()),
-            body: serde_json::to_vec(&(&target, &action))
-                .ok()
-                .map(Bytes::from),
-        };
-        self.peers
-            .forward_linked_server_message(&message.encode(None), &scope.excluded_nodes);
-        let changes_recoverable_room = !rooms_to_await(local, &target, &action).is_empty();
-        apply_in_shards(local, target, action).await;
-        if changes_recoverable_room {
-            // The events of such a room are not forwarded, so they would not follow the action.
-            self.wait_briefly_for_barrier(local).await;
-        }
-    }
-
-    /// Makes every node deliver an emitter's recoverable events, and those that this node has just
-    /// acknowledged, before whatever this node applies or forwards next.
-    pub(crate) async fn order_after_emits(&self, local: &LocalNode, order: &mut EmitOrderTracker) {
-        let own = local.hub.wait_for_commits(order).await;
-        self.peers.send_removal_dependencies(&own, |dependencies| {
-            let mut body = Vec::new();
-            frame::append_dependencies(&mut body, dependencies);
-            let message = InterServerMessage {
-                sender_id: local.node_name().to_owned(),
-                recipient_id: Some(DEPENDENCIES_RECIPIENT_ID.to_owned()),
-                body: Some(body.into()),
-            };
-            self.peers
-                .forward_linked_server_message(&message.encode(None), &[]);
-        });
-    }
-
-    /// Delivers a server message that a peer forwarded.
-    pub(super) async fn receive_server_message(&self, local: &LocalNode, bytes: &Bytes) {
-        let Some((message, sequence)) = InterServerMessage::decode(bytes) else {
-            return tracing::warn!(
-                "failed to decode a linked server's message forwarded by a peer"
-            );
-        };
-        if message.recipient_id.as_deref() == Some(DEPENDENCIES_RECIPIENT_ID) {
-            return match frame::read_dependencies(&mut message.body.unwrap_or_default()) {
-                Some(events) => local.hub.wait_for_removal_dependencies(local, events).await,
-                None => tracing::warn!("failed to decode the emit dependencies sent by a peer"),
-            };
-        }
-        if message.recipient_id.as_deref() != Some(NODE_RECIPIENT_ID) {
-            return message.deliver_locally(&local.linked_servers, sequence);
-        }
-        match serde_json::from_slice(&message.body.unwrap_or_default()) {
-            Ok((target, action)) => apply_in_shards(local, target, action).await,
-            Err(error) => {
-                tracing::warn!(%error, "failed to decode a linked server's action forwarded by a peer")
-            }
-        }
-    }
+/// Makes every peer deliver the recoverable events that this node has acknowledged, before it applies
+/// the next frame.
+pub(super) fn send_fence(local: &LocalNode) {
+    local.peers.forward_fence(|commits| {
+        let mut body = Vec::new();
+        frame::append_dependencies(&mut body, commits);
+        encode_node_message(local, DEPENDENCIES_RECIPIENT_ID, body.into())
+    });
 }
 
-async fn apply_in_shards(local: &LocalNode, target: SocketSelector, action: SocketAction) {
-    if skips_own_clients(local, &target.except) {
-        return;
-    }
-    let rooms = rooms_to_await(local, &target, &action);
-    let is_join = matches!(action, SocketAction::Join(_));
-    let shared = Arc::new((target, action));
-    let has_matched = local
-        .hub
-        .query_shards(move |state| state.apply_server_action(&shared.0, &shared.1))
-        .await;
-    if !has_matched.contains(&true) {
-        return;
-    }
-    if is_join {
-        local.hub.open_room_feeds(local, rooms).await;
-    } else {
-        local.hub.wait_for_leaves(rooms).await;
-    }
+/// Encodes a message for a node, in a form that every release can skip.
+pub(super) fn encode_node_message(local: &LocalNode, recipient_id: &str, body: Bytes) -> Vec<u8> {
+    let message = InterServerMessage {
+        sender_id: local.node_name().to_owned(),
+        recipient_id: Some(recipient_id.to_owned()),
+        body: Some(body),
+    };
+    message.encode(None).into()
 }
 
-/// Returns the rooms in which an emit could overtake an action.
-fn rooms_to_await(
+/// Delivers a message that a peer forwarded.
+pub(super) async fn receive_server_message(
     local: &LocalNode,
-    target: &SocketSelector,
-    action: &SocketAction,
-) -> BTreeSet<Room> {
-    match (&target.namespace, action) {
-        _ if skips_own_clients(local, &target.except) => BTreeSet::new(),
-        (Some(namespace), SocketAction::Leave(rooms)) => recoverable_rooms(local, namespace, rooms),
-        (Some(namespace), SocketAction::Join(rooms)) => {
-            rooms_with_remote_feeds(local, namespace, rooms)
+    from: &Arc<str>,
+    bytes: &Bytes,
+) -> Result<(), FrameDecodeError> {
+    let (message, sequence) = InterServerMessage::decode(bytes).ok_or(FrameDecodeError)?;
+    let mut body = message.body.clone().unwrap_or_default();
+    match message.recipient_id.as_deref() {
+        Some(DEPENDENCIES_RECIPIENT_ID) => {
+            let commits = frame::read_dependencies(&mut body).ok_or(FrameDecodeError)?;
+            local.hub.expect_commits(local, from, commits).await;
+            local.hub.fence_action(from).await;
         }
-        _ => BTreeSet::new(),
+        Some(NODE_RECIPIENT_ID) => {
+            let (target, action) = serde_json::from_slice(&body).or(Err(FrameDecodeError))?;
+            receive_server_action(local, target, action).await;
+        }
+        _ => message.deliver_locally(&local.linked_servers, sequence),
     }
+    Ok(())
 }
 
 #[cfg(test)]

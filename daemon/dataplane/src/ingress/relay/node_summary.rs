@@ -39,6 +39,9 @@ pub(super) struct NodeSummary {
     formerly_recoverable: Vec<(RoomPattern, u64)>,
     /// See `Cluster::forwarding_epoch`.
     forwarding_epoch: Option<(u64, u64)>,
+    /// Whether the node takes actions among the forwarded frames. Earlier releases do not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_ordered_actions: bool,
 }
 
 impl ClusterRelay {
@@ -101,13 +104,19 @@ pub(super) fn build_summary(local: &LocalNode, peer: &str) -> NodeSummary {
             .cluster()
             .and_then(|it| it.forwarding_epoch(peer)),
         clock_ns: local.peers.clock.now_ns(),
+        has_ordered_actions: true,
     }
 }
 
 pub(super) fn apply_summary(local: &LocalNode, peer: &Arc<str>, summary: NodeSummary) {
     let peers = &local.peers;
     peers.clock.observe(summary.clock_ns);
-    peers.update_peer(peer, summary.recoverable, summary.forwarding_epoch);
+    peers.update_peer(
+        peer,
+        summary.recoverable,
+        summary.forwarding_epoch,
+        summary.has_ordered_actions,
+    );
     let retention = local.recovery_service.recovery_window() + LOSS_DETECTION_MARGIN;
     let oldest_ms = now_ms().saturating_sub(retention.as_millis() as u64);
     peers

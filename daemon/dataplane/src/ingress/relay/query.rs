@@ -1,4 +1,4 @@
-//! Cluster-wide queries and operator actions.
+//! Cluster-wide queries.
 //!
 //! Each runs concurrently on this node and on all live peers. Results list the peers that did not
 //! respond; nodes known to be dead are skipped.
@@ -7,17 +7,15 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
-use tidings_storage::Revocation;
 
 use super::{
     LocalNodeHandle,
-    removals::{removals_for_action, store_removals},
     rpc::{PeerRequest, add_room_counts, request_all_peers, request_peer},
 };
 use crate::{
-    hub::LocalNode,
+    hub::{LocalNode, audience::Audience},
     peers::Peers,
-    shard::target::{SocketAction, SocketInfo, SocketSelector},
+    shard::target::{Recipient, SocketInfo, SocketSelector},
 };
 
 /// The merged result of a cluster-wide query.
@@ -29,7 +27,7 @@ pub struct ClusterQueryResult<T> {
     pub unresponsive_peers: Vec<Arc<str>>,
 }
 
-/// Runs queries and actions on all nodes. Cheap to clone.
+/// Runs queries on all nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct ClusterQueries {
     pub(super) peers: Arc<Peers>,
@@ -109,45 +107,6 @@ impl ClusterQueries {
         }
     }
 
-    /// Applies an action to the matching sockets and returns their number. After a join, later
-    /// emits on any node reach the new members. A leave or disconnect also applies to clients that
-    /// are offline, except at the nodes that are listed as unresponsive.
-    pub async fn apply_socket_action(
-        &self,
-        local: &LocalNode,
-        target: SocketSelector,
-        action: SocketAction,
-    ) -> ClusterQueryResult<usize> {
-        let removals = removals_for_action(local, &target, &action);
-        let request = PeerRequest::ApplySocketAction {
-            target: target.clone(),
-            action: action.clone(),
-            removals: removals.clone(),
-        };
-        let here = self.apply_socket_action_locally(local, target, action, &removals);
-        let (own, (theirs, mut unresponsive_peers)) = self.query_cluster(here, &request).await;
-        unresponsive_peers.extend(own.is_none().then(|| local.node_name().into()));
-        ClusterQueryResult {
-            merged_value: theirs.into_iter().chain([own]).flatten().sum(),
-            unresponsive_peers,
-        }
-    }
-
-    /// Applies an action on this node. Returns the number of sockets, or `None` if the action
-    /// reached only those that are connected.
-    pub(super) async fn apply_socket_action_locally(
-        &self,
-        local: &LocalNode,
-        target: SocketSelector,
-        action: SocketAction,
-        removals: &[Revocation],
-    ) -> Option<usize> {
-        let stored = store_removals(local, removals).await;
-        let count = local.hub.apply_socket_action(local, target, action).await;
-        self.peers.wait_for_all_announcement_acks().await;
-        stored.ok().map(|()| count)
-    }
-
     /// Sends an event to the handlers of all other nodes, and returns their replies.
     pub async fn send_event_to_peer_handlers(
         &self,
@@ -198,4 +157,37 @@ impl ClusterQueries {
         };
         tokio::join!(here, there)
     }
+}
+
+/// Returns the audience on all nodes of each of `recipients`, which must be sorted. If a node does
+/// not respond, they may all be everybody.
+pub(crate) async fn find_audiences(
+    local: &LocalNode,
+    recipients: Arc<[Recipient]>,
+) -> Vec<Audience> {
+    // Clients' numbers sort last, and mean nothing to other nodes.
+    let named = &recipients[..recipients.partition_point(|it| !matches!(it, Recipient::Client(_)))];
+    let there = async {
+        match local.peers.cluster().filter(|_| !named.is_empty()) {
+            Some(cluster) => {
+                request_all_peers::<Vec<Audience>>(
+                    cluster,
+                    &PeerRequest::FindAudiences(named.into()),
+                )
+                .await
+            }
+            None => Default::default(),
+        }
+    };
+    let (mut audiences, (theirs, unresponsive)) =
+        tokio::join!(local.hub.find_audiences(local, recipients.clone()), there);
+    if !unresponsive.is_empty() {
+        audiences[..named.len()].fill(None);
+    }
+    for of_peer in theirs {
+        for (all, more) in audiences.iter_mut().zip(of_peer) {
+            *all = all.take().zip(more).map(|(all, more)| [all, more].concat());
+        }
+    }
+    audiences
 }

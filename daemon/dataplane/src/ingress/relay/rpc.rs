@@ -1,6 +1,6 @@
 //! Requests between nodes, and their dispatch.
 //!
-//! They use JSON, so that adjacent versions interoperate. None of this is on the emit path.
+//! They use JSON, so that adjacent versions interoperate.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,6 +13,7 @@ use tidings_storage::{Revocation, Session};
 
 use super::{
     ClusterRelay,
+    actions::{PeerAction, legacy::respond_to_action},
     latest_values::{
         PeerLatestValue,
         fetch::find_newer_values,
@@ -27,7 +28,7 @@ use crate::{
     hub::LocalNode,
     peers::{NamespacedRoom, server_directory::ServerList},
     room_index::PresenceChangePage,
-    shard::target::{SocketAction, SocketSelector},
+    shard::target::{Recipient, SocketAction, SocketSelector},
 };
 
 /// Timeout for all requests except transfers and acknowledgement collection.
@@ -49,7 +50,11 @@ pub(super) enum PeerRequest {
     /// Lists the rooms of a namespace with their member counts.
     #[serde(rename = "Rooms")]
     ListRooms { namespace: String },
-    /// Applies an action to the matching sockets.
+    /// Returns the outcome of a forwarded action.
+    ConfirmAction(PeerAction),
+    /// Returns the connections behind each recipient.
+    FindAudiences(Arc<[Recipient]>),
+    /// Applies an action to the matching sockets, for a peer that gets no frame with it.
     #[serde(rename = "Act")]
     ApplySocketAction {
         target: SocketSelector,
@@ -189,10 +194,14 @@ impl ClusterRelay {
                 action,
                 removals,
             } => {
-                let count = self
-                    .queries
-                    .apply_socket_action_locally(&local, target, action, &removals);
+                let count = respond_to_action(&local, target, action, removals);
                 count.await.as_ref().map(encode_json).unwrap_or_default()
+            }
+            PeerRequest::ConfirmAction(action) => {
+                encode_json(&self.action_inbox.confirm(&local, &from.name, action).await)
+            }
+            PeerRequest::FindAudiences(recipients) => {
+                encode_json(&hub.find_audiences(&local, recipients).await)
             }
             PeerRequest::GetSession { id } => self.session_lookup.respond_with_session(&id).await,
             PeerRequest::GetTransportOptions { sid } => {

@@ -18,7 +18,7 @@ pub struct ClusterServices {
     pub replicator: Arc<Replicator>,
     /// Finds sessions on any node.
     pub session_lookup: Arc<SessionLookup>,
-    /// Queries and changes the sockets of all nodes.
+    /// Queries the sockets of all nodes.
     pub queries: ClusterQueries,
 }
 

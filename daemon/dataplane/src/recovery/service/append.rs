@@ -3,19 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{
-    FutureExt,
-    future::{BoxFuture, Shared},
-};
+
 use tidings_history::{
-    AppendBatch, AppendReceipt, HistoryError,
+    AppendBatch, AppendResultReceiver,
     slots::{MULTI_ROOM_ID_SUFFIX, RETRIED_ID_PREFIX},
 };
 
 use super::RecoveryService;
 use crate::{
     cursor::room,
-    event::{EmitRequest, exclude_served_room},
+    event::{Emit, exclude_served_room},
     recovery::event::LoggedEvent,
 };
 
@@ -36,13 +33,8 @@ pub(crate) enum AppendPolicy {
     NodeRetries,
 }
 
-/// A cloneable future for an append. Resolves once the entry is committed and handed to the local
-/// shards with members in the room.
-pub(crate) type CommitFuture = Shared<BoxFuture<'static, Result<AppendReceipt, HistoryError>>>;
-
 impl RecoveryService {
-    /// Appends an event to the log of each room, in call order, and returns one commit future per
-    /// room.
+    /// Appends an event to the log of each room, in call order, and returns one result per room.
     ///
     /// A socket in several of the rooms gets the event once, because each entry excludes the rooms
     /// before its own. With many rooms those lists would dwarf the event, so the entries are
@@ -50,12 +42,13 @@ impl RecoveryService {
     /// `has_disputed_room`, because some nodes then read only some of the entries.
     pub(crate) async fn append_to_room_logs(
         &self,
-        request: &EmitRequest,
+        emit: &Emit,
         rooms: &[Arc<str>],
         id: &str,
         has_disputed_room: bool,
         policy: &mut AppendPolicy,
-    ) -> Vec<CommitFuture> {
+    ) -> Vec<AppendResultReceiver> {
+        let (request, markers) = (&emit.request, emit.options.to_markers());
         let mut own_batch = AppendBatch::default();
         let (prefix, mut batch) = match policy {
             AppendPolicy::SenderRetries => ("", (rooms.len() > 1).then_some(&mut own_batch)),
@@ -63,7 +56,12 @@ impl RecoveryService {
             AppendPolicy::NodeRetries => (RETRIED_ID_PREFIX, None),
         };
         let deadline = batch.as_ref().and_then(|it| it.deadline);
-        let mut except: Vec<&str> = request.excluded_rooms.iter().map(String::as_str).collect();
+        let mut except: Vec<&str> = request
+            .excluded_rooms
+            .iter()
+            .chain(&markers)
+            .map(String::as_str)
+            .collect();
         let encode = |except: &[&str]| LoggedEvent::encode(except.iter().copied(), &request.event);
         let needs_copies = rooms.len() > MAX_ROOMS_FOR_DEDUP_BY_EXCLUSION
             || (has_disputed_room && rooms.len() > 1);
@@ -89,13 +87,7 @@ impl RecoveryService {
                 // The deadline applies between emits only, or a retry might never reach the last rooms.
                 batch.deadline = deadline.filter(|_| submitted.len() + 1 == rooms.len());
             }
-            let history = self.event_log.clone();
-            let committed = async move {
-                let done = response.await.unwrap_or(Err(HistoryError::ShuttingDown))?;
-                history.wait_until_entries_delivered().await;
-                Ok(done)
-            };
-            submitted.push(committed.boxed().shared());
+            submitted.push(response);
             exclude_served_room(&mut except, room);
         }
         submitted

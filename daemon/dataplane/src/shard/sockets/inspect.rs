@@ -35,8 +35,21 @@ impl SocketTable {
                 && (target.everybody
                     || socket.user.as_ref().is_some_and(is_targeted)
                     || in_any(&target.rooms))
-                && !in_any(&target.except)
+                && !self.is_excluded_by(target, index, rooms)
         })
+    }
+
+    /// Returns whether a socket is in one of the rooms that `target` excludes.
+    pub(crate) fn is_excluded_by(
+        &self,
+        target: &SocketSelector,
+        index: SocketIndex,
+        rooms: &Rooms,
+    ) -> bool {
+        let socket = &self[index];
+        let is_in =
+            |room: &String| *socket.id == **room || rooms.has_member(socket.namespace, room, index);
+        target.except.iter().any(is_in)
     }
 
     /// Returns the matching sockets whose CONNECT was answered. The others are not yet visible to

@@ -21,6 +21,8 @@ pub(crate) struct SnapshotBuffer {
     pending_snapshots: Vec<PendingSnapshot>,
     /// Buffered emits, in order.
     buffered_emits: Vec<Arc<EncodedEmit>>,
+    /// Whether a recoverable emit waits for another room's snapshot.
+    has_unrelated_emit: bool,
     total_bytes: usize,
     charge: QueueCharge,
 }
@@ -76,9 +78,13 @@ impl SnapshotBuffer {
     }
 
     /// Returns whether an emit must be buffered. Recoverable ones always are, because rooms share
-    /// slots and the cursor must not pass a buffered event.
+    /// slots and the cursor must not pass a buffered event. Live events then follow those.
     pub(crate) fn must_buffer_emit(&self, emit: &EncodedEmit) -> bool {
-        matches!(emit.delivery_mode, DeliveryMode::Recoverable { .. }) || self.awaits_snapshot(emit)
+        match emit.delivery_mode {
+            DeliveryMode::Recoverable { .. } => true,
+            DeliveryMode::Live if self.has_unrelated_emit => true,
+            _ => self.awaits_snapshot(emit),
+        }
     }
 
     /// Returns whether the snapshot of one of an emit's own rooms is pending.
@@ -105,6 +111,7 @@ impl SnapshotBuffer {
     /// Takes all emits in order, with only the newest value of each conflated room.
     pub(crate) fn take_emits(&mut self) -> Vec<Arc<EncodedEmit>> {
         self.total_bytes = 0;
+        self.has_unrelated_emit = false;
         self.charge.set(0);
         drop_superseded_values(std::mem::take(&mut self.buffered_emits))
     }
@@ -112,6 +119,7 @@ impl SnapshotBuffer {
     /// Buffers an emit.
     pub(crate) fn push(&mut self, emit: Arc<EncodedEmit>) {
         self.total_bytes += total_websocket_len(emit.encoded_event.frames_without_recovery());
+        self.has_unrelated_emit |= !self.awaits_snapshot(&emit);
         self.buffered_emits.push(emit);
         self.charge
             .set(self.buffered_emits.capacity() * size_of::<Arc<EncodedEmit>>());

@@ -51,7 +51,7 @@ impl ShardState {
 
     /// Cancels the pending joins of those `rooms` whose own members `target` selects. A socket that
     /// is about to join is no member yet, so a leave does not find it.
-    pub fn cancel_pending_joins(&mut self, target: &SocketSelector, rooms: &[String]) {
+    pub(super) fn cancel_pending_joins(&mut self, target: &SocketSelector, rooms: &[String]) {
         for room in rooms.iter().filter(|room| target.rooms.contains(room)) {
             self.removal_log
                 .record_for_room(target.namespace.as_deref(), room, &target.except);

@@ -2,21 +2,24 @@
 
 mod admin_ui;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
-use tidings_history::slots::Room;
 use tidings_protocol::reason::Reason;
 use tokio::sync::oneshot;
 
 use super::ShardState;
 use crate::{
-    cursor::room::split_room_log_key,
     event::BROADCAST_ROOM,
     handler::Effect,
     login::LossReason,
     shard::{
-        keys::{SocketIndex, SocketKey},
-        target::{SocketAction, SocketInfo, SocketSelector},
+        keys::{ConnectionKey, SocketIndex, SocketKey},
+        target::{
+            ActionCommand, ActionSource, Recipient, SocketAction, SocketInfo, SocketSelector,
+        },
     },
 };
 
@@ -45,78 +48,89 @@ impl ShardState {
         (total, page)
     }
 
-    /// Applies an action to the matching sockets. Returns their number, and one receiver per record
-    /// write in flight, which closes when the write is done.
+    /// Applies an action to the matching sockets. Returns their number, and one receiver for each
+    /// socket whose join takes effect only with its record's commit.
     pub(crate) fn apply_socket_action(
         &mut self,
-        target: &SocketSelector,
-        action: &SocketAction,
+        command: &ActionCommand,
     ) -> (usize, Vec<oneshot::Receiver<()>>) {
-        let found = self.sockets.find_matching(target, &self.rooms);
-        self.apply_action_to_sockets(&found, action);
-        let mut pending_commits = Vec::new();
-        for key in &found {
-            pending_commits.extend(self.sockets.watch_recovery_record_write(*key).flatten());
+        let mut found = self.find_action_targets(&command.target);
+        if command.source != ActionSource::Backend {
+            found.retain(|key| self.sockets[key.index].connect_phase.is_admitted());
         }
-        (found.len(), pending_commits)
+        if let SocketAction::Leave(rooms) = &command.action {
+            self.cancel_pending_joins(&command.target, rooms);
+        }
+        self.apply_action_to_sockets(&found, &command.action);
+        let joined = found.iter().filter(|_| command.action.is_join());
+        let commits =
+            joined.filter_map(|key| self.sockets.watch_recovery_record_write(*key).flatten());
+        (found.len(), commits.collect())
     }
 
-    /// Applies a linked server's action to the admitted members of its rooms. Servers send many, so
-    /// this does not scan all sockets. Returns whether any socket matched.
-    pub(crate) fn apply_server_action(
-        &mut self,
-        target: &SocketSelector,
-        action: &SocketAction,
-    ) -> bool {
-        let namespaces = &self.data_plane.room_index.namespaces;
-        let Some(namespace) = target
-            .namespace
-            .as_ref()
-            .and_then(|it| namespaces.id_of(it))
-        else {
-            return false;
+    /// Scans all sockets only if the rooms' members do not suffice, because servers send many actions.
+    fn find_action_targets(&self, target: &SocketSelector) -> Vec<SocketKey> {
+        let is_by_room = target.users.is_empty() && !target.everybody;
+        let Some(namespace) = target.namespace.as_ref().filter(|_| is_by_room) else {
+            return self.sockets.find_matching(target, &self.rooms);
         };
-        let members = |room: &str| {
+        // Callers cannot target the broadcast room by name.
+        let rooms = target.rooms.iter().filter(|room| **room != *BROADCAST_ROOM);
+        let members: BTreeSet<_> = rooms
+            .flat_map(|room| self.members_of(namespace, room))
+            .collect();
+        let is_selected =
+            |index: &SocketIndex| !self.sockets.is_excluded_by(target, *index, &self.rooms);
+        members
+            .into_iter()
+            .filter(is_selected)
+            .map(|it| self.sockets.key_of(it))
+            .collect()
+    }
+
+    /// Returns the members of a room, and the socket with that id.
+    fn members_of(&self, namespace: &str, room: &str) -> impl Iterator<Item = SocketIndex> {
+        let namespace = self.data_plane.room_index.namespaces.id_of(namespace);
+        namespace.into_iter().flat_map(move |namespace| {
             let members = self.rooms.members(namespace, room).iter().copied();
             members.chain(self.sockets.find_by_id(namespace, room))
-        };
-        let rooms = target.rooms.iter().map(String::as_str);
-        let rooms = rooms.chain(target.everybody.then_some(BROADCAST_ROOM));
-        let mut selected: BTreeSet<SocketIndex> = rooms.flat_map(members).collect();
-        selected.retain(|index| {
-            let socket = &self.sockets[*index];
-            let is_in = |room: &String| {
-                **room == *socket.id || self.rooms.has_member(namespace, room, *index)
-            };
-            socket.connect_phase.is_admitted() && !target.except.iter().any(is_in)
-        });
-        let keys: Vec<_> = selected
-            .into_iter()
-            .map(|it| self.sockets.key_of(it))
-            .collect();
-        self.apply_action_to_sockets(&keys, action);
-        !keys.is_empty()
+        })
     }
 
-    /// Returns one receiver per pending leave of `rooms`, which closes when the leave is committed.
-    pub(crate) fn watch_pending_leaves(
-        &mut self,
-        rooms: &BTreeSet<Room>,
-    ) -> Vec<oneshot::Receiver<()>> {
-        let mut commits = Vec::new();
-        for (namespace, room) in rooms.iter().filter_map(|key| split_room_log_key(key)) {
-            let Some(namespace) = self.data_plane.room_index.namespaces.id_of(namespace) else {
-                continue;
-            };
-            for index in self.rooms.members(namespace, room) {
-                let recovery = self.sockets[*index].recovery_state.as_ref();
-                if recovery.is_some_and(|it| it.is_leaving_room(room)) {
-                    let key = self.sockets.key_of(*index);
-                    commits.extend(self.sockets.watch_recovery_record_write(key).flatten());
+    /// Returns up to `limit` connections for each of `recipients`.
+    pub(crate) fn find_connections(
+        &self,
+        recipients: &[Recipient],
+        limit: usize,
+    ) -> Vec<Vec<ConnectionKey>> {
+        let mut by_user: HashMap<&str, Vec<ConnectionKey>> = HashMap::new();
+        for recipient in recipients {
+            if let Recipient::User(user) = recipient {
+                by_user.insert(user, Vec::new());
+            }
+        }
+        if !by_user.is_empty() {
+            for (_, socket) in self.sockets.iter() {
+                if let Some(found) = socket.user.as_deref().and_then(|it| by_user.get_mut(it)) {
+                    found.push(socket.connection_key);
                 }
             }
         }
-        commits
+        let find = |recipient: &Recipient| match recipient {
+            Recipient::Room(namespace, room) => {
+                let members = self.members_of(namespace, room).take(limit);
+                members
+                    .map(|index| self.sockets[index].connection_key)
+                    .collect()
+            }
+            Recipient::User(user) => by_user[&**user].iter().copied().take(limit).collect(),
+            Recipient::Client(client) => self
+                .linked_clients
+                .find_connection(*client)
+                .into_iter()
+                .collect(),
+        };
+        recipients.iter().map(find).collect()
     }
 
     fn apply_action_to_sockets(&mut self, keys: &[SocketKey], action: &SocketAction) {

@@ -1,0 +1,121 @@
+//! Appends an emit to the logs of its rooms, and awaits their commits.
+
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
+use tidings_history::{AppendReceipt, HistoryError};
+use tokio::time::Instant;
+
+use super::PlannedEmit;
+use crate::{
+    cursor::{room::room_log_key, slot::LogOffset},
+    hub::{CommitInfo, EmitError, EmitReceipt, Hub},
+    peers::frame::EmitDependency,
+    recovery::service::AppendPolicy,
+    shard::context::DataPlane,
+};
+
+/// Resolves once an emit's appends have ended. By then this node's shards have the committed events,
+/// and whatever this node forwards next follows them.
+pub(crate) type CommitFuture = Shared<BoxFuture<'static, Result<CommitInfo, EmitError>>>;
+
+/// A published emit whose commit may still be pending.
+#[must_use = "the commit may still fail"]
+pub struct PendingEmit {
+    pub(super) emit_id: String,
+    /// `None` if the emit has no recoverable rooms.
+    pub(crate) commit: Option<CommitFuture>,
+}
+
+impl PendingEmit {
+    /// Returns whether the emit went to recoverable rooms, so that `wait_for_commit` has to wait.
+    pub fn needs_log_commit(&self) -> bool {
+        self.commit.is_some()
+    }
+
+    /// Waits until the emit is committed in all its recoverable rooms.
+    pub async fn wait_for_commit(self) -> Result<EmitReceipt, EmitError> {
+        let commit_info = match self.commit {
+            Some(commit) => Some(commit.await?),
+            None => None,
+        };
+        Ok(EmitReceipt {
+            id: self.emit_id,
+            commit_info,
+        })
+    }
+}
+
+impl Hub {
+    pub(super) async fn append(
+        &self,
+        plane: &DataPlane,
+        planned: &PlannedEmit,
+        policy: &mut AppendPolicy,
+    ) -> Option<CommitFuture> {
+        let PlannedEmit { emit, plan, id, .. } = planned;
+        if !plan.is_logged() {
+            return None;
+        }
+        let (started_at, is_from_server) = (Instant::now(), emit.options.server_id.is_some());
+
+        let service = &plane.recovery_service;
+        let results = service
+            .append_to_room_logs(emit, &plan.logged_rooms, id, plan.has_disputed_room, policy)
+            .await;
+        let log = service.event_log().clone();
+        if is_from_server {
+            // The server does not await the commit. If the append waited, an emit that the server's
+            // next message causes on another node could overtake it.
+            log.flush_appends();
+        }
+
+        let (namespace, peers) = (&emit.request.namespace, plane.peers.clone());
+        let remote_rooms = plan.logged_rooms.iter().map(|room| {
+            let peer_mask = peers.peer_mask_for_room(namespace, room);
+            (peer_mask != 0).then(|| (room_log_key(namespace, room), peer_mask))
+        });
+        let appends: Vec<_> = results.into_iter().zip(remote_rooms).collect();
+        let (has_offset, latency) = (plan.has_offset(), self.commit_latency.clone());
+        let commit = async move {
+            let mut outcome = Ok(CommitInfo {
+                offset: None,
+                replica_count: u8::MAX,
+                quorum_committed: true,
+            });
+            for (result, remote_room) in appends {
+                let result = result.await.unwrap_or(Err(HistoryError::ShuttingDown));
+                if let (Ok(receipt), Some((room_key, peer_mask))) = (&result, remote_room) {
+                    let log_seq = receipt.position.seq;
+                    peers.record_commit(EmitDependency { room_key, log_seq }, peer_mask);
+                }
+                outcome = outcome.and_then(|info| Ok(add_receipt(info, result?, has_offset)));
+            }
+            log.wait_until_entries_delivered().await;
+            outcome
+                .inspect(|_| latency.record(started_at.elapsed()))
+                .map_err(to_emit_error)
+        };
+        Some(commit.boxed().shared())
+    }
+}
+
+fn add_receipt(info: CommitInfo, receipt: AppendReceipt, has_offset: bool) -> CommitInfo {
+    let AppendReceipt { slot, position, .. } = receipt;
+    CommitInfo {
+        offset: has_offset.then_some(LogOffset { slot, position }),
+        replica_count: info.replica_count.min(receipt.replica_count),
+        quorum_committed: info.quorum_committed && receipt.quorum_committed,
+    }
+}
+
+fn to_emit_error(error: HistoryError) -> EmitError {
+    match error {
+        HistoryError::ShuttingDown => EmitError::NodeDraining,
+        HistoryError::EventTooLarge => {
+            EmitError::EventTooLarge("the event is too large for a recoverable room".into())
+        }
+        _ => EmitError::CommitFailed(error.to_string()),
+    }
+}

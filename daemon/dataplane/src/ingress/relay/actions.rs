@@ -1,0 +1,142 @@
+//! Applies a join, leave or disconnect on all nodes.
+//!
+//! An action travels among the forwarded frames, and so keeps its place among the emits. A separate
+//! request fetches each peer's outcome, and enforces a removal whose frame is late or lost.
+
+mod inbox;
+pub(super) mod legacy;
+
+use std::sync::Arc;
+
+use futures_util::future::{OptionFuture, join_all};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ClusterQueryResult,
+    linked_servers::send_fence,
+    removals::{RemovalPeriod, to_removals},
+    rpc::{PeerRequest, encode_json, request_peer},
+};
+use crate::{
+    hub::{
+        LocalNode, actions::ActionOutcome, linked_servers::skips_own_clients, order::OrderTimeout,
+    },
+    peers::frame::tag,
+    shard::target::{ActionCommand, ActionSource},
+};
+pub(super) use inbox::ActionInbox;
+
+/// The nodes to which an action is passed on. A server that is linked to several nodes sends a copy
+/// to each.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NodeScope {
+    /// Whether another node passes the action on.
+    pub(crate) local_only: bool,
+    /// Nodes that get the action directly from the server.
+    pub(crate) skip_nodes: Vec<String>,
+}
+
+/// An action between nodes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct PeerAction {
+    /// Pairs the frame with the request for its outcome.
+    id: u64,
+    command: ActionCommand,
+    /// Present if the action also applies to clients that are offline.
+    removal: Option<RemovalPeriod>,
+}
+
+/// Starts an action, so that whatever this node delivers or forwards next follows it. The returned
+/// future must be run. It yields the number of sockets, and the nodes that did not confirm.
+pub(crate) async fn start_action(
+    local: Arc<LocalNode>,
+    command: ActionCommand,
+    scope: NodeScope,
+) -> impl Future<Output = ClusterQueryResult<usize>> {
+    let is_stored =
+        !scope.local_only && !skips_own_clients(&local, command.source == ActionSource::Adapter);
+    let action = PeerAction {
+        id: u64::from_ne_bytes(tidings_common::random::bytes()),
+        removal: RemovalPeriod::start(&local, &command.target, &command.action)
+            .filter(|_| is_stored),
+        command,
+    };
+    let own = start_locally(&local, action.clone()).await;
+    let (current_peers, other_peers) = match scope.local_only {
+        true => Default::default(),
+        false => forward(&local, &action, &scope.skip_nodes),
+    };
+    async move {
+        let request = PeerRequest::ConfirmAction(action.clone());
+        let confirm = async |peer: &str| request_peer(local.peers.cluster()?, peer, &request).await;
+        let (own, of_current, of_others) = tokio::join!(
+            own,
+            join_all(current_peers.iter().map(|peer| confirm(peer))),
+            legacy::request_action(&local, &other_peers, &action),
+        );
+        let nodes = current_peers
+            .iter()
+            .chain(&other_peers)
+            .map(|it| &**it)
+            .chain([local.node_name()]);
+        let outcomes = of_current.into_iter().chain(of_others).chain([Some(own)]);
+        let mut result = ClusterQueryResult::default();
+        for (node, outcome) in nodes.zip(outcomes.map(Option::unwrap_or_default)) {
+            result.merged_value += outcome.sockets;
+            result
+                .unresponsive_peers
+                .extend((!outcome.is_confirmed).then(|| node.into()));
+        }
+        if !result.unresponsive_peers.is_empty() {
+            result.unresponsive_peers.sort();
+            local.hub.order_timeouts.report_with_nodes(
+                OrderTimeout::Confirmation,
+                Some(result.unresponsive_peers.join(",")),
+            );
+        }
+        result
+    }
+}
+
+/// Forwards an action. Returns the live peers that get its frame, and the other live peers.
+fn forward(
+    local: &LocalNode,
+    action: &PeerAction,
+    skip_nodes: &[String],
+) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
+    let peers = &local.peers;
+    let legacy_peers = peers.peers_without_ordered_actions();
+    let (legacy_mask, skip_mask) = (peers.mask_of(&legacy_peers), peers.mask_of(skip_nodes));
+    send_fence(local);
+    // This includes silent peers, whose frames are held for the grace period.
+    peers.forward_frame(!legacy_mask & !skip_mask, || {
+        [&[tag::ACTION], &encode_json(action)[..]].concat()
+    });
+    legacy::forward_server_action(local, legacy_mask & !skip_mask, &action.command);
+    let gets_frame = |name: &Arc<str>| {
+        !legacy_peers.contains(name) && !skip_nodes.iter().any(|it| **it == **name)
+    };
+    peers.live_peer_names().into_iter().partition(gets_frame)
+}
+
+/// Starts an action on this node. It takes effect even if the returned future is dropped.
+async fn start_locally(
+    local: &LocalNode,
+    action: PeerAction,
+) -> impl Future<Output = ActionOutcome> + use<> {
+    let PeerAction {
+        command, removal, ..
+    } = action;
+    let stored = removal.map(|period| {
+        let removals = to_removals(&command.target, &command.action, period);
+        local
+            .recovery_service
+            .store_removals(removals, period.expires_ms)
+    });
+    let applied = local.hub.start_action(local, command).await;
+    async move {
+        let mut outcome = applied.await;
+        outcome.is_confirmed &= matches!(OptionFuture::from(stored).await, None | Some(Ok(Ok(()))));
+        outcome
+    }
+}

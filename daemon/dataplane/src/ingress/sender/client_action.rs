@@ -1,0 +1,69 @@
+//! Applies a hook's action to the client that has caused the request.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{sync::oneshot, time::timeout};
+
+use crate::{
+    handler::{Effect, EffectSender, SocketContext},
+    hub::{LocalNode, order::OrderTimeout},
+    ingress::relay::actions::{NodeScope, start_action},
+    login::LossReason,
+    shard::target::{ActionCommand, SocketAction},
+};
+
+/// Maximum wait for a client's joins to take effect.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Sends an action to the client's shard. The returned future must be run, and waits for its effect.
+pub(super) async fn start(
+    node: Arc<LocalNode>,
+    connection: Option<EffectSender>,
+    command: ActionCommand,
+) -> impl Future<Output = ()> {
+    let (applied_tx, applied) = oneshot::channel();
+    if let Some(connection) = connection {
+        connection
+            .send(to_effects(&command.action, applied_tx))
+            .await;
+    }
+    async move {
+        if command.action.is_join() {
+            if timeout(JOIN_TIMEOUT, applied).await.is_err() {
+                node.hub.order_timeouts.report(OrderTimeout::Confirmation);
+            }
+        } else if applied.await.is_err() || !matches!(command.action, SocketAction::Leave(_)) {
+            // The socket is offline or on another connection, or could return before its record is gone.
+            start_action(node, command, NodeScope::default())
+                .await
+                .await;
+        }
+    }
+}
+
+/// Returns an action's effects. If the socket is gone, `applied_tx` is dropped.
+fn to_effects(action: &SocketAction, applied_tx: oneshot::Sender<()>) -> Vec<Effect> {
+    let rooms = action.rooms().iter().map(|room| room.as_str().into());
+    let removal = match action {
+        SocketAction::Join(_) => {
+            // A snapshot is read once the client receives the rooms' events.
+            let confirm = Effect::ReadAndSendSnapshot {
+                buffered_rooms: Vec::new(),
+                read_snapshot: Box::pin(async move {
+                    let _ = applied_tx.send(());
+                    Vec::new()
+                }),
+            };
+            return rooms.map(Effect::JoinRoom).chain([confirm]).collect();
+        }
+        SocketAction::Leave(_) => Effect::EvictFromRooms(rooms.collect(), LossReason::Removed),
+        SocketAction::Disconnect { close } => Effect::Disconnect {
+            close_connection: *close,
+        },
+        SocketAction::CloseTransport => Effect::CloseForRetry,
+    };
+    let confirm = move |_: &mut SocketContext<'_>| {
+        let _ = applied_tx.send(());
+    };
+    vec![Effect::RunCallback(Box::new(confirm)), removal]
+}
