@@ -381,8 +381,11 @@ impl LinkedServers {
         self.availability_changed.notify_one();
     }
 
-    /// Stops assigning clients to `server`.
+    /// Stops assigning clients to `server`. Its options still apply while its application restarts.
     pub(crate) fn mark_leaving(&self, server: &LinkedServer) {
+        if server.accepts_clients.load(Relaxed) {
+            self.client_options.remember(server);
+        }
         server.accepts_clients.store(false, Relaxed);
     }
 
@@ -402,9 +405,7 @@ impl LinkedServers {
         if !server.supports_failover() {
             server.message_queue().remove_matching(|_| true);
         }
-        if server.accepts_clients.load(Relaxed) {
-            self.client_options.remember(server);
-        }
+        self.mark_leaving(server);
         self.connected_servers
             .write()
             .retain(|other| !Arc::ptr_eq(other, server));

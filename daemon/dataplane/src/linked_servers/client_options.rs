@@ -155,7 +155,10 @@ mod tests {
     fn last_options_apply_until_the_next_server_links() {
         let servers = test_registry();
         servers.mark_lost(&link_server(&servers, 3000));
-        servers.mark_lost(&link_server(&servers, 4000));
+        let leaving = link_server(&servers, 4000);
+        servers.mark_leaving(&leaving);
+        assert_eq!(max_payload_of_new_client(&servers), 4000);
+        servers.mark_lost(&leaving);
         // A process that only emits has no say.
         servers.mark_lost(&servers.register(ServerInfo::default()));
         assert_eq!(max_payload_of_new_client(&servers), 4000);
