@@ -134,6 +134,11 @@ async function openAdminUi(fleet) {
       else if (type === "disconnect") socket.emit("_disconnect", "/", close, target);
       else socket.emit(type, "/", room, target);
     }
-    return confirm(fleet, commands, (...event) => socket.emit("emit", "/", ...event));
+    return confirm(fleet, commands, (bystanders, ...marker) => {
+      // A marker could pass commands for other clients. A leave of their rooms ties it to them.
+      const rooms = new Set(commands.map(({ target }) => target));
+      for (const room of rooms) socket.emit("leave", "/", room, bystanders);
+      socket.emit("emit", "/", bystanders, ...marker);
+    });
   };
 }
