@@ -75,6 +75,8 @@ function mayOvertake({ emit: first, arrival, isMissed, followsAck }, { emit: sec
   if (followsAck && first.room !== second.room) return true;
   const isRemote = node !== BACKEND_NODE;
   if (classOf(first) === "live") return classOf(second) === "recoverable" && isRemote;
+  // These ways have no response. The marker that stands in for one has the same timeout.
+  if (["link", "admin"].includes(first.way) && arrival.at - first.sentAt >= STORE_WAIT_MS && classOf(second) === "live") return true;
   const waitedMs = arrival.at - second.sentAt;
   if (classOf(second) === "live") return waitedMs >= (isRemote ? PEER_WAIT_MS : STORE_WAIT_MS);
   if (keyOf(first.room) !== keyOf(second.room) && (isClustered || isMissed)) return true;
