@@ -96,6 +96,23 @@ check("each emit has one line, with its recipients on all nodes", async (defer) 
   assert.doesNotMatch(tail.text, /private/);
 });
 
+check("malformed and repeated emits are shown", async (defer) => {
+  const tail = await startTail(defer, "--json", "--room", "project:twice");
+  const emit = { room: "project:twice", event: "again", id: "same" };
+  for (const node of [nodes[1], nodes[1], nodes[2]]) await node.api("POST", "/emit", emit);
+  await tail.find({ kind: "duplicate", node: "node-1", event: "again", detail: 'an earlier emit had the id "same"' });
+  await tail.find({ kind: "duplicate", rooms: "project:twice", detail: 'the history already has the id "same"' });
+  for (const [path, body, detail] of [
+    ["/emit", { ...emit, misspelt: 1 }, /malformed HTTP emit.*misspelt/],
+    ["/emit/batch", [{ ...emit, inBatch: 1 }], /inBatch/],
+    ["/emit/stream", { ...emit, inStream: 1 }, /inStream/],
+    ["/emit/batch", emit, /must be a list/],
+  ]) {
+    await (await nodes[2].request("POST", `/api/v1${path}`, body)).text();
+    await tail.find({ kind: "refused", node: "node-2", detail });
+  }
+});
+
 check("filters follow a user or a room through refusals and recoveries", async (defer) => {
   const filters = [["--user", "ann"], ["--room", "project:c"]];
   const [user, room] = await Promise.all(filters.map((it) => startTail(defer, "--json", ...it)));

@@ -72,6 +72,9 @@ impl Driver {
                 self.on_membership_changed(*membership);
             }
             Action::ResetNodeIdentity { cause } => self.pending_identity_reset = Some(cause),
+            Action::EmitDeduplicated { room, emit_id } => self
+                .event_sender
+                .send_event(HistoryEvent::EmitDeduplicated { room, emit_id }),
             Action::GapMarkerAppended { .. } => self.shared_state.metrics.lock().gaps_appended += 1,
             Action::SlotOpenStarted { slot, .. } => {
                 self.ownership_tracker.record_open_started(slot, now_ms)

@@ -54,6 +54,13 @@ pub enum HistoryEvent {
         /// The connection that lost the record.
         evicted_connection: RecoveryRecordOwner,
     },
+    /// For diagnostics: this node owns the room's slot, and has recognized a repeated emit.
+    EmitDeduplicated {
+        /// The emit's room.
+        room: Room,
+        /// The id that the room already had.
+        emit_id: bytes::Bytes,
+    },
     /// A slot has a new epoch. Connections must rewrite their records that are stored in this slot.
     EpochChanged {
         /// The affected slot.
@@ -75,6 +82,7 @@ pub enum HistoryEvent {
 enum OverflowDedupKey {
     RoomFeedInterrupted(SlotNo, Room),
     RecoveryRecordTakenOver(PrivateSessionId, RecoveryRecordOwner),
+    EmitDeduplicated,
     EpochChanged(SlotNo),
     RenewRecoveryRecords(SlotNo),
 }
@@ -97,6 +105,7 @@ impl HistoryEvent {
             Self::RenewRecoveryRecords { slot } => {
                 Some(OverflowDedupKey::RenewRecoveryRecords(*slot))
             }
+            Self::EmitDeduplicated { .. } => Some(OverflowDedupKey::EmitDeduplicated),
             Self::DeliverEntries { .. } => None,
         }
     }

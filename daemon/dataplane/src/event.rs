@@ -439,6 +439,11 @@ impl EncodedEmit {
 const STORED_FORMAT_VERSION: u8 = 1;
 
 impl Event {
+    /// Describes why the JavaScript client may be unable to read this event.
+    pub(crate) fn exceeded_client_limit(&self) -> Option<&'static str> {
+        socket::exceeded_client_limit(&self.args, self.attachments.len())
+    }
+
     /// Serializes the event for the log: a version byte, then name, arguments and attachments as
     /// lists. Each list has a count and each item a length (32 bits, big-endian).
     pub(crate) fn to_bytes(&self) -> Bytes {

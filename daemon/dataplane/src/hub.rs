@@ -18,7 +18,7 @@ pub mod publish;
 pub mod query;
 mod shed;
 pub(crate) mod subscribers;
-mod tail;
+pub mod tail;
 
 use std::{
     hash::RandomState,

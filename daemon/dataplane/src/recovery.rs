@@ -15,6 +15,7 @@
 //! | `reader` | reads the events of a replay, within the memory budget |
 //! | `catch_up` | PURE: requests for the events from before a socket joined a room |
 //! | `socket_state` | a shard's recovery state for one socket |
+//! | `stalls` | ends a loop of recoveries at an event that the client cannot parse |
 //! | `store_adapter` | connects the log to the store, and loads it at startup |
 //! | `service` | the recovery API for shards and emitters |
 //! | `removals` | keeps a client from recovering what it was removed from while offline |
@@ -36,5 +37,6 @@ mod removals;
 pub(crate) mod replay;
 pub mod service;
 pub(crate) mod socket_state;
+mod stalls;
 pub mod store_adapter;
 pub(crate) mod unrecorded;

@@ -56,18 +56,24 @@ pub(super) fn quote(text: &str) -> String {
 }
 
 fn check_nesting_depth(valid: &str) -> Result<(), DecodeError> {
-    let mut depth = 0;
+    if nesting_depth(valid) > MAX_NESTING_DEPTH {
+        return Err(DecodeError::NestingTooDeep);
+    }
+    Ok(())
+}
+
+/// Returns the largest number of arrays and objects that enclose each other.
+pub(super) fn nesting_depth(valid: &str) -> usize {
+    let (mut depth, mut deepest) = (0, 0);
     for token in Tokenizer::new(valid) {
         match token {
             Token::ContainerStart(_) => depth += 1,
             Token::ContainerEnd => depth -= 1,
             _ => {}
         }
-        if depth > MAX_NESTING_DEPTH {
-            return Err(DecodeError::NestingTooDeep);
-        }
+        deepest = deepest.max(depth);
     }
-    Ok(())
+    deepest
 }
 
 /// A token of valid JSON.

@@ -18,11 +18,13 @@
 //! the start of a query. A lone surrogate (`"\ud800"`), which JavaScript clients do send, is
 //! accepted in arguments, but an event name must be valid Unicode.
 
+mod client_limits;
 mod decode;
 mod encode;
 mod event;
 mod placeholder;
 
+pub use client_limits::exceeded_client_limit;
 pub use decode::{Envelope, Packet, PacketKind, decode, decode_envelope};
 pub use encode::{
     EventTemplate, encode_ack, encode_ack_text, encode_connect_error, encode_connect_reply,

@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use tidings_dataplane::{
     event::{EmitRequest, Event},
     handler::EffectSender,
+    hub::tail,
     hub::{LocalNode, publish::PendingEmit},
     ingress::sender::{OrderedSender, Submitted},
     shard::target::{SocketAction, SocketSelector},
@@ -75,9 +76,9 @@ async fn submit_emit(
     id: String,
 ) -> Result<Submitted<PendingEmit>, String> {
     if emit.rooms.is_empty() != emit.is_broadcast {
-        return Err(
-            "an emit must target either rooms and users, or everyone with broadcast".into(),
-        );
+        let cause = "an emit must target either rooms and users, or everyone with broadcast";
+        tail::report_malformed("hook response", cause);
+        return Err(cause.into());
     }
     let request = EmitRequest {
         namespace: emit.namespace.unwrap_or_else(|| namespace.to_owned()),

@@ -225,6 +225,9 @@ fn pair_events_with_results(
                 let result = responses.remove(&event.payload.id).transpose();
                 result
                     .map(Option::unwrap_or_default)
+                    .inspect_err(|it| {
+                        tidings_dataplane::hub::tail::report_malformed("hook response", it)
+                    })
                     .map_err(HookError::InvalidResponse)
             }
             Err(error) => Err(error.clone()),

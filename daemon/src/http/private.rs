@@ -268,7 +268,8 @@ async fn handle_authorized_request(
     if route.operation == Operation::EmitStream {
         let id = id
             .map(|id| validate_idempotency_key(IDEMPOTENCY_KEY_HEADER, id))
-            .transpose()?;
+            .transpose()
+            .inspect_err(ApiError::report_malformed_emit)?;
         let body = body::open_body_stream(&head.headers, body).await?;
         let (out, lines) = mpsc::channel(stream::MAX_BUFFERED_CHUNKS);
         tokio::spawn(stream::serve_emit_stream(
@@ -285,7 +286,13 @@ async fn handle_authorized_request(
         true => login::MAX_BODY_BYTES.min(api.max_body_bytes),
         false => api.max_body_bytes,
     };
-    let (body, permit) = body::read(&api.body_memory_budget, &head.headers, body, limit).await?;
+    let body = body::read(&api.body_memory_budget, &head.headers, body, limit).await;
+    if let Err(error) = &body
+        && route.operation.is_non_streaming_emit()
+    {
+        error.report_malformed_emit();
+    }
+    let (body, permit) = body?;
     if route.operation.is_admin_session_route() {
         return login::handle_session_request(
             &api,
@@ -428,7 +435,8 @@ async fn dispatch_emit_request(
 ) -> emit::ApiResult {
     let id = id
         .map(|id| validate_idempotency_key(IDEMPOTENCY_KEY_HEADER, id))
-        .transpose()?;
+        .transpose()
+        .inspect_err(ApiError::report_malformed_emit)?;
     match operation {
         Operation::Emit => emit::handle_single_emit(api, id, body).await,
         Operation::EmitBatch => emit::handle_emit_batch(api, id.as_deref(), body).await,

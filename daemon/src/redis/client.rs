@@ -8,6 +8,7 @@ use tidings_common::random;
 use tidings_dataplane::{
     event::EmitRequest,
     handler::BoxFuture,
+    hub::tail,
     hub::{EmitError, LocalNode, publish::PendingEmit},
     ingress::{
         relay::linked_servers::InterServerMessage,
@@ -320,7 +321,8 @@ impl ClientConnection {
         let report_failure = |reason: &str| {
             CommandOutcome::ReplyReady(publish_error_log.log_and_build_reply(reason))
         };
-        let action = match emitter_message::parse_emitter_message(channel, message) {
+        let parsed = emitter_message::parse_emitter_message(channel, message);
+        let action = match parsed.inspect_err(|it| tail::report_malformed("Redis message", it)) {
             Ok(action) => action,
             // Channels without `#` come from python-socketio, which displays the error.
             Err(reason) if !channel.contains('#') => {

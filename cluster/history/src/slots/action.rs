@@ -46,6 +46,8 @@ pub(crate) enum Action {
     ResetNodeIdentity { cause: IdentityResetCause },
     /// For metrics: a gap was appended for an event that was lost with a branch.
     GapMarkerAppended { slot: SlotNo },
+    /// For diagnostics: the room already has an event with this id.
+    EmitDeduplicated { room: Room, emit_id: bytes::Bytes },
     /// For metrics: this node has started opening a slot.
     SlotOpenStarted { slot: SlotNo, epoch: EpochId },
     /// For metrics: an attempt to open a slot was aborted and will be retried.

@@ -16,8 +16,8 @@ use super::replication::ReplicationWindow;
 use super::resend::ResendTimer;
 use super::rules::{EnabledRules, Rule};
 use super::{
-    EntryBody, EpochId, LogWrite, NodeId, Position, PrivateSessionId, Room, SlotMessage, SlotNo,
-    SlotRequest, SlotResponse,
+    Action, EntryBody, EpochId, LogWrite, NodeId, Position, PrivateSessionId, Room, SlotMessage,
+    SlotNo, SlotRequest, SlotResponse,
 };
 
 /// Time for which a follower may leave delivered entries unacknowledged before failover replaces it.
@@ -359,6 +359,12 @@ impl SlotReplica {
                     || Some(entry.position.epoch) == own)
         });
         let known = known.map(|entry| entry.position.seq);
+        if known.is_some() {
+            let (room, emit_id) = (room.clone(), emit_id.clone());
+            context
+                .queued_actions
+                .push(Action::EmitDeduplicated { room, emit_id });
+        }
         let seq = known.unwrap_or_else(|| {
             let payload = Some(payload);
             self.append_entry(

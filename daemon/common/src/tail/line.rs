@@ -68,6 +68,8 @@ pub enum Kind {
     Emit,
     /// An event reached sockets that its `Emit` line does not count.
     Delivered,
+    /// An emit was not sent again, because an earlier one had its id.
+    Duplicate,
     /// A kind of a later release.
     #[default]
     #[serde(other)]

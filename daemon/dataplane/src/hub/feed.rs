@@ -60,6 +60,12 @@ pub async fn dispatch_history_events(
                     .close_superseded_connection(evicted_connection)
                     .await
             }
+            HistoryEvent::EmitDeduplicated { room, emit_id } => {
+                if let Some((namespace, name)) = room::split_room_log_key(&room) {
+                    let id = tidings_history::slots::visible_emit_id(&emit_id);
+                    tail::report_duplicate_entry(namespace, name, id);
+                }
+            }
             HistoryEvent::EpochChanged { slot, .. } => {
                 node.hub.rewrite_recovery_records(slot).await
             }

@@ -1,9 +1,13 @@
-//! Reports emits to `tidings tail`, and logs those to rooms that nobody can be expected in.
+//! Reports emits to `tidings tail`, and logs those that will probably not arrive.
 
-use std::{sync::LazyLock, time::Instant};
+use std::{fmt::Display, sync::LazyLock, time::Instant};
 
 use parking_lot::Mutex;
-use tidings_common::tail::{self, Filter, Kind, Line};
+use tidings_common::{
+    clock::now_ms,
+    log_throttle::LogThrottle,
+    tail::{self, Filter, Kind, Line},
+};
 use tidings_history::slots::MULTI_ROOM_ID_SUFFIX;
 
 use super::{EmitError, dedup::PARTLY_RECOVERABLE_KEY_PREFIX};
@@ -36,6 +40,7 @@ pub(super) fn report_accepted(
     request: &EmitRequest,
     emit_id: &str,
 ) {
+    warn_if_unreadable(request);
     let is_logged = tracing::enabled!(tracing::Level::DEBUG);
     if !(is_logged || tail::is_watched())
         || request.local_only
@@ -75,6 +80,54 @@ pub(super) fn report_refused(request: &EmitRequest, error: &EmitError) {
         |filter| is_selected(filter, request),
         |_| emit_line(Kind::Refused, request).with_detail(error.to_string()),
     );
+}
+
+/// Reports an emit that is not sent again, because an earlier one had its id.
+pub fn report_duplicate(request: &EmitRequest) {
+    let id = request.idempotency_key.as_deref().unwrap_or_default();
+    tail::record(
+        |filter| is_selected(filter, request),
+        |_| {
+            emit_line(Kind::Duplicate, request)
+                .with_detail(format!("an earlier emit had the id {id:?}"))
+        },
+    );
+}
+
+/// Reports, on its slot's owner, that a room's history already has an entry's id.
+pub(super) fn report_duplicate_entry(namespace: &str, room: &str, entry_id: &[u8]) {
+    let id = emit_id_of_entry(entry_id, room);
+    let is_selected = |filter: &Filter| match &filter.room {
+        Some(selected) => selected == room,
+        None => filter.allows_user(room.split_once(':').map(|(_, name)| name)),
+    };
+    tail::record(is_selected, |_| Line {
+        namespace: Some(namespace.to_owned()),
+        detail: Some(format!("the history already has the id {id:?}")),
+        ..Line::new(Kind::Duplicate).with_rooms(&[room])
+    });
+}
+
+/// Reports an emit that could not be parsed. Its rooms are unknown, so every filter selects it.
+pub fn report_malformed(source: &str, cause: &(impl Display + ?Sized)) {
+    tail::record(
+        |_| true,
+        |_| Line::new(Kind::Refused).with_detail(format!("malformed {source}: {cause}")),
+    );
+}
+
+fn warn_if_unreadable(request: &EmitRequest) {
+    static THROTTLE: LogThrottle = LogThrottle::new();
+    if let Some(limit) = request.event.exceeded_client_limit()
+        && let Some(summary) = THROTTLE.record_occurrence(now_ms(), String::new)
+    {
+        tracing::warn!(
+            event = request.event.name,
+            room = request.rooms.first(),
+            count = summary.occurrence_count,
+            "an event has {limit}; socket.io-client may close its connection instead of reading it"
+        );
+    }
 }
 
 /// Makes shards report the deliveries of `encoded`, if anybody watches.
@@ -134,7 +187,11 @@ fn describe_restriction(plane: &DataPlane, request: &EmitRequest) -> Option<Stri
     };
     let excluded = request.excluded_rooms.iter().map(String::as_str);
     let excluded: Vec<_> = excluded.filter(|it| !is_reserved_room(it)).collect();
-    if !excluded.is_empty() {
+    if let Some(limit) = request.event.exceeded_client_limit() {
+        Some(format!(
+            "{limit}: socket.io-client may be unable to read it"
+        ))
+    } else if !excluded.is_empty() {
         Some(format!("except {}", excluded.join(", ")))
     } else if request.rooms.iter().any(is_conflated) {
         Some("conflated: may be delayed, or replaced by a newer value".to_owned())

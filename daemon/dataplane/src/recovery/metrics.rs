@@ -17,13 +17,14 @@ pub(super) enum AttemptResult {
     InvalidOffset,
     HistoryIncomplete,
     ReplayTooLarge,
+    UnreadableEvent,
     StorageFailed,
     Unavailable,
     MemoryShort,
 }
 
 /// The outcome and reason labels of each result.
-const LABELS: [(AttemptResult, [&str; 2]); 11] = [
+const LABELS: [(AttemptResult, [&str; 2]); 12] = [
     (AttemptResult::Recovered, ["recovered", "none"]),
     (AttemptResult::NoRecord, ["failed", "no_record"]),
     (AttemptResult::OtherUser, ["failed", "other_user"]),
@@ -35,6 +36,10 @@ const LABELS: [(AttemptResult, [&str; 2]); 11] = [
         ["failed", "history_incomplete"],
     ),
     (AttemptResult::ReplayTooLarge, ["failed", "memory"]),
+    (
+        AttemptResult::UnreadableEvent,
+        ["failed", "unreadable_event"],
+    ),
     (AttemptResult::StorageFailed, ["failed", "storage"]),
     (AttemptResult::Unavailable, ["deferred", "unavailable"]),
     (AttemptResult::MemoryShort, ["deferred", "memory"]),

@@ -47,6 +47,8 @@ pub(crate) struct MissedEvent {
     /// The log entry, with an empty payload.
     pub(super) entry: Arc<Entry>,
     excluded_rooms: Vec<String>,
+    /// Whether the JavaScript client may close its connection at this event.
+    pub(super) may_be_unreadable: bool,
     encoded: EncodedEvent,
     cache: ReplayCache,
     charge: MemoryCharge,
@@ -143,6 +145,7 @@ impl ReplayCache {
             slot,
             entry: Arc::new(entry),
             excluded_rooms,
+            may_be_unreadable: event.exceeded_client_limit().is_some(),
             encoded: EncodedEvent::recoverable(namespace, &event),
             cache: self.clone(),
             charge: MemoryUse::ClientQueues.charge(EVENT_OVERHEAD_BYTES + exclusion_bytes),

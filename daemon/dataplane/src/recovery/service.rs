@@ -23,7 +23,7 @@ use tidings_storage::Store;
 
 use super::{
     metrics::RecoveryMetrics, reconnect_allowance::ReconnectLimitExemptions, replay::ReplayCache,
-    socket_state::RecoveryRecordRelease,
+    socket_state::RecoveryRecordRelease, stalls::ReplayStalls,
 };
 
 pub(crate) use append::AppendPolicy;
@@ -39,6 +39,7 @@ pub struct RecoveryService {
     /// Maximum time for which a disconnected client can recover.
     recovery_window: Duration,
     replay_cache: ReplayCache,
+    replay_stalls: ReplayStalls,
     pub(super) removal_writes: removal_writes::RemovalWrites,
     /// The `pid`s of permanently ended sockets whose records are about to be deleted.
     ended_private_session_ids: Mutex<HashSet<Arc<str>>>,
@@ -68,6 +69,7 @@ impl RecoveryService {
             connection_counter: AtomicU64::new(0),
             recovery_window,
             replay_cache: ReplayCache::default(),
+            replay_stalls: ReplayStalls::new(),
             removal_writes: Default::default(),
             ended_private_session_ids: Mutex::default(),
             record_releases_to_retry: Mutex::default(),

@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 use tidings_dataplane::{
     event::inline_attachments,
     handler::BoxFuture,
+    hub::tail,
     hub::{AckResponses, EmitReceipt, publish::PendingEmit},
     ingress::{
         relay::PendingClusterAcks,
@@ -99,20 +100,7 @@ pub(super) async fn handle_emit_batch(
     body: &[u8],
 ) -> ApiResult {
     check_memory(api)?;
-    let text = fields::body_as_str(body)?;
-    let items: Vec<&RawValue> = match serde_json::from_str(text) {
-        Ok(items) => items,
-        Err(error) if error.is_data() => {
-            return Err(ApiError::invalid_params("the body must be a list of emits"));
-        }
-        Err(error) => return Err(fields::invalid_json_error(&error)),
-    };
-    if items.len() > MAX_EMITS_PER_BATCH {
-        let len = items.len();
-        let message =
-            format!("the list has {len} emits; at most {MAX_EMITS_PER_BATCH} are allowed");
-        return Err(ApiError::invalid_params(message));
-    }
+    let items = split_batch(body).inspect_err(ApiError::report_malformed_emit)?;
     let mut pending = FuturesOrdered::new();
     let mut sender = OrderedSender::for_batch(api.node.local_node.clone());
     for (index, item) in items.into_iter().enumerate() {
@@ -138,6 +126,24 @@ pub(super) async fn handle_emit_batch(
     body.extend(results.join(&b","[..]));
     body.extend(b"]}");
     Ok(JsonResponse::new(hyper::StatusCode::ACCEPTED, body))
+}
+
+fn split_batch(body: &[u8]) -> Result<Vec<&RawValue>, ApiError> {
+    let text = fields::body_as_str(body)?;
+    let items: Vec<&RawValue> = match serde_json::from_str(text) {
+        Ok(items) => items,
+        Err(error) if error.is_data() => {
+            return Err(ApiError::invalid_params("the body must be a list of emits"));
+        }
+        Err(error) => return Err(fields::invalid_json_error(&error)),
+    };
+    if items.len() > MAX_EMITS_PER_BATCH {
+        let len = items.len();
+        let message =
+            format!("the list has {len} emits; at most {MAX_EMITS_PER_BATCH} are allowed");
+        return Err(ApiError::invalid_params(message));
+    }
+    Ok(items)
 }
 
 /// Rejects a request with emits while memory is full. A stream is slowed down instead.
@@ -184,7 +190,7 @@ async fn parse_and_start_emit(
 ) -> EmitStage {
     let by_path =
         |path: &str, body: &[u8]| trading_routes::parse_emit_for_route_path(api, path, body);
-    match EmitCommand::parse(body, by_path) {
+    match EmitCommand::parse(body, by_path).inspect_err(ApiError::report_malformed_emit) {
         Ok(mut command) => {
             command.request.idempotency_key = command.request.idempotency_key.or(key);
             start_idempotent_emit(api, sender, command).await
@@ -243,6 +249,7 @@ async fn await_original_emit_or_send(
     let mut sender = api.node.new_sender();
     loop {
         if let Some(response) = first.wait().await {
+            tail::report_duplicate(&command.request);
             return Ok(response);
         }
         match claim_idempotency_key(api, &command) {
@@ -265,7 +272,11 @@ async fn await_original_emit_or_send(
 
 fn claim_idempotency_key(api: &PrivateApi, command: &EmitCommand) -> Option<KeyClaimOutcome> {
     let id = command.request.idempotency_key.as_deref()?;
-    Some(api.idempotency_cache.claim_key(id, Instant::now()))
+    let outcome = api.idempotency_cache.claim_key(id, Instant::now());
+    if matches!(outcome, KeyClaimOutcome::Cached(_)) {
+        tail::report_duplicate(&command.request);
+    }
+    Some(outcome)
 }
 
 async fn publish_emit(

@@ -47,6 +47,11 @@ impl ApiError {
         }
     }
 
+    /// Shows in `tidings tail` that an emit could not be parsed.
+    pub(super) fn report_malformed_emit(&self) {
+        tidings_dataplane::hub::tail::report_malformed("HTTP emit", &self.message);
+    }
+
     /// Sets the `Retry-After` header.
     fn with_retry_after(mut self, seconds: u64) -> Self {
         self.retry_after_secs = Some(seconds);

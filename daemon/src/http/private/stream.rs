@@ -87,6 +87,7 @@ pub(super) async fn serve_emit_stream<B>(
             StreamLoopEvent::LineReceived(Line::TooLong) => {
                 count += 1;
                 let error = ApiError::body_too_large("the line", api.max_body_bytes);
+                error.report_malformed_emit();
                 in_flight.push_back(immediate_error_future(error));
             }
             StreamLoopEvent::Eof => is_open = false,

@@ -33,7 +33,8 @@ pub(super) async fn handle_request(
     id: Option<String>,
     body: &[u8],
 ) -> ApiResult {
-    let mut command = parse_emit_command(api, operation, params, body)?;
+    let mut command = parse_emit_command(api, operation, params, body)
+        .inspect_err(ApiError::report_malformed_emit)?;
     command.request.idempotency_key = id;
     emit::execute_emit(api, command).await
 }

@@ -458,7 +458,9 @@ impl<H: LinkThread> RequestHandler<H> {
             .ok()
             .map(|envelope| envelope.raw_payload);
         let Some(Ok(event)) = data.map(socket::parse_event) else {
-            self.warn_request_rejected(&"the emit's packet is not an event");
+            let cause = "the emit's packet is not an event";
+            crate::hub::tail::report_malformed("emit of a linked server", cause);
+            self.warn_request_rejected(&cause);
             return None;
         };
         let name_json = data.map(|data| data.trim_start_matches(['[', ' ', '\t', '\r', '\n']));

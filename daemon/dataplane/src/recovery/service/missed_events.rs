@@ -95,16 +95,8 @@ impl RecoveryService {
             }
         }
         let is_memory_short = reader.is_memory_short;
-        let result = match outcome {
-            RecoveryOutcome::Recovered(_) => AttemptResult::Recovered,
-            RecoveryOutcome::Unrecoverable if has_invalid_offset => AttemptResult::InvalidOffset,
-            RecoveryOutcome::Unrecoverable if is_memory_short => AttemptResult::ReplayTooLarge,
-            RecoveryOutcome::Unrecoverable => AttemptResult::HistoryIncomplete,
-            RecoveryOutcome::RetryLater if is_memory_short => AttemptResult::MemoryShort,
-            RecoveryOutcome::RetryLater => AttemptResult::Unavailable,
-        };
-        self.metrics.record(&returning, result);
-        match outcome {
+        let is_transient = matches!(outcome, RecoveryOutcome::RetryLater);
+        let failure = match outcome {
             RecoveryOutcome::Recovered(recovered) => {
                 let replay = build_missed_events_replay(
                     &self.replay_cache,
@@ -112,13 +104,23 @@ impl RecoveryService {
                     *recovered,
                     catch_ups,
                 );
-                MissedEventsOutcome::Recovered(Box::new(replay))
+                if self.replay_stalls.admit(&returning, &replay) {
+                    self.metrics.record(&returning, AttemptResult::Recovered);
+                    return MissedEventsOutcome::Recovered(Box::new(replay));
+                }
+                AttemptResult::UnreadableEvent
             }
-            RecoveryOutcome::Unrecoverable => self.replace_unrecoverable_record(returning).await,
-            RecoveryOutcome::RetryLater => {
-                MissedEventsOutcome::TransientFailure(Reason::Unavailable)
-            }
+            RecoveryOutcome::Unrecoverable if has_invalid_offset => AttemptResult::InvalidOffset,
+            RecoveryOutcome::Unrecoverable if is_memory_short => AttemptResult::ReplayTooLarge,
+            RecoveryOutcome::Unrecoverable => AttemptResult::HistoryIncomplete,
+            RecoveryOutcome::RetryLater if is_memory_short => AttemptResult::MemoryShort,
+            RecoveryOutcome::RetryLater => AttemptResult::Unavailable,
+        };
+        self.metrics.record(&returning, failure);
+        if is_transient {
+            return MissedEventsOutcome::TransientFailure(Reason::Unavailable);
         }
+        self.replace_unrecoverable_record(returning).await
     }
 
     pub(crate) fn replay_reader<'a>(
