@@ -12,6 +12,8 @@
 //! | `client_events` | relays events between the members of a room |
 //! | `params` | PURE: maps an event's argument to rooms |
 //! | `subscribe` | joins and leaves rooms |
+//! | `requests` | numbered requests, as `@tidings/client` sends them |
+//! | `batches` | counts those against the rate limit |
 //! | `counted` | subscriptions counted against the per-user limit |
 //! | `history` | PURE: the earlier events that a subscription asks for |
 //! | `snapshot` | reads a subscription's initial data from MongoDB |
@@ -24,6 +26,7 @@
 //! | `tail` | reports refusals to `tidings tail` |
 
 mod access;
+mod batches;
 mod client_events;
 mod counted;
 mod history;
@@ -34,6 +37,7 @@ mod pending;
 mod removed;
 mod renewal;
 mod reply;
+mod requests;
 mod snapshot;
 mod stored;
 mod subscribe;
@@ -48,11 +52,13 @@ use std::{
 
 use serde_json::value::RawValue;
 
+use batches::Batches;
 use counted::QuotaSubscriptions;
 pub use linked::LinkedNamespaces;
 use params::EventError;
 use pending::PendingSubscriptions;
 use reply::{error_event, error_reply};
+use requests::RequestOptions;
 pub use snapshot::SnapshotReader;
 use subscribe::EventOutcome;
 use tidings_common::{claims::Claims, clock::now_ms, reloadable::Reloadable};
@@ -85,6 +91,7 @@ pub struct ChannelHandler {
     auth_header_names: Arc<[String]>,
     limits: RateLimiter,
     quota_subscriptions: QuotaSubscriptions,
+    batches: Batches,
     snapshot_reader: Option<SnapshotReader>,
     linked_namespaces: LinkedNamespaces,
     hooks: Hooks,
@@ -112,6 +119,7 @@ impl ChannelHandler {
             logins,
             limits,
             quota_subscriptions: QuotaSubscriptions::default(),
+            batches: Batches::default(),
             snapshot_reader,
             linked_namespaces: LinkedNamespaces::default(),
             hooks: Hooks::default(),
@@ -202,9 +210,23 @@ impl ChannelHandler {
         if self.is_client_event(namespace, name) {
             return self.relay_client_event(context, event);
         }
+        if Self::is_request(&context.socket, name) {
+            return self.handle_request(context, event);
+        }
         self.check_rate_limit(context, name)?;
+        self.route_event(context, event, RequestOptions::default())
+    }
+
+    /// Handles an event that has passed the rate limit.
+    fn route_event(
+        &self,
+        context: &mut SocketContext<'_>,
+        event: &ClientEvent<'_>,
+        request: RequestOptions,
+    ) -> Result<EventOutcome, EventError> {
+        let (namespace, name) = (context.socket.namespace, &*event.event.name);
         if self.is_channel_event(namespace, name) {
-            self.handle_channel_event(context, event)
+            self.handle_channel_event(context, event, request)
         } else if context.socket.login.is_some_and(Login::is_guest) {
             // A hook may rely on its events being from users.
             Err(access::login_required_error())
@@ -213,7 +235,7 @@ impl ChannelHandler {
         } else if self.forward_to_hook(context, event)? {
             Ok(EventOutcome::Deferred)
         } else {
-            self.handle_channel_event(context, event)
+            self.handle_channel_event(context, event, request)
         }
     }
 }
@@ -443,6 +465,9 @@ impl ApplicationHandler for ChannelHandler {
 
     fn on_disconnected(&self, socket: &SocketView<'_>, reason: Reason) {
         self.hooks.on_disconnect(socket, reason);
+        if socket.sends_requests {
+            self.batches.remove_socket(socket.id);
+        }
         let rooms = self.quota_subscriptions.remove_socket(socket.id);
         if let Some(user) = socket.user {
             rooms

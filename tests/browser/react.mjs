@@ -1,6 +1,7 @@
 // The manual's React example and the hooks of @tidings/client in Chromium, under StrictMode.
 import assert from "node:assert/strict";
 import { until } from "../clients/lib/check.mjs";
+import { connectClient } from "../clients/lib/clients.mjs";
 import { docExample } from "../clients/lib/manual.mjs";
 import { atExit, startNode } from "../clients/lib/node.mjs";
 import { hs256, JWT_CONFIG } from "../clients/logins/tokens.mjs";
@@ -14,7 +15,7 @@ const CHAT = `
   import { StrictMode, useState } from "react";
   import { createRoot } from "react-dom/client";
   import { connect } from "@tidings/client";
-  import { useSubscription } from "@tidings/client/react";
+  import { usePresence, useSubscription } from "@tidings/client/react";
   import { NODE, token } from "./app.js";
 
   const client = connect(NODE, { auth: { token } });
@@ -24,14 +25,22 @@ const CHAT = `
     useSubscription(client, "chat", id && { id }, { last: 5, onEvent, onReset: () => setText("") });
     return <p>{text}</p>;
   }
+  function Members({ channel }) {
+    const { members, count, status } = usePresence(client, channel, {});
+    return <p>{status} {count} {members.map(({ user, claims }) => user + (claims?.mood ?? "")).join(" ")}</p>;
+  }
   const root = createRoot(document.getElementById("root"));
+  globalThis.showMembers = (channels) => root.render(<StrictMode>{channels.map((it, key) => <Members key={key} channel={it} />)}</StrictMode>);
   globalThis.show = (ids) => root.render(<StrictMode>{ids.map((id, key) => <Chat key={key} id={id} />)}</StrictMode>);`;
 
 const site = await startSite();
 const node = await startNode(atExit, `http.origins = ["${site.url}"]\n${JWT_CONFIG}`);
 const chatNode = await startNode(
   atExit,
-  `http.origins = ["${site.url}"]\nchannels.chat = { rooms = ["chat:{id}"], class = "recoverable", history = true }\n${JWT_CONFIG}`,
+  `http.origins = ["${site.url}"]\nchannels.chat = { rooms = ["chat:{id}"], class = "recoverable", history = true }
+channels.lobby = { rooms = ["lobby"], presence = true, presence_claims = ["mood"] }
+channels.hall = { rooms = ["hall"], presence = true, presence_claims = ["mood"], presence_interval = "200ms" }
+${JWT_CONFIG}`,
 );
 const balancer = await startBalancer(node);
 site.script = await bundle(
@@ -106,6 +115,16 @@ try {
   await chatNode.emit("chat:tea", "b");
   await waitForText("p", "x,ab");
   await showChats([null, "tea"], ",ab");
+
+  await page.evaluate(() => globalThis.showMembers(["lobby", "hall"]));
+  await waitForText("p", "live 1 ann,live 1 ann");
+  const bob = await connectClient(chatNode, hs256({ sub: "bob", mood: "!" }));
+  bob.emit("subscribe:lobby").emit("subscribe:hall");
+  await waitForText("p", "live 2 ann bob!,live 2 ann bob!");
+  await page.evaluate(() => globalThis.showMembers(["lobby", "hall", "hall"]));
+  await waitForText("p", String(Array(3).fill("live 2 ann bob!")));
+  bob.close();
+  await waitForText("p", String(Array(3).fill("live 1 ann")));
   assert.deepEqual(errors, []);
 } finally {
   await closeBrowser();

@@ -201,4 +201,13 @@ check("the route needs an admin login, and serves a limited number of watches", 
   assert.equal(await status(admin), 401);
 });
 
+check("history options without effect are shown", async (defer) => {
+  const tail = await startTail(defer, "--json", "--user", "misspelt");
+  const socket = await connectClient(nodes[1], token("misspelt"));
+  defer(() => socket.close());
+  assert.ok((await socket.emitWithAck("subscribe:chat", { id: "options", last: 5 }, { lats: 5 })).ok);
+  await tail.find({ detail: /ignored_option: last belongs in the second/ });
+  await tail.find({ detail: /ignored_option: lats is not/ });
+});
+
 await runChecks({ concurrency: 1 });

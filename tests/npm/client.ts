@@ -1,6 +1,6 @@
 // Uses of @tidings/client that must compile, or must not. tests/npm/check does not run this file.
-import { connect, type Status } from "@tidings/client";
-import { useStatus, useSubscription } from "@tidings/client/react";
+import { connect, type Status, type SubscriptionStatus } from "@tidings/client";
+import { usePresence, useStatus, useSubscription } from "@tidings/client/react";
 
 const client = connect("http://127.0.0.1:8080", { getToken: async () => "token", transports: ["websocket"] });
 
@@ -12,3 +12,22 @@ export const unsubscribe: () => void = client.subscribe("chat", { id: "tea" }, {
 export const status: Status = useStatus(client);
 // @ts-expect-error `last` is a number. This also fails if the types decay to `any`.
 useSubscription(client, "chat", null, { last: "50" });
+
+interface BoardParams { id: string }
+interface Card { title: string }
+interface BoardEvents {
+  added: (card: Card) => void;
+  moved: (id: number, column: string) => void;
+}
+const params: BoardParams = { id: "a" };
+
+export const boardStatus: SubscriptionStatus = useSubscription<BoardEvents, Card[]>(client, "board", params, {
+  onEvent: (name, data) => (name === "added" ? data.title : data.toFixed()),
+  onSubscribed: ({ snapshot }) => snapshot?.[0].title,
+});
+// @ts-expect-error There is no such event.
+client.subscribe<BoardEvents>("board", params, { onEvent: (name) => name === "deleted" });
+client.subscribe<BoardEvents>("board", params, { onEvent: (name) => name === "added" });
+client.subscribe("board", params, { onEvent: (name: "added", card: Card) => name + card.title });
+export const title: string | undefined = usePresence<Card>(client, "board", params).members[0].claims?.title;
+export const refreshed: Promise<void> = client.refresh();

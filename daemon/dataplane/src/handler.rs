@@ -53,7 +53,7 @@ pub trait ApplicationHandler: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether a room's name fits a channel. Used only for diagnostics.
+    /// Returns whether a room's name fits a channel.
     fn fits_channel(&self, _namespace: &str, _room: &str) -> bool {
         true
     }
@@ -296,6 +296,8 @@ pub struct SocketView<'a> {
     pub join_log: &'a JoinLog,
     /// Whether the client has asked for the rooms of each event.
     pub wants_room_names: bool,
+    /// Whether the client has opted in to numbered requests.
+    pub sends_requests: bool,
     /// Whether the socket was recovered and gets the events that it missed.
     pub was_recovered: bool,
     /// The CONNECT payload, if the handler retains it.
@@ -350,6 +352,8 @@ pub enum Effect {
     JoinRoom(Arc<str>),
     /// Sends the earlier events of recoverable rooms. Must come before the effects that join them.
     CatchUp(CatchUpRequest),
+    /// Answers a numbered request. Must come before the effects that join its rooms.
+    SendRoomState(RoomStateRequest),
     /// Removes the socket from a room.
     LeaveRoom(Arc<str>),
     /// Removes the socket from rooms that its client did not ask to leave, and tells the client.
@@ -457,12 +461,37 @@ pub struct CatchUpRequest {
     pub prepare: BoxFuture<Result<CatchUpReply, Vec<Effect>>>,
 }
 
+/// A request for what one listener of a client needs to start, whether or not the socket is a member.
+pub struct RoomStateRequest {
+    /// The client's number, which marks the events.
+    pub number: u32,
+    /// The rooms, each with the earlier events to send.
+    pub rooms: Vec<(Arc<str>, Option<HistoryRange>)>,
+    /// Whether `prepare` reads a snapshot, which new values must follow.
+    pub has_snapshot: bool,
+    /// As in [`CatchUpRequest`].
+    pub prepare: BoxFuture<Result<CatchUpReply, Vec<Effect>>>,
+}
+
+/// A room's class, and the position at which a listener starts in it.
+#[derive(Clone, Debug, Serialize)]
+pub struct RoomState {
+    pub(crate) room: Arc<str>,
+    pub(crate) class: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) offset: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) seq: Option<u64>,
+}
+
 /// Returns the effects that follow a replay, and precede the rooms' live events.
 pub type CatchUpReply = Box<dyn FnOnce(CatchUpOutcome) -> Vec<Effect> + Send>;
 
-/// The result of a [`CatchUpRequest`].
-#[derive(Clone, Copy, Debug)]
+/// The result of a [`CatchUpRequest`] or a [`RoomStateRequest`].
+#[derive(Clone, Debug)]
 pub struct CatchUpOutcome {
+    /// The rooms of a [`RoomStateRequest`] that the socket is still in.
+    pub states: Option<Vec<RoomState>>,
     /// Whether the client has all events that it asked for.
     pub is_complete: bool,
     /// Number of events that were read.

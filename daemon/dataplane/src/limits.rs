@@ -196,17 +196,23 @@ impl RateLimiter {
         let inner = &*self.0;
         let rules = **inner.rules.load();
         let limit = rules.events_per_user;
-        try_count_request(&inner.event_windows_by_user, user, now_ms, limit).map_err(
-            |retry_after| {
-                self.record_rejection(LimitKind::Events);
-                log_rejection(Cause::EventRate, || user.to_owned());
+        self.try_count_paced_event(user, now_ms)
+            .map_err(|retry_after| {
                 let threshold = limit.saturating_mul(rules.abuse_threshold_multiplier);
                 EventLimitError {
                     retry_after,
                     is_abuse: inner.record_rejection_and_check_abuse(user, now_ms, threshold),
                 }
-            },
-        )
+            })
+    }
+
+    /// Counts one event of a client that waits when it is told to, so that a rejection is no abuse.
+    pub fn try_count_paced_event(&self, user: &str, now_ms: u64) -> Result<(), RetryAfter> {
+        let limit = self.0.rules.load().events_per_user;
+        try_count_request(&self.0.event_windows_by_user, user, now_ms, limit).inspect_err(|_| {
+            self.record_rejection(LimitKind::Events);
+            log_rejection(Cause::EventRate, || user.to_owned());
+        })
     }
 
     /// Counts one event of `user` to other clients.

@@ -1,6 +1,6 @@
 //! PURE: the second argument of a subscription, with which a client asks for earlier events.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use serde_json::value::RawValue;
 use tidings_dataplane::cursor::{
@@ -12,20 +12,22 @@ use tidings_storage::json;
 
 use super::params::EventError;
 
+pub(super) const HISTORY_OPTION_NAMES: [&str; 3] = ["last", "after", "all"];
+
 #[derive(Clone, Debug)]
 pub(super) enum HistoryOption {
     Last(u32),
     After(ClientOffset),
+    /// An encoded offset for each room.
+    AfterEach(HashMap<String, String>),
     All,
 }
 
 impl HistoryOption {
     /// Parses the argument. Other members and other types are ignored, as further arguments always were.
     pub(super) fn parse(arg: Option<&RawValue>) -> Result<Option<Self>, EventError> {
-        let members = json::extract_object_members(
-            arg.unwrap_or(RawValue::NULL).get(),
-            ["last", "after", "all"],
-        );
+        let members =
+            json::extract_object_members(arg.unwrap_or(RawValue::NULL).get(), HISTORY_OPTION_NAMES);
         let is_set = |text: &&str| !matches!(*text, "null" | "false");
         let option = match members
             .unwrap_or_default()
@@ -59,6 +61,13 @@ impl HistoryOption {
         match self {
             Self::Last(count) => HistoryRange::Last(*count),
             Self::All => HistoryRange::All,
+            Self::AfterEach(offsets) => {
+                let slot = slot_of_room(room);
+                let position = offsets
+                    .get(room)
+                    .and_then(|it| ClientOffset::decode(it).ok()?.position_in(slot));
+                HistoryRange::after(position.map(|position| LogOffset { slot, position }))
+            }
             Self::After(offset) => {
                 let slot = slot_of_room(room);
                 // Rooms are replayed one by one, so a replayed event tells nothing of another room in its slot.

@@ -8,7 +8,7 @@ use tidings_common::{claims::ClaimSet, id};
 use tidings_config::{Channel, USER_TEMPLATE_VARIABLE};
 use tidings_dataplane::event::RoomName;
 
-use super::reply::to_raw_json;
+use super::{reply::to_raw_json, requests::RequestOptions};
 
 /// Maximum number of values, or combinations of values, in one event.
 const MAX_PARAM_VALUES_PER_EVENT: usize = 1000;
@@ -71,6 +71,7 @@ pub(super) struct Subscription {
 /// A subscription request, split into valid and rejected values.
 #[derive(Debug)]
 pub(super) struct ValidatedSubscriptions {
+    pub(super) request: RequestOptions,
     /// The earlier events to send.
     pub(super) history: Option<super::history::HistoryOption>,
     pub(super) accepted_subscriptions: Vec<Subscription>,
@@ -230,6 +231,7 @@ pub(super) fn expand_subscriptions(
     }
     Ok(ValidatedSubscriptions {
         history: None,
+        request: RequestOptions::default(),
         accepted_subscriptions: selected_subscriptions,
         rejected_values,
     })

@@ -13,6 +13,7 @@ use super::{
     params::{RejectedParamValue, Subscription, ValidatedSubscriptions},
     pending::PendingSubscriptionGuard,
     reply::{SubscribeReply, serialize_with_extra_field, to_raw_json},
+    requests::RequestOptions,
     snapshot::SnapshotReplyField,
     stored::{ReplyMode, send_subscription_reply},
     subscribe::channel_removed_error,
@@ -26,6 +27,7 @@ pub(super) struct DeferredAck {
     /// The subscriptions that were joined.
     pub(super) subscriptions: Vec<Subscription>,
     pub(super) history: Option<HistoryOption>,
+    pub(super) request: RequestOptions,
     pub(super) ticket: RequestTicket,
     pub(super) pending: PendingSubscriptionGuard,
 }
@@ -60,7 +62,13 @@ impl DeferredAck {
         if was_removed || reply.rooms.is_some() {
             // The client could not match an earlier `rooms:lost` with this subscription.
             let mut seen: HashSet<_> = context.rooms.iter().collect();
-            reply.lost_rooms = rooms().filter(|room| seen.insert(*room)).cloned().collect();
+            if reply.states.is_some() {
+                // After a rejoin, the room's position would precede a gap.
+                seen.retain(|room| !context.was_removed_since(&self.ticket, room));
+            }
+            reply
+                .lost_rooms
+                .extend(rooms().filter(|room| seen.insert(*room)).cloned());
         }
         let reply = match snapshot.filter(|_| !was_removed) {
             Some((name, snapshot)) => serialize_with_extra_field(&reply, name, &snapshot),
@@ -77,6 +85,7 @@ impl DeferredAck {
     ) {
         let mut selection = ValidatedSubscriptions {
             history: self.history.clone(),
+            request: self.request.clone(),
             accepted_subscriptions: self.subscriptions.clone(),
             rejected_values,
         };

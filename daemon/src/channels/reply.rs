@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
-use tidings_dataplane::event::Event;
+use tidings_dataplane::{event::Event, handler::RoomState};
 
 use super::params::{EventError, RejectedParamValue};
 
@@ -32,6 +32,15 @@ pub(super) struct SubscribeReply {
     /// Whether `rooms` keep only their newest value.
     #[serde(rename = "conflated", skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_conflated: bool,
+    /// Each room's class and position. Only numbered requests get this and the following fields.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) states: Option<Vec<RoomState>>,
+    /// Whether the channel serves earlier events.
+    #[serde(rename = "history", skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_history: bool,
+    /// Whether other claims may lead to other rooms.
+    #[serde(rename = "usesClaims", skip_serializing_if = "std::ops::Not::not")]
+    pub(super) uses_claims: bool,
 }
 
 /// Acknowledgement of `unsubscribe:<channel>`.

@@ -13,6 +13,7 @@ use super::{
     params::{EventError, expand_subscriptions, params_from_variable_values},
     removed::reject_cancelled,
     reply::{SubscribeReply, error_event, error_reply, to_raw_json},
+    requests::RequestOptions,
     subscribe::{EventOutcome, channel_removed_error, socket_user_id},
 };
 
@@ -40,7 +41,13 @@ impl ChannelHandler {
                 && self.is_channel_in_namespace(channel, context.socket.namespace)
                 && check_channel_access(&context.socket, channel).is_ok()
             {
-                self.restore_saved_subscriptions(context, name, stored, ReplyMode::SubscribedEvent);
+                self.restore_saved_subscriptions(
+                    context,
+                    name,
+                    stored,
+                    RequestOptions::default(),
+                    ReplyMode::SubscribedEvent,
+                );
             }
         }
     }
@@ -51,6 +58,7 @@ impl ChannelHandler {
         context: &mut SocketContext<'_>,
         name: &str,
         stored: &StoredList,
+        request: RequestOptions,
         reply_mode: ReplyMode,
     ) {
         let user = socket_user_id(context);
@@ -66,8 +74,9 @@ impl ChannelHandler {
             };
             vec![Effect::RunCallback(Box::new(move |context| {
                 let outcome = read.and_then(|values| {
-                    channels
-                        .subscribe_with_variable_values(context, &name, values, &ticket, reply_mode)
+                    channels.subscribe_with_variable_values(
+                        context, &name, values, &ticket, request, reply_mode,
+                    )
                 });
                 send_subscription_reply(context, &name, outcome, reply_mode);
             }))]
@@ -80,6 +89,7 @@ impl ChannelHandler {
         name: &str,
         values: Vec<String>,
         ticket: &RequestTicket,
+        request: RequestOptions,
         reply_mode: ReplyMode,
     ) -> Result<EventOutcome, EventError> {
         let channels = self.channels.load();
@@ -90,6 +100,7 @@ impl ChannelHandler {
             let nothing = SubscribeReply {
                 ok: true,
                 rooms: context.socket.wants_room_names.then(Vec::new),
+                states: request.number.map(|_| Vec::new()),
                 ..SubscribeReply::default()
             };
             return Ok(EventOutcome::Reply(to_raw_json(&nothing)));
@@ -98,6 +109,7 @@ impl ChannelHandler {
         let claims = parse_claims(context.socket.login);
         let mut selection =
             expand_subscriptions(channel, &params, &socket_user_id(context), &claims)?;
+        selection.request = request;
         reject_cancelled(context, ticket, &mut selection);
         self.authorize_and_subscribe(context, name, channel, &params, selection, reply_mode)
     }

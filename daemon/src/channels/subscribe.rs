@@ -15,7 +15,8 @@ use tidings_common::{
 use tidings_config::{Channel, DeliveryClass};
 use tidings_dataplane::{
     handler::{
-        BoxFuture, CatchUpOutcome, CatchUpReply, CatchUpRequest, ClientEvent, Effect, SocketContext,
+        BoxFuture, CatchUpOutcome, CatchUpReply, CatchUpRequest, ClientEvent, Effect,
+        RoomStateRequest, SocketContext,
     },
     ids::ANONYMOUS_USER_NAME,
     limits::RateLimiter,
@@ -33,13 +34,11 @@ use super::{
     },
     removed::DeferredAck,
     reply::{SubscribeReply, UnsubscribeReply, to_raw_json},
+    requests::RequestOptions,
     snapshot::SnapshotReplyField,
     stored::ReplyMode,
     tail,
 };
-
-/// Number of replayed events that count as one event against the user's rate limit.
-const REPLAYED_EVENTS_PER_LIMIT_UNIT: usize = 500;
 
 /// A snapshot that is being read. An error holds the effects that roll its subscription back.
 type PendingSnapshot = BoxFuture<Result<SnapshotReplyField, Vec<Effect>>>;
@@ -58,6 +57,7 @@ impl ChannelHandler {
         &self,
         context: &mut SocketContext<'_>,
         event: &ClientEvent<'_>,
+        mut request: RequestOptions,
     ) -> Result<EventOutcome, EventError> {
         let name = &*event.event.name;
         let namespace = &**context.socket.namespace;
@@ -77,6 +77,12 @@ impl ChannelHandler {
             "subscribe" => {
                 check_channel_access(&context.socket, channel)?;
                 let history = HistoryOption::parse(event.event.args.get(1).copied())?;
+                let history = request
+                    .offsets
+                    .take()
+                    .map(HistoryOption::AfterEach)
+                    .or(history);
+                tail::report_ignored_options(&context.socket, event, channel, &params);
                 let reply_mode = event.ack_id.map_or(ReplyMode::ErrorsOnly, ReplyMode::Ack);
                 if let Some(stored) = &channel.stored
                     && lacks_variable_values(channel, &params)
@@ -87,11 +93,18 @@ impl ChannelHandler {
                             "name the values whose earlier events you want",
                         ));
                     }
-                    self.restore_saved_subscriptions(context, channel_name, stored, reply_mode);
+                    self.restore_saved_subscriptions(
+                        context,
+                        channel_name,
+                        stored,
+                        request,
+                        reply_mode,
+                    );
                     return Ok(EventOutcome::Deferred);
                 }
                 let selection = ValidatedSubscriptions {
                     history,
+                    request,
                     ..expand_subscriptions(channel, &params, &user, &claims)?
                 };
                 self.authorize_and_subscribe(
@@ -123,7 +136,7 @@ impl ChannelHandler {
         context: &mut SocketContext<'_>,
         channel_name: &str,
         channel: &Channel,
-        selection: ValidatedSubscriptions,
+        mut selection: ValidatedSubscriptions,
         ack: Option<u64>,
     ) -> Result<EventOutcome, EventError> {
         if selection.history.is_some() && !channel.history {
@@ -131,6 +144,10 @@ impl ChannelHandler {
                 format!("earlier events need history = true in the channel {channel_name:?}");
             return Err(EventError::new("forbidden", message));
         }
+        let number = selection.request.number;
+        let lost_rooms = selection
+            .request
+            .take_removed_rooms(&context.socket, &mut selection.accepted_subscriptions);
         reserve_memory(context, &selection.accepted_subscriptions)?;
         let user = &*socket_user_id(context);
         // A snapshot can only be delivered in an acknowledgement.
@@ -186,7 +203,10 @@ impl ChannelHandler {
             joined_values,
             rejected_values,
             is_complete: None,
-            lost_rooms: Vec::new(),
+            lost_rooms,
+            states: None,
+            has_history: number.is_some() && channel.history,
+            uses_claims: number.is_some() && channel.params.values().any(|it| it.claim.is_some()),
             is_conflated: context.socket.wants_room_names
                 && channel.class == DeliveryClass::Conflated,
             rooms: context.socket.wants_room_names.then(|| claimed.clone()),
@@ -206,22 +226,38 @@ impl ChannelHandler {
                 };
                 Box::pin(async move { request.confirm_or_roll_back(ack, result.await) })
             });
-        let is_deferred = snapshot.is_some() || selection.history.is_some();
+        let is_deferred = snapshot.is_some() || selection.history.is_some() || number.is_some();
         let ack = ack.filter(|_| is_deferred).map(|id| DeferredAck {
             id,
             handler: self.clone(),
             channel_name: channel_name.to_owned(),
             subscriptions,
             history: selection.history.clone(),
+            request: selection.request,
             ticket: context.request_ticket(),
             pending: self.pending_subscriptions.register(context.socket.id),
         });
+        if let Some(number) = number {
+            let range_in = |room: &str| Some(selection.history.as_ref()?.range_in(room, &claimed));
+            let request = RoomStateRequest {
+                number,
+                rooms: claimed
+                    .iter()
+                    .map(|it| (it.clone(), range_in(it)))
+                    .collect(),
+                has_snapshot: snapshot.is_some(),
+                prepare: self.prepare_catch_up_reply(context, ack, reply, snapshot),
+            };
+            context.push_effect(Effect::SendRoomState(request));
+            context.requested_effects.extend(joins);
+            return Ok(EventOutcome::Deferred);
+        }
         if let Some(history) = selection.history {
             let rooms = claimed
                 .iter()
                 .map(|room| (room.clone(), history.range_in(room, &claimed)))
                 .collect();
-            let prepare = self.prepare_catch_up_reply(user, ack, reply, snapshot);
+            let prepare = self.prepare_catch_up_reply(context, ack, reply, snapshot);
             context.push_effect(Effect::CatchUp(CatchUpRequest { rooms, prepare }));
             context.requested_effects.extend(joins);
             return Ok(EventOutcome::Deferred);
@@ -246,19 +282,21 @@ impl ChannelHandler {
     /// Waits for the snapshot before any earlier event is sent.
     fn prepare_catch_up_reply(
         &self,
-        user: &str,
+        context: &SocketContext<'_>,
         ack: Option<DeferredAck>,
         mut reply: SubscribeReply,
         snapshot: Option<PendingSnapshot>,
     ) -> BoxFuture<Result<CatchUpReply, Vec<Effect>>> {
-        let (limits, user) = (self.limits.clone(), user.to_owned());
+        let (limits, user) = (self.limits.clone(), socket_user_id(context));
+        let (batches, socket) = (self.batches.clone(), context.socket.id.clone());
         Box::pin(async move {
             let snapshot = OptionFuture::from(snapshot).await.transpose()?;
             let finish: CatchUpReply = Box::new(move |outcome: CatchUpOutcome| {
-                let mut units = 0..outcome.event_count / REPLAYED_EVENTS_PER_LIMIT_UNIT;
+                let mut units = 0..batches.units_of_replay(&socket, outcome.event_count);
                 // The user's next event is the one to be refused.
-                let _ = units.try_for_each(|_| limits.try_count_event(&user, now_ms()));
+                let _ = units.try_for_each(|_| limits.try_count_paced_event(&user, now_ms()));
                 reply.is_complete = Some(outcome.is_complete);
+                reply.states = outcome.states;
                 acknowledge(ack, reply, snapshot)
             });
             Ok(finish)

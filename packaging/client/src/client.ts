@@ -3,14 +3,16 @@ import { io, type Socket } from "socket.io-client";
 import { Listener } from "./listener.js";
 import { Login } from "./login.js";
 import { Subscriptions } from "./subscriptions.js";
-import type { ClientError, ConnectOptions, Params, Status, SubscribeOptions } from "./types.js";
+import type { ClientError, ConnectOptions, Status, SubscribeOptions, Unsubscribe } from "./types.js";
 
 export interface Client {
   /** The Socket.IO socket, for sending events and for those that belong to no subscription. */
   readonly socket: Socket;
   readonly status: Status;
   /** Subscribes to a channel until the returned function is called. */
-  subscribe(channel: string, params?: Params, options?: SubscribeOptions): () => void;
+  subscribe<Events = unknown, Snapshot = unknown>(channel: string, params?: object, options?: SubscribeOptions<Events, Snapshot>): Unsubscribe;
+  /** Presents a new token from `getToken` now. Resolves when that is done; failures go to `onError`. */
+  refresh(): Promise<void>;
   /** Reports each change of `status` until the returned function is called. */
   onStatus(observer: (status: Status) => void): () => void;
   /** Ends the connection and all subscriptions for good. */
@@ -38,7 +40,7 @@ export function connect(url: string, options: ConnectOptions = {}): Client {
   const subscriptions = new Subscriptions(socket, () => setStatus("live"));
   const login = new Login(socket, options, {
     onConnect: (isSameUser) => subscriptions.handleConnect(isSameUser),
-    onRenewed: () => subscriptions.retryRefused(),
+    onRenewed: () => subscriptions.handleNewLogin(),
     onRejected: handleLogout,
     onError,
   });
@@ -53,9 +55,15 @@ export function connect(url: string, options: ConnectOptions = {}): Client {
     get status(): Status {
       return status;
     },
-    subscribe(channel: string, params?: Params, handlers: SubscribeOptions = {}): () => void {
+    subscribe(channel: string, params?: object, handlers: object = {}): Unsubscribe {
       if (status === "closed") throw new Error("the client is closed");
-      return subscriptions.add(channel, params ?? {}, handlers, new Listener(handlers, onError));
+      const listener = new Listener(handlers, onError);
+      const unsubscribe = subscriptions.add(channel, params ?? {}, handlers, listener);
+      return Object.defineProperty(unsubscribe, "status", { get: () => listener.status }) as Unsubscribe;
+    },
+    async refresh(): Promise<void> {
+      if (status === "logged out") socket.connect();
+      else await login.refresh();
     },
     onStatus(observer: (status: Status) => void): () => void {
       observers.add(observer);

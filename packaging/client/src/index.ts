@@ -1,2 +1,2 @@
 export { type Client, connect } from "./client.js";
-export type { ClientError, ConnectOptions, Params, Status, Subscribed, SubscribeOptions } from "./types.js";
+export type { ClientError, ConnectOptions, Params, Status, Subscribed, SubscribeOptions, SubscriptionStatus, Unsubscribe } from "./types.js";

@@ -1,8 +1,9 @@
 // The handlers of one `subscribe` call, and the order in which they run.
-import type { RoomEvent } from "./room.js";
-import type { Ack, ClientError, SubscribeOptions } from "./types.js";
+import type { RoomEvent } from "./protocol.js";
+import type { Ack, ClientError, SubscribeOptions, SubscriptionStatus } from "./types.js";
 
 export class Listener {
+  status: SubscriptionStatus = "subscribing";
   /** A `stale` listener may have missed events, and needs a reset before it gets any more. */
   private state: "new" | "live" | "stale" | "closed" = "new";
   private loading?: AbortController;
@@ -16,14 +17,28 @@ export class Listener {
     return this.state === "live";
   }
 
-  start(ack: Ack, earlier: RoomEvent[]): void {
+  get isClosed(): boolean {
+    return this.state === "closed";
+  }
+
+  setStatus(status: SubscriptionStatus): void {
+    if (this.isClosed || status === this.status) return;
+    this.status = status;
+    void this.call(() => this.handlers.onStatus?.(status));
+  }
+
+  /** `onLoad` learns whether `onSubscribed` has succeeded, unless that is obsolete by then. */
+  start(ack: Ack, earlier: RoomEvent[], onLoad: (isLoaded: boolean) => void): void {
+    this.markStale();
     this.resetIfStale();
     if (this.state === "closed") return;
     this.state = "live";
     const { signal } = (this.loading = new AbortController());
     for (const event of earlier) this.deliver(event);
     for (const { value, code } of ack.rejected) this.report({ code, message: `${JSON.stringify(value)} was rejected` });
-    if (this.isLive) void this.call(() => this.handlers.onSubscribed?.({ ...ack, signal }), signal);
+    if (!this.isLive) return;
+    const loaded = this.call(() => this.handlers.onSubscribed?.({ ...ack, signal }), signal);
+    void loaded.then((isLoaded) => signal.aborted || onLoad(isLoaded));
   }
 
   deliver({ name, args }: RoomEvent): void {
@@ -49,16 +64,18 @@ export class Listener {
   }
 
   close(): void {
-    this.state = "closed";
+    this.state = this.status = "closed";
     this.loading?.abort();
   }
 
-  /** Runs a handler at once, so that its failure affects no other listener. */
-  private async call(handler: () => unknown, signal?: AbortSignal): Promise<void> {
+  /** Runs a handler at once, so that its failure affects no other listener. Resolves to whether it succeeded. */
+  private async call(handler: () => unknown, signal?: AbortSignal): Promise<boolean> {
     try {
       await handler();
+      return true;
     } catch (cause) {
       if (!signal?.aborted) this.report({ code: "handler_failed", message: String(cause), cause });
+      return false;
     }
   }
 }

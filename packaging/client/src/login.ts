@@ -1,11 +1,13 @@
 // Presents the credentials, renews tokens, and retries logins that Socket.IO gives up on.
 import type { Socket } from "socket.io-client";
+import type { Reply } from "./protocol.js";
 import { identityOf, renewalDelayMs } from "./token.js";
-import type { ClientError, ConnectOptions, Reply } from "./types.js";
+import type { ClientError, ConnectOptions } from "./types.js";
 
 // Each attempt counts against the connection limit of the address, which other users may share.
 const MAX_EXPIRED_DELAY_MS = 600_000;
 const MAX_UNAVAILABLE_DELAY_MS = 30_000;
+const TEMPORARY_CODES = ["token_unavailable", "unavailable", "rate_limited"];
 
 interface LoginEvents {
   onConnect(isSameUser: boolean): void;
@@ -23,6 +25,10 @@ export class Login {
   private timer?: ReturnType<typeof setTimeout>;
   /** Changes with the connection, so that a slow `getToken` cannot affect the next one. */
   private generation = 0;
+  /** Whether `refresh` was called after the last call of `getToken`. */
+  private isOutdated = false;
+  /** The last renewal. They run one at a time, so that an older token cannot replace a newer one. */
+  private renewal = Promise.resolve();
 
   constructor(
     private readonly socket: Socket,
@@ -41,8 +47,17 @@ export class Login {
     clearTimeout(this.timer);
   }
 
+  /** Renews the token. Offline, the next connection does. */
+  refresh(): Promise<void> {
+    this.isOutdated = Boolean(this.options.getToken);
+    const renewIfOutdated = (): Promise<void> | void => (this.isOutdated && this.socket.connected ? this.renew() : undefined);
+    return (this.renewal = this.renewal.then(renewIfOutdated, renewIfOutdated));
+  }
+
   private async authenticate(send: (auth: object) => void): Promise<void> {
     this.cancel();
+    this.isOutdated = false;
+    this.renewal = Promise.resolve();
     const { generation } = this;
     const { auth, getToken } = this.options;
     try {
@@ -50,7 +65,7 @@ export class Login {
       const token = await getToken?.();
       if (generation !== this.generation) return;
       this.credentials = { ...fields, ...(token ? { token } : {}) };
-      send({ ...this.credentials, withRooms: true });
+      send({ ...this.credentials, withRooms: true, withRequests: true });
     } catch (cause) {
       if (generation !== this.generation) return;
       this.socket.disconnect();
@@ -65,6 +80,7 @@ export class Login {
     this.failures = 0;
     this.scheduleRenewal();
     this.events.onConnect(previous !== undefined && previous === this.identity);
+    if (this.isOutdated) void this.refresh();
   }
 
   private handleConnectError({ message, data }: Error & { data?: { code?: string } }): void {
@@ -82,29 +98,33 @@ export class Login {
     this.timer = setTimeout(() => this.socket.connect(), delay + Math.random() * 500);
   }
 
-  private scheduleRenewal(): void {
-    const delay = renewalDelayMs(this.credentials.token, Date.now());
-    if (delay && this.options.getToken) this.timer = setTimeout(() => void this.renew(), delay);
+  private scheduleRenewal(maxDelayMs = Infinity): void {
+    const delay = Math.min(renewalDelayMs(this.credentials.token, Date.now()) ?? Infinity, maxDelayMs);
+    if (delay < Infinity && this.options.getToken) this.timer = setTimeout(() => void this.refresh(), delay);
   }
 
   private async renew(): Promise<void> {
+    clearTimeout(this.timer);
+    this.isOutdated = false;
     const { generation } = this;
     let error: ClientError | undefined;
     try {
       const token = await this.options.getToken?.();
       if (generation !== this.generation) return;
-      if (token !== this.credentials.token) error = await this.present(token);
+      if ((token || undefined) !== this.credentials.token) error = await this.present(token);
     } catch (cause) {
       error = tokenError(cause);
     }
     if (generation !== this.generation) return;
-    this.scheduleRenewal();
+    const isTemporary = error && TEMPORARY_CODES.includes(error.code);
+    if (!isTemporary) this.failures = 0;
+    this.scheduleRenewal(isTemporary ? Math.min(1000 * 4 ** this.failures++, MAX_UNAVAILABLE_DELAY_MS) : Infinity);
     if (error) this.events.onError(error);
   }
 
-  /** Replaces the socket's token, or reconnects if the user has changed or logged out. */
+  /** Replaces the socket's token, or reconnects if the user has changed, or logged in or out. */
   private async present(token: string | null | undefined): Promise<ClientError | undefined> {
-    const reply: Reply | undefined = token ? await this.socket.emitWithAck("auth:refresh", { token }) : undefined;
+    const reply: Reply | undefined = token && this.credentials.token ? await this.socket.emitWithAck("auth:refresh", { token }) : undefined;
     if (reply?.ok) {
       this.credentials.token = token;
       this.identity = identityOf(this.credentials);

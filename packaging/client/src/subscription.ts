@@ -1,84 +1,191 @@
-// The state that listeners with the same channel, parameters and history option share.
+// One `subscribe` call: its position in each room, and what it has to ask the node next.
 import type { Listener } from "./listener.js";
-import type { Room, RoomEvent } from "./room.js";
-import type { Ack, Params, SubscribeOptions } from "./types.js";
+import type { RequestAck, RoomEvent, RoomState } from "./protocol.js";
+import type { Ack, ClientError, Params, SubscribeOptions, SubscriptionStatus } from "./types.js";
 
-/** Returns the number of earlier events that the options ask for. */
-export function depthOf({ all, last }: SubscribeOptions): number {
-  return all ? Infinity : (last ?? 0);
-}
+const RETRY_STEP_MS = 500;
+const MAX_RETRY_DELAY_MS = 16_000;
+const TEMPORARY_CODES = ["rate_limited", "unavailable", "subscription_limit"];
 
 /** Returns a key that is equal for equal subscriptions, whatever the order of their parameters. */
-export function subscriptionKey(channel: string, params: Params, options: SubscribeOptions): string {
-  const names = Object.keys(params).sort();
-  return JSON.stringify([channel, String(depthOf(options)), names.map((name) => [name, params[name]])]);
+export function subscriptionKey(channel: string, params: object, options: SubscribeOptions): string {
+  const entries = Object.entries(params).sort(([a], [b]) => (a < b ? -1 : 1));
+  return JSON.stringify([channel, historyOf(options), entries]);
+}
+
+function historyOf({ all, last }: SubscribeOptions): object {
+  return all ? { all } : last ? { last } : {};
 }
 
 export class Subscription {
-  readonly listeners = new Set<Listener>();
-  /** `sent` outlasts the request if its acknowledgement is lost. */
-  state: "pending" | "sent" | "joined" | "refused" | "removed" = "pending";
-  rooms = new Map<string, Room>();
-  ack?: Ack;
-  /** Offset of the last event, as long as the listeners have missed nothing before it. */
-  offset?: string;
-  /** Whether the rooms were left to get their history. Keeps two subscriptions from taking turns. */
-  hasRejoined = false;
-  /** Number of temporary failures in a row. */
-  failures = 0;
-  retryTimer?: ReturnType<typeof setTimeout>;
+  readonly key: string;
+  /**
+   * `start` gets the earlier events, and `resume` the missed ones. `check` finds out whether there are
+   * more rooms now, while events keep arriving.
+   */
+  need?: "start" | "resume" | "check" = "start";
+  /** Time of the next request. `Infinity` waits for a new token or connection. */
+  dueAt = 0;
+  /** Whether a request may have joined rooms that the client has not been told of. */
+  isUnanswered = false;
+  rooms = new Map<string, RoomState & { hasList?: boolean }>();
+  private readonly history: object;
+  /** Rooms that a backend has taken from this socket. Absent until the first acknowledgement. */
+  private removed?: Set<string>;
+  private hasHistory = false;
+  private dependsOnLogin = false;
+  /** Code of the last refusal, until a request succeeds. */
+  private refusal?: string;
+  private failures = 0;
+  private loadFailures = 0;
+  private load: "loading" | "live" | "retrying" = "loading";
 
   constructor(
     readonly channel: string,
     readonly params: Params,
-    readonly depth: number,
-  ) {}
-
-  /** Listeners that have yet to get the earlier events. */
-  get waiting(): Listener[] {
-    return [...this.listeners].filter((listener) => !listener.isLive);
+    options: SubscribeOptions,
+    readonly listener: Listener,
+    private readonly onChange: () => void,
+  ) {
+    this.key = subscriptionKey(channel, params, options);
+    this.history = historyOf(options);
   }
 
-  hasAny(rooms: Iterable<string>): boolean {
-    return [...rooms].some((room) => this.rooms.has(room));
+  /** Options of the next request. */
+  get options(): object {
+    const removed = this.removed && [...this.removed];
+    if (this.need === "check" || this.listener.isClosed) return { removed };
+    if (this.need === "start") return { ...this.history, removed };
+    return { offsets: Object.fromEntries([...this.rooms].map(([name, { offset }]) => [name, offset])), removed };
+  }
+
+  status(isConnected: boolean): SubscriptionStatus {
+    if (this.rooms.size === 0 && this.removed?.size) return "removed";
+    if (!isConnected) return "subscribing";
+    if (!this.need || this.need === "check") return this.load;
+    if (this.dueAt === Infinity) return "refused";
+    return this.refusal || this.load === "retrying" ? "retrying" : "subscribing";
   }
 
   deliver(event: RoomEvent): void {
-    if (this.offset || this.state === "joined") this.offset = event.offset ?? this.offset;
-    for (const listener of this.listeners) listener.deliver(event);
+    if (this.need === "resume") return;
+    const room = event.rooms.map((name) => this.rooms.get(name)).find(Boolean);
+    if (!room || (event.isRequestedList && room.hasList)) return;
+    if (event.name === "presence:here") room.hasList = true;
+    if (event.seq !== undefined && event.seq <= (room.seq ?? -1)) return;
+    if (event.seq !== undefined || event.offset) [room.seq, room.offset] = [event.seq, event.offset];
+    this.listener.deliver(event);
   }
 
-  /** Starts the waiting listeners with the rooms' kept events and those of `received`. */
-  start(ack: Ack, received: RoomEvent[], hasHistory: boolean): void {
+  handleConnect(isRecovered: boolean, isSameLogin: boolean): void {
     const rooms = [...this.rooms.values()];
-    const kept = rooms.flatMap((room) => room.replay(this.depth));
-    const events = [...new Set([...kept, ...received])].sort((a, b) => a.sequence - b.sequence);
-    const complete = !this.depth || (hasHistory && rooms.every((room) => room.isComplete));
-    for (const event of events) this.offset = event.offset ?? this.offset;
-    for (const listener of this.waiting) listener.start({ ...ack, complete }, events);
+    for (const room of rooms) room.hasList = false;
+    this.dueAt = this.failures = 0;
+    if (isRecovered) {
+      if (rooms.some((room) => room.class === "live")) this.restart();
+      else this.handleNewLogin();
+      return;
+    }
+    const isIntact = isSameLogin && this.need !== "start" && !this.removed?.size;
+    this.isUnanswered = false;
+    this.removed = undefined;
+    if (isIntact && this.hasHistory && rooms.every((room) => room.offset)) this.need = "resume";
+    else this.restart();
   }
 
-  markStale(): void {
-    this.offset = undefined;
-    for (const listener of this.listeners) listener.markStale();
+  handleNewLogin(): void {
+    if (this.dependsOnLogin) this.need ??= "check";
+    if (this.dueAt === Infinity) this.dueAt = 0;
   }
 
-  reset(): void {
-    this.markStale();
-    for (const listener of this.listeners) listener.resetIfStale();
+  handleFreedQuota(): void {
+    if (this.refusal === "subscription_limit") this.dueAt = 0;
   }
 
-  cancelRetry(): void {
-    clearTimeout(this.retryTimer);
-    this.retryTimer = undefined;
+  handleAck({ states, history, usesClaims, ...ack }: RequestAck, events: RoomEvent[]): void {
+    const { need, rooms: previous } = this;
+    const lost = ack.lost ?? [];
+    const kept = states.filter(({ room }) => !lost.includes(room));
+    const isUnchanged = kept.length === previous.size && kept.every(({ room }) => previous.has(room));
+    if (need !== "check" || !isUnchanged) this.rooms = new Map(kept.map((state) => [state.room, { ...state }]));
+    const removed = (this.removed ??= new Set());
+    this.hasHistory = Boolean(history);
+    this.dependsOnLogin = Boolean(usesClaims) || ack.rejected.some(({ code }) => code === "forbidden");
+    this.need = this.refusal = undefined;
+    if (ack.rejected.some(({ code }) => code === "subscription_limit")) {
+      [this.need, this.refusal, this.dueAt] = ["check", "subscription_limit", retryTime(this.failures++)];
+    } else {
+      this.failures = 0;
+    }
+    if (need === "start") {
+      if (kept.length || !lost.length) this.start(ack, events);
+    } else if (!isUnchanged || !ack.complete) {
+      this.restart();
+    } else if (need === "resume") {
+      for (const event of events) this.listener.deliver(event);
+    }
+    this.reportLoss(lost.filter((room) => !removed.has(room)), "removed");
   }
 
-  /** Returns parameters that name only `rooms`, if the parameters are one list with a room per value. */
-  paramsFor(rooms: string[]): Params | undefined {
-    const [name, ...others] = Object.keys(this.params);
-    const { joined = [], rooms: all = [] } = this.ack ?? {};
-    const isList = others.length === 0 && Array.isArray(this.params[name]);
-    const isAligned = joined.length === all.length && joined.every((value, index) => all[index].includes(value));
-    return isList && isAligned ? { [name]: joined.filter((_, index) => rooms.includes(all[index])) } : undefined;
+  handleRefusal(error: ClientError): void {
+    const isTemporary = TEMPORARY_CODES.includes(error.code);
+    if (!isTemporary && this.need === "resume") return this.restart();
+    const isRepeated = isTemporary && this.refusal === error.code;
+    this.refusal = error.code;
+    // After `rate_limited`, the whole client pauses instead.
+    if (error.code !== "rate_limited") this.dueAt = isTemporary ? retryTime(this.failures++) : Infinity;
+    if (!isTemporary) this.isUnanswered = false;
+    if (!isTemporary && !this.listener.isLive) this.rooms.clear();
+    if (isRepeated) return;
+    this.listener.resetIfStale();
+    this.listener.report(error);
   }
+
+  handleLostRooms(lost: string[], code: string): void {
+    // The first acknowledgement on a socket lists the losses that concern it.
+    if (!this.removed) return;
+    // An acknowledgement does not say why it has lost a room, so that was taken for a removal.
+    const rooms = lost.filter((name) => this.rooms.delete(name) || (code === "forbidden" && this.removed?.delete(name)));
+    if (rooms.length === 0) return;
+    if (this.rooms.size === 0) this.listener.markStale();
+    if (code === "forbidden") {
+      this.dependsOnLogin = true;
+      if (this.rooms.size === 0) [this.need, this.dueAt] = ["start", this.need ? this.dueAt : Infinity];
+    }
+    this.reportLoss(rooms, code);
+  }
+
+  /** Joins the removed rooms again, along with an equal subscription that is new. */
+  forgetRemovals(): void {
+    if (!this.removed?.size) return;
+    this.removed = undefined;
+    this.restart();
+  }
+
+  /** Stops the events until the listener has been reset. */
+  restart(): void {
+    [this.need, this.dueAt] = ["start", 0];
+    this.listener.markStale();
+  }
+
+  private start(ack: Ack, events: RoomEvent[]): void {
+    this.load = "loading";
+    this.listener.start(ack, events, (isLoaded) => {
+      this.load = isLoaded ? "live" : "retrying";
+      if (isLoaded) this.loadFailures = 0;
+      else [this.need, this.dueAt] = ["start", retryTime(++this.loadFailures)];
+      this.onChange();
+    });
+  }
+
+  private reportLoss(rooms: string[], code: string): void {
+    if (code === "removed") for (const room of rooms) this.removed?.add(room);
+    if (rooms.length) this.listener.report({ code, message: `no longer in ${rooms.join(", ")}`, rooms });
+  }
+}
+
+/** Returns a time on a grid, so that retries share a batch. The grid differs between pages. */
+function retryTime(failures: number): number {
+  const delay = Math.min(RETRY_STEP_MS * 2 ** failures, MAX_RETRY_DELAY_MS);
+  return Math.ceil(performance.now() / delay + 0.5) * delay;
 }

@@ -1,265 +1,220 @@
-// Keeps the socket in the rooms that listeners need, and routes events to them. One request is in
-// flight at a time, because only its acknowledgement tells which rooms a subscription has.
+// Sends the requests that subscriptions need, routes events to them, and leaves unused rooms.
 import type { Socket } from "socket.io-client";
 import type { Listener } from "./listener.js";
-import { parseEvent, Room, type RoomEvent } from "./room.js";
-import { depthOf, Subscription, subscriptionKey } from "./subscription.js";
-import type { Ack, ClientError, Params, Reply, SubscribeOptions } from "./types.js";
+import { holdOfflineEmits } from "./offline-emits.js";
+import { LEAVE_EVENT, MAX_BATCH_SIZE, parseEvent, type Reply, type RoomEvent } from "./protocol.js";
+import { Subscription } from "./subscription.js";
+import type { ClientError, SubscribeOptions } from "./types.js";
 
 const ACK_TIMEOUT_MS = 60_000;
-const MAX_RETRY_DELAY_MS = 30_000;
+const UNSUPPORTED = { code: "unsupported", message: "the node is too old for this client" };
+
+/** A request in flight, which equal subscriptions share. */
+interface Request {
+  need: Subscription["need"];
+  subscriptions: Subscription[];
+  /** The events that are marked for this request. */
+  events: RoomEvent[];
+  /** Sequence number of each room's last event among those. */
+  seqByRoom: Map<string, number>;
+  /** Rooms that were left or forbidden meanwhile. The request is repeated if it turns out to have any. */
+  left: Set<string>;
+  hasOldLogin?: boolean;
+}
 
 export class Subscriptions {
-  private readonly byKey = new Map<string, Subscription>();
-  /** Rooms that the socket is known to be in. */
-  private readonly rooms = new Map<string, Room>();
-  /** Events of other rooms, held until the pending subscription is acknowledged. */
-  private held?: RoomEvent[];
-  /** An unsubscribe that is repeated until it is acknowledged. */
-  private leaving?: { channel: string; params: Params };
-  private leaveTimer?: ReturnType<typeof setTimeout>;
-  /** Arguments of the request in flight. */
-  private inFlight?: unknown[];
-  private sequence = 0;
+  private readonly all = new Set<Subscription>();
+  private readonly requests = new Map<number, Request>();
+  /** Rooms that requests have joined. */
+  private readonly joined = new Set<string>();
+  /** The rooms of each unacknowledged leave. */
+  private readonly leaves = new Set<string[]>();
+  private readonly sendOfflineEmits: () => void;
+  private lastRequest = 0;
+  private batch = { number: 0, size: 0 };
+  private pausedUntil = 0;
+  /** Leaving has a reserve beyond the rate limit, and therefore its own pause. */
+  private leavesPausedUntil = 0;
+  private timer?: ReturnType<typeof setTimeout>;
+  private isScheduled = false;
 
   constructor(
     private readonly socket: Socket,
-    /** Called whenever no request is left to send. */
+    /** Called whenever no request is in flight. */
     private readonly onIdle: () => void,
   ) {
-    socket.onAny((name, ...args) => this.route(parseEvent(this.sequence++, String(name), args)));
-    socket.on("rooms:lost", ({ rooms, reason }) => this.handleLostRooms(rooms, reason));
+    this.sendOfflineEmits = holdOfflineEmits(socket);
+    socket.onAny((name, ...args) => this.route(parseEvent(String(name), args)));
+    socket.on("rooms:lost", ({ rooms, reason }) => {
+      if (reason === "forbidden") this.forgetRooms(rooms);
+      else for (const room of rooms) this.joined.delete(room);
+      this.forEach((subscription) => subscription.handleLostRooms(rooms, reason));
+    });
   }
 
-  private get all(): Subscription[] {
-    return [...this.byKey.values()];
-  }
-
-  add(channel: string, params: Params, options: SubscribeOptions, listener: Listener): () => void {
-    const key = subscriptionKey(channel, params, options);
-    const subscription = this.byKey.get(key) ?? new Subscription(channel, JSON.parse(JSON.stringify(params)), depthOf(options));
-    this.byKey.set(key, subscription);
-    subscription.listeners.add(listener);
-    subscription.hasRejoined = false;
-    const { state, ack, rooms } = subscription;
-    const isAckCurrent = ack?.rooms.length === rooms.size && !("snapshot" in ack || "snapshots" in ack);
-    if (state !== "sent" && !(state === "joined" && isAckCurrent)) subscription.state = "pending";
-    // Deferred, so that a component that remounts at once causes no request.
-    queueMicrotask(() => this.advance());
+  add(channel: string, params: object, options: SubscribeOptions, listener: Listener): () => void {
+    const subscription = new Subscription(channel, JSON.parse(JSON.stringify(params)), options, listener, () => this.schedule());
+    // A component that remounts stays in its rooms.
+    const equal = [...this.all].filter(({ key }) => key === subscription.key);
+    for (const [name, state] of equal[0]?.rooms ?? []) subscription.rooms.set(name, { ...state });
+    for (const other of equal) other.forgetRemovals();
+    this.all.add(subscription);
+    this.schedule();
     return () => {
       listener.close();
-      subscription.listeners.delete(listener);
-      queueMicrotask(() => this.advance());
+      this.schedule();
     };
   }
 
-  handleConnect(isSameUser: boolean): void {
-    for (const subscription of this.all) {
-      subscription.hasRejoined = false;
-      subscription.failures = 0;
-    }
-    if (!this.socket.recovered) {
-      this.rooms.clear();
-      this.held = this.leaving = undefined;
-      for (const subscription of this.all) {
-        subscription.state = "pending";
-        // A room is replayed once, which cannot serve the offsets of two subscriptions.
-        const overlaps = this.all.some((other) => other !== subscription && other.hasAny(subscription.rooms.keys()));
-        if (!isSameUser || overlaps || !subscription.offset) subscription.markStale();
-      }
-    }
-    this.retryRefused();
+  handleConnect(isSameLogin: boolean): void {
+    if (!this.socket.recovered) this.joined.clear();
+    this.pausedUntil = this.leavesPausedUntil = 0;
+    this.forEach((subscription) => subscription.handleConnect(this.socket.recovered, isSameLogin));
   }
 
   handleDisconnect(): void {
-    // Socket.IO buffers a request if the heartbeat is overdue, and would send it on the next connection.
-    const params = this.inFlight?.[0];
-    if (params) this.socket.sendBuffer = this.socket.sendBuffer.filter(({ data }) => data[1] !== params);
-    clearTimeout(this.leaveTimer);
-    this.inFlight = this.leaveTimer = undefined;
-    for (const subscription of this.all) subscription.cancelRetry();
+    for (const room of [...this.leaves].flat()) this.joined.add(room);
+    this.leaves.clear();
+    this.requests.clear();
+    this.schedule();
   }
 
-  /** Repeats refused subscriptions, which a new token may permit. */
-  retryRefused(): void {
-    for (const subscription of this.all) if (subscription.state === "refused") subscription.state = "pending";
-    this.advance();
+  handleNewLogin(): void {
+    for (const request of this.requests.values()) request.hasOldLogin = true;
+    this.forEach((subscription) => subscription.handleNewLogin());
   }
 
   reset(): void {
-    for (const subscription of this.all) subscription.reset();
+    this.forEach((subscription) => {
+      subscription.restart();
+      subscription.listener.resetIfStale();
+    });
   }
 
   close(): void {
-    this.handleDisconnect();
-    for (const { listeners } of this.all) for (const listener of listeners) listener.close();
-    this.byKey.clear();
-    this.rooms.clear();
+    this.forEach(({ listener }) => listener.close());
+    this.all.clear();
   }
 
-  /** Sends the next request. Leaving comes before joining, which frees the user's quota of rooms. */
+  private forEach(change: (subscription: Subscription) => void): void {
+    [...this.all].forEach(change);
+    this.schedule();
+  }
+
+  /** Defers the work, so that changes made together go out together. */
+  private schedule(): void {
+    if (!this.isScheduled) queueMicrotask(() => this.advance());
+    this.isScheduled = true;
+  }
+
   private advance(): void {
-    if (!this.socket.connected || this.inFlight || this.leaveTimer) return;
-    const unanswered = this.all.find(({ state, retryTimer }) => state === "sent" && !retryTimer);
-    if (unanswered && !this.leaving) return this.sendSubscribe(unanswered);
-    for (const [key, subscription] of this.byKey) {
-      if (this.leaving || subscription.state === "sent") continue;
-      if (subscription.listeners.size === 0) this.release(key, subscription);
-      else if (subscription.state === "joined") this.startListeners(subscription);
-    }
-    if (!this.socket.connected) return;
-    if (this.leaving) return this.sendUnsubscribe(this.leaving.channel, this.leaving.params);
-    const due = this.all.filter(({ state, listeners, retryTimer }) => state === "pending" && listeners.size && !retryTimer);
-    // The longest history comes first, because it also serves the shorter ones of its rooms.
-    if (due.length) this.sendSubscribe(due.reduce((a, b) => (b.depth > a.depth ? b : a)));
-    else this.onIdle();
+    this.isScheduled = false;
+    clearTimeout(this.timer);
+    // An unanswered request is repeated even without a listener, to learn which rooms to leave.
+    for (const it of this.all) if (it.listener.isClosed && !it.isUnanswered) this.all.delete(it);
+    const now = performance.now();
+    if (this.socket.connected) this.sendDue(now);
+    for (const it of [...this.all]) it.listener.setStatus(it.status(this.socket.connected));
+    if (!this.socket.connected || this.requests.size) return;
+    if (now >= this.pausedUntil) this.sendOfflineEmits();
+    this.onIdle();
   }
 
-  private request(name: string, args: unknown[], onReply: (reply: Reply) => void): void {
-    this.inFlight = args;
-    this.socket.timeout(ACK_TIMEOUT_MS).emit(name, ...args, (timeout: Error | null, reply: Reply) => {
-      if (this.inFlight !== args) return;
-      if (timeout) return void this.socket.io.engine.close();
-      this.inFlight = undefined;
+  private sendDue(now: number): void {
+    // Leaving comes first, because it frees the user's quota of rooms.
+    if (now >= this.leavesPausedUntil) this.leaveUnusedRooms();
+    const sent = new Set([...this.requests.values()].flatMap((request) => request.subscriptions));
+    const waiting = [...this.all].filter((it) => it.need && !sent.has(it));
+    const groups = new Map<string, Subscription[]>();
+    for (const subscription of waiting.filter(({ dueAt }) => now >= Math.max(dueAt, this.pausedUntil))) {
+      const key = JSON.stringify([subscription.key, subscription.need, subscription.options]);
+      groups.set(key, [...(groups.get(key) ?? []), subscription]);
+    }
+    for (const group of groups.values()) {
+      if (this.socket.connected && this.requests.size < MAX_BATCH_SIZE) this.subscribe(group);
+    }
+    const times = [this.pausedUntil, this.leavesPausedUntil, ...waiting.map(({ dueAt }) => dueAt)];
+    const next = Math.min(...times.filter((time) => time > now));
+    if (next < Infinity) this.timer = setTimeout(() => this.schedule(), next - now);
+  }
+
+  private leaveUnusedRooms(): void {
+    const needed = new Set([...this.all].flatMap(({ listener, rooms }) => (listener.isClosed ? [] : [...rooms.keys()])));
+    const rooms = [...this.joined].filter((room) => !needed.has(room));
+    if (rooms.length === 0) return;
+    this.forgetRooms(rooms);
+    const batch = this.nextBatchNumber();
+    this.leaves.add(rooms);
+    this.send(LEAVE_EVENT, [rooms, { batch }], () => this.leaves.delete(rooms), (reply) => {
+      if (reply.ok) return this.forEach((subscription) => subscription.handleFreedQuota());
+      for (const room of rooms) this.joined.add(room);
+      this.leavesPausedUntil = reply.error.code === "rate_limited" ? endOfPause(reply.error) : Infinity;
+    });
+  }
+
+  private forgetRooms(rooms: string[]): void {
+    for (const room of rooms) {
+      this.joined.delete(room);
+      for (const { left } of this.requests.values()) left.add(room);
+    }
+  }
+
+  private subscribe(subscriptions: Subscription[]): void {
+    const [{ channel, params, options, need }] = subscriptions;
+    const number = ++this.lastRequest;
+    const args = [params, { ...options, request: number, batch: this.nextBatchNumber() }];
+    const request: Request = { need, subscriptions, events: [], seqByRoom: new Map(), left: new Set() };
+    const wasUnanswered = subscriptions.some((it) => it.isUnanswered);
+    for (const it of subscriptions) it.isUnanswered = true;
+    this.requests.set(number, request);
+    this.send(`subscribe:${channel}`, args, () => this.requests.delete(number), (reply) => {
+      for (const it of subscriptions) it.isUnanswered = wasUnanswered && !reply.ok;
+      this.handleReply(request, reply);
+    });
+  }
+
+  private handleReply({ need, subscriptions, events, left, hasOldLogin }: Request, reply: Reply): void {
+    if (reply.ok) for (const room of reply.rooms ?? []) this.joined.add(room);
+    else if (reply.error.code === "rate_limited") this.pausedUntil = endOfPause(reply.error);
+    // A subscription that gets no answer here is sent again.
+    for (const subscription of subscriptions.filter((it) => it.need === need)) {
+      if (!reply.ok) subscription.handleRefusal(reply.error);
+      else if (!reply.states) subscription.handleRefusal(UNSUPPORTED);
+      else if (!reply.rooms.some((room) => left.has(room))) subscription.handleAck(reply, events);
+      if (hasOldLogin) subscription.handleNewLogin();
+    }
+  }
+
+  /** Requests share a batch while any is in flight. */
+  private nextBatchNumber(): number {
+    const isIdle = this.requests.size + this.leaves.size === 0;
+    if (isIdle || this.batch.size === MAX_BATCH_SIZE) this.batch = { number: this.batch.number + 1, size: 0 };
+    this.batch.size++;
+    return this.batch.number;
+  }
+
+  /** `finish` returns `false` if the request belongs to an earlier connection. */
+  private send(name: string, args: unknown[], finish: () => boolean, onReply: (reply: Reply) => void): void {
+    this.socket.timeout(ACK_TIMEOUT_MS).emit(name, ...args, (error: Error | null, reply: Reply) => {
+      if (error && this.socket.connected) this.socket.io.engine.close();
+      if (error || !finish()) return;
       onReply(reply);
-      this.advance();
+      this.schedule();
     });
-  }
-
-  private sendSubscribe(subscription: Subscription): void {
-    const { channel, params, state } = subscription;
-    // After a lost acknowledgement, the outcome of the replay is unknown. The repeated request only
-    // finds out the rooms, and `startListeners` then gets their history.
-    const isRepeat = state === "sent";
-    const isMember = this.joinedRooms(subscription).length > 0;
-    if (isRepeat && !isMember) subscription.markStale();
-    const after = isMember ? undefined : subscription.offset;
-    const depth = isRepeat ? 0 : subscription.depth;
-    const history = after ? [{ after }] : depth === Infinity ? [{ all: true }] : depth ? [{ last: depth }] : [];
-    subscription.state = "sent";
-    const held = (this.held ??= []);
-    this.request(`subscribe:${channel}`, [params, ...history], (reply) => {
-      this.held = undefined;
-      subscription.state = isRepeat ? "sent" : "pending";
-      if (!reply.ok && after && !isTemporary(reply.error)) subscription.markStale();
-      else if (!reply.ok) this.handleRefusal(subscription, reply.error);
-      else if (!reply.rooms) this.handleRefusal(subscription, { code: "unsupported", message: "the node is too old for this client" });
-      else this.handleAck(subscription, reply, held, after ? "resumed" : depth);
-    });
-  }
-
-  private handleAck(subscription: Subscription, ack: Ack, held: RoomEvent[], replayed: number | "resumed"): void {
-    const previous = subscription.rooms;
-    const added = new Set(ack.rooms.filter((name) => !this.rooms.has(name)));
-    const isUnchanged = ack.rooms.length === previous.size && ack.rooms.every((name) => previous.has(name));
-    const isResumed = replayed === "resumed" && ack.complete && isUnchanged && added.size === previous.size;
-    if (!isResumed && (replayed === "resumed" || added.size || !isUnchanged)) subscription.markStale();
-    const depth = replayed === "resumed" ? 0 : replayed;
-    subscription.rooms = new Map();
-    for (const name of ack.rooms) {
-      const room = (isResumed ? previous : this.rooms).get(name) ?? new Room(depth, ack.complete, Boolean(ack.conflated));
-      this.rooms.set(name, room);
-      subscription.rooms.set(name, room);
-    }
-    subscription.state = "joined";
-    subscription.ack = ack;
-    subscription.failures = 0;
-    const received = held.filter(({ rooms }) => rooms.some((name) => added.has(name)));
-    for (const event of received) {
-      for (const name of event.rooms) if (added.has(name)) this.rooms.get(name)?.add(event);
-      subscription.deliver(event);
-    }
-    if (replayed === subscription.depth) this.startListeners(subscription, received, added);
-    this.handleLostRooms(ack.lost ?? [], "removed");
-  }
-
-  private handleRefusal(subscription: Subscription, error: ClientError): void {
-    if (isTemporary(error)) {
-      const retry = (): void => {
-        subscription.cancelRetry();
-        this.advance();
-      };
-      subscription.retryTimer = setTimeout(retry, retryDelayMs(error, subscription.failures++));
-    } else {
-      subscription.state = "refused";
-    }
-    for (const listener of [...subscription.listeners]) {
-      if (subscription.failures <= 1) listener.resetIfStale();
-      listener.report(error);
-    }
-  }
-
-  /** Starts the waiting listeners, or leaves the rooms if only a new join can get their history. */
-  private startListeners(subscription: Subscription, received: RoomEvent[] = [], added?: Set<string>): void {
-    const { ack, rooms, depth, channel, params } = subscription;
-    if (!ack || subscription.waiting.length === 0) return;
-    const hasHistory = [...rooms].every(([name, room]) => added?.has(name) || room.canReplay(depth));
-    if (hasHistory || subscription.hasRejoined) return subscription.start(ack, received, hasHistory);
-    subscription.hasRejoined = true;
-    this.leave(channel, params, ack.rooms);
-  }
-
-  /** Leaves the rooms of a subscription without listeners, except those that others need. */
-  private release(key: string, subscription: Subscription): void {
-    const isNeeded = (room: string): boolean => this.all.some(({ listeners, rooms }) => listeners.size && rooms.has(room));
-    const unused = this.joinedRooms(subscription).filter((room) => !isNeeded(room));
-    if (unused.length) {
-      const params = subscription.ack?.rooms.some(isNeeded) ? subscription.paramsFor(unused) : subscription.params;
-      if (!params) return;
-      this.leave(subscription.channel, params, unused);
-    }
-    subscription.cancelRetry();
-    this.byKey.delete(key);
-  }
-
-  private leave(channel: string, params: Params, rooms: string[]): void {
-    this.leaving = { channel, params };
-    for (const room of rooms) this.rooms.delete(room);
-    for (const subscription of this.all.filter((candidate) => candidate.hasAny(rooms))) {
-      if (subscription.state === "joined") subscription.state = "pending";
-      subscription.markStale();
-    }
-  }
-
-  private sendUnsubscribe(channel: string, params: Params): void {
-    const retry = (): void => {
-      this.leaveTimer = undefined;
-      this.advance();
-    };
-    this.request(`unsubscribe:${channel}`, [params], (reply) => {
-      if (!reply.ok && isTemporary(reply.error)) this.leaveTimer = setTimeout(retry, retryDelayMs(reply.error, 1));
-      else this.leaving = undefined;
-    });
-  }
-
-  private joinedRooms({ rooms }: Subscription): string[] {
-    return [...rooms.keys()].filter((name) => rooms.get(name) === this.rooms.get(name));
   }
 
   private route(event: RoomEvent): void {
-    const known = event.rooms.filter((name) => this.rooms.has(name));
-    if (known.length < event.rooms.length) this.held?.push(event);
-    for (const name of known) this.rooms.get(name)?.add(event);
-    for (const subscription of this.all) if (subscription.hasAny(known)) subscription.deliver(event);
-  }
-
-  private handleLostRooms(lost: string[], code: string): void {
-    const known = lost.filter((name) => this.rooms.delete(name));
-    for (const subscription of this.all) {
-      const rooms = known.filter((name) => subscription.rooms.delete(name));
-      if (rooms.length === 0) continue;
-      if (subscription.state === "joined") subscription.state = code === "forbidden" ? "refused" : "removed";
-      if (subscription.rooms.size === 0) subscription.markStale();
-      for (const listener of [...subscription.listeners]) listener.report({ code, message: `no longer in ${rooms.join(", ")}`, rooms });
+    if (event.request === undefined) return this.all.forEach((subscription) => subscription.deliver(event));
+    const request = this.requests.get(event.request);
+    if (event.seq !== undefined) {
+      // The node replays again if a removal makes it read a second snapshot.
+      if (event.seq <= (request?.seqByRoom.get(event.rooms[0]) ?? -1)) return;
+      request?.seqByRoom.set(event.rooms[0], event.seq);
     }
+    request?.events.push(event);
   }
 }
 
-function isTemporary({ code }: ClientError): boolean {
-  return code === "rate_limited" || code === "unavailable";
-}
-
-function retryDelayMs({ retryAfter }: ClientError, failures: number): number {
-  const delay = retryAfter ? retryAfter * 1000 : Math.min(500 * 2 ** failures, MAX_RETRY_DELAY_MS);
-  return delay + Math.random() * 500;
+function endOfPause({ retryAfter = 1 }: ClientError): number {
+  return performance.now() + retryAfter * 1000 + Math.random() * 500;
 }

@@ -1,4 +1,4 @@
-// Types of the public API and of the node's replies.
+// Types of the public API.
 import type { ManagerOptions, SocketOptions } from "socket.io-client";
 
 type Token = string | null | undefined;
@@ -17,18 +17,41 @@ export type Status = "connecting" | "live" | "reconnecting" | "logged out" | "cl
 /** Values of a channel's variables. */
 export type Params = Record<string, unknown>;
 
-export interface SubscribeOptions {
+/** State of one subscription. The README says what each value means. */
+export type SubscriptionStatus = "subscribing" | "loading" | "live" | "retrying" | "refused" | "removed" | "closed";
+
+/** Ends a subscription when called. */
+export interface Unsubscribe {
+  (): void;
+  readonly status: SubscriptionStatus;
+}
+
+/** The arguments of `onEvent`, given an interface like Socket.IO's: `{ name: (data: Data) => void }`. */
+type EventArgs<Events> = {
+  [Name in keyof Events]: Events[Name] extends (...args: infer Args) => unknown ? [Name, ...Args] : [Name, Events[Name]];
+}[keyof Events];
+
+interface UntypedHandlers {
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- The application types its payloads.
+  onEvent(name: string, ...args: any[]): void;
+}
+
+/** With only the first type, TypeScript would reject a handler that omits arguments. */
+type TypedHandler<Events> = ((...event: EventArgs<Events>) => void) | CallableFunction;
+
+export interface SubscribeOptions<Events = unknown, Snapshot = unknown> {
   /** Number of earlier events to get from each room. The channel needs `history = true`. */
   last?: number;
   /** Whether to get all earlier events that the node still has. */
   all?: boolean;
   /** Receives each event, without the offset. */
-  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- The application types its payloads.
-  onEvent?(name: string, ...args: any[]): void;
+  onEvent?: unknown extends Events ? UntypedHandlers["onEvent"] : TypedHandler<Events>;
   /** Discards the state built so far. Earlier events are then delivered again. */
   onReset?(): void;
-  /** Loads state. Called after the earlier events, at the start and after each reset. */
-  onSubscribed?(subscribed: Subscribed): unknown;
+  /** Loads state. Called after the earlier events, at the start and after each reset. Retried if it fails. */
+  onSubscribed?(subscribed: Subscribed<Snapshot>): unknown;
+  /** Reports each change of the status, which starts as `subscribing`. */
+  onStatus?(status: SubscriptionStatus): void;
   /** Receives refusals, lost rooms and the exceptions of the other handlers. */
   onError?(error: ClientError): void;
 }
@@ -46,7 +69,7 @@ export interface ClientError {
 }
 
 /** The node's acknowledgement of a subscription. */
-export interface Ack {
+export interface Ack<Snapshot = unknown> {
   joined: string[];
   rejected: { value: unknown; code: string }[];
   rooms: string[];
@@ -56,13 +79,11 @@ export interface Ack {
   conflated?: boolean;
   /** Rooms from which the socket was removed before this acknowledgement. */
   lost?: string[];
-  snapshot?: unknown;
-  snapshots?: Record<string, unknown>;
+  snapshot?: Snapshot;
+  snapshots?: Record<string, Snapshot>;
 }
 
-export interface Subscribed extends Ack {
+export interface Subscribed<Snapshot = unknown> extends Ack<Snapshot> {
   /** Aborted by a reset or an unsubscribe, which makes a pending load obsolete. */
   signal: AbortSignal;
 }
-
-export type Reply = ({ ok: true } & Ack) | { ok: false; error: ClientError };

@@ -1,6 +1,7 @@
 // @tidings/client, as packed, against a node. Each check has its own user and rooms.
 import assert from "node:assert/strict";
 import { isDeepStrictEqual } from "node:util";
+import { Server } from "socket.io";
 import { check, collect, runChecks, until } from "../lib/check.mjs";
 import { roomsOf, takeOffline } from "../lib/clients.mjs";
 import { serveJson } from "../lib/json-server.mjs";
@@ -25,10 +26,10 @@ lobby = { rooms = ["lobby:{id}"], presence = true }
 team = { rooms = ["team:{id}"], params.id.claim = "teams" }`;
 const node = await startNode(atExit, CONFIG);
 
-function open(defer, sub, options) {
+function open(defer, sub, options, { url } = node) {
   const errors = [];
   const defaults = { transports: ["websocket"], reconnection: false, getToken: () => hs256({ sub }).token };
-  const client = connect(node.url, { ...defaults, onError: ({ code }) => errors.push(code), ...options });
+  const client = connect(url, { ...defaults, onError: ({ code }) => errors.push(code), ...options });
   const sent = [];
   client.socket.onAnyOutgoing((name) => sent.push(name));
   defer(client.close);
@@ -72,12 +73,14 @@ async function whileGone({ socket }, action) {
   socket.connect();
 }
 
-check("listeners share a subscription, also late ones and those that remount", async (defer) => {
+check("equal listeners share a request, and one that remounts stays in its room", async (defer) => {
   await emit("chat:a", 1, 2, 3);
   const client = open(defer, "a");
   const join = () => watch(client, "chat", { id: "a" }, { last: 2 });
   join().stop();
-  const first = join();
+  const [first, twin] = [join(), join()];
+  await twin.next(2, 3, "ready");
+  twin.stop();
   await first.next(2, 3, "ready");
   await emit("chat:a", "text");
   await first.next("text");
@@ -86,10 +89,11 @@ check("listeners share a subscription, also late ones and those that remount", a
   first.stop();
   second.stop();
   const third = join();
+  await third.next(3, "text", "ready");
   await emit("chat:a", 5);
-  await third.next(3, "text", "ready", 5);
+  await third.next(5);
   await first.next();
-  assert.deepEqual(client.sent, ["subscribe:chat"]);
+  assert.deepEqual(client.sent, Array(3).fill("subscribe:chat"));
   third.stop();
   await waitForRooms(client, []);
 });
@@ -100,7 +104,8 @@ check("a late listener gets a longer history than the first", async (defer) => {
   const first = watch(client, "chat", { id: "b" }, { last: 1 });
   await first.next(3, "ready");
   await watch(client, "chat", { id: "b" }, { all: true }).next(1, 2, 3, "ready");
-  await first.next("reset", 3, "ready");
+  await emit("chat:b", 4);
+  await first.next(4);
 });
 
 check("a late listener gets the presence", async (defer) => {
@@ -110,6 +115,7 @@ check("a late listener gets the presence", async (defer) => {
   await waitForEqual(() => first.toSorted(), ["presence:here", "presence:join"]);
   client.subscribe("lobby", { id: "c" }, { onEvent: (name) => second.push(name) });
   await waitForEqual(() => second[0], "presence:here");
+  assert.equal(first.length, 2);
 });
 
 check("a late listener gets the conflated value", async (defer) => {
@@ -119,6 +125,7 @@ check("a late listener gets the conflated value", async (defer) => {
   await emit("price:d", 1);
   await first.next(1);
   await watch(client, "price", { id: "d" }).next(1, "ready");
+  await first.next();
 });
 
 check("overlapping subscriptions get their own events, and end separately", async (defer) => {
@@ -126,8 +133,9 @@ check("overlapping subscriptions get their own events, and end separately", asyn
   const both = watch(client, "live", { ids: ["e1", "e2"] });
   const one = watch(client, "live", { id: "e2" });
   await one.next("ready");
+  await both.next("ready");
   await emit("live:e1", 1);
-  await both.next("ready", 1);
+  await both.next(1);
   await emit(["live:e1", "live:e2"], 2);
   await both.next(2);
   both.stop();
@@ -151,6 +159,7 @@ check("a recovery delivers missed events, and applies changes made offline", asy
   const client = open(defer, "g");
   const [kept, dropped] = ["g1", "g2"].map((id) => watch(client, "plain", { id }));
   await dropped.next("ready");
+  await kept.next("ready");
   await takeOffline(node, client.socket);
   dropped.stop();
   watch(client, "plain", { id: "g3" });
@@ -158,7 +167,7 @@ check("a recovery delivers missed events, and applies changes made offline", asy
   await emit("plain:g2", 2);
   client.socket.connect();
   await waitForRooms(client, ["plain:g1", "plain:g3"]);
-  await kept.next("ready", 1);
+  await kept.next(1);
   await dropped.next();
 });
 
@@ -202,10 +211,11 @@ check("another user and a logout reset the listeners and abort their loads", asy
   const inbox = watch(client, "inbox", {}, { last: 5, onSubscribed: ({ signal }) => signals.push(signal) });
   const chat = watch(client, "chat", { id: "i" }, { last: 5 });
   await chat.next(3, "ready");
+  await inbox.next(1);
   await takeOffline(node, client.socket);
   sub = "i2";
   client.socket.connect();
-  await inbox.next(1, "reset", 2);
+  await inbox.next("reset", 2);
   await chat.next("reset", 3, "ready");
   assert.deepEqual(signals.map(({ aborted }) => aborted), [true, false]);
   await node.api("DELETE", "/users/i2/sessions");
@@ -272,6 +282,185 @@ check("a subscription is retried while its hook is unavailable", async (defer) =
   await watch(client, "plain", { id: "n" }).next("unavailable", "ready");
   const { snapshot } = await new Promise((onSubscribed) => client.subscribe("plain", { id: "n" }, { onSubscribed }));
   assert.equal(snapshot, 3, "a late listener gets a fresh snapshot");
+});
+
+check("a user whom the backend has joined gets the earlier events and the presence", async (defer) => {
+  await emit("chat:o", 1);
+  const client = open(defer, "o");
+  const [notes, lists] = ["note", "presence:here"].map((name) => collect(client.socket, name));
+  await waitForEqual(() => client.status, "live");
+  for (const room of ["chat:o", "lobby:o"]) await node.api("POST", `/rooms/${room}/join`, { users: ["o"] });
+  await emit("chat:o", 2);
+  await waitForEqual(() => [notes.length, lists.length], [1, 1]);
+  await watch(client, "chat", { id: "o" }, { last: 5 }).next(1, 2, "ready");
+  await watch(client, "lobby", { id: "o" }).next("ready", "presence:here");
+});
+
+check("listeners that start during a stream of events get each one once", async (defer) => {
+  const client = open(defer, "p");
+  const numbers = [...Array(40).keys()];
+  const lists = numbers.map(() => []);
+  for (const number of numbers) {
+    client.subscribe("chat", { id: "p" }, { all: true, onEvent: (_, value) => lists[number].push(value) });
+    await emit("chat:p", number);
+  }
+  await waitForEqual(() => lists, numbers.map(() => numbers));
+});
+
+check("overlapping subscriptions resume in rooms that had no event", async (defer) => {
+  await emit("chat:q1", "old");
+  const client = open(defer, "q");
+  const listeners = [["q1"], ["q1", "q2"]].map((ids) => watch(client, "chat", { ids }));
+  for (const listener of listeners) await listener.next("ready");
+  await whileGone(client, () => emit("chat:q1", 1));
+  for (const listener of listeners) await listener.next(1);
+});
+
+check("a recovery resets a live room's listener, and keeps a removal made offline", async (defer) => {
+  const client = open(defer, "r");
+  const [kept, removed] = ["r1", "r2"].map((id) => watch(client, "live", { id }));
+  for (const listener of [kept, removed]) await listener.next("ready");
+  await takeOffline(node, client.socket);
+  await node.api("POST", "/rooms/live:r2/leave", { users: ["r"] });
+  client.socket.connect();
+  await waitForEqual(() => client.status, "live");
+  await kept.next("reset", "ready");
+  await removed.next("removed");
+  await waitForRooms(client, ["live:r1"]);
+  assert.deepEqual([kept.stop.status, removed.stop.status], ["live", "removed"]);
+  watch(client, "live", { id: "r2" });
+  await removed.next("reset", "ready");
+});
+
+const startLimitedNode = (defer, events, rooms) =>
+  startNode(defer, CONFIG, {
+    env: { TIDINGS_LIMITS__EVENTS_PER_MINUTE_PER_USER: `${events}`, TIDINGS_LIMITS__SUBSCRIPTIONS_PER_USER: `${rooms}` },
+  });
+
+check("each page of a table goes out at once, and paging stays within the default limits", async (defer) => {
+  const client = open(defer, "s", {}, await startLimitedNode(defer, 100, 50));
+  await waitForEqual(() => client.status, "live");
+  for (let page = 0; page < 16; page++) {
+    const rows = Array.from({ length: 30 }, (_, row) => watch(client, "price", { id: `${page}-${row}` }));
+    await Promise.resolve();
+    assert.equal(client.sent.splice(0).length, page ? 31 : 30);
+    for (const row of rows) await row.next("ready");
+    for (const row of rows) row.stop();
+  }
+});
+
+check("tabs pause after rate_limited, stay logged in, and can still leave", async (defer) => {
+  const limited = await startLimitedNode(defer, 1, 50);
+  const tabs = Array.from({ length: 5 }, () => open(defer, "t", {}, limited));
+  const first = watch(tabs[0], "live", { id: "t" });
+  await first.next("ready");
+  for (const tab of tabs) await watch(tab, "live", { id: "t1" }).next("rate_limited");
+  watch(tabs[0], "live", { id: "t2" });
+  first.stop();
+  await waitForEqual(() => roomsOf(limited, tabs[0].socket), []);
+  assert.deepEqual(tabs[0].sent, ["subscribe:live", "subscribe:live", "rooms:leave"]);
+  assert.ok(tabs.every(({ status }) => status === "live"));
+});
+
+check("rooms beyond the limit are joined once another tab has closed", async (defer) => {
+  const limited = await startLimitedNode(defer, 100, 3);
+  const [first, second] = [0, 1].map(() => open(defer, "u", {}, limited));
+  await watch(first, "live", { ids: ["u1", "u2"] }).next("ready");
+  const [list, row] = [["u3", "u4"], ["u4"]].map((ids) => watch(second, "live", { ids }));
+  await list.next("subscription_limit", "ready");
+  await row.next("subscription_limit");
+  assert.equal(row.stop.status, "retrying");
+  first.close();
+  await list.next("reset", "ready");
+  await row.next("ready");
+});
+
+check("refresh applies new claims, and resets only the listeners that gain rooms", async (defer) => {
+  let teams = ["v1"];
+  const client = open(defer, "v", { getToken: () => hs256({ sub: "v", teams }).token });
+  const [all, old, added] = [{}, { id: "v1" }, { id: "v2" }].map((params) => watch(client, "team", params));
+  await Promise.all([all.next("ready"), old.next("ready"), added.next("forbidden")]);
+  assert.equal(added.stop.status, "refused");
+  teams = ["v1", "v2"];
+  await client.refresh();
+  await Promise.all([all.next("reset", "ready"), added.next("ready")]);
+  await emit(["team:v1", "team:v2"], 1);
+  for (const listener of [all, old, added]) await listener.next(1);
+});
+
+check("a failed load is repeated after a reset", async (defer) => {
+  const statuses = [];
+  let loads = 0;
+  const options = { onSubscribed: async () => assert.ok(loads++), onStatus: (status) => statuses.push(status) };
+  await watch(open(defer, "w"), "plain", { id: "w" }, options).next("handler_failed", "reset");
+  await waitForEqual(() => statuses, ["loading", "retrying", "loading", "live"]);
+});
+
+check("emits made offline follow the subscriptions, in order", async (defer) => {
+  const said = [];
+  const answer = ({ id, args, sender }) => {
+    if (typeof args[0] === "number") said.push([args[0], sender.rooms.includes("plain:x")]);
+    return { id };
+  };
+  const url = await serveJson(defer, (_, body) => [200, { results: JSON.parse(body).events.map(answer) }]);
+  const hook = `[[hooks]]\nurl = "${url}"\nsecret = "${SECRET}"\nevents = ["say", "subscribe:plain"]\ninclude_sender = true`;
+  const client = open(defer, "x", {}, await startNode(defer, `${CONFIG}\n${hook}`));
+  client.subscribe("plain", { id: "x" });
+  client.socket.emit("say", 1).on("connect", () => client.socket.emit("say", 2));
+  await waitForEqual(() => said, [[1, true], [2, true]]);
+});
+
+check("an event to a user has Socket.IO's arguments", async (defer) => {
+  const client = open(defer, "y");
+  client.socket.on("confirm", (data, reply) => reply(data + 1));
+  await waitForEqual(() => client.status, "live");
+  const { responses } = await node.api("POST", "/emit", { user: "y", event: "confirm", data: 1, ack: { timeoutMs: 20_000 } });
+  assert.deepEqual(responses, [2]);
+});
+
+check("a room is left although its acknowledgement was lost", async (defer) => {
+  await emit("chat:z", 1);
+  const client = open(defer, "z", { reconnection: true, reconnectionDelay: 10 });
+  const chat = watch(client, "chat", { id: "z" }, { all: true });
+  client.socket.once("note", () => {
+    client.socket.io.engine.transport.close();
+    chat.stop();
+  });
+  await waitForEqual(() => client.sent.at(-1), "rooms:leave");
+  await waitForRooms(client, []);
+});
+
+check("leaving a room does not take it from a request in flight", async (defer) => {
+  const client = open(defer, "aa");
+  const first = watch(client, "chat", { id: "aa" });
+  await first.next("ready");
+  const second = watch(client, "chat", { ids: ["aa"] });
+  await Promise.resolve();
+  first.stop();
+  await second.next("ready");
+  await emit("chat:aa", 1);
+  await second.next(1);
+});
+
+check("a late listener does not get a deleted value", async (defer) => {
+  const client = open(defer, "ac");
+  await emit("price:ac", 1);
+  await watch(client, "price", { id: "ac" }).next(1, "ready");
+  await node.api("DELETE", "/rooms/price:ac/history");
+  await watch(client, "price", { id: "ac" }).next("ready");
+});
+
+check("an older node is reported, and an upgraded one is then used", async (defer) => {
+  const older = new Server(0);
+  defer(() => older.close());
+  const reply = { ok: true, joined: ["ab"], rejected: [], rooms: ["chat:ab"] };
+  older.on("connection", (socket) => socket.on("subscribe:chat", (...args) => args.at(-1)(reply)));
+  const client = open(defer, "ab", {}, { url: `http://127.0.0.1:${Object(older.httpServer.address()).port}` });
+  const chat = watch(client, "chat", { id: "ab" });
+  await chat.next("unsupported");
+  client.socket.io.uri = node.url;
+  client.socket.disconnect().connect();
+  await chat.next("ready");
 });
 
 await runChecks();

@@ -1,5 +1,7 @@
 //! PURE: the arguments that one client gets after those of an event.
 
+use std::io::Write;
+
 use super::BROADCAST_ROOM;
 use crate::cursor::{Cursor, progress::CatchUpProgress};
 
@@ -27,6 +29,13 @@ impl ExtraArgs {
         }
         if self.0.len() > start {
             self.0.extend_from_slice(b"]}");
+        }
+    }
+
+    /// Adds a number to the object that `push_rooms` has just appended, if it did.
+    pub(crate) fn add_mark(&mut self, name: &str, value: u64) {
+        if self.0.pop().is_some() {
+            write!(self.0, r#","${name}":{value}}}"#).expect("writing to a Vec cannot fail");
         }
     }
 

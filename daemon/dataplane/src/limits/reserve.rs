@@ -1,6 +1,6 @@
 //! Reserves beyond the event limit, so that a busy user can still leave rooms and stay logged in.
 
-use super::{EventLimitError, RateLimiter, try_count_request};
+use super::{EventLimitError, RateLimiter, RetryAfter, try_count_request};
 
 /// Minimum size of each reserve, per user and window.
 const MIN_RESERVE: u32 = 100;
@@ -22,6 +22,18 @@ impl RateLimiter {
         user: &str,
         now_ms: u64,
     ) -> Result<(), EventLimitError> {
+        self.try_count_paced_reserved_event(kind, user, now_ms)
+            // Records the rejection, and detects abuse.
+            .or_else(|_| self.try_count_event(user, now_ms))
+    }
+
+    /// Like [`Self::try_count_reserved_event`], but records no rejection.
+    pub fn try_count_paced_reserved_event(
+        &self,
+        kind: ReservedEvent,
+        user: &str,
+        now_ms: u64,
+    ) -> Result<(), RetryAfter> {
         let (inner, rules) = (&*self.0, self.rules());
         let (reserve, size) = match kind {
             ReservedEvent::Unsubscribe => (
@@ -37,7 +49,5 @@ impl RateLimiter {
             rules.events_per_user,
         )
         .or_else(|_| try_count_request(reserve, user, now_ms, size))
-        // Records the rejection, and detects abuse.
-        .or_else(|_| self.try_count_event(user, now_ms))
     }
 }

@@ -86,7 +86,8 @@ impl JoinLog {
         self.losses.retain(|loss| loss.at_ms >= at_ms);
     }
 
-    pub(crate) fn lost_rooms(&self, reason: LossReason) -> Vec<Arc<str>> {
+    /// Returns the rooms that the socket has recently lost for `reason`, and not rejoined.
+    pub fn lost_rooms(&self, reason: LossReason) -> Vec<Arc<str>> {
         self.losses
             .iter()
             .filter(|loss| loss.reason == reason)

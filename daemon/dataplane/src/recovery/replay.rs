@@ -77,6 +77,10 @@ pub(crate) struct ReplayFormat {
     /// Whether the events advance `progress` instead of `cursor`.
     pub(crate) is_catch_up: bool,
     pub(crate) names_rooms: bool,
+    /// Whether events have their sequence number next to their room.
+    pub(crate) has_seq: bool,
+    /// The numbered request that the events answer.
+    pub(crate) request: Option<u32>,
 }
 
 impl ReplayFormat {
@@ -94,6 +98,13 @@ impl ReplayFormat {
         extra.clear();
         if self.names_rooms {
             extra.push_rooms(event.room());
+        }
+        if self.has_seq {
+            extra.add_mark("seq", event.entry.position.seq);
+        }
+        if let Some(number) = self.request {
+            // Without an offset, the client's recovery is not affected.
+            return extra.add_mark("request", number.into());
         }
         let Some((record_slot, record_position)) = self.record else {
             return;

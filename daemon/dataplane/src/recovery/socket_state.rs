@@ -359,6 +359,14 @@ impl RecoveryState {
         }
     }
 
+    /// Returns a position after which no event of `room` is queued yet, and all will be.
+    pub(crate) fn queued_position(&self, room: &str) -> Option<Position> {
+        let feed = self.room_subscriptions.get(room)?;
+        let queued = self.cursor.slot_position(feed.subscription.slot());
+        let replayed = self.replay_end_by_room.get(room).copied();
+        Some(feed.start_position).max(queued).max(replayed)
+    }
+
     /// Records that a catch-up is queued, so that the client has `room` up to `end`.
     pub(crate) fn finish_catch_up(&mut self, number: u64, room: &str, end: Position) {
         self.catch_ups.get_or_insert_default().queued_number = number;

@@ -117,6 +117,17 @@ impl Outbox {
         self.append_within_limit(limit, item, policy)
     }
 
+    /// Keeps later values from replacing the queued ones, and so from overtaking other entries.
+    pub(crate) fn pin_values(&mut self) {
+        for at in 0..self.entries.len() {
+            if let Some(entry) = self.entries.get_mut(at)
+                && matches!(entry.drop_policy, DropPolicy::ReplaceByKey(_))
+            {
+                entry.drop_policy = DropPolicy::Never;
+            }
+        }
+    }
+
     /// Queues all frames of a binary packet, or none, under a cap of `limit` bytes; 0 means no cap.
     pub fn push_all(&mut self, frames: &[Frame], limit: usize) -> PushOutcome {
         self.push_group(

@@ -79,6 +79,7 @@ impl SocketTable {
             login: socket.login.as_deref(),
             join_log: &socket.join_log,
             wants_room_names: socket.wants_room_names,
+            sends_requests: socket.sends_requests,
             was_recovered: socket.is_recovered,
             auth_payload: socket.auth_payload.as_deref(),
             handshake: connection.handshake(),

@@ -116,6 +116,10 @@ impl SnapshotBuffer {
         drop_superseded_values(std::mem::take(&mut self.buffered_emits))
     }
 
+    pub(crate) fn contains(&self, emit: &Arc<EncodedEmit>) -> bool {
+        self.buffered_emits.iter().any(|it| Arc::ptr_eq(it, emit))
+    }
+
     /// Buffers an emit.
     pub(crate) fn push(&mut self, emit: Arc<EncodedEmit>) {
         self.total_bytes += total_websocket_len(emit.encoded_event.frames_without_recovery());

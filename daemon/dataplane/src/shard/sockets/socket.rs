@@ -10,7 +10,8 @@ use super::{
     snapshot_buffer::SnapshotBuffer,
 };
 use crate::{
-    event::{AckRequest, DeliveryMode, NamespaceId},
+    event::{AckRequest, DeliveryMode, EncodedEmit, NamespaceId},
+    handler::ApplicationHandler,
     login::{ExternalLogin, JoinLog, Login},
     recovery::replay::ReplayFormat,
     recovery::socket_state::{OwnedRecoveryRecord, RecoveryState},
@@ -51,6 +52,8 @@ pub(crate) struct Socket {
     pub(crate) auth_payload: Option<Box<RawValue>>,
     /// Whether the client has asked for the rooms of each event.
     pub(crate) wants_room_names: bool,
+    /// Whether the client has opted in to numbered requests. Implies `wants_room_names`.
+    pub(crate) sends_requests: bool,
     /// Progress of the socket's admission.
     pub(crate) connect_phase: ConnectPhase,
     /// Additional state of a socket whose namespace is served by a linked server.
@@ -71,7 +74,24 @@ impl Socket {
                 .unwrap_or_default(),
             is_catch_up: false,
             names_rooms: self.wants_room_names,
+            has_seq: self.sends_requests,
+            request: None,
         }
+    }
+
+    /// Returns whether a client that wants room names is told that `emit` came through `room`.
+    pub(crate) fn is_room_named(
+        &self,
+        room: &str,
+        emit: &EncodedEmit,
+        handler: &dyn ApplicationHandler,
+    ) -> bool {
+        // Only channels have rooms of these classes.
+        let has_class = matches!(
+            emit.delivery_mode,
+            DeliveryMode::Recoverable { .. } | DeliveryMode::Conflated { .. }
+        );
+        !self.sends_requests || has_class || handler.fits_channel(&self.namespace_name, room)
     }
 
     /// Returns the user who has logged in. Unlike `user`, this is `None` for a guest.

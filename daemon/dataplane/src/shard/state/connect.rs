@@ -60,13 +60,13 @@ async fn run_namespace_connect(
         .client_handler
         .keeps_auth_payload();
     let auth = request.auth_payload.clone().filter(|_| keeps_auth);
-    let wants_room_names = admit::wants_room_names(&state.borrow().data_plane, &request);
+    let extensions = admit::requested_extensions(&state.borrow().data_plane, &request);
     let mut outcome = decide_admission(&state, connection, request).await?;
     loop {
         let (admission, start) = state
             .borrow_mut()
             .apply_admission_decision(connection, &namespace, outcome)?;
-        let entered = (namespace.clone(), auth.clone(), wants_room_names);
+        let entered = (namespace.clone(), auth.clone(), extensions);
         let (socket, returning) = state
             .borrow_mut()
             .create_socket(connection, entered, admission, start)?;
@@ -77,7 +77,7 @@ async fn run_namespace_connect(
                 None
             }
             Some(mut returning) => {
-                returning.wants_room_names = wants_room_names;
+                returning.wants_room_names = extensions.wants_room_names;
                 wait_for_peer_room_acks(&state, socket).await?;
                 let is_record_outdated = returning.is_record_outdated;
                 match state.read_missed_events(socket, returning).await? {
@@ -304,7 +304,7 @@ impl ShardState {
     fn create_socket(
         &mut self,
         connection_key: ConnectionKey,
-        (name, auth_payload, wants_room_names): (Arc<str>, Option<Box<RawValue>>, bool),
+        (name, auth_payload, extensions): (Arc<str>, Option<Box<RawValue>>, admit::Extensions),
         admission: AdmittedClient,
         start: RecoveryStartMode,
     ) -> Option<(SocketKey, Option<Box<ReturningClient>>)> {
@@ -393,7 +393,8 @@ impl ShardState {
             removal_buffer: None,
             pending_acks: HashMap::new(),
             auth_payload,
-            wants_room_names,
+            wants_room_names: extensions.wants_room_names,
+            sends_requests: extensions.sends_requests,
             connect_phase: ConnectPhase::NotYetAnnounced,
             linked_server_state,
         });

@@ -169,8 +169,16 @@ impl ShardState {
         let extra = &mut self.delivery.extra_args;
         extra.clear();
         if socket.wants_room_names {
-            let is_own = |room: &&str| self.rooms.has_member(socket.namespace, room, index);
+            let is_own = |room: &&str| {
+                self.rooms.has_member(socket.namespace, room, index)
+                    && socket.is_room_named(room, emit, &*self.data_plane.client_handler)
+            };
             extra.push_rooms(emit.rooms.iter().map(|room| &**room).filter(is_own));
+            if socket.sends_requests
+                && let DeliveryMode::Recoverable { offset, .. } = &emit.delivery_mode
+            {
+                extra.add_mark("seq", offset.position.seq);
+            }
         }
         let mut offset = None;
         if let DeliveryMode::Recoverable { offset: logged, .. } = &emit.delivery_mode

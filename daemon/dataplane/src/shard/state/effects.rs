@@ -136,6 +136,7 @@ impl ShardState {
                     Err(error) => tracing::warn!(%error, "failed to join a socket to a room"),
                 },
                 Effect::CatchUp(request) => self.start_catch_up(key, request),
+                Effect::SendRoomState(request) => self.start_room_state_request(key, request),
                 Effect::LeaveRoom(room) => {
                     if self.leave_room_after_record_commit(key, &room) {
                         rooms_changed = true;

@@ -5,6 +5,7 @@
 
 mod barrier;
 mod catch_up;
+mod room_state;
 mod snapshot;
 
 use std::sync::Arc;

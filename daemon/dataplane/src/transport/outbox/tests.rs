@@ -55,6 +55,18 @@ fn keeps_order_and_counts_bytes() {
 }
 
 #[test]
+fn pinned_value_is_not_replaced() {
+    let (mut outbox, value) = (Outbox::default(), ReplaceByKey(1));
+    for _ in 0..MAX_UNINDEXED_QUEUE_LEN {
+        push_text(&mut outbox, "4a", Never, 0);
+    }
+    push_text(&mut outbox, "4b", value, 0);
+    outbox.pin_values();
+    assert_eq!(push_text(&mut outbox, "4c", value, 0), Queued);
+    assert_eq!(push_text(&mut outbox, "4d", value, 0), Replaced);
+}
+
+#[test]
 fn reports_overflow_but_accepts_one_oversized_frame() {
     let mut outbox = Outbox::default();
     assert_eq!(push_text(&mut outbox, &"x".repeat(50), Never, 10), Queued);

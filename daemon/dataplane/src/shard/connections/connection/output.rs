@@ -105,6 +105,11 @@ impl Connection {
         pushed.map(|outcome| count_discarded_frame(outcome, counters))
     }
 
+    /// Makes later conflated values follow everything that is queued now.
+    pub(crate) fn pin_queued_values(&mut self) {
+        self.outbox.pin_values();
+    }
+
     /// Queues a replay, which is exempt from the outbox limit.
     pub(crate) fn queue_replay(&mut self, replay: Replay, counters: &mut LocalCounters) {
         if self.transport.is_closing() {

@@ -65,15 +65,28 @@ pub(super) fn try_admit_without_waiting(
     Some(decided.map(|admission| (admission, start)))
 }
 
-/// Returns whether a CONNECT has `withRooms: true`. In a linked namespace, `auth` is the application's.
-pub(super) fn wants_room_names(plane: &DataPlane, request: &ConnectRequest) -> bool {
+/// The additions to the protocol that a client has asked for.
+#[derive(Clone, Copy)]
+pub(super) struct Extensions {
+    pub(super) wants_room_names: bool,
+    pub(super) sends_requests: bool,
+}
+
+/// Reads `withRooms` and `withRequests`. In a linked namespace, `auth` is the application's.
+pub(super) fn requested_extensions(plane: &DataPlane, request: &ConnectRequest) -> Extensions {
     let auth = request
         .auth_payload
         .as_deref()
         .map_or("null", RawValue::get);
-    let [value] = json::extract_object_members(auth, ["withRooms"]).unwrap_or_default();
-    value.is_some_and(|it| it.get() == "true")
-        && !plane.client_handler.is_namespace_linked(&request.namespace)
+    let members = json::extract_object_members(auth, ["withRooms", "withRequests"]);
+    let [with_rooms, sends_requests] = members.unwrap_or_default().map(|value| {
+        value.is_some_and(|it| it.get() == "true")
+            && !plane.client_handler.is_namespace_linked(&request.namespace)
+    });
+    Extensions {
+        wants_room_names: with_rooms || sends_requests,
+        sends_requests,
+    }
 }
 
 /// The recovery parameters of a CONNECT.

@@ -59,6 +59,7 @@ impl ShardState {
         let room = &*emits[0].rooms[0];
         let names_room = socket.wants_room_names
             && room != BROADCAST_ROOM
+            && socket.is_room_named(room, &emits[0], &*self.data_plane.client_handler)
             && self.rooms.has_member(socket.namespace, room, index);
         let connection = self.connections.get_mut(key);
         let Some(connection) = connection.filter(|it| {

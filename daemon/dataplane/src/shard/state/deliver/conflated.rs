@@ -3,12 +3,13 @@
 use std::{slice, sync::Arc, time::Instant};
 
 use crate::{
-    event::{EncodedEmit, NamespaceId},
+    event::{EncodedEmit, ExtraArgs, NamespaceId},
     shard::{
         delivery::ConflateOutcome,
         keys::{SocketIndex, SocketKey},
         state::ShardState,
     },
+    transport::outbox::DropPolicy,
 };
 
 impl ShardState {
@@ -38,6 +39,9 @@ impl ShardState {
         else {
             return;
         };
+        if self.data_plane.room_index.is_value_deleted(&emit) {
+            return;
+        }
         let targets = self.select_and_report_recipients(slice::from_ref(&emit));
         for index in targets.iter().filter(|it| !early_recipients.contains(it)) {
             self.deliver_to_socket(*index, &emit);
@@ -63,6 +67,9 @@ impl ShardState {
         let mut delivered = Vec::new();
         for latest in latest.into_iter().filter(|it| !it.is_withheld) {
             let (latest, timers) = (latest.encoded_emit, &mut self.timers);
+            if self.data_plane.room_index.is_value_deleted(&latest) {
+                continue;
+            }
             let outcome = self.delivery.offer_conflated_value(
                 namespace,
                 room,
@@ -110,7 +117,47 @@ impl ShardState {
         }
     }
 
+    /// Sends a member a room's current values, marked for the request `number`. Those that are
+    /// withheld or buffered follow the acknowledgement instead.
+    pub(in crate::shard) fn send_marked_values(
+        &mut self,
+        key: SocketKey,
+        room: &Arc<str>,
+        number: u32,
+    ) {
+        // The client's other listeners need the pending values too.
+        self.flush_conflated_values(key, slice::from_ref(room));
+        let Some(socket) = self.sockets.get(key) else {
+            return;
+        };
+        let (connection, buffer) = (socket.connection_key, socket.snapshot_buffer.as_deref());
+        let mut values =
+            self.delivery
+                .conflated_values_for_new_member(socket.namespace, room, key.index);
+        values.retain(|emit| {
+            self.is_late_recipient(key, emit) && !buffer.is_some_and(|it| it.contains(emit))
+        });
+        values.retain(|emit| !self.data_plane.room_index.is_value_deleted(emit));
+        let mut extra = ExtraArgs::default();
+        extra.push_rooms([&**room]);
+        extra.add_mark("request", number.into());
+        for emit in values {
+            self.queue_output(connection, |client, limits, counters| {
+                client.queue_event(
+                    &emit.encoded_event,
+                    &extra,
+                    DropPolicy::Never,
+                    limits,
+                    counters,
+                )
+            });
+        }
+    }
+
     fn deliver_value_to_socket(&mut self, index: SocketIndex, emit: &Arc<EncodedEmit>) {
+        if self.data_plane.room_index.is_value_deleted(emit) {
+            return;
+        }
         self.admin_reporter.report_sent_emits(
             &[index],
             slice::from_ref(emit),

@@ -137,14 +137,7 @@ async fn run_catch_up(
         return None;
     };
     // A replay carries the cursor too.
-    while state.borrow().sockets.get(key)?.awaits_removal_commit() {
-        let write = state
-            .borrow_mut()
-            .sockets
-            .watch_recovery_record_write(key)?;
-        let Some(committed) = write else { break };
-        committed.await.ok()?;
-    }
+    wait_for_removal_commit(state, key).await?;
     let event_count = reads.iter().map(|it| it.found.events.len()).sum();
     let mut is_complete = reads.len() == rooms.len();
     state.borrow_mut().run_step_and_flush(|state| {
@@ -156,9 +149,23 @@ async fn run_catch_up(
         tail::report_caught_up(socket, &rooms, event_count, is_complete);
     }
     Some(reply(CatchUpOutcome {
+        states: None,
         is_complete,
         event_count,
     }))
+}
+
+/// Waits until no removal holds back the output of a socket. Returns `None` if it is gone.
+pub(super) async fn wait_for_removal_commit(state: &ShardStateCell, key: SocketKey) -> Option<()> {
+    while state.borrow().sockets.get(key)?.awaits_removal_commit() {
+        let write = state
+            .borrow_mut()
+            .sockets
+            .watch_recovery_record_write(key)?;
+        let Some(committed) = write else { break };
+        committed.await.ok()?;
+    }
+    Some(())
 }
 
 impl ShardState {

@@ -1,0 +1,140 @@
+//! Tests for numbered requests, the protocol of `@tidings/client`.
+
+use serde_json::{Value, json};
+use tidings_harness::{NodeBuilder, RunningNode, SioClient};
+
+const CHANNELS: &str = "[channels]
+chat = { rooms = ['chat:{id}'], class = 'recoverable', history = true }
+plain = { rooms = ['plain:{id}'], class = 'recoverable' }
+team = { rooms = ['team:{id}'], class = 'recoverable', history = true, params.id.claim = 'teams' }
+live = { rooms = ['live:{id}'] }
+";
+
+async fn connect(node: &RunningNode, extension: &str) -> SioClient {
+    let mut auth = node.create_session("ann").await.auth_payload();
+    auth[extension] = json!(true);
+    node.client_builder()
+        .auth(auth)
+        .connect()
+        .await
+        .expect("the session is valid")
+}
+
+async fn request(client: &mut SioClient, channel: &str, options: Value) -> Value {
+    let event = format!("subscribe:{channel}");
+    client
+        .emit_with_ack(&event, json!([{"id": "a"}, options]))
+        .await
+        .remove(0)
+}
+
+#[tokio::test]
+async fn member_gets_marked_events_up_to_the_acknowledged_position() {
+    let node = NodeBuilder::new().toml_tables(CHANNELS).start().await;
+    let mut client = connect(&node, "withRequests").await;
+    node.emit_to_room("chat:a", "note", 1).await;
+    let first = request(&mut client, "chat", json!({"request": 1})).await;
+    assert_eq!(first["states"][0]["class"], "recoverable");
+    node.emit_to_room("chat:a", "note", 2).await;
+    let seq = client.expect_event("note").await.args[1]["$seq"].clone();
+
+    let offsets = json!({"chat:a": first["states"][0]["offset"]});
+    let second = request(
+        &mut client,
+        "chat",
+        json!({"request": 2, "offsets": offsets}),
+    )
+    .await;
+    assert_eq!(second["complete"], true);
+    assert_eq!(second["states"][0]["seq"], seq);
+    let marks = json!({"$rooms": ["chat:a"], "$seq": seq, "$request": 2});
+    assert_eq!(client.expect_event("note").await.args, [json!(2), marks]);
+}
+
+#[tokio::test]
+async fn membership_grants_no_history_and_only_subscribable_rooms_are_left() {
+    let node = NodeBuilder::new().toml_tables(CHANNELS).start().await;
+    let mut client = connect(&node, "withRequests").await;
+    for channel in ["plain", "team"] {
+        node.api_post(
+            &format!("/api/v1/rooms/{channel}:a/join"),
+            json!({"users": ["ann"]}),
+        )
+        .await;
+        for options in [
+            json!({"request": 1, "last": 1}),
+            json!({"request": 2, "offsets": {}}),
+        ] {
+            let reply = request(&mut client, channel, options).await;
+            assert_eq!(reply["error"]["code"], "forbidden");
+        }
+    }
+    let rooms = json!(["plain:a", "team:a", "user:ann", ""]);
+    let reply = client.emit_and_await_reply("rooms:leave", rooms).await;
+    assert_eq!(reply["left"], json!(["plain:a"]));
+}
+
+#[tokio::test]
+async fn other_clients_are_not_affected() {
+    let node = NodeBuilder::new().toml_tables(CHANNELS).start().await;
+    let mut client = connect(&node, "withRooms").await;
+    let reply = request(&mut client, "chat", json!({"request": 1})).await;
+    assert_eq!(
+        reply,
+        json!({"ok": true, "joined": ["a"], "rejected": [], "rooms": ["chat:a"]})
+    );
+    for room in ["chat:a", "user:ann"] {
+        node.emit_to_room(room, "note", 1).await;
+        assert_eq!(
+            client.expect_event("note").await.args[1],
+            json!({"$rooms": [room]})
+        );
+    }
+    let reply = client
+        .emit_and_await_reply("rooms:leave", json!(["chat:a"]))
+        .await;
+    assert_eq!(reply["error"]["code"], "unknown_event");
+}
+
+#[tokio::test]
+async fn batch_is_bounded_and_ignoring_a_pause_is_abuse() {
+    let node = NodeBuilder::new()
+        .with_setting("limits.events_per_minute_per_user", 1)
+        .toml_tables(CHANNELS)
+        .start()
+        .await;
+    let mut client = connect(&node, "withRequests").await;
+    let options = json!({"request": 1, "batch": 1});
+    for index in 0..301 {
+        let reply = request(&mut client, "live", options.clone()).await;
+        assert_eq!(reply["ok"], index < 100, "request {index}");
+    }
+    for _ in 0..3 {
+        client
+            .emit("subscribe:live", json!([{"id": "a"}, options]))
+            .await;
+    }
+    while client.next_event_or_disconnect().await.is_some() {}
+}
+
+#[tokio::test]
+async fn requests_that_call_a_hook_count_one_by_one() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("the listener is bound");
+    let hook = format!(
+        "[[hooks]]\nurl = 'http://{address}'\nsecret = 'the secret of a hook in a test'\nevents = ['subscribe:chat']"
+    );
+    let node = NodeBuilder::new()
+        .with_setting("limits.events_per_minute_per_user", 1)
+        .toml_tables(&format!("{CHANNELS}{hook}"))
+        .start()
+        .await;
+    let mut client = connect(&node, "withRequests").await;
+    let options = json!({"request": 1, "batch": 1});
+    assert_eq!(
+        request(&mut client, "live", options.clone()).await["ok"],
+        true
+    );
+    let reply = request(&mut client, "chat", options).await;
+    assert_eq!(reply["error"]["code"], "rate_limited");
+}
