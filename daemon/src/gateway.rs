@@ -451,6 +451,11 @@ where
             admin_ui::run_monitor(local.clone(), watch),
         ));
     }
+    relay.load_history_deletions(&local).await?;
+    tasks.spawn(run_until_cancelled(
+        shutdown_token.clone(),
+        relay.clone().run_deletion_sweeper(),
+    ));
     let history_delivery_task = tokio::spawn(feed::dispatch_history_events(local, rooms.event_rx));
     if let Some((cluster, peer_tracking)) = cluster.zip(peer_tracking) {
         tasks.spawn(run_until_cancelled(shutdown_token.clone(), peer_tracking));

@@ -8,6 +8,7 @@
 //! | `scrub` | verifies the segments of an open journal |
 //! | `load` | replay and crash recovery on open |
 //! | `compact` | compaction: moves live rows forward, then deletes the oldest segment |
+//! | `erase` | compacts all segments on request, so that deleted rows leave the disk |
 //! | `syncer` | background fsync |
 //! | `index` | the history tables' index of value positions |
 //!
@@ -20,6 +21,7 @@
 //! deleted before its row.
 
 mod compact;
+mod erase;
 mod extent;
 pub(crate) mod index;
 mod load;
@@ -101,6 +103,7 @@ pub(crate) struct Journal<R> {
     /// Records buffered for the end of the active segment.
     write_buffer: Vec<u8>,
     compaction: Option<Compaction>,
+    erasure: erase::Erasure,
     /// Bytes written since the last compaction step.
     bytes_since_compaction_step: u64,
     file_syncer: FileSyncer,
@@ -159,6 +162,7 @@ impl<R: JournalIndex> Journal<R> {
             extent_file: None,
             write_buffer: Vec::new(),
             compaction: None,
+            erasure: erase::Erasure::default(),
             bytes_since_compaction_step: 0,
             file_syncer,
         }
@@ -194,14 +198,18 @@ impl<R: JournalIndex> Journal<R> {
             self.flush()?;
         }
         if self.active_segment.size_bytes + self.write_buffer.len() as u64 >= MAX_SEGMENT_BYTES {
-            self.flush()?;
-            let (next, file) =
-                create_segment(&self.dir, self.active_segment.number + 1, &self.file_syncer)?;
-            self.sealed_segments.push_back(self.active_segment);
-            (self.active_segment, self.active_file) = (next, file);
-            self.record_extent()?;
+            self.start_next_segment()?;
         }
         Ok(record::begin_record(&mut self.write_buffer))
+    }
+
+    fn start_next_segment(&mut self) -> io::Result<()> {
+        self.flush()?;
+        let (next, file) =
+            create_segment(&self.dir, self.active_segment.number + 1, &self.file_syncer)?;
+        self.sealed_segments.push_back(self.active_segment);
+        (self.active_segment, self.active_file) = (next, file);
+        self.record_extent()
     }
 
     /// Adds a write to the current record. Returns the position of its value.

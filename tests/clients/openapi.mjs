@@ -78,6 +78,7 @@ async function callSocketRoutes(node, socketId) {
   ]) {
     for (const query of ["", "?limit=1"]) assert.ok((await call(200, `GET /api/v1/${path}${query}`))[list].length, path);
   }
+  await call(200, "DELETE /api/v1/rooms/trades:nobody/history");
   await call(200, `GET /api/v1/sockets/${socketId}`);
   await call(404, "GET /api/v1/sockets/unknown");
   await call(202, `POST /api/v1/sockets/${socketId}/disconnect`);

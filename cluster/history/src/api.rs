@@ -15,8 +15,8 @@ use super::{
     RosterStatus, SlotStatus, StorageFailure,
 };
 use crate::slots::{
-    Entry, MAX_EVENT_BYTES, MAX_ROOM_KEY_BYTES, NodeId, Position, PrivateSessionId, RecoveryRecord,
-    RecoveryRecordOwner, Room, SlotNo, SlotRequest, SlotResponse,
+    Deletion, Entry, MAX_EVENT_BYTES, MAX_ROOM_KEY_BYTES, NodeId, Position, PrivateSessionId,
+    RecoveryRecord, RecoveryRecordOwner, Room, SlotNo, SlotRequest, SlotResponse,
 };
 
 /// Time for which a stopping node waits for the responses to its last requests.
@@ -297,6 +297,37 @@ impl History {
             }),
             other => Err(response_to_error(&other)),
         }
+    }
+
+    /// Asks a room's owner for the deletion of all its events, or of those up to a position. Nothing
+    /// is deleted until nodes apply the result.
+    pub async fn plan_deletion(
+        &self,
+        room: Room,
+        up_to: Option<Position>,
+    ) -> Result<Deletion, HistoryError> {
+        let slot = self.slot_of_room(&room);
+        let request = SlotRequest::PlanDeletion { room, up_to };
+        match self.request_from_slot_owner(slot, request).await? {
+            SlotResponse::DeletionPlanned { deletion } => Ok(deletion),
+            other => Err(response_to_error(&other)),
+        }
+    }
+
+    /// Deletes events from this node's copy, before any later read. The caller stores the deletion
+    /// until it expires, and applies it again after a restart.
+    pub fn apply_deletion(&self, room: Room, deletion: Deletion) {
+        let slot = self.slot_of_room(&room);
+        let _ = self.send_to_driver(DriverInput::ApplyDeletion {
+            slot,
+            room,
+            deletion,
+        });
+    }
+
+    /// Applies changed retention limits to the rooms that already have events.
+    pub fn refresh_room_limits(&self) {
+        let _ = self.send_to_driver(DriverInput::RefreshRoomLimits);
     }
 
     /// Returns the current storage failure, if writes are failing. Appends from this node are

@@ -9,7 +9,9 @@ use super::rooms::{FeedHandle, SubscribeResultSender};
 use super::{AppendReceipt, HistoryError};
 use crate::admission::AdmissionPermit;
 use crate::links::InboundBatch;
-use crate::slots::{HandoverProgress, NodeId, Position, Room, SlotNo, SlotRequest, SlotResponse};
+use crate::slots::{
+    Deletion, HandoverProgress, NodeId, Position, Room, SlotNo, SlotRequest, SlotResponse,
+};
 
 /// A message to the driver. Inputs that carry a payload hold a permit, which bounds the queue.
 pub(super) enum DriverInput {
@@ -42,6 +44,14 @@ pub(super) enum DriverInput {
         feed: Option<FeedHandle>,
         position_tx: oneshot::Sender<Option<Position>>,
     },
+    /// Deletes events from this node's copy of a log.
+    ApplyDeletion {
+        slot: SlotNo,
+        room: Room,
+        deletion: Deletion,
+    },
+    /// Looks up the retention limits of all rooms again.
+    RefreshRoomLimits,
     /// Messages from a peer.
     PeerMessages(InboundBatch),
     /// Permanently removes a node that will not return.

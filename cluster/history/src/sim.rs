@@ -55,6 +55,13 @@ fn run_with_removals(seed: u64, rules: EnabledRules) -> Result<SimStats, String>
     run_simulation(seed, rng, rates, rules)
 }
 
+/// Runs one world in which backends delete history.
+fn run_with_deletions(seed: u64, rules: EnabledRules) -> Result<SimStats, String> {
+    let mut rng = SimRng::new(seed);
+    let rates = FaultRates::random(&mut rng).with_deletions();
+    run_simulation(seed, rng, rates, rules)
+}
+
 fn run_simulation(
     seed: u64,
     rng: SimRng,
@@ -66,6 +73,15 @@ fn run_simulation(
     let mut world = World::new(rng, kind, rates, rules);
     world.run().map_err(|error| format!("{label}: {error}"))?;
     Ok(world.stats)
+}
+
+#[test]
+fn invariants_hold_with_deletions() {
+    run_seeds_in_parallel(
+        seed_range(200),
+        |seed| run_with_deletions(seed, EnabledRules::default()),
+        SimStats::add,
+    );
 }
 
 #[test]

@@ -13,6 +13,7 @@
 //! | `hash` | maps rooms to slots, and slots to their preferred nodes |
 //! | `ids`, `entry`, `chain` | epoch ids and positions; log entries; the epochs of a branch |
 //! | `log` | one slot's log: append, adopt, backfill, trim, read |
+//! | `deletion` | deletes a room's events from every copy |
 //! | `eviction` | keeps all logs within the memory limit |
 //! | `replica` | the state of one slot on one node |
 //! | `open`, `acceptor`, `follow` | failover: the opener, the nodes that promise, the follower |
@@ -39,6 +40,7 @@ mod chain;
 mod chunk;
 mod commit_waiters;
 mod context;
+mod deletion;
 mod dispatch;
 mod early_notify;
 mod entry;
@@ -84,6 +86,7 @@ use std::collections::BTreeMap;
 pub(crate) use action::{Action, WriteToken};
 pub(crate) use chain::{EpochChain, MAX_CHAIN_EPOCHS};
 pub(crate) use context::ClusterView;
+pub use deletion::Deletion;
 pub use entry::{
     Entry, EntryBody, MAX_ROOM_KEY_BYTES, MULTI_ROOM_ID_SUFFIX, PrivateSessionId,
     RETRIED_ID_PREFIX, RecoveryRecord, RecoveryRecordOwner, Room, SlotNo, visible_emit_id,
@@ -241,6 +244,13 @@ impl SlotProtocol {
             }
         }
         self.add_ready_to_provisional_roster();
+    }
+
+    /// Looks up the retention limits of all rooms again. The next tick trims to them.
+    pub(crate) fn refresh_room_limits(&mut self) {
+        for replica in &mut self.replicas {
+            replica.log.refresh_room_limits();
+        }
     }
 
     /// Changes the configured cluster size.

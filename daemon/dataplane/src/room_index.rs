@@ -1,5 +1,6 @@
 //! Room state that all shards of a node share.
 
+mod deleted_values;
 mod latest_values;
 pub(crate) mod namespaces;
 mod presence;
@@ -21,6 +22,7 @@ pub struct RoomIndex {
     pub shards_by_room: RoomRegistry,
     /// The latest value of each conflated room.
     pub(crate) latest_values: LatestValues,
+    deleted_values: deleted_values::DeletedValues,
     pub(crate) namespaces: Namespaces,
     /// The users in each room that has presence enabled.
     pub(crate) presence: Presence,
@@ -32,6 +34,7 @@ impl RoomIndex {
         Self {
             shards_by_room: RoomRegistry::default(),
             latest_values: LatestValues::new(max_last_value_bytes),
+            deleted_values: deleted_values::DeletedValues::default(),
             namespaces: Namespaces::default(),
             presence: Presence::default(),
         }

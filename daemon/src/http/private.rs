@@ -412,6 +412,7 @@ async fn dispatch_operation(
         Operation::Room => inspect::list_room_sockets(api, param(0), query).await,
         Operation::Presence => inspect::list_room_users(api, param(0), query).await,
         Operation::History => history::get_room_history(api, param(0), query).await,
+        Operation::DeleteHistory => history::delete_room_history(api, param(0), query, &body).await,
         Operation::Join => socket_actions::join_room(api, param(0), &body).await,
         Operation::Leave => socket_actions::leave_room(api, param(0), &body).await,
         Operation::Sockets => inspect::list_sockets(api, query).await,

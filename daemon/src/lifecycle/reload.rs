@@ -160,6 +160,7 @@ impl ConfigReloader {
         let prepared = prepared.await.map_err(|_| ReloadError::Timeout)??;
         let report = self.commit_reload(prepared);
         let (recovery, handler) = (&self.node.recovery_service, &*self.node.client_handler);
+        recovery.event_log().refresh_room_limits();
         if let Err(error) = recovery.record_room_classes(handler, now_ms()).await {
             tracing::warn!(%error, "failed to store which rooms are recoverable");
         }

@@ -171,6 +171,17 @@ pub(crate) fn exists_for_session(trees: &StoreTables, id: &str) -> bool {
     trees.table(TableKind::Revocation).get(&key).is_some()
 }
 
+/// Returns the revocations whose session id starts with `prefix`.
+pub(crate) fn list_with_id_prefix(trees: &StoreTables, prefix: &str) -> Vec<Revocation> {
+    let prefix = row_key(SESSION_KEY_PREFIX, prefix);
+    let rows = trees
+        .table(TableKind::Revocation)
+        .rows_after_key(Some(&prefix));
+    rows.take_while(|(key, _)| key.starts_with(&prefix))
+        .filter_map(|(key, row)| Some(decode(key, row).ok()?.0))
+        .collect()
+}
+
 /// Returns the user-wide revocations.
 pub(crate) fn iter_revoked_users(trees: &StoreTables) -> impl Iterator<Item = Revocation> {
     let table = trees.table(TableKind::Revocation);

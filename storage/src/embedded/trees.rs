@@ -99,6 +99,9 @@ impl StoreTables {
         has_disk_space: bool,
     ) -> Result<Option<Duration>, StoreError> {
         let has_more = has_disk_space && self.persisted_tables.run_write_behind_step();
+        if has_disk_space {
+            self.history_journal.start_erasure_if_due()?;
+        }
         Ok(match self.history_journal.compact_step_if_needed()? {
             true => Some(Duration::ZERO),
             false => has_more.then_some(WRITE_BEHIND_INTERVAL),

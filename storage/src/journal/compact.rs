@@ -39,8 +39,10 @@ impl<R: JournalIndex> Journal<R> {
     }
 
     fn needs_compaction(&self) -> bool {
-        !self.sealed_segments.is_empty()
-            && self.total_bytes() > 2 * self.index.live_bytes + COMPACTION_MARGIN_BYTES
+        self.sealed_segments.front().is_some_and(|oldest| {
+            oldest.number < self.erasure.first_clean_segment
+                || self.total_bytes() > 2 * self.index.live_bytes + COMPACTION_MARGIN_BYTES
+        })
     }
 
     /// Compacts all sealed segments, skipping corrupt records.

@@ -311,6 +311,15 @@ impl Store {
         })
     }
 
+    /// Has the history's files rewritten in the background, without their replaced and removed rows.
+    /// The request does not survive a restart.
+    pub fn erase_dead_history_rows(&self) -> StoreFuture<'_, ()> {
+        self.run_read_call(|ctx| {
+            ctx.tables.history_journal.request_erasure();
+            Ok(())
+        })
+    }
+
     /// Returns the whole room history, in order.
     pub fn load_history(&self) -> StoreFuture<'_, HistoryLogDump> {
         self.run_read_call(|ctx| log::load_history_log(ctx.tables))

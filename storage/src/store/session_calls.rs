@@ -137,6 +137,14 @@ impl Store {
         })
     }
 
+    /// Returns the revocations whose session id starts with `prefix`.
+    pub fn list_revocations_with_prefix(
+        &self,
+        prefix: &'static str,
+    ) -> StoreFuture<'_, Vec<Revocation>> {
+        self.run_read_call(move |ctx| Ok(revocations::list_with_id_prefix(ctx.tables, prefix)))
+    }
+
     /// Scans `limit` revocations after the key `after`, and returns those received at or after
     /// `since_ms`.
     pub fn list_revocations(

@@ -97,6 +97,12 @@ impl Driver {
                     self.on_peer_message(message, now);
                 }
             }
+            DriverInput::ApplyDeletion {
+                slot,
+                room,
+                deletion,
+            } => self.slot_protocol.apply_deletion(slot, room, deletion),
+            DriverInput::RefreshRoomLimits => self.slot_protocol.refresh_room_limits(),
             DriverInput::ForgetNode { node, result_tx } => {
                 let is_other = !self.peers.is_local_node(node);
                 if is_other {

@@ -10,7 +10,9 @@
 //! `RetryClientAheadOfFeed` checks.
 
 use super::world::SimStats;
-use super::{run_with_default_faults, run_with_random_faults, run_with_removals};
+use super::{
+    run_with_default_faults, run_with_deletions, run_with_random_faults, run_with_removals,
+};
 use crate::slots::{EnabledRules, Rule};
 
 /// Number of seeds to search if the known seed no longer fails.
@@ -85,4 +87,9 @@ mutation_tests! {
 mutation_tests! {
     run_with_removals:
     removal_holds_events_until_record_commit: HoldEventsAfterRemoval 49,
+}
+
+mutation_tests! {
+    run_with_deletions:
+    adopted_log_loses_deleted_events: DeleteFromCopiedLog 1,
 }

@@ -3,6 +3,7 @@
 mod check;
 mod clients;
 mod convergence;
+mod deletions;
 mod driver;
 mod elastic;
 mod fault_rates;
@@ -147,6 +148,7 @@ pub(super) struct World {
     is_tracing: bool,
     slot_oracles: Vec<Oracle>,
     clients: Vec<Client>,
+    deletions: deletions::Deletions,
     /// Emits whose outcome is unknown.
     emits_with_unknown_outcome: Vec<host::Emit>,
     /// Emits that were acknowledged, each with its position and whether it was quorum-committed.
@@ -206,6 +208,7 @@ impl World {
             is_tracing: std::env::var_os("TIDINGS_SIM_TRACE").is_some(),
             slot_oracles: (0..SLOT_COUNT).map(|_| Oracle::default()).collect(),
             clients: (0..CLIENT_COUNT).map(|_| Client::default()).collect(),
+            deletions: deletions::Deletions::default(),
             emits_with_unknown_outcome: Vec::new(),
             acknowledged_emits: Vec::new(),
             has_unrelated_histories: false,

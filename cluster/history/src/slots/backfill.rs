@@ -161,6 +161,10 @@ impl SlotReplica {
             let (after_seq, entries) = self
                 .log
                 .newest_entries_within_budget(from, up_to_seq, budget);
+            // Beyond the common prefix, the requester has other events under the same numbers.
+            for (_, watermark) in &mut trim_watermarks {
+                *watermark = common.unwrap_or(0).min(*watermark);
+            }
             trim_watermarks.retain(|(_, watermark)| *watermark > after_seq);
             SlotMessage::BackfillResponse {
                 epoch,
@@ -214,6 +218,8 @@ impl SlotReplica {
             backfill.source_nodes.pop_front();
         }
         (backfill.resend_timer, backfill.is_awaited) = (None, false);
+        self.deletions.recheck_all();
+        self.trim_deleted_events(&mut writes);
         self.end_backfill_if_done();
         context.store_log_writes(self.slot, writes, None);
     }

@@ -22,6 +22,7 @@ pub(super) enum ResponseAfterCommit {
     RecoveryRecordLost,
     /// The history after a position is unavailable here.
     HistoryUnavailable,
+    DeletionPlanned(Box<super::Deletion>),
 }
 
 /// The node and request to which a response is addressed.

@@ -101,6 +101,10 @@ impl SlotReplica {
         let truncates = rules.is_enabled(Rule::TruncateDivergentEntries);
         self.log
             .replace_with_snapshot(snapshot, &mut writes, truncates);
+        if rules.is_enabled(Rule::DeleteFromCopiedLog) {
+            self.deletions.recheck_all();
+        }
+        self.trim_deleted_events(&mut writes);
         writes
     }
 
@@ -186,12 +190,14 @@ impl SlotReplica {
             if seq > self.log.end_seq {
                 push_recovery_record_write(&entry, &mut writes);
                 self.log.push_entry(&entry);
+                self.deletions.recheck_entry(&entry);
                 writes.push(LogWrite::PutEntry(entry));
             }
         }
         if self.assignment_epoch() != Some(epoch) {
             self.mark_events_unconfirmed_after(before, &mut writes, context);
         }
+        self.trim_deleted_events(&mut writes);
         let seq = self.log.end_seq;
         if context.enabled_rules.is_enabled(Rule::FlushBeforeAck) {
             let after_write = WriteContinuation::FollowerLogFlushed(from, self.slot, epoch, seq);

@@ -128,6 +128,14 @@ impl SlotProtocol {
         entries.map(|(seq, _)| seq).collect()
     }
 
+    /// Returns the positions of a room's events that have a payload, except an owner's uncommitted ones.
+    pub(crate) fn servable_events(&self, slot: SlotNo, room: &super::Room) -> Vec<super::Position> {
+        let owned = self.replica_snapshot(slot).owned_epoch;
+        let log = &self.replicas[usize::from(slot)].log;
+        let events = log.read_room(room, 0, owned.map_or(u64::MAX, |(.., commit)| commit));
+        events.map(|(seq, row)| row.to_stub(seq).position).collect()
+    }
+
     pub(crate) fn room_trim_watermark(&self, slot: SlotNo, room: &super::Room) -> u64 {
         let log = &self.replicas[usize::from(slot)].log;
         log.trim_watermarks.get(room)

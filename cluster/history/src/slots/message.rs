@@ -392,6 +392,8 @@ pub(crate) enum SlotRequest {
         /// Maximum number of entries. At least one is returned if any exists.
         limit: u32,
     },
+    /// Decide which events a deletion covers: all of a room's, or those up to a position.
+    PlanDeletion { room: Room, up_to: Option<Position> },
 }
 
 /// The result of a `SlotRequest`.
@@ -432,4 +434,6 @@ pub(crate) enum SlotResponse {
     NotOwner,
     /// No owner responded in time. The outcome is unknown; retry with the same id.
     Unavailable,
+    /// The result of `PlanDeletion`. Nothing is deleted yet.
+    DeletionPlanned { deletion: super::Deletion },
 }

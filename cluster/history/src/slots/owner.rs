@@ -243,6 +243,20 @@ impl SlotReplica {
                 let response = self.read_room(&room, after_position, limit, context);
                 self.respond_to_read(requester, response, context);
             }
+            SlotRequest::PlanDeletion { .. } if !has_quorum => {
+                let response = SlotResponse::NotOwner;
+                context.send_message(
+                    from,
+                    self.slot,
+                    SlotMessage::Response {
+                        request_id,
+                        response,
+                    },
+                );
+            }
+            SlotRequest::PlanDeletion { room, up_to } => {
+                self.plan_deletion(requester, &room, up_to, context)
+            }
             other => {
                 if let Some(response) =
                     self.apply_recovery_record_request(requester, other, context)
@@ -321,20 +335,25 @@ impl SlotReplica {
             return;
         }
         let pending_denials = std::mem::take(&mut owner_state.deferred_rejections);
-        let private_session_id = PrivateSessionId::from_static(BARRIER_ENTRY_SESSION_ID);
-        let seq = self.append_entry(
-            EntryBody::RecoveryRecordChange {
-                private_session_id,
-                record: None,
-            },
-            context,
-        );
+        let seq = self.append_no_op(context);
         if let ReplicaRole::Owner(owner_state) = &mut self.role {
             owner_state.last_barrier_entry_seq = seq;
         }
         for (requester, outcome) in pending_denials {
             self.respond_on_commit(seq, requester, outcome, context);
         }
+    }
+
+    /// Appends an entry without an effect, and returns its sequence number.
+    pub(super) fn append_no_op(&mut self, context: &NodeContext) -> u64 {
+        let private_session_id = PrivateSessionId::from_static(BARRIER_ENTRY_SESSION_ID);
+        self.append_entry(
+            EntryBody::RecoveryRecordChange {
+                private_session_id,
+                record: None,
+            },
+            context,
+        )
     }
 
     fn append_event(
@@ -495,6 +514,9 @@ impl SlotReplica {
             // Feed before responding: a requester may rely on its own node's subscribers having the
             // event.
             self.send_committed_to_feeds(context);
+            let mut writes = Vec::new();
+            self.trim_deleted_events(&mut writes);
+            context.store_log_writes(self.slot, writes, None);
             self.respond_to_commit_waiters(context);
             self.append_barrier_entry(context);
         }
@@ -536,6 +558,12 @@ impl SlotReplica {
                     };
                     (taken, evict)
                 }
+                ResponseAfterCommit::DeletionPlanned(deletion) => (
+                    SlotResponse::DeletionPlanned {
+                        deletion: *deletion,
+                    },
+                    None,
+                ),
                 ResponseAfterCommit::RecoveryRecordLost => (SlotResponse::RecoveryRecordLost, None),
                 ResponseAfterCommit::HistoryUnavailable => (SlotResponse::InvalidRequest, None),
             };

@@ -52,6 +52,7 @@ fn is_within_size_limits(request: &SlotRequest) -> bool {
         } => private_session_id.len() <= MAX_ROOM_KEY_BYTES,
         SlotRequest::Emit { .. }
         | SlotRequest::ReadMissedEntries { .. }
+        | SlotRequest::PlanDeletion { .. }
         | SlotRequest::ReadRoomHistory { .. } => true,
     }
 }
@@ -130,6 +131,7 @@ impl SlotReplica {
             }
             SlotRequest::Emit { .. }
             | SlotRequest::ReadMissedEntries { .. }
+            | SlotRequest::PlanDeletion { .. }
             | SlotRequest::ReadRoomHistory { .. } => None,
         }
     }

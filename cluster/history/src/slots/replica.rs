@@ -60,6 +60,7 @@ pub(super) struct SlotReplica {
     pub(super) end_seq_at_last_tick: u64,
     /// Events that were accepted here without a quorum.
     pub(super) unconfirmed_events: UnconfirmedEvents,
+    pub(super) deletions: super::deletion::Deletions,
 }
 
 impl SlotReplica {
@@ -198,6 +199,9 @@ impl SlotReplica {
                 .queued_actions
                 .push(Action::SlotClosed { slot: self.slot });
             owner_state.reject_waiters(self.slot, context);
+            let mut writes = Vec::new();
+            self.trim_deleted_events(&mut writes);
+            context.store_log_writes(self.slot, writes, None);
         }
     }
 }

@@ -45,6 +45,8 @@ pub struct RowChanges {
     pub entry_rows: BTreeMap<(SlotNo, u64), Option<Vec<u8>>>,
     /// State rows by key. `None` removes the row.
     pub state_rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// Whether the store must then erase all replaced and removed rows from its files.
+    pub erases_dead_rows: bool,
 }
 
 impl RowChanges {
@@ -58,6 +60,7 @@ impl RowChanges {
                     self.entry_rows
                         .insert((slot, entry.position.seq), Some(row));
                 }
+                LogWrite::EraseDeadRows => self.erases_dead_rows = true,
                 LogWrite::RemoveEntry(seq) => drop(self.entry_rows.insert((slot, *seq), None)),
                 LogWrite::SetEpochChain(chain) => self.set_state_row(
                     EPOCH_CHAIN_KEY_PREFIX,
@@ -118,7 +121,7 @@ impl RowChanges {
 
     /// Whether there is nothing to store.
     pub fn is_empty(&self) -> bool {
-        self.entry_rows.is_empty() && self.state_rows.is_empty()
+        self.entry_rows.is_empty() && self.state_rows.is_empty() && !self.erases_dead_rows
     }
 }
 

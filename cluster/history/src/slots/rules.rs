@@ -67,6 +67,8 @@ pub(crate) enum Rule {
     ReadPositionMustBeInOwnerLog,
     /// A read position must not be below the room's trim watermark.
     RejectTrimmedReadPosition,
+    /// A node applies the deletions that it knows to a log that it adopts.
+    DeleteFromCopiedLog,
     /// A read position must be within the complete part of the log.
     RejectReadBeforeCompleteLog,
     /// Feeds carry only committed entries.

@@ -4,6 +4,7 @@
 mod bench;
 mod chunking;
 pub(crate) mod cluster;
+mod deletion;
 mod early_notify;
 mod epochs;
 mod failover;

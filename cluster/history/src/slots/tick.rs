@@ -51,6 +51,7 @@ impl SlotReplica {
             return;
         };
         let mut writes = Vec::new();
+        self.deletions.sweep(context);
         self.log.mark_arrivals(context.now.monotonic_ms);
         let (settings, wall_clock_ms) = (&context.settings, context.now.wall_clock_ms);
         self.log

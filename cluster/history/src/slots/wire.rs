@@ -69,6 +69,7 @@ kinds! {
         5 => DeleteRecoveryRecord { private_session_id, record_owner },
         6 => ReadMissedEntries { room_start_positions, required_positions, up_to },
         7 => ReadRoomHistory { room, after_position, limit },
+        8 => PlanDeletion { room, up_to },
     }
     SlotResponse {
         1 => Committed { position, replica_count, quorum_committed },
@@ -78,6 +79,7 @@ kinds! {
         5 => InvalidRequest {},
         6 => NotOwner {},
         7 => Unavailable {},
+        8 => DeletionPlanned { deletion },
     }
 }
 

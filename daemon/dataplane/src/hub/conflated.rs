@@ -26,7 +26,9 @@ impl Hub {
         for_servers: EmitPart<'_>,
     ) {
         let (version, emit) = (value.version, self.encode_value(value));
-        if self.room_index.latest_values.put(&emit, version) {
+        if !self.room_index.is_value_deleted(&emit)
+            && self.room_index.latest_values.put(&emit, version)
+        {
             super::tail::trace(
                 plane,
                 &emit.encoded_event,
@@ -43,6 +45,9 @@ impl Hub {
     /// Stores a value from a peer's cache, if it is newer. Clients get it at `release_latest_value`.
     pub(crate) fn store_peer_value(&self, value: ConflatedValue<'_>) {
         let (version, event, emit) = (value.version, value.event, self.encode_value(value));
+        if self.room_index.is_value_deleted(&emit) {
+            return;
+        }
         self.room_index
             .latest_values
             .put_withheld(&emit, version, event);

@@ -17,6 +17,7 @@
 //! | `pubsub` | counts pub/sub subscribers across nodes |
 //! | `acks` | collects acknowledgements across nodes |
 //! | `latest_values` | fetches, invalidates and hands over the values of conflated rooms |
+//! | `history_deletion` | deletes a room's history and last values on all nodes |
 //! | `node_summary` | exchanges clocks and room classes, and detects lost forwards |
 //! | `rpc` | requests between nodes, and their dispatch |
 //! | `presence` | syncs presence with peers and notifies clients |
@@ -39,6 +40,7 @@ mod admin_watchers;
 pub(super) mod barrier;
 mod client_proxy;
 mod emit;
+mod history_deletion;
 mod latest_values;
 pub mod linked_servers;
 mod node_handle;
@@ -72,6 +74,7 @@ use crate::{ingress::pubsub::PubSub, peers::Peers};
 pub use acks::PendingClusterAcks;
 pub use admin_watchers::AdminUiView;
 pub use client_proxy::{ClientProxy, ProxyStats, WebSocketTunnel};
+pub use history_deletion::DeletionError;
 pub use node_handle::LocalNodeHandle;
 use proxied_request::ProxiedRequest;
 pub use query::{ClusterQueries, ClusterQueryResult};

@@ -181,7 +181,14 @@ impl HistoryStore for HistoryStoreAdapter {
         }
         let state = changes.state_rows.iter();
         batch.state_changes = state.map(|(key, row)| (key.clone(), row.clone())).collect();
-        Box::pin(async move { to_history_result(self.store.commit_history_batch(batch).await) })
+        let erases_dead_rows = changes.erases_dead_rows;
+        Box::pin(async move {
+            to_history_result(self.store.commit_history_batch(batch).await)?;
+            if erases_dead_rows {
+                to_history_result(self.store.erase_dead_history_rows().await)?;
+            }
+            Ok(())
+        })
     }
 
     fn persist_epoch_promises(

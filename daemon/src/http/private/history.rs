@@ -1,6 +1,6 @@
-//! API route that reads the stored events of a recoverable room.
+//! API routes that read and delete the stored events of a recoverable room.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -10,12 +10,13 @@ use tidings_dataplane::{
         room,
         slot::{LogOffset, Position, slot_of_room},
     },
-    event::{OTHER_ROOMS_MARKER, inline_attachments},
+    event::{OTHER_ROOMS_MARKER, RoomName, inline_attachments},
+    ingress::relay::DeletionError,
     recovery::event::LoggedEvent,
 };
 use tidings_history::{
     History, HistoryError,
-    slots::{Entry, EntryBody, MULTI_ROOM_ID_SUFFIX, Room},
+    slots::{Entry, EntryBody, MAX_ROOM_KEY_BYTES, MULTI_ROOM_ID_SUFFIX, Room},
 };
 
 use super::{PrivateApi, emit::ApiResult, error::ApiError, query::Query, response::JsonResponse};
@@ -34,14 +35,10 @@ struct Page {
 pub(super) async fn get_room_history(api: &PrivateApi, name: &str, query: &Query) -> ApiResult {
     let (pagination, slot) = (query.parse_pagination()?, slot_of_room(name));
     let namespace = query.value("namespace").unwrap_or_else(|| "/".to_owned());
-    let after = pagination.after_cursor.as_deref().map(|text| {
-        let position = ClientOffset::decode(text)
-            .ok()
-            .and_then(|it| it.position_in(slot));
-        let message =
-            "`after` must be an offset of this room, from an event, an emit or its history";
-        position.ok_or_else(|| ApiError::invalid_params(message.to_owned()))
-    });
+    let after = pagination
+        .after_cursor
+        .as_deref()
+        .map(|text| parse_offset("after", text, name));
     let (after, limit) = (after.transpose()?, pagination.limit);
     let key = room::room_log_key(&namespace, name);
     let log = api.node.recovery_service.event_log();
@@ -75,6 +72,68 @@ pub(super) async fn get_room_history(api: &PrivateApi, name: &str, query: &Query
         last_read_offset: offset(page.read_up_to),
         is_trimmed,
     }))
+}
+
+/// Deletes a room's events and last values on all nodes.
+pub(super) async fn delete_room_history(
+    api: &PrivateApi,
+    name: &str,
+    query: &Query,
+    body: &[u8],
+) -> ApiResult {
+    // Ignoring an `upTo` in the body would delete more than the caller meant.
+    if !matches!(body.trim_ascii(), b"" | b"{}" | b"null") {
+        return Err(ApiError::invalid_params(
+            "this route takes no body; pass `upTo` and `namespace` in the query",
+        ));
+    }
+    RoomName::validate(name).map_err(|error| ApiError::invalid_params(error.to_string()))?;
+    let namespace = query.value("namespace").unwrap_or_else(|| "/".to_owned());
+    if !namespace.starts_with('/')
+        || namespace.contains('\0')
+        || room::room_log_key(&namespace, name).len() > MAX_ROOM_KEY_BYTES
+    {
+        return Err(ApiError::invalid_params(
+            "`namespace` must be the name of a namespace, such as /chat",
+        ));
+    }
+    let up_to = query
+        .value("upTo")
+        .map(|text| parse_offset("upTo", &text, name));
+    let deleting = api
+        .node
+        .relay
+        .delete_room_history(&namespace, name, up_to.transpose()?);
+    let (position, unreachable) = deleting.await.map_err(|error| match error {
+        DeletionError::NodeTooOld(_) => ApiError::conflict(error.to_string()),
+        DeletionError::History(HistoryError::InvalidRequest) => {
+            ApiError::gone("`upTo` is not in the room's current history; nothing was deleted")
+        }
+        error => ApiError::unavailable(error.to_string()),
+    })?;
+    tracing::info!(
+        room = name,
+        namespace,
+        ?unreachable,
+        "deleted a room's history"
+    );
+    let slot = slot_of_room(name);
+    Ok(JsonResponse::ok(&DeletionResponse {
+        room: name,
+        namespace: &namespace,
+        up_to: LogOffset { slot, position }.encode(),
+        unreachable,
+    }))
+}
+
+fn parse_offset(parameter: &str, text: &str, room: &str) -> Result<Position, ApiError> {
+    let offset = ClientOffset::decode(text).ok();
+    let position = offset.and_then(|it| it.position_in(slot_of_room(room)));
+    position.ok_or_else(|| {
+        ApiError::invalid_params(format!(
+            "`{parameter}` must be an offset of this room, from an event, an emit or its history"
+        ))
+    })
 }
 
 async fn read_oldest_first(
@@ -134,6 +193,17 @@ fn to_api_error(error: HistoryError) -> ApiError {
         }
         error => ApiError::unavailable(error.to_string()),
     }
+}
+
+/// The outcome of a deletion.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct DeletionResponse<'a> {
+    room: &'a str,
+    namespace: &'a str,
+    up_to: String,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    unreachable: BTreeSet<Arc<str>>,
 }
 
 /// A page of a recoverable room's history.

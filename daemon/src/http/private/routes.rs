@@ -32,6 +32,7 @@ pub(super) enum Operation {
     Room,
     Presence,
     History,
+    DeleteHistory,
     Join,
     Leave,
     Sockets,

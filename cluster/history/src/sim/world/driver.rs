@@ -273,6 +273,7 @@ impl World {
     }
 
     fn on_response(&mut self, host: usize, request_id: u64, response: SlotResponse) -> CheckResult {
+        self.on_deletion_response(host, request_id, &response);
         let Some(process) = &mut self.hosts[host].process else {
             return Ok(());
         };

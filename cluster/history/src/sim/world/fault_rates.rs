@@ -36,6 +36,8 @@ pub(in crate::sim) struct FaultRates {
     pub(super) join_or_leave_percent: u64,
     /// Whether half of the leaves are removals by a backend.
     pub(super) has_removals: bool,
+    /// Whether backends delete history.
+    pub(super) has_deletions: bool,
     pub(super) disconnect_percent: u64,
     /// Interval between random operations.
     pub(super) operation_interval_ms: u64,
@@ -73,6 +75,7 @@ impl Default for FaultRates {
             input_batching_ms: 0,
             join_or_leave_percent: 12,
             has_removals: false,
+            has_deletions: false,
             disconnect_percent: 5,
             operation_interval_ms: 60,
             max_host_downtime_ms: 3000,
@@ -88,6 +91,13 @@ impl Default for FaultRates {
 }
 
 impl FaultRates {
+    pub(in crate::sim) fn with_deletions(self) -> Self {
+        Self {
+            has_deletions: true,
+            ..self
+        }
+    }
+
     pub(in crate::sim) fn with_removals(self) -> Self {
         Self {
             has_removals: true,

@@ -20,6 +20,9 @@ impl World {
             return Ok(());
         }
         let host = self.rng.next_below(self.hosts.len() as u64) as usize;
+        if self.fault_rates.has_deletions {
+            self.step_deletions(host)?;
+        }
         // A draining node already counts as one fault, so its departure is the only change allowed
         // next.
         let draining = (0..self.hosts.len()).find(|it| self.hosts[*it].is_draining);

@@ -41,7 +41,8 @@ impl RoomLimits {
     }
 }
 
-/// Maps a room to its retention limits. Must always return the same limits for the same room.
+/// Maps a room to its retention limits. The results are cached until
+/// [`History::refresh_room_limits`](crate::History::refresh_room_limits).
 #[derive(Clone)]
 pub struct RoomLimitsFn(Arc<dyn Fn(&Room) -> RoomLimits + Send + Sync>);
 
@@ -49,6 +50,10 @@ impl RoomLimitsFn {
     /// Wraps a function that is called whenever a room gets its first readable entry.
     pub fn new(limits_for: impl Fn(&Room) -> RoomLimits + Send + Sync + 'static) -> Self {
         Self(Arc::new(limits_for))
+    }
+
+    pub(crate) fn limits_for(&self, room: &Room) -> RoomLimits {
+        (self.0)(room)
     }
 }
 
@@ -167,6 +172,20 @@ impl RoomTable {
         ranks.map(|(Reverse(size_class), seq)| (*size_class, *seq))
     }
 
+    /// Replaces each room's cached limits.
+    pub(super) fn refresh_limits(&mut self) {
+        self.order.by_retention_ms.clear();
+        for (name, room) in &mut self.by_name {
+            let name = Room::copy_from_slice(name);
+            room.limits = self.limits_fn.limits_for(&name);
+            let by_age = self.order.by_retention_ms.entry(room.limits.retention_ms);
+            by_age.or_default().extend(room.seqs.front());
+            if !room.limits.allow(room.seqs.len(), room.payload_bytes) {
+                self.over_limit.insert(name);
+            }
+        }
+    }
+
     /// Adds an event that takes `bytes` of memory.
     pub(super) fn insert(&mut self, seq: u64, event: EventView<'_>, bytes: u64) {
         let room = match self.by_name.get_mut(event.room) {
@@ -178,7 +197,9 @@ impl RoomTable {
                     payload_bytes: 0,
                     memory_bytes: 0,
                     gap_count: 0,
-                    limits: (self.limits_fn.0)(&Room::copy_from_slice(event.room)),
+                    limits: self
+                        .limits_fn
+                        .limits_for(&Room::copy_from_slice(event.room)),
                 };
                 self.by_name
                     .entry(event.room.into())

@@ -30,6 +30,10 @@ impl LogLimits {
 }
 
 impl SlotLog {
+    pub(in super::super) fn refresh_room_limits(&mut self) {
+        self.entries.rooms.refresh_limits();
+    }
+
     /// Trims entries that exceed their limits, but none above `up_to`, since only committed entries
     /// may be dropped. Cheap when there is nothing to trim.
     pub(in super::super) fn trim(
@@ -109,7 +113,12 @@ impl SlotLog {
     }
 
     /// Trims a room's entries up to a sequence number to stubs, which keep their ids.
-    pub(super) fn trim_room(&mut self, room: &Room, up_to: u64, writes: &mut Vec<LogWrite>) {
+    pub(in super::super) fn trim_room(
+        &mut self,
+        room: &Room,
+        up_to: u64,
+        writes: &mut Vec<LogWrite>,
+    ) {
         let watermark = self.trim_watermarks.get(room);
         if watermark < up_to {
             self.has_new_watermarks |= watermark == 0;

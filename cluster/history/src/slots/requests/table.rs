@@ -45,6 +45,7 @@ impl SlotRequest {
                     room_start_positions,
                     ..
                 } => OVERHEAD_BYTES * room_start_positions.len(),
+                Self::PlanDeletion { room, .. } => room.len(),
                 Self::DeleteRecoveryRecord { .. } | Self::ReadRoomHistory { .. } => 0,
             }
     }

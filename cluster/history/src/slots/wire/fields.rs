@@ -13,7 +13,7 @@ use crate::slots::ids::MAX_SEQ;
 use crate::slots::message::{HeldSlot, HeldSlotsReport, RosterPaxosPromise};
 use crate::slots::ping::Ping;
 use crate::slots::{
-    AgreedRoster, Entry, EntryBody, EpochChain, EpochId, LogSnapshot, NodeId, Position,
+    AgreedRoster, Deletion, Entry, EntryBody, EpochChain, EpochId, LogSnapshot, NodeId, Position,
     QuorumBasis, RecoveryRecord, RecoveryRecordOwner, ReplicaAssignment, RosterId, SealedLogReport,
     SnapshotCursor, SnapshotItemKey, StoredRecoveryRecord,
 };
@@ -302,6 +302,7 @@ pub(super) use kinds;
 
 fields! {
     Position 24 { epoch, seq }
+    Deletion 41 { up_to, cutoff_ms, is_whole_room, expires_ms }
     ReplicaAssignment 20 { epoch, replica_set }
     LogSnapshot 32 { epoch_chain, end_seq, payloads_above_seq, entries, trim_watermarks, recovery_records }
     SnapshotCursor 13 { payloads_above_seq, last_transferred_item }

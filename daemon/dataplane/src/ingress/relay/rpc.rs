@@ -128,6 +128,8 @@ pub(super) enum PeerRequest {
     },
     /// Carries the requester's linked servers, and returns the peer's.
     ExchangeServerLists(ServerList),
+    /// Returns the peer's clock, and shows that its release can delete history.
+    PrepareHistoryDeletion,
     /// A request of a rebalance.
     Rebalance(RebalanceRequest),
     /// Returns the number of pub/sub subscribers of each channel.
@@ -151,6 +153,7 @@ impl ClusterRelay {
             (Ok(PeerRequest::ExchangeServerLists(list)), _) => {
                 encode_json(&self.exchange_server_lists(from, list))
             }
+            (Ok(PeerRequest::PrepareHistoryDeletion), _) => encode_json(&self.peers.clock.now_ns()),
             (Ok(PeerRequest::Rebalance(request)), _) => {
                 self.rebalancer.handle_request(request).await
             }
@@ -177,6 +180,7 @@ impl ClusterRelay {
         match request {
             PeerRequest::Replication(_)
             | PeerRequest::ExchangeServerLists(_)
+            | PeerRequest::PrepareHistoryDeletion
             | PeerRequest::Rebalance(_)
             | PeerRequest::CountSubscribers { .. } => Bytes::new(),
 

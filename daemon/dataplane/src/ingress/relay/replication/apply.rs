@@ -9,7 +9,7 @@ use tidings_common::clock::now_ms;
 use tidings_storage::{MergeOutcome, ReplicatedRecord};
 
 use super::{Replica, message::SyncError};
-use crate::shard::target::NewUserByEndedSession;
+use crate::{ingress::relay::history_deletion::Tombstone, shard::target::NewUserByEndedSession};
 
 impl Replica {
     /// Applies a peer's push, and forwards it once to the nodes that the peer does not reach.
@@ -59,9 +59,15 @@ impl Replica {
                 _ => None,
             });
             let logouts: Vec<_> = revocations.collect();
+            let deletions = records.iter().filter_map(|record| match record {
+                ReplicatedRecord::Revocation(it) => Tombstone::decode(it),
+                _ => None,
+            });
+            let deletions: Vec<_> = deletions.collect();
             let merging = this.store().merge_peer_records(records, now_ms(), durable);
             let merged = merging.await;
             if let Some(local) = this.local_node.upgrade() {
+                deletions.iter().for_each(|it| it.apply(&local));
                 local.hub.disconnect_revoked_logins(&logouts).await;
             }
             let merged = merged?;

@@ -1,0 +1,201 @@
+//! Deletes a room's history and last values on all nodes (rules *delete* and *tombstone*).
+
+mod tombstone;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use tidings_common::clock::now_ms;
+use tidings_history::{HistoryError, RosterMember, RosterStatus, slots::Position};
+use tidings_storage::{ReplicatedRecord, StoreError};
+
+use super::{
+    ClusterRelay,
+    rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
+};
+use crate::{cursor::room::room_log_key, hub::LocalNode};
+pub(super) use tombstone::Tombstone;
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+
+type NodeNames = BTreeSet<Arc<str>>;
+
+/// Error from the deletion of a room's history.
+#[derive(Debug, thiserror::Error)]
+pub enum DeletionError {
+    /// Nothing was deleted.
+    #[error("deleting history needs a quorum of the nodes; nothing was deleted")]
+    NoQuorum,
+    /// Nothing was deleted.
+    #[error("node {0} runs a release that cannot delete history; upgrade it first")]
+    NodeTooOld(Arc<str>),
+    /// The room's owner refused or did not respond. Nothing was deleted.
+    #[error(transparent)]
+    History(#[from] HistoryError),
+    /// The outcome is unknown.
+    #[error("failed to store the deletion: {0}")]
+    Store(#[from] StoreError),
+    /// Some nodes have deleted the events.
+    #[error("too few nodes have confirmed the deletion; repeat the request")]
+    Unconfirmed,
+}
+
+impl ClusterRelay {
+    /// Deletes a room's last values, and its events up to a position or all of them. Returns the end
+    /// of the deleted range, and the nodes that have yet to delete their copies.
+    pub async fn delete_room_history(
+        &self,
+        namespace: &str,
+        room: &str,
+        up_to: Option<Position>,
+    ) -> Result<(Position, NodeNames), DeletionError> {
+        let local = self
+            .local_node
+            .upgrade()
+            .ok_or(HistoryError::ShuttingDown)?;
+        let (log, key) = (
+            local.recovery_service.event_log(),
+            room_log_key(namespace, room),
+        );
+        let (mut reached, mut unreachable) = self.prepare_peers().await?;
+        let roster = log.roster_status().await;
+        let is_among = |names: &NodeNames, voter: &RosterMember| {
+            voter.id == log.node_id() || voter.name.as_ref().is_some_and(|it| names.contains(it))
+        };
+        if !self.is_quorum(&roster, |it| is_among(&reached, it)) {
+            return Err(DeletionError::NoQuorum);
+        }
+        let events = log.plan_deletion(key.clone(), up_to).await?;
+        let tombstone = Tombstone {
+            namespace: namespace.to_owned(),
+            room: room.into(),
+            events,
+            value_version: self.peers.clock.now_ns(),
+        };
+        let (node, replicator) = (local.clone(), self.replicator.clone());
+        // A task of its own, so that a stored deletion takes effect even if the caller hangs up.
+        let spreading = tokio::spawn(async move {
+            let records = vec![ReplicatedRecord::Revocation(tombstone.encode())];
+            let store = node.recovery_service.store();
+            let stored = store
+                .merge_peer_records(records.clone(), now_ms(), true)
+                .await;
+            tombstone.apply(&node);
+            let unconfirmed = replicator.replicate_records(records).await;
+            stored.map(|_| unconfirmed)
+        });
+        unreachable.extend(spreading.await.map_err(|_| DeletionError::Unconfirmed)??);
+        let live = self
+            .cluster()
+            .map(|it| it.live_peer_names())
+            .unwrap_or_default();
+        reached.retain(|it| live.contains(it) && !unreachable.contains(it));
+
+        // The room's owner may be among the nodes that did not confirm.
+        let oldest = log.read_room_page(key, None, 1).await;
+        let is_gone = oldest.is_ok_and(|page| {
+            page.entries
+                .iter()
+                .all(|it| it.position.seq > events.up_to.seq)
+        });
+        if !is_gone || !self.is_quorum(&roster, |it| is_among(&reached, it)) {
+            return Err(DeletionError::Unconfirmed);
+        }
+        let missing = roster.voters.iter().filter(|it| !is_among(&reached, it));
+        unreachable.extend(missing.map(|it| {
+            it.name
+                .clone()
+                .unwrap_or_else(|| format!("{:016x}", it.id.0).into())
+        }));
+        Ok((events.up_to, unreachable))
+    }
+
+    /// Applies the stored deletions. Call once the local node is attached, so that none falls between
+    /// these and the ones that peers send.
+    pub async fn load_history_deletions(&self, local: &LocalNode) -> Result<(), StoreError> {
+        let store = local.recovery_service.store();
+        let rows = store
+            .list_revocations_with_prefix(tombstone::ID_PREFIX)
+            .await?;
+        for tombstone in rows.iter().filter_map(Tombstone::decode) {
+            tombstone.apply(local);
+        }
+        Ok(())
+    }
+
+    /// Forgets expired deletions of last values until the node stops.
+    pub async fn run_deletion_sweeper(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+            if let Some(local) = self.local_node.upgrade() {
+                local.room_index.sweep_deleted_values(now_ms());
+            }
+        }
+    }
+
+    /// Checks the live peers' releases, and moves the clock past the versions of all their values.
+    /// Returns the peers that responded, and those that did not.
+    async fn prepare_peers(&self) -> Result<(NodeNames, NodeNames), DeletionError> {
+        let Some(cluster) = self.cluster() else {
+            return Ok(Default::default());
+        };
+        let (peers, request) = (
+            cluster.live_peer_names(),
+            encode_json(&PeerRequest::PrepareHistoryDeletion),
+        );
+        let outcome = cluster
+            .request_peers(&peers, request, REQUEST_TIMEOUT)
+            .await;
+        let mut reached = NodeNames::new();
+        for (name, response) in outcome.responses {
+            self.peers.clock.observe(decode_clock(&name, &response)?);
+            reached.insert(name);
+        }
+        Ok((
+            reached,
+            outcome
+                .failed_peers
+                .into_iter()
+                .map(|(name, _)| name)
+                .collect(),
+        ))
+    }
+
+    fn is_quorum(&self, roster: &RosterStatus, counts: impl Fn(&RosterMember) -> bool) -> bool {
+        self.cluster().is_none()
+            || roster.voters.iter().filter(|it| counts(it)).count() as u64 >= roster.quorum_size
+    }
+}
+
+impl Tombstone {
+    /// Deletes this node's copies.
+    pub(super) fn apply(&self, local: &LocalNode) {
+        let Self {
+            namespace,
+            room,
+            events,
+            value_version,
+        } = self;
+        local.peers.clock.observe(*value_version);
+        local
+            .room_index
+            .delete_values(namespace, room, *value_version, events.expires_ms);
+        let log = local.recovery_service.event_log();
+        log.apply_deletion(room_log_key(namespace, room), *events);
+    }
+}
+
+/// Decodes a peer's clock. A release that does not know the request sends an empty response.
+fn decode_clock(peer: &Arc<str>, response: &[u8]) -> Result<u64, DeletionError> {
+    serde_json::from_slice(response).map_err(|_| DeletionError::NodeTooOld(peer.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_that_does_not_know_the_request_is_too_old() {
+        let error = decode_clock(&"b".into(), b"").unwrap_err();
+        assert!(matches!(error, DeletionError::NodeTooOld(name) if &*name == "b"));
+    }
+}
