@@ -91,5 +91,5 @@ mutation_tests! {
 
 mutation_tests! {
     run_with_deletions:
-    adopted_log_loses_deleted_events: DeleteFromCopiedLog 1,
+    adopted_log_loses_deleted_events: DeleteFromCopiedLog 65,
 }
