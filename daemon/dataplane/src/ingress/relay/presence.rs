@@ -110,7 +110,9 @@ impl PeerPresenceSync {
         }
         let (page, progress) = presence.next_changes_page_for_peer(self.progress);
         let is_new = !page.changes.is_empty() || page.after_seq != self.progress.acked_seq;
-        if !is_new && (is_quiet || page.up_to_seq == 0) {
+        // Even an empty page tells the peer to drop the users from before a restart.
+        let is_confirmed = self.next_resync_at.is_some() && !self.is_stalled;
+        if !is_new && (is_quiet || page.up_to_seq == 0 && is_confirmed) {
             return None;
         }
         self.progress = progress;
