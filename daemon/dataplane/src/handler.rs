@@ -469,6 +469,9 @@ pub struct RoomStateRequest {
     pub rooms: Vec<(Arc<str>, Option<HistoryRange>)>,
     /// Whether `prepare` reads a snapshot, which new values must follow.
     pub has_snapshot: bool,
+    /// Awaited on the shard before earlier events are read. The permit is held until they are
+    /// counted. An error holds the effects that replace the answer.
+    pub replay_permit: BoxFuture<Result<tokio::sync::OwnedSemaphorePermit, Vec<Effect>>>,
     /// As in [`CatchUpRequest`].
     pub prepare: BoxFuture<Result<CatchUpReply, Vec<Effect>>>,
 }

@@ -3,7 +3,9 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use tidings_common::clock::now_ms;
 use tidings_dataplane::limits::RetryAfter;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Number of requests that count as one event.
 const MAX_BATCH_SIZE: u32 = 100;
@@ -13,6 +15,9 @@ const MAX_LATE_REQUESTS: u32 = 200;
 
 /// Number of replayed events that count as one event.
 const REPLAYED_EVENTS_PER_UNIT: usize = 500;
+
+/// Number of replays that a socket reads at once. They are counted only afterwards.
+const MAX_CONCURRENT_REPLAYS: usize = 4;
 
 /// The state of each connected socket that has sent a numbered request. Cheap to clone.
 #[derive(Clone, Default)]
@@ -28,6 +33,9 @@ struct SocketBatch {
     late_count: u32,
     /// Replayed events that have not been counted yet.
     replayed_count: usize,
+    replay_permits: Option<Arc<Semaphore>>,
+    /// Set when a replay exceeds the limit, to stop those that were admitted with it.
+    replays_paused_until_ms: u64,
 }
 
 impl Batches {
@@ -69,6 +77,37 @@ impl Batches {
             batch.replayed_count = event_count % REPLAYED_EVENTS_PER_UNIT;
         }
         event_count / REPLAYED_EVENTS_PER_UNIT
+    }
+
+    /// Waits until the socket may read earlier events.
+    pub(super) async fn acquire_replay_permit(
+        &self,
+        socket: &str,
+    ) -> Result<OwnedSemaphorePermit, RetryAfter> {
+        let create = || Arc::new(Semaphore::new(MAX_CONCURRENT_REPLAYS));
+        let permits = self.0.lock().get_mut(socket).map_or_else(create, |it| {
+            it.replay_permits.get_or_insert_with(create).clone()
+        });
+        let permit = permits
+            .acquire_owned()
+            .await
+            .expect("the semaphore is never closed");
+        let until_ms = self
+            .0
+            .lock()
+            .get(socket)
+            .map_or(0, |it| it.replays_paused_until_ms);
+        match until_ms.saturating_sub(now_ms()) {
+            0 => Ok(permit),
+            wait_ms => Err(RetryAfter(Duration::from_millis(wait_ms))),
+        }
+    }
+
+    pub(super) fn pause_replays(&self, socket: &str, wait: RetryAfter) {
+        if let Some(batch) = self.0.lock().get_mut(socket) {
+            batch.credit = 0;
+            batch.replays_paused_until_ms = now_ms() + wait.seconds() * 1000;
+        }
     }
 
     pub(super) fn remove_socket(&self, socket: &str) {

@@ -243,7 +243,7 @@ impl ChannelHandler {
     }
 }
 
-fn send_ack_effect(id: u64, args: Vec<Box<RawValue>>) -> Effect {
+pub(super) fn send_ack_effect(id: u64, args: Vec<Box<RawValue>>) -> Effect {
     Effect::Ack {
         id,
         args,

@@ -10,16 +10,18 @@ use serde::Deserialize;
 use serde_json::json;
 use tidings_common::clock::now_ms;
 use tidings_dataplane::{
-    handler::{ClientEvent, Effect, SocketContext, SocketView},
+    handler::{BoxFuture, ClientEvent, Effect, SocketContext, SocketView},
     limits::ReservedEvent,
     login::LossReason,
 };
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
     ChannelHandler,
     access::logged_in_user,
+    hook_calls::send_ack_effect,
     params::{EventError, Subscription},
-    reply::to_raw_json,
+    reply::{error_event, to_raw_json},
     subscribe::{EventOutcome, socket_user_id},
 };
 
@@ -103,6 +105,30 @@ impl ChannelHandler {
             Some(counted) => counted,
         };
         counted.map_err(|wait| EventError::rate_limited(wait.seconds()))
+    }
+
+    /// Returns the wait for a request's turn to replay. A refusal names the rooms, which stay joined.
+    pub(super) fn replay_permit(
+        &self,
+        socket: &Arc<str>,
+        ack: Option<u64>,
+        rooms: Vec<Arc<str>>,
+    ) -> BoxFuture<Result<OwnedSemaphorePermit, Vec<Effect>>> {
+        let (batches, socket) = (self.batches.clone(), socket.clone());
+        Box::pin(async move {
+            batches
+                .acquire_replay_permit(&socket)
+                .await
+                .map_err(|wait| {
+                    let error = EventError::rate_limited(wait.seconds());
+                    let reply =
+                        to_raw_json(&json!({ "ok": false, "error": error, "rooms": rooms }));
+                    vec![match ack {
+                        Some(id) => send_ack_effect(id, vec![reply]),
+                        None => Effect::EmitToSocket(error_event(&error)),
+                    }]
+                })
+        })
     }
 
     /// Returns whether a request may call a hook or query MongoDB, and so counts by itself.

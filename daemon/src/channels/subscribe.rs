@@ -246,6 +246,11 @@ impl ChannelHandler {
                     .map(|it| (it.clone(), range_in(it)))
                     .collect(),
                 has_snapshot: snapshot.is_some(),
+                replay_permit: self.replay_permit(
+                    context.socket.id,
+                    ack.as_ref().map(|it| it.id),
+                    claimed.clone(),
+                ),
                 prepare: self.prepare_catch_up_reply(context, ack, reply, snapshot),
             };
             context.push_effect(Effect::SendRoomState(request));
@@ -294,7 +299,11 @@ impl ChannelHandler {
             let finish: CatchUpReply = Box::new(move |outcome: CatchUpOutcome| {
                 let mut units = 0..batches.units_of_replay(&socket, outcome.event_count);
                 // The user's next event is the one to be refused.
-                let _ = units.try_for_each(|_| limits.try_count_paced_event(&user, now_ms()));
+                if let Err(wait) =
+                    units.try_for_each(|_| limits.try_count_paced_event(&user, now_ms()))
+                {
+                    batches.pause_replays(&socket, wait);
+                }
                 reply.is_complete = Some(outcome.is_complete);
                 reply.states = outcome.states;
                 acknowledge(ack, reply, snapshot)

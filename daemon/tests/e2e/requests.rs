@@ -56,7 +56,8 @@ async fn membership_grants_no_history_and_only_subscribable_rooms_are_left() {
     let node = NodeBuilder::new().toml_tables(CHANNELS).start().await;
     let mut client = connect(&node, "withRequests").await;
     for channel in ["plain", "team"] {
-        node.api_post(
+        node.api_request(
+            "POST",
             &format!("/api/v1/rooms/{channel}:a/join"),
             json!({"users": ["ann"]}),
         )
@@ -115,6 +116,27 @@ async fn batch_is_bounded_and_ignoring_a_pause_is_abuse() {
             .await;
     }
     while client.next_event_or_disconnect().await.is_some() {}
+}
+
+#[tokio::test]
+async fn replays_of_one_batch_add_up_to_the_limit() {
+    let node = NodeBuilder::new()
+        .with_setting("limits.events_per_minute_per_user", 1)
+        .toml_tables(CHANNELS)
+        .start()
+        .await;
+    let emits = vec![json!({"room": "chat:a", "event": "note", "data": 1}); 100];
+    node.api_request("POST", "/api/v1/emit/batch", json!(emits))
+        .await;
+    let mut client = connect(&node, "withRequests").await;
+    let options = json!({"request": 1, "batch": 1, "all": true});
+    for _ in 0..50 {
+        client
+            .emit("subscribe:chat", json!([{"id": "a"}, options]))
+            .await;
+    }
+    let reply = request(&mut client, "chat", options).await;
+    assert_eq!(reply["error"]["code"], "rate_limited");
 }
 
 #[tokio::test]

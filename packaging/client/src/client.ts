@@ -23,6 +23,7 @@ export interface Client {
 export function connect(url: string, options: ConnectOptions = {}): Client {
   const { onError = logError } = options;
   const socket = io(url, { ...options, forceNew: true, retries: 0 });
+  if (!options.parser) liftParserLimits(socket);
   const observers = new Set<(status: Status) => void>();
   let status: Status = "connecting";
 
@@ -76,6 +77,12 @@ export function connect(url: string, options: ConnectOptions = {}): Client {
       socket.disconnect();
     },
   };
+}
+
+/** The node limits the size of events. One that the parser rejected would end every replay of its room. */
+function liftParserLimits(socket: Socket): void {
+  const { opts = {} } = (socket.io as unknown as { decoder: { opts?: Record<string, unknown> } }).decoder;
+  for (const name of Object.keys(opts)) if (name.startsWith("max")) opts[name] = Infinity;
 }
 
 function logError({ code, message, cause }: ClientError): void {

@@ -23,6 +23,7 @@ export class Login {
   private failures = 0;
   /** Timer of the next renewal or retry. */
   private timer?: ReturnType<typeof setTimeout>;
+  private isWaitingToRetry = false;
   /** Changes with the connection, so that a slow `getToken` cannot affect the next one. */
   private generation = 0;
   /** Whether `refresh` was called after the last call of `getToken`. */
@@ -44,11 +45,16 @@ export class Login {
 
   cancel(): void {
     this.generation++;
+    this.isWaitingToRetry = false;
     clearTimeout(this.timer);
   }
 
   /** Renews the token. Offline, the next connection does. */
   refresh(): Promise<void> {
+    if (this.isWaitingToRetry) {
+      this.cancel();
+      this.socket.connect();
+    }
     this.isOutdated = Boolean(this.options.getToken);
     const renewIfOutdated = (): Promise<void> | void => (this.isOutdated && this.socket.connected ? this.renew() : undefined);
     return (this.renewal = this.renewal.then(renewIfOutdated, renewIfOutdated));
@@ -94,6 +100,7 @@ export class Login {
   }
 
   private retry(maxDelayMs: number): void {
+    this.isWaitingToRetry = true;
     const delay = Math.min(1000 * 4 ** this.failures++, maxDelayMs);
     this.timer = setTimeout(() => this.socket.connect(), delay + Math.random() * 500);
   }

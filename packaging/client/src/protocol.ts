@@ -20,7 +20,7 @@ export interface RequestAck extends Ack {
   usesClaims?: boolean;
 }
 
-export type Reply = ({ ok: true } & RequestAck) | { ok: false; error: ClientError };
+export type Reply = ({ ok: true } & RequestAck) | { ok: false; error: ClientError; rooms?: string[] };
 
 export interface RoomEvent {
   name: string;

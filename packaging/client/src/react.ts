@@ -65,6 +65,7 @@ export function useSubscription<Events = unknown, Snapshot = unknown>(
 export function usePresence<Claims = Record<string, unknown>>(client: Client, channel: string, params: object | null): Presence<Claims> {
   const [lists, setLists] = useState<Lists<Claims>>(new Map());
   const [error, setError] = useState<ClientError>();
+  useEffect(() => setError(undefined), [client, params && subscriptionKey(channel, params, {})]);
   const status = useSubscription(client, channel, params, {
     onEvent: (name, data) => name.startsWith("presence:") && setLists((shown) => applyPresence(shown, name, data ?? {})),
     onReset: () => setLists(new Map()),

@@ -35,7 +35,7 @@ export class Subscription {
   private hasHistory = false;
   private dependsOnLogin = false;
   /** Code of the last refusal, until a request succeeds. */
-  private refusal?: string;
+  refusal?: string;
   private failures = 0;
   private loadFailures = 0;
   private load: "loading" | "live" | "retrying" = "loading";
@@ -57,6 +57,10 @@ export class Subscription {
     if (this.need === "check" || this.listener.isClosed) return { removed };
     if (this.need === "start") return { ...this.history, removed };
     return { offsets: Object.fromEntries([...this.rooms].map(([name, { offset }]) => [name, offset])), removed };
+  }
+
+  get lacksQuota(): boolean {
+    return this.refusal === "subscription_limit";
   }
 
   status(isConnected: boolean): SubscriptionStatus {
@@ -99,7 +103,11 @@ export class Subscription {
   }
 
   handleFreedQuota(): void {
-    if (this.refusal === "subscription_limit") this.dueAt = 0;
+    if (this.lacksQuota) this.dueAt = 0;
+  }
+
+  postpone(): void {
+    this.dueAt = retryTime(this.failures++);
   }
 
   handleAck({ states, history, usesClaims, ...ack }: RequestAck, events: RoomEvent[]): void {

@@ -30,6 +30,8 @@ export class Subscriptions {
   /** The rooms of each unacknowledged leave. */
   private readonly leaves = new Set<string[]>();
   private readonly sendOfflineEmits: () => void;
+  /** Subscriptions that have waited for an answer since the connection began. */
+  private restoring: Subscription[] = [];
   private lastRequest = 0;
   private batch = { number: 0, size: 0 };
   private pausedUntil = 0;
@@ -40,8 +42,8 @@ export class Subscriptions {
 
   constructor(
     private readonly socket: Socket,
-    /** Called whenever no request is in flight. */
-    private readonly onIdle: () => void,
+    /** Called once the subscriptions from before the connection are answered. */
+    private readonly onRestored: () => void,
   ) {
     this.sendOfflineEmits = holdOfflineEmits(socket);
     socket.onAny((name, ...args) => this.route(parseEvent(String(name), args)));
@@ -70,6 +72,7 @@ export class Subscriptions {
     if (!this.socket.recovered) this.joined.clear();
     this.pausedUntil = this.leavesPausedUntil = 0;
     this.forEach((subscription) => subscription.handleConnect(this.socket.recovered, isSameLogin));
+    this.restoring = [...this.all];
   }
 
   handleDisconnect(): void {
@@ -115,9 +118,10 @@ export class Subscriptions {
     const now = performance.now();
     if (this.socket.connected) this.sendDue(now);
     for (const it of [...this.all]) it.listener.setStatus(it.status(this.socket.connected));
-    if (!this.socket.connected || this.requests.size) return;
-    if (now >= this.pausedUntil) this.sendOfflineEmits();
-    this.onIdle();
+    this.restoring = this.restoring.filter((it) => it.need && it.dueAt === 0 && !it.listener.isClosed);
+    if (!this.socket.connected) return;
+    if (this.restoring.length === 0) this.sendOfflineEmits();
+    if (this.restoring.length === 0 || now < this.pausedUntil) this.onRestored();
   }
 
   private sendDue(now: number): void {
@@ -126,7 +130,12 @@ export class Subscriptions {
     const sent = new Set([...this.requests.values()].flatMap((request) => request.subscriptions));
     const waiting = [...this.all].filter((it) => it.need && !sent.has(it));
     const groups = new Map<string, Subscription[]>();
-    for (const subscription of waiting.filter(({ dueAt }) => now >= Math.max(dueAt, this.pausedUntil))) {
+    const isDue = ({ dueAt }: Subscription): boolean => now >= Math.max(dueAt, this.pausedUntil);
+    // One request finds out whether there is quota again.
+    const polling = waiting.filter((it) => it.lacksQuota && it.dueAt > 0 && isDue(it));
+    polling.splice(Math.floor(Math.random() * polling.length), 1);
+    for (const subscription of polling) subscription.postpone();
+    for (const subscription of waiting.filter(isDue)) {
       const key = JSON.stringify([subscription.key, subscription.need, subscription.options]);
       groups.set(key, [...(groups.get(key) ?? []), subscription]);
     }
@@ -174,13 +183,15 @@ export class Subscriptions {
   }
 
   private handleReply({ need, subscriptions, events, left, hasOldLogin }: Request, reply: Reply): void {
-    if (reply.ok) for (const room of reply.rooms ?? []) this.joined.add(room);
-    else if (reply.error.code === "rate_limited") this.pausedUntil = endOfPause(reply.error);
+    for (const room of reply.rooms ?? []) this.joined.add(room);
+    if (!reply.ok && reply.error.code === "rate_limited") this.pausedUntil = endOfPause(reply.error);
     // A subscription that gets no answer here is sent again.
     for (const subscription of subscriptions.filter((it) => it.need === need)) {
+      const wasPolling = subscription.lacksQuota && subscription.dueAt > 0;
       if (!reply.ok) subscription.handleRefusal(reply.error);
       else if (!reply.states) subscription.handleRefusal(UNSUPPORTED);
       else if (!reply.rooms.some((room) => left.has(room))) subscription.handleAck(reply, events);
+      if (wasPolling && !subscription.refusal) this.forEach((it) => it.handleFreedQuota());
       if (hasOldLogin) subscription.handleNewLogin();
     }
   }

@@ -450,6 +450,22 @@ check("a late listener does not get a deleted value", async (defer) => {
   await watch(client, "price", { id: "ac" }).next("ready");
 });
 
+check("events beyond the stock parser's limits are replayed", async (defer) => {
+  const numbers = [...Array(120).keys()];
+  await node.api("POST", "/emit", { room: "chat:ad", event: "note", args: numbers });
+  await watch(open(defer, "ad"), "chat", { id: "ad" }, { all: true }).next(...numbers, "ready");
+});
+
+check("refresh ends the wait after an expired token", async (defer) => {
+  let expiresIn = -60;
+  const client = open(defer, "ae", { getToken: () => hs256({ sub: "ae" }, { expiresIn }).token });
+  await new Promise((resolve) => client.socket.once("connect_error", resolve));
+  expiresIn = 3600;
+  await client.refresh();
+  assert.ok(client.socket.active);
+  await waitForEqual(() => client.status, "live");
+});
+
 check("an older node is reported, and an upgraded one is then used", async (defer) => {
   const older = new Server(0);
   defer(() => older.close());

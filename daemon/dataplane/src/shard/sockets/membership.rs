@@ -102,6 +102,7 @@ impl SocketTable {
         }
         if let Some(socket) = self.get_mut(key) {
             let buffer = socket.snapshot_buffer.get_or_insert_default();
+            buffer.list_room = socket.sends_requests.then(|| socket.id.clone());
             buffer.add_pending_snapshot(snapshot_id, rooms, work);
         }
         snapshot_id

@@ -23,6 +23,9 @@ pub(crate) struct SnapshotBuffer {
     buffered_emits: Vec<Arc<EncodedEmit>>,
     /// Whether a recoverable emit waits for another room's snapshot.
     has_unrelated_emit: bool,
+    /// The socket's own room, if live emits must not overtake the presence lists that go there.
+    pub(super) list_room: Option<Arc<str>>,
+    has_list: bool,
     total_bytes: usize,
     charge: QueueCharge,
 }
@@ -83,8 +86,13 @@ impl SnapshotBuffer {
         match emit.delivery_mode {
             DeliveryMode::Recoverable { .. } => true,
             DeliveryMode::Live if self.has_unrelated_emit => true,
-            _ => self.awaits_snapshot(emit),
+            _ => self.awaits_snapshot(emit) || self.follows_list(emit),
         }
+    }
+
+    /// Returns whether an emit may change a presence list that waits for another room's request.
+    pub(crate) fn follows_list(&self, emit: &EncodedEmit) -> bool {
+        self.has_list && matches!(emit.delivery_mode, DeliveryMode::Live)
     }
 
     /// Returns whether the snapshot of one of an emit's own rooms is pending.
@@ -112,6 +120,7 @@ impl SnapshotBuffer {
     pub(crate) fn take_emits(&mut self) -> Vec<Arc<EncodedEmit>> {
         self.total_bytes = 0;
         self.has_unrelated_emit = false;
+        self.has_list = false;
         self.charge.set(0);
         drop_superseded_values(std::mem::take(&mut self.buffered_emits))
     }
@@ -124,6 +133,10 @@ impl SnapshotBuffer {
     pub(crate) fn push(&mut self, emit: Arc<EncodedEmit>) {
         self.total_bytes += total_websocket_len(emit.encoded_event.frames_without_recovery());
         self.has_unrelated_emit |= !self.awaits_snapshot(&emit);
+        self.has_list |= self
+            .list_room
+            .as_ref()
+            .is_some_and(|it| emit.rooms.contains(it));
         self.buffered_emits.push(emit);
         self.charge
             .set(self.buffered_emits.capacity() * size_of::<Arc<EncodedEmit>>());
@@ -230,6 +243,17 @@ mod tests {
         assert!(buffer.total_bytes > 0);
         assert_eq!(first_args_of(&buffer.complete_snapshot(1)), ["2"]);
         assert_eq!(buffer.total_bytes, 0);
+    }
+
+    #[test]
+    fn live_emits_stay_behind_a_presence_list() {
+        let mut buffer = buffer_with_pending_snapshots(&["a", "socket"]);
+        buffer.list_room = Some("socket".into());
+        for (room, n) in [("a", 1), ("socket", 2), ("a", 3)] {
+            buffer.push(make_emit(room, n, DeliveryMode::Live));
+        }
+        assert_eq!(first_args_of(&buffer.complete_snapshot(0)), ["1"]);
+        assert_eq!(first_args_of(&buffer.complete_snapshot(1)), ["2", "3"]);
     }
 
     #[test]

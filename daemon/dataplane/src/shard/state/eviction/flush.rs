@@ -67,7 +67,9 @@ impl ShardState {
             };
             let is_blocked = slot.is_some_and(|slot| blocked_slots.contains(&slot));
             let room = &*emit.rooms[0];
-            if buffer.awaits_snapshot(&emit) || is_blocked && !lost.contains(room) {
+            if buffer.awaits_snapshot(&emit)
+                || (is_blocked || buffer.follows_list(&emit)) && !lost.contains(room)
+            {
                 blocked_slots.extend(slot);
                 buffer.push(emit);
             } else if slot.is_some()

@@ -156,7 +156,12 @@ async fn answer_request(
     }
     let replayed = reads.iter().filter(|it| it.range.is_some());
     let replayed: Vec<_> = replayed.map(|it| it.room.clone()).collect();
+    let _permit;
     if !replayed.is_empty() {
+        _permit = match request.replay_permit.await {
+            Ok(permit) => permit,
+            Err(effects) => return Some(effects),
+        };
         reads = read_on_control_plane(state, key, reads).await?;
     }
     wait_for_removal_commit(state, key).await?;

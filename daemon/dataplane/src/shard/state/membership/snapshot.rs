@@ -10,7 +10,7 @@ use crate::{
     handler::Effect,
     shard::{
         keys::SocketKey,
-        state::{ShardState, effects::EffectOrigin},
+        state::{ShardState, deliver::CursorUpdate, effects::EffectOrigin},
     },
 };
 
@@ -66,7 +66,8 @@ impl ShardState {
         for emit in emits {
             // The client may have unsubscribed meanwhile.
             if self.is_in_any_room_of(key, &emit) {
-                self.deliver_to_socket(key.index, &emit);
+                // Not through the buffer, which would put it behind later emits.
+                self.send_emit(key.index, &emit, CursorUpdate::Advance);
             }
         }
     }
