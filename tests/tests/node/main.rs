@@ -72,6 +72,7 @@ mod socket_io;
 mod staging;
 mod startup;
 mod storage;
+mod subscriptions_model;
 mod systemd;
 mod systemd_units;
 mod tls;
