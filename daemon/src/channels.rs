@@ -225,7 +225,8 @@ impl ChannelHandler {
         request: RequestOptions,
     ) -> Result<EventOutcome, EventError> {
         let (namespace, name) = (context.socket.namespace, &*event.event.name);
-        if self.is_channel_event(namespace, name) {
+        // An event stream is read-only, so an unknown channel must not reach a hook as an event.
+        if self.is_channel_event(namespace, name) || context.socket.handshake.is_sse {
             self.handle_channel_event(context, event, request)
         } else if context.socket.login.is_some_and(Login::is_guest) {
             // A hook may rely on its events being from users.

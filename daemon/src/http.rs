@@ -12,6 +12,7 @@
 //! | `proxy_protocol` | the PROXY protocol header |
 //! | `first_request` | fast path for WebSocket handshakes, bypassing hyper |
 //! | `public`, `engine` | routing on the public listener; the Engine.IO endpoint |
+//! | `sse` | the endpoint for Server-Sent Events |
 //! | `admission` | asks a linked server whether a client may connect |
 //! | `client_options` | finds the options that apply to a client's request |
 //! | `upgrade` | WebSocket upgrades, and handing them to the right shard |
@@ -42,6 +43,7 @@ mod public_body;
 pub(crate) mod public_state;
 mod serve;
 pub mod site;
+mod sse;
 mod upgrade;
 pub(crate) mod webtransport;
 mod write_timeout;

@@ -266,6 +266,9 @@ settings! {
         /// URL path of Socket.IO on the public listener. The default matches that of the client
         /// libraries.
         path: String = "/socket.io/".into(), URL_PATH_TYPE;
+        /// URL path of Server-Sent Events on the public listener. Any other use of the same path
+        /// takes precedence.
+        sse_path: Option<String> = Some("/events".into()), OPTIONAL_URL_PATH_TYPE;
         /// The dist directory of an installed socket.io-client package. Its files are served as
         /// /socket.io/socket.io.js and so on.
         client_dir: Option<PathBuf> = None, OPTIONAL_DIR_PATH_TYPE;

@@ -219,6 +219,9 @@ pub struct Handshake {
     /// Whether the client's origin is unchecked, so that only a linked server may admit it.
     #[serde(skip)]
     pub is_limited_to_linked_namespaces: bool,
+    /// Whether the request is for Server-Sent Events.
+    #[serde(default, rename = "sse", skip_serializing_if = "std::ops::Not::not")]
+    pub is_sse: bool,
     /// Whether the client accepts recovery; `?recovery=0` opts out.
     #[serde(rename = "recovery")]
     pub accepts_recovery: bool,

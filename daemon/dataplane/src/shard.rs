@@ -29,6 +29,7 @@
 //! | `state` | `ShardState` | everything that a shard owns, and the operations on it |
 //! | `moving` | `MovableClient` | connections that a rebalance closes |
 //! | `thread` | `Shard` | the event loop |
+//! | `sse` | `SseClient` | connects and subscribes for an event stream |
 
 mod admin;
 pub mod command;
@@ -46,6 +47,7 @@ pub mod polling;
 mod recovery;
 mod rooms;
 mod sockets;
+pub mod sse;
 pub mod state;
 pub mod target;
 pub mod thread;

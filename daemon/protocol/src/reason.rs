@@ -10,11 +10,18 @@ pub enum Transport {
     WebSocket,
     /// WebTransport, which a shard sees as a WebSocket.
     WebTransport,
+    /// Server-Sent Events, which are not part of Engine.IO.
+    Sse,
 }
 
 impl Transport {
     /// All transports, in declaration order.
-    pub const ALL: [Self; 3] = [Self::Polling, Self::WebSocket, Self::WebTransport];
+    pub const ALL: [Self; 4] = [
+        Self::Polling,
+        Self::WebSocket,
+        Self::WebTransport,
+        Self::Sse,
+    ];
 
     /// Returns the transport's name in the Engine.IO protocol.
     pub fn name(self) -> &'static str {
@@ -22,6 +29,7 @@ impl Transport {
             Transport::Polling => "polling",
             Transport::WebSocket => "websocket",
             Transport::WebTransport => "webtransport",
+            Transport::Sse => "sse",
         }
     }
 }

@@ -22,7 +22,9 @@ use super::{
     forward_auth::{ForwardAuth, ForwardError, ForwardedCredentials},
     jwt::{JwtVerifier, MAX_TOKEN_BYTES, TokenError, VerifiedToken, strip_bearer_scheme},
 };
-use crate::auth::sessions::{AuthError, Authenticator, Identity, RejectionCode, rejection_error};
+use crate::auth::sessions::{
+    AuthError, Authenticator, Credentials, Identity, RejectionCode, rejection_error,
+};
 
 /// The header that may hold a token.
 const AUTHORIZATION_HEADER: &str = "authorization";
@@ -50,6 +52,8 @@ struct LoginMethods {
 /// How a client's credentials are checked.
 enum Method {
     Session,
+    /// An event stream's only credential, which may be a session id or the application's token.
+    SessionOrToken(String),
     Jwt(String),
     Forward(ForwardedCredentials),
     /// The cookies may hold tokens, a session, or a login of the application. The first valid one
@@ -163,7 +167,7 @@ impl Logins {
                 let verified = self.0.jwt.verify_with_secret(tokens.first()?, now_ms())?;
                 Ok(admit_external(self.check_token(verified).ok()?))
             }
-            Method::Forward(_) => return None,
+            Method::Forward(_) | Method::SessionOrToken(_) => return None,
         };
         Some(result.and_then(|client| self.check_user_id(client)))
     }
@@ -175,6 +179,9 @@ impl Logins {
     ) -> Result<AdmittedClient, AuthError> {
         let client = match self.choose_method(request) {
             Method::Session => self.authenticate_session(request).await?,
+            Method::SessionOrToken(token) => {
+                self.authenticate_session_or_token(request, &token).await?
+            }
             Method::Jwt(token) => admit_external(self.verify_token(&token).await?),
             Method::Forward(credentials) => {
                 admit_external(self.ask_application(credentials).await?)
@@ -193,6 +200,32 @@ impl Logins {
     ) -> Result<AdmittedClient, AuthError> {
         let (auth, cookie) = (auth_json(request), request.handshake.cookie.clone());
         self.admit_session(self.0.sessions.authenticate(auth, cookie, now_ms()).await)
+    }
+
+    /// Tries the session first, so that a valid session id does not reach the application.
+    async fn authenticate_session_or_token(
+        &self,
+        request: &ConnectRequest,
+        token: &str,
+    ) -> Result<AdmittedClient, AuthError> {
+        let credentials = Credentials {
+            session_id: Some(strip_bearer_scheme(token).to_owned()),
+            is_bearer: true,
+            ..Credentials::parse(auth_json(request), None)?
+        };
+        let session = self.0.sessions.verify_credentials(&credentials, now_ms());
+        let (session_error, forwarded) = match (
+            session.await,
+            self.method_for_token(token, &request.handshake),
+        ) {
+            (Err(error), Method::Forward(forwarded)) => (error, forwarded),
+            (session, _) => return self.admit_session(session),
+        };
+        match (self.ask_application(forwarded).await, session_error) {
+            // The session may be valid, so the client must not be rejected for good.
+            (Err(_), error @ AuthError::SessionLookupFailed(_)) => Err(error),
+            (result, _) => result.map(admit_external),
+        }
     }
 
     async fn authenticate_cookies(
@@ -267,6 +300,14 @@ impl Logins {
     }
 
     fn choose_method(&self, request: &ConnectRequest) -> Method {
+        let may_be_jwt = |token: &str| self.accepts_tokens() && token.split('.').count() == 3;
+        if request.handshake.is_sse
+            && self.0.sessions.requires_session()
+            && let (_, Some(token)) = explicit_credentials(request)
+            && !may_be_jwt(&token)
+        {
+            return Method::SessionOrToken(token);
+        }
         if !self.accepts_tokens() {
             return Method::Session;
         }
@@ -427,17 +468,21 @@ fn explicit_credentials(request: &ConnectRequest) -> (bool, Option<String>) {
     let header = || {
         let mut headers = request.handshake.auth_headers.iter();
         let (_, value) = headers.find(|(name, _)| name == AUTHORIZATION_HEADER)?;
-        let (scheme, _) = value.split_once(' ')?;
-        TOKEN_SCHEMES
-            .iter()
-            .any(|it| scheme.eq_ignore_ascii_case(it))
-            .then(|| value.clone())
+        has_token_scheme(value).then(|| value.clone())
     };
     let has_session = session_id.is_some_and(|id| id.get() != "null");
     (
         has_session,
         token.filter(|token| !token.is_empty()).or_else(header),
     )
+}
+
+/// Returns whether the value of an `Authorization` header holds a token.
+pub(crate) fn has_token_scheme(value: &str) -> bool {
+    let (scheme, _) = value.split_once(' ').unwrap_or_default();
+    TOKEN_SCHEMES
+        .iter()
+        .any(|it| scheme.eq_ignore_ascii_case(it))
 }
 
 fn auth_json(request: &ConnectRequest) -> Option<&str> {

@@ -29,6 +29,8 @@ pub struct Credentials {
     pub user_id: Option<String>,
     /// Raw `Cookie` header of the handshake.
     pub cookie_header: Option<String>,
+    /// Whether `session_id` came as a bearer token, which needs no user id.
+    pub is_bearer: bool,
 }
 
 /// The authenticated user and session of a socket.
@@ -133,6 +135,11 @@ impl Authenticator {
     /// Creates an authenticator that trusts the claimed user id (`auth.mode = "none"`).
     pub fn allow_all() -> Self {
         Self(Arc::new(AuthenticatorMode::TrustClaimedUser))
+    }
+
+    /// Returns whether clients need a session, rather than being trusted.
+    pub(super) fn requires_session(&self) -> bool {
+        matches!(*self.0, AuthenticatorMode::RequireSession(_))
     }
 
     /// Authenticates a CONNECT from its raw JSON `auth` object and the handshake's `Cookie` header.
@@ -289,6 +296,7 @@ impl Credentials {
             session_id: parse_optional_string("sessionID", session_id)?,
             user_id: parse_optional_string("userId", user_id)?,
             cookie_header,
+            is_bearer: false,
         })
     }
 
@@ -300,7 +308,7 @@ impl Credentials {
         keyring: &CookieKeyring,
     ) -> Result<String, AuthError> {
         let id = match &self.session_id {
-            Some(_) if self.user_id.is_none() => {
+            Some(_) if self.user_id.is_none() && !self.is_bearer => {
                 return Err(missing_credentials_error("userId is"));
             }
             Some(id) => id.clone(),

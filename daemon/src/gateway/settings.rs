@@ -106,6 +106,7 @@ pub(super) fn public_listener_settings(
     public_state::PublicListenerSettings {
         transports: config.engine.transports,
         socket_io_path: config.listen.path.clone(),
+        sse_path: config.listen.sse_path.clone(),
         raw_engine_io_path: test_options.raw_engine_io_path,
         max_header_bytes: config.limits.header,
     }

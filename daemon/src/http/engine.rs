@@ -527,7 +527,7 @@ fn check_node_capacity(
 
 /// Checks the node's capacity and the per-address rate for a new connection. Returns its rate limit
 /// class.
-async fn check_connection_limits(
+pub(super) async fn check_connection_limits(
     ctx: &PublicConnectionContext,
     client: &ClientInfo,
 ) -> Result<HandshakeLimitStatus, Rejection> {
@@ -564,6 +564,20 @@ async fn check_connection_limits(
             rejection_log::log_rate_limited_ip(client.ip);
             Err(Rejection::RateLimited(wait.0))
         }
+    }
+}
+
+/// Builds the handshake of an event stream. It retains no URL, which may hold a credential.
+pub(super) fn build_sse_handshake<B>(
+    ctx: &PublicConnectionContext,
+    client: &ClientInfo,
+    request: &Request<B>,
+) -> Handshake {
+    Handshake {
+        is_sse: true,
+        url: None,
+        headers: None,
+        ..build_handshake(ctx, client, &EngineIoQuery::parse(None), request)
     }
 }
 
@@ -608,6 +622,7 @@ fn build_handshake<B>(
             .collect(),
         cookie,
         is_limited_to_linked_namespaces: client.origin_access == OriginAccess::LinkedNamespacesOnly,
+        is_sse: false,
         accepts_recovery: query.wants_state_recovery,
         url: keep_request.then(|| request.uri().to_string()),
         headers: keep_request.then(header_pairs),

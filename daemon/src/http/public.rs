@@ -21,6 +21,7 @@ use super::{
     public_body::PublicBody,
     public_state::{PublicConnectionContext, PublicListenerState},
     serve::RemoteEndpoint,
+    sse::{self, AcceptedStream},
     upgrade::UpgradeTarget,
 };
 use crate::{
@@ -103,19 +104,12 @@ pub(crate) async fn handle_request(
     if !verdict.is_allowed() {
         return match engine {
             Some(_) => engine::forbidden_response(&request),
-            None => error_response(
-                StatusCode::FORBIDDEN,
-                "forbidden",
-                "this origin is not allowed",
-            ),
+            None => forbidden_origin_response(),
         }
         .map(PublicBody::Full);
     }
     if request.method() == Method::OPTIONS && !verdict.is_forwarded() {
-        let mut reply = Response::new(Full::default());
-        *reply.status_mut() = StatusCode::NO_CONTENT;
-        verdict.add_preflight_headers(headers, reply.headers_mut());
-        return reply.map(PublicBody::Full);
+        return preflight_response(&verdict, headers).map(PublicBody::Full);
     }
     let mut reply = match engine {
         Some(raw) => engine::handle_request(ctx, &client, raw, request).await,
@@ -125,6 +119,52 @@ pub(crate) async fn handle_request(
     };
     verdict.add_cors_headers(reply.headers_mut());
     reply
+}
+
+/// Returns whether a request is for Server-Sent Events. Every other route takes precedence, as does
+/// the client of a server that has not linked yet.
+pub(super) fn is_sse_request<B>(state: &PublicListenerState, request: &Request<B>) -> bool {
+    let (path, endpoint) = (request.uri().path(), state.settings.sse_path.as_deref());
+    let mut fields = request.uri().query().unwrap_or_default().split('&');
+    endpoint.is_some_and(|it| it.trim_end_matches('/') == path.trim_end_matches('/'))
+        && matches!(
+            route_for_path(state, path),
+            Route::NotFound | Route::NodeStarting
+        )
+        && !fields.any(|it| it.starts_with("EIO="))
+}
+
+/// Handles a request for Server-Sent Events. With a stream, the response is only its head.
+pub(super) async fn handle_sse_request(
+    ctx: &PublicConnectionContext,
+    peer: RemoteEndpoint,
+    request: Request<Incoming>,
+) -> (Response<Full<Bytes>>, Option<Box<AcceptedStream>>) {
+    let (client, verdict) = check_origin(&ctx.listener_state, peer, request.headers());
+    if !verdict.is_allowed() {
+        return (forbidden_origin_response(), None);
+    }
+    if request.method() == Method::OPTIONS {
+        return (preflight_response(&verdict, request.headers()), None);
+    }
+    let (mut response, stream) = sse::handle_request(ctx, &client, request).await;
+    verdict.add_cors_headers(response.headers_mut());
+    (response, stream)
+}
+
+fn forbidden_origin_response() -> Response<Full<Bytes>> {
+    error_response(
+        StatusCode::FORBIDDEN,
+        "forbidden",
+        "this origin is not allowed",
+    )
+}
+
+fn preflight_response(verdict: &OriginVerdict, headers: &HeaderMap) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::default());
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    verdict.add_preflight_headers(headers, response.headers_mut());
+    response
 }
 
 /// Handles a WebSocket handshake from the fast path. Returns the response and, unless it is a

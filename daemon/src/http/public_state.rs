@@ -25,6 +25,8 @@ pub(crate) struct PublicListenerSettings {
     pub(crate) transports: EnabledTransports,
     /// URL path of Socket.IO. Starts and ends with `/`.
     pub(crate) socket_io_path: String,
+    /// URL path of Server-Sent Events, unless they are disabled.
+    pub(crate) sse_path: Option<String>,
     /// URL path of raw Engine.IO, for conformance tests only.
     pub(crate) raw_engine_io_path: Option<String>,
     /// Maximum size of a request head.

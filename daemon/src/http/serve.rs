@@ -2,7 +2,15 @@
 //! If the first request is a WebSocket handshake, it takes a fast path and reaches hyper only if it
 //! is rejected.
 
-use std::{cell::Cell, convert::Infallible, net::SocketAddr, pin::pin, time::Duration};
+use std::{
+    cell::Cell,
+    convert::Infallible,
+    future::{pending, poll_fn},
+    net::SocketAddr,
+    pin::{Pin, pin},
+    task::Poll,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -33,7 +41,7 @@ use super::{
     public,
     public_body::PublicBody,
     public_state::PublicConnectionContext,
-    upgrade::{self, UpgradeTarget},
+    upgrade::{self, Detach, UpgradeTarget},
     write_timeout::WriteTimeout,
 };
 use crate::acme;
@@ -235,6 +243,8 @@ async fn serve_tls(
 
 /// Serves HTTP with hyper. The first request head must arrive by `header_deadline`.
 /// `first_response` is the response to that request, if the fast path has already rejected it.
+///
+/// An event stream takes the connection from hyper, whose buffers it does not need.
 async fn serve_with_hyper<I>(
     ctx: &PublicConnectionContext,
     io: I,
@@ -242,10 +252,11 @@ async fn serve_with_hyper<I>(
     header_deadline: Instant,
     first_response: Option<Response<Full<Bytes>>>,
 ) where
-    I: Read + Write + Unpin + Send + 'static,
+    I: Detach + Read + Write + Unpin + Send + 'static,
 {
     let _charge = MemoryUse::Connections.charge(HTTP_CONNECTION_BYTES);
     let (first_response, got_request) = (Cell::new(first_response), Cell::new(false));
+    let accepted_stream = &Cell::new(None);
     let service = service_fn(|request| {
         got_request.set(true);
         let (ctx, first_response) = (ctx.clone(), first_response.take());
@@ -253,22 +264,43 @@ async fn serve_with_hyper<I>(
             let _request_guard = InFlightRequestGuard::new(&ctx.shard);
             Ok::<_, Infallible>(match first_response {
                 Some(response) => response.map(PublicBody::Full),
+                None if public::is_sse_request(&ctx.listener_state, &request) => {
+                    // Boxed, so that a pending poll does not carry this future's state.
+                    match Box::pin(public::handle_sse_request(&ctx, peer, request)).await {
+                        (response, None) => response.map(PublicBody::Full),
+                        (head, Some(stream)) => {
+                            accepted_stream.set(Some((head, stream)));
+                            pending().await
+                        }
+                    }
+                }
                 None => public::handle_request(&ctx, peer, request).await,
             })
         }
     });
-    let mut serving = pin!(
-        http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(IDLE_TIMEOUT)
-            .max_buf_size(ctx.listener_state.settings.max_header_bytes.max(8192))
-            .half_close(false)
-            .serve_connection(io, service)
-            .with_upgrades()
-    );
+    let mut connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(ctx.listener_state.settings.max_header_bytes.max(8192))
+        .half_close(false)
+        .serve_connection(io, service)
+        .with_upgrades();
+    let mut serving = pin!(poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
+        Poll::Ready(_) => Poll::Ready(None),
+        Poll::Pending => accepted_stream
+            .take()
+            .map_or(Poll::Pending, |it| Poll::Ready(Some(it))),
+    }));
     // hyper's own timeout only starts after the first read, so enforce the original deadline here.
     // Connection errors are ignored, since they affect only the client, which sees them itself.
-    if timeout_at(header_deadline, &mut serving).await.is_err() && got_request.get() {
-        let _ = serving.await;
+    let accepted = match timeout_at(header_deadline, &mut serving).await {
+        Ok(accepted) => accepted,
+        Err(_) if got_request.get() => serving.await,
+        Err(_) => None,
+    };
+    if let Some((head, stream)) = accepted
+        && let Some(parts) = connection.into_parts()
+    {
+        stream.start(head, parts.io.detach(&[]));
     }
 }

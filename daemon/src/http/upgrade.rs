@@ -204,28 +204,48 @@ fn detach_from_hyper(
     upgraded: Upgraded,
     per_message_deflate: Option<PerMessageDeflate>,
 ) -> Option<DetachedWebSocket> {
-    match upgraded.downcast::<TokioIo<WriteTimeout<PrefixedStream>>>() {
-        Ok(parts) => {
-            let PrefixedStream { prefix, stream } = parts.io.into_inner().into_inner();
-            let read_ahead_bytes = [&parts.read_buf[..], &prefix].concat();
-            Some(DetachedWebSocket {
-                stream: MovableTcpStream::RegisteredWithRuntime(stream),
-                tls: None,
-                read_ahead_bytes,
-                per_message_deflate,
-            })
-        }
+    let detached = match upgraded.downcast::<PlainIo>() {
+        Ok(parts) => parts.io.detach(&parts.read_buf),
         Err(upgraded) => {
-            let parts = upgraded
-                .downcast::<TokioIo<TlsStream<WriteTimeout<TcpStream>>>>()
-                .ok()?;
-            let (stream, tls) = parts.io.into_inner().into_inner();
-            Some(DetachedWebSocket {
-                stream: MovableTcpStream::RegisteredWithRuntime(stream.into_inner()),
-                tls: Some(Box::new(tls)),
-                read_ahead_bytes: parts.read_buf.into(),
-                per_message_deflate,
-            })
+            let parts = upgraded.downcast::<TlsIo>().ok()?;
+            parts.io.detach(&parts.read_buf)
+        }
+    };
+    Some(DetachedWebSocket {
+        per_message_deflate,
+        ..detached
+    })
+}
+
+type PlainIo = TokioIo<WriteTimeout<PrefixedStream>>;
+type TlsIo = TokioIo<TlsStream<WriteTimeout<TcpStream>>>;
+
+/// A connection that hyper has served, and that a shard can take over.
+pub(super) trait Detach {
+    /// Unwraps the stream. `read_ahead` is what hyper has read but not consumed.
+    fn detach(self, read_ahead: &[u8]) -> DetachedWebSocket;
+}
+
+impl Detach for PlainIo {
+    fn detach(self, read_ahead: &[u8]) -> DetachedWebSocket {
+        let PrefixedStream { prefix, stream } = self.into_inner().into_inner();
+        DetachedWebSocket {
+            stream: MovableTcpStream::RegisteredWithRuntime(stream),
+            tls: None,
+            read_ahead_bytes: [read_ahead, &prefix].concat(),
+            per_message_deflate: None,
+        }
+    }
+}
+
+impl Detach for TlsIo {
+    fn detach(self, read_ahead: &[u8]) -> DetachedWebSocket {
+        let (stream, tls) = self.into_inner().into_inner();
+        DetachedWebSocket {
+            stream: MovableTcpStream::RegisteredWithRuntime(stream.into_inner()),
+            tls: Some(Box::new(tls)),
+            read_ahead_bytes: read_ahead.into(),
+            per_message_deflate: None,
         }
     }
 }

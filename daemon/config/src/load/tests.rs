@@ -330,7 +330,7 @@ fn reports_errors_in_file() {
         (
             "[listen]\npubic = \"0.0.0.0:1\"",
             "listen.pubic: unknown; did you mean public? valid keys: public, private, redis, \
-             pubsub, quic, path, client_dir, insecure_private",
+             pubsub, quic, path, sse_path, client_dir, insecure_private",
         ),
         (
             "[lisen]",
@@ -483,7 +483,7 @@ fn reports_invalid_environment_variables() {
             "TIDINGS_LISTEN__PUBIC",
             "0.0.0.0:1",
             "listen.pubic (from TIDINGS_LISTEN__PUBIC): unknown; did you mean public? valid keys: \
-             public, private, redis, pubsub, quic, path, client_dir, insecure_private",
+             public, private, redis, pubsub, quic, path, sse_path, client_dir, insecure_private",
         ),
         (
             "TIDINGS_FROBNICATE",

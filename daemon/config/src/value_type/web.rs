@@ -73,6 +73,15 @@ pub(crate) const URL_PATH_TYPE: ValueType<String> = parse_validated_string!(
     is_url_path
 );
 
+pub(crate) const OPTIONAL_URL_PATH_TYPE: ValueType<Option<String>> = optional_value_type!(
+    "a path such as \"/events\", but not / itself, or \"\" for none",
+    |text| {
+        let with_slash = format!("{}/", text.strip_suffix('/').unwrap_or(text));
+        let is_valid = is_url_path(&with_slash) && text.bytes().all(|it| it.is_ascii_graphic());
+        is_valid.then(|| text.to_owned()).ok_or_invalid_value()
+    }
+);
+
 pub(crate) const COOKIE_NAME_TYPE: ValueType<String> = parse_validated_string!(
     "a cookie name of letters, digits and any of !#$%&'*+-.^_`|~",
     |name| name.bytes().all(is_http_token_char)

@@ -89,6 +89,7 @@ mod tests {
             secure: true,
             cookie: Some("connect.sid=secret".into()),
             is_limited_to_linked_namespaces: false,
+            is_sse: false,
             accepts_recovery: true,
             url: Some("/socket.io/?EIO=4&transport=websocket&token=secret".into()),
             headers: Some(vec![

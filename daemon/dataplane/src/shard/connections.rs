@@ -26,7 +26,7 @@ use crate::{
     transport::reader::DecoderPool,
 };
 
-pub use self::connection::HandshakeLimitStatus;
+pub use self::{connection::HandshakeLimitStatus, transport::SseOpenError};
 pub(super) use self::{
     connection::{Connection, OutboxLimits, QueueError},
     pace::MIN_LAG_BYTES,

@@ -57,6 +57,7 @@ impl SocketInfo {
     /// Returns the connection's current transport.
     pub fn transport(&self) -> Transport {
         match self.is_webtransport {
+            _ if self.handshake.is_sse => Transport::Sse,
             true => Transport::WebTransport,
             false => self.legacy_transport,
         }
@@ -66,6 +67,8 @@ impl SocketInfo {
     pub(super) fn encode_transport(transport: Transport) -> (Transport, bool) {
         match transport {
             Transport::WebTransport => (Transport::WebSocket, true),
+            // The handshake tells newer nodes the difference.
+            Transport::Sse => (Transport::Polling, false),
             Transport::Polling | Transport::WebSocket => (transport, false),
         }
     }

@@ -274,6 +274,21 @@ impl Outbox {
         frames
     }
 
+    /// Takes the next packet, for a transport that rewrites it and calls `add_sent_bytes`.
+    pub(super) fn take_packet(&mut self) -> Option<OutgoingFrame> {
+        let item = self.pop()?;
+        self.reset_if_empty();
+        match item {
+            OutboxItem::Packet(frame) => Some(frame),
+            OutboxItem::WebSocketBytes(_) | OutboxItem::Replay(_) => None,
+        }
+    }
+
+    /// Counts bytes that were written for packets from `take_packet`.
+    pub(super) fn add_sent_bytes(&mut self, bytes: usize) {
+        self.sent_bytes += bytes;
+    }
+
     /// Drops all entries except a partly written one, which the peer must receive in full.
     pub fn discard_unstarted_entries(&mut self) {
         self.entries

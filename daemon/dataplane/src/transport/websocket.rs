@@ -373,6 +373,18 @@ impl WebSocket {
         }
     }
 
+    /// Makes the stream fail once its output has been unacknowledged for `timeout`.
+    pub(super) fn set_delivery_timeout(&self, timeout: Duration) {
+        // Fails for a socket pair, whose peer cannot vanish unnoticed.
+        let _ = os::set_delivery_timeout((&self.stream).into(), timeout);
+    }
+
+    /// Waits until a blocked stream may accept more output.
+    pub(super) async fn wait_until_writable(&mut self) -> io::Result<()> {
+        self.write_blocked = false;
+        self.stream.writable().await
+    }
+
     /// Waits until the peer sends more data or closes.
     pub(crate) async fn wait_for_input(&self) {
         let _ = self.stream.peek(&mut [0]).await;
@@ -382,8 +394,7 @@ impl WebSocket {
     /// Closing with unread bytes would reset the stream and lose the final frames.
     pub(crate) async fn flush_and_close(mut self, mut outbox: Outbox) {
         while self.write_outbox(&mut outbox) == WriteStatus::Blocked {
-            self.write_blocked = false;
-            if self.stream.writable().await.is_err() {
+            if self.wait_until_writable().await.is_err() {
                 return;
             }
         }

@@ -39,6 +39,11 @@ pub fn configure_listener(listener: &TcpListener, max_unsent_bytes: u32) -> io::
     SockRef::from(listener).set_tcp_notsent_lowat(max_unsent_bytes)
 }
 
+/// Makes a TCP stream fail once its output has been unacknowledged for `timeout`.
+pub fn set_delivery_timeout(stream: SockRef<'_>, timeout: std::time::Duration) -> io::Result<()> {
+    stream.set_tcp_user_timeout(Some(timeout))
+}
+
 /// Accepts one connection as a non-blocking stream with `TCP_NODELAY`.
 pub fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;

@@ -33,6 +33,14 @@ pub fn configure_listener(listener: &TcpListener, _max_unsent_bytes: u32) -> io:
     listener.set_nonblocking(true)
 }
 
+/// Does nothing, so the system's limit on retransmissions applies.
+pub fn set_delivery_timeout(
+    _stream: socket2::SockRef<'_>,
+    _timeout: std::time::Duration,
+) -> io::Result<()> {
+    Ok(())
+}
+
 /// Accepts one connection as a non-blocking stream with `TCP_NODELAY`.
 pub fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     let (stream, peer) = listener.accept()?;

@@ -307,6 +307,11 @@ impl ConnectionStateMachine {
             out.push(Action::CloseUpgradeProbe);
         }
         match self.heartbeat {
+            HeartbeatState::NextPingAt(at) if at <= now && self.transport == Transport::Sse => {
+                // The client cannot answer. If it is gone, TCP fails to deliver the ping.
+                self.heartbeat = HeartbeatState::NextPingAt(now + timing.ping_interval);
+                out.push(Action::SendPing);
+            }
             HeartbeatState::NextPingAt(at) if at <= now => {
                 // Count from the scheduled time, so that a late timer does not extend the timeout.
                 self.heartbeat = HeartbeatState::AwaitingPongUntil(at + timing.ping_timeout);

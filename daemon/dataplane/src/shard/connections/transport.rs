@@ -2,9 +2,11 @@
 //!
 //! A transport is either HTTP polling or a *stream*: a WebSocket, or a WebTransport session, which
 //! reaches the shard as a WebSocket. During an upgrade, polling has a stream beside it as a probe.
+//! Server-Sent Events are a stream without input.
 
 mod closing_handshake;
 mod input;
+mod sse_reply;
 mod teardown;
 mod upgrade;
 
@@ -20,12 +22,15 @@ use crate::{
     handler::Handshake,
     transport::{
         outbox::Outbox,
+        sse::SseStream,
         websocket::{DetachedWebSocket, WebSocket, WriteStatus},
     },
 };
 
+pub use self::sse_reply::SseOpenError;
 pub(crate) use self::{
     input::{DecodedMessage, MessageContent, PendingPost, StreamInput, StreamRead, UnreadInput},
+    sse_reply::SseReplySender,
     teardown::{ClosedConnection, ClosingTransports},
 };
 
@@ -36,6 +41,9 @@ pub(super) struct ClientTransport(TransportState);
 enum TransportState {
     Polling(Polling),
     Stream(Box<WebSocket>),
+    /// An event stream whose response has not started.
+    OpeningSse(SseReplySender),
+    Sse(Box<SseStream>),
 }
 
 #[derive(Default)]
@@ -88,6 +96,12 @@ impl ClientTransport {
         self.stream().is_some()
     }
 
+    /// Returns whether the outbox is written as it is, with its WebSocket headers.
+    #[inline]
+    pub(super) fn is_websocket(&self) -> bool {
+        matches!(self.0, TransportState::Stream(_))
+    }
+
     /// Returns whether a close frame was queued, after which nothing may be sent.
     #[inline]
     pub(super) fn is_closing(&self) -> bool {
@@ -105,6 +119,8 @@ impl ClientTransport {
     pub(super) fn is_writable(&self) -> bool {
         match &self.0 {
             TransportState::Stream(websocket) => !websocket.is_write_blocked(),
+            TransportState::Sse(stream) => !stream.socket.is_write_blocked(),
+            TransportState::OpeningSse(_) => false,
             TransportState::Polling(polling) => polling.pending_poll.is_some(),
         }
     }
@@ -129,6 +145,8 @@ impl ClientTransport {
         };
         match &mut self.0 {
             TransportState::Stream(websocket) => outcome.is_alive = websocket.flush(outbox),
+            TransportState::Sse(stream) => outcome.is_alive = stream.flush(outbox),
+            TransportState::OpeningSse(_) => {}
             TransportState::Polling(polling) => {
                 if !outbox.is_empty()
                     && let Some(limits) = response_limits()
@@ -146,6 +164,9 @@ impl ClientTransport {
 
     /// Writes to a stream even if it is not reported as writable. Returns `false` if it is broken.
     pub(super) fn write_now(&mut self, outbox: &mut Outbox) -> bool {
+        if let TransportState::Sse(stream) = &mut self.0 {
+            return stream.write_now(outbox);
+        }
         self.stream_mut()
             .is_none_or(|it| it.write_outbox(outbox) != WriteStatus::StreamFailed)
     }
@@ -161,7 +182,8 @@ impl ClientTransport {
     fn stream(&self) -> Option<&WebSocket> {
         match &self.0 {
             TransportState::Stream(websocket) => Some(websocket),
-            TransportState::Polling(_) => None,
+            TransportState::Sse(stream) => Some(&stream.socket),
+            TransportState::Polling(_) | TransportState::OpeningSse(_) => None,
         }
     }
 
@@ -169,7 +191,8 @@ impl ClientTransport {
     fn stream_mut(&mut self) -> Option<&mut WebSocket> {
         match &mut self.0 {
             TransportState::Stream(websocket) => Some(websocket),
-            TransportState::Polling(_) => None,
+            TransportState::Sse(stream) => Some(&mut stream.socket),
+            TransportState::Polling(_) | TransportState::OpeningSse(_) => None,
         }
     }
 
@@ -177,7 +200,7 @@ impl ClientTransport {
     fn polling(&self) -> Option<&Polling> {
         match &self.0 {
             TransportState::Polling(polling) => Some(polling),
-            TransportState::Stream(_) => None,
+            _ => None,
         }
     }
 
@@ -185,7 +208,7 @@ impl ClientTransport {
     fn polling_mut(&mut self) -> Option<&mut Polling> {
         match &mut self.0 {
             TransportState::Polling(polling) => Some(polling),
-            TransportState::Stream(_) => None,
+            _ => None,
         }
     }
 }

@@ -21,7 +21,7 @@ impl Socket {
     /// Returns the variant of an event's frames that the socket's client needs.
     #[inline]
     pub(crate) fn frames_of<'a>(&self, event: &'a EncodedEvent) -> &'a [Frame] {
-        match self.has_recovery_record() {
+        match self.has_recovery_record() && !self.is_sse {
             true => event.frames_for_recovery_clients(),
             false => event.frames_without_recovery(),
         }

@@ -54,6 +54,8 @@ pub(crate) struct Socket {
     pub(crate) wants_room_names: bool,
     /// Whether the client has opted in to numbered requests. Implies `wants_room_names`.
     pub(crate) sends_requests: bool,
+    /// Whether the client reads an event stream, and so acknowledges nothing and needs no padding.
+    pub(crate) is_sse: bool,
     /// Progress of the socket's admission.
     pub(crate) connect_phase: ConnectPhase,
     /// Additional state of a socket whose namespace is served by a linked server.

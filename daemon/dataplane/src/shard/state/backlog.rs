@@ -57,14 +57,17 @@ impl ShardState {
     }
 
     /// Ends the sockets of a new connection with an error that follows its backlog, so that the
-    /// client does not reconnect. Closes an older connection as a slow reader.
+    /// client does not reconnect. Closes an older connection or an event stream as a slow reader.
     pub(super) fn handle_exceeded_backlog(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get(key) else {
             return;
         };
         log_rejection(Cause::Backlog, || connection.handshake().ip.to_string());
         let sockets: Vec<_> = connection.socket_indexes().collect();
-        if connection.age() > RECONNECT_LOOP_WINDOW || sockets.is_empty() {
+        if connection.age() > RECONNECT_LOOP_WINDOW
+            || sockets.is_empty()
+            || connection.handshake().is_sse
+        {
             connection.record_slow_reader(&mut self.counters);
             return self.close_connection(key, Reason::SlowReader);
         }

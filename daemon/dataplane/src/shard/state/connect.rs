@@ -395,6 +395,7 @@ impl ShardState {
             auth_payload,
             wants_room_names: extensions.wants_room_names,
             sends_requests: extensions.sends_requests,
+            is_sse: extensions.is_sse,
             connect_phase: ConnectPhase::NotYetAnnounced,
             linked_server_state,
         });

@@ -82,6 +82,7 @@ impl ShardState {
             self.deliver_to_socket(*index, emit);
             if let Some(socket) = self.sockets.get_by_index(*index)
                 && socket.receives(&emit.delivery_mode)
+                && !socket.is_sse
             {
                 sent.push(socket.id.clone());
             }
@@ -161,7 +162,9 @@ impl ShardState {
             }
         }
         let policy = drop_policy(&emit.delivery_mode);
-        if let DeliveryMode::AckRequested(call) = &emit.delivery_mode {
+        if let DeliveryMode::AckRequested(call) = &emit.delivery_mode
+            && !socket.is_sse
+        {
             socket.pending_acks.insert(call.packet_id, call.clone());
         }
         self.counters.delivery_count += 1;

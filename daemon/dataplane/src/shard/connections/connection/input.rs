@@ -17,13 +17,17 @@ use crate::{
         connections::{
             ConnectionTable, MessageContent, PendingPost, StreamInput,
             state_machine::PacketSource,
-            transport::{ClientTransport, DecodedMessage, StreamRead},
+            transport::{ClientTransport, DecodedMessage, SseReplySender, StreamRead},
         },
         keys::ConnectionKey,
         metrics::LocalCounters,
         timers::Timers,
     },
-    transport::{reader::WsMessage, websocket::DetachedWebSocket},
+    transport::{
+        reader::WsMessage,
+        sse::{SseResponse, SseStream},
+        websocket::DetachedWebSocket,
+    },
 };
 
 /// Bytes of pongs that an upgrade probe may queue beyond the outbox limit.
@@ -147,6 +151,28 @@ impl ConnectionTable {
         let id = self.next_stream_id();
         let connection = self.get_mut(key)?;
         connection.transport = ClientTransport::from_stream(id, detached).ok()?;
+        Some(id)
+    }
+
+    /// Sends a new connection's replies to `reply_tx` until `attach_sse` is called.
+    pub(crate) fn begin_sse(&mut self, key: ConnectionKey, reply_tx: SseReplySender) {
+        if let Some(connection) = self.get_mut(key) {
+            connection.transport = ClientTransport::opening_sse(reply_tx);
+        }
+    }
+
+    /// Like `attach_stream`, for an event stream.
+    pub(crate) fn attach_sse(
+        &mut self,
+        key: ConnectionKey,
+        detached: DetachedWebSocket,
+        response: SseResponse,
+    ) -> Option<u64> {
+        let id = self.next_stream_id();
+        let connection = self.get_mut(key)?;
+        let timeout = connection.options.timeouts.ping_timeout;
+        let stream = SseStream::start(id, detached, response, timeout).ok()?;
+        connection.transport = ClientTransport::from_sse_stream(stream);
         Some(id)
     }
 

@@ -34,6 +34,9 @@ impl Connection {
         counters: &mut LocalCounters,
     ) -> Result<(), QueueError> {
         counters.packets_out += frames.len() as u64;
+        if self.transport.divert_sse_replies(frames) {
+            return Ok(());
+        }
         let before = self.outbox.queued_bytes();
         let pushed = match frames {
             [frame] => {
@@ -198,7 +201,7 @@ impl Connection {
     /// Returns whether the transport can send several frames from one buffer.
     #[inline]
     pub(crate) fn accepts_coalesced_frames(&self) -> bool {
-        self.transport.is_stream()
+        self.transport.is_websocket()
     }
 
     /// Records that the connection is listed for a flush. Returns whether it already was.

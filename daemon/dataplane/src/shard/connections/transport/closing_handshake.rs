@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use tidings_protocol::reason::Reason;
 use tokio::{runtime::Handle, time::timeout};
 use tokio_util::task::TaskTracker;
 
-use crate::transport::{outbox::Outbox, websocket::WebSocket};
+use crate::transport::{outbox::Outbox, sse::SseStream, websocket::WebSocket};
 
 /// Maximum time for a client to read its final frames and close.
 const CLOSE_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -47,6 +48,24 @@ impl ClosingWebSockets {
         }
         let finish = async move {
             drop(timeout(CLOSE_HANDSHAKE_TIMEOUT, websocket.flush_and_close(outbox)).await)
+        };
+        self.tasks.spawn_on(finish, &self.runtime);
+    }
+
+    /// Like `close`, for an event stream, whose last event names the reason.
+    pub(super) fn close_sse(&self, mut stream: Box<SseStream>, outbox: Outbox, reason: Reason) {
+        stream.socket.wake_reader_task();
+        if stream.socket.resets_on_close() {
+            return;
+        }
+        let finish = async move {
+            drop(
+                timeout(
+                    CLOSE_HANDSHAKE_TIMEOUT,
+                    stream.flush_and_close(outbox, reason),
+                )
+                .await,
+            )
         };
         self.tasks.spawn_on(finish, &self.runtime);
     }

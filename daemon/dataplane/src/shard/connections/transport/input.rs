@@ -104,6 +104,7 @@ impl ClientTransport {
         cx: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Option<StreamRead> {
+        let is_read_only = matches!(self.0, TransportState::Sse(_));
         let (websocket, outbox, via) = self.find_stream(id, outbox)?;
         let mut received = Vec::new();
         let before = outbox.queued_bytes();
@@ -111,6 +112,12 @@ impl ClientTransport {
         let input = if is_paused && via == PacketSource::CurrentTransport {
             // `wake_reader` is called when the pause ends.
             StreamInput::Pending
+        } else if is_read_only {
+            // All that such a client sends is the end of its TCP stream or TLS session.
+            match websocket.poll_read(cx, buffer) {
+                Poll::Pending => StreamInput::Pending,
+                Poll::Ready(_) => StreamInput::Ended(Reason::TransportClose),
+            }
         } else if websocket.decode_read_ahead(decoders, outbox, &mut received) {
             StreamInput::Messages(received)
         } else {
@@ -234,6 +241,10 @@ impl ClientTransport {
             TransportState::Stream(websocket) => {
                 (&mut **websocket, outbox, PacketSource::CurrentTransport)
             }
+            TransportState::Sse(stream) => {
+                (&mut stream.socket, outbox, PacketSource::CurrentTransport)
+            }
+            TransportState::OpeningSse(_) => return None,
             TransportState::Polling(polling) => {
                 let probe = polling.probe.as_deref_mut()?;
                 (

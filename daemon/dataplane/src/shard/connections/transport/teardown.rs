@@ -10,7 +10,8 @@ use tidings_protocol::{
 use tokio::sync::oneshot;
 
 use super::{
-    ClientTransport, ResponseLimits, TransportState, closing_handshake::ClosingWebSockets,
+    ClientTransport, ResponseLimits, SseOpenError, TransportState,
+    closing_handshake::ClosingWebSockets,
 };
 use crate::transport::outbox::Outbox;
 
@@ -84,13 +85,15 @@ impl ClosingTransports {
         let close_code = sends_close_frame.then(|| reason.close_code_and_reason());
         let polling = match transport.0 {
             TransportState::Polling(polling) => polling,
+            TransportState::OpeningSse(reply_tx) => {
+                return drop(reply_tx.send(Err(SseOpenError::Closed(reason))));
+            }
+            TransportState::Sse(stream) => {
+                let outbox = final_stream_output(connection.outbox, reason);
+                return self.closing_websockets.close_sse(stream, outbox, reason);
+            }
             TransportState::Stream(websocket) => {
-                let mut outbox = connection.outbox;
-                // A slow reader would not read the backlog, and a replaced client gets it on its
-                // new connection.
-                if matches!(reason, Reason::SlowReader | Reason::Replaced) {
-                    outbox.discard_unstarted_entries();
-                }
+                let outbox = final_stream_output(connection.outbox, reason);
                 return self
                     .closing_websockets
                     .close(*websocket, outbox, close_code);
@@ -191,6 +194,15 @@ impl ClosingTransports {
         let closing = self.closing_websockets.clone();
         async move { closing.wait_until_closed().await }
     }
+}
+
+/// Returns the part of `outbox` that a closing stream still gets.
+fn final_stream_output(mut outbox: Outbox, reason: Reason) -> Outbox {
+    // A slow reader would not read the backlog, and a replaced client gets it on its new connection.
+    if matches!(reason, Reason::SlowReader | Reason::Replaced) {
+        outbox.discard_unstarted_entries();
+    }
+    outbox
 }
 
 /// Returns whether a client that is between polls should still receive its final packets.

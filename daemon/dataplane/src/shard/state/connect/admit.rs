@@ -70,6 +70,7 @@ pub(super) fn try_admit_without_waiting(
 pub(super) struct Extensions {
     pub(super) wants_room_names: bool,
     pub(super) sends_requests: bool,
+    pub(super) is_sse: bool,
 }
 
 /// Reads `withRooms` and `withRequests`. In a linked namespace, `auth` is the application's.
@@ -86,6 +87,7 @@ pub(super) fn requested_extensions(plane: &DataPlane, request: &ConnectRequest) 
     Extensions {
         wants_room_names: with_rooms || sends_requests,
         sends_requests,
+        is_sse: request.handshake.is_sse,
     }
 }
 

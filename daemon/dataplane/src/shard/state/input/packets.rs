@@ -25,7 +25,7 @@ use crate::{
 };
 
 impl ShardState {
-    pub(super) fn handle_engine_packet(
+    pub(in crate::shard) fn handle_engine_packet(
         &mut self,
         key: ConnectionKey,
         packet: Result<engine::Packet<'_>, DecodeError>,

@@ -1,0 +1,86 @@
+//! PURE: the id of a stream's events, with which its client resumes.
+//!
+//! ```text
+//! id = scope "." ( "end" / [ pid ] "." [ offset ] )
+//! ```
+//!
+//! The scope is a hash of what the stream has asked for, so that an id fits no other stream.
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use sha2::{Digest, Sha256};
+
+/// Maximum length of an id. Enough for an offset with a position in every slot.
+pub const MAX_ID_BYTES: usize = 10 << 10;
+
+const SCOPE_LEN: usize = 8;
+const END_MARKER: &str = "end";
+
+/// A well-formed id. It has only printable ASCII characters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EventId(String);
+
+impl EventId {
+    /// Returns the id without a position of the stream that `description` describes.
+    pub fn for_stream(description: &str) -> Self {
+        let hash = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(description));
+        Self(format!("{}..", &hash[..SCOPE_LEN]))
+    }
+
+    /// Parses a client's id. Its `pid` and offset are checked only by a recovery.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (scope, rest) = text.split_once('.')?;
+        let is_valid = text.len() <= MAX_ID_BYTES
+            && text.bytes().all(|byte| byte.is_ascii_graphic())
+            && scope.len() == SCOPE_LEN
+            && (rest == END_MARKER || rest.contains('.'));
+        is_valid.then(|| Self(text.to_owned()))
+    }
+
+    /// Returns the id as clients get it.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns whether both ids are of streams that asked for the same.
+    pub fn has_scope_of(&self, other: &Self) -> bool {
+        self.0[..SCOPE_LEN] == other.0[..SCOPE_LEN]
+    }
+
+    /// Returns whether the stream has ended for good.
+    pub fn is_final(&self) -> bool {
+        self.position() == END_MARKER
+    }
+
+    /// Returns the private session id of the socket to recover.
+    pub fn pid(&self) -> Option<&str> {
+        Some(self.position().split_once('.')?.0).filter(|it| !it.is_empty())
+    }
+
+    /// Returns the offset of the last recoverable event.
+    pub fn offset(&self) -> Option<&str> {
+        Some(self.position().split_once('.')?.1).filter(|it| !it.is_empty())
+    }
+
+    /// Moves to the start of a new socket. Without a `pid`, the id recovers nothing.
+    pub fn restart(&mut self, pid: Option<&str>) {
+        self.0.truncate(SCOPE_LEN + 1);
+        self.0.extend([pid.unwrap_or_default(), "."]);
+    }
+
+    /// Marks the stream as ended for good.
+    pub fn finish(&mut self) {
+        self.0.truncate(SCOPE_LEN + 1);
+        self.0.push_str(END_MARKER);
+    }
+
+    pub(super) fn set_offset(&mut self, offset: &str) {
+        if let Some(pid_len) = self.pid().map(str::len) {
+            self.0.truncate(SCOPE_LEN + pid_len + 2);
+            self.0.push_str(offset);
+        }
+    }
+
+    fn position(&self) -> &str {
+        &self.0[SCOPE_LEN + 1..]
+    }
+}

@@ -1,0 +1,243 @@
+//! The endpoint for Server-Sent Events: connects and subscribes as a Socket.IO client would, and
+//! then hands the TCP stream to the connection.
+//!
+//! **Invariant:** the response starts only when every subscription is acknowledged, and so is in
+//! the recovery record. Each id therefore restores the whole stream, and a failure has a status.
+
+mod credentials;
+mod query;
+mod response;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::{
+    HeaderMap, Method, Request, Response, StatusCode, Version,
+    body::{Body as _, Incoming},
+    header::{COOKIE, HeaderValue, TRANSFER_ENCODING},
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Value, json, value::RawValue};
+use tidings_dataplane::{
+    shard::sse::SseClient,
+    transport::{
+        sse::{EventId, MAX_ID_BYTES, SseEncoder, SseResponse},
+        websocket::DetachedWebSocket,
+    },
+};
+use tidings_protocol::reason::Reason;
+
+use self::{
+    query::StreamQuery,
+    response::{Refusal, event_stream_response, permanent_error_response, random_retry_delay},
+};
+use super::{
+    engine,
+    first_request::encode_response_head,
+    public::{ClientInfo, method_not_allowed_response},
+    public_state::PublicConnectionContext,
+};
+use crate::{json::to_json_text, node::NodePhase};
+
+/// Time allowed for connecting and subscribing. Proxies answer with 504 after a minute.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(50);
+
+/// A stream that only lacks its TCP connection.
+pub(super) struct AcceptedStream {
+    client: SseClient,
+    details: ConnectDetails,
+    encoder: SseEncoder,
+    is_chunked: bool,
+}
+
+/// A valid request for a stream.
+struct StreamRequest {
+    query: StreamQuery,
+    /// The id at which the stream is to start.
+    id: EventId,
+    /// Whether the client has presented an id, even if it was another stream's.
+    has_id: bool,
+}
+
+/// The argument of a stream's first event.
+#[derive(Default, Serialize)]
+struct ConnectDetails {
+    recovered: bool,
+    sid: String,
+    /// The acknowledgement of each channel.
+    subscriptions: BTreeMap<String, Box<RawValue>>,
+}
+
+#[derive(Deserialize)]
+struct ConnectReply {
+    sid: String,
+    pid: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct SubscribeReply {
+    ok: bool,
+    error: Option<Value>,
+}
+
+/// Handles a request from an allowed origin. With a stream, the response is only its head.
+pub(super) async fn handle_request(
+    ctx: &PublicConnectionContext,
+    client: &ClientInfo,
+    mut request: Request<Incoming>,
+) -> (Response<Full<Bytes>>, Option<Box<AcceptedStream>>) {
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        let message = "an event stream is read-only";
+        return (method_not_allowed_response("GET, HEAD", message), None);
+    }
+    let wanted = match StreamRequest::parse(ctx, &request) {
+        Ok(wanted) => wanted,
+        Err(message) => return (permanent_error_response("bad_request", &message), None),
+    };
+    let mut head = event_stream_response(Vec::new());
+    if wanted.id.is_final() {
+        *head.status_mut() = StatusCode::NO_CONTENT;
+    }
+    if wanted.id.is_final() || request.method() == Method::HEAD {
+        return (head, None);
+    }
+    if credentials::is_from_unchecked_origin(request.headers()) {
+        request.headers_mut().remove(COOKIE);
+    }
+    let opened = tokio::time::timeout(OPEN_TIMEOUT, wanted.open(ctx, client, &request)).await;
+    match opened.unwrap_or_else(|_| Err(Reason::Unavailable.into())) {
+        Ok(stream) => (head, Some(Box::new(stream))),
+        Err(refusal) => (refusal.into_response(wanted.id, wanted.has_id), None),
+    }
+}
+
+impl StreamRequest {
+    fn parse(ctx: &PublicConnectionContext, request: &Request<Incoming>) -> Result<Self, String> {
+        if !request.body().is_end_stream() {
+            return Err("the request must have no body".into());
+        }
+        let query = StreamQuery::parse(request.uri().query().unwrap_or_default())?;
+        let (handler, namespace) = (&ctx.listener_state.node.client_handler, &query.namespace);
+        if handler.is_namespace_linked(namespace) {
+            return Err(format!(
+                "the namespace {namespace:?} is linked, and has no event streams"
+            ));
+        }
+        if handler.namespace_rules(namespace).is_none() {
+            return Err(format!("there is no namespace {namespace:?}"));
+        }
+        let (presented, initial) = (presented_id(request.headers(), &query)?, query.initial_id());
+        Ok(Self {
+            has_id: presented.is_some(),
+            id: presented
+                .filter(|it| it.has_scope_of(&initial))
+                .unwrap_or(initial),
+            query,
+        })
+    }
+
+    async fn open(
+        &self,
+        ctx: &PublicConnectionContext,
+        info: &ClientInfo,
+        request: &Request<Incoming>,
+    ) -> Result<AcceptedStream, Refusal> {
+        if ctx.listener_state.node.phase() == NodePhase::Starting {
+            return Err(Reason::Unavailable.into());
+        }
+        let limit_status = engine::check_connection_limits(ctx, info).await?;
+        let handshake = engine::build_sse_handshake(ctx, info, request);
+        let namespace = self.query.namespace.clone();
+        let mut client = SseClient::open(ctx.shard.clone(), namespace, handshake, limit_status);
+        let auth = credentials::auth_payload(request.headers(), &self.query, &self.id);
+        let ConnectReply { sid, pid } = parse_reply(&client.connect(&auth).await?)?;
+        let recovered = pid.is_some() && pid.as_deref() == self.id.pid();
+        let mut details = ConnectDetails {
+            recovered,
+            sid,
+            ..Default::default()
+        };
+        let (mut id, mut outcome) = (self.id.clone(), Ok(()));
+        // A recovered socket has its rooms. Subscribing again would undo a removal.
+        if !recovered {
+            id.restart(pid.as_deref());
+            client.mark_socket_as_new();
+            outcome = self.subscribe(&mut client, &mut details).await;
+        }
+        match outcome.and_then(|()| Ok(client.check_socket()?)) {
+            Ok(()) => {}
+            // The stream delivers the backend's last events, and then ends.
+            Err(Refusal::Disconnected) if client.is_open() => {}
+            Err(refusal) => {
+                if matches!(&refusal, Refusal::Transient { reason, .. } if reason == "unavailable")
+                {
+                    // This takes the attempt off the address's limit.
+                    client.close(Reason::Unavailable);
+                }
+                return Err(refusal);
+            }
+        }
+        Ok(AcceptedStream {
+            client,
+            details,
+            encoder: SseEncoder::new(id, &self.query.until, random_retry_delay()),
+            is_chunked: request.version() != Version::HTTP_10,
+        })
+    }
+
+    /// Subscribes to one channel at a time, so that a retry adds at most one refused event.
+    async fn subscribe(
+        &self,
+        client: &mut SseClient,
+        details: &mut ConnectDetails,
+    ) -> Result<(), Refusal> {
+        for (channel, [params, history]) in &self.query.subscriptions {
+            let event = json!([format!("subscribe:{channel}"), params, history]).to_string();
+            let [ack]: [Box<RawValue>; 1] = parse_reply(&client.call(&event).await?)?;
+            if let SubscribeReply { ok: false, error } = parse_reply(ack.get())? {
+                let error = error.unwrap_or_default();
+                return Err(Refusal::from_subscription_error(
+                    channel,
+                    &error,
+                    self.has_id,
+                ));
+            }
+            details.subscriptions.insert(channel.clone(), ack);
+        }
+        Ok(())
+    }
+}
+
+impl AcceptedStream {
+    /// Starts the response on the connection that hyper has given up.
+    pub(super) fn start<B>(self, mut head: Response<B>, stream: DetachedWebSocket) {
+        if self.is_chunked {
+            head.headers_mut()
+                .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        let response = SseResponse {
+            head: encode_response_head(&head),
+            is_chunked: self.is_chunked,
+            connect_details: to_json_text(&self.details),
+            encoder: self.encoder,
+        };
+        self.client.start(stream, response);
+    }
+}
+
+/// Returns the client's id. The header wins, because `EventSource` keeps its first URL.
+fn presented_id(headers: &HeaderMap, query: &StreamQuery) -> Result<Option<EventId>, String> {
+    let header = headers.get("last-event-id").filter(|it| !it.is_empty());
+    let header = header.map(|it| it.to_str().unwrap_or_default());
+    let malformed = || {
+        format!("Last-Event-ID and resume must be an event's id, of at most {MAX_ID_BYTES} bytes")
+    };
+    let text = header.or(query.resume.as_deref());
+    text.map(|it| EventId::parse(it).ok_or_else(malformed))
+        .transpose()
+}
+
+fn parse_reply<T: DeserializeOwned>(json: &str) -> Result<T, Refusal> {
+    serde_json::from_str(json).map_err(|_| Reason::Unavailable.into())
+}
