@@ -198,7 +198,12 @@ async fn run_node(
     if let Some(quic) = quic {
         gateway.spawn_graceful_shutdown_task(quic.serve(gateway.shutdown_token()));
     }
-    redis.start(&gateway, accounts.api_keys(), &config);
+    redis.start(
+        &gateway,
+        accounts.api_keys(),
+        &config,
+        &api.refused_redis_commands,
+    );
     gateway.node().certificate.warn_if_invalid();
     spawn_mongo_change_streams(&config, &gateway);
     // Started only now, because the CA validates through the public listener.

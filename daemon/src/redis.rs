@@ -8,6 +8,8 @@
 //! | `replies` | keeps an emitter's replies in order |
 //! | `pubsub` | serves `listen.pubsub` |
 //! | `session` | authentication and protocol version of a connection |
+//! | `transaction` | the commands between `MULTI` and `EXEC` |
+//! | `refusals` | counts and logs refused commands |
 //! | `resp` | PURE: the RESP wire format |
 //! | `commands` | PURE: parsing of the commands that both ports support |
 //! | `message_pack` | PURE: conversion of MessagePack to JSON |
@@ -18,9 +20,11 @@ mod commands;
 mod emitter_message;
 mod message_pack;
 mod pubsub;
+mod refusals;
 mod replies;
 mod resp;
 mod session;
+mod transaction;
 
 use std::{sync::Arc, time::Duration};
 
@@ -41,6 +45,7 @@ use crate::{
     auth::keys::ApiKeys,
 };
 pub(crate) use pubsub::PubSubServer;
+pub(crate) use refusals::RefusedCommands;
 use resp::Reply;
 
 /// Idle time before TCP keepalive probes are sent.
@@ -83,6 +88,7 @@ pub(crate) struct RedisServer {
     /// Limits the number of large commands being read at once.
     large_command_permits: Semaphore,
     publish_error_log: PublishErrorLog,
+    refused_commands: Arc<RefusedCommands>,
 }
 
 impl RedisServer {
@@ -91,6 +97,7 @@ impl RedisServer {
         api_keys: ApiKeys,
         local_node: Arc<LocalNode>,
         max_event_bytes: usize,
+        refused_commands: Arc<RefusedCommands>,
     ) -> Self {
         Self {
             api_keys,
@@ -98,6 +105,7 @@ impl RedisServer {
             max_event_bytes,
             large_command_permits: Semaphore::new(MAX_CONCURRENT_LARGE_COMMANDS),
             publish_error_log: PublishErrorLog::default(),
+            refused_commands,
         }
     }
 

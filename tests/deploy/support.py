@@ -15,6 +15,7 @@ TIDINGS = Path(os.environ.get("TIDINGS", TARGET / "debug/tidings")).resolve()
 
 # Turns on every optional object of the chart.
 ALL_FEATURES = {
+    "pubsub": {"enabled": True},
     "trustedProxies": ["10.244.0.0/16", "fd00::/8"],
     "service": {"type": "LoadBalancer", "port": 80},
     "ingress": {

@@ -56,6 +56,15 @@ class Chart(unittest.TestCase):
         self.assertEqual(variables(objects)["TIDINGS_CLUSTER__SEEDS"], "tidings-headless.live.svc:7946")
         self.assertEqual(objects["StatefulSet", "tidings"]["spec"]["podManagementPolicy"], "Parallel")
 
+    def test_pubsub_is_optional_and_only_for_backends(self):
+        self.assertNotIn("pubsub", str(render()).lower())
+        objects = render({"pubsub": {"enabled": True, "port": 6379}})
+        port = objects["Service", "tidings-api"]["spec"]["ports"][-1]
+        ports = {it["name"]: it["containerPort"] for it in pod(objects)["containers"][0]["ports"]}
+        self.assertEqual(port["port"], 6379)
+        self.assertEqual(variables(objects)["TIDINGS_LISTEN__PUBSUB"], f"0.0.0.0:{ports[port['targetPort']]}")
+        self.assertNotIn("pubsub", str(objects["Service", "tidings"]))
+
     def test_pods_are_unprivileged_and_probed(self):
         spec = pod(render())
         [container] = spec["containers"]

@@ -7,6 +7,7 @@
 //! | `data_dir` | data directory, disk and store |
 //! | `history` | memory use of recoverable rooms |
 //! | `link` | presence of linked Socket.IO servers |
+//! | `redis` | commands that the Redis listeners have refused |
 //! | `hooks` | reachability of hook URLs |
 //! | `logins` | reachability of key sets and of the route for logins |
 //! | `ports` | listener addresses |
@@ -40,6 +41,7 @@ mod logins;
 mod machine;
 mod mongo;
 mod ports;
+mod redis;
 
 use finding::{Finding, Severity};
 
@@ -167,6 +169,7 @@ async fn run_checks(config: Config) -> Vec<Finding> {
     }
     findings.extend(history::check_history_memory(&context));
     findings.extend(link::check_linked_servers(&context));
+    findings.extend(redis::check_refused_commands(&context));
     findings.extend(hooks::check_hooks(&context).await);
     findings.extend(logins::check_logins(&context).await);
     let (cluster, mongo) = tokio::join!(

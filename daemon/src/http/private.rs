@@ -128,6 +128,8 @@ pub(crate) struct PrivateApi {
     metrics: ApiMetrics,
     /// Latest status report of each trader.
     trader_registry: traders::TraderRegistry,
+    /// Commands that the Redis listeners have refused.
+    pub(crate) refused_redis_commands: Arc<crate::redis::RefusedCommands>,
     /// URL path of Socket.IO on the public listener.
     socket_io_path: String,
     /// Whether the clients of linked namespaces need a session.
@@ -168,6 +170,7 @@ impl PrivateApi {
             idempotency_cache: IdempotencyCache::default(),
             metrics: ApiMetrics::default(),
             trader_registry: traders::TraderRegistry::default(),
+            refused_redis_commands: Arc::default(),
             socket_io_path: config.listen.path.clone(),
             linked_clients_need_session: !config.is_auth_left_to_linked_server()
                 && config.auth.mode != tidings_config::AuthMode::None,

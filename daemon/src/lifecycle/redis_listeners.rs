@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use crate::{
     auth::keys::ApiKeys,
     gateway::{self, Gateway, StartError},
-    redis::{PubSubServer, RedisServer},
+    redis::{PubSubServer, RedisServer, RefusedCommands},
 };
 
 pub(super) struct RedisListeners {
@@ -29,11 +29,21 @@ impl RedisListeners {
         [&self.emitters, &self.pubsub].map(|it| it.as_ref()?.local_addr().ok())
     }
 
-    pub(super) fn start(self, gateway: &Gateway, api_keys: &ApiKeys, config: &Config) {
+    pub(super) fn start(
+        self,
+        gateway: &Gateway,
+        api_keys: &ApiKeys,
+        config: &Config,
+        refused_commands: &Arc<RefusedCommands>,
+    ) {
         let (local_node, relay) = (&gateway.node().local_node, gateway.node().relay());
         if let Some(listener) = self.emitters {
-            let server =
-                RedisServer::new(api_keys.clone(), local_node.clone(), config.limits.api_body);
+            let server = RedisServer::new(
+                api_keys.clone(),
+                local_node.clone(),
+                config.limits.api_body,
+                refused_commands.clone(),
+            );
             gateway.spawn_graceful_shutdown_task(
                 Arc::new(server).serve(listener, gateway.shutdown_token()),
             );
@@ -43,6 +53,7 @@ impl RedisListeners {
                 api_keys: api_keys.clone(),
                 relay: relay.clone(),
                 memory_budget: local_node.memory_budget.clone(),
+                refused_commands: refused_commands.clone(),
                 max_backlog_bytes: config.link.queue,
             };
             // Redis clients cannot move to another node, so their outage must be short.

@@ -11,6 +11,7 @@ use tidings_dataplane::{
     hub::tail,
     hub::{EmitError, LocalNode, publish::PendingEmit},
     ingress::{
+        pubsub::Message,
         relay::linked_servers::InterServerMessage,
         sender::{OrderedSender, Submitted},
     },
@@ -24,11 +25,12 @@ use tokio::{
 
 use super::{
     RedisServer,
-    commands::{self, Command, Port},
+    commands::{self, Command, NOT_IN_TRANSACTION, Port},
     emitter_message::{self, EmitterAction},
     replies::{PendingReplies, PendingReply},
     resp::{self, ParsedCommand, Reply, SkippedCommand},
     session::{AUTH_TIMEOUT, Session},
+    transaction::Operation,
 };
 use crate::{accept_limit::ConnectionPermit, auth::keys::Scope};
 
@@ -67,6 +69,8 @@ pub(super) struct ClientConnection {
     replies: PendingReplies,
     /// Retry deadline for the most recently read commands.
     emit_retry_deadline: Instant,
+    /// Whether the first authentication is over. RESET does not undo that.
+    is_admitted: bool,
 }
 
 /// Result of starting a command: a reply, or the wait for one.
@@ -80,11 +84,16 @@ enum CommandOutcome {
 impl ClientConnection {
     pub(super) fn new(server: Arc<RedisServer>) -> Self {
         Self {
-            session: Session::new(Port::Emitters, server.api_keys.clone()),
+            session: Session::new(
+                Port::Emitters,
+                server.api_keys.clone(),
+                server.refused_commands.clone(),
+            ),
             sender: OrderedSender::with_node_retries(server.local_node.clone()),
             server,
             replies: PendingReplies::default(),
             emit_retry_deadline: Instant::now(),
+            is_admitted: false,
         }
     }
 
@@ -107,6 +116,7 @@ impl ClientConnection {
             return;
         }
         let _permit = permit.exempt_from_eviction();
+        self.is_admitted = true;
         // Commands pipelined after AUTH run only now, so that the authentication timeout cannot
         // interrupt them.
         if !self.execute_and_reply(&mut stream, &mut buffer).await {
@@ -115,7 +125,12 @@ impl ClientConnection {
         let server = self.server.clone();
         loop {
             if !buffer.holds_large_command() {
-                if !self.read_and_reply(&mut stream, &mut buffer, None).await {
+                let is_reset = !self.session.is_authenticated();
+                let deadline = is_reset.then(|| Instant::now() + AUTH_TIMEOUT);
+                if !self
+                    .read_and_reply(&mut stream, &mut buffer, deadline)
+                    .await
+                {
                     return;
                 }
                 continue;
@@ -218,14 +233,13 @@ impl ClientConnection {
         true
     }
 
-    /// Executes the buffered commands, stopping early after a successful authentication. Returns
+    /// Executes the buffered commands, stopping early after the first authentication. Returns
     /// `false` if the connection should close after their replies.
     async fn execute_buffered_commands(
         &mut self,
         stream: &mut TcpStream,
         buffer: &mut resp::CommandBuffer,
     ) -> bool {
-        let was_authenticated = self.session.is_authenticated();
         self.emit_retry_deadline = Instant::now() + EMIT_RETRY_TIMEOUT;
         // The key may have been revoked since the last read.
         if let Err(reply) = self.session.recheck_key().await {
@@ -238,7 +252,20 @@ impl ClientConnection {
                 .command_limits(MAX_ARGS, self.server.max_event_bytes);
             let outcome = match buffer.next_command(limits) {
                 Ok(Some(ParsedCommand::NameAndArgs(args))) if args.is_empty() => continue,
-                Ok(Some(ParsedCommand::NameAndArgs(args))) => self.execute_command(&args).await,
+                Ok(Some(ParsedCommand::NameAndArgs(args))) => {
+                    // Earlier replies must be encoded in the protocol version of their time.
+                    let may_switch_protocol = [b"hello", b"reset"]
+                        .iter()
+                        .any(|name| args[0].eq_ignore_ascii_case(*name));
+                    if may_switch_protocol
+                        && !self.write_replies_while(stream, |it| !it.is_empty()).await
+                    {
+                        return false;
+                    }
+                    self.execute_command(&args).await.unwrap_or_else(|error| {
+                        CommandOutcome::ReplyReady(self.session.refuse(&args, error))
+                    })
+                }
                 Ok(Some(ParsedCommand::Skipped(skipped))) => {
                     CommandOutcome::ReplyReady(self.reply_to_skipped_command(&skipped))
                 }
@@ -259,7 +286,7 @@ impl ClientConnection {
             {
                 return false;
             }
-            if !was_authenticated && self.session.is_authenticated() {
+            if !self.is_admitted && self.session.is_authenticated() {
                 break;
             }
             if count.is_multiple_of(COMMANDS_PER_YIELD) {
@@ -271,14 +298,19 @@ impl ClientConnection {
 
     /// Returns the reply to a command that was skipped. A PUBLISH is only logged, so that emitters
     /// that crash on errors continue with their next event.
-    fn reply_to_skipped_command(&self, skipped_command: &SkippedCommand) -> Reply {
+    fn reply_to_skipped_command(&mut self, skipped_command: &SkippedCommand) -> Reply {
         let RedisServer {
             max_event_bytes,
             publish_error_log,
             ..
         } = &*self.server;
         let bytes = skipped_command.total_bytes;
+        let command = [Bytes::from(skipped_command.name.clone())];
         match (&*skipped_command.name, skipped_command.arg_count) {
+            ("PUBLISH", 3) if self.session.transaction.is_open() => {
+                let error = "ERR the message exceeds limits.api_body, or arrived too slowly";
+                self.session.refuse(&command, error.into())
+            }
             ("PUBLISH", 3) if skipped_command.timed_out => {
                 let reason = format!(
                     "the message did not arrive within {} s",
@@ -286,33 +318,84 @@ impl ClientConnection {
                 );
                 publish_error_log.log_and_build_reply(&reason)
             }
-            ("PUBLISH", 3) => publish_error_log.log_and_build_reply(&format!(
-                "the message has {bytes} bytes, but limits.api_body allows {max_event_bytes}"
-            )),
-            (name, args) => Reply::Error(commands::oversized_command_error(name, args, bytes)),
+            ("PUBLISH", 3) => {
+                self.server
+                    .refused_commands
+                    .record(Port::Emitters, &command);
+                publish_error_log.log_and_build_reply(&format!(
+                    "the message has {bytes} bytes, but limits.api_body allows {max_event_bytes}"
+                ))
+            }
+            (name, args) => self.session.refuse(
+                &command,
+                commands::oversized_command_error(name, args, bytes),
+            ),
         }
     }
 
-    async fn execute_command(&mut self, args: &[Bytes]) -> CommandOutcome {
-        CommandOutcome::ReplyReady(
-            match commands::parse(Port::Emitters, args, self.session.is_authenticated()) {
-                Command::ImmediateReply(reply) => reply,
-                Command::Quit => return CommandOutcome::ReplyAndClose(Reply::SimpleString("OK")),
-                Command::Hello(hello) => self.session.hello(hello),
-                Command::Auth {
-                    password,
-                    requested_protocol,
-                } => self.session.auth(password, requested_protocol).await,
-                Command::Publish { channel, message } => {
-                    return self
-                        .publish(&String::from_utf8_lossy(&channel), &message)
-                        .await;
-                }
-            },
-        )
+    /// Starts or queues a command, or returns the error with which to refuse it.
+    async fn execute_command(&mut self, args: &[Bytes]) -> Result<CommandOutcome, String> {
+        let command = commands::parse(Port::Emitters, args, self.session.is_authenticated());
+        let transaction = &mut self.session.transaction;
+        let budget = &self.server.local_node.memory_budget;
+        Ok(CommandOutcome::ReplyReady(match command {
+            Command::ImmediateReply(Reply::Error(error)) => return Err(error),
+            Command::Quit => return Ok(CommandOutcome::ReplyAndClose(Reply::SimpleString("OK"))),
+            Command::Reset => self.session.reset(),
+            Command::Multi => transaction.begin(),
+            Command::Discard => transaction.discard(),
+            Command::Exec => return Ok(self.execute_transaction().await),
+            Command::ImmediateReply(reply) if transaction.is_open() => {
+                transaction.queue(Operation::Reply(reply), budget)?
+            }
+            Command::Publish(message) if transaction.is_open() => {
+                // An error from EXEC would come after other messages have been delivered.
+                parse_message(&message).map_err(|reason| parse_error(&message, &reason))?;
+                transaction.queue(Operation::Publish(message), budget)?
+            }
+            _ if transaction.is_open() => return Err(NOT_IN_TRANSACTION.into()),
+            Command::ImmediateReply(reply) => reply,
+            Command::Hello(hello) => self.session.hello(hello),
+            Command::Auth {
+                password,
+                requested_protocol,
+            } => self.session.auth(password, requested_protocol).await,
+            Command::Publish(message) => return Ok(self.publish(&message).await),
+        }))
     }
 
-    async fn publish(&mut self, channel: &str, message: &Bytes) -> CommandOutcome {
+    async fn execute_transaction(&mut self) -> CommandOutcome {
+        let (operations, charge) = match self.session.transaction.commit() {
+            Ok(queued) => queued,
+            Err(reply) => return CommandOutcome::ReplyReady(reply),
+        };
+        let mut outcomes = Vec::with_capacity(operations.len());
+        for operation in operations {
+            outcomes.push(match operation {
+                Operation::Publish(message) => self.publish(&message).await,
+                Operation::Reply(reply) => CommandOutcome::ReplyReady(reply),
+            });
+            if outcomes.len().is_multiple_of(COMMANDS_PER_YIELD) {
+                tokio::task::yield_now().await;
+            }
+        }
+        CommandOutcome::Pending(Box::pin(async move {
+            let mut replies = Vec::with_capacity(outcomes.len());
+            for outcome in outcomes {
+                replies.push(match outcome {
+                    CommandOutcome::Pending(reply) => reply.await,
+                    CommandOutcome::ReplyReady(reply) | CommandOutcome::ReplyAndClose(reply) => {
+                        reply
+                    }
+                });
+            }
+            drop(charge);
+            Reply::Array(replies)
+        }))
+    }
+
+    async fn publish(&mut self, message: &Message) -> CommandOutcome {
+        let channel = &*String::from_utf8_lossy(&message.channel);
         let RedisServer {
             local_node,
             publish_error_log,
@@ -321,14 +404,12 @@ impl ClientConnection {
         let report_failure = |reason: &str| {
             CommandOutcome::ReplyReady(publish_error_log.log_and_build_reply(reason))
         };
-        let parsed = emitter_message::parse_emitter_message(channel, message);
-        let action = match parsed.inspect_err(|it| tail::report_malformed("Redis message", it)) {
+        let action = match parse_message(message) {
             Ok(action) => action,
             // Channels without `#` come from python-socketio, which displays the error.
             Err(reason) if !channel.contains('#') => {
-                let reason =
-                    format!("ERR cannot parse the message on channel {channel:.80}: {reason}");
-                return CommandOutcome::ReplyReady(Reply::Error(reason));
+                let error = parse_error(message, &reason);
+                return CommandOutcome::ReplyReady(self.session.refuse(&["PUBLISH".into()], error));
             }
             Err(reason) => return report_failure(&reason),
         };
@@ -371,6 +452,17 @@ impl ClientConnection {
             }
         }
     }
+}
+
+fn parse_message(message: &Message) -> Result<EmitterAction, String> {
+    let channel = String::from_utf8_lossy(&message.channel);
+    emitter_message::parse_emitter_message(&channel, &message.payload)
+        .inspect_err(|it| tail::report_malformed("Redis message", it))
+}
+
+fn parse_error(message: &Message, reason: &str) -> String {
+    let channel = String::from_utf8_lossy(&message.channel);
+    format!("ERR cannot parse the message on channel {channel:.80}: {reason}")
 }
 
 /// Returns the application that an emitter's key selects. A default key selects none.

@@ -1,6 +1,7 @@
 //! PURE: parses the commands of both Redis ports, and replies to those that need no state.
 
 use bytes::Bytes;
+use tidings_dataplane::ingress::pubsub::Message;
 
 use super::resp::Reply;
 use crate::auth::keys::Scope;
@@ -8,8 +9,11 @@ use crate::auth::keys::Scope;
 /// Redis version to report. Some clients check it.
 const REDIS_VERSION: &str = "7.2.0";
 
+/// The error for a supported command that a transaction cannot hold.
+pub(super) const NOT_IN_TRANSACTION: &str = "ERR Command not allowed inside a transaction";
+
 /// The listener that a connection came to.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Port {
     /// `listen.redis`.
     Emitters,
@@ -18,6 +22,14 @@ pub(super) enum Port {
 }
 
 impl Port {
+    /// Returns the listener's key in `[listen]`.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Emitters => "redis",
+            Self::PubSub => "pubsub",
+        }
+    }
+
     /// Returns the scope that an API key needs.
     pub(super) fn scope(self) -> Scope {
         match self {
@@ -56,8 +68,16 @@ pub(super) enum Command {
     },
     /// HELLO without credentials, which asks for server information.
     Hello(RequestedProtocol),
-    /// PUBLISH.
-    Publish { channel: Bytes, message: Bytes },
+    /// PUBLISH or SPUBLISH.
+    Publish(Message),
+    /// MULTI, which opens a transaction.
+    Multi,
+    /// EXEC, which executes it.
+    Exec,
+    /// DISCARD, which drops it.
+    Discard,
+    /// RESET, which returns the connection to its initial state.
+    Reset,
     /// QUIT, which closes the connection.
     Quit,
 }
@@ -67,13 +87,21 @@ pub(super) enum Command {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RequestedProtocol(pub(super) Option<bool>);
 
-/// Parses a command. Before authentication, only AUTH, HELLO and QUIT are allowed.
+/// Parses a command. Before authentication, only AUTH, HELLO, RESET and QUIT are allowed.
 pub(super) fn parse(port: Port, args: &[Bytes], is_authenticated: bool) -> Command {
     let hint = port.hint();
     let text = |at: usize| args.get(at).map(|arg| String::from_utf8_lossy(arg));
     let name = text(0).unwrap_or_default().to_ascii_uppercase();
     let error = |message: String| Command::ImmediateReply(Reply::Error(message));
     let arity = || error(format!("ERR wrong number of arguments for '{name}'"));
+    let publish = |is_sharded| match args {
+        [_, channel, payload] => Command::Publish(Message {
+            is_sharded,
+            channel: channel.clone(),
+            payload: payload.clone(),
+        }),
+        _ => arity(),
+    };
     match &*name {
         "AUTH" => match (args.len(), text(args.len().saturating_sub(1))) {
             // The username is optional.
@@ -85,14 +113,14 @@ pub(super) fn parse(port: Port, args: &[Bytes], is_authenticated: bool) -> Comma
         },
         "HELLO" => parse_hello(port, args, is_authenticated),
         "QUIT" => Command::Quit,
+        "RESET" if args.len() == 1 => Command::Reset,
         _ if !is_authenticated => port.no_auth_error("Authentication required"),
-        "PUBLISH" => match args {
-            [_, channel, message] => Command::Publish {
-                channel: channel.clone(),
-                message: message.clone(),
-            },
-            _ => arity(),
-        },
+        "PUBLISH" => publish(false),
+        "SPUBLISH" if port == Port::PubSub => publish(true),
+        "MULTI" | "EXEC" | "DISCARD" | "RESET" if args.len() > 1 => arity(),
+        "MULTI" => Command::Multi,
+        "EXEC" => Command::Exec,
+        "DISCARD" => Command::Discard,
         "PING" => Command::ImmediateReply(match args.get(1) {
             Some(text) => Reply::BulkString(text.clone()),
             None => Reply::SimpleString("PONG"),

@@ -3,10 +3,14 @@
 //! | module | purpose |
 //! |---|---|
 //! | `executor` | executes the commands of one connection |
+//! | `queries` | the subcommands of `PUBSUB` |
+//! | `ordered_replies` | the replies that wait for a query |
 //! | `outbox` | its unsent replies and messages |
 
 mod executor;
+mod ordered_replies;
 mod outbox;
+mod queries;
 
 use std::{
     ops::ControlFlow,
@@ -32,6 +36,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    RefusedCommands,
     resp::{CommandBuffer, Reply},
     session::AUTH_TIMEOUT,
 };
@@ -60,6 +65,7 @@ pub(crate) struct PubSubServer {
     pub(crate) api_keys: ApiKeys,
     pub(crate) relay: Arc<ClusterRelay>,
     pub(crate) memory_budget: Arc<MemoryBudget>,
+    pub(crate) refused_commands: Arc<RefusedCommands>,
     /// Unsent output above which a connection is closed.
     pub(crate) max_backlog_bytes: usize,
 }
@@ -82,12 +88,13 @@ impl PubSubServer {
     ) {
         let address = stream.peer_addr().ok().map(tracing::field::display);
         let outbox = Arc::new(Outbox::new(self.memory_budget.clone()));
-        let executor = CommandExecutor::new(self.clone(), outbox.clone());
+        let mut executor = CommandExecutor::new(self.clone(), outbox.clone());
         let (mut input, output) = stream.split();
         let reading = async {
             shutdown
-                .run_until_cancelled(self.read_commands(&mut input, executor, permit))
+                .run_until_cancelled(self.read_commands(&mut input, &mut executor, permit))
                 .await;
+            executor.finish().await;
             outbox.close();
             sleep(CLOSE_TIMEOUT).await;
         };
@@ -114,7 +121,7 @@ impl PubSubServer {
     async fn read_commands(
         &self,
         input: &mut ReadHalf<'_>,
-        mut executor: CommandExecutor,
+        executor: &mut CommandExecutor,
         mut permit: ConnectionPermit,
     ) -> ControlFlow<()> {
         let mut buffer = CommandBuffer::default();
@@ -152,9 +159,10 @@ impl PubSubServer {
                     "OOM the node has reached limits.memory".into(),
                 ));
             }
-            // Both branches are cancel-safe.
+            // All branches are cancel-safe.
             tokio::select! {
                 read = read_more(input, &mut buffer) => read?,
+                () = executor.replies.send_oldest(), if executor.replies.is_waiting() => {}
                 _ = rechecks.tick() => executor.recheck_key().await?,
             }
         }

@@ -18,7 +18,7 @@ const MAX_COMMAND_OVERHEAD_BYTES: usize = 64 << 10;
 
 /// Size above which a command counts as large. Only a few large commands are read at once, across
 /// all connections.
-const LARGE_COMMAND_THRESHOLD_BYTES: usize = 64 << 10;
+pub(super) const LARGE_COMMAND_THRESHOLD_BYTES: usize = 64 << 10;
 
 /// Error for an oversized command when skipping is not allowed.
 const OVERSIZED_COMMAND_ERROR: &str = "too many arguments, or an argument is too long";

@@ -1,12 +1,18 @@
-//! The authentication and protocol version of a connection to either Redis port.
+//! The authentication, protocol version and transaction of a connection to either Redis port.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
+use bytes::Bytes;
 use tidings_common::clock::now_ms;
 
 use super::{
     commands::{self, Port, RequestedProtocol},
+    refusals::{RefusedCommands, is_handshake_probe},
     resp::{CommandLimits, Reply},
+    transaction::Transaction,
 };
 use crate::auth::keys::{ApiKeys, Scopes};
 
@@ -23,22 +29,30 @@ const UNAUTHENTICATED_LIMITS: CommandLimits = CommandLimits {
 pub(super) struct Session {
     port: Port,
     api_keys: ApiKeys,
+    refused_commands: Arc<RefusedCommands>,
     started_at: Instant,
     /// The API key, once the client has authenticated.
     api_key: Option<String>,
     pub(super) scopes: Scopes,
     pub(super) uses_resp3: bool,
+    pub(super) transaction: Transaction,
 }
 
 impl Session {
-    pub(super) fn new(port: Port, api_keys: ApiKeys) -> Self {
+    pub(super) fn new(
+        port: Port,
+        api_keys: ApiKeys,
+        refused_commands: Arc<RefusedCommands>,
+    ) -> Self {
         Self {
             port,
             api_keys,
+            refused_commands,
             started_at: Instant::now(),
             api_key: None,
             scopes: Scopes::NONE,
             uses_resp3: false,
+            transaction: Transaction::Closed,
         }
     }
 
@@ -56,6 +70,32 @@ impl Session {
                 skip_oversized: true,
             },
         }
+    }
+
+    /// Executes RESET.
+    pub(super) fn reset(&mut self) -> Reply {
+        *self = Self::new(
+            self.port,
+            self.api_keys.clone(),
+            self.refused_commands.clone(),
+        );
+        Reply::SimpleString("RESET")
+    }
+
+    /// Reports a refused command, aborts its transaction, and returns the reply.
+    pub(super) fn refuse(&mut self, command: &[Bytes], error: String) -> Reply {
+        let is_harmless = !self.transaction.is_open() && is_handshake_probe(command);
+        if self.is_authenticated() && !is_harmless {
+            self.refused_commands.record(self.port, command);
+        }
+        if matches!(command, [name, ..] if name.eq_ignore_ascii_case(b"exec")) {
+            self.transaction = Transaction::Closed;
+            return Reply::Error(format!(
+                "EXECABORT Transaction discarded because of: {error}"
+            ));
+        }
+        self.transaction.abort();
+        Reply::Error(error)
     }
 
     pub(super) fn hello(&mut self, RequestedProtocol(resp3): RequestedProtocol) -> Reply {

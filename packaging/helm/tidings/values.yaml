@@ -77,6 +77,10 @@ service:
 apiService:
   port: 8081
   annotations: {}
+# Redis publish and subscribe (listen.pubsub), as a further port of the backends' service.
+pubsub:
+  enabled: false
+  port: 6380
 
 ingress:
   enabled: false
@@ -84,8 +88,8 @@ ingress:
   # Keep the controller's idle timeout above 45 seconds.
   annotations: {}
   hosts: []
-  # To share a host with an application: [/socket.io, /auth]. Because of the dot, ingress-nginx then
-  # needs the path type ImplementationSpecific.
+  # To share a host with an application: [/socket.io, /events, /auth]. Because of the dot,
+  # ingress-nginx then needs the path type ImplementationSpecific.
   paths: [/]
   pathType: Prefix
   # Such as [{ secretName: live-tls, hosts: [live.example.com] }].

@@ -16,8 +16,8 @@ export class Connection {
     return connection;
   }
 
-  constructor(cleanup, { host }) {
-    this.socket = net.connect({ host, port: PORTS.pubsub, noDelay: true }).setEncoding("latin1");
+  constructor(cleanup, { host, port = PORTS.pubsub }) {
+    this.socket = net.connect({ host, port, noDelay: true }).setEncoding("latin1");
     this.socket.on("data", (text) => (this.input += text)).on("error", () => undefined);
     this.closed = new Promise((resolve) => this.socket.on("close", resolve));
     cleanup(() => this.socket.destroy());

@@ -33,11 +33,12 @@ check("random commands get the replies and messages that Redis gives", async (cl
       [2, () => [subscriber, random.pick(["PSUBSCRIBE", "PSUBSCRIBE", "PUNSUBSCRIBE"]), ...random.list(0, 5, pattern)]],
       [5, () => [publisher, random.pick(["PUBLISH", "PUBLISH", "SPUBLISH"]), channel(), payload()]],
       [1, () => [random.integer(0, 3), "PUBSUB", random.pick(["NUMSUB", "shardnumsub"]), ...random.list(0, 3, channel)]],
+      [1, () => [random.integer(0, 3), "PUBSUB", random.pick(["CHANNELS", "SHARDCHANNELS", "numpat"]), ...random.list(0, 2, pattern)]],
       [1, () => [random.integer(0, 3), ...random.pick([["PING"], ["PING", "\xff"], ["ECHO", "\xff"], ["SELECT", 1], ["SPUBLISH", "a"]])]],
     );
     const observe = async (side) => {
       const outputs = [await side[nth].run(command), ...(await Promise.all([side[0].run(), side[1].run()]))];
-      return outputs.map((output) => normalize(output, command.length === 1));
+      return outputs.map((output) => normalize(output, command.length === 1 || /CHANNELS/.test(command[1])));
     };
     const [expected, actual] = await Promise.all(sides.map(observe));
     assert.deepEqual({ step, command, output: actual }, { step, command, output: expected });

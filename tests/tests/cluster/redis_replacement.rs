@@ -17,6 +17,8 @@ async fn run(script: &str, args: &[&str]) {
 
 cases! {
     pubsub_replies_as_redis_does: run("pubsub/protocol.mjs", &[]),
+    transactions_work_and_refusals_are_reported: run("pubsub/transactions.mjs", &[]),
+    messages_and_queries_reach_all_nodes: run("pubsub/cluster.mjs", &[]),
     python_servers_share_clients_across_a_restart: run("pubsub/python.mjs", &[]),
     servers_lose_nothing_silently_when_they_or_nodes_stop: run("adapter/outages.mjs", &[]),
     rolling_restart_loses_no_broadcast: run("adapter/restarts.mjs", &[]),

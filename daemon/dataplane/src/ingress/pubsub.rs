@@ -4,7 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `glob` | PURE: pattern matching |
-//! | `message` | PURE: a message, its format between nodes, and the rooms that route it |
+//! | `message` | PURE: a message, its format between nodes, and its topic |
 //! | `subscriptions` | the subscriptions of one connection |
 
 mod glob;
@@ -22,16 +22,20 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
 use tidings_cluster::proto::LostTopics;
 use tidings_common::memory::MemoryUse;
 
 use crate::peers::{Peers, frame::FrameDecodeError, room_hash};
 pub use message::Message;
-use message::{ANY_CHANNEL_ROOM, INTEREST_NAMESPACE, channel_room};
+use message::{ANY_CHANNEL_ROOM, INTEREST_NAMESPACE, channel_topic};
 pub use subscriptions::{SubscribeError, Subscriptions};
 
 /// Maximum length of a channel's name.
 pub const MAX_CHANNEL_BYTES: usize = 8 << 10;
+
+/// Maximum length of a pattern.
+pub const MAX_PATTERN_BYTES: usize = 1 << 10;
 
 /// Maximum size of a payload. With its channel, it must fit into a frame between nodes.
 pub const MAX_PAYLOAD_BYTES: usize = 30 << 20;
@@ -43,7 +47,7 @@ pub const MIN_SHARED_PAYLOAD_BYTES: usize = 16 << 10;
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The kind of name that a subscription has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SubscriptionKind {
     /// A channel of `PUBLISH`.
     Channel,
@@ -102,7 +106,8 @@ impl PubSub {
             .wait_for_forward_capacity(message.payload.len())
             .await;
         if let Some(cluster) = self.peers.cluster() {
-            let rooms = [&*channel_room(&message.channel), ANY_CHANNEL_ROOM]
+            // Nodes of earlier releases announce only the first of these.
+            let rooms = [&*channel_topic(&message.channel), ANY_CHANNEL_ROOM]
                 .map(|room| room_hash(INTEREST_NAMESPACE, room));
             cluster.forward_with_topic(&rooms, rooms[0], || message.encode());
         }
@@ -140,7 +145,7 @@ impl PubSub {
         let mut count = 0;
         for kind in [Channel, Pattern, ShardChannel] {
             for (name, subscribers) in &self.tables.read()[kind as usize] {
-                let room = subscriptions::interest_room(kind, name);
+                let room = subscriptions::topic(kind, name);
                 if room == ANY_CHANNEL_ROOM || lost.contains(room_hash(INTEREST_NAMESPACE, &room)) {
                     count += subscribers.iter().filter(|it| it.disconnect()).count();
                 }
@@ -160,10 +165,25 @@ impl PubSub {
             .collect()
     }
 
-    /// Returns the bitmask of the peers on which a channel may have subscribers.
-    pub(crate) fn peer_mask_for_channel(&self, channel: &[u8]) -> u64 {
-        self.peers
-            .peer_mask_for_room(INTEREST_NAMESPACE, &channel_room(channel))
+    /// Returns the names that have subscribers on this node and match `pattern`.
+    pub(crate) fn list_names(&self, kind: SubscriptionKind, pattern: &[u8]) -> Vec<Vec<u8>> {
+        // Matching can be slow, so it does not hold the lock.
+        let names: Vec<_> = self.tables.read()[kind as usize].keys().cloned().collect();
+        let matching = names.iter().filter(|name| glob::matches(pattern, name));
+        matching.map(|name| name.to_vec()).collect()
+    }
+
+    /// Returns the peers that have subscribers. Those of earlier releases are found by `channels`.
+    pub(crate) fn subscribed_peers(&self, channels: &[Vec<u8>]) -> Vec<Arc<str>> {
+        let Some(cluster) = self.peers.cluster() else {
+            return Vec::new();
+        };
+        let topics = channels.iter().map(|it| channel_topic(it));
+        let rooms: Vec<_> = topics
+            .chain([ANY_CHANNEL_ROOM.into()])
+            .map(|room| room_hash(INTEREST_NAMESPACE, &room))
+            .collect();
+        cluster.peer_names_in_mask(cluster.interested_peer_mask(&rooms))
     }
 
     fn deliver(&self, mut message: Message) -> usize {

@@ -14,7 +14,7 @@
 //! | `server_directory` | exchanges the lists of linked servers |
 //! | `actions` | applies joins, leaves and disconnects on all nodes |
 //! | `barrier` | waits until peers have applied what was forwarded |
-//! | `pubsub` | counts pub/sub subscribers across nodes |
+//! | `pubsub` | queries pub/sub subscriptions across nodes |
 //! | `acks` | collects acknowledgements across nodes |
 //! | `latest_values` | fetches, invalidates and hands over the values of conflated rooms |
 //! | `history_deletion` | deletes a room's history and last values on all nodes |

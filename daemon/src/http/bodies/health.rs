@@ -43,6 +43,19 @@ pub(crate) struct DetailedHealthBody {
     pub(crate) linked_servers: Option<LinkedServersBody>,
     pub(crate) hooks: Option<Vec<HookBody>>,
     pub(crate) open_files: OpenFilesBody,
+    pub(crate) refused_redis_commands: Vec<RefusedCommandBody>,
+}
+
+/// The refusals of one command on one Redis listener.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct RefusedCommandBody {
+    pub(crate) listener: String,
+    pub(crate) command: String,
+    pub(crate) count: u64,
+    /// Time since the last refusal.
+    pub(crate) seconds_ago: u64,
+    pub(crate) remedy: String,
 }
 
 /// The health of the embedded store.

@@ -40,6 +40,7 @@ pub(super) fn status_body(api: &PrivateApi) -> Option<LinkedServersBody> {
 /// Adds the metrics of linked servers to `page`.
 pub(super) fn write_metrics(api: &PrivateApi, page: &mut MetricsPage) {
     write_pubsub_metrics(api, page);
+    api.refused_redis_commands.write_metrics(page);
     if !uses_linked_servers(api) {
         return;
     }

@@ -168,6 +168,7 @@ pub(in crate::http) async fn detailed_health_body(
         linked_servers: super::linked_servers::status_body(api),
         hooks: super::hooks::status_body(api),
         open_files: open_files_body().await,
+        refused_redis_commands: api.refused_redis_commands.status_body(),
     };
     (body, report.current_status)
 }

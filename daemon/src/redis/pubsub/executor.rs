@@ -13,11 +13,14 @@ use tidings_dataplane::ingress::pubsub::{
     Subscriptions,
 };
 
-use super::{PubSubServer, outbox::Outbox};
+use super::{
+    COMMANDS_PER_YIELD, PubSubServer, ordered_replies::OrderedReplies, outbox::Outbox, queries,
+};
 use crate::redis::{
-    commands::{self, Command, Port},
+    commands::{self, Command, NOT_IN_TRANSACTION, Port},
     resp::{CommandBuffer, ParsedCommand, Reply},
     session::Session,
+    transaction::Operation,
 };
 
 /// Maximum number of arguments. After a reconnect, clients repeat all subscriptions in one command.
@@ -28,13 +31,22 @@ pub(super) struct CommandExecutor {
     session: Session,
     subscriptions: Subscriptions,
     outbox: Arc<Outbox>,
+    pub(super) replies: OrderedReplies,
+    /// The subscription that all nodes must know before the next publish, or 0.
+    unconfirmed_seq: u64,
 }
 
 impl CommandExecutor {
     pub(super) fn new(server: Arc<PubSubServer>, outbox: Arc<Outbox>) -> Self {
         Self {
-            session: Session::new(Port::PubSub, server.api_keys.clone()),
+            session: Session::new(
+                Port::PubSub,
+                server.api_keys.clone(),
+                server.refused_commands.clone(),
+            ),
             subscriptions: Subscriptions::new(server.relay.pubsub.clone(), outbox.clone()),
+            replies: OrderedReplies::new(outbox.clone()),
+            unconfirmed_seq: 0,
             server,
             outbox,
         }
@@ -50,12 +62,20 @@ impl CommandExecutor {
         &mut self,
         buffer: &mut CommandBuffer,
     ) -> ControlFlow<(), bool> {
+        self.replies.wait_for_space().await;
         match buffer.next_command(self.session.command_limits(MAX_ARGS, MAX_PAYLOAD_BYTES)) {
             Ok(None) => return Continue(false),
-            Ok(Some(ParsedCommand::NameAndArgs(args))) => self.execute(&args).await?,
-            Ok(Some(ParsedCommand::Skipped(_))) => self.reply_error(format_args!(
-                "a command may have at most {MAX_PAYLOAD_BYTES} bytes and {MAX_ARGS} arguments"
-            )),
+            Ok(Some(ParsedCommand::NameAndArgs(args))) => match self.execute(&args).await {
+                Ok(flow) => flow?,
+                Err(error) => self.refuse(&args, error),
+            },
+            Ok(Some(ParsedCommand::Skipped(skipped))) => {
+                let limits = format!("{MAX_PAYLOAD_BYTES} bytes and {MAX_ARGS} arguments");
+                self.refuse(
+                    &[skipped.name.into()],
+                    format!("ERR a command may have at most {limits}"),
+                );
+            }
             Err(error) => self.close_with(&Reply::Error(format!("ERR {error}")))?,
         }
         Continue(true)
@@ -71,81 +91,154 @@ impl CommandExecutor {
 
     pub(super) fn close_with(&mut self, reply: &Reply) -> ControlFlow<()> {
         self.subscriptions.clear();
-        self.outbox.reply(reply);
+        self.reply(reply);
         Break(())
     }
 
-    async fn execute(&mut self, command: &[Bytes]) -> ControlFlow<()> {
+    /// Ends the subscriptions, and sends the replies that are still owed.
+    pub(super) async fn finish(mut self) {
+        self.subscriptions.clear();
+        self.replies.send_all().await;
+    }
+
+    /// Executes or queues a command, or returns the error with which to refuse it.
+    async fn execute(&mut self, command: &[Bytes]) -> Result<ControlFlow<()>, String> {
         let [name, args @ ..] = command else {
-            return Continue(());
+            return Ok(Continue(()));
         };
         let name = &*String::from_utf8_lossy(name).to_ascii_lowercase();
         // In RESP2, a client could not tell other replies from messages.
         let is_restricted = !self.session.uses_resp3 && !self.subscriptions.is_empty();
         match (name, args) {
-            _ if name == "quit" || !self.is_authenticated() => self.execute_common(command).await?,
-            ("subscribe", [_, ..]) => self.subscribe("subscribe", Channel, args),
-            ("psubscribe", [_, ..]) => self.subscribe("psubscribe", Pattern, args),
-            ("ssubscribe", [_, ..]) => self.subscribe("ssubscribe", ShardChannel, args),
+            _ if matches!(name, "quit" | "reset") || !self.is_authenticated() => {
+                return self.execute_common(command).await;
+            }
+            _ if self.session.transaction.is_open()
+                && (name.ends_with("subscribe") || name == "pubsub") =>
+            {
+                return Err(NOT_IN_TRANSACTION.into());
+            }
+            ("subscribe", [_, ..]) => self.subscribe("subscribe", Channel, args).await?,
+            ("psubscribe", [_, ..]) => self.subscribe("psubscribe", Pattern, args).await?,
+            ("ssubscribe", [_, ..]) => self.subscribe("ssubscribe", ShardChannel, args).await?,
             ("unsubscribe", _) => self.unsubscribe("unsubscribe", Channel, args),
             ("punsubscribe", _) => self.unsubscribe("punsubscribe", Pattern, args),
             ("sunsubscribe", _) => self.unsubscribe("sunsubscribe", ShardChannel, args),
-            ("subscribe" | "psubscribe" | "ssubscribe" | "pubsub", []) | ("spublish", [] | [_] | [_, _, _, ..]) => {
-                self.reply_error(format_args!("wrong number of arguments for '{name}' command"));
-            }
-            ("reset", []) => {
-                self.subscriptions.clear();
-                self.session = Session::new(Port::PubSub, self.server.api_keys.clone());
-                self.reply_to_session_change(&Reply::SimpleString("RESET"));
+            ("subscribe" | "psubscribe" | "ssubscribe" | "pubsub", []) => {
+                return Err(format!(
+                    "ERR wrong number of arguments for '{name}' command"
+                ));
             }
             ("ping", _) if is_restricted => {
                 let fields = ["pong".into(), args.first().cloned().unwrap_or_default()];
-                self.outbox.reply(&Reply::Array(fields.map(Reply::BulkString).into()));
+                self.reply(&Reply::Array(fields.map(Reply::BulkString).into()));
             }
-            _ if is_restricted => self.reply_error(format_args!(
-                "Can't execute '{name:.40}' on a subscribed RESP2 connection; use another connection"
-            )),
-            ("spublish", [channel, payload]) => self.publish(true, channel.clone(), payload.clone()).await,
-            ("pubsub", [subcommand, channels @ ..]) => self.count_subscribers(subcommand, channels).await,
-            _ => self.execute_common(command).await?,
+            _ if is_restricted => {
+                return Err(format!(
+                    "ERR Can't execute '{name:.40}' on a subscribed RESP2 connection; use another \
+                     connection"
+                ));
+            }
+            ("pubsub", [subcommand, args @ ..]) => {
+                let query = queries::start(self.server.relay.clone(), subcommand, args)?;
+                let bytes = size_of_val(args) + args.iter().map(Bytes::len).sum::<usize>();
+                self.replies
+                    .push_query(query, bytes, self.session.uses_resp3);
+            }
+            _ => return self.execute_common(command).await,
         }
-        Continue(())
+        Ok(Continue(()))
     }
 
-    async fn execute_common(&mut self, command: &[Bytes]) -> ControlFlow<()> {
-        match commands::parse(Port::PubSub, command, self.is_authenticated()) {
-            Command::ImmediateReply(reply) => self.outbox.reply(&reply),
-            Command::Quit => return self.close_with(&Reply::SimpleString("OK")),
-            Command::Publish { channel, message } => self.publish(false, channel, message).await,
+    async fn execute_common(&mut self, command: &[Bytes]) -> Result<ControlFlow<()>, String> {
+        let command = commands::parse(Port::PubSub, command, self.is_authenticated());
+        if matches!(command, Command::Publish(_)) && !self.wait_for_subscriptions().await {
+            return Ok(Break(()));
+        }
+        let (transaction, budget) = (&mut self.session.transaction, &self.server.memory_budget);
+        let reply = match command {
+            Command::ImmediateReply(Reply::Error(error)) => return Err(error),
+            Command::Publish(message) if message.channel.len() > MAX_CHANNEL_BYTES => {
+                return Err(format!(
+                    "ERR the channel is longer than {MAX_CHANNEL_BYTES} bytes"
+                ));
+            }
+            Command::Quit => return Ok(self.close_with(&Reply::SimpleString("OK"))),
+            Command::Reset => {
+                self.subscriptions.clear();
+                let reply = self.session.reset();
+                self.apply_session_change().await;
+                reply
+            }
+            Command::Multi => transaction.begin(),
+            Command::Discard => transaction.discard(),
+            Command::Exec => self.execute_transaction().await,
+            Command::ImmediateReply(reply) if transaction.is_open() => {
+                transaction.queue(Operation::Reply(reply), budget)?
+            }
+            Command::Publish(message) if transaction.is_open() => {
+                transaction.queue(Operation::Publish(message), budget)?
+            }
+            _ if transaction.is_open() => return Err(NOT_IN_TRANSACTION.into()),
+            Command::ImmediateReply(reply) => reply,
+            Command::Publish(message) => self.publish(message).await,
             Command::Hello(protocol) => {
                 let reply = self.session.hello(protocol);
-                self.reply_to_session_change(&reply);
+                self.apply_session_change().await;
+                reply
             }
             Command::Auth {
                 password,
                 requested_protocol,
             } => {
                 let reply = self.session.auth(password, requested_protocol).await;
-                self.reply_to_session_change(&reply);
+                self.apply_session_change().await;
+                reply
             }
-        }
-        Continue(())
+        };
+        self.reply(&reply);
+        Ok(Continue(()))
     }
 
-    fn reply_to_session_change(&self, reply: &Reply) {
+    async fn execute_transaction(&mut self) -> Reply {
+        let (operations, _charge) = match self.session.transaction.commit() {
+            Ok(queued) => queued,
+            Err(reply) => return reply,
+        };
+        let mut replies = Vec::with_capacity(operations.len());
+        for operation in operations {
+            replies.push(match operation {
+                Operation::Publish(message) => self.publish(message).await,
+                Operation::Reply(reply) => reply,
+            });
+            if replies.len().is_multiple_of(COMMANDS_PER_YIELD) {
+                tokio::task::yield_now().await;
+            }
+        }
+        Reply::Array(replies)
+    }
+
+    async fn apply_session_change(&mut self) {
+        self.replies.send_all().await;
         let max_bytes = if self.is_authenticated() {
             self.server.max_backlog_bytes
         } else {
             0
         };
         self.outbox.configure(self.session.uses_resp3, max_bytes);
-        self.outbox.reply(reply);
     }
 
-    fn subscribe(&mut self, command: &'static str, kind: SubscriptionKind, names: &[Bytes]) {
-        if let Err(error) = self.subscriptions.check_limits(kind, names) {
-            return self.reply_error(error);
-        }
+    async fn subscribe(
+        &mut self,
+        command: &'static str,
+        kind: SubscriptionKind,
+        names: &[Bytes],
+    ) -> Result<(), String> {
+        // Otherwise a message could overtake its subscription's confirmation.
+        self.replies.send_all().await;
+        self.subscriptions
+            .check_limits(kind, names)
+            .map_err(|error| format!("ERR {error}"))?;
         for name in names {
             // The reply comes first, because a message can follow at once. It is not written before
             // this function returns, since the writer is in the same task.
@@ -155,9 +248,18 @@ impl CommandExecutor {
                 Reply::BulkString(name.clone()),
                 self.count(kind) + usize::from(is_new),
             );
-            self.outbox
-                .hold_until_confirmed(self.subscriptions.add(kind, name));
+            let interest_seq = self.subscriptions.add(kind, name);
+            self.outbox.hold_until_confirmed(interest_seq);
+            self.unconfirmed_seq = self.unconfirmed_seq.max(interest_seq);
         }
+        Ok(())
+    }
+
+    /// Waits until all nodes know the connection's subscriptions, so that it gets the response to a
+    /// request that it publishes. Returns `false` on timeout.
+    async fn wait_for_subscriptions(&mut self) -> bool {
+        let seq = std::mem::take(&mut self.unconfirmed_seq);
+        seq == 0 || self.server.relay.pubsub.wait_until_confirmed(seq).await
     }
 
     fn unsubscribe(&mut self, command: &'static str, kind: SubscriptionKind, names: &[Bytes]) {
@@ -188,61 +290,25 @@ impl CommandExecutor {
         }
     }
 
-    fn confirm(&self, command: &'static str, name: Reply, count: usize) {
+    fn confirm(&mut self, command: &'static str, name: Reply, count: usize) {
         let fields = vec![
             Reply::BulkString(command.into()),
             name,
             Reply::Integer(count as i64),
         ];
-        self.outbox.reply(&Reply::Push(fields));
+        self.reply(&Reply::Push(fields));
     }
 
-    async fn publish(&self, is_sharded: bool, channel: Bytes, payload: Bytes) {
-        if channel.len() > MAX_CHANNEL_BYTES {
-            return self.reply_error(format_args!(
-                "the channel is longer than {MAX_CHANNEL_BYTES} bytes"
-            ));
-        }
-        let count = self
-            .server
-            .relay
-            .pubsub
-            .publish(Message {
-                is_sharded,
-                channel,
-                payload,
-            })
-            .await;
-        self.outbox.reply(&Reply::Integer(count as i64));
+    async fn publish(&self, message: Message) -> Reply {
+        Reply::Integer(self.server.relay.pubsub.publish(message).await as i64)
     }
 
-    async fn count_subscribers(&self, subcommand: &[u8], channels: &[Bytes]) {
-        let is_sharded = match &*subcommand.to_ascii_lowercase() {
-            b"numsub" => false,
-            b"shardnumsub" => true,
-            _ => {
-                return self.reply_error(
-                    "unknown subcommand: Tidings has only PUBSUB NUMSUB and SHARDNUMSUB",
-                );
-            }
-        };
-        let names = channels.iter().map(|it| it.to_vec()).collect();
-        let counts = self
-            .server
-            .relay
-            .count_pubsub_subscribers(is_sharded, names)
-            .await;
-        let pairs = channels.iter().zip(counts);
-        let fields = pairs.flat_map(|(name, count)| {
-            [
-                Reply::BulkString(name.clone()),
-                Reply::Integer(count as i64),
-            ]
-        });
-        self.outbox.reply(&Reply::Array(fields.collect()));
+    fn refuse(&mut self, command: &[Bytes], error: String) {
+        let reply = self.session.refuse(command, error);
+        self.reply(&reply);
     }
 
-    fn reply_error(&self, reason: impl std::fmt::Display) {
-        self.outbox.reply(&Reply::Error(format!("ERR {reason}")));
+    fn reply(&mut self, reply: &Reply) {
+        self.replies.push(reply, self.session.uses_resp3);
     }
 }

@@ -94,6 +94,10 @@ impl Outbox {
         self.push(|state| state.append(|chunk, resp3| reply.encode_into(resp3, &mut chunk.bytes)));
     }
 
+    pub(super) fn reply_encoded(&self, replies: &[u8]) {
+        self.push(|state| state.append(|chunk, _| chunk.bytes.extend_from_slice(replies)));
+    }
+
     /// Holds back the queued output until all nodes know of a subscription.
     pub(super) fn hold_until_confirmed(&self, interest_seq: u64) {
         if let Some(chunk) = self.state.lock().chunks.front_mut() {

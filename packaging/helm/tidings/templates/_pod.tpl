@@ -7,6 +7,9 @@ TIDINGS_CONFIG: /etc/tidings/tidings.toml
 TIDINGS_NODE__DATA_DIR: /var/lib/tidings/data
 TIDINGS_LISTEN__PUBLIC: "{{ $host }}:8080"
 TIDINGS_LISTEN__PRIVATE: "{{ $host }}:8081"
+{{- if (.Values.pubsub).enabled }}
+TIDINGS_LISTEN__PUBSUB: "{{ $host }}:6380"
+{{- end }}
 TIDINGS_LISTEN__INSECURE_PRIVATE: "true"
 TIDINGS_DRAIN__DEADLINE: {{ int .Values.drain.deadlineSeconds }}s
 TIDINGS_CLUSTER__SEEDS: {{ include "tidings.fullname" . }}-headless.{{ .Release.Namespace }}.svc:7946
@@ -89,6 +92,9 @@ spec:
       ports:
         - { name: http, containerPort: 8080, protocol: TCP }
         - { name: api, containerPort: 8081, protocol: TCP }
+        {{- if (.Values.pubsub).enabled }}
+        - { name: pubsub, containerPort: 6380, protocol: TCP }
+        {{- end }}
         - { name: cluster, containerPort: 7946, protocol: UDP }
       {{- range $key := list "envFrom" "startupProbe" "readinessProbe" "livenessProbe" "resources" "securityContext" }}
       {{- with get $.Values $key }}

@@ -34,6 +34,9 @@ spec:
     {{- include "tidings.selectorLabels" . | nindent 4 }}
   ports:
     - { name: http-api, port: {{ .Values.apiService.port }}, targetPort: api, protocol: TCP }
+    {{- if (.Values.pubsub).enabled }}
+    - { name: tcp-pubsub, port: {{ .Values.pubsub.port }}, targetPort: pubsub, protocol: TCP }
+    {{- end }}
 ---
 # The seed name. Nodes become ready by finding each other, so it must list those that are not ready.
 apiVersion: v1

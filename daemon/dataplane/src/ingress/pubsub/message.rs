@@ -1,7 +1,7 @@
-//! PURE: a published message, its format between nodes, and the rooms that route it.
+//! PURE: a published message, its format between nodes, and its topic.
 //!
-//! Channels that are equal up to their first `#` share a room. All channels of a Socket.IO adapter
-//! do, so a subscription that it adds for a join is already known to peers.
+//! Channels that are equal up to their first `#` share a topic, which is what a report of lost
+//! messages names. Earlier releases also route messages and counts by a room of that name.
 
 use std::borrow::Cow;
 
@@ -11,10 +11,10 @@ use tidings_codec::{Decode, Encode};
 use super::glob;
 use crate::peers::frame::tag;
 
-/// The namespace of these rooms. Those of Socket.IO start with a slash.
+/// The namespace of pub/sub rooms. Those of Socket.IO start with a slash.
 pub(super) const INTEREST_NAMESPACE: &str = "pubsub";
 
-/// The room of the patterns that can match the channels of several rooms.
+/// The room of every node that has subscribers, and the topic of a pattern that spans several.
 pub(super) const ANY_CHANNEL_ROOM: &str = "#";
 
 /// A published message.
@@ -47,7 +47,7 @@ impl Message {
     }
 }
 
-pub(super) fn channel_room(channel: &[u8]) -> Cow<'_, str> {
+pub(super) fn channel_topic(channel: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(
         channel
             .split(|byte| *byte == b'#')
@@ -56,9 +56,9 @@ pub(super) fn channel_room(channel: &[u8]) -> Cow<'_, str> {
     )
 }
 
-pub(super) fn pattern_room(pattern: &[u8]) -> Cow<'_, str> {
+pub(super) fn pattern_topic(pattern: &[u8]) -> Cow<'_, str> {
     match glob::literal_prefix(pattern).contains(&b'#') {
-        true => channel_room(pattern),
+        true => channel_topic(pattern),
         false => ANY_CHANNEL_ROOM.into(),
     }
 }
@@ -81,10 +81,10 @@ mod tests {
         }
 
         #[test]
-        fn matching_channel_is_routed_to_the_pattern(pattern in r"[a#*?\\]{0,4}\*", channel in "[a#]{0,5}") {
+        fn pattern_has_the_topic_of_a_matching_channel(pattern in r"[a#*?\\]{0,4}\*", channel in "[a#]{0,5}") {
             let (pattern, channel) = (pattern.as_bytes(), channel.as_bytes());
-            let room = pattern_room(pattern);
-            prop_assert!(!glob::matches(pattern, channel) || room == ANY_CHANNEL_ROOM || room == channel_room(channel));
+            let room = pattern_topic(pattern);
+            prop_assert!(!glob::matches(pattern, channel) || room == ANY_CHANNEL_ROOM || room == channel_topic(channel));
         }
     }
 

@@ -8,11 +8,9 @@ use tidings_common::{
 };
 
 use super::{
-    MAX_CHANNEL_BYTES, PubSub, Subscriber, SubscriptionKind,
-    message::{INTEREST_NAMESPACE, channel_room, pattern_room},
+    MAX_CHANNEL_BYTES, MAX_PATTERN_BYTES, PubSub, Subscriber, SubscriptionKind,
+    message::{ANY_CHANNEL_ROOM, INTEREST_NAMESPACE, channel_topic, pattern_topic},
 };
-
-const MAX_PATTERN_BYTES: usize = 1 << 10;
 
 /// Maximum number of distinct patterns on a node. Each message is matched against all of them.
 const MAX_PATTERNS: usize = 10_000;
@@ -39,7 +37,7 @@ pub enum SubscribeError {
     TooManySubscriptions,
 }
 
-/// The subscriptions of one subscriber. Peers know of each as this node's interest.
+/// The subscriptions of one subscriber. While a node has any, its peers send it all messages.
 pub struct Subscriptions {
     pubsub: Arc<PubSub>,
     subscriber: Arc<dyn Subscriber>,
@@ -113,9 +111,10 @@ impl Subscriptions {
             .entry(key)
             .or_default()
             .push(self.subscriber.clone());
-        self.pubsub
-            .peers
-            .announce_room_has_members(INTEREST_NAMESPACE, &interest_room(kind, name))
+        let peers = &self.pubsub.peers;
+        // Earlier releases count a channel's subscribers only on nodes that announce its topic.
+        peers.announce_room_has_members(INTEREST_NAMESPACE, &topic(kind, name));
+        peers.announce_room_has_members(INTEREST_NAMESPACE, ANY_CHANNEL_ROOM)
     }
 
     /// Unsubscribes. No message for the name is delivered afterwards.
@@ -124,9 +123,11 @@ impl Subscriptions {
             return;
         }
         self.charge.set(self.charge.bytes() - memory_bytes(name));
-        self.pubsub
-            .peers
-            .announce_room_is_empty(INTEREST_NAMESPACE, &interest_room(kind, name));
+        for room in [&*topic(kind, name), ANY_CHANNEL_ROOM] {
+            self.pubsub
+                .peers
+                .announce_room_is_empty(INTEREST_NAMESPACE, room);
+        }
         let table = &mut self.pubsub.tables.write()[kind as usize];
         if let Some(subscribers) = table.get_mut(name) {
             subscribers.retain(|it| !Arc::ptr_eq(it, &self.subscriber));
@@ -158,9 +159,9 @@ fn memory_bytes(name: &[u8]) -> usize {
     SUBSCRIPTION_OVERHEAD_BYTES + name.len()
 }
 
-pub(super) fn interest_room(kind: SubscriptionKind, name: &[u8]) -> Cow<'_, str> {
+pub(super) fn topic(kind: SubscriptionKind, name: &[u8]) -> Cow<'_, str> {
     match kind {
-        SubscriptionKind::Pattern => pattern_room(name),
-        SubscriptionKind::Channel | SubscriptionKind::ShardChannel => channel_room(name),
+        SubscriptionKind::Pattern => pattern_topic(name),
+        SubscriptionKind::Channel | SubscriptionKind::ShardChannel => channel_topic(name),
     }
 }

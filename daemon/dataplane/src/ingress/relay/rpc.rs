@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     hub::LocalNode,
+    ingress::pubsub::SubscriptionKind,
     peers::{NamespacedRoom, server_directory::ServerList},
     room_index::PresenceChangePage,
     shard::target::{Recipient, SocketAction, SocketSelector},
@@ -137,6 +138,11 @@ pub(super) enum PeerRequest {
         is_sharded: bool,
         channels: Vec<Vec<u8>>,
     },
+    /// Returns the pub/sub channels or patterns that have subscribers and match `pattern`.
+    ListSubscribedNames {
+        kind: SubscriptionKind,
+        pattern: Vec<u8>,
+    },
 }
 
 impl ClusterRelay {
@@ -164,6 +170,9 @@ impl ClusterRelay {
                 }),
                 _,
             ) => encode_json(&self.pubsub.count_subscribers(is_sharded, &channels)),
+            (Ok(PeerRequest::ListSubscribedNames { kind, pattern }), _) => {
+                encode_json(&self.pubsub.list_names(kind, &pattern))
+            }
             (Ok(request), Some(local)) => self.dispatch_rpc(local, from, request).await,
             // An empty response makes the peer count this node as unresponsive.
             _ => Bytes::new(),
@@ -182,6 +191,7 @@ impl ClusterRelay {
             | PeerRequest::ExchangeServerLists(_)
             | PeerRequest::PrepareHistoryDeletion
             | PeerRequest::Rebalance(_)
+            | PeerRequest::ListSubscribedNames { .. }
             | PeerRequest::CountSubscribers { .. } => Bytes::new(),
 
             PeerRequest::ListSockets(target) => encode_json(&hub.list_sockets(target).await),
