@@ -87,6 +87,24 @@ def debian(package: str, program: str) -> None:
     )
 
 
+def system_directory(path: Path) -> None:
+    """Creates a directory that needs root, unless it exists."""
+    if not path.is_dir():
+        root = [] if os.geteuid() == 0 else ["sudo"]
+        subprocess.run([*root, "mkdir", "-p", path], check=True)
+
+
+def unpack_debian(packages: list[str], root: Path) -> None:
+    """Unpacks packages of this system's release into `root`, so that no service is started."""
+    if not shutil.which("apt-get"):
+        raise InstallError(f"unpack Debian's {' and '.join(packages)} into {root}")
+    root.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory() as folder:
+        subprocess.run(["apt-get", "--quiet=2", "download", *packages], cwd=folder, check=True)
+        for archive in Path(folder).glob("*.deb"):
+            subprocess.run(["dpkg-deb", "--extract", archive, root], check=True)
+
+
 def _debian_mirror() -> str:
     """Returns the address of the mirror that this system uses."""
     command = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]

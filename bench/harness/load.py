@@ -5,7 +5,7 @@ import subprocess
 from collections.abc import Mapping
 from typing import Any
 
-from .paths import TARGET
+from .paths import LOAD
 from .servers import Server
 
 Options = Mapping[str, Any]
@@ -80,7 +80,7 @@ def run(server: Server, command: str, options: Options) -> dict:
     chosen = {**_target(server), **options}
     flags = [part for name, value in chosen.items() for part in _flag(name, value)]
     done = subprocess.run(
-        [TARGET / "tidings-load", command, *flags],
+        [LOAD, command, *flags],
         capture_output=True,
         text=True,
         timeout=TIMEOUT_S + options.get("seconds", 0),

@@ -1,8 +1,9 @@
-//! Sans-I/O state machine of one Socket.IO client, from the upgrade request to verifying events.
+//! Sans-I/O state machine of one Socket.IO or SSE client, from its request to verifying events.
 
 use anyhow::{Result, bail, ensure};
 
 use crate::{
+    event_stream::EventStream,
     frame,
     inflate::inflate,
     rooms::EventDigest,
@@ -19,11 +20,13 @@ const DEFLATE_OFFER: &str =
     "Sec-WebSocket-Extensions: permessage-deflate; server_no_context_takeover\r\n";
 /// Maximum size of the response to the upgrade request.
 const MAX_RESPONSE_HEAD_BYTES: usize = 8 * 1024;
+/// How the events start that Tidings itself adds to a stream.
+const SSE_CONTROL_EVENTS: [&[u8]; 2] = [br#"{"event":"connect""#, br#"{"event":"ping""#];
 
 /// Progress of a client through the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectStage {
-    UpgradingToWebSocket,
+    AwaitingResponse,
     AwaitingOpenPacket,
     JoiningNamespace,
     Subscribing,
@@ -37,6 +40,8 @@ pub(crate) struct Client {
     /// Time of the first connection attempt, in monotonic nanoseconds.
     pub(crate) first_attempt_at: u64,
     stage: ConnectStage,
+    /// The response body, with `--sse`.
+    event_stream: Option<EventStream>,
     /// Rooms the client subscribes to, sorted.
     rooms: Box<[u32]>,
     /// For each room in `rooms`, the latest sequence number received plus one; 0 before the first
@@ -63,9 +68,10 @@ impl Client {
         Self {
             client_number,
             first_attempt_at,
-            stage: ConnectStage::UpgradingToWebSocket,
+            stage: ConnectStage::AwaitingResponse,
             next_seq_by_room: vec![0; rooms.len()].into(),
             rooms,
+            event_stream: None,
             received_events_digest: EventDigest::default(),
             probes_sent: 0,
             probe_due_at: None,
@@ -73,9 +79,16 @@ impl Client {
         }
     }
 
-    /// Returns the HTTP upgrade request that starts a connection.
-    pub(crate) fn encode_upgrade_request(options: &TargetOptions) -> Vec<u8> {
+    /// Returns the HTTP request that starts a connection.
+    pub(crate) fn encode_request(&self, options: &TargetOptions) -> Vec<u8> {
         let TargetOptions { target, path, .. } = options;
+        if let Some(path) = &options.sse {
+            let path = path.for_client(self.client_number);
+            return format!(
+                "GET {path} HTTP/1.1\r\nHost: {target}\r\nAccept: text/event-stream\r\n\r\n"
+            )
+            .into();
+        }
         let offer = if options.deflate { DEFLATE_OFFER } else { "" };
         format!(
             "GET {path}?EIO=4&transport=websocket HTTP/1.1\r\nHost: {target}\r\n\
@@ -128,8 +141,17 @@ impl Client {
         stats: &mut FleetStats,
         out: &mut Vec<u8>,
     ) -> Result<usize> {
+        if let Some(mut stream) = self.event_stream.take() {
+            let used = stream.read(input, |data| {
+                if !SSE_CONTROL_EVENTS.iter().any(|it| data.starts_with(it)) {
+                    self.record_event(data, now, stats);
+                }
+            });
+            self.event_stream = Some(stream);
+            return used.inspect(|used| stats.wire_bytes += *used as u64);
+        }
         let mut used = 0;
-        if self.stage == ConnectStage::UpgradingToWebSocket {
+        if self.stage == ConnectStage::AwaitingResponse {
             let Some(end) = input.windows(4).position(|bytes| bytes == b"\r\n\r\n") else {
                 ensure!(
                     input.len() < MAX_RESPONSE_HEAD_BYTES,
@@ -137,6 +159,13 @@ impl Client {
                 );
                 return Ok(0);
             };
+            if options.sse.is_some() {
+                self.event_stream = Some(EventStream::open(&input[..end])?);
+                self.mark_ready(now, stats);
+                return Ok(end
+                    + 4
+                    + self.process_input(&input[end + 4..], now, options, stats, out)?);
+            }
             ensure!(
                 input.starts_with(b"HTTP/1.1 101 "),
                 "upgrade refused: {}",

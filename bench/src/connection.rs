@@ -38,7 +38,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Starts connecting and queues the upgrade request. Registers the socket under `token`,
+    /// Starts connecting and queues the HTTP request. Registers the socket under `token`,
     /// edge-triggered.
     pub(crate) fn open(
         client: Client,
@@ -56,9 +56,9 @@ impl Connection {
         Ok(Self {
             stream,
             tls_session: tls.map(Box::new),
+            unsent_bytes: client.encode_request(options),
             client,
             partial_frame: Vec::new(),
-            unsent_bytes: Client::encode_upgrade_request(options),
             is_open: true,
         })
     }

@@ -15,6 +15,7 @@ mod clock;
 mod connection;
 mod emitter;
 mod emitter_pool;
+mod event_stream;
 mod fleet;
 mod frame;
 mod http_emitter;

@@ -21,6 +21,10 @@ pub(crate) struct TargetOptions {
     /// URL path of the Socket.IO endpoint.
     #[arg(long, default_value = "/socket.io/")]
     pub(crate) path: String,
+    /// Read Server-Sent Events from this path and query instead. {n} is replaced by the client's
+    /// number.
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["subscribe", "deflate"])]
+    pub(crate) sse: Option<PerClientTemplate>,
     /// Number of clients.
     #[arg(long, default_value_t = 1000)]
     pub(crate) clients: usize,

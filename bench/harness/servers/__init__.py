@@ -14,6 +14,7 @@ memory   nodes with default settings and an optional memory cap
 defaults nodes with the default channels
 mongo    those that find their sessions in MongoDB
 nats     NATS JetStream
+nchan    nginx with nchan
 replicas the baseline for replicated events
 stored   Tidings on a store that a suite fills
 trader   the executor
@@ -38,6 +39,7 @@ from .linked import (
 )
 from .mongo import SharedSocketIo, SharedTidings
 from .nats import JetStream
+from .nchan import Nchan
 from .peers import Bun, Floor, JoinedFloor, SocketIo, Socketioxide
 from .redis import Redis
 from .replicas import ReplicatedFloor
@@ -50,6 +52,6 @@ SERVERS: tuple[type[Server], ...] = (
     SocketIo, Socketioxide, Bun, Floor, JoinedFloor, Redis, TidingsPair, *LARGER, SocketIoPair,
     TidingsKeeping, TidingsKeepingTrio, SocketIoStreams, SharedTidings, SharedSocketIo,
     StoredTidings, LinkedSocketIo, ProxiedSocketIo, DirectSocketIo, RelayedSocketIo,
-    AdaptedSocketIoPair, Executor, JetStream, ReplicatedFloor, ForwardTidings,
+    AdaptedSocketIoPair, Executor, JetStream, ReplicatedFloor, ForwardTidings, Nchan,
 )  # fmt: skip
 FAMILIES = tuple(dict.fromkeys(server.family for server in SERVERS))
