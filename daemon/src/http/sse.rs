@@ -19,8 +19,9 @@ use hyper::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json, value::RawValue};
+use tidings_common::clock::now_ms;
 use tidings_dataplane::{
-    shard::sse::SseClient,
+    shard::{connections::HandshakeLimitStatus, sse::SseClient},
     transport::{
         sse::{EventId, MAX_ID_BYTES, SseEncoder, SseResponse},
         websocket::DetachedWebSocket,
@@ -151,7 +152,13 @@ impl StreamRequest {
         let namespace = self.query.namespace.clone();
         let mut client = SseClient::open(ctx.shard.clone(), namespace, handshake, limit_status);
         let auth = credentials::auth_payload(request.headers(), &self.query, &self.id);
-        let ConnectReply { sid, pid } = parse_reply(&client.connect(&auth).await?)?;
+        let reply = client.connect(&auth).await.map_err(Refusal::from);
+        let has_expired =
+            matches!(&reply, Err(Refusal::Permanent { code, .. }) if code == "expired_token");
+        if has_expired && self.has_id && limit_status == HandshakeLimitStatus::Counted {
+            refund_stale_retry(ctx, info);
+        }
+        let ConnectReply { sid, pid } = parse_reply(&reply?)?;
         let recovered = pid.is_some() && pid.as_deref() == self.id.pid();
         let mut details = ConnectDetails {
             recovered,
@@ -223,6 +230,16 @@ impl AcceptedStream {
             encoder: self.encoder,
         };
         self.client.start(stream, response);
+    }
+}
+
+/// Takes a retry with an expired token off its address's limit, once per lost connection.
+/// `EventSource` repeats its URL by itself, which must not lock out the address's other users.
+fn refund_stale_retry(ctx: &PublicConnectionContext, client: &ClientInfo) {
+    let node = &ctx.listener_state.node;
+    let exemptions = node.recovery_service.reconnect_limit_exemptions();
+    if exemptions.try_use_exemption(client.ip) {
+        node.limits.refund_handshake(client.ip, now_ms());
     }
 }
 

@@ -15,4 +15,5 @@ mod removal;
 mod requests;
 mod retention;
 mod sessions;
+mod sse;
 mod trading;

@@ -3,7 +3,7 @@
 mod commit;
 mod disconnect;
 mod flush;
-mod hook;
+pub(crate) mod hook;
 mod pending;
 
 use serde_json::{Value, json};

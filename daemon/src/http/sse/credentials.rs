@@ -2,7 +2,7 @@
 
 use hyper::{
     HeaderMap,
-    header::{AUTHORIZATION, HOST, ORIGIN, REFERER},
+    header::{ACCEPT, AUTHORIZATION, HOST, ORIGIN, REFERER},
 };
 use serde_json::json;
 use tidings_dataplane::transport::sse::EventId;
@@ -37,8 +37,10 @@ pub(super) fn is_from_unchecked_origin(headers: &HeaderMap) -> bool {
     if let Some(site) = headers.get("sec-fetch-site") {
         return site != "same-origin" && site != "none";
     }
-    headers.get(REFERER).is_some_and(|url| {
+    if let Some(url) = headers.get(REFERER) {
         let authority = url.as_bytes().split(|byte| *byte == b'/').nth(2);
-        authority != headers.get(HOST).map(|host| host.as_bytes())
-    })
+        return authority != headers.get(HOST).map(|host| host.as_bytes());
+    }
+    let accept = headers.get(ACCEPT).and_then(|it| it.to_str().ok());
+    accept.is_some_and(|it| it != "*/*" && !it.contains("text/event-stream"))
 }

@@ -51,10 +51,14 @@ impl Refusal {
                 wait: wait.max(COUNTED_ATTEMPT_WAIT),
             };
         }
-        let message = format!(
-            "{channel}: {}",
-            error["message"].as_str().unwrap_or("refused")
-        );
+        let cause = error["message"].as_str().unwrap_or("refused");
+        let message = match &*code {
+            "unknown_event" => format!("this namespace has no channel {channel:?}"),
+            "invalid_params" => {
+                format!("{cause} (write {channel}.NAME=VALUE, and repeat that for a list)")
+            }
+            _ => format!("{channel}: {cause}"),
+        };
         Self::Permanent { code, message }
     }
 

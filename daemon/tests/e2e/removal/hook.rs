@@ -8,20 +8,20 @@ use tokio::{
     time::timeout,
 };
 
-pub(super) struct ManualHook(TcpListener);
+pub(crate) struct ManualHook(TcpListener);
 
 /// A request with one event.
-pub(super) struct HookCall {
-    pub(super) event: Value,
+pub(crate) struct HookCall {
+    pub(crate) event: Value,
     stream: BufReader<TcpStream>,
 }
 
 impl ManualHook {
-    pub(super) async fn bind() -> Self {
+    pub(crate) async fn bind() -> Self {
         Self(TcpListener::bind("127.0.0.1:0").await.expect("bind"))
     }
 
-    pub(super) fn toml(&self, event: &str) -> String {
+    pub(crate) fn toml(&self, event: &str) -> String {
         let address = self.0.local_addr().expect("an address");
         format!(
             "[[hooks]]\nurl = 'http://{address}/'\nevents = ['{event}']\ntimeout = '30s'\n\
@@ -29,7 +29,7 @@ impl ManualHook {
         )
     }
 
-    pub(super) async fn next_call(&self) -> HookCall {
+    pub(crate) async fn next_call(&self) -> HookCall {
         let accepted = timeout(DEFAULT_TIMEOUT, self.0.accept()).await;
         let mut stream = BufReader::new(accepted.expect("a call").expect("accept").0);
         let (mut line, mut body) = (String::new(), Vec::new());
@@ -46,7 +46,7 @@ impl ManualHook {
 }
 
 impl HookCall {
-    pub(super) async fn respond(mut self, mut result: Value) {
+    pub(crate) async fn respond(mut self, mut result: Value) {
         result["id"] = self.event["id"].take();
         let body = json!({"results": [result]}).to_string();
         let length = body.len();
