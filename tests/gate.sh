@@ -17,7 +17,7 @@ namespace_filters=(
 # The tests of `clients` that keep every core busy, and so run one at a time.
 heavy_filters=(
     applications::examples_ link::options::options_hold_ logins::frameworks_
-    connect_storm:: reconnect_storm:: rebalance::clients_even_out
+    connect_storm:: reconnect_storm:: rebalance::clients_even_out sse_clients::
 )
 
 python=.tools/venv/bin/python

@@ -94,6 +94,7 @@ find_missing() {
             systemd-{analyze,socket-activate}:systemd
         require Chromium chromium-headless-shell \
             link_first .tools/bin/chromium chromium-headless-shell chromium chromium-browser google-chrome
+        require Firefox firefox-esr link_first .tools/bin/firefox firefox-esr firefox
         # redis-check-rdb is the server under another name. Its package starts no service.
         require redis-server redis-tools link_first .tools/bin/redis-server redis-server redis-check-rdb valkey-server
         for entry in "${servers[@]}"; do require "${entry%:*}" '' can_get_server "$entry"; done

@@ -34,5 +34,6 @@ mod removal_order;
 mod restored;
 mod shared_state;
 mod slow_links;
+mod sse_clients;
 mod status;
 mod steady_state;

@@ -25,7 +25,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 42] = [
+const TESTED_EXAMPLE_NAMES: [&str; 45] = [
     "auth-auth0",
     "auth-clerk",
     "auth-client",
@@ -66,6 +66,9 @@ const TESTED_EXAMPLE_NAMES: [&str; 42] = [
     "quick-start-cluster",
     "react",
     "recovery",
+    "sse-browser",
+    "sse-python",
+    "sse-settings",
     "subscribe",
     "subscribe-python",
 ];

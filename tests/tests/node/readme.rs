@@ -16,8 +16,8 @@ use tidings_tests::{mongod, node, trader};
 use super::docs::{find_code_block_or_panic, read_code_blocks, repo_root};
 
 /// Names of the README's command blocks. All are run except `gate`, which `tests/run` runs.
-const COMMAND_BLOCK_NAMES: [&str; 7] = [
-    "client", "demo", "emit", "gate", "node", "session", "settings",
+const COMMAND_BLOCK_NAMES: [&str; 8] = [
+    "client", "demo", "emit", "gate", "node", "session", "settings", "stream",
 ];
 
 /// Placeholder for the session id in the README.
@@ -98,6 +98,7 @@ fn quick_start_prints_documented_output() {
         &find_code_block_or_panic("test", "quick-start").text,
     );
     let (node, serve) = split_last_line(&read_command_block("node"));
+    let (login, stream) = split_last_line(&read_command_block("stream"));
     let output = sandbox.run_script(&format!(
         r#"
         export TIDINGS_NODE__DATA_DIR=./data
@@ -109,6 +110,14 @@ fn quick_start_prints_documented_output() {
         {{ {session}
         }} >session
         SHOWN=$(grep -o '"sessionID":"[^"]*' session | cut -d '"' -f 4)
+        {login}
+        {{ {stream}
+        }} >streamed &
+        stream=$!
+        within "grep -q joined streamed"
+        {emit}
+        within "grep -q executed streamed"
+        ends $stream || true
         {{ {client}
         }} >printed &
         client=$!
@@ -121,11 +130,15 @@ fn quick_start_prints_documented_output() {
         cat printed
         "#,
         session = read_command_block("session"),
-        client = read_command_block("client").replace(SESSION_ID_PLACEHOLDER, "$SHOWN"),
+        client = read_command_block("client"),
+        login = login.replace(SESSION_ID_PLACEHOLDER, "$SHOWN"),
         emit = read_command_block("emit"),
     ));
     let expected = find_code_block_or_panic("prints", "quick-start").text;
     assert!(output.ends_with(&expected), "{output}\nnot\n{expected}");
+    let streamed = sandbox.read_file("streamed");
+    let event = find_code_block_or_panic("shows", "stream").text;
+    assert!(streamed.contains(&event), "{streamed}\nlacks\n{event}");
 }
 
 #[test]
