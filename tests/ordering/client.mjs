@@ -10,7 +10,7 @@ export class Client {
   timeline = [];
   /** The last socket id, which backends can still name while the client is offline. */
   id;
-  #connection = 0;
+  connectionCount = 0;
 
   /** `execution` supplies the global names, and the index of the running step. */
   constructor(definition, execution) {
@@ -29,7 +29,7 @@ export class Client {
     const socket = (this.socket = io(node.url, options));
     // A socket cannot change its URL, so the new one takes over the state for recovery.
     Object.assign(socket, { _pid: previous?._pid, _lastOffset: previous?._lastOffset });
-    this.#connection += 1;
+    this.connectionCount += 1;
     socket.on("note", ({ id }) => this.record("event", { id }));
     socket.on("rooms:lost", ({ rooms }) => this.record("rooms:lost", { rooms: rooms.map(this.execution.localName) }));
     return new Promise((resolve) => {
@@ -49,6 +49,19 @@ export class Client {
     });
   }
 
+  get isConnected() {
+    return this.socket?.connected ?? false;
+  }
+
+  /** Loses the connection, but may recover. */
+  drop() {
+    this.socket.io.engine.close();
+  }
+
+  close() {
+    this.socket?.off().disconnect();
+  }
+
   /** Returns the acknowledgement, or `undefined` if the connection ends first. */
   async request(event, argument) {
     if (!this.socket.connected) return undefined;
@@ -59,6 +72,6 @@ export class Client {
 
   record(type, fields) {
     const { index } = this.execution;
-    this.timeline.push({ type, ...fields, index, connection: this.#connection, at: performance.now() });
+    this.timeline.push({ type, ...fields, index, connection: this.connectionCount, at: performance.now() });
   }
 }

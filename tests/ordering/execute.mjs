@@ -5,6 +5,7 @@ import { findOutstanding, findViolations } from "./checks.mjs";
 import { Client } from "./client.mjs";
 import { Model } from "./model.mjs";
 import { channelOf, keyOf } from "./program.mjs";
+import { StreamClient } from "./stream-client.mjs";
 
 const WAIT_TIMEOUT_MS = 15_000;
 const STEP_TIMEOUT_MS = 60_000;
@@ -24,7 +25,8 @@ export class Execution {
   constructor(number, program, { fleet, ways }) {
     Object.assign(this, { number, program, fleet, ways });
     this.model = new Model(program.clients);
-    this.clients = new Map(program.clients.map((it) => [it.name, new Client(it, this)]));
+    const createClient = (it) => (it.transport === "sse" ? new StreamClient(it, this) : new Client(it, this));
+    this.clients = new Map(program.clients.map((it) => [it.name, createClient(it)]));
   }
 
   globalName = (name) => name && `${name}-${this.number}`;
@@ -40,7 +42,7 @@ export class Execution {
       for (const client of this.clients.values()) await this.#settle(client);
       await this.#judge();
     });
-    for (const { socket } of this.clients.values()) socket?.off().disconnect();
+    for (const client of this.clients.values()) client.close();
   }
 
   /** Runs `action` unless the program has failed, and records its error as a violation. */
@@ -80,7 +82,7 @@ export class Execution {
 
   async drop(_, client) {
     await this.#settle(client);
-    client.socket.io.engine.close();
+    client.drop();
     const isOffline = async () => {
       const response = await this.fleet.backendNode.request("GET", `/api/v1/sockets/${client.id}`);
       return (await response.json()).error?.code === "not_found";
@@ -130,10 +132,11 @@ export class Execution {
   }
 
   /** Waits until the client has all that the model expects so far. */
-  async #settle({ name, socket, timeline }) {
+  async #settle(client) {
+    const { name, timeline } = client;
     const expected = this.model.client(name);
     const outstanding = () => {
-      const isConnected = socket?.connected ?? false;
+      const { isConnected } = client;
       if (isConnected !== (expected.status === "online")) {
         return [{ kind: isConnected ? "not disconnected" : "disconnected without cause", detail: `step ${this.index}` }];
       }

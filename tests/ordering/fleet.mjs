@@ -44,7 +44,7 @@ export class Fleet {
     const { defer, setup, options, nodes } = this;
     this.hooks = await new Hooks().start(defer);
     for (let index = 0; index < setup.nodeCount; index++) {
-      const env = { TIDINGS_NODE__SHARDS: String(setup.shards) };
+      const env = { TIDINGS_NODE__NAME: `node-${index}`, TIDINGS_NODE__SHARDS: String(setup.shards) };
       nodes.push(new VersionedNode(defer, formatConfig(setup, this.hooks.url), { env, hasFixedPorts: true }));
       nodes[index].program = this.isOlder(index) ? options.older : options.program;
     }

@@ -19,6 +19,7 @@ class Generator {
       user,
       login: random.pick(["session", "token"]),
       transport: random.chance(0.1) ? "polling" : "websocket",
+      ...(setup.sse && random.chance(0.25) && { transport: "sse", urlRooms: drawUrlRooms(random) }),
     }));
     this.model = new Model(this.clients);
   }
@@ -70,15 +71,15 @@ class Generator {
     this.send(client, [{ type: "emit", room: "log:a" }, { type: "logout", client: client.name }]);
   }
 
-  complicate({ name: client, rooms }, room) {
+  complicate({ name: client, rooms, isReadOnly }, room) {
     const { random } = this;
     const newRoom = rooms.has(room) ? random.pick(ROOMS.filter((it) => !rooms.has(it))) : room;
     const subscribe = (slowHook) => this.add({ type: "subscribe", client, room: newRoom, slowHook });
     random.weighted(
       [5, () => {}],
-      [2, () => this.add({ type: "drop", client })],
-      [newRoom === room ? 6 : 0, () => subscribe("subscribe")],
-      [newRoom ? 3 : 0, () => subscribe("snapshot")],
+      [isReadOnly ? 5 : 2, () => this.add({ type: "drop", client })],
+      [newRoom === room && !isReadOnly ? 6 : 0, () => subscribe("subscribe")],
+      [newRoom && !isReadOnly ? 3 : 0, () => subscribe("snapshot")],
     );
   }
 
@@ -126,8 +127,9 @@ class Generator {
     this.add({ type: "connect", client: name, node: this.random.integer(0, this.nodeCount - 1) });
   }
 
-  subscribe({ name, rooms }, room) {
+  subscribe({ name, rooms, isReadOnly }, room) {
     if (rooms.has(room)) return;
+    if (isReadOnly) return this.add({ type: "send", way: "http", commands: [{ type: "join", room, client: name }] });
     this.add({ type: "subscribe", client: name, room });
     this.add({ type: "await", client: name });
   }
@@ -159,14 +161,20 @@ class Generator {
     for (const command of step.commands ?? []) if (command.type === "emit") command.id = ++this.emitCount;
     step.index = this.steps.length;
     this.steps.push(step);
-    this.model.apply({ ...step, isRecovered: true });
+    this.model.apply({ ...step, isRecovered: this.model.client(step.client)?.status === "offline" });
   }
+}
+
+/** Draws at most one room of each channel. */
+function drawUrlRooms(random) {
+  return ["live:a", "last:a", random.pick(["log:a", "log:b"])].filter(() => random.chance(0.6));
 }
 
 function canExpress(way, { type, except, volatile }, client) {
   if (type === "logout") return way === "http";
   if (way === "batch" || way === "stream") return type === "emit";
   if (way === "admin") return !except && !volatile;
+  if (way === "hook" && client.isReadOnly) return false;
   if (way === "hook") return client.status === "online" && client.node === BACKEND_NODE && !client.subscription;
   return true;
 }

@@ -25,8 +25,9 @@ export class Hooks {
   async #answer({ event, socket, args }) {
     if (event === "perform") return { ack: [{ ok: true }], do: args[0] };
     const [hook] = event.split(":");
-    const { slowHook, onReached } = this.#subscriptions.get(socket);
-    if (hook === (slowHook ?? "subscribe")) onReached();
+    // A stream subscribes before its id is known.
+    const { slowHook, onReached } = this.#subscriptions.get(socket) ?? {};
+    if (hook === (slowHook ?? "subscribe")) onReached?.();
     if (hook === slowHook) await sleep(SLOW_HOOK_MS);
     return hook === "snapshot" ? { snapshot: [] } : {};
   }

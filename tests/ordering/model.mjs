@@ -48,8 +48,8 @@ class ClientModel {
    */
   expectations = [];
 
-  constructor({ name, user }) {
-    Object.assign(this, { name, user });
+  constructor({ name, user, transport, urlRooms = [] }) {
+    Object.assign(this, { name, user, urlRooms, isReadOnly: transport === "sse" });
   }
 
   get node() {
@@ -65,6 +65,7 @@ class ClientModel {
     for (const it of this.#open("deferred")) it.verdict = isRecovered ? "must" : "may";
     // An event for the user can still be on its way to this node.
     for (const it of this.#open("never")) if (it.emit.user === this.user) it.until ??= index;
+    if (!isRecovered) for (const room of this.urlRooms) this.#enter({ room, index }, "member");
   }
 
   subscribe(step) {

@@ -1,6 +1,7 @@
 // PURE: the vocabulary of programs.
 //
-// A program is `{ clients, steps }`. A client is `{ name, user, login, transport }`. The steps are:
+// A program is `{ clients, steps }`. A client is `{ name, user, login, transport }`. With the
+// transport "sse", it sends nothing, and subscribes to its `urlRooms` as it connects. The steps are:
 //
 //   connect    client, node             connects, or tries to recover after `drop`
 //   drop       client                   loses the connection

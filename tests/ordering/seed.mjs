@@ -19,7 +19,9 @@ const PROGRAM_SEED_STRIDE = 100_003;
 /** Prints the seed's result, and returns the number of programs that failed. */
 export async function runSeed(seed, options) {
   const { shapes, programs, logs } = options;
-  const setup = drawSetup(new Random(seed), shapes[(seed - 1) % shapes.length], options.without);
+  // An older node may not serve event streams.
+  const excluded = options.older ? [...options.without, "sse"] : options.without;
+  const setup = drawSetup(new Random(seed), shapes[(seed - 1) % shapes.length], excluded);
   const cleanups = [];
   const fleet = new Fleet((cleanup) => cleanups.push(cleanup), setup, options);
   const dir = path.join(logs, `seed-${seed}`);

@@ -4,7 +4,7 @@ import { CHANNELS } from "./program.mjs";
 export const SHAPES = ["single", "delay", "uneven", "crash"];
 const WAYS = ["http", "batch", "stream", "redis", "hook", "link", "admin"];
 /** Only "http" can express every command. */
-export const OPTIONAL = [...WAYS.filter((way) => way !== "http"), "tail", "compression", "presence"];
+export const OPTIONAL = [...WAYS.filter((way) => way !== "http"), "tail", "compression", "presence", "sse"];
 export const JWT_SECRET = "secret-of-the-ordering-test-0123456789";
 export const ADMIN_LOGIN = { username: "admin", password: "password-of-the-ordering-test" };
 
@@ -16,6 +16,7 @@ export function drawSetup(random, shape, excluded) {
     compression: random.chance(0.5),
     presence: random.chance(0.3),
     shards: random.integer(1, 3),
+    sse: true,
   };
   for (const name of excluded) features[name] = false;
   const ways = WAYS.filter((way) => features[way] !== false);
