@@ -45,7 +45,7 @@ use crate::{
     auth::keys::ApiKeys,
 };
 pub(crate) use pubsub::PubSubServer;
-pub(crate) use refusals::RefusedCommands;
+pub(crate) use refusals::{RefusedCommandBody, RefusedCommands};
 use resp::Reply;
 
 /// Idle time before TCP keepalive probes are sent.

@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, time::Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tidings_common::{clock::now_ms, log_throttle::LogThrottle, prometheus::MetricsPage};
 
 use super::commands::Port;
-use crate::http::bodies::health::RefusedCommandBody;
 
 /// Number of commands that are counted by name.
 const MAX_NAMES: usize = 64;
@@ -39,6 +39,18 @@ const HANDSHAKE_PROBES: &[&[&str]] = &[
 /// The commands that both listeners have refused, by listener and name.
 #[derive(Default)]
 pub(crate) struct RefusedCommands(Mutex<BTreeMap<(Port, String), Refusals>>);
+
+/// The refusals of one command on one Redis listener.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct RefusedCommandBody {
+    pub(crate) listener: String,
+    pub(crate) command: String,
+    pub(crate) count: u64,
+    /// Time since the last refusal.
+    pub(crate) seconds_ago: u64,
+    pub(crate) remedy: String,
+}
 
 struct Refusals {
     count: u64,

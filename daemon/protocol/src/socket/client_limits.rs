@@ -3,8 +3,7 @@
 
 use serde_json::value::RawValue;
 
-use super::MAX_ATTACHMENTS;
-use crate::json::nesting_depth;
+use super::{super::json::nesting_depth, MAX_ATTACHMENTS};
 
 /// Maximum length of a packet's array.
 const MAX_ELEMENTS: usize = 100;

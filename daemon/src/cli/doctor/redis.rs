@@ -1,7 +1,7 @@
 //! Reports the commands that the Redis listeners have refused.
 
 use super::{CheckContext, Finding};
-use crate::http::bodies::health::RefusedCommandBody;
+use crate::redis::RefusedCommandBody;
 
 const CHECK_LABEL: &str = "redis";
 

@@ -5,6 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::redis::RefusedCommandBody;
+
 /// The overall status of a node.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -44,18 +46,6 @@ pub(crate) struct DetailedHealthBody {
     pub(crate) hooks: Option<Vec<HookBody>>,
     pub(crate) open_files: OpenFilesBody,
     pub(crate) refused_redis_commands: Vec<RefusedCommandBody>,
-}
-
-/// The refusals of one command on one Redis listener.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(crate) struct RefusedCommandBody {
-    pub(crate) listener: String,
-    pub(crate) command: String,
-    pub(crate) count: u64,
-    /// Time since the last refusal.
-    pub(crate) seconds_ago: u64,
-    pub(crate) remedy: String,
 }
 
 /// The health of the embedded store.
