@@ -9,6 +9,7 @@ cases! {
     subscriptions_catch_up: run_script("history/catch-up.mjs"),
     client_package_resubscribes_and_renews: run_script("logins/client.mjs"),
     unreadable_event_causes_no_loop: run_script("history/unreadable.mjs"),
+    streams_are_rebalanced_and_tailed: run_script("sse/operations.mjs"),
     tail_shows_why_an_event_does_not_arrive: run_script("tail.mjs"),
     responses_match_the_openapi_description: run_script("openapi.mjs"),
     channels_conflate_per_event_and_warn: run_script("everyday/channels.mjs"),
