@@ -117,6 +117,8 @@ pub(super) struct Account {
     pub(super) deposits: Vec<(SystemTime, Decimal)>,
     /// Whether a partial fill of one OCO leg cancels the other. Otherwise the other leg is reduced.
     pub(super) cancels_oco_on_partial_fill: bool,
+    /// Whether shares can be sold while other orders, such as exits, are open for them.
+    pub(super) is_margin: bool,
     /// Injected fault: the next divisible order is half filled, and the rest only after this delay.
     pub(super) injected_partial_fill_delay: Option<Duration>,
     pub(super) positions: BTreeMap<String, Position>,
@@ -140,6 +142,7 @@ impl Account {
             cash,
             deposits: Vec::new(),
             cancels_oco_on_partial_fill: false,
+            is_margin: false,
             injected_partial_fill_delay: None,
             positions: BTreeMap::new(),
             stale_positions: None,

@@ -297,19 +297,15 @@ fn handle_orders(
         ("PATCH", ["orders", id]) => {
             let change: parse::ReplaceBody = request.parse_json_body()?;
             let id = parse_id(id)?;
-            if account
+            let old = account
                 .find_order(id)
-                .is_some_and(|order| order.injected_delays.cancel_at.is_some())
-            {
+                .ok_or_else(|| OrderError::NotFound(id.to_string()))?;
+            if old.injected_delays.cancel_at.is_some() {
                 let message = "order cannot be replaced: it is in \"pending_cancel\" state";
                 return Err(ApiError::InvalidRequest(message.into()));
             }
-            account.replace_order(
-                id,
-                change.into_request()?,
-                |symbol| market.current_quote(symbol),
-                now,
-            )?
+            let change = change.into_request(old, market.current_quote(&old.symbol))?;
+            account.replace_order(id, change, |symbol| market.current_quote(symbol), now)?
         }
         ("DELETE", ["orders", id]) => {
             account.cancel_with_injected_delays(

@@ -107,7 +107,16 @@ fn execute_control_request(
         state.apply_stock_split(symbol, into);
         return Ok(true);
     }
-    if !["faults", "schwab", "orders", "transfers", "tokens"].contains(&route) {
+    if ![
+        "faults",
+        "schwab",
+        "orders",
+        "transfers",
+        "tokens",
+        "margin",
+    ]
+    .contains(&route)
+    {
         return Ok(false);
     }
     let (key, secret) = alpaca::extract_credentials(request).unwrap_or_default();
@@ -134,6 +143,9 @@ fn execute_control_request(
         }
         Method::DELETE if route == "tokens" => {
             state.alpaca_tokens.retain(|_, login| login.0 != key)
+        }
+        Method::PUT | Method::DELETE if route == "margin" => {
+            customer.account.is_margin = request.method == Method::PUT;
         }
         _ if route != "faults" => return Ok(false),
         Method::POST => {

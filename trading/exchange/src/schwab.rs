@@ -312,11 +312,7 @@ fn handle_orders(
             let body: parse::OrderBody = request.parse_json_body().map_err(bad_request)?;
             let is_buy_to_cover = body.is_buy_to_cover();
             let order_request = body.into_request().map_err(bad_request)?;
-            let rejection = match reduces_position(account, &order_request) {
-                false if quirks.is_closing_only => Some("This account may only close positions."),
-                false if is_buy_to_cover => Some("There is no short position to cover."),
-                _ => None,
-            };
+            let rejection = rejection_reason(account, &order_request, is_buy_to_cover, quirks);
             // Schwab accepts the request and reports a rejection later, in the order's status.
             let id = match rejection {
                 Some(reason) => account.record_rejected_order(&order_request, reason.into(), now),
@@ -383,22 +379,20 @@ fn handle_orders(
                     Ok(()) => ok_response(Value::Null),
                     Err(error) => Err(bad_request(render::order_error_message(&error))),
                 },
-                "PUT" if !matches!(order.group_role, OrderGroupRole::Standalone) => {
-                    let order_request = request
-                        .parse_json_body::<parse::OrderBody>()
-                        .map_err(RequestError::invalid)
-                        .and_then(parse::OrderBody::into_request);
-                    let order_request = order_request.map_err(bad_request)?;
-                    let id = replace_order_group(account, &order, order_request, market)
-                        .map_err(bad_request)?;
-                    created_response(account, id)
-                }
                 "PUT" => {
-                    let order_request = request
-                        .parse_json_body::<parse::OrderBody>()
-                        .map_err(RequestError::invalid)
-                        .and_then(parse::OrderBody::into_replace_request);
-                    let change = order_request.map_err(bad_request)?;
+                    let body: parse::OrderBody = request.parse_json_body().map_err(bad_request)?;
+                    let is_buy_to_cover = body.is_buy_to_cover();
+                    let new = body.into_request().map_err(bad_request)?;
+                    if let Some(reason) = rejection_reason(account, &new, is_buy_to_cover, quirks) {
+                        let id = account.record_rejected_order(&new, reason.into(), now);
+                        return created_response(account, id);
+                    }
+                    if order.group_role != OrderGroupRole::Standalone {
+                        let id = replace_order_group(account, &order, new, market)
+                            .map_err(bad_request)?;
+                        return created_response(account, id);
+                    }
+                    let change = parse::to_replace_request(&new);
                     let quote = |symbol: &str| market.current_quote(symbol);
                     let id = account.replace_order(order.id, change, quote, now);
                     created_response(
@@ -458,6 +452,20 @@ fn replace_order_group(
         placed => {
             placed.map_err(|error| RequestError::Invalid(render::order_error_message(&error)))
         }
+    }
+}
+
+/// Returns why the account may not have a new order or a replacement.
+fn rejection_reason(
+    account: &Account,
+    request: &OrderRequest,
+    is_buy_to_cover: bool,
+    quirks: &LoginQuirks,
+) -> Option<&'static str> {
+    match reduces_position(account, request) {
+        false if quirks.is_closing_only => Some("This account may only close positions."),
+        false if is_buy_to_cover => Some("There is no short position to cover."),
+        _ => None,
     }
 }
 

@@ -36,7 +36,7 @@ impl Account {
             let competing = self
                 .orders
                 .iter()
-                .filter(|other| self.reserves_same_shares(other, order, now));
+                .filter(|other| !self.is_margin && self.reserves_same_shares(other, order, now));
             let held = held.quantity.abs();
             let available = (held - competing.map(Order::remaining_quantity).sum::<Decimal>())
                 .max(Decimal::ZERO);

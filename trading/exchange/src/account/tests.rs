@@ -61,6 +61,24 @@ fn order_statuses(account: &Account) -> Vec<OrderStatus> {
 }
 
 #[test]
+fn only_margin_account_sells_shares_that_have_a_stop() {
+    let (mut account, quote) = (account_with_position(), quote_with_price(100));
+    let sale = |kind| order_request(Side::Sell, kind, 5);
+    account
+        .place_order(sale(stop_order_with_price(90)), quote, NOW)
+        .unwrap();
+    account
+        .place_order(sale(OrderType::Market), quote, NOW)
+        .unwrap_err();
+    account.is_margin = true;
+    account
+        .place_order(sale(OrderType::Market), quote, NOW)
+        .unwrap();
+    match_orders_at_price(&mut account, 80);
+    assert_eq!(account.positions["AAPL"].quantity, Decimal::from(-5));
+}
+
+#[test]
 fn orders_fill_only_at_their_price() {
     let stop_price = Decimal::new(110, 0);
     for (kind, waits_at, fills_at) in [

@@ -1,5 +1,6 @@
 //! PURE: parses and validates Alpaca order requests.
 
+use rust_decimal::Decimal;
 use serde::Deserialize;
 use tidings_trading_common::{
     json_fields::{
@@ -11,7 +12,7 @@ use tidings_trading_common::{
 use super::super::{
     InvalidRequest,
     account::{OrderRequest, ReplaceRequest as OrderChanges},
-    order::Quote,
+    order::{Order, OrderGroupRole, OrderStatus, Quote},
 };
 
 #[derive(Debug, Deserialize)]
@@ -80,23 +81,8 @@ impl OrderBody {
                 PriceField::new("stop_price", self.stop_price),
             )?,
         };
-        // Alpaca also rejects superfluous prices (alpacahq/Alpaca-API#80).
-        if self.limit_price.is_some() && order_type.limit_price().is_none()
-            || self.stop_price.is_some() && order_type.stop_price().is_none()
-        {
-            let name = order_type.name();
-            return Err(InvalidRequest::SuperfluousPrice(name));
-        }
-        if let (
-            Side::Sell,
-            OrderType::Stop { stop_price } | OrderType::StopLimit { stop_price, .. },
-        ) = (side, order_type)
-            && stop_price >= quote.mid_price()
-        {
-            return Err(InvalidRequest::Rule(
-                "stop price must be less than current price",
-            ));
-        }
+        check_no_superfluous_price(order_type, self.limit_price, self.stop_price)?;
+        check_stop_price(side, order_type.stop_price(), quote)?;
         let brackets = match self.order_class.as_deref() {
             None | Some("" | "simple") => None,
             Some("oco") if order_type.name() != "limit" => {
@@ -137,14 +123,7 @@ impl OrderBody {
             }
         };
         let quantity = json_fields::parse_quantity("qty", quantity)?;
-        // docs.alpaca.markets/docs/fractional-trading
-        let is_simple_day_order =
-            time_in_force == TimeInForce::Day && brackets.is_none() && !is_oco;
-        if !quantity.fract().is_zero() && !is_simple_day_order {
-            return Err(InvalidRequest::Rule(
-                "fractional orders must be simple DAY orders",
-            ));
-        }
+        check_fraction(quantity, time_in_force, brackets.is_none() && !is_oco)?;
         check_client_order_id(self.client_order_id.as_deref())?;
         Ok(OrderRequest {
             client_order_id: self.client_order_id.filter(|name| !name.is_empty()),
@@ -160,7 +139,12 @@ impl OrderBody {
 }
 
 impl ReplaceBody {
-    pub(super) fn into_request(self) -> Result<OrderChanges, InvalidRequest> {
+    /// Validates the changes to `old` by the rules for a new order.
+    pub(super) fn into_request(
+        self,
+        old: &Order,
+        quote: Quote,
+    ) -> Result<OrderChanges, InvalidRequest> {
         let price = |name, value: Option<JsonDecimal>| {
             value
                 .map(|one| parse_price(PriceField::new(name, Some(one))))
@@ -173,17 +157,64 @@ impl ReplaceBody {
             .map(|quantity| json_fields::parse_quantity("qty", quantity))
             .transpose()?;
         check_client_order_id(self.client_order_id.as_deref())?;
+        let time_in_force = self
+            .time_in_force
+            .as_deref()
+            .map(parse_time_in_force)
+            .transpose()?;
+        check_no_superfluous_price(old.order_type, self.limit_price, self.stop_price)?;
+        if matches!(old.status, OrderStatus::Open | OrderStatus::PartlyFilled) {
+            check_stop_price(old.side, stop_price, quote)?;
+        }
+        check_fraction(
+            quantity.unwrap_or(old.quantity),
+            time_in_force.unwrap_or(old.time_in_force),
+            old.group_role == OrderGroupRole::Standalone,
+        )?;
         Ok(OrderChanges {
             client_order_id: self.client_order_id.filter(|name| !name.is_empty()),
             quantity,
             limit_price,
             stop_price,
-            time_in_force: self
-                .time_in_force
-                .as_deref()
-                .map(parse_time_in_force)
-                .transpose()?,
+            time_in_force,
         })
+    }
+}
+
+/// Rejects a price that the order type does not use (alpacahq/Alpaca-API#80).
+fn check_no_superfluous_price(
+    order_type: OrderType,
+    limit: Option<JsonDecimal>,
+    stop: Option<JsonDecimal>,
+) -> Result<(), InvalidRequest> {
+    if limit.is_some() && order_type.limit_price().is_none()
+        || stop.is_some() && order_type.stop_price().is_none()
+    {
+        return Err(InvalidRequest::SuperfluousPrice(order_type.name()));
+    }
+    Ok(())
+}
+
+fn check_stop_price(side: Side, stop: Option<Decimal>, quote: Quote) -> Result<(), InvalidRequest> {
+    if side == Side::Sell && stop.is_some_and(|stop| stop >= quote.mid_price()) {
+        return Err(InvalidRequest::Rule(
+            "stop price must be less than current price",
+        ));
+    }
+    Ok(())
+}
+
+/// Applies the rules of docs.alpaca.markets/docs/fractional-trading.
+fn check_fraction(
+    quantity: Decimal,
+    time_in_force: TimeInForce,
+    is_simple: bool,
+) -> Result<(), InvalidRequest> {
+    match quantity.fract().is_zero() || is_simple && time_in_force == TimeInForce::Day {
+        true => Ok(()),
+        false => Err(InvalidRequest::Rule(
+            "fractional orders must be simple DAY orders",
+        )),
     }
 }
 
@@ -225,7 +256,6 @@ fn check_client_order_id(name: Option<&str>) -> Result<(), InvalidRequest> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{any, proptest};
-    use rust_decimal::Decimal;
     use serde_json::{Value, from_value, json};
 
     use super::*;
@@ -296,6 +326,26 @@ mod tests {
         ] {
             let error = parse_order(&fields).unwrap_err().to_string();
             assert!(error.contains(reason), "{fields}: {error}");
+        }
+    }
+
+    #[test]
+    fn replacement_is_checked_like_a_new_order() {
+        let (now, rng) = (std::time::UNIX_EPOCH, fastrand::Rng::with_seed(1));
+        let mut account = crate::account::Account::new("1".into(), 1_000.into(), rng, now);
+        let stop = json!({"type": "stop", "side": "sell", "stop_price": 90});
+        account
+            .place_order(parse_order(&stop).unwrap(), QUOTE, now)
+            .unwrap();
+        for (change, is_valid) in [
+            (json!({"stop_price": 99}), true),
+            (json!({"stop_price": 100}), false),
+            (json!({"limit_price": 80}), false),
+            (json!({"qty": 0.5, "time_in_force": "gtc"}), false),
+        ] {
+            let body = ReplaceBody::deserialize(&change).unwrap();
+            let result = body.into_request(&account.orders()[0], QUOTE);
+            assert_eq!(result.is_ok(), is_valid, "{change}");
         }
     }
 

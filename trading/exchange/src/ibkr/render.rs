@@ -254,7 +254,7 @@ pub(super) fn quote_json(conid: u64, market: &mut Market) -> Value {
 
 /// Renders the positions in the format of the cached, paged endpoint.
 pub(super) fn position_rows_json(account: &Account, market: &mut Market) -> Vec<Value> {
-    let positions = account.positions.iter();
+    let positions = account.stale_positions(std::time::SystemTime::now()).iter();
     let rows = positions.map(|(symbol, positions)| {
         let (price, value) = (
             market.current_quote(symbol).mid_price(),

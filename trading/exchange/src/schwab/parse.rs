@@ -151,18 +151,6 @@ impl OrderBody {
         })
     }
 
-    /// Converts the body of a replace request, which specifies the whole new order.
-    pub(super) fn into_replace_request(self) -> Result<ReplaceRequest, RequestError> {
-        let request = self.into_request()?;
-        Ok(ReplaceRequest {
-            client_order_id: None,
-            quantity: Some(request.quantity),
-            limit_price: request.order_type.limit_price(),
-            stop_price: request.order_type.stop_price(),
-            time_in_force: Some(request.time_in_force),
-        })
-    }
-
     fn parse_side(&self) -> Result<Side, RequestError> {
         let leg = self.order_leg_collection.first();
         match leg.map(|leg| leg.instruction.as_str()) {
@@ -240,6 +228,17 @@ impl OrderBody {
             (loss, profit @ OrderType::Limit { .. }) => Ok((profit, loss)),
             _ => Err(RequestError::Rule("one of the exits must be a LIMIT order")),
         }
+    }
+}
+
+/// Converts a replacement, which specifies the whole new order.
+pub(super) fn to_replace_request(request: &OrderRequest) -> ReplaceRequest {
+    ReplaceRequest {
+        client_order_id: None,
+        quantity: Some(request.quantity),
+        limit_price: request.order_type.limit_price(),
+        stop_price: request.order_type.stop_price(),
+        time_in_force: Some(request.time_in_force),
     }
 }
 

@@ -192,7 +192,7 @@ fn order_status_name(status: OrderStatus) -> &'static str {
 }
 
 pub(super) fn account_json(account: &Account, market: &mut Market, quirks: &LoginQuirks) -> Value {
-    let positions = account.positions.iter();
+    let positions = account.stale_positions(SystemTime::now()).iter();
     let positions = positions.map(|(symbol, held)| position_json(symbol, *held, market));
     let positions: Vec<Value> = positions.collect();
     let held = account.positions.iter();
