@@ -1,7 +1,7 @@
-//! Best-effort notifications to Discord webhooks. Nothing blocks on them.
+//! Notifications to Discord webhooks, from a stored queue. Nothing waits for their delivery.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::HashMap,
     fs,
     path::{Path, PathBuf},
     time::Duration,
@@ -10,19 +10,23 @@ use std::{
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, header};
+use outbox::{Message, Outbox};
 use parking_lot::{Mutex, MutexGuard};
 use response::PostOutcome;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use tidings_common::secret::Secret;
+use tidings_trading_common::timestamp::now_ms;
 use tokio::{sync::Notify, time::timeout};
 
-use crate::{client::HttpClient, responses::WebhookBody};
+use crate::{client::HttpClient, responses::WebhookBody, restore::read_restore_time};
 
 mod channels;
+mod outbox;
 mod response;
 
 pub(crate) use channels::DiscordChannels;
+pub(crate) use outbox::EventSource;
 
 /// Maximum number of messages waiting to be posted. The oldest is dropped first.
 const MAX_QUEUED_MESSAGES: usize = 100;
@@ -33,12 +37,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Length to which messages are truncated.
 const MAX_MESSAGE_CHARS: usize = 1_900;
 
-struct Message {
-    /// Account that the message is about.
-    account_name: String,
-    text: String,
-}
-
 #[derive(Default)]
 struct WebhookState {
     /// Webhook URL. It is secret, since it alone grants write access.
@@ -46,7 +44,7 @@ struct WebhookState {
     /// Whether the webhook was deleted. It is then never called again, because Discord blocks
     /// clients that keep trying.
     is_deleted: bool,
-    queued_messages: VecDeque<Message>,
+    outbox: Outbox,
     sent_count: u64,
     /// Number of messages posted about each account.
     sent_count_by_account: HashMap<String, u64>,
@@ -62,6 +60,11 @@ pub(crate) struct DiscordWebhook {
     state: Mutex<WebhookState>,
     /// File that stores the fingerprint of a deleted webhook.
     deleted_webhook_marker_path: PathBuf,
+    outbox_path: PathBuf,
+    /// Whether no outbox was stored, as after an upgrade from a release without one.
+    is_outbox_new: bool,
+    /// Time of the last restore from a backup, in Unix ms.
+    restored_at: u64,
     message_queued_signal: Notify,
     /// Signalled when the URL changes, which cancels the old webhook's backoff.
     url_changed_signal: Notify,
@@ -69,20 +72,56 @@ pub(crate) struct DiscordWebhook {
 
 impl DiscordWebhook {
     fn new(client: HttpClient, url: Option<Secret>, dir: &Path, owner: Option<&str>) -> Self {
-        let marker = match owner {
-            Some(account) => format!("discord-gone-{account}"),
-            None => "discord-gone".to_owned(),
-        };
+        let suffix = owner.map(|name| format!("-{name}")).unwrap_or_default();
+        let outbox_path = dir.join(format!("discord-queue{suffix}"));
+        let stored = Outbox::load(&outbox_path);
         let discord = Self {
             client,
             owner: owner.map(str::to_owned),
-            state: Mutex::default(),
-            deleted_webhook_marker_path: dir.join(marker),
+            outbox_path,
+            is_outbox_new: stored.is_none(),
+            restored_at: read_restore_time(dir).unwrap_or_default(),
+            state: Mutex::new(WebhookState {
+                outbox: stored.unwrap_or_default(),
+                ..WebhookState::default()
+            }),
+            deleted_webhook_marker_path: dir.join(format!("discord-gone{suffix}")),
             message_queued_signal: Notify::new(),
             url_changed_signal: Notify::new(),
         };
         discord.set_url(url);
+        discord.replace_messages_from_backup();
         discord
+    }
+
+    /// Replaces the messages that were queued in a backup, which may have been posted since.
+    fn replace_messages_from_backup(&self) {
+        let mut state = self.state();
+        let old = state
+            .outbox
+            .messages
+            .iter()
+            .take_while(|it| it.queued_at < self.restored_at)
+            .count();
+        let old: Vec<_> = state.outbox.messages.drain(..old).collect();
+        drop(state);
+        for message in old {
+            self.offer_restore_notice(&message.account_name);
+        }
+    }
+
+    /// Posts one message in place of the fills from before a restore. Discord may have some of them,
+    /// and cannot recognize a repeat.
+    fn offer_restore_notice(&self, account: &str) {
+        let text = format!(
+            "{account}: the trader was restored from a backup. Fills from before the restore are not \
+             posted, and some may be new to you; check your trades."
+        );
+        self.offer(
+            account,
+            EventSource::Restore,
+            &[(self.restored_at.to_string(), text)],
+        );
     }
 
     /// Sets the webhook URL. Returns whether it changed.
@@ -96,6 +135,16 @@ impl DiscordWebhook {
                 .as_ref()
                 .is_some_and(|url| known == url_fingerprint(url));
             state.last_error = state.is_deleted.then(response::webhook_deleted_message);
+            let webhook = url.as_ref().map(url_fingerprint).unwrap_or_default();
+            let is_other = state.outbox.webhook != webhook;
+            if url.is_none() || state.is_deleted || is_other && self.owner.is_some() {
+                state.dropped_count += state.outbox.messages.len() as u64;
+                state.outbox.messages.clear();
+            }
+            if is_other {
+                state.outbox.webhook = webhook;
+                state.outbox.save(&self.outbox_path);
+            }
             state.url = url;
             self.message_queued_signal.notify_one();
             self.url_changed_signal.notify_waiters();
@@ -103,27 +152,36 @@ impl DiscordWebhook {
         has_changed
     }
 
-    /// Queues a message about an account.
-    pub(crate) fn enqueue_message(&self, account: &str, text: &str) {
+    /// Queues the events, each an id and a text, that were not in the source's previous offer.
+    pub(crate) fn offer(&self, account: &str, source: EventSource, events: &[(String, String)]) {
         let mut state = self.state();
         if state.url.is_none() {
             return;
         }
-        if state.is_deleted {
-            state.dropped_count += 1;
-            return;
+        let sources = state.outbox.offered_ids.entry(account.into()).or_default();
+        let ids = events.iter().map(|(id, _)| id.clone()).collect();
+        let known = sources.insert(source, ids).unwrap_or_default();
+        let mut new = events
+            .iter()
+            .filter(|(id, _)| !known.contains(id))
+            .peekable();
+        if new.peek().is_some() {
+            new.for_each(|(_, text)| enqueue_message(&mut state, account, text));
+            state.outbox.save(&self.outbox_path);
+            self.message_queued_signal.notify_one();
         }
-        if state.queued_messages.len() == MAX_QUEUED_MESSAGES {
-            state.queued_messages.pop_front();
-            state.dropped_count += 1;
+    }
+
+    /// Records that a release without an outbox has posted this event, unless an outbox says more.
+    fn skip_if_upgraded(&self, account: &str, source: EventSource, id: &str) {
+        let mut state = self.state();
+        if self.is_outbox_new && state.url.is_some() {
+            let sources = state.outbox.offered_ids.entry(account.into()).or_default();
+            sources
+                .entry(source)
+                .or_insert_with(|| [id.to_owned()].into());
+            state.outbox.save(&self.outbox_path);
         }
-        let text = escape_markdown(text);
-        state.queued_messages.push_back(Message {
-            account_name: account.to_owned(),
-            text: text.chars().take(MAX_MESSAGE_CHARS).collect(),
-        });
-        drop(state);
-        self.message_queued_signal.notify_one();
     }
 
     /// Returns the delivery counters and last error for the health report.
@@ -132,7 +190,7 @@ impl DiscordWebhook {
         WebhookBody {
             is_configured: state.url.is_some(),
             sent: state.sent_count,
-            waiting: state.queued_messages.len(),
+            waiting: state.outbox.messages.len(),
             dropped: state.dropped_count,
             last_error: state.last_error.clone(),
         }
@@ -143,7 +201,8 @@ impl DiscordWebhook {
         loop {
             let next = {
                 let mut state = self.state();
-                let next = state.queued_messages.pop_front();
+                let next = state.outbox.messages.pop_front();
+                state.outbox.in_flight.clone_from(&next);
                 next.zip(state.url.clone())
             };
             let Some((message, url)) = next else {
@@ -165,7 +224,8 @@ impl DiscordWebhook {
     ) -> Duration {
         let mut state = self.state();
         let is_current_url = state.url.as_ref().map(Secret::expose) == Some(url.expose());
-        match outcome {
+        state.outbox.in_flight = None;
+        let delay = match outcome {
             PostOutcome::Delivered(delay) => {
                 state.sent_count += 1;
                 *state
@@ -181,11 +241,10 @@ impl DiscordWebhook {
                 MIN_SEND_INTERVAL
             }
             PostOutcome::WebhookDeleted if is_current_url => {
-                state.dropped_count += 1 + state.queued_messages.len() as u64;
-                state.queued_messages.clear();
+                state.dropped_count += 1 + state.outbox.messages.len() as u64;
+                state.outbox.messages.clear();
                 (state.is_deleted, state.last_error) =
                     (true, Some(response::webhook_deleted_message()));
-                drop(state);
                 tracing::warn!(
                     account = self.owner.as_deref().map(tracing::field::display),
                     "{}",
@@ -208,7 +267,9 @@ impl DiscordWebhook {
                 requeue_message_at_front(&mut state, message);
                 MIN_SEND_INTERVAL
             }
-        }
+        };
+        state.outbox.save(&self.outbox_path);
+        delay
     }
 
     async fn post_message(&self, url: &Secret, text: &str) -> PostOutcome {
@@ -232,9 +293,28 @@ impl DiscordWebhook {
     }
 }
 
+fn enqueue_message(state: &mut WebhookState, account: &str, text: &str) {
+    if state.is_deleted {
+        state.dropped_count += 1;
+        return;
+    }
+    if state.outbox.messages.len() >= MAX_QUEUED_MESSAGES {
+        state.outbox.messages.pop_front();
+        state.dropped_count += 1;
+    }
+    state.outbox.messages.push_back(Message {
+        account_name: account.to_owned(),
+        text: escape_markdown(text)
+            .chars()
+            .take(MAX_MESSAGE_CHARS)
+            .collect(),
+        queued_at: now_ms(),
+    });
+}
+
 fn requeue_message_at_front(state: &mut WebhookState, message: Message) {
-    match state.queued_messages.len() < MAX_QUEUED_MESSAGES {
-        true => state.queued_messages.push_front(message),
+    match state.outbox.messages.len() < MAX_QUEUED_MESSAGES {
+        true => state.outbox.messages.push_front(message),
         false => state.dropped_count += 1,
     }
 }
@@ -264,6 +344,12 @@ mod tests {
 
     use super::*;
 
+    impl DiscordWebhook {
+        fn enqueue_message(&self, account: &str, text: &str) {
+            self.offer(account, EventSource::Orders, &[(text.into(), text.into())]);
+        }
+    }
+
     fn build_webhook(dir: &Path, url: &str) -> DiscordWebhook {
         DiscordWebhook::new(HttpClient::new(), Some(Secret::new(url)), dir, None)
     }
@@ -283,11 +369,11 @@ mod tests {
             .for_each(|number| discord.enqueue_message("ann", &number.to_string()));
         let state = discord.state();
         assert_eq!(
-            (state.queued_messages.len(), state.dropped_count),
+            (state.outbox.messages.len(), state.dropped_count),
             (MAX_QUEUED_MESSAGES, 3)
         );
         assert_eq!(
-            state.queued_messages.front().map(|message| &*message.text),
+            state.outbox.messages.front().map(|message| &*message.text),
             Some("3")
         );
     }
@@ -301,19 +387,20 @@ mod tests {
         let message = Message {
             account_name: "ann".into(),
             text: "two".into(),
+            queued_at: 0,
         };
         first.record_post_outcome(&Secret::new(old), message, PostOutcome::WebhookDeleted);
         first.enqueue_message("ann", "three");
-        assert!(first.state().queued_messages.is_empty());
+        assert!(first.state().outbox.messages.is_empty());
         assert_eq!(first.status_json().dropped, 3);
         // The deletion is remembered across a restart.
         let again = build_webhook(dir.path(), old);
         again.enqueue_message("ann", "four");
-        assert!(again.state().queued_messages.is_empty());
+        assert!(again.state().outbox.messages.is_empty());
         assert!(!again.set_url(Some(Secret::new(old))));
         assert!(again.set_url(Some(Secret::new(new))));
         again.enqueue_message("ann", "five");
-        assert_eq!(again.state().queued_messages.len(), 1);
+        assert_eq!(again.state().outbox.messages.len(), 1);
         assert!(again.status_json().last_error.is_none());
     }
 }

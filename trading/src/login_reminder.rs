@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 use tidings_common::reloadable::Reloadable;
 use tidings_trading_common::timestamp::now_ms;
 
-use crate::api::Api;
+use crate::{api::Api, discord::EventSource};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days before expiry at which daily reminders start.
@@ -53,11 +53,13 @@ pub(crate) async fn run_reminder_loop(api: &Reloadable<Api>) -> Infallible {
                 && reminded.insert(worker.account_name.clone(), this) != Some(this)
             {
                 tracing::warn!("{text}");
+                let id = format!("{}:{}:{}", this.0, this.1, this.2);
                 api.discord
                     .operator
-                    .enqueue_message(&worker.account_name, &text);
+                    .offer(&worker.account_name, EventSource::Login, &[(id, text)]);
             }
         }
+        drop(api);
         tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     convert::Infallible,
-    sync::{Arc, Once, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -15,17 +15,20 @@ use tidings_common::backoff::Backoff;
 use tidings_trading_common::json_fields::decimal_to_json;
 use tokio::{sync::Notify, time::timeout};
 
+use self::discord_feed::DiscordFeed;
 use crate::{
     account_worker::{AccountVerification, AccountWorker, ExternalTrade},
     broker::{AccountSnapshot, Position, held_stock_quantity},
     client::{HttpClient, TransportError},
     discord::DiscordChannels,
     journal::JournalWriteError,
-    order::{Execution, NotificationKind, Order, OrderNotification},
+    order::{NotificationKind, Order, OrderNotification},
     order_json::format_timestamp,
     responses::{Amount, InstrumentBody, PortfolioBody, PositionBody, to_json},
     settings::GatewaySettings,
 };
+
+mod discord_feed;
 
 /// Initial delay of the exponential backoff between retries.
 const INITIAL_RETRY_BACKOFF: Duration = Duration::from_millis(100);
@@ -72,10 +75,10 @@ impl Notifier {
         let traded = Notify::new();
         // Send an initial portfolio, to cover changes made while the trader was down.
         traded.notify_one();
-        let restore_notice = Once::new();
+        let discord = DiscordFeed::start(&self.discord, worker);
         tokio::select! {
-            error = self.notify_order_events(worker, &traded, &restore_notice) => error,
-            never = self.notify_external_trades(worker, &traded, &restore_notice) => match never {},
+            error = self.notify_order_events(worker, &traded, &discord) => error,
+            never = self.notify_external_trades(worker, &traded, &discord) => match never {},
             never = self.send_notices(worker) => match never {},
             never = self.send_portfolio_updates(worker, &traded) => match never {},
         }
@@ -86,7 +89,7 @@ impl Notifier {
         &self,
         worker: &AccountWorker,
         traded: &Notify,
-        restore_notice: &Once,
+        discord: &DiscordFeed<'_>,
     ) -> JournalWriteError {
         loop {
             let (notification, order) = match worker.orders.next_notification().await {
@@ -104,22 +107,17 @@ impl Notifier {
             }
             let (route, body) =
                 notification_route_and_body(&worker.account_name, &notification, &order);
-            let filled_at = match notification.kind {
-                NotificationKind::Filled(execution) => execution.filled_at,
-                _ => None,
-            };
-            if filled_at.is_some_and(|at| worker.fills.is_before_restore(at)) {
-                restore_notice.call_once(|| self.post_restore_notice(&worker.account_name));
-            } else {
-                self.discord.notify_operator_and_user(
-                    &worker.account_name,
-                    &format_discord_message(worker, &notification, &order),
-                );
+            if let Err(error) = discord.offer_order_events().await {
+                return error;
             }
             // Include the creation time, so that traders sharing a gateway do not share idempotency
             // keys.
             let id = format!("{}:{}", order.created_at, notification.id);
-            self.send_with_retry(worker, route, &id, &body).await;
+            // The feed is cancel-safe.
+            tokio::select! {
+                () = self.send_with_retry(worker, route, &id, &body) => {}
+                error = discord.follow_order_events() => return error,
+            }
             traded.notify_one();
             if let Err(error) = worker.mark_notification_delivered(notification).await {
                 return error;
@@ -132,38 +130,25 @@ impl Notifier {
         &self,
         worker: &AccountWorker,
         traded: &Notify,
-        restore_notice: &Once,
+        discord: &DiscordFeed<'_>,
     ) -> Infallible {
         loop {
             let trade = worker.fills.next_external_trade().await;
             let mut body = external_trade_json(&worker.account_name, &trade);
-            let (side, quantity, symbol) = (trade.side.name(), trade.quantity, &trade.symbol);
-            let name = &worker.account_name;
             if worker.fills.is_before_restore(trade.traded_at) {
                 body["restored"] = json!(true);
                 body["externalTradeId"] = json!(trade.external_trade_id());
-                restore_notice.call_once(|| self.post_restore_notice(name));
-            } else {
-                self.discord.notify_operator_and_user(
-                    name,
-                    &format!("{name}: {side} {quantity} {symbol}, placed externally"),
-                );
             }
-            self.send_with_retry(worker, "trades/executed", &trade.trade_id(), &body)
-                .await;
+            discord.offer_external_trades();
+            let id = trade.trade_id();
+            // The feed is cancel-safe.
+            tokio::select! {
+                () = self.send_with_retry(worker, "trades/executed", &id, &body) => {}
+                never = discord.follow_external_trades() => match never {},
+            }
             worker.fills.mark_external_trade_notified();
             traded.notify_one();
         }
-    }
-
-    /// Posts one message in place of the fills from before a restore. Discord may have some of them,
-    /// and cannot recognize a repeat.
-    fn post_restore_notice(&self, account: &str) {
-        let text = format!(
-            "{account}: the trader was restored from a backup. Fills from before the restore are not \
-             posted, and some may be new to you; check your trades."
-        );
-        self.discord.notify_operator_and_user(account, &text);
     }
 
     /// Delivers notices, with a limited number of attempts each.
@@ -196,6 +181,12 @@ impl Notifier {
     async fn send_with_retry(&self, worker: &AccountWorker, route: &str, id: &str, body: &Value) {
         let mut backoff = Backoff::new(INITIAL_RETRY_BACKOFF, MAX_RETRY_BACKOFF);
         while let Err(reason) = self.post_to_user(worker, route, Some(id), body).await {
+            if route == "notices"
+                && matches!(reason, GatewayError::ErrorStatus(StatusCode::NOT_FOUND, _))
+            {
+                tracing::warn!(account = %worker.account_name, "the node is too old for notice {id}");
+                break;
+            }
             worker
                 .gateway
                 .set_notification_error(Some(reason.to_string()));
@@ -305,39 +296,14 @@ fn idempotency_key(account: &str, event_id: &str) -> String {
 
 /// Returns whether the account holds the order's stock. Assumes so if the broker does not respond.
 async fn may_hold_position(worker: &AccountWorker, order: &Order) -> bool {
+    // An empty list of positions alone must not suppress a warning.
+    if !worker.has_closing_trade_since(order) {
+        return true;
+    }
     let funds = worker.positions.fetch_account_snapshot().await;
     !funds.is_ok_and(|funds| {
         held_stock_quantity(&funds.positions, &order.request.symbol, None).is_zero()
     })
-}
-
-/// Formats a notification for Discord.
-fn format_discord_message(
-    worker: &AccountWorker,
-    notification: &OrderNotification,
-    order: &Order,
-) -> String {
-    let (side, symbol) = (order.request.side.name(), &order.request.symbol);
-    let summary = match &notification.kind {
-        NotificationKind::Filled(Execution { quantity, cost, .. }) => {
-            let price = cost.checked_div(*quantity).unwrap_or_default();
-            let price = price.round_dp(4).normalize();
-            format!("{side} {quantity} {symbol} at {price}")
-        }
-        NotificationKind::FillsCorrected(Execution {
-            cumulative_quantity,
-            ..
-        }) => {
-            format!(
-                "the broker has corrected {side} {symbol}: {cumulative_quantity} filled in total"
-            )
-        }
-        NotificationKind::Failed(reason) => format!("{side} {symbol} failed: {reason}"),
-        NotificationKind::PositionUnprotected(quantity) => {
-            format!("⚠ {quantity} {symbol} are held without a stop")
-        }
-    };
-    format!("{}: {summary} ({})", worker.account_name, order.id)
 }
 
 /// Returns the gateway route and JSON body for a notification.
@@ -377,6 +343,18 @@ fn notification_route_and_body(
             notification_body["unprotected"] = json!(true);
             notification_body["reason"] = json!("the position has lost its stop");
             ("trades/failed", notification_body)
+        }
+        NotificationKind::Notice { kind, text } => {
+            let notice = json!({
+                "noticeId": notification.id,
+                "account": account,
+                "kind": kind,
+                "orderId": order.id,
+                "symbol": order.request.symbol,
+                "text": text,
+                "time": format_timestamp(notification.created_at),
+            });
+            ("notices", notice)
         }
         NotificationKind::Failed(reason) => {
             notification_body["quantity"] = decimal_to_json(order.request.quantity);

@@ -172,6 +172,8 @@ impl BackgroundTasks {
                     }
                 }
             }
+            // A removed account must not outlive its removal.
+            drop(workers);
             tokio::time::sleep(COMPACTION_CHECK_INTERVAL).await;
         }
     }

@@ -186,6 +186,15 @@ impl BrokerConnection {
         self.health.lock().error().cloned()
     }
 
+    /// Returns whether the failure of a request about one order concerns the whole account.
+    pub(super) fn is_outage(&self, error: &BrokerError) -> bool {
+        !matches!(
+            error,
+            BrokerError::OutcomeUnknown(_) | BrokerError::Rejected(_)
+        ) || self.is_failing(RequestKind::OrderList)
+            || self.is_failing(RequestKind::Balances)
+    }
+
     pub(super) fn is_failing(&self, kind: RequestKind) -> bool {
         self.health.lock().is_failing(kind)
     }

@@ -33,6 +33,7 @@ use crate::{
 };
 
 mod decide;
+mod obstacles;
 mod plan;
 mod step;
 mod stops;

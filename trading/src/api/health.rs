@@ -151,7 +151,7 @@ impl Api {
             };
             let name = &worker.account_name;
             self.discord
-                .notify_user(name, &format!("{name}: {}", notice.text));
+                .remind_user_of_login(name, &notice.id, format!("{name}: {}", notice.text));
             worker.notices.queue_notice(notice);
         }
     }

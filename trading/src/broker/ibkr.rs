@@ -4,6 +4,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `api_client` | HTTP requests and the brokerage session |
+//! | `login` | state that the accounts of one login share |
 //! | `transport` | sends each request within the rate limit |
 //! | `pacing` | the separate rate limits of the lists |
 //! | `session` | PURE: responses about the session |
@@ -65,6 +66,7 @@ mod contracts;
 mod fees;
 mod fields;
 mod fills;
+mod login;
 mod lookup;
 mod market;
 mod order_row;
@@ -129,6 +131,11 @@ impl IbkrBroker {
             daily_pnl: parking_lot::Mutex::default(),
             unreadable_rows: UnreadableRows::default(),
         }
+    }
+
+    pub(crate) fn share_rate_limit_with_login(&self, account: &str) {
+        let scope = self.client.login.rate_limit_scope();
+        self.client.transport.rate_limiter.share(&scope, account);
     }
 
     async fn account_number_and_paper_flag(&self) -> Result<&(String, bool), BrokerError> {
@@ -288,6 +295,11 @@ impl Broker for IbkrBroker {
 
     /// IBKR modifies the order in place and keeps its id.
     async fn modify_order(&self, order: &Order, kind: OrderType) -> Result<(), BrokerError> {
+        if order.is_reducing() && !order.has_reported_prices() {
+            return Err(BrokerError::Rejected(
+                "the broker does not report its current price".into(),
+            ));
+        }
         let report = order
             .last_broker_report
             .as_ref()

@@ -14,6 +14,7 @@
 //! | `replacements` | replaces orders and follows replaced ones |
 //! | `stream` | account activity stream |
 //! | `fills`, `transfers` | executions, their fees, and deposits |
+//! | `calendar` | PURE: past trading days |
 //! | `market` | prices and market hours |
 
 use std::{
@@ -48,6 +49,7 @@ use crate::{
 };
 
 mod api_client;
+mod calendar;
 mod fills;
 mod groups;
 mod lookup;

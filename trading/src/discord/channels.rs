@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tidings_common::secret::Secret;
 use tokio::task::JoinSet;
 
-use super::DiscordWebhook;
+use super::{DiscordWebhook, EventSource};
 use crate::{client::HttpClient, responses::AccountDiscordBody};
 
 pub(crate) struct DiscordChannels {
@@ -29,6 +29,14 @@ struct AccountChannel {
     _delivery: JoinSet<()>,
 }
 
+impl AccountChannel {
+    fn delete_outbox(&self) {
+        if let Err(error) = std::fs::remove_file(&self.webhook.outbox_path) {
+            tracing::warn!("failed to delete the queue of a removed webhook: {error}");
+        }
+    }
+}
+
 impl DiscordChannels {
     pub(crate) fn new(client: HttpClient, operator_url: Option<Secret>, dir: &Path) -> Self {
         Self {
@@ -42,7 +50,9 @@ impl DiscordChannels {
     pub(crate) fn set_account_url(&self, account: &str, url: Option<&Secret>) {
         let mut channels = self.accounts.lock();
         let Some(url) = url else {
-            channels.remove(account);
+            if let Some(channel) = channels.remove(account) {
+                channel.delete_outbox();
+            }
             return;
         };
         if channels
@@ -70,21 +80,42 @@ impl DiscordChannels {
 
     /// Drops the webhooks and counters of the accounts that no longer exist.
     pub(crate) fn retain_accounts(&self, exists: impl Fn(&str) -> bool) {
-        self.accounts.lock().retain(|name, _| exists(name));
-        self.operator
-            .state()
-            .sent_count_by_account
-            .retain(|name, _| exists(name));
+        self.accounts
+            .lock()
+            .extract_if(|name, _| !exists(name))
+            .for_each(|(_, channel)| channel.delete_outbox());
+        let mut state = self.operator.state();
+        state.sent_count_by_account.retain(|name, _| exists(name));
+        state.outbox.offered_ids.retain(|name, _| exists(name));
     }
 
-    pub(crate) fn notify_operator_and_user(&self, account: &str, text: &str) {
-        self.operator.enqueue_message(account, text);
-        self.notify_user(account, text);
+    pub(crate) fn has_webhook(&self, account: &str) -> bool {
+        self.own_webhook(account).is_some() || self.operator.state().url.is_some()
     }
 
-    pub(crate) fn notify_user(&self, account: &str, text: &str) {
+    /// Offers events to the operator's webhook and the account's. See [`DiscordWebhook::offer`].
+    pub(crate) fn offer(&self, account: &str, source: EventSource, events: &[(String, String)]) {
+        self.for_each_webhook(account, |it| it.offer(account, source, events));
+    }
+
+    pub(crate) fn offer_restore_notice(&self, account: &str) {
+        self.for_each_webhook(account, |it| it.offer_restore_notice(account));
+    }
+
+    pub(crate) fn skip_if_upgraded(&self, account: &str, source: EventSource, id: &str) {
+        self.for_each_webhook(account, |it| it.skip_if_upgraded(account, source, id));
+    }
+
+    pub(crate) fn remind_user_of_login(&self, account: &str, id: &str, text: String) {
         if let Some(webhook) = self.own_webhook(account) {
-            webhook.enqueue_message(account, text);
+            webhook.offer(account, EventSource::Login, &[(id.to_owned(), text)]);
+        }
+    }
+
+    fn for_each_webhook(&self, account: &str, action: impl Fn(&DiscordWebhook)) {
+        action(&self.operator);
+        if let Some(webhook) = self.own_webhook(account) {
+            action(&webhook);
         }
     }
 

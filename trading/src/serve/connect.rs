@@ -58,6 +58,7 @@ pub(crate) fn build_broker(
                 None => AlpacaAuth::ApiKey(credentials.clone()),
             };
             let alpaca = AlpacaBroker::new(client, url, auth, rate);
+            alpaca.rate_limiter.share(&["alpaca", url, name], name);
             let oauth =
                 login.map(|login| oauth_account(provider, url, login, alpaca.rate_limiter.clone()));
             (Box::new(alpaca), oauth)
@@ -76,6 +77,7 @@ pub(crate) fn build_broker(
                 None => "http://localhost:5000/v1/api",
             });
             let mut ibkr = IbkrBroker::new(client, url, credentials, rate);
+            ibkr.share_rate_limit_with_login(name);
             (ibkr.selected_account_number, ibkr.risk_limits) =
                 (number, account.risk_limits.clone());
             (Box::new(ibkr), None)
@@ -88,6 +90,7 @@ pub(crate) fn build_broker(
             schwab
                 .configured_account_number
                 .clone_from(&account.broker_account_number);
+            schwab.rate_limiter().share(&["schwab", url, name], name);
             let oauth = oauth_account(OAuthProvider::Schwab, url, login, schwab.rate_limiter());
             (Box::new(schwab), Some(oauth))
         }

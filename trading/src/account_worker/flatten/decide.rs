@@ -29,6 +29,11 @@ pub(super) fn closing_order_id(prefix: &str, symbol: &str, attempt: u32) -> Stri
     }
 }
 
+/// Returns whether the broker's positions may not include an order's fills yet.
+pub(super) fn has_recent_fill(order: &Order, now: u64) -> bool {
+    !order.filled_quantity.is_zero() && now < order.updated_at + MAX_POSITION_UPDATE_LAG_MS
+}
+
 /// Decides the next step for a position that has no other open orders. `orders` holds all orders
 /// for its symbol.
 pub(super) fn decide_position_close(
@@ -42,10 +47,7 @@ pub(super) fn decide_position_close(
         let id = closing_order_id(prefix, symbol, attempt);
         orders.iter().find(move |order| order.id == id)
     };
-    let is_new = |order: &&Order| {
-        !order.filled_quantity.is_zero() && now < order.updated_at + MAX_POSITION_UPDATE_LAG_MS
-    };
-    if let Some(order) = orders.iter().find(is_new) {
+    if let Some(order) = orders.iter().find(|it| has_recent_fill(it, now)) {
         return PositionCloseDecision::Wait(format!(
             "waiting for the position to include the fills of {} in {symbol}",
             order.id

@@ -40,6 +40,8 @@ pub(super) struct FlattenProgress {
     last_quantity_by_symbol: BTreeMap<String, Decimal>,
     cancel_time_by_order_id: HashMap<String, Instant>,
     pub(super) failed_lookups_by_symbol: HashMap<String, u32>,
+    pub(super) steps_by_unreadable_order: HashMap<String, u32>,
+    pub(super) has_checked_restriction: bool,
 }
 
 /// Result of one step of a flatten job.
@@ -64,12 +66,15 @@ impl Flattener {
         }
         let AccountSurvey {
             external,
-            targets,
+            mut targets,
             unreadable,
         } = match self.fetch_orders_and_plan_closes(job, progress).await {
             Ok(found) => found,
             Err(error) => return Ok(FlattenStepStatus::InProgress(error.to_string())),
         };
+        self.keep_stops_if_restricted(&mut targets, progress).await;
+        let mut own = self.open_non_flatten_orders(job);
+        let abandoned = self.abandon_unreadable_orders(&mut own, &mut targets, progress);
         // The side of an unreadable position is unknown, so all its stops stay, with the orders
         // whose cancel would end them.
         let kept_stops =
@@ -84,11 +89,14 @@ impl Flattener {
                     .iter()
                     .any(|stop| stop.ends_with_order(order, &external))
         });
-        let own = self.open_non_flatten_orders(job).into_iter();
-        let (retained_own, own): (Vec<_>, Vec<_>) = own.partition(|order| {
+        let (retained_own, own): (Vec<_>, Vec<_>) = own.into_iter().partition(|order| {
             let (request, stock) = (&order.request, Instrument::default());
             !order.is_cancel_requested
                 && (unreadable.may_include(&request.symbol)
+                    || !order.filled_quantity.is_zero()
+                        && abandoned
+                            .iter()
+                            .any(|it| it.request.symbol == request.symbol)
                     || protects_retained_position(
                         &targets,
                         &request.symbol,
@@ -101,10 +109,13 @@ impl Flattener {
                 "failed to save the stops".into(),
             ));
         };
-        for order in &own {
+        let deferred = self.defer_cancels(&targets, &own, &external);
+        for order in own.iter().filter(|it| !deferred.own_ids.contains(&it.id)) {
             self.orders.cancel_order(&order.id).await?;
         }
-        self.cancel_external_orders(&external, progress).await;
+        let mut due = external.clone();
+        due.retain(|it| !deferred.external_ids.contains(&it.report.id));
+        self.cancel_external_orders(&due, progress).await;
 
         let (open, protected) = (
             collect_stock_symbols(&own, &external),
@@ -113,13 +124,24 @@ impl Flattener {
         let own = own.iter().map(|it| (&it.id, &it.request.symbol));
         let mut pending: Vec<String> = (own
             .chain(external.iter().map(|it| (&it.report.id, &it.symbol))))
-        .map(|(id, symbol)| format!("order {id} for {symbol} has not ended yet"))
+        .map(|(id, symbol)| {
+            if deferred.own_ids.contains(id) || deferred.external_ids.contains(id) {
+                format!("order {id} stays open until {symbol} can be closed")
+            } else {
+                format!("order {id} for {symbol} has not ended yet")
+            }
+        })
         .collect();
         let rows = self.connection.broker.unreadable_rows().into_iter();
         let orders =
             rows.filter(|row| row.kind == RowKind::Order && row.listed_at >= job.started_at);
         let mut left =
             Vec::from_iter(orders.map(|row| format!("an order may still be open: {row}")));
+        left.extend(
+            abandoned
+                .iter()
+                .map(|it| format!("order {} cannot be read, and may still be open", it.id)),
+        );
         if job.is_cancel_only {
             let describe = |it: &ListedOrder| {
                 format!(
@@ -241,7 +263,7 @@ impl Flattener {
     }
 
     /// Returns whether the broker groups orders only if one of them is a stop.
-    fn groups_have_stops(&self) -> bool {
+    pub(super) fn groups_have_stops(&self) -> bool {
         self.broker_name == BrokerName::Alpaca
     }
 
@@ -369,7 +391,7 @@ impl Flattener {
 }
 
 /// Returns whether an order is a stop, or canceling it would cancel one.
-fn is_or_cancels_stop_order(order: &Order) -> bool {
+pub(super) fn is_or_cancels_stop_order(order: &Order) -> bool {
     let has_active_exits =
         order.request.bracket_exits.is_some() && !order.filled_quantity.is_zero();
     order.is_exit_leg

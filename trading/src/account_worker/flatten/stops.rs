@@ -119,7 +119,7 @@ impl SavedStopOrder {
     }
 
     /// Captures the terms of an external order, if it is a stop. A trailing stop becomes a plain
-    /// stop at its current price.
+    /// stop at its current price if the broker reports that, since a new trail could start lower.
     fn from_external_order(order: &ListedOrder) -> Option<Self> {
         let has_word = |words: &[&str]| words.iter().any(|word| order.order_type.contains(word));
         if !has_word(&["stop", "stp", "trail"]) {
@@ -137,7 +137,7 @@ impl SavedStopOrder {
             (Some(stop), ..) => Some(stop_order_with_price(stop)),
             // Interactive Brokers puts a plain stop's price in the limit price field.
             (None, Some(stop), false) if !has_word(&["trail"]) => Some(stop_order_with_price(stop)),
-            (None, ..) => None,
+            (None, ..) => order.trail_offset.map(OrderType::TrailingStop),
         };
         Self::with_order_type(order, order_type)
     }

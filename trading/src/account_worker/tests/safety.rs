@@ -6,7 +6,9 @@ use async_trait::async_trait;
 use rust_decimal::Decimal;
 use tidings_trading_common::{
     instrument::{AssetClass, Instrument},
-    order_types::{OrderType, Side, limit_order_with_price, stop_order_with_price},
+    order_types::{
+        OrderType, Side, TrailingStopOffset, limit_order_with_price, stop_order_with_price,
+    },
 };
 
 use super::super::*;
@@ -26,6 +28,7 @@ struct FakeAccount {
     sent_orders: Vec<OrderRequest>,
     canceled_order_ids: Vec<String>,
     rejects_market_orders: bool,
+    unreadable_order_id: Option<String>,
     /// Whether responses to new orders are withheld.
     withholds_order_responses: bool,
 }
@@ -56,6 +59,9 @@ impl Broker for FakeBroker {
         order: &Order,
         _: &HashSet<String>,
     ) -> Result<Option<OrderReport>, BrokerError> {
+        if self.0.lock().unreadable_order_id.as_ref() == Some(&order.id) {
+            return Err(BrokerError::OutcomeUnknown("no price".into()));
+        }
         let status = match self.0.lock().canceled_order_ids.contains(&order.id) {
             true => BrokerOrderStatus::Canceled,
             false => BrokerOrderStatus::Open,
@@ -437,4 +443,42 @@ async fn daily_loss_limit_ignores_deposits_and_rejects_without_data() {
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn trailing_stop_without_a_price_is_restored() {
+    let mut state = build_account_with_stops(vec![build_stock_position("AAPL", 10)]);
+    let (stop, offset) = (
+        &mut state.external_orders[0],
+        TrailingStopOffset::Amount(3.into()),
+    );
+    stop.order_type = "trailing_stop".into();
+    (stop.stop_price, stop.trail_offset) = (None, Some(offset));
+    state.rejects_market_orders = true;
+    run_test_with_worker("", state, async |worker, state| {
+        flatten_and_wait(worker, false).await;
+        let last = state.lock().sent_orders.pop().unwrap();
+        assert_eq!(last.order_type, OrderType::TrailingStop(offset));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn unreadable_order_keeps_only_its_own_position_and_stop() {
+    let positions = ["AAPL", "MSFT"].map(|symbol| build_stock_position(symbol, 10));
+    let mut state = build_account_with_stops(positions.into());
+    (state.unreadable_order_id, state.rejects_market_orders) = (Some("odd".into()), true);
+    run_test_with_worker("", state, async |worker, state| {
+        let request = OrderRequest::new("MSFT", Side::Buy, limit_order_with_price(80), 1);
+        worker.orders.place_order("odd", request).await.unwrap();
+        wait_until(|| worker.orders.order_book().working_order_count() == 1).await;
+        worker.orders.order_book().finish_journal_replay(now_ms());
+        let left = flatten_and_wait(worker, false).await;
+        assert!(left.contains("10 MSFT are still held: an order"), "{left}");
+        let state = state.lock();
+        assert!(!state.canceled_order_ids.contains(&"stop MSFT".into()));
+        assert_eq!(state.sent_orders[1].order_type, OrderType::Market);
+        assert!(state.sent_orders[1..].iter().all(|it| it.symbol == "AAPL"));
+    })
+    .await;
 }

@@ -3,7 +3,7 @@
 use rust_decimal::Decimal;
 use serde::Deserialize;
 use serde_json::Value;
-use tidings_trading_common::timestamp;
+use tidings_trading_common::{order_types::TrailingStopOffset, timestamp};
 use time::{Duration, OffsetDateTime};
 
 use super::parse::{date_time, parse_instrument};
@@ -49,6 +49,10 @@ pub(super) struct OrderRow {
     limit_price: Option<Decimal>,
     #[serde(deserialize_with = "price")]
     stop_price: Option<Decimal>,
+    #[serde(deserialize_with = "price")]
+    trail_price: Option<Decimal>,
+    #[serde(deserialize_with = "price")]
+    trail_percent: Option<Decimal>,
     #[serde(deserialize_with = "decimal")]
     filled_qty: Option<Decimal>,
     #[serde(deserialize_with = "decimal")]
@@ -134,6 +138,10 @@ impl OrderRow {
             // A notional order has no quantity.
             quantity: required(self.qty.or(self.notional.map(|_| Decimal::ZERO)), "qty")?,
             notional_amount: self.notional,
+            trail_offset: self
+                .trail_price
+                .map(TrailingStopOffset::Amount)
+                .or(self.trail_percent.map(TrailingStopOffset::Percent)),
             limit_price: self.limit_price,
             stop_price: self.stop_price,
         })

@@ -47,12 +47,16 @@ fn net_deposits(
     let last_equity = required(account.last_equity, "last_equity")?;
     let is_new = is_new_account(account, now);
     let counts_all_days = is_new && last_equity.is_zero();
+    let is_after_close = |day: Date| {
+        let close = account.balance_asof.as_ref().filter(|it| !it.is_empty());
+        day == today || day < today && close.is_some_and(|close| *close < day.to_string())
+    };
     let mut has_other_days = false;
     let amounts = Rows::parse(RowKind::Transaction, "/id", rows, |row: ActivityRow| {
         if row.status == "canceled" {
             return Ok(None);
         }
-        let counts = counts_all_days || row.booking_day()?.date() == today;
+        let counts = counts_all_days || is_after_close(row.booking_day()?.date());
         has_other_days |= !counts;
         counts
             .then(|| required(row.net_amount, "net_amount"))
@@ -123,15 +127,16 @@ mod tests {
     }
 
     #[test]
-    fn net_amount_counts_only_transfers_of_the_day() {
+    fn net_amount_counts_only_transfers_since_the_last_close() {
         let profit = |rows: &[Value]| profit(LONG_AGO, (5000, 5000), rows, &mut None);
         let rows = [
             transfer(TODAY, "5000"),
             transfer(TODAY, "-200.5"),
             json!({"date": TODAY, "net_amount": "70", "status": "canceled"}),
-            transfer(SATURDAY, "9000"),
+            transfer(SATURDAY, "1000"),
+            transfer("2026-02-27", "9000"),
         ];
-        assert_eq!(profit(&rows), Some(Decimal::new(-47_995, 1)));
+        assert_eq!(profit(&rows), Some(Decimal::new(-57_995, 1)));
         assert_eq!(profit(&[transfer(TODAY, "")]), None);
         assert_eq!(profit(&[transfer("", "1")]), None);
     }

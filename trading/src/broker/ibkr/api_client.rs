@@ -5,7 +5,7 @@ use std::{
     sync::{
         Arc, OnceLock,
         atomic::{
-            AtomicBool, AtomicU32,
+            AtomicBool,
             Ordering::{AcqRel, Acquire, Relaxed},
         },
     },
@@ -15,7 +15,7 @@ use std::{
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::{
-    sync::{Mutex, RwLock, RwLockWriteGuard},
+    sync::{RwLockReadGuard, RwLockWriteGuard},
     time::sleep,
 };
 
@@ -23,7 +23,7 @@ use super::{
     BrokerError,
     auth::{Authenticator, IbkrCredentials},
     fields::{error_message, parse_fields},
-    pacing::EndpointRateLimiter,
+    login::{Login, SessionState},
     responses::is_inconclusive_error,
     session::{AuthStatus, Keepalive, LoginAccounts, competing_session_error, login_refused_error},
     transport::Transport,
@@ -42,32 +42,12 @@ pub(super) struct IbkrClient {
     pub(super) transport: Arc<Transport>,
     base_url: String,
     authenticator: Authenticator,
-    /// Session state. The lock ensures that only one task opens a session.
-    session_state: Mutex<SessionState>,
-    /// Number of sessions opened. Lists fetched in one session say nothing about the next.
-    opened_session_count: AtomicU32,
-    /// Lock held exclusively while an order is being confirmed, because any other request
-    /// invalidates an open confirmation prompt.
-    order_confirmation_lock: RwLock<()>,
-    /// Account selected in the session, if the login has several.
-    selected_account: parking_lot::Mutex<Option<String>>,
+    pub(super) login: Arc<Login>,
     /// Account that every new session must be switched to.
     traded_account: OnceLock<String>,
     /// Whether this session has listed the portfolio accounts, which must precede other portfolio
     /// requests.
     has_listed_portfolio_accounts: AtomicBool,
-    portfolios: EndpointRateLimiter,
-}
-
-/// Last known state of the brokerage session.
-#[derive(Debug, Default)]
-enum SessionState {
-    #[default]
-    Unknown,
-    /// A session was opened at this time.
-    Open(Instant),
-    /// Opening a session failed at this time, with this error.
-    Unavailable(Instant, BrokerError),
 }
 
 /// Client handle that blocks all other requests while it exists.
@@ -83,6 +63,7 @@ impl ExclusiveClientGuard<'_> {
         path: &str,
         body: &Value,
     ) -> Result<Value, BrokerError> {
+        self.client.switch_account().await?;
         self.client
             .request_with_reauth(permit, Method::POST, path, body)
             .await
@@ -97,24 +78,26 @@ impl IbkrClient {
         rate: NonZeroU32,
     ) -> Self {
         let base_url = url.trim_end_matches('/').to_owned();
+        let login = Login::join(&base_url, credentials.as_ref());
         let transport = Arc::new(Transport::new(client, rate));
         Self {
-            authenticator: Authenticator::new(transport.clone(), &base_url, credentials),
+            authenticator: Authenticator::new(
+                transport.clone(),
+                login.clone(),
+                &base_url,
+                credentials,
+            ),
             transport,
             base_url,
-            session_state: Mutex::default(),
-            opened_session_count: AtomicU32::new(0),
-            order_confirmation_lock: RwLock::default(),
-            selected_account: parking_lot::Mutex::default(),
+            login,
             has_listed_portfolio_accounts: AtomicBool::new(false),
-            portfolios: EndpointRateLimiter::default(),
             traded_account: OnceLock::new(),
         }
     }
 
     /// Returns a counter that changes with each new session.
     pub(super) fn session_generation(&self) -> u32 {
-        self.opened_session_count.load(Acquire)
+        self.login.opened_session_count.load(Acquire)
     }
 
     pub(super) async fn get(&self, path: &str) -> Result<Value, BrokerError> {
@@ -131,15 +114,67 @@ impl IbkrClient {
     ) -> Result<Value, BrokerError> {
         // Waiting for the permit with the lock held would delay orders.
         self.transport.rate_limiter.admit(permit).await;
-        let _guard = self.order_confirmation_lock.read().await;
-        self.request_with_reauth(Permit::Prepaid, method, path, body)
-            .await
+        let needs_account = path.starts_with("/iserver/account/");
+        let _guard = match needs_account {
+            true => self.lock_with_own_account().await?,
+            false => self.login.request_lock.read().await,
+        };
+        let response = self
+            .request_with_reauth(Permit::Prepaid, method, path, body)
+            .await?;
+        // Another account may have opened a new session meanwhile.
+        if needs_account && self.account_to_switch_to().is_some() {
+            return Err(BrokerError::OutcomeUnknown(
+                "the session changed its account during the request".into(),
+            ));
+        }
+        Ok(response)
+    }
+
+    /// Selects the traded account, and keeps other accounts from switching away from it.
+    async fn lock_with_own_account(&self) -> Result<RwLockReadGuard<'_, ()>, BrokerError> {
+        let guard = self.login.request_lock.read().await;
+        if self.account_to_switch_to().is_none() {
+            return Ok(guard);
+        }
+        drop(guard);
+        let guard = self.login.request_lock.write().await;
+        self.switch_account().await?;
+        Ok(guard.downgrade())
+    }
+
+    fn account_to_switch_to(&self) -> Option<&String> {
+        let traded = self.traded_account.get()?;
+        (self.login.selected_account.lock().as_ref()? != traded).then_some(traded)
+    }
+
+    /// Selects the traded account. The caller holds the request lock exclusively.
+    async fn switch_account(&self) -> Result<(), BrokerError> {
+        let Some(account) = self.account_to_switch_to() else {
+            return Ok(());
+        };
+        // The switch may take effect even if its response is lost.
+        *self.login.selected_account.lock() = Some(String::new());
+        let body = json!({ "acctId": account });
+        let switched = self
+            .request_with_reauth(Permit::Wait, Method::POST, "/iserver/account", &body)
+            .await;
+        switched.map_err(|error| match error {
+            BrokerError::OutcomeUnknown(reason) | BrokerError::Rejected(reason) => {
+                BrokerError::RequestNotSent(reason)
+            }
+            other => other,
+        })?;
+        *self.login.selected_account.lock() = Some(account.clone());
+        // The switch has delayed the caller's request, whose permit is therefore out of date.
+        self.transport.rate_limiter.admit(Permit::Wait).await;
+        Ok(())
     }
 
     /// Waits for requests in flight, then blocks others until the handle is dropped.
     pub(super) async fn lock_exclusive(&self) -> ExclusiveClientGuard<'_> {
         ExclusiveClientGuard {
-            _guard: self.order_confirmation_lock.write().await,
+            _guard: self.login.request_lock.write().await,
             client: self,
         }
     }
@@ -187,22 +222,15 @@ impl IbkrClient {
     /// Fetches the accounts of the login.
     pub(super) async fn fetch_accounts(&self) -> Result<LoginAccounts, BrokerError> {
         let accounts: LoginAccounts = parse_fields(&self.get("/iserver/accounts").await?);
-        *self.selected_account.lock() = accounts.selected_among_several();
+        *self.login.selected_account.lock() = accounts.selected_among_several();
         Ok(accounts)
     }
 
-    /// Switches the session to `account` if the login has several. Each new session starts with a
-    /// default one.
+    /// Sets the traded account, and switches the session to it. Later requests switch back as needed.
     pub(super) async fn select_account(&self, account: &str) -> Result<(), BrokerError> {
-        self.traded_account.get_or_init(|| account.to_owned());
-        let selected = self.selected_account.lock().clone();
-        if selected.is_none_or(|selected| selected == account) {
-            return Ok(());
+        if self.traded_account.set(account.to_owned()).is_ok() {
+            drop(self.lock_with_own_account().await?);
         }
-        let body = json!({ "acctId": account });
-        self.request(Permit::Wait, Method::POST, "/iserver/account", &body)
-            .await?;
-        *self.selected_account.lock() = Some(account.to_owned());
         Ok(())
     }
 
@@ -212,7 +240,7 @@ impl IbkrClient {
         requested_at: Instant,
         rejected_token: Option<&str>,
     ) -> Result<(), BrokerError> {
-        let mut state = self.session_state.lock().await;
+        let mut state = self.login.session_state.lock().await;
         match &*state {
             SessionState::Open(at) if *at > requested_at => return Ok(()),
             SessionState::Unavailable(at, reason) if at.elapsed() < SESSION_RETRY_DELAY => {
@@ -224,7 +252,7 @@ impl IbkrClient {
         match &result {
             Ok(()) => {
                 *state = SessionState::Open(Instant::now());
-                self.opened_session_count.fetch_add(1, AcqRel);
+                self.login.opened_session_count.fetch_add(1, AcqRel);
                 self.has_listed_portfolio_accounts.store(false, Relaxed);
             }
             Err(reason) if reason.needs_login() => {
@@ -283,7 +311,7 @@ impl IbkrClient {
         };
         let accounts = request(Method::GET, "/iserver/accounts", Value::Null).await?;
         let selected = parse_fields::<LoginAccounts>(&accounts).selected_among_several();
-        self.selected_account.lock().clone_from(&selected);
+        self.login.selected_account.lock().clone_from(&selected);
         if let Some(traded) = self.traded_account.get()
             && selected.is_some_and(|selected| selected != *traded)
         {
@@ -293,7 +321,7 @@ impl IbkrClient {
                 json!({ "acctId": traded }),
             )
             .await?;
-            *self.selected_account.lock() = Some(traded.clone());
+            *self.login.selected_account.lock() = Some(traded.clone());
         }
         Ok(())
     }
@@ -304,7 +332,7 @@ impl IbkrClient {
         if self.has_listed_portfolio_accounts.load(Relaxed) {
             return Ok(None);
         }
-        let _permit = self.portfolios.acquire().await;
+        let _permit = self.login.portfolio_list_rate_limiter.acquire().await;
         let accounts = self.get("/portfolio/accounts").await?;
         self.has_listed_portfolio_accounts.store(true, Relaxed);
         Ok(Some(accounts))
@@ -332,7 +360,7 @@ impl IbkrClient {
             .await?;
         let keepalive: Keepalive = parse_fields(&response);
         if keepalive.has_session_ended() {
-            let _guard = self.order_confirmation_lock.read().await;
+            let _guard = self.login.request_lock.read().await;
             self.ensure_session(requested_at, None).await?;
         }
         Ok(required(keepalive.session, "session")?)

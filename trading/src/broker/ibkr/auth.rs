@@ -15,11 +15,11 @@ use rustls_pki_types::PrivateKeyDer;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tidings_trading_common::timestamp::now_ms;
-use tokio::sync::Mutex;
 
 use super::{
     BrokerError,
     fields::{parse_fields, text},
+    login::Login,
     transport::Transport,
 };
 use crate::{broker::rate_limit::Permit, clock::BrokerClock};
@@ -33,7 +33,7 @@ const SESSION_REQUEST_LIFETIME_SECS: u64 = 86_400;
 const TOKEN_LIFETIME: Duration = Duration::from_secs(20 * 3_600);
 
 /// OAuth client credentials registered with IBKR.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct IbkrCredentials {
     pub(crate) client_id: String,
     /// RSA private key in PEM format.
@@ -71,7 +71,7 @@ pub(super) struct Authenticator {
     token_endpoint_origin: String,
     /// OAuth client credentials. `None` if a person logs in at the Client Portal gateway instead.
     credentials: Option<IbkrCredentials>,
-    bearer_token: Mutex<Option<(String, Instant)>>,
+    login: Arc<Login>,
     /// The broker's clock, against which JWT expiry is checked.
     broker_clock: BrokerClock,
 }
@@ -79,6 +79,7 @@ pub(super) struct Authenticator {
 impl Authenticator {
     pub(super) fn new(
         transport: Arc<Transport>,
+        login: Arc<Login>,
         url: &str,
         credentials: Option<IbkrCredentials>,
     ) -> Self {
@@ -86,7 +87,7 @@ impl Authenticator {
             transport,
             token_endpoint_origin: url.trim_end_matches("/v1/api").to_owned(),
             credentials,
-            bearer_token: Mutex::default(),
+            login,
             broker_clock: BrokerClock::default(),
         }
     }
@@ -100,7 +101,7 @@ impl Authenticator {
         let Some(credentials) = &self.credentials else {
             return Ok(None);
         };
-        let mut token = self.bearer_token.lock().await;
+        let mut token = self.login.bearer_token.lock().await;
         if let Some((token, until)) = &*token
             && *until > Instant::now()
             && rejected_token != Some(token)

@@ -15,7 +15,6 @@ use super::{
     IbkrBroker,
     order_row::parse_order_report,
     orders::{OrderList, known_broker_order_id, order_list_not_ready_error},
-    pacing::EndpointRateLimiter,
     reconcile::{OrderLookupResponses, OrderLookupResult},
     trades::TradeList,
 };
@@ -32,7 +31,7 @@ const STORED_ORDER_LISTS_TTL: Duration = Duration::from_secs(60);
 /// Time for which IBKR certainly refuses a repeated client id: 24 hours, less a margin.
 const CLIENT_ID_UNIQUE_MS: u64 = 23 * 3_600_000;
 
-/// Cached lists and pacing state for order lookups.
+/// Cached lists for order lookups.
 #[derive(Default)]
 pub(super) struct OrderLookupCache {
     /// The last order list and its request time. The lock ensures one fetch at a time.
@@ -41,8 +40,6 @@ pub(super) struct OrderLookupCache {
     cached_trade_list: tokio::sync::Mutex<Option<(Instant, Arc<TradeList>)>>,
     /// Time at which the stream last reported a change.
     last_stream_update: Mutex<Option<Instant>>,
-    order_list_rate_limiter: EndpointRateLimiter,
-    trade_list_rate_limiter: EndpointRateLimiter,
     /// Generation of the session that last fetched the trade list.
     last_trade_fetch_session: Mutex<Option<u32>>,
     /// Rejection reasons of exits, by their entry's client id, kept until the rejected exits are
@@ -97,7 +94,7 @@ impl IbkrBroker {
         let path = format!("/iserver/account/orders?accountId={account}");
         let mut is_refetched = false;
         loop {
-            let _turn = cache.order_list_rate_limiter.acquire().await;
+            let _turn = self.client.login.order_list_rate_limiter.acquire().await;
             let requested_at = Instant::now();
             let response = self
                 .client
@@ -130,7 +127,7 @@ impl IbkrBroker {
         }
         let path = format!("/iserver/account/trades?days=7&accountId={account}");
         loop {
-            let _turn = cache.trade_list_rate_limiter.acquire().await;
+            let _turn = self.client.login.trade_list_rate_limiter.acquire().await;
             let requested_at = Instant::now();
             let response = self.client.get(&path).await?;
             let trades = Arc::new(TradeList::parse(&response, account, &self.unreadable_rows)?);

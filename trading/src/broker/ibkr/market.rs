@@ -5,7 +5,9 @@ use std::time::Duration;
 use rust_decimal::Decimal;
 use serde::Deserialize;
 use serde_json::Value;
-use tidings_trading_common::hours::{MarketHours, TradingSession, from_new_york_time};
+use tidings_trading_common::hours::{
+    MarketHours, TradingSession, from_new_york_time, to_new_york_time,
+};
 use time::{Date, OffsetDateTime, Time};
 use tokio::time::sleep;
 
@@ -97,7 +99,7 @@ impl IbkrBroker {
         expect_list(&found, "the trading schedule")?;
         let now = OffsetDateTime::now_utc();
         Ok(MarketHours::from_sessions(
-            parse_trading_sessions(&found, now.date()),
+            parse_trading_sessions(&found, to_new_york_time(now).date()),
             now,
         ))
     }

@@ -3,7 +3,7 @@
 use rust_decimal::Decimal;
 use serde::Deserialize;
 use serde_json::Value;
-use tidings_trading_common::order_types::OrderType;
+use tidings_trading_common::order_types::{OrderType, TrailingStopOffset};
 
 use super::{
     fields::{ContractFields, first_text, integer, parse_fields, text},
@@ -131,7 +131,7 @@ impl OrderRow {
                 ("Filled", _) if !filled_quantity.is_zero() && Some(filled_quantity) >= size => {
                     BrokerOrderStatus::Filled
                 }
-                // An inactive order is final: it cannot even be canceled.
+                // An inactive order cannot even be canceled. If it returns, the book reopens it.
                 ("Inactive", _) | ("Cancelled", Some(_)) => BrokerOrderStatus::Rejected,
                 ("Cancelled", None) => BrokerOrderStatus::Canceled,
                 _ => BrokerOrderStatus::Open,
@@ -183,6 +183,10 @@ impl OrderRow {
             notional_amount,
             limit_price,
             stop_price,
+            trail_offset: self
+                .aux_price
+                .filter(|_| self.is_trailing())
+                .map(TrailingStopOffset::Amount),
             ..ListedOrder::default()
         })
     }
@@ -217,10 +221,19 @@ impl OrderRow {
             .find(|price| !price.is_zero() || !self.contract.is_stock())
     }
 
+    /// Returns whether this is a trailing stop, whose `auxPrice` is its distance, as in the TWS API.
+    fn is_trailing(&self) -> bool {
+        [&self.order_type, &self.original_order_type]
+            .iter()
+            .any(|name| lowercase(name.as_deref()).contains("trail"))
+    }
+
     /// Returns the limit and stop prices. Paper account rows in 2026 have `stop_price`; a plain stop
     /// may instead have it in `price`, as it was sent.
     fn limit_and_stop_prices(&self) -> (Option<Decimal>, Option<Decimal>) {
-        let stop = self.stop_price.or(self.aux_price);
+        let stop = self
+            .stop_price
+            .or(self.aux_price.filter(|_| !self.is_trailing()));
         match &*lowercase(self.original_order_type.as_deref()) {
             "stop" | "stp" => (None, stop.or(self.price)),
             _ => (self.price, stop),

@@ -23,6 +23,7 @@ type Reply = (&'static str, u16, Value);
 
 struct ScriptedBroker {
     broker: IbkrBroker,
+    url: String,
     requested_paths: Arc<parking_lot::Mutex<Vec<String>>>,
 }
 
@@ -66,6 +67,7 @@ impl ScriptedBroker {
         broker.selected_account_number = Some("U1".into());
         Self {
             broker,
+            url,
             requested_paths,
         }
     }
@@ -287,4 +289,43 @@ async fn exchange_requires_user_agent() {
             assert_eq!(response.status != 403, headers.is_empty(), "{path}");
         }
     }
+}
+
+#[tokio::test]
+async fn accounts_of_one_login_share_its_session_and_limits() {
+    let accounts = json!({"accounts": ["U1", "U2"], "selectedAccount": "U1"});
+    let first = ScriptedBroker::start(&[
+        ("/iserver/accounts", 200, accounts),
+        ("/iserver/account", 200, json!({"set": true})),
+    ])
+    .await;
+    let mut second = IbkrBroker::new(
+        HttpClient::direct(),
+        &first.url,
+        None,
+        600_000.try_into().unwrap(),
+    );
+    second.selected_account_number = Some("U2".into());
+    for (broker, switches) in [
+        (&first.broker, 0),
+        (&second, 1),
+        (&second, 1),
+        (&first.broker, 2),
+    ] {
+        broker.fetch_recent_trades(Duration::ZERO).await.unwrap();
+        assert_eq!(first.request_count("/iserver/account"), switches);
+    }
+    let _turn = first
+        .broker
+        .client
+        .login
+        .trade_list_rate_limiter
+        .acquire()
+        .await;
+    let list = second.fetch_recent_trades(Duration::ZERO);
+    assert!(
+        tokio::time::timeout(Duration::from_millis(100), list)
+            .await
+            .is_err()
+    );
 }

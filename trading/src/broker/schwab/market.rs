@@ -6,7 +6,7 @@ use rust_decimal::Decimal;
 use serde::Deserialize;
 use serde_json::Value;
 use tidings_trading_common::{
-    hours::{MarketHours, TradingSession},
+    hours::{MarketHours, TradingSession, to_new_york_time},
     timestamp,
 };
 use time::{Duration, OffsetDateTime};
@@ -84,7 +84,7 @@ impl SchwabBroker {
     pub(super) async fn fetch_market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
         let now = OffsetDateTime::now_utc();
         for day in 0..MAX_MARKET_CLOSED_DAYS {
-            let date = (now + Duration::days(day)).date();
+            let date = to_new_york_time(now).date() + Duration::days(day);
             let path = format!("/marketdata/v1/markets?markets=equity&date={date}");
             let found = self.client.fetch(&path, Permit::Wait).await?;
             if let Some(hours) = MarketHours::from_sessions(parse_trading_sessions(&found)?, now) {

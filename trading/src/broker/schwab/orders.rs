@@ -2,6 +2,7 @@
 
 use rust_decimal::Decimal;
 use serde::Deserialize;
+use tidings_trading_common::order_types::TrailingStopOffset;
 
 use super::parse::{SchwabInstrument, list, time_ms};
 use crate::{
@@ -227,10 +228,22 @@ impl SchwabOrder {
             quantity: required(self.quantity, "quantity")?,
             limit_price: self.price,
             stop_price: self.stop_price,
+            trail_offset: self.trail_offset(),
             report: self.to_report()?,
             oco_group_id,
             ..ListedOrder::default()
         })
+    }
+
+    fn trail_offset(&self) -> Option<TrailingStopOffset> {
+        let offset = self.stop_price_offset.filter(|it| !it.is_zero())?.abs();
+        match self.stop_price_link_type.as_deref()? {
+            "VALUE" => Some(TrailingStopOffset::Amount(offset)),
+            "PERCENT" => Some(TrailingStopOffset::Percent(offset)),
+            // A stock that costs at least a dollar moves in cents.
+            "TICK" => Some(TrailingStopOffset::Amount(offset / Decimal::ONE_HUNDRED)),
+            _ => None,
+        }
     }
 
     /// Returns the executions without cancellations, which Schwab lists as executions too.
@@ -262,6 +275,23 @@ mod tests {
     use serde_json::json;
 
     use super::{super::parse::parse_or_blank, *};
+
+    #[test]
+    fn trailing_stop_is_listed_with_its_distance() {
+        for (kind, offset) in [
+            ("VALUE", TrailingStopOffset::Amount(3.into())),
+            ("PERCENT", TrailingStopOffset::Percent(3.into())),
+            ("TICK", TrailingStopOffset::Amount(Decimal::new(3, 2))),
+        ] {
+            let order = serde_json::json!({
+                "orderId": 1, "status": "WORKING", "quantity": 1, "filledQuantity": 0,
+                "stopPriceLinkType": kind, "stopPriceOffset": 3,
+                "orderLegCollection": [{"instruction": "SELL", "instrument": {"symbol": "AAPL"}}],
+            });
+            let listed = SchwabOrder::deserialize(order).unwrap().to_listed(None);
+            assert_eq!(listed.unwrap().trail_offset, Some(offset));
+        }
+    }
 
     #[test]
     fn executions_are_summed_and_legs_sorted() {

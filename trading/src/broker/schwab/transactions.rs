@@ -23,7 +23,7 @@ pub(super) struct Transaction {
     #[serde(deserialize_with = "id")]
     order_id: Option<String>,
     #[serde(deserialize_with = "time_ms")]
-    time: Option<u64>,
+    pub(super) time: Option<u64>,
     #[serde(deserialize_with = "lenient")]
     status: Option<String>,
     #[serde(deserialize_with = "decimal")]
@@ -165,7 +165,7 @@ impl TransferItem {
 /// Converts each row of a transaction list.
 pub(super) fn parse_transactions<T>(
     rows: &[Value],
-    convert: fn(&Transaction) -> Result<Option<T>, ParseError>,
+    convert: impl Fn(&Transaction) -> Result<Option<T>, ParseError>,
 ) -> Rows<T> {
     Rows::parse(RowKind::Transaction, "/activityId", rows, |row| {
         convert(&row)

@@ -169,3 +169,15 @@ fn mutated_responses_never_panic() {
         market::parse_trading_sessions(&response, time::OffsetDateTime::UNIX_EPOCH.date());
     }
 }
+
+/// The TWS API documents `auxPrice` as the trailing amount of a `TRAIL` order.
+#[test]
+fn trailing_distance_is_not_a_stop_price() {
+    let row = json!({"orderId": 1, "status": "PreSubmitted", "ticker": "AAPL", "totalSize": 1,
+                     "filledQuantity": 0, "orderType": "TRAIL", "auxPrice": "3"});
+    let row: crate::broker::ibkr::order_row::OrderRow = serde_json::from_value(row).unwrap();
+    assert_eq!(
+        row.to_report().unwrap().current_terms.unwrap().stop_price,
+        None
+    );
+}
