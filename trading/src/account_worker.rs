@@ -49,6 +49,7 @@ mod market;
 mod notices;
 mod orders;
 mod positions;
+mod protection;
 mod reconcile;
 mod risk_checks;
 mod statement;
@@ -319,12 +320,11 @@ impl AccountWorker {
                     let Some((id, reason)) = book.next_overdue_order(now_ms()) else {
                         break;
                     };
-                    let reason = self.append_delay_cause(&reason);
-                    self.orders.apply_and_journal_event(
-                        &mut book,
-                        &id,
-                        OrderEvent::RefusedByTrader(reason),
-                    )
+                    let Some(order) = book.find_order(&id) else {
+                        break;
+                    };
+                    let event = order.refusal_event(self.append_delay_cause(&reason));
+                    self.orders.apply_and_journal_event(&mut book, &id, event)
                 };
                 if let Err(error) = written.await {
                     return error;

@@ -2,7 +2,7 @@
 //! the next action.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque},
     num::NonZeroU32,
 };
 
@@ -16,12 +16,16 @@ use crate::order::{
 mod cover;
 mod origin;
 mod positions;
+mod protection;
 mod protective_stops;
 mod reconcile;
 mod table;
+mod unreadable;
 
 pub(crate) use origin::OrderOrigin;
 use positions::PositionEstimates;
+use protection::PositionKey;
+pub(crate) use protection::{BrokerView, SharesAt};
 use protective_stops::exit_order_ids;
 use table::OrderTable;
 
@@ -59,9 +63,15 @@ pub(crate) struct OrderBook {
     open_bracket_entry_ids: BTreeSet<String>,
     /// Ids of entry orders with nothing left to close that still have an exit open at the broker.
     entry_ids_with_orphaned_exit: BTreeSet<String>,
+    /// Ids of standalone stops that have ended, and whose position has not been checked yet.
+    lost_stop_ids: BTreeSet<String>,
+    /// Positions that the last review found smaller than their exits, and since when.
+    shortfalls: BTreeMap<PositionKey, SharesAt>,
     /// Ids of orders that may have changed while the trader was down. Nothing new is sent until
     /// they are reconciled with the broker.
     unreconciled_order_ids: BTreeSet<String>,
+    /// Consecutive failed polls of each order, while the broker answered other requests.
+    failed_poll_counts: HashMap<String, u32>,
     position_estimates: PositionEstimates,
     pending_notifications: VecDeque<OrderNotification>,
     /// Whether new orders may be sent, that is, the account is not halted.
@@ -106,7 +116,18 @@ impl OrderBook {
         if let OrderEvent::NotificationDelivered(id) = &record.event {
             self.pending_notifications
                 .retain(|notification| notification.id != *id);
+            if id.ends_with(":unprotected") {
+                self.on_first_warning_delivered(&record.order_id, id);
+            }
             return;
+        }
+        if let OrderEvent::ExcessExit(found) = &record.event
+            && let Some(id) = self
+                .take_profit_of(&record.order_id)
+                .map(|it| it.id.clone())
+            && let Some(take_profit) = self.orders.get_mut(&id)
+        {
+            take_profit.apply_remedy(found.remedy, record.recorded_at);
         }
         if let OrderEvent::Submitted(request) = &record.event {
             let mut order = Order::new(&record.order_id, request.clone(), record.recorded_at);
@@ -118,7 +139,7 @@ impl OrderBook {
             before.and_then(|order| Some(order.last_broker_report.as_ref()?.exit_legs.clone()));
         let before = before.unwrap_or_default();
         self.apply_event(&record.order_id, &record.event, record.recorded_at);
-        if let OrderEvent::ReportedByBroker(report) = &record.event
+        if let OrderEvent::ReportedByBroker(report) | OrderEvent::Reopened(report) = &record.event
             && let Some(order) = self.orders.get(&record.order_id)
             // Skip reports about a predecessor of the order.
             && order.last_broker_report.as_ref().is_some_and(|last_report| last_report.id == report.id)
@@ -150,7 +171,7 @@ impl OrderBook {
         };
         let client_id = order.client_id();
         let notifications = order.apply_event(event, at);
-        if let OrderEvent::ReportedByBroker(report) = event {
+        if let OrderEvent::ReportedByBroker(report) | OrderEvent::Reopened(report) = event {
             let reports = report.predecessor.as_deref().into_iter().chain([report]);
             let ids = reports.map(|report| (report.id.clone(), id.to_owned()));
             self.order_ids_by_broker_id.extend(ids);
@@ -175,6 +196,10 @@ impl OrderBook {
         self.copy_exit_prices_to_entry_order(id);
         let Some(order) = self.orders.get(id) else {
             return;
+        };
+        match order.is_lost_standalone_stop() {
+            true => self.lost_stop_ids.insert(id.to_owned()),
+            false => self.lost_stop_ids.remove(id),
         };
         match is_order_done(order, at) {
             true => self.orders.deactivate(id),
@@ -330,6 +355,7 @@ impl OrderBook {
         now: u64,
     ) -> Option<OrderEvent> {
         self.unreconciled_order_ids.remove(id);
+        self.failed_poll_counts.remove(id);
         let order = self.orders.get_mut(id)?;
         let event = match report {
             Some(report) => order.on_found_at_broker(report, now),
@@ -378,10 +404,15 @@ impl OrderBook {
         report.filter(|_| is_new).map(OrderEvent::ReportedByBroker)
     }
 
-    /// Records that the broker rejected an in-place modification of an order.
-    pub(crate) fn on_modify_rejected(&mut self, id: &str, reason: String) {
+    /// Handles the rejection of an in-place modification. Returns the event to journal, if any.
+    pub(crate) fn on_modify_rejected(&mut self, id: &str, reason: String) -> Option<OrderEvent> {
+        self.orders.get_mut(id)?.on_modify_rejected(reason)
+    }
+
+    /// Records that the broker cannot modify an order in place.
+    pub(crate) fn on_modify_unsupported(&mut self, id: &str) {
         if let Some(order) = self.orders.get_mut(id) {
-            order.on_modify_rejected(reason);
+            order.on_modify_unsupported();
         }
     }
 
@@ -443,6 +474,7 @@ impl OrderBook {
         }
         self.order_ids_by_broker_id
             .retain(|_, id| !orders.contains(id));
+        self.lost_stop_ids.retain(|id| !orders.contains(id));
         self.open_bracket_entry_ids
             .retain(|id| !orders.contains(id));
         self.entry_ids_with_orphaned_exit
@@ -495,6 +527,11 @@ impl OrderBook {
 
     pub(crate) fn orders(&self) -> impl Iterator<Item = &Order> {
         self.orders.values()
+    }
+
+    /// Returns the notifications not yet delivered to the user, oldest first.
+    pub(crate) fn undelivered_notifications(&self) -> impl Iterator<Item = &OrderNotification> {
+        self.pending_notifications.iter()
     }
 
     /// Returns the oldest notification not yet delivered to the user.

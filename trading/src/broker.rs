@@ -193,6 +193,9 @@ pub(crate) enum BrokerError {
     /// hold them a moment longer.
     #[error("{0}")]
     SharesHeldForOtherOrders(String),
+    /// The order cannot be modified in place, whatever its new price. It is unchanged.
+    #[error("{0}")]
+    CannotModifyInPlace(String),
     #[error("the broker takes no more requests for {} s", .0.as_secs())]
     RateLimited(Duration),
     #[error("the broker refuses the key: {0}")]

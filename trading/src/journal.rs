@@ -30,11 +30,15 @@ const JOURNAL_FILE: &str = "orders";
 const ARCHIVE_FILE: &str = "archive";
 /// Temporary file that replaces the journal after compaction.
 const COMPACTION_TEMP_FILE: &str = "orders.new";
-/// First line of the journal. Versions are numbered 1, 2, 4 so that a single flipped bit cannot
+/// First line of the journal. Versions are numbered 1, 2, 4, 8 so that a single flipped bit cannot
 /// turn one valid version into another.
-const FORMAT_HEADER_LINE: &str = "tidings-trader orders 4\n";
+const FORMAT_HEADER_LINE: &str = "tidings-trader orders 8\n";
 /// Headers of earlier versions, which had fewer event types and are still readable.
-const LEGACY_HEADERS: [&str; 2] = ["tidings-trader orders 1\n", "tidings-trader orders 2\n"];
+const LEGACY_HEADERS: [&str; 3] = [
+    "tidings-trader orders 1\n",
+    "tidings-trader orders 2\n",
+    "tidings-trader orders 4\n",
+];
 /// Smallest unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
 /// Maximum number of records per write.

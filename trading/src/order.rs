@@ -12,16 +12,18 @@ mod apply;
 mod events;
 mod ids;
 mod predecessors;
+mod protection;
 mod schedule;
 mod stored;
 
 pub(crate) use events::{
-    BrokerOrderStatus, CurrentOrderTerms, Execution, FillTotals, ListedOrder, NotificationKind,
-    OrderAction, OrderEvent, OrderNotification, OrderReport, OrderRequest, OrderState,
-    OrderStreamUpdate, ReplaceRequest, ReplacementChainTotals,
+    BrokerOrderStatus, CurrentOrderTerms, ExcessExit, Execution, ExitRemedy, FillTotals,
+    ListedOrder, NotificationKind, OrderAction, OrderEvent, OrderNotification, OrderReport,
+    OrderRequest, OrderState, OrderStreamUpdate, ReplaceRequest, ReplacementChainTotals,
 };
 pub(crate) use ids::{generate_order_id, may_be_assigned_by_broker, parse_client_id};
 use predecessors::ReplacedBrokerOrder;
+use protection::{ProtectionState, repeated_suffix};
 pub(crate) use schedule::MAX_REQUEST_IN_FLIGHT_MS;
 
 #[derive(Clone, Debug, Default)]
@@ -44,6 +46,8 @@ pub(crate) struct Order {
     is_canceling_for_replace: bool,
     /// Reason why the broker rejected an in-place modification.
     modify_rejection_reason: Option<String>,
+    /// Whether the broker cannot modify this order in place, whatever the price. Not persisted.
+    is_modify_unsupported: bool,
     /// Earlier broker orders that were replaced on behalf of this order, oldest first.
     replaced_orders: Vec<ReplacedBrokerOrder>,
     /// Quantity of the current broker order, once sent.
@@ -97,6 +101,7 @@ pub(crate) struct Order {
     fill_correction_count: u32,
     /// Whether the user was notified that this order left a position without a stop.
     pub(crate) was_unprotected_warning_sent: bool,
+    protection: ProtectionState,
 }
 
 /// Broker features that affect order handling.
@@ -374,7 +379,8 @@ impl Order {
     fn mark_failed(&mut self, state: OrderState, reason: String, at: u64) -> OrderNotification {
         self.state = state;
         self.failure_reason = Some(reason.clone());
-        self.build_notification("failed", at, NotificationKind::Failed(reason))
+        let suffix = repeated_suffix("failed", self.protection.reopen_count);
+        self.build_notification(&suffix, at, NotificationKind::Failed(reason))
     }
 
     fn build_notification(
@@ -404,13 +410,14 @@ impl Order {
     }
 
     /// Returns whether the broker can apply `terms` in place. Only prices may change, and only on
-    /// an unfilled order, since a partly filled one could trade twice.
+    /// an unfilled order, since a partly filled one could trade twice. If the quantity changes too,
+    /// the price goes first, so that no stop is canceled for a price that the broker rejects.
     fn is_modifiable_in_place(&self, terms: &ReplaceRequest) -> bool {
-        let is_same = terms.quantity == self.request.quantity
+        let is_same = (terms.quantity == self.request.quantity
+            || terms.order_type != self.request.order_type)
             && terms.order_type.name() == self.request.order_type.name()
             && self.quantity() == self.request.quantity;
-        let closes = self.request.side == Side::Sell && self.is_protective_stop();
-        let is_safe = self.is_exit_leg || self.request.oco_stop.is_some() || closes;
+        let is_safe = self.is_exit_leg || self.has_protective_stop();
         // Reports do not include a trailing offset, so its modification could not be verified.
         let is_verifiable = terms.order_type.trail_offset().is_none();
         is_same && is_verifiable && is_safe && self.filled_quantity.is_zero()

@@ -166,6 +166,11 @@ pub(crate) fn render_journal_event(record: &JournalRecord) -> OrderEventBody {
             let proof = format!("replacement requested: {quantity} {name}{from}{at}");
             ("replace", proof)
         }
+        OrderEvent::ReplacementFailed(reason) => {
+            ("refused", format!("the order stays unchanged: {reason}"))
+        }
+        OrderEvent::ExcessExit(found) => ("excess", found.to_string()),
+        OrderEvent::Reopened(_) => entry("reopened", "the broker reports it as open again"),
         OrderEvent::CancelingForReplace => (
             "ending",
             "canceling the order so that its replacement can be sent".into(),

@@ -13,6 +13,8 @@ use tidings_tests::{
 
 use crate::brokers;
 
+mod protection;
+
 /// Timeout for each wait in a scenario. Interactive Brokers lists orders only every five seconds,
 /// and closing all positions waits ten seconds for the position list.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);

@@ -6,7 +6,7 @@ use tidings_trading_common::timestamp::now_ms;
 
 use super::{AccountWorker, RETRY_DELAY, health::RequestKind};
 use crate::{
-    book::{NextAction, OrderBook},
+    book::{BrokerView, NextAction, OrderBook},
     broker::BrokerError,
     journal::JournalWriteError,
     order::{Order, OrderAction, OrderEvent, OrderReport},
@@ -91,15 +91,10 @@ impl AccountWorker {
             let order = book.find_order(&id);
             let starts_replace = order.is_some_and(Order::needs_cancel_for_replace);
             let event = match action {
-                OrderAction::RefuseAfterSendDeadline(reason) => {
-                    let reason = order.map_or_else(
-                        || reason.to_owned(),
-                        |order| order.append_send_delay_reason(reason),
-                    );
-                    Some(OrderEvent::RefusedByTrader(
-                        self.append_delay_cause(&reason),
-                    ))
-                }
+                OrderAction::RefuseAfterSendDeadline(reason) => order.map(|order| {
+                    let reason = order.append_send_delay_reason(reason);
+                    order.refusal_event(self.append_delay_cause(&reason))
+                }),
                 OrderAction::Send => Some(OrderEvent::AboutToSend),
                 OrderAction::Cancel if starts_replace => Some(OrderEvent::CancelingForReplace),
                 OrderAction::CancelOrphanedExitLeg => Some(OrderEvent::CancelRequested),
@@ -119,11 +114,19 @@ impl AccountWorker {
             OrderAction::RefuseAfterSendDeadline(_) | OrderAction::CancelOrphanedExitLeg => {
                 return Ok(());
             }
-            OrderAction::CheckUnprotectedPosition(quantity) => {
+            OrderAction::CheckUnprotectedPosition(_) => {
+                if !self
+                    .orders
+                    .external_open_order_quantity(&order.request)
+                    .is_zero()
+                {
+                    // An external stop may have ended since it was listed.
+                    self.reconcile_signal.notify_one();
+                }
                 return self
-                    .positions
-                    .check_unprotected_position(&order, quantity)
-                    .await;
+                    .review_protection(BrokerView::default())
+                    .await
+                    .map(drop);
             }
             OrderAction::CheckEnoughSharesToClose => {
                 match self.check_position_covers_order(&order).await? {
@@ -221,7 +224,11 @@ impl AccountWorker {
                             .record_event_durably(&id, OrderEvent::NotPlaced)
                             .await;
                     }
-                    Err(error) => error,
+                    Err(error) => {
+                        let is_outage = self.connection.is_outage(&error);
+                        self.orders.order_book().on_poll_failed(&id, is_outage);
+                        error
+                    }
                 }
             }
             OrderAction::PollReplacedOrder(index) => {
@@ -253,13 +260,10 @@ impl AccountWorker {
                 match self.connection.broker.modify_order(&order, kind).await {
                     Ok(()) => return Ok(()),
                     Err(
-                        BrokerError::Rejected(reason)
-                        | BrokerError::SharesHeldForOtherOrders(reason),
-                    ) => {
-                        self.connection.record_broker_success();
-                        self.orders.order_book().on_modify_rejected(&id, reason);
-                        return Ok(());
-                    }
+                        error @ (BrokerError::Rejected(_)
+                        | BrokerError::SharesHeldForOtherOrders(_)
+                        | BrokerError::CannotModifyInPlace(_)),
+                    ) => return self.record_modify_rejection(&order, &error).await,
                     Err(error) => error,
                 }
             }
@@ -285,6 +289,28 @@ impl AccountWorker {
             .back_off_after_error(&error, RETRY_DELAY / 10)
             .await;
         Ok(())
+    }
+
+    async fn record_modify_rejection(
+        &self,
+        order: &Order,
+        error: &BrokerError,
+    ) -> Result<(), JournalWriteError> {
+        self.connection.record_broker_success();
+        let decide = |book: &mut OrderBook| {
+            // The user may have asked for other terms during the request.
+            if book.find_order(&order.id)?.pending_replacement != order.pending_replacement {
+                return None;
+            }
+            if matches!(error, BrokerError::CannotModifyInPlace(_)) {
+                book.on_modify_unsupported(&order.id);
+            }
+            book.on_modify_rejected(&order.id, error.to_string())
+        };
+        self.orders
+            .record_event_durably_if_any(&order.id, decide)
+            .await
+            .map(drop)
     }
 
     /// Returns the event to journal if the broker has, or may have, an order that is queued.

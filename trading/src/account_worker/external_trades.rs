@@ -24,6 +24,7 @@ use tidings_common::files;
 use tidings_trading_common::{instrument::Instrument, order_types::Side, timestamp};
 
 use crate::{
+    book::SharesAt,
     fill::Fill,
     json_lines::{append_json_lines, read_json_lines},
     ledger::{Trade, new_york_date},
@@ -47,6 +48,9 @@ const MAX_LATE_FILL_LOOKBACK_MS: u64 = 7 * 24 * 3_600_000;
 /// Maximum number of times that `FillLog::add_trades_from_order_totals` is postponed because the
 /// broker's fills could not be read.
 const MAX_ORDER_TOTALS_SYNC_DEFERRALS: u32 = 5;
+
+/// Number of external stock trades against which exits are judged. The oldest is forgotten first.
+const MAX_STOCK_TRADES: usize = 10_000;
 
 /// Trade of an order that was placed outside the trader, or that a restore has lost.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
@@ -127,13 +131,18 @@ pub(super) struct FillLog {
     preexisting_order_ids: HashSet<String>,
     /// Times of the fills that the broker may list again, by fill id, for deduplication.
     recent_fill_time_by_id: HashMap<String, u64>,
-    unnotified_trades: VecDeque<ExternalTrade>,
+    pub(super) unnotified_trades: VecDeque<ExternalTrade>,
+    stock_trades: StockTrades,
     pub(super) lost_orders: LostOrders,
     /// Time at which `add_trades_from_order_totals` last ran in this process.
     /// `totals_sync_deferral_count` counts its postponements since.
     last_order_totals_sync_at: u64,
     totals_sync_deferral_count: u32,
 }
+
+/// The latest external trades of US stocks, with their symbols.
+#[derive(Debug, Default)]
+struct StockTrades(VecDeque<(String, SharesAt)>);
 
 /// File paths of a `FillLog`. The append-only files can be read while the log is in use.
 #[derive(Clone, Debug)]
@@ -195,6 +204,7 @@ impl FillLog {
             preexisting_order_ids: HashSet::new(),
             recent_fill_time_by_id: HashMap::new(),
             unnotified_trades: VecDeque::new(),
+            stock_trades: StockTrades::default(),
             lost_orders,
             last_order_totals_sync_at: 0,
             totals_sync_deferral_count: 0,
@@ -265,6 +275,7 @@ impl FillLog {
                     .or_default();
                 totals.add_trade(&trade);
                 self.lost_orders.record_trade(&trade);
+                self.stock_trades.record(&trade);
             }
             count += 1;
             if count > cursor.notified_trade_count {
@@ -479,6 +490,7 @@ impl FillLog {
         let trades = self.lost_orders.identify(trades);
         append_json_lines(&self.paths.trades_file, &trades)?;
         for trade in trades {
+            self.stock_trades.record(&trade);
             self.lost_orders.record_trade(&trade);
             let totals = self
                 .totals_by_order_id
@@ -504,6 +516,14 @@ impl FillLog {
         Ok(())
     }
 
+    pub(super) fn stock_trades_by_symbol(&self) -> HashMap<String, Vec<SharesAt>> {
+        let mut all: HashMap<_, Vec<_>> = HashMap::new();
+        for (symbol, trade) in &self.stock_trades.0 {
+            all.entry(symbol.clone()).or_default().push(*trade);
+        }
+        all
+    }
+
     pub(super) fn next_unnotified_trade(&self) -> Option<&ExternalTrade> {
         self.unnotified_trades.front()
     }
@@ -523,6 +543,22 @@ impl FillLog {
     fn save_cursor(&mut self, cursor: FillCursor) -> io::Result<()> {
         self.cursor = Some(cursor);
         files::write_atomic(&self.paths.cursor_file, &serde_json::to_vec(&cursor)?)
+    }
+}
+
+impl StockTrades {
+    fn record(&mut self, trade: &ExternalTrade) {
+        if !trade.instrument.is_tradable() {
+            return;
+        }
+        if self.0.len() == MAX_STOCK_TRADES {
+            self.0.pop_front();
+        }
+        let shares = SharesAt {
+            quantity: -trade.quantity * trade.side.sign_of_position_to_close(),
+            at: trade.traded_at,
+        };
+        self.0.push_back((trade.symbol.clone(), shares));
     }
 }
 

@@ -177,6 +177,11 @@ impl OrderStore {
         self.external_orders.lock().clone()
     }
 
+    /// Waits until all events applied so far are durable.
+    pub(crate) async fn wait_until_durable(&self) -> Result<(), JournalWriteError> {
+        self.journal.wait_until_flushed().await
+    }
+
     /// Waits for the next order notification, and returns it once its event is durable.
     pub(crate) async fn next_notification(
         &self,
@@ -216,7 +221,7 @@ impl OrderStore {
         if self.is_closed() {
             return Either::Left(std::future::ready(Err(JournalWriteError)));
         }
-        if let OrderEvent::ReportedByBroker(report) = &mut event {
+        if let OrderEvent::ReportedByBroker(report) | OrderEvent::Reopened(report) = &mut event {
             self.fill_log.lock().mark_external_fills(report);
         }
         let record = JournalRecord {
@@ -237,9 +242,12 @@ impl OrderStore {
                     .metrics
                     .record_send_latency(record.recorded_at.saturating_sub(since));
             }
-            (OrderEvent::RejectedByBroker(_) | OrderEvent::RefusedByTrader(_), _) => {
-                self.connection.metrics.record_order_refusal()
-            }
+            (
+                OrderEvent::RejectedByBroker(_)
+                | OrderEvent::RefusedByTrader(_)
+                | OrderEvent::ReplacementFailed(_),
+                _,
+            ) => self.connection.metrics.record_order_refusal(),
             _ => {}
         }
         book.apply_journal_record(&record);

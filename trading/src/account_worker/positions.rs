@@ -1,6 +1,11 @@
 //! Reads the positions at the broker, against which closing orders and stops are checked.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    io,
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use rust_decimal::Decimal;
@@ -12,11 +17,8 @@ use super::{
     holdings::HoldingsLog, orders::OrderStore,
 };
 use crate::{
-    book::OrderBook,
     broker::{self, AccountSnapshot, BrokerError, Position},
-    journal::JournalWriteError,
     ledger::HoldingsSnapshot,
-    order::Order,
 };
 
 /// Time that a statement waits for current positions.
@@ -65,30 +67,24 @@ impl PositionTracker {
         Ok(account_snapshot)
     }
 
-    /// Checks whether the account still holds the shares of a stop order that has ended, and if so
-    /// notifies the user.
-    pub(super) async fn check_unprotected_position(
+    /// Returns the quantities held of `symbols`, without those that could not be read.
+    pub(super) async fn fetch_readable_quantities(
         &self,
-        order: &Order,
-        quantity: Decimal,
-    ) -> Result<(), JournalWriteError> {
-        // Count any listing: a needless warning costs less than a missing one.
-        let positions = self.fetch_positions().await.ok();
-        let positions = positions.filter(|positions| {
-            self.require_readable_position(positions, &order.request.symbol)
-                .is_ok()
-        });
-        let held = positions
-            .map(|positions| broker::held_stock_quantity(&positions, &order.request.symbol, None));
-        let (id, symbol) = (&order.id, &order.request.symbol);
-        let check =
-            |book: &mut OrderBook| book.on_ended_stop_position_check(id, quantity, held, now_ms());
-        if self.orders.record_event_durably_if_any(id, check).await?
-            && held.is_none_or(|held| !held.is_zero())
+        symbols: BTreeSet<String>,
+    ) -> HashMap<String, Decimal> {
+        let mut held = HashMap::new();
+        if !symbols.is_empty()
+            && let Ok(positions) = self.fetch_positions().await
         {
-            tracing::error!(account = %self.connection.account_name, "{quantity} {symbol} are unprotected: their stop {id} has ended");
+            // Count any listing: a needless warning costs less than a missing stop.
+            for symbol in symbols {
+                if self.require_readable_position(&positions, &symbol).is_ok() {
+                    let quantity = broker::held_stock_quantity(&positions, &symbol, None);
+                    held.insert(symbol, quantity);
+                }
+            }
         }
-        Ok(())
+        held
     }
 
     /// Returns the quantity held of the US stock that orders for `symbol` trade, ignoring foreign

@@ -20,6 +20,8 @@ use crate::{
 
 /// Interval between reconciliation rounds.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval between rounds while an exit may have lost its shares.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of reconciliation rounds between listings of closed orders, unless an order ended
 /// recently.
 const ROUNDS_PER_CLOSED_ORDER_CHECK: u32 = 10;
@@ -156,9 +158,16 @@ impl AccountWorker {
             if self.connection.verification_status() == AccountVerification::Confirmed {
                 is_due |= round.is_multiple_of(ROUNDS_PER_CLOSED_ORDER_CHECK)
                     || self.orders.order_book().has_recently_ended_order(now_ms());
+                // The stream may have missed a sale of an exit's shares.
+                is_due |= self.orders.order_book().has_exits();
                 is_due = !self.run_reconciliation_round(is_due, &mut last_error).await;
                 if round.is_multiple_of(ROUNDS_PER_CLOSED_ORDER_CHECK) {
                     self.connection.refresh_trading_restriction().await;
+                }
+                if self.review_after_reconciliation(!is_due).await {
+                    is_due = true;
+                    tokio::time::sleep(REVIEW_INTERVAL).await;
+                    continue;
                 }
             }
             let woken =

@@ -73,7 +73,9 @@ impl OrderBook {
         } = self.position_estimates.bounds(&symbol, held, sign, now);
         let (reserved, canceling) =
             self.quantity_reserved_by_other_orders(id, &order.request, false);
-        let needed = order.quantity();
+        let needed = order
+            .enlarged_stop_quantity()
+            .unwrap_or_else(|| order.quantity());
         // A stop may be placed before the shares that it protects are bought.
         let is_early = order.request.order_type.is_stop()
             && order.request.close_only.is_none()
@@ -94,7 +96,7 @@ impl OrderBook {
         );
         let order = self.orders.get_mut(id)?;
         order.record_position_check((!is_covered).then(|| reason.clone()), now);
-        (!is_covered && !may_be_covered).then_some(OrderEvent::RefusedByTrader(reason))
+        (!is_covered && !may_be_covered).then(|| order.refusal_event(reason))
     }
 
     /// Delays the next check of an order whose position could not be read, so that others get a turn.
@@ -144,6 +146,9 @@ impl OrderBook {
                 Some((entry, _)) if other.is_exit_leg => entry,
                 _ => &other.id,
             };
+            if entry == id {
+                continue;
+            }
             // Exits close only what their entry has filled.
             let opened = match self.orders.get(entry) {
                 Some(entry) if entry.request.bracket_exits.is_some() && other.is_exit_leg => {

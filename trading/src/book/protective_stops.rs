@@ -81,7 +81,7 @@ impl OrderBook {
 
     /// Returns the quantity that an order's exits still have to close, and the two exits. An OCO
     /// order is itself the take-profit; the broker reduces each leg by the other's fills.
-    fn open_quantity_and_exits(&self, entry: &str) -> Option<(Decimal, [&Order; 2])> {
+    pub(super) fn open_quantity_and_exits(&self, entry: &str) -> Option<(Decimal, [&Order; 2])> {
         let order = self.orders.get(entry)?;
         let [profit, loss] = exit_order_ids(entry).map(|exit| self.orders.get(&exit));
         let loss = loss?;
@@ -92,6 +92,15 @@ impl OrderBook {
             ));
         }
         let profit = profit?;
+        // After a reduction or a split, the entry no longer tells the exits' size.
+        let is_split = order.state == OrderState::Filled
+            && profit.request.quantity.min(loss.request.quantity) > order.request.quantity;
+        if is_split || !loss.quantity_cut_since(0).is_zero() {
+            return Some((
+                profit.remaining_quantity().min(loss.remaining_quantity()),
+                [profit, loss],
+            ));
+        }
         Some((
             order.filled_quantity - profit.filled_quantity - loss.filled_quantity,
             [profit, loss],
@@ -123,6 +132,11 @@ impl OrderBook {
             let is_new = now < loss.updated_at + ENDED_ORDER_WATCH_WINDOW_MS;
             (is_gone && is_new).then_some((0, loss, quantity))
         });
+        let standalone = self.lost_stop_ids.iter().filter_map(move |id| {
+            let stop = self.orders.get(id)?;
+            let is_new = now < stop.updated_at + ENDED_ORDER_WATCH_WINDOW_MS;
+            is_new.then(|| (0, stop, stop.remaining_quantity()))
+        });
         // Replacement stops that the broker has not accepted.
         let missed = self.active_orders().filter_map(|order| {
             let (since, quantity) = order.unprotected_since_and_quantity()?;
@@ -134,13 +148,14 @@ impl OrderBook {
                 .map_or(0, |(_, last)| last + POSITION_CHECK_INTERVAL_MS)
         };
         lost.chain(missed)
+            .chain(standalone)
             .map(move |(at, order, quantity)| (at.max(next_check_at(order)), order, quantity))
     }
 
     /// Handles the result of checking the position of a stop that has ended; `held` is `None` if
     /// the broker did not respond. Returns the `PositionUnprotected` event once the result is
     /// certain.
-    pub(crate) fn on_ended_stop_position_check(
+    pub(super) fn on_ended_stop_position_check(
         &mut self,
         id: &str,
         quantity: Decimal,
@@ -158,9 +173,35 @@ impl OrderBook {
                 Some(OrderEvent::PositionUnprotected(quantity.min(held)))
             }
             _ if now < since + POSITION_CHECK_WINDOW_MS => None,
+            // The trader itself has canceled this stop, so an empty list is not reason enough for silence.
+            _ if order.is_close_only()
+                && order.last_broker_report.is_none()
+                && order.last_replaced_order_ended_at().is_some() =>
+            {
+                Some(OrderEvent::PositionUnprotected(quantity))
+            }
             // The position was closed externally.
             Some(_) => Some(OrderEvent::PositionUnprotected(Decimal::ZERO)),
-            None => Some(OrderEvent::PositionUnprotected(quantity)),
+            // A stop that is not close-only may have been an entry, so wait for the position.
+            None => order
+                .is_close_only()
+                .then_some(OrderEvent::PositionUnprotected(quantity)),
+        }
+    }
+
+    /// Keeps the warnings of earlier releases from being repeated. Those gave all of an order's
+    /// warnings one id, and journaled only the delivery of that for a failed replacement.
+    pub(super) fn on_first_warning_delivered(&mut self, order_id: &str, warning_id: &str) {
+        if self.orders.get(order_id).is_some_and(Order::was_reopened) {
+            return;
+        }
+        let repeated = format!("{warning_id}~");
+        self.pending_notifications
+            .retain(|it| !it.id.starts_with(&repeated));
+        if self.lost_stop_ids.remove(order_id)
+            && let Some(order) = self.orders.get_mut(order_id)
+        {
+            order.was_unprotected_warning_sent = true;
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use rust_decimal::Decimal;
 
 use super::{ENDED_ORDER_WATCH_WINDOW_MS, OrderBook};
-use crate::order::{BrokerOrderStatus, ListedOrder, Order, OrderEvent, OrderReport};
+use crate::order::{BrokerOrderStatus, ListedOrder, Order, OrderEvent, OrderReport, OrderState};
 
 impl OrderBook {
     /// Returns the listed orders that are external, that is, not in this book.
@@ -35,6 +35,7 @@ impl OrderBook {
 
     /// Marks the orders that the broker lists as open as reconciled.
     pub(crate) fn reconcile_open_orders(&mut self, open: &[ListedOrder]) {
+        self.poll_ended_orders_listed_as_open(open);
         let open: HashSet<&str> = open.iter().map(|listed| &*listed.report.id).collect();
         let orders = &self.orders;
         self.unreconciled_order_ids.retain(|id| {
@@ -43,6 +44,31 @@ impl OrderBook {
                 .and_then(|order| order.last_broker_report.as_ref());
             report.is_none_or(|report| !open.contains(&*report.id))
         });
+    }
+
+    /// A list can be older than an order's end, so a poll decides whether the order is open again.
+    fn poll_ended_orders_listed_as_open(&mut self, open: &[ListedOrder]) {
+        for listed in open {
+            let named = listed.client_id.split('/').next().unwrap_or_default();
+            let known = self.order_ids_by_broker_id.get(&listed.report.id);
+            let id = known.map_or(named, String::as_str);
+            let Some(order) = self.orders.get_mut(id) else {
+                continue;
+            };
+            let is_same = match &order.last_broker_report {
+                Some(report) => report.id == listed.report.id,
+                None => {
+                    order.client_id() == listed.client_id
+                        && order.request.symbol == listed.symbol
+                        && order.quantity() == listed.quantity
+                        && !order.has_ended_unsent()
+                }
+            };
+            if is_same && order.state.is_final() && order.state != OrderState::Filled {
+                order.on_listed_open();
+                self.orders.activate(id);
+            }
+        }
     }
 
     /// Reconciles the book with the broker's list of closed orders. Returns the events to journal.

@@ -56,6 +56,17 @@ fn build_current_order_terms(quantity: i64, stop: Option<i64>) -> Option<Current
     })
 }
 
+fn build_view(held: Option<i64>, trades: &[SharesAt]) -> BrokerView {
+    BrokerView {
+        held: held
+            .iter()
+            .map(|it| ("AAPL".into(), to_decimal(*it)))
+            .collect(),
+        external_trades: Some([("AAPL".into(), trades.to_vec())].into()),
+        ..BrokerView::default()
+    }
+}
+
 /// An order book with a fake clock and a record of its notifications.
 struct BookFixture {
     book: OrderBook,
@@ -131,6 +142,17 @@ impl BookFixture {
         self.now_ms += 1;
         if let Some(event) = self.book.on_poll_result(order, Some(report), self.now_ms) {
             self.apply_event(order, event);
+        }
+    }
+
+    /// Reviews protection, given the listed position and the external trades.
+    fn review(&mut self, held: Option<i64>, trades: &[SharesAt]) {
+        self.review_view(&build_view(held, trades));
+    }
+
+    fn review_view(&mut self, view: &BrokerView) {
+        for (id, event) in self.book.review_protection(view, self.now_ms).events {
+            self.apply_event(&id, event);
         }
     }
 
@@ -528,3 +550,4 @@ fn finished_order_is_archived_with_its_exits() {
 
 mod broker_quirks;
 mod oco;
+mod protection;

@@ -185,18 +185,21 @@ impl Broker for AlpacaBroker {
                 "the broker has not confirmed the order yet".into(),
             ));
         };
-        let (path, body) = (
-            format!("/v2/orders/{}", last_report.id),
-            tickets::prices_body(kind),
-        );
-        match self
-            .send_request(Permit::Prepaid, Method::PATCH, &path, Some(body))
-            .await?
-        {
+        let path = format!("/v2/orders/{}", last_report.id);
+        let body = tickets::modify_body(order, kind);
+        let response = self.send_request(Permit::Prepaid, Method::PATCH, &path, Some(body));
+        let classify = |error| match error {
+            // Orders have this status outside market hours.
+            BrokerError::Rejected(reason) if reason.contains("order in accepted status") => {
+                BrokerError::CannotModifyInPlace(reason)
+            }
+            error => error,
+        };
+        match response.await.map_err(classify)? {
             Some(next) if required(parse_body::<OrderRow>(&next)?.id, "id")? != last_report.id => {
                 Ok(())
             }
-            _ => Err(BrokerError::Rejected(
+            _ => Err(BrokerError::CannotModifyInPlace(
                 "the broker did not replace the order".into(),
             )),
         }

@@ -110,7 +110,9 @@ fn convert_notifications_to_trades(
                 NotificationKind::FillsCorrected(execution) => {
                     apply_fill_correction(trades, trade(execution))
                 }
-                NotificationKind::Failed(_) | NotificationKind::PositionUnprotected(_) => {}
+                NotificationKind::Failed(_)
+                | NotificationKind::Notice { .. }
+                | NotificationKind::PositionUnprotected(_) => {}
             }
         }
         book.apply_journal_record(&JournalRecord {

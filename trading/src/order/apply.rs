@@ -3,7 +3,7 @@
 use super::{
     BrokerOrderStatus, Execution, FillTotals, MAX_REQUEST_IN_FLIGHT_MS, NotificationKind, Order,
     OrderEvent, OrderNotification, OrderReport, OrderState, ReplaceRequest, ReplacedBrokerOrder,
-    incremental_fill_cost,
+    incremental_fill_cost, repeated_suffix,
 };
 
 /// Maximum time that a replacement waits to be sent, unless it is a protective stop.
@@ -29,22 +29,14 @@ impl Order {
             OrderEvent::RejectedByBroker(reason)
                 if self.state == OrderState::SentUnconfirmed && self.send_count == 1 =>
             {
-                return self.fail_and_warn_if_unprotected(
-                    OrderState::RejectedByBroker,
-                    reason.clone(),
-                    at,
-                );
+                return vec![self.mark_failed(OrderState::RejectedByBroker, reason.clone(), at)];
             }
             // An earlier send may have been accepted and caused this rejection, so keep polling.
             OrderEvent::RejectedByBroker(reason) => {
                 self.resend_rejection_reason = Some(reason.clone())
             }
             OrderEvent::RefusedByTrader(reason) if self.state == OrderState::Queued => {
-                return self.fail_and_warn_if_unprotected(
-                    OrderState::RefusedByTrader,
-                    reason.clone(),
-                    at,
-                );
+                return vec![self.mark_failed(OrderState::RefusedByTrader, reason.clone(), at)];
             }
             OrderEvent::NotPlaced
                 if matches!(
@@ -66,8 +58,7 @@ impl Order {
                     (None, Some(delay)) => format!("the broker does not have it: {delay}"),
                     (None, None) => "the broker does not have it".into(),
                 };
-                let notifications =
-                    self.fail_and_warn_if_unprotected(OrderState::NotPlaced, reason, at);
+                let notifications = vec![self.mark_failed(OrderState::NotPlaced, reason, at)];
                 return if self.is_cancel_requested {
                     vec![]
                 } else {
@@ -110,11 +101,7 @@ impl Order {
                 let Some(id) = id else {
                     self.declared_not_placed_at = at;
                     let reason = "the broker does not have it (resolved manually)";
-                    return self.fail_and_warn_if_unprotected(
-                        OrderState::NotPlaced,
-                        reason.into(),
-                        at,
-                    );
+                    return vec![self.mark_failed(OrderState::NotPlaced, reason.into(), at)];
                 };
                 (self.manually_resolved_broker_id, self.state) =
                     (Some(id.clone()), OrderState::SentUnconfirmed);
@@ -124,6 +111,8 @@ impl Order {
                 self.apply_replacement_terms(terms)
             }
             OrderEvent::ReplaceRequested(terms) if !self.state.is_final() => {
+                self.abandon_reduction();
+                (self.is_modify_unsupported, self.has_enough_shares_to_close) = (false, false);
                 (self.pending_replacement, self.replace_requested_at) = (Some(terms.clone()), at);
                 (self.modify_rejection_reason, self.failure_reason) = (None, None);
                 self.schedule_immediate_poll();
@@ -136,12 +125,21 @@ impl Order {
                 (self.pending_replacement, self.failure_reason) = (None, Some(reason.clone()));
             }
             OrderEvent::FillsCorrected(report) => return self.apply_fill_correction(report, at),
+            OrderEvent::ReplacementFailed(reason) => {
+                return vec![self.abandon_replacement(reason, at)];
+            }
+            OrderEvent::ExcessExit(found) => return vec![self.apply_excess(found, at)],
+            OrderEvent::Reopened(report) => {
+                let mut notifications = vec![self.reopen(at)];
+                notifications.extend(self.apply_broker_report(report, at));
+                return notifications;
+            }
             OrderEvent::PositionUnprotected(quantity) => {
                 self.was_unprotected_warning_sent = true;
                 // Zero means that the position is closed, so no warning is needed.
                 if !quantity.is_zero() {
                     return vec![self.build_notification(
-                        "unprotected",
+                        &repeated_suffix("unprotected", self.protection.return_count),
                         at,
                         NotificationKind::PositionUnprotected(*quantity),
                     )];
@@ -180,6 +178,9 @@ impl Order {
             || (reported.quantity, reported.cost) == (self.filled_quantity, self.filled_cost)
         {
             self.pending_fill_correction = None;
+            if self.is_reopened_by(&report, now) {
+                return Some(OrderEvent::Reopened(report));
+            }
             let is_back = self.state == OrderState::NotPlaced;
             return (is_back || self.last_broker_report.as_ref() != Some(&report))
                 .then_some(OrderEvent::ReportedByBroker(report));
@@ -203,6 +204,7 @@ impl Order {
 
     /// Handles a poll that did not find the order. Returns the event to journal, if any.
     pub(crate) fn on_missing_at_broker(&mut self, now: u64) -> Option<OrderEvent> {
+        self.protection.is_listed_open = false;
         if self.manually_resolved_broker_id.is_some() && self.state == OrderState::SentUnconfirmed {
             // The manually assigned broker id was wrong.
             return Some(OrderEvent::AmbiguousMatch(vec![]));
@@ -267,6 +269,7 @@ impl Order {
             return notifications;
         }
         if self.state != OrderState::Working && report.is_open() {
+            self.rearm_unprotected_warning();
             self.schedule_immediate_poll();
         }
         self.sync_terms_from_report(report);
@@ -316,6 +319,9 @@ impl Order {
         let Some(pending) = &mut self.pending_replacement else {
             return;
         };
+        if self.protection.is_reducing {
+            pending.order_type = terms.order_type;
+        }
         if pending.quantity == before {
             // The pending replacement changes only prices.
             pending.quantity = terms.quantity;
@@ -323,7 +329,7 @@ impl Order {
         let is_done =
             (pending.order_type, pending.quantity) == (terms.order_type, earlier + quantity);
         if is_done && !self.is_canceling_for_replace && report.is_open() {
-            self.pending_replacement = None;
+            (self.pending_replacement, self.protection.is_reducing) = (None, false);
         }
     }
 
@@ -339,7 +345,11 @@ impl Order {
             status = BrokerOrderStatus::Open;
         }
         if status != BrokerOrderStatus::Open {
-            pending = self.pending_replacement.take();
+            // A reduction must not bring back an exit that somebody has canceled.
+            pending = self
+                .pending_replacement
+                .take()
+                .filter(|_| !self.protection.is_reducing);
             self.ended_at = Some(at);
             (self.poll_count, self.needs_poll) = (0, false);
         }
@@ -373,11 +383,9 @@ impl Order {
                 .into_iter()
                 .collect(),
             None if is_expected => vec![],
-            None => self.fail_and_warn_if_unprotected(
-                state,
-                format!("the broker says: {}", report.raw_status),
-                at,
-            ),
+            None => {
+                vec![self.mark_failed(state, format!("the broker says: {}", report.raw_status), at)]
+            }
         }
     }
 
@@ -430,35 +438,6 @@ impl Order {
             self.was_unprotected_warning_sent,
         ) = (None, None, false);
         None
-    }
-
-    /// Fails the order. If it was a replacement stop, also warns that the position is unprotected.
-    fn fail_and_warn_if_unprotected(
-        &mut self,
-        state: OrderState,
-        reason: String,
-        at: u64,
-    ) -> Vec<OrderNotification> {
-        let mut notifications = vec![self.mark_failed(state, reason, at)];
-        // Exits that exist at the broker are monitored separately.
-        let has_no_legs = !self.is_exit_leg
-            && self
-                .last_broker_report
-                .as_ref()
-                .is_none_or(|it| it.exit_legs.is_empty());
-        let is_unprotected = !self.replaced_orders.is_empty()
-            && self.has_protective_stop()
-            && has_no_legs
-            && !self.was_unprotected_warning_sent;
-        if is_unprotected && !self.is_cancel_requested {
-            self.was_unprotected_warning_sent = true;
-            notifications.push(self.build_notification(
-                "unprotected",
-                at,
-                NotificationKind::PositionUnprotected(self.remaining_quantity()),
-            ));
-        }
-        notifications
     }
 
     /// Applies fills that the broker has busted or repriced.

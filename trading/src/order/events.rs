@@ -1,13 +1,13 @@
 //! PURE: the order's data types: requests, broker reports, journal events, states, actions and
 //! notifications.
 
-use std::ops::Add;
+use std::{fmt, ops::Add};
 
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use tidings_trading_common::{
     instrument::Instrument,
-    order_types::{BracketExits, OrderType, Side, TimeInForce},
+    order_types::{BracketExits, OrderType, Side, TimeInForce, TrailingStopOffset},
 };
 
 /// An order as the user submitted it.
@@ -212,6 +212,7 @@ pub(crate) struct ListedOrder {
     pub(crate) notional_amount: Option<Decimal>,
     pub(crate) limit_price: Option<Decimal>,
     pub(crate) stop_price: Option<Decimal>,
+    pub(crate) trail_offset: Option<TrailingStopOffset>,
     pub(crate) report: OrderReport,
 }
 
@@ -243,6 +244,45 @@ pub(crate) enum BrokerOrderStatus {
     Replaced,
     Expired,
     Rejected,
+}
+
+/// Finding that an exit is for more shares than are left after another trade.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+pub(crate) struct ExcessExit {
+    /// Number of shares too many.
+    pub(crate) excess: Decimal,
+    /// Applies to both exits of a pair.
+    pub(crate) remedy: ExitRemedy,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ExitRemedy {
+    Cancel,
+    ReduceTo(Decimal),
+    Notify,
+}
+
+impl fmt::Display for ExcessExit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let excess = self.excess.normalize();
+        match self.remedy {
+            ExitRemedy::Cancel => write!(
+                f,
+                "another trade has closed this exit's {excess} shares, so it is being canceled"
+            ),
+            ExitRemedy::ReduceTo(left) => write!(
+                f,
+                "another trade has closed {excess} of this exit's shares, so it is being reduced to {}",
+                left.normalize()
+            ),
+            ExitRemedy::Notify => write!(
+                f,
+                "after another trade, this order may be for {excess} shares more than are held, and \
+                 could open a position: check it"
+            ),
+        }
+    }
 }
 
 /// Journaled event in an order's life.
@@ -291,6 +331,11 @@ pub(crate) enum OrderEvent {
     /// closed.
     #[serde(rename = "unprotected")]
     PositionUnprotected(Decimal),
+    /// A stop or an exit could not be changed, and stays as it is.
+    ReplacementFailed(String),
+    ExcessExit(ExcessExit),
+    /// The order had ended, but the broker reports it as open.
+    Reopened(OrderReport),
     /// The notification with this id was delivered.
     #[serde(rename = "told")]
     NotificationDelivered(String),
@@ -357,6 +402,11 @@ pub(crate) enum NotificationKind {
     /// Adjustment of earlier fills. A negative quantity reduces them.
     FillsCorrected(Execution),
     Failed(String),
+    /// An `account:notice` that must not be lost.
+    Notice {
+        kind: &'static str,
+        text: String,
+    },
     /// This many shares are held without a stop.
     PositionUnprotected(Decimal),
 }

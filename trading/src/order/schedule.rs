@@ -6,7 +6,7 @@ use rust_decimal::Decimal;
 use tidings_common::backoff::Backoff;
 
 use super::{
-    BrokerOrderStatus, Order, OrderAction, OrderState, ReplaceRequest,
+    BrokerOrderStatus, Order, OrderAction, OrderEvent, OrderState, ReplaceRequest,
     predecessors::next_late_fill_poll_time,
 };
 
@@ -126,6 +126,30 @@ impl Order {
                     OrderAction::RefuseAfterSendDeadline("it could not be replaced in time"),
                 ))
             }
+            OrderState::Working
+                if should_end
+                    && self.enlarged_stop_quantity().is_some()
+                    && !self.has_recent_position_check(now) =>
+            {
+                let check = (
+                    self.position_checked_at + POSITION_CHECK_RETRY_DELAY_MS,
+                    OrderAction::CheckEnoughSharesToClose,
+                );
+                [check, (self.last_request_at + poll, OrderAction::Poll)]
+                    .into_iter()
+                    .min_by_key(|(at, _)| *at)
+            }
+            // A reduction repeats the prices, which a split or the user may have changed.
+            OrderState::Working
+                if self.is_reducing()
+                    && !self.is_cancel_requested
+                    && !self.is_confirmed_since(self.replace_requested_at) =>
+            {
+                Some((
+                    self.last_request_at + backoff_ms(self.poll_count),
+                    OrderAction::Poll,
+                ))
+            }
             OrderState::Working if should_end && self.cancel_sent_at == 0 => {
                 Some((0, self.choose_cancel_or_modify()))
             }
@@ -142,7 +166,8 @@ impl Order {
             }
             OrderState::Working => Some((self.last_request_at + poll, OrderAction::Poll)),
             OrderState::NotPlaced
-                if now < self.declared_not_placed_at + MISSING_ORDER_POLL_WINDOW_MS =>
+                if self.protection.is_listed_open
+                    || now < self.declared_not_placed_at + MISSING_ORDER_POLL_WINDOW_MS =>
             {
                 Some((
                     self.last_request_at + SLOW_POLL_INTERVAL_MS,
@@ -185,7 +210,8 @@ impl Order {
     /// resend.
     pub(crate) fn is_modifying_in_place(&self) -> bool {
         let is_modifiable = |terms: &ReplaceRequest| match self.has_no_linked_order() {
-            true => self.is_modifiable_in_place(terms) && self.modify_rejection_reason.is_none(),
+            _ if self.is_reducing() => true,
+            true => self.is_modifiable_in_place(terms) && !self.is_modify_unsupported,
             // Exits cannot be resent, and an OCO order must not leave its shares without a stop.
             false => self.is_exit_leg || self.is_modifiable_in_place(terms),
         };
@@ -243,11 +269,18 @@ impl Order {
         !self.is_exit_leg && self.request.oco_stop.is_none()
     }
 
-    /// Records a rejected in-place modification. Linked orders retry it; standalone orders fall
-    /// back to cancel and resend.
-    pub(crate) fn on_modify_rejected(&mut self, reason: String) {
-        self.modify_rejection_reason = Some(reason);
-        if self.has_no_linked_order() {
+    /// Handles a rejected in-place modification, and returns the event to journal. A linked order
+    /// retries until its deadline, since a change of the other exit may be in the way.
+    pub(crate) fn on_modify_rejected(&mut self, reason: String) -> Option<OrderEvent> {
+        self.modify_rejection_reason = Some(reason.clone());
+        (self.has_no_linked_order() && self.is_modifying_in_place())
+            .then_some(OrderEvent::ReplacementFailed(reason))
+    }
+
+    /// Falls back to cancel and resend, if the user has asked to change a standalone order.
+    pub(crate) fn on_modify_unsupported(&mut self) {
+        if self.has_no_linked_order() && !self.is_reducing() {
+            self.is_modify_unsupported = true;
             (self.cancel_sent_at, self.needs_poll) = (0, false);
         }
     }

@@ -317,7 +317,8 @@ impl OcoSimulation {
             _ => vec![at],
         };
         if !group.iter().all(is_valid) || quantity <= Decimal::ZERO || self.should_inject_fault(6) {
-            return self.book.on_modify_rejected(id, "not now".into());
+            assert_eq!(self.book.on_modify_rejected(id, "not now".into()), None);
+            return;
         }
         if self.should_inject_fault(6) {
             // The request is lost.

@@ -32,7 +32,7 @@ fn stop_is_replaced_after_slow_cancel() {
         advance_to_next_non_poll_action(&mut fixture),
         OrderAction::ModifyPricesInPlace
     );
-    fixture.book.on_modify_rejected("s", "not now".into());
+    fixture.book.on_modify_unsupported("s");
     assert_eq!(
         advance_to_next_non_poll_action(&mut fixture),
         OrderAction::Cancel
@@ -87,6 +87,7 @@ fn stop_is_replaced_after_slow_cancel() {
         "s",
         OrderEvent::RejectedByBroker("insufficient qty available".into()),
     );
+    fixture.review(Some(5), &[]);
     let notified: Vec<&NotificationKind> = fixture
         .delivered_notifications
         .iter()

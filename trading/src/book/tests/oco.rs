@@ -316,6 +316,7 @@ fn rejected_oco_replacement_reports_unprotected_position() {
     );
     fixture.apply_event("p", OrderEvent::AboutToSend);
     fixture.apply_event("p", OrderEvent::RejectedByBroker("not today".into()));
+    fixture.review(Some(5), &[]);
     let notified: Vec<&NotificationKind> = fixture
         .delivered_notifications
         .iter()

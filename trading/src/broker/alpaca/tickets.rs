@@ -34,8 +34,15 @@ pub(super) fn new_order_body(order: &Order) -> Value {
     }))
 }
 
+pub(super) fn modify_body(order: &Order, kind: OrderType) -> Value {
+    match order.is_reducing() {
+        true => json!({"qty": order.modified_quantity().normalize()}),
+        false => prices_body(kind),
+    }
+}
+
 /// Returns the prices of an exit or a replacement.
-pub(super) fn prices_body(kind: OrderType) -> Value {
+fn prices_body(kind: OrderType) -> Value {
     without_nulls(json!({"limit_price": kind.limit_price(), "stop_price": kind.stop_price()}))
 }
 

@@ -118,7 +118,7 @@ fn build_order_ticket(
     account: &str,
     contract: u64,
 ) -> Result<Ticket, UnsupportedOrder> {
-    let quantity = order.quantity();
+    let quantity = order.modified_quantity();
     if !quantity.fract().is_zero() {
         return Err(UnsupportedOrder::FractionalShares);
     }
