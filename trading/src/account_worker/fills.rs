@@ -317,6 +317,11 @@ impl FillTracker {
         }
     }
 
+    /// Returns the external trades that the user has not been notified of, oldest first.
+    pub(crate) fn unnotified_external_trades(&self) -> Vec<ExternalTrade> {
+        self.fill_log.lock().unnotified_trades.clone().into()
+    }
+
     pub(crate) fn mark_external_trade_notified(&self) {
         self.fees.notify_of_new_trade();
         let stored = self.fill_log.lock().mark_oldest_trade_notified();
