@@ -183,6 +183,16 @@ check("emits to an unknown room get a rate-limited debug line", async () => {
   assert.ok(lines.every((it) => it.includes("general")) && lines.length <= 6 + (Date.now() - started) / 1000, lines.join("\n"));
 });
 
+check("history options without effect are shown", async (defer) => {
+  const tail = await startTail(defer, "--json", "--user", "misspelt");
+  const socket = await connectClient(nodes[1], token("misspelt"));
+  defer(() => socket.close());
+  assert.ok((await socket.emitWithAck("subscribe:chat", { id: "options", last: 5 }, { lats: 5 })).ok);
+  await tail.find({ detail: /ignored_option: last belongs in the second/ });
+  await tail.find({ detail: /ignored_option: lats is not/ });
+});
+
+// Last, because it uses up the watches.
 check("the route needs an admin login, and serves a limited number of watches", async () => {
   const origin = nodes[0].privateUrl;
   const post = (path, headers, body = {}) =>
@@ -199,15 +209,6 @@ check("the route needs an admin login, and serves a limited number of watches", 
   assert.ok((await Promise.all(Array.from({ length: 17 }, () => status(admin)))).includes(503));
   await post("/admin/logout", admin);
   assert.equal(await status(admin), 401);
-});
-
-check("history options without effect are shown", async (defer) => {
-  const tail = await startTail(defer, "--json", "--user", "misspelt");
-  const socket = await connectClient(nodes[1], token("misspelt"));
-  defer(() => socket.close());
-  assert.ok((await socket.emitWithAck("subscribe:chat", { id: "options", last: 5 }, { lats: 5 })).ok);
-  await tail.find({ detail: /ignored_option: last belongs in the second/ });
-  await tail.find({ detail: /ignored_option: lats is not/ });
 });
 
 await runChecks({ concurrency: 1 });
