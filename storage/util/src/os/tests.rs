@@ -48,6 +48,14 @@ macro_rules! implementation_tests {
             }
 
             #[test]
+            fn stream_with_a_delivery_timeout_carries_data() {
+                let (stream, mut client) = connect();
+                os::set_delivery_timeout((&stream).into(), Duration::from_secs(30)).unwrap();
+                rustix::net::send(&stream, b"x", os::SEND_FLAGS).unwrap();
+                assert_eq!(client.read(&mut [0]).unwrap(), 1);
+            }
+
+            #[test]
             fn send_to_closed_stream_is_an_error() {
                 let (stream, _client) = connect();
                 stream.shutdown(Shutdown::Write).unwrap();
