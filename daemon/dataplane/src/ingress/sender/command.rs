@@ -237,9 +237,20 @@ fn required_confirmation(node: &LocalNode, command: &ActionCommand) -> Confirmat
         ActionSource::Backend => Confirmation::AllAffected,
         source if skips_own_clients(node, source == ActionSource::Adapter) => Confirmation::Nobody,
         _ if command.action.rooms().iter().any(is_recoverable) => Confirmation::Messages,
+        _ if is_join_routed_by_interest(node, namespace, &command.action) => Confirmation::Messages,
         _ if has_recoverable_rooms(node, &command.target) => Confirmation::Joins,
         _ => Confirmation::Nobody,
     }
+}
+
+/// Returns whether other senders' emits reach a new member only once its node has announced the room.
+fn is_join_routed_by_interest(node: &LocalNode, namespace: &str, action: &SocketAction) -> bool {
+    let SocketAction::Join(rooms) = action else {
+        return false;
+    };
+    let handler = &node.client_handler;
+    let is_live = |room: &String| handler.room_class(namespace, room) == RoomClass::Live;
+    !(handler.is_namespace_linked(namespace) && rooms.iter().all(is_live))
 }
 
 fn members_of(namespace: &str, rooms: &[String]) -> impl Iterator<Item = Recipient> {

@@ -72,7 +72,7 @@ pub(super) enum Confirmation {
     Nobody,
     /// The action is stored with its time, which a join that undoes it must exceed.
     Joins,
-    /// Also messages and syncs, after which another sender may emit to a recoverable room.
+    /// Also messages and syncs, after which another sender may emit to its rooms.
     Messages,
     /// A backend's emits reach only the nodes that are known to have members.
     AllAffected,
