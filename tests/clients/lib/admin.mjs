@@ -17,6 +17,8 @@ export async function operator(url, auth, cleanup) {
     transports: ["websocket"],
     forceNew: true,
     reconnection: false,
+    // ws inflates asynchronously, so a busy script would fall behind the feed and miss its pings.
+    perMessageDeflate: false,
   });
   cleanup(() => socket.disconnect());
   let connected = false;
