@@ -22,7 +22,7 @@ pub(crate) struct SharesAt {
     pub(crate) at: u64,
 }
 
-/// What the broker has reported. Maps are keyed by symbol.
+/// The positions, orders and trades that the broker has reported. Maps are keyed by symbol.
 #[derive(Debug, Default)]
 pub(crate) struct BrokerView {
     /// Current positions. A symbol is missing if its position could not be read.

@@ -23,7 +23,7 @@ pub(super) struct ProtectionState {
     pub(super) is_reducing: bool,
     /// Whether the broker has listed the order as open after its end. Not persisted.
     pub(super) is_listed_open: bool,
-    /// This and the next two counts make notification ids unique.
+    /// Number of notices. With the next two counts, it makes notification ids unique.
     notice_count: u32,
     pub(super) reopen_count: u32,
     /// Number of times that the stop has returned after a warning.

@@ -25,7 +25,7 @@ pub struct Emit {
     pub(crate) skip_nodes: Vec<String>,
 }
 
-/// What an emit carries besides its target and event.
+/// The options of an emit, apart from its target and event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EmitOptions {
     /// Id of the linked server that sent the emit.

@@ -12,7 +12,7 @@ use tidings_common::{clock::now_ms, log_throttle::LogThrottle};
 pub(crate) const ORDER_TIMEOUT: Duration = Duration::from_secs(1);
 
 tidings_common::named! {
-    /// What has stopped waiting.
+    /// The kind of wait that timed out.
     pub enum OrderTimeout {
         /// An event or message, which may have overtaken an earlier command.
         Emit = "emit",

@@ -76,9 +76,9 @@ pub struct OrderedSender {
 /// An emit that a sender has accepted.
 #[must_use = "the emit may still fail"]
 pub enum Submitted<T> {
-    /// It has started.
+    /// The command has started.
     Started(T),
-    /// It is in the sender's queue.
+    /// The command is in the sender's queue.
     Queued(oneshot::Receiver<Result<T, EmitError>>),
 }
 

@@ -12,7 +12,7 @@ const MAX_QUERY_BYTES: usize = 4 << 10;
 /// Maximum number of values of `subscribe`, and of `until`.
 const MAX_REPEATS: usize = 16;
 
-/// What a stream asks for.
+/// The parsed query of an event stream.
 pub(super) struct StreamQuery {
     pub(super) namespace: String,
     /// The parameters and the history option of each channel.

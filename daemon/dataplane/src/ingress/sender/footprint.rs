@@ -8,7 +8,7 @@ use crate::{
 /// Number of rooms and users above which a command counts as affecting everybody.
 const MAX_RECIPIENTS: usize = 64;
 
-/// What a command does.
+/// The type of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// An event or packet. Conflated values and acknowledgements do not follow appends.
@@ -51,7 +51,7 @@ pub(super) struct Footprint {
     pub(super) clients: Clients,
     /// The rooms that select or exclude its clients.
     pub(super) read_rooms: KeySet,
-    /// Those of them that exclude an emit's clients.
+    /// The subset of `read_rooms` that excludes an emit's clients.
     pub(super) excluded_rooms: KeySet,
     /// The rooms that it joins or leaves.
     pub(super) changed_rooms: KeySet,
@@ -65,7 +65,7 @@ pub(super) struct Footprint {
     pub(super) may_get_earlier_events: bool,
 }
 
-/// Who waits until an action is confirmed, besides the stored emits that it affects.
+/// The later commands that await an action's confirmation. Affected stored emits always do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Confirmation {
     /// A linked server's other commands reach every node behind the action.
