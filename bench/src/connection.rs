@@ -167,6 +167,7 @@ pub(crate) fn load_tls_config(path: &std::path::Path) -> Result<Arc<ClientConfig
         roots.add(certificate?)?;
     }
     ensure!(!roots.is_empty(), "{} holds no certificate", path.display());
+    #[expect(deprecated, reason = "see rustls in the workspace's Cargo.toml")]
     let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)

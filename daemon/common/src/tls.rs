@@ -14,7 +14,7 @@ use std::{
 
 use rustls::{
     ClientConfig, ConfigBuilder, RootCertStore, ServerConfig,
-    crypto::ring,
+    crypto::{CryptoProvider, ring},
     server::{ResolvesServerCert, WantsServerCert},
 };
 use tokio_rustls::TlsAcceptor;
@@ -143,7 +143,7 @@ impl ServerCert {
 const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 fn server_config_builder() -> Result<ConfigBuilder<ServerConfig, WantsServerCert>, rustls::Error> {
-    let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(crypto_provider()));
     let builder = builder.with_safe_default_protocol_versions()?;
     Ok(builder.with_no_client_auth())
 }
@@ -169,7 +169,7 @@ pub fn trusted_roots(ca_file: Option<&Path>) -> Result<RootCertStore, String> {
 
 /// Builds a TLS client configuration that trusts the CA certificates in `roots`.
 pub fn client_config(roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(crypto_provider()));
     let builder = builder.with_safe_default_protocol_versions()?;
     let builder = builder.with_root_certificates(roots);
     Ok(builder.with_no_client_auth())
@@ -324,4 +324,10 @@ fn subject_alt_name(certificate: &X509Certificate<'_>) -> Option<String> {
             _ => None,
         })
     })
+}
+
+/// Returns the cryptography for TLS.
+#[expect(deprecated, reason = "see rustls in the workspace's Cargo.toml")]
+pub fn crypto_provider() -> CryptoProvider {
+    ring::default_provider()
 }

@@ -6,7 +6,6 @@ use std::{collections::BTreeMap, sync::Arc};
 use instant_acme::KeyAuthorization;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::{
-    crypto::ring,
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
@@ -54,7 +53,7 @@ fn build_challenge_certificate(domain: &str, digest: &[u8]) -> Result<CertifiedK
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
     let certificate = params.self_signed(&key)?;
     let chain = vec![certificate.der().clone()];
-    let keys = ring::default_provider().key_provider;
+    let keys = tidings_common::tls::crypto_provider().key_provider;
     // Skip the key consistency check: webpki rejects the certificate's ACME extension.
     Ok(CertifiedKey::new(chain, keys.load_private_key(key.into())?))
 }

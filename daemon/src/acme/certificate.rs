@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use rustls::{crypto::ring, pki_types::CertificateDer, sign::CertifiedKey};
+use rustls::{pki_types::CertificateDer, sign::CertifiedKey};
 use sha2::{Digest, Sha256};
 use tidings_common::tls::ValidityPeriod;
 use x509_parser::extensions::GeneralName;
@@ -37,7 +37,7 @@ impl IssuedCertificate {
         let leaf = chain.first().ok_or(CertificateError::Malformed)?;
         let (validity, domains) =
             parse_validity_and_domains(leaf).ok_or(CertificateError::Malformed)?;
-        let pair = CertifiedKey::from_der(chain, key, &ring::default_provider())?;
+        let pair = CertifiedKey::from_der(chain, key, &tidings_common::tls::crypto_provider())?;
         Ok(Self {
             certified_key: Arc::new(pair),
             validity,
