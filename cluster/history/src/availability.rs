@@ -1,38 +1,34 @@
-//! Decides whether this node holds slots, given the state of its disk, its links and its peers.
+//! Gathers the inputs of [`crate::withdrawal`], and publishes and logs its decision.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::driver::Driver;
-use crate::gossip::Availability;
+use crate::withdrawal::{NodeCondition, WithdrawalDecision};
 
 /// Time for which the disk may fail before failover moves this node's slots to other nodes.
 const DISK_FAILOVER_DELAY: Duration = Duration::from_secs(1);
-/// Time for which a disk that has stalled is still considered bad, so that slots do not move back
-/// after each slow write.
-const STALL_COOLDOWN_MS: u64 = 10_000;
 
 impl Driver {
     /// Updates the availability that this node gossips (rule *withdraw*).
     pub(super) fn update_availability(&mut self, now_ms: u64) {
-        if self.slot_protocol.is_disk_stalled() {
-            self.disk_stalled_until_ms = now_ms + STALL_COOLDOWN_MS;
-        }
         let failure = self.shared_state.disk_health.oldest_failure();
-        let is_failing =
-            failure.is_some_and(|it| it.failing_since.elapsed() >= DISK_FAILOVER_DELAY);
-        let has_bad_disk = is_failing
-            || now_ms < self.disk_stalled_until_ms
-            || self.shared_state.is_store_degraded.load(Relaxed);
-        // A disk whose fsyncs hang still takes events, so its slots move only to a healthy quorum.
-        let required_peers = if is_failing {
-            1
-        } else {
-            self.cluster_size() / 2 + 1
-        };
         let has_packet_loss = self.update_packet_loss(now_ms);
-        let is_withdrawn =
-            has_packet_loss || (has_bad_disk && self.peers.healthy_voter_count() >= required_peers);
+        let condition = NodeCondition {
+            are_writes_failing: failure
+                .is_some_and(|it| it.failing_since.elapsed() >= DISK_FAILOVER_DELAY),
+            is_disk_stalled: self.slot_protocol.is_disk_stalled(),
+            is_store_degraded: self.shared_state.is_store_degraded.load(Relaxed),
+            has_packet_loss,
+            is_handing_over: self.slot_protocol.handover_progress().is_some(),
+            healthy_voter_count: self.peers.healthy_voter_count(),
+            cluster_size: self.cluster_size(),
+        };
+        let WithdrawalDecision {
+            availability,
+            has_bad_disk,
+            is_withdrawn,
+        } = self.withdrawal_policy.decide(condition, now_ms);
         match (
             self.shared_state.is_withdrawn.swap(is_withdrawn, Relaxed),
             is_withdrawn,
@@ -47,14 +43,7 @@ impl Driver {
             _ => {}
         }
         self.peers.set_has_bad_disk(has_bad_disk);
-        self.peers
-            .set_availability(match is_failing || is_withdrawn {
-                true => Availability::Withdrawn,
-                false if self.slot_protocol.handover_progress().is_some() => {
-                    Availability::Unavailable
-                }
-                false => Availability::Available,
-            });
+        self.peers.set_availability(availability);
     }
 
     /// Returns whether this node must stay withdrawn because of packet loss.

@@ -3,22 +3,52 @@
 //! Claims arrive over links, which is fast but lossy, and by gossip, which is slow but reliable.
 //! Either source may lag behind the other. Within one boot a node opens a slot in increasing
 //! epochs, so the higher epoch is always the newer claim, and a closed epoch stays closed.
+//!
+//! Only the owner's word ends an epoch (rule *claim*). A claim that gossip lacks is merely suspended:
+//! chitchat revives a peer before its keys arrive, and refills a reset copy key by key.
 
 use std::collections::BTreeMap;
 
-use crate::slots::{NodeId, OwnershipClaim, SlotNo};
+use crate::slots::{EnabledRules, NodeId, OwnershipClaim, Rule, SlotNo};
 
-/// Time for which a claim received over a link may be absent from gossip. After that, its close
-/// message is assumed to be lost.
+/// Time for which a claim received over a link may be absent from gossip. After that, it is
+/// suspended, because its close message may have been lost.
 const CLAIM_GOSSIP_GRACE_MS: u64 = 5000;
 
 /// A node's most recent claim on one slot.
 #[derive(Clone, Copy, Debug)]
 struct LatestOwnershipClaim {
     claim: OwnershipClaim,
-    is_active: bool,
-    is_seen_in_gossip: bool,
-    received_at_ms: u64,
+    evidence: Evidence,
+}
+
+/// The latest evidence for or against a claim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Evidence {
+    /// The claim arrived over a link at this time, and gossip does not have it yet.
+    FromLink(u64),
+    /// Gossip did not confirm the link's claim in time. Either source may restore it.
+    Unconfirmed,
+    InGossip,
+    /// Gossip had the claim, and lacks it now. Only gossip may restore it.
+    MissingFromGossip,
+    /// The owner has closed the epoch.
+    Closed,
+}
+
+impl LatestOwnershipClaim {
+    fn active_claim(&self) -> Option<OwnershipClaim> {
+        matches!(self.evidence, Evidence::FromLink(_) | Evidence::InGossip).then_some(self.claim)
+    }
+
+    fn is_replaced_by(&self, other: &Self) -> bool {
+        match (self.evidence, other.evidence) {
+            _ if self.claim.epoch != other.claim.epoch => self.claim.epoch < other.claim.epoch,
+            (Evidence::Closed, _)
+            | (Evidence::InGossip | Evidence::MissingFromGossip, Evidence::FromLink(_)) => false,
+            _ => true,
+        }
+    }
 }
 
 /// The slot ownership claims that a node has made since its process last started.
@@ -36,9 +66,18 @@ pub(super) type SlotOwnershipChange = (NodeId, SlotNo, Option<OwnershipClaim>);
 #[derive(Debug, Default)]
 pub(super) struct PeerSlotClaims {
     claims_of_node: BTreeMap<NodeId, NodeSlotClaims>,
+    enabled_rules: EnabledRules,
 }
 
 impl PeerSlotClaims {
+    #[cfg(test)]
+    pub(super) fn with_rules(enabled_rules: EnabledRules) -> Self {
+        Self {
+            enabled_rules,
+            ..Self::default()
+        }
+    }
+
     /// Applies claims that a node opened or closed and sent over a link. Returns the changes.
     pub(super) fn apply_claims_from_link(
         &mut self,
@@ -50,14 +89,18 @@ impl PeerSlotClaims {
         let mut changed = Vec::new();
         if let Some(node_claims) = self.claims_of_node(node, boot, &mut changed) {
             for (slot, claim, is_open) in claims {
-                let change = node_claims.record_claim(*slot, *claim, *is_open, now_ms);
+                let evidence = match is_open {
+                    true => Evidence::FromLink(now_ms),
+                    false => Evidence::Closed,
+                };
+                let change = node_claims.record_claim(*slot, *claim, evidence);
                 changed.extend(change.map(|claim| (node, *slot, claim)));
             }
         }
         changed
     }
 
-    /// Reconciles a node's claims with the complete set from gossip, and returns the changes.
+    /// Reconciles a node's claims with those in gossip, and returns the changes.
     /// `boot` is the boot that is accepted for the node's id.
     pub(super) fn reconcile_with_gossip(
         &mut self,
@@ -67,6 +110,7 @@ impl PeerSlotClaims {
         now_ms: u64,
     ) -> Vec<SlotOwnershipChange> {
         let mut changed = Vec::new();
+        let suspends = self.enabled_rules.is_enabled(Rule::StaleGossipEndsNoClaim);
         // A clone has a later boot, and its claims may have arrived before gossip exposed it.
         if let Some(node_claims) = self
             .claims_of_node
@@ -77,23 +121,24 @@ impl PeerSlotClaims {
         }
         if let Some(node_claims) = self.claims_of_node(node, boot, &mut changed) {
             for (slot, claim) in claims {
-                let change = node_claims.record_claim(*slot, *claim, true, now_ms);
+                let change = node_claims.record_claim(*slot, *claim, Evidence::InGossip);
                 changed.extend(change.map(|claim| (node, *slot, claim)));
-                if let Some(latest) = node_claims
-                    .latest_by_slot
-                    .get_mut(slot)
-                    .filter(|it| it.claim == *claim)
-                {
-                    latest.is_seen_in_gossip = true;
-                }
             }
-            for (slot, claim) in &mut node_claims.latest_by_slot {
-                let is_expired = claim.is_seen_in_gossip
-                    || now_ms >= claim.received_at_ms + CLAIM_GOSSIP_GRACE_MS;
-                if claim.is_active && is_expired && !claims.contains_key(slot) {
-                    claim.is_active = false;
-                    changed.push((node, *slot, None));
-                }
+            for (slot, latest) in &mut node_claims.latest_by_slot {
+                let suspended = match latest.evidence {
+                    _ if claims.contains_key(slot) => continue,
+                    Evidence::InGossip => Evidence::MissingFromGossip,
+                    Evidence::FromLink(at_ms) if now_ms >= at_ms + CLAIM_GOSSIP_GRACE_MS => {
+                        Evidence::Unconfirmed
+                    }
+                    _ => continue,
+                };
+                latest.evidence = if suspends {
+                    suspended
+                } else {
+                    Evidence::Closed
+                };
+                changed.push((node, *slot, None));
             }
         }
         changed
@@ -143,7 +188,7 @@ impl NodeSlotClaims {
         let open = self
             .latest_by_slot
             .iter()
-            .filter(|(_, claim)| claim.is_active);
+            .filter(|(_, latest)| latest.active_claim().is_some());
         changed.extend(open.map(|(slot, _)| (node, *slot, None)));
         let latest_by_slot = BTreeMap::new();
         *self = NodeSlotClaims {
@@ -158,26 +203,21 @@ impl NodeSlotClaims {
         &mut self,
         slot: SlotNo,
         claim: OwnershipClaim,
-        is_active: bool,
-        now_ms: u64,
+        evidence: Evidence,
     ) -> Option<Option<OwnershipClaim>> {
-        let known = self.latest_by_slot.get(&slot);
-        let is_newer = known.is_none_or(|known| {
-            let is_closing = known.is_active && !is_active;
-            known.claim.epoch < claim.epoch || (known.claim.epoch == claim.epoch && is_closing)
-        });
-        if !is_newer {
+        let latest = LatestOwnershipClaim { claim, evidence };
+        if self
+            .latest_by_slot
+            .get(&slot)
+            .is_some_and(|known| !known.is_replaced_by(&latest))
+        {
             return None;
         }
-        let was_open = known.is_some_and(|known| known.is_active);
-        let latest = LatestOwnershipClaim {
-            claim,
-            is_active,
-            is_seen_in_gossip: false,
-            received_at_ms: now_ms,
-        };
-        self.latest_by_slot.insert(slot, latest);
-        (is_active || was_open).then_some(is_active.then_some(claim))
+        let before = self
+            .latest_by_slot
+            .insert(slot, latest)
+            .and_then(|it| it.active_claim());
+        Some(latest.active_claim()).filter(|after| *after != before)
     }
 }
 
@@ -252,6 +292,41 @@ mod tests {
             300 + CLAIM_GOSSIP_GRACE_MS,
         );
         assert_eq!(closed, [(PEER_ID, 4, None)]);
+    }
+
+    #[test]
+    fn claim_that_a_stale_view_lacks_returns_until_it_is_closed() {
+        let mut claims = PeerSlotClaims::default();
+        let (stale, current) = (claims_by_slot(&[]), claims_by_slot(&[(3, 5)]));
+        let (open, close) = (
+            [(3, ownership_claim(5), true)],
+            [(3, ownership_claim(5), false)],
+        );
+        let restored = [(PEER_ID, 3, Some(ownership_claim(5)))];
+        claims.apply_claims_from_link(PEER_ID, 1, &open, 0);
+        claims.reconcile_with_gossip(PEER_ID, 1, &stale, 6000);
+        assert_eq!(
+            claims.apply_claims_from_link(PEER_ID, 1, &open, 6000),
+            restored
+        );
+        for _ in 0..2 {
+            claims.reconcile_with_gossip(PEER_ID, 1, &stale, 12_000);
+            assert_eq!(
+                claims.reconcile_with_gossip(PEER_ID, 1, &current, 12_000),
+                restored
+            );
+        }
+        claims.reconcile_with_gossip(PEER_ID, 1, &stale, 12_000);
+        assert_eq!(
+            claims.apply_claims_from_link(PEER_ID, 1, &open, 12_000),
+            [],
+            "a late frame"
+        );
+        claims.apply_claims_from_link(PEER_ID, 1, &close, 12_000);
+        assert_eq!(
+            claims.reconcile_with_gossip(PEER_ID, 1, &current, 12_000),
+            []
+        );
     }
 
     #[test]

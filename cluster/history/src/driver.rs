@@ -17,10 +17,10 @@ use tokio::time::Instant;
 
 use self::responders::Responders;
 use super::{
-    HistoryConfig, SharedHistoryState, admission::BacklogPermits, claims::SlotOwnershipChange,
-    disk::DiskWriteQueue, events::EventSender, eviction_log::EvictionLog, input::DriverInput,
-    metrics::OwnershipTracker, packet_loss::LossWithdrawal, peers::Peers, retry_log::RetryLog,
-    rooms::Subscriptions, rounds::AppendRounds,
+    HistoryConfig, SharedHistoryState, admission::BacklogPermits, disk::DiskWriteQueue,
+    events::EventSender, eviction_log::EvictionLog, input::DriverInput, metrics::OwnershipTracker,
+    packet_loss::LossWithdrawal, peers::Peers, retry_log::RetryLog, rooms::Subscriptions,
+    rounds::AppendRounds, withdrawal::WithdrawalPolicy,
 };
 use crate::slots::{
     Action, ClockReading, EnabledRules, HandoverProgress, IDLE_TICK_INTERVAL_MS,
@@ -64,8 +64,7 @@ pub(super) struct Driver {
     input_rx: mpsc::UnboundedReceiver<DriverInput>,
     /// The configured size of the cluster.
     pub(super) configured_cluster_size: u64,
-    /// Time until which the disk counts as stalled.
-    pub(super) disk_stalled_until_ms: u64,
+    pub(super) withdrawal_policy: WithdrawalPolicy,
     pub(super) loss_withdrawal: LossWithdrawal,
     eviction_log: EvictionLog,
     retry_log: RetryLog,
@@ -129,7 +128,7 @@ impl Driver {
             pending_identity_reset: None,
             input_rx,
             configured_cluster_size: size,
-            disk_stalled_until_ms: 0,
+            withdrawal_policy: WithdrawalPolicy::default(),
             loss_withdrawal: LossWithdrawal::default(),
             eviction_log: EvictionLog::default(),
             retry_log: RetryLog::default(),
@@ -307,30 +306,12 @@ impl Driver {
     fn poll_peers(&mut self) {
         let now = self.now();
         let is_due = now.monotonic_ms >= self.peers_polled_at_ms + PEER_POLL_INTERVAL_MS;
-        let Some(update) = self
-            .peers
-            .poll_gossip(now.monotonic_ms, is_due, self.is_handing_over())
-        else {
+        if !is_due && !self.peers.needs_poll() {
             return;
-        };
+        }
         self.peers_polled_at_ms = now.monotonic_ms;
-        self.slot_protocol
-            .update_cluster_view(update.cluster_view, now);
-        self.apply_ownership_changes(update.ownership_changes);
-        for node in update.departed_nodes {
-            self.slot_protocol.on_peer_departed(node);
-        }
-        for node in update.forgotten_nodes {
-            self.slot_protocol.forget_node(node);
-        }
-        if let Some(cause) = update.identity_reset_cause {
+        if let Some(cause) = self.peers.poll_gossip(&mut self.slot_protocol, now) {
             self.pending_identity_reset = Some(cause);
-        }
-    }
-
-    fn apply_ownership_changes(&mut self, claims: Vec<SlotOwnershipChange>) {
-        for (node, slot, claim) in claims {
-            self.slot_protocol.on_ownership_claim(node, slot, claim);
         }
     }
 }

@@ -8,22 +8,15 @@ use tidings_cluster::extension::{
 };
 use tidings_cluster::link_quality::LossLevel;
 
+use crate::compat::{self, Capabilities, ROSTER_ID_KEY};
 use crate::packet_loss::LinkReport;
 use crate::slots::{EpochId, NodeId, OwnershipClaim, RosterId, SlotNo};
 
 const BOOT_NUMBER_KEY: &str = "boot";
 const PREVIOUS_BOOT_KEY: &str = "previous-boot";
-/// Key for the lineage and version of the node's roster. Absent in versions without agreed rosters.
-const ROSTER_ID_KEY: &str = "roster";
 /// Prefix of one key per live boot with an outdated disk. The value is that node's id.
 const OUTDATED_BOOT_KEY_PREFIX: &str = "outdated/";
 const AVAILABILITY_KEY: &str = "holds";
-/// Gossip key that is present if the node supports `SlotMessage::EarlyNotify`. Earlier releases do
-/// not.
-const SUPPORTS_EARLY_NOTIFY_KEY: &str = "ahead";
-/// Gossip key that is present if the node supports `SlotMessage::Ping` and
-/// `SlotMessage::OrderedRequest`. Earlier releases do not.
-const SUPPORTS_PING_KEY: &str = "ping";
 /// Prefix of one key per owned slot. The value is the epoch.
 const SLOT_CLAIM_KEY_PREFIX: &str = "slot/";
 /// Prefix of a gossiped claim whose epoch is not quorum-committed. Earlier releases parse it as the
@@ -75,7 +68,8 @@ pub(crate) struct NodeGossipState {
     pub(crate) boot_number: u64,
     /// The boot that last used the node's data, if known.
     pub(crate) previous_boot_number: Option<u64>,
-    /// The node's roster, or `None` if it runs a version without agreed rosters.
+    pub(crate) capabilities: Capabilities,
+    /// The node's roster, or `None` without `Capability::AgreedRosters`.
     pub(crate) roster_id: Option<RosterId>,
     /// Boots of other nodes that this node rejects because their disks are outdated.
     pub(crate) boots_with_outdated_disk: BTreeSet<(NodeId, u64)>,
@@ -110,9 +104,9 @@ impl NodeGossipState {
                 AVAILABILITY_KEY,
                 self.availability.gossip_value().to_owned(),
             ),
-            entry(SUPPORTS_EARLY_NOTIFY_KEY, GOSSIP_TRUE_VALUE.to_owned()),
-            entry(SUPPORTS_PING_KEY, GOSSIP_TRUE_VALUE.to_owned()),
         ];
+        let flags = compat::flag_keys(&self.capabilities);
+        entries.extend(flags.map(|key| entry(key, GOSSIP_TRUE_VALUE.to_owned())));
         entries.extend(
             self.has_bad_disk
                 .then(|| entry(BAD_DISK_KEY, GOSSIP_TRUE_VALUE.to_owned())),
@@ -215,6 +209,7 @@ impl NodeGossipState {
             previous_boot_number: entries
                 .get(PREVIOUS_BOOT_KEY)
                 .and_then(|it| it.parse().ok()),
+            capabilities: compat::capabilities_in(entries),
             roster_id: entries.get(ROSTER_ID_KEY).and_then(roster),
             boots_with_outdated_disk: entries.iter().filter_map(outdated).collect(),
             availability: availability.unwrap_or_default(),
@@ -253,16 +248,6 @@ fn decode_link_report(entries: &BTreeMap<String, String>) -> LinkReport {
     }
 }
 
-/// Returns whether the node with these gossip entries supports `SlotMessage::EarlyNotify`.
-pub(crate) fn supports_early_notify(entries: &BTreeMap<String, String>) -> bool {
-    entries.contains_key(SUPPORTS_EARLY_NOTIFY_KEY)
-}
-
-/// Returns whether the node with these gossip entries supports `SlotMessage::Ping`.
-pub(crate) fn supports_ping(entries: &BTreeMap<String, String>) -> bool {
-    entries.contains_key(SUPPORTS_PING_KEY)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -280,6 +265,7 @@ mod tests {
             id: NodeId(7),
             boot_number: 2,
             previous_boot_number: Some(1),
+            capabilities: compat::own_capabilities(),
             roster_id: Some(RosterId {
                 random_cluster_id: 0xabc,
                 version: 12,

@@ -16,14 +16,16 @@
 //! | `rounds` | PURE: group commit of this node's appends |
 //! | `order` | PURE: sorts entries that were committed together into submission order |
 //! | `disk` | write queue with retries and backoff |
-//! | `availability` | withdraws a node with a bad disk or network from its slots |
+//! | `availability`, `withdrawal` | withdraws a node with a bad disk or network from its slots |
 //! | `packet_loss` | PURE: decides whether this node's network is the bad one |
 //! | `rooms` | this node's room subscriptions |
 //! | `events` | event queue for the daemon, with backpressure |
 //! | `api` | the API that the daemon calls |
 //! | `range` | reads a range of one room's events |
 //! | `recover` | recovery of a client |
-//! | `peers` | liveness of the other nodes, and sending to them |
+//! | `peers` | exchanges gossip with the other nodes, and sends to them |
+//! | `peer_table` | PURE: the live peers, from which the core's view of the cluster is derived |
+//! | `compat` | PURE: what the release of each peer understands |
 //! | `outbox` | PURE: one batch of messages per peer and turn |
 //! | `links`, `gossip` | encoding for links and for gossip |
 //! | `claims` | PURE: the other nodes' ownership claims |
@@ -44,6 +46,7 @@ mod admission;
 mod api;
 mod availability;
 mod claims;
+mod compat;
 mod config;
 mod disk;
 mod driver;
@@ -58,6 +61,7 @@ mod metrics;
 mod order;
 mod outbox;
 mod packet_loss;
+mod peer_table;
 mod peers;
 mod range;
 mod recover;
@@ -70,6 +74,7 @@ pub mod slots;
 mod store;
 #[cfg(test)]
 mod tests;
+mod withdrawal;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

@@ -1,5 +1,5 @@
-//! The driver's view of the other nodes: which are alive, which can hold slots, and how to reach
-//! each.
+//! Connects the driver to the other nodes: reads their gossip, publishes this node's, and sends
+//! messages.
 
 mod link_reports;
 
@@ -15,34 +15,19 @@ use tokio::sync::watch;
 
 use super::{
     HistoryConfig,
-    claims::{PeerSlotClaims, SlotOwnershipChange},
-    identity::{CloneCheckResult, CloneDetector, NodeBoot},
     metrics::{RosterMember, RosterStatus},
     outbox::Outbox,
 };
 use crate::{
-    gossip::{self, Availability, NodeGossipState},
+    compat,
+    gossip::{Availability, NodeGossipState},
     links::{self, HistoryLinkExtension, InboundHandler, SlotClaimUpdates},
-    packet_loss::LinkReport,
+    peer_table::{LivePeer, PeerTable},
     slots::{
-        ClusterView, IdentityResetCause, Membership, NodeId, OwnershipClaim, SlotMessage, SlotNo,
+        ClockReading, IdentityResetCause, Membership, NodeId, OwnershipClaim, SlotMessage, SlotNo,
+        SlotProtocol,
     },
 };
-
-/// Result of reading the peers' gossip state.
-#[derive(Debug, Default)]
-pub(super) struct PeerUpdate {
-    /// Live and ready nodes.
-    pub(super) cluster_view: ClusterView,
-    /// Ownership claims that have changed.
-    pub(super) ownership_changes: Vec<SlotOwnershipChange>,
-    /// Nodes that any peer has permanently removed.
-    pub(super) forgotten_nodes: BTreeSet<NodeId>,
-    /// Peers that have announced their shutdown since the last update.
-    pub(super) departed_nodes: Vec<NodeId>,
-    /// Reason why this node needs a new identity, if it does.
-    pub(super) identity_reset_cause: Option<IdentityResetCause>,
-}
 
 /// Tracks the other nodes and sends to them. Without a cluster, only this node is tracked.
 #[derive(Default)]
@@ -55,23 +40,12 @@ pub(super) struct Peers {
     cluster: Option<(Cluster, Arc<HistoryLinkExtension>)>,
     outbox: Outbox,
     gossip_rx: Option<watch::Receiver<Arc<Vec<PeerGossip>>>>,
-    pub(super) slot_claims: PeerSlotClaims,
-    /// Name and boot of each live peer.
-    live_peers: BTreeMap<NodeId, (Arc<str>, u64)>,
+    pub(super) table: PeerTable,
     /// Name and generation of each peer that is alive, or was at some time during the handover.
     recent_peers: BTreeMap<NodeId, (Arc<str>, u64)>,
     /// Names of nodes that are alive or in the roster.
     known_node_names: BTreeMap<NodeId, Arc<str>>,
-    /// Nodes that are ready to hold slots.
-    ready_nodes: BTreeSet<NodeId>,
-    /// Ready peers whose disks work.
-    healthy_peers: BTreeSet<NodeId>,
-    /// What each live peer reports about its links.
-    link_reports: BTreeMap<NodeId, LinkReport>,
     is_local_node_ready: bool,
-    clone_detector: CloneDetector,
-    /// Boots that are accepted for each id, as of the last poll.
-    clone_check_result: CloneCheckResult,
     /// Whether this node's id has changed since startup, so that open links may know only the old
     /// one.
     has_local_id_changed: bool,
@@ -85,6 +59,7 @@ impl Peers {
             id: config.node_id,
             boot_number: config.boot_number,
             previous_boot_number: config.previous_boot_number,
+            capabilities: compat::own_capabilities(),
             roster_id: Some(config.membership.roster_id()),
             availability: Availability::Available,
             forgotten_nodes: config.membership.forgotten_nodes.clone(),
@@ -124,7 +99,7 @@ impl Peers {
 
     /// Returns the number of other voters that are ready and whose disks work.
     pub(super) fn healthy_voter_count(&self) -> u64 {
-        self.healthy_peers.intersection(&self.voters).count() as u64
+        self.table.healthy_count(&self.voters)
     }
 
     pub(super) fn local_id(&self) -> NodeId {
@@ -160,7 +135,7 @@ impl Peers {
 
     /// Returns whether messages from this boot of a node should be handled.
     pub(super) fn accepts_messages_from(&self, (id, boot): (NodeId, u64)) -> bool {
-        id != self.local_gossip_state.id && self.clone_check_result.accepts_boot(id, boot)
+        id != self.local_gossip_state.id && self.table.clone_check().accepts_boot(id, boot)
     }
 
     /// Returns the name of a live node, or the last known name of a roster member.
@@ -173,7 +148,7 @@ impl Peers {
     pub(super) fn live_node_name(&self, id: NodeId) -> Option<&Arc<str>> {
         match &self.cluster {
             Some((cluster, _)) if id == self.local_gossip_state.id => Some(cluster.node_name()),
-            _ => self.live_peers.get(&id).map(|(name, _)| name),
+            _ => self.table.live_peers().get(&id).map(|it| &it.name),
         }
     }
 
@@ -182,8 +157,11 @@ impl Peers {
         let nodes = membership.voters.iter().map(|id| RosterMember {
             id: *id,
             name: self.last_known_name(*id).cloned(),
-            is_alive: self.is_local_node(*id) || self.live_peers.contains_key(id),
-            is_ready: self.ready_nodes.contains(id),
+            is_alive: self.is_local_node(*id) || self.table.live_peers().contains_key(id),
+            is_ready: match self.table.live_peers().get(id) {
+                Some(peer) => peer.is_ready(),
+                None => self.is_local_node(*id) && self.is_local_node_ready(),
+            },
         });
         RosterStatus {
             voters: nodes.collect(),
@@ -228,156 +206,69 @@ impl Peers {
 
     /// Returns whether this node may hold slots, as of the last poll.
     pub(super) fn is_local_node_ready(&self) -> bool {
-        self.is_local_node_ready && !self.clone_check_result.is_own_id_duplicated
+        self.is_local_node_ready && !self.table.clone_check().is_own_id_duplicated
     }
 
-    /// Reads the peers' gossip state. Returns `None` if nothing has changed and no periodic poll is
-    /// due.
+    /// Returns whether the peers' gossip or this node's readiness has changed since the last poll.
+    pub(super) fn needs_poll(&self) -> bool {
+        let has_changed = |it: &watch::Receiver<_>| it.has_changed().unwrap_or(false);
+        self.gossip_rx.as_ref().is_some_and(has_changed)
+            || self.is_local_node_ready != self.can_hold_slots()
+    }
+
+    fn can_hold_slots(&self) -> bool {
+        self.local_gossip_state.availability == Availability::Available
+            && self
+                .cluster
+                .as_ref()
+                .is_none_or(|(it, _)| it.lifecycle() == NodeLifecycle::Ready)
+    }
+
+    /// Reads the peers' gossip, and updates the core. Returns the reason why this node needs a new
+    /// identity, if it does.
     pub(super) fn poll_gossip(
         &mut self,
-        now_ms: u64,
-        is_due: bool,
-        is_handing_over: bool,
-    ) -> Option<PeerUpdate> {
-        let lifecycle = self
-            .cluster
-            .as_ref()
-            .map(|(cluster, _)| cluster.lifecycle());
-        let is_ready = self.local_gossip_state.availability == Availability::Available
-            && lifecycle.is_none_or(|it| it == NodeLifecycle::Ready);
-        let has_changed = |it: &watch::Receiver<_>| it.has_changed().unwrap_or(false);
-        let has_changed = self.gossip_rx.as_ref().is_some_and(has_changed);
-        if std::mem::replace(&mut self.is_local_node_ready, is_ready) == is_ready
-            && !has_changed
-            && !is_due
-        {
-            return None;
-        }
+        core: &mut SlotProtocol,
+        now: ClockReading,
+    ) -> Option<IdentityResetCause> {
+        self.is_local_node_ready = self.can_hold_slots();
         // A link that was greeted just as the id changed may have missed the new id.
         self.announce_local_id();
-        let others = self.gossip_rx.as_mut();
-        let others = others.map(|it| it.borrow_and_update().clone());
-        let others = others.iter().flat_map(|it| &**it);
-        let others = others
-            .filter_map(|other| Some((other, NodeGossipState::from_entries(&other.entries)?)));
-        let others: Vec<(&PeerGossip, NodeGossipState)> = others.collect();
-        let boots: Vec<NodeBoot> = others
-            .iter()
-            .map(|(_, node)| node_boot_from_gossip(node))
-            .collect();
-        self.clone_check_result = self.clone_detector.check_live_boots(
-            node_boot_from_gossip(&self.local_gossip_state),
-            &boots,
-            now_ms,
-        );
-        self.has_unpublished_changes |= self.local_gossip_state.boots_with_outdated_disk
-            != self.clone_check_result.boots_with_outdated_disk;
-        self.local_gossip_state
-            .boots_with_outdated_disk
-            .clone_from(&self.clone_check_result.boots_with_outdated_disk);
+        let gossip = self
+            .gossip_rx
+            .as_mut()
+            .map(|it| it.borrow_and_update().clone())
+            .unwrap_or_default();
+        let peers = gossip.iter().filter_map(LivePeer::from_gossip).collect();
+        let own = &mut self.local_gossip_state;
+        let reset_cause = self
+            .table
+            .apply_gossip(core, own, self.is_local_node_ready, peers, now);
+        let outdated = &self.table.clone_check().boots_with_outdated_disk;
+        self.has_unpublished_changes |= own.boots_with_outdated_disk != *outdated;
+        own.boots_with_outdated_disk.clone_from(outdated);
+        for node in self.departed_peers() {
+            core.on_peer_departed(node);
+        }
 
-        let (own, mut update) = (
-            (
-                self.local_gossip_state.id,
-                self.local_gossip_state.boot_number,
-            ),
-            PeerUpdate::default(),
-        );
-        update.cluster_view.live_nodes.insert(own.0);
-        update.cluster_view.boot_number_by_node.insert(own.0, own.1);
-        update
-            .cluster_view
-            .roster_by_node
-            .extend(self.local_gossip_state.roster_id.map(|it| (own.0, it)));
-        if is_ready && !self.clone_check_result.is_own_id_duplicated {
-            update.cluster_view.ready_nodes.insert(own.0);
-        }
-        update.departed_nodes = self.departed_peers();
-        self.live_peers.clear();
-        self.healthy_peers.clear();
-        self.link_reports.clear();
-        if !is_handing_over {
-            self.recent_peers.clear();
-        }
-        for (other, node) in &others {
-            if self.clone_check_result.accepted_boots.get(&node.id) == Some(&node.boot_number) {
-                self.add_peer_to_update(&mut update, other, node, now_ms);
-            }
-        }
-        let is_outdated = others
-            .iter()
-            .any(|(_, it)| it.boots_with_outdated_disk.contains(&own));
-        if update.forgotten_nodes.contains(&own.0) {
-            update.identity_reset_cause = Some(IdentityResetCause::ForgottenByOperator);
-        } else if self.clone_check_result.is_local_node_clone || is_outdated {
-            update.identity_reset_cause = Some(IdentityResetCause::ClonedDisk);
-        }
-        let is_known = |id: &NodeId| self.live_peers.contains_key(id) || self.voters.contains(id);
-        update
-            .ownership_changes
-            .extend(self.slot_claims.retain_nodes(is_known));
-        self.outbox
-            .retain_nodes(|id| self.live_peers.contains_key(id));
+        let live = self.table.live_peers();
+        self.outbox.retain_nodes(|id| live.contains_key(id));
         self.known_node_names
             .retain(|id, _| self.voters.contains(id));
-        let named = self
-            .live_peers
-            .iter()
-            .map(|(id, (name, _))| (*id, name.clone()));
-        self.known_node_names.extend(named);
-        self.ready_nodes
-            .clone_from(&update.cluster_view.ready_nodes);
-        Some(update)
-    }
-
-    /// Adds a live peer's state to the update.
-    fn add_peer_to_update(
-        &mut self,
-        update: &mut PeerUpdate,
-        other: &PeerGossip,
-        node: &NodeGossipState,
-        now_ms: u64,
-    ) {
-        let (id, boot) = (node.id, node.boot_number);
-        self.live_peers.insert(id, (other.name.clone(), boot));
-        self.recent_peers
-            .insert(id, (other.name.clone(), other.generation));
-        update.cluster_view.boot_number_by_node.insert(id, boot);
-        // Releases without pings report no loss either.
-        if gossip::supports_ping(&other.entries) {
-            self.link_reports.insert(id, node.link_report.clone());
+        if core.handover_progress().is_none() {
+            self.recent_peers.clear();
         }
-        if node.availability == Availability::Withdrawn {
-            // Treat it as dead, so that an opener does not wait for its promise.
-            return;
+        for (id, peer) in live {
+            self.known_node_names.insert(*id, peer.name.clone());
+            self.recent_peers
+                .insert(*id, (peer.name.clone(), peer.generation));
         }
-        update.cluster_view.live_nodes.insert(id);
-        update
-            .cluster_view
-            .roster_by_node
-            .extend(node.roster_id.map(|it| (id, it)));
-        if gossip::supports_ping(&other.entries) {
-            update.cluster_view.peers_supporting_ping.insert(id);
-        }
-        if gossip::supports_early_notify(&other.entries) {
-            update.cluster_view.peers_supporting_early_notify.insert(id);
-        }
-        if node.availability == Availability::Available && other.lifecycle == NodeLifecycle::Ready {
-            update.cluster_view.ready_nodes.insert(id);
-            self.healthy_peers
-                .extend((!node.has_bad_disk).then_some(id));
-        }
-        let claims = self
-            .slot_claims
-            .reconcile_with_gossip(id, boot, &node.slot_claims, now_ms);
-        update.ownership_changes.extend(claims);
-        update.forgotten_nodes.extend(&node.forgotten_nodes);
+        reset_cause
     }
 
     /// Adds a message to a peer's batch, or drops it if the peer is not alive.
     pub(super) fn send(&mut self, to: NodeId, slot: SlotNo, message: &SlotMessage) {
-        if let (Some((cluster, _)), Some((name, _))) = (&self.cluster, self.live_peers.get(&to))
-            && !self.clone_check_result.is_own_id_duplicated
+        if let (Some((cluster, _)), Some(name)) = (&self.cluster, self.table.recipient_name(to))
             && let Some(batch) = self.outbox.push(to, slot, message)
         {
             cluster.send_extension_frame(name, message.priority(), batch);
@@ -387,7 +278,7 @@ impl Peers {
     /// Sends each peer its batch.
     pub(super) fn flush_messages(&mut self) {
         for (to, batch) in self.outbox.drain() {
-            if let (Some((cluster, _)), Some((name, _))) = (&self.cluster, self.live_peers.get(&to))
+            if let (Some((cluster, _)), Some(name)) = (&self.cluster, self.table.recipient_name(to))
             {
                 cluster.send_extension_frame(name, Priority::Normal, batch);
             }
@@ -450,17 +341,9 @@ impl Peers {
         cluster.set_gossip_entries(self.local_gossip_state.to_entries());
         if !self.unsent_slot_claims.is_empty() {
             let frame = links::encode_slot_claims(&std::mem::take(&mut self.unsent_slot_claims));
-            for (name, _) in self.live_peers.values() {
-                cluster.send_extension_frame(name, Priority::Normal, frame.clone());
+            for peer in self.table.live_peers().values() {
+                cluster.send_extension_frame(&peer.name, Priority::Normal, frame.clone());
             }
         }
-    }
-}
-
-fn node_boot_from_gossip(node: &NodeGossipState) -> NodeBoot {
-    NodeBoot {
-        node_id: node.id,
-        number: node.boot_number,
-        previous_number: node.previous_boot_number,
     }
 }

@@ -8,6 +8,9 @@
 //! are trimmed. Backends emit and retry. Clients subscribe, disconnect, and reconnect to any node
 //! with their last offset.
 //!
+//! Gossip is stale and partial, and some faults begin just after a slot has moved. The crate's
+//! README lists what the simulations replace with stand-ins.
+//!
 //! An oracle independently records what owners wrote, opened and committed. A number at the start
 //! of a failure message is that of an invariant in `docs/recovery.md`.
 //!
@@ -23,9 +26,11 @@
 
 mod client;
 mod congestion;
+mod convergence;
 mod disk;
 mod elastic;
 mod exhaustive;
+mod gossip;
 mod mutants;
 mod operator;
 mod oracle;

@@ -140,14 +140,12 @@ impl Driver {
         }
         match inbound.payload {
             PeerMessage::SlotClaimUpdates(claims) => {
-                let (node, boot) = inbound.sender_id_and_boot;
-                let changed = self.peers.slot_claims.apply_claims_from_link(
-                    node,
-                    boot,
+                self.peers.table.apply_claims_from_link(
+                    &mut self.slot_protocol,
+                    inbound.sender_id_and_boot,
                     &claims,
                     now.monotonic_ms,
                 );
-                self.apply_ownership_changes(changed);
             }
             PeerMessage::SlotMessage(slot, message) => {
                 // Drop messages that would add writes while the disk is full or failing. The sender

@@ -9,21 +9,20 @@ impl Peers {
         let Some((cluster, _)) = &self.cluster else {
             return;
         };
-        for (id, report) in &self.link_reports {
-            if report.lossy_peers.contains_key(cluster.node_name())
-                && let Some(name) = self.live_node_name(*id)
+        for peer in self.table.live_peers().values() {
+            if peer
+                .link_report()
+                .is_some_and(|it| it.lossy_peers.contains_key(cluster.node_name()))
             {
-                cluster.probe_for_loss(name);
+                cluster.probe_for_loss(&peer.name);
             }
         }
         let lossy_peers = cluster.lossy_peers();
         let healthy = self
             .voters
             .iter()
-            .filter(|id| match self.live_peers.get(id) {
-                Some((name, _)) => {
-                    self.healthy_peers.contains(id) && !lossy_peers.contains_key(name)
-                }
+            .filter(|id| match self.table.live_peers().get(id) {
+                Some(peer) => peer.is_healthy() && !lossy_peers.contains_key(&peer.name),
                 None => {
                     self.is_local_node(**id)
                         && self.is_local_node_ready()
@@ -44,7 +43,11 @@ impl Peers {
             |report: &LinkReport, id| report.lossy_peers.get(self.last_known_name(id)?).copied();
         let others = self.voters.iter().filter(|id| !self.is_local_node(**id));
         let links = others.map(|id| {
-            let theirs = self.link_reports.get(id);
+            let theirs = self
+                .table
+                .live_peers()
+                .get(id)
+                .and_then(|it| it.link_report());
             VoterLink {
                 loss_seen_here: loss_towards(&self.local_gossip_state.link_report, *id),
                 loss_seen_there: theirs.and_then(|it| loss_towards(it, self.local_id())),

@@ -28,13 +28,14 @@ const SLOW_NODES: Network = Network {
     messages_per_ms: 1,
 };
 
-type Scenario = fn(World) -> Result<(), String>;
+type Scenario = fn(&mut World) -> Result<(), String>;
 
 #[track_caller]
 fn assert_holds(scenario: Scenario, networks: &[Network]) {
     for seed in seed_range(2) {
         for network in networks {
-            let result = scenario(World::new(seed, *network, EnabledRules::default()));
+            let mut world = World::new(seed, *network, EnabledRules::default());
+            let result = scenario(&mut world).and_then(|()| world.run_until_converged());
             assert_eq!(result, Ok(()), "seed {seed}, {network:?}");
         }
     }
@@ -42,11 +43,11 @@ fn assert_holds(scenario: Scenario, networks: &[Network]) {
 
 #[track_caller]
 fn assert_fails_without(rule: Rule, scenario: Scenario, network: Network) {
-    let result = scenario(World::new(1, network, EnabledRules::all_except(rule)));
+    let result = scenario(&mut World::new(1, network, EnabledRules::all_except(rule)));
     assert!(result.is_err(), "nothing fails without {rule:?}");
 }
 
-fn burst(mut world: World) -> Result<(), String> {
+fn burst(world: &mut World) -> Result<(), String> {
     (0..4000).for_each(|_| world.emit(1, 500));
     world.run_for(5000);
     // An event goes to its owner and then to the follower.
@@ -59,7 +60,7 @@ fn burst(mut world: World) -> Result<(), String> {
     }
 }
 
-fn crash_with_clients(mut world: World) -> Result<(), String> {
+fn crash_with_clients(world: &mut World) -> Result<(), String> {
     for client in 0..3000 {
         world.connect_client(1 + client % 3);
         world.run_for(5);
@@ -74,7 +75,7 @@ fn crash_with_clients(mut world: World) -> Result<(), String> {
     world.check_steady_for(2000)
 }
 
-fn drain_with_history(mut world: World) -> Result<(), String> {
+fn drain_with_history(world: &mut World) -> Result<(), String> {
     for nth in 0..3000 {
         world.emit(1 + nth % 3, 10_000);
         world.run_for(5);
@@ -91,7 +92,7 @@ fn drain_with_history(mut world: World) -> Result<(), String> {
 }
 
 /// Offers more than three times what the `LOSSY` links carry.
-fn sustained_overload(mut world: World) -> Result<(), String> {
+fn sustained_overload(world: &mut World) -> Result<(), String> {
     // The busiest link limits the rate. An event goes from its node to the owner, then to the follower.
     let mut events_by_link = std::collections::BTreeMap::<_, usize>::new();
     for slot in 0..SLOT_COUNT as SlotNo {
@@ -121,7 +122,7 @@ fn sustained_overload(mut world: World) -> Result<(), String> {
 }
 
 /// Links break and lose what is on them, and the owner changes, while a node emits to one room.
-fn retries_on_breaking_links(mut world: World) -> Result<(), String> {
+fn retries_on_breaking_links(world: &mut World) -> Result<(), String> {
     let owner = world.cluster.slot_owner(0).unwrap();
     let sender = owner.0 % 3 + 1;
     world.subscribe(NodeId(sender), 0);
@@ -155,7 +156,7 @@ fn retries_on_breaking_links(mut world: World) -> Result<(), String> {
 }
 
 /// A node that holds no slots subscribes to four times what it can receive.
-fn slow_subscriber(mut world: World) -> Result<(), String> {
+fn slow_subscriber(world: &mut World) -> Result<(), String> {
     world
         .cluster
         .set_ready_nodes(&[NodeId(1), NodeId(2)].into());

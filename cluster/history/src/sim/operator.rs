@@ -18,18 +18,18 @@ fn invariants_hold_through_operator_incidents() {
 #[test]
 fn random_runs_find_each_missing_rule() {
     for (rule, incident, known_seed) in [
-        (Rule::TrackProvisionalEvents, "growth: 11", 60),
+        (Rule::TrackProvisionalEvents, "growth: 11", 92),
         (Rule::ContinueResetHistory, "power cut: 15", 36),
         (Rule::GiveUpOnOverdueReplica, "power cut: 15", 36),
         (
             Rule::ResetMustFollowLostEpoch,
             "power cut in a partition: 11",
-            136,
+            155,
         ),
-        (Rule::DistrustLogsAfterPowerLoss, "hole in a journal", 47),
-        (Rule::DistrustLogsAfterPowerLoss, "truncated journal", 146),
-        (Rule::DetectStalledDisk, "hung disk: 15", 44),
-        (Rule::LeaveMajorityBehind, "replacement: 15", 7),
+        (Rule::DistrustLogsAfterPowerLoss, "hole in a journal", 56),
+        (Rule::DistrustLogsAfterPowerLoss, "truncated journal", 194),
+        (Rule::DetectStalledDisk, "hung disk: 15", 46),
+        (Rule::LeaveMajorityBehind, "replacement: 15", 22),
     ] {
         let failure = (known_seed..1000).find_map(|seed| {
             let error = World::run_deployment(seed, EnabledRules::all_except(rule)).err()?;

@@ -8,6 +8,7 @@ mod driver;
 mod elastic;
 mod fault_rates;
 mod gateway;
+mod gossip;
 mod host;
 mod operations;
 mod operator;
@@ -89,6 +90,8 @@ enum Event {
     RunBatchedActions(usize, u64),
     /// A process reads its gossip state.
     PollGossip(usize, u64),
+    /// A host receives a claim over a link, with the sender's id and boot.
+    ClaimArrives(usize, (NodeId, u64), gossip::ClaimUpdate),
     MessageArrives {
         /// Sending and receiving host.
         from_and_to_hosts: (usize, usize),
@@ -286,6 +289,7 @@ impl World {
         while self.now_ms < since_ms + REQUIRED_HEALTHY_PERIOD_MS {
             if let Err(error) = self
                 .check_cluster_healthy()
+                .and_then(|()| self.check_nodes_agree())
                 .and_then(|()| self.check_clients_caught_up())
             {
                 if self.now_ms >= deadline_ms {
@@ -327,10 +331,23 @@ impl World {
     }
 
     fn handle_event(&mut self, event: Event) -> CheckResult {
+        if let Event::Tick(host, _)
+        | Event::PollGossip(host, _)
+        | Event::ClaimArrives(host, ..)
+        | Event::MessageArrives {
+            from_and_to_hosts: (_, host),
+            ..
+        } = event
+            && let pause_ms @ 1.. = self.remaining_pause_ms(host)
+        {
+            self.schedule_event(pause_ms, event);
+            return Ok(());
+        }
         match event {
             Event::Tick(host, boot) => self.tick_host(host, boot),
             Event::RunBatchedActions(host, boot) => self.on_input_batch_end(host, boot),
             Event::PollGossip(host, boot) => self.poll_gossip(host, boot),
+            Event::ClaimArrives(host, sender, update) => self.receive_claim(host, sender, update),
             Event::MessageArrives {
                 from_and_to_hosts: (_, to),
                 sender_id_and_boot,
@@ -382,15 +399,24 @@ impl World {
         !self.blocked_links.contains(&(from, to))
     }
 
+    fn is_message_lost(&mut self, from: usize, to: usize) -> bool {
+        let percent = self.fault_rates.message_loss_percent;
+        !self.is_link_up(from, to)
+            || (self.rng.true_with_percent_chance(percent) && !self.faults_stopped)
+    }
+
+    fn random_extra_delay_ms(&mut self) -> u64 {
+        let percent = self.fault_rates.message_delay_percent;
+        match self.rng.true_with_percent_chance(percent) && !self.faults_stopped {
+            true => self.rng.next_below(1500),
+            false => 0,
+        }
+    }
+
     /// Sends a message, which may be delayed, duplicated or lost.
     fn send_message(&mut self, from: usize, to: usize, slot: SlotNo, message: SlotMessage) {
         self.stats.messages += 1;
-        if !self.is_link_up(from, to)
-            || (self
-                .rng
-                .true_with_percent_chance(self.fault_rates.message_loss_percent)
-                && !self.faults_stopped)
-        {
+        if self.is_message_lost(from, to) {
             self.stats.messages_lost += 1;
             return;
         }
@@ -439,13 +465,7 @@ impl World {
                 at_ms - self.now_ms + self.rng.next_below(self.fault_rates.duplicate_delay_ms);
             self.schedule_event(after, arrival(message.clone()));
         }
-        if self
-            .rng
-            .true_with_percent_chance(self.fault_rates.message_delay_percent)
-            && !self.faults_stopped
-        {
-            at_ms += self.rng.next_below(1500);
-        }
+        at_ms += self.random_extra_delay_ms();
         self.schedule_event(at_ms - self.now_ms, arrival(message));
     }
 }

@@ -10,6 +10,7 @@ use super::{
     Action, ClockReading, EpochId, LogWrite, Membership, NodeId, RosterId, SlotMessage, SlotNo,
     SlotSettings, WriteToken,
 };
+use crate::compat::{Capabilities, Capability};
 use tidings_cluster::hash::splitmix64;
 
 /// A node's view of the cluster, derived from gossip.
@@ -21,12 +22,9 @@ pub(crate) struct ClusterView {
     pub ready_nodes: BTreeSet<NodeId>,
     /// Current boot of each running node, including this one and those with a bad disk.
     pub boot_number_by_node: BTreeMap<NodeId, u64>,
-    /// Nodes that support [`SlotMessage::EarlyNotify`].
-    pub peers_supporting_early_notify: BTreeSet<NodeId>,
-    /// Nodes that support [`SlotMessage::Ping`] and [`SlotMessage::OrderedRequest`].
-    pub peers_supporting_ping: BTreeSet<NodeId>,
-    /// Roster of each live node, including this one. Nodes whose version lacks agreed rosters are
-    /// absent.
+    /// Capabilities of each live node, including this one.
+    pub capabilities_by_node: BTreeMap<NodeId, Capabilities>,
+    /// Roster of each live node that has [`Capability::AgreedRosters`], including this one.
     pub roster_by_node: BTreeMap<NodeId, RosterId>,
 }
 
@@ -194,9 +192,10 @@ impl NodeContext {
         self.membership.agreed_roster.is_none() || self.is_in_roster(node)
     }
 
-    /// Whether a live node runs a version with agreed rosters.
-    pub(super) fn supports_agreed_rosters(&self, node: NodeId) -> bool {
-        self.cluster_view.roster_by_node.contains_key(&node)
+    /// Returns whether a live node has a capability.
+    pub(super) fn supports(&self, node: NodeId, capability: Capability) -> bool {
+        let known = self.cluster_view.capabilities_by_node.get(&node);
+        known.is_some_and(|it| it.contains(&capability))
     }
 
     /// Whether a live node gossips an agreed roster.
@@ -400,7 +399,9 @@ impl NodeContext {
             // This node is about to learn that roster.
             ready.retain(|node| *node != self.node_id);
         }
-        let holds = |node: &NodeId| self.is_voter(*node) || !self.supports_agreed_rosters(*node);
+        let holds = |node: &NodeId| {
+            self.is_voter(*node) || !self.supports(*node, Capability::AgreedRosters)
+        };
         if ready.iter().any(holds) && self.enabled_rules.is_enabled(Rule::OnlyVotersHoldSlots) {
             ready.retain(holds);
         }

@@ -11,6 +11,7 @@ use super::owner::OwnerState;
 use super::replica::{ReplicaRole, SlotReplica};
 use super::rules::Rule;
 use super::{Action, EpochId, NodeId, Position, SlotMessage, SlotNo, SlotProtocol, SlotResponse};
+use crate::compat::Capability;
 
 /// Number of replicas of a slot that has a follower.
 const REPLICA_COUNT: u8 = 2;
@@ -102,12 +103,7 @@ impl OwnerState {
     /// Returns the follower if it supports early notification.
     fn early_notify_target(&self, context: &NodeContext) -> Option<NodeId> {
         let follower = self.follower();
-        follower.filter(|it| {
-            context
-                .cluster_view
-                .peers_supporting_early_notify
-                .contains(it)
-        })
+        follower.filter(|it| context.supports(*it, Capability::EarlyNotify))
     }
 }
 

@@ -8,14 +8,12 @@ use super::replica::{ReplicaRole, SlotReplica};
 use super::resend::ResendTimers;
 use super::rules::Rule;
 use super::{NodeId, SlotMessage, SlotNo, SlotProtocol};
+use crate::compat::{Capability, HANDOVER_IDLE_TIMEOUT_MS};
 
 /// Interval at which the successors are queried.
 const HELD_SLOTS_QUERY_INTERVAL_MS: u64 = 200;
 /// Time to wait for successors that went silent without draining.
 const SILENT_SUCCESSOR_TIMEOUT_MS: u64 = 10_000;
-/// Idle time after which a successor that runs an earlier release, and so cannot report which slots
-/// it holds, is assumed to have fetched all entries.
-const LEGACY_PEER_IDLE_TIMEOUT_MS: u64 = 1000;
 
 /// The state of this node's handover.
 #[derive(Clone, Debug, Default)]
@@ -219,8 +217,10 @@ impl SlotHandover {
             pending_event_count == 0
                 || last_seen.all(|ms| context.now.monotonic_ms >= ms + SILENT_SUCCESSOR_TIMEOUT_MS)
         } else {
-            let can_confirm =
-                can_reach_quorum && ready.iter().all(|it| context.supports_agreed_rosters(*it));
+            let can_confirm = can_reach_quorum
+                && ready
+                    .iter()
+                    .all(|it| context.supports(*it, Capability::AgreedRosters));
             pending.is_empty()
                 && !awaits_roster_removal
                 && (unconfirmed_room_count == 0 || !can_confirm)
@@ -256,8 +256,8 @@ impl SlotHandover {
             return true;
         }
         let is_quiet =
-            context.now.monotonic_ms >= self.last_fetch_served_at_ms + LEGACY_PEER_IDLE_TIMEOUT_MS;
-        if !context.supports_agreed_rosters(owner) {
+            context.now.monotonic_ms >= self.last_fetch_served_at_ms + HANDOVER_IDLE_TIMEOUT_MS;
+        if !context.supports(owner, Capability::AgreedRosters) {
             return matches!(replica.role, ReplicaRole::None) && is_quiet;
         }
         let report_of = |node: NodeId| {
@@ -270,7 +270,7 @@ impl SlotHandover {
         };
         let is_replicated = match held.follower {
             Some(follower) if !ready.contains(&follower) => false,
-            Some(follower) if !context.supports_agreed_rosters(follower) => is_quiet,
+            Some(follower) if !context.supports(follower, Capability::AgreedRosters) => is_quiet,
             Some(follower) => report_of(follower).is_some(),
             None => ready.len() == 1,
         };
@@ -282,8 +282,9 @@ impl SlotHandover {
     /// Returns whether this draining node must still wait for its removal from the roster: it can
     /// be removed, or it has been and a successor does not know yet.
     fn awaits_roster_removal(&self, ready: &BTreeSet<NodeId>, context: &NodeContext) -> bool {
-        let all_agree =
-            || (context.live_nodes().iter()).all(|it| context.supports_agreed_rosters(*it));
+        let all_agree = || {
+            (context.live_nodes().iter()).all(|it| context.supports(*it, Capability::AgreedRosters))
+        };
         if !context.has_live_majority() || !all_agree() {
             return false;
         }

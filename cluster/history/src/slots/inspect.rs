@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::replica::ReplicaRole;
 use super::{Action, ClusterView, EpochChain, EpochId, NodeId, SlotMessage, SlotNo, SlotProtocol};
+use crate::compat::Capability;
 
 /// A copy of the internal state of one slot on one node.
 #[derive(Clone, Debug, Default)]
@@ -19,14 +20,23 @@ pub(crate) struct ReplicaSnapshot {
 }
 
 impl ClusterView {
+    /// Makes all nodes appear to lack a capability.
+    pub(crate) fn remove_capability(&mut self, capability: Capability) {
+        for capabilities in self.capabilities_by_node.values_mut() {
+            capabilities.remove(&capability);
+        }
+    }
+
     /// Returns a view in which all given nodes are alive, ready, and in their first boot.
     pub(crate) fn with_all_nodes_ready(nodes: impl IntoIterator<Item = NodeId>) -> Self {
         let all: BTreeSet<NodeId> = nodes.into_iter().collect();
         Self {
             boot_number_by_node: all.iter().map(|id| (*id, 1)).collect(),
             ready_nodes: all.clone(),
-            peers_supporting_early_notify: all.clone(),
-            peers_supporting_ping: all.clone(),
+            capabilities_by_node: all
+                .iter()
+                .map(|id| (*id, [Capability::EarlyNotify, Capability::Ping].into()))
+                .collect(),
             live_nodes: all,
             ..Self::default()
         }
@@ -80,6 +90,11 @@ impl SlotProtocol {
             _ => {}
         }
         snapshot
+    }
+
+    /// Returns whether a request, handover, write or subscription is pending.
+    pub(crate) fn has_pending_work(&self) -> bool {
+        !self.has_no_pending_work()
     }
 
     pub(crate) fn overdue_voters(&self) -> &BTreeSet<NodeId> {

@@ -23,6 +23,7 @@ use super::{
     resend::ResendTimers,
     rules::Rule,
 };
+use crate::compat::Capability;
 
 /// Upper bounds of the random delays between attempts to open an epoch.
 const OPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_millis(6400));
@@ -160,7 +161,8 @@ impl SlotReplica {
                 .enabled_rules
                 .is_enabled(Rule::IgnoreOtherRosterPromises)
         {
-            let is_behind = own.supersedes(theirs) && context.supports_agreed_rosters(from);
+            let is_behind =
+                own.supersedes(theirs) && context.supports(from, Capability::AgreedRosters);
             if theirs.supersedes(own) || (is_behind && context.is_voter(from)) {
                 // Rule *fence*: try again once both have the same roster.
                 context.send_roster(from);

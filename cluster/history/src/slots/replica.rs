@@ -159,6 +159,16 @@ impl SlotReplica {
 
     /// Returns the epoch and id of the presumed owner: the live node with the greatest claim.
     pub(super) fn presumed_owner(&self, context: &NodeContext) -> Option<(EpochId, NodeId)> {
+        self.live_claims(context)
+            .max()
+            .map(|(claim, node)| (claim.epoch, node))
+    }
+
+    /// Returns the claims of all live nodes, including this one.
+    pub(super) fn live_claims(
+        &self,
+        context: &NodeContext,
+    ) -> impl Iterator<Item = (OwnershipClaim, NodeId)> {
         let own = match &self.role {
             ReplicaRole::Owner(owner_state) => {
                 let (quorum_committed, epoch) =
@@ -177,8 +187,7 @@ impl SlotReplica {
             .peer_ownership_claims
             .iter()
             .filter(|(node, _)| context.is_node_alive(**node));
-        let claims = others.map(|(node, claim)| (*claim, *node)).chain(own);
-        claims.max().map(|(claim, node)| (claim.epoch, node))
+        others.map(|(node, claim)| (*claim, *node)).chain(own)
     }
 
     /// Gives up this node's role in the slot. An owner responds `NotOwner` to all waiting requests.

@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 
 use super::replica::ReplicaRole;
 use super::{Action, EpochId, NodeId, SlotProtocol};
+use crate::compat::Capability;
 pub(super) use agreement::RosterProposer;
 pub(super) use policy::RosterChangePlanner;
 pub(crate) use reset::IdentityResetCause;
@@ -129,7 +130,6 @@ impl SlotProtocol {
         self.node_context.recompute_slot_placement();
     }
 
-    #[cfg(test)]
     pub(crate) fn membership(&self) -> &Membership {
         &self.node_context.membership
     }
@@ -283,7 +283,7 @@ impl SlotProtocol {
     pub(super) fn advance_roster_change(&mut self) -> bool {
         if !self
             .node_context
-            .supports_agreed_rosters(self.node_context.node_id)
+            .supports(self.node_context.node_id, Capability::AgreedRosters)
         {
             return false;
         }

@@ -167,8 +167,9 @@ pub(crate) enum Rule {
     /// An owner refuses an emit whose predecessor it has not accepted.
     AcceptEmitsInOrder,
     /// A node on a cloned disk takes a new identity.
-    #[cfg(test)]
     DetectClonedDisk,
+    /// A peer's claim that gossip has lacked for a while counts again when it appears.
+    StaleGossipEndsNoClaim,
 }
 
 /// The set of enabled rules: all of them, except in mutation tests.

@@ -49,6 +49,13 @@ impl SlotProtocol {
             .count()
     }
 
+    /// Returns for each slot the number of live nodes that claim to own it.
+    pub(crate) fn owner_counts(&self) -> impl Iterator<Item = usize> {
+        self.replicas
+            .iter()
+            .map(|it| it.live_claims(&self.node_context).count())
+    }
+
     /// Returns this node's view of a slot.
     pub(crate) fn slot_view(&self, slot: SlotNo) -> SlotView {
         let Some(replica) = self.replicas.get(usize::from(slot)) else {

@@ -20,6 +20,7 @@ use super::rules::Rule;
 use super::{
     Action, Entry, EntryBody, EpochChain, EpochId, LogWrite, NodeId, Position, Room, SlotMessage,
 };
+use crate::compat::Capability;
 
 /// Maximum number of rooms with unconfirmed events in one slot. Emits to further rooms are refused
 /// until the slot has a quorum again.
@@ -156,8 +157,10 @@ impl SlotReplica {
     pub(super) fn mark_provisional_events_unconfirmed(&mut self, context: &mut NodeContext) {
         if context.membership.agreed_roster.is_none()
             && self.has_assigned_log()
-            // Releases without agreed rosters cannot confirm events.
-            && context.live_nodes().iter().all(|it| context.supports_agreed_rosters(*it))
+            && context
+                .live_nodes()
+                .iter()
+                .all(|it| context.supports(*it, Capability::AgreedRosters))
             && context
                 .enabled_rules
                 .is_enabled(Rule::TrackProvisionalEvents)
@@ -192,7 +195,7 @@ impl SlotReplica {
         writes: &mut Vec<LogWrite>,
         context: &NodeContext,
     ) {
-        if !context.supports_agreed_rosters(context.node_id)
+        if !context.supports(context.node_id, Capability::AgreedRosters)
             || !context
                 .enabled_rules
                 .is_enabled(Rule::TrackUnconfirmedEvents)

@@ -7,10 +7,12 @@ use tidings_test_support::sim::SimRng;
 
 use super::link::Link;
 use crate::admission::{MAX_ADMISSION_WAIT, MAX_BACKLOG_BYTES};
+use crate::sim::convergence::check_converged;
 use crate::slots::tests::cluster::{TestCluster, test_slot_settings};
 use crate::slots::*;
 
 const STEP_MS: u64 = 5;
+const CONVERGENCE_TIMEOUT_MS: u64 = 10_000;
 pub(super) const SLOT_COUNT: u64 = 64;
 
 /// The speed of the links and nodes.
@@ -263,6 +265,18 @@ impl World {
                     Action::DeliverEntries { entries, .. } => self.delivered.extend(entries),
                     _ => {}
                 }
+            }
+        }
+    }
+
+    /// Invariant 9: the nodes come to agree on the owners, and their queues drain.
+    pub(super) fn run_until_converged(&mut self) -> Result<(), String> {
+        let deadline_ms = self.cluster.now_ms + CONVERGENCE_TIMEOUT_MS;
+        loop {
+            let nodes = self.cluster.nodes.iter().map(|(id, node)| (*id, node));
+            match check_converged(&nodes.collect()) {
+                Err(_) if self.cluster.now_ms < deadline_ms => self.run_for(100),
+                result => return result.map_err(|error| format!("9: {error}")),
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The end of a run: stops the faults and checks that the cluster converges.
 
 use super::{CheckResult, FaultProfile, SLOT_COUNT, World};
+use crate::sim::convergence::check_converged;
 use crate::slots::{EpochChain, Position, Rule};
 
 impl World {
@@ -30,6 +31,9 @@ impl World {
         let count = hosts.clone().count();
         if !self.blocked_links.is_empty() {
             return Err("links are blocked".into());
+        }
+        if (0..self.hosts.len()).any(|host| self.remaining_pause_ms(host) > 0) {
+            return Err("a process is paused".into());
         }
         if self.fault_rates.has_automatic_membership {
             self.check_roster_converged()?;
@@ -77,6 +81,16 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Checks that gossip has reached every node, and that the nodes draw the same conclusions.
+    pub(super) fn check_nodes_agree(&self) -> CheckResult {
+        self.check_gossip_converged()?;
+        let cores = self
+            .hosts
+            .iter()
+            .filter_map(|it| Some((it.id, &it.process.as_ref()?.slot_protocol)));
+        check_converged(&cores.collect())
     }
 
     /// Returns the commit position of a slot's owner.

@@ -196,19 +196,20 @@ impl World {
                 self.stats.history_resets += u64::from(was_history_reset);
                 self.check_opened_epoch(host, slot, epoch, replica_set, quorum_committed)?;
                 if let Some(process) = &mut self.hosts[host].process {
-                    process.slot_claims.insert(
-                        slot,
-                        OwnershipClaim {
-                            quorum_committed,
-                            epoch,
-                        },
-                    );
+                    let claim = OwnershipClaim {
+                        quorum_committed,
+                        epoch,
+                    };
+                    process.slot_claims.insert(slot, claim);
+                    self.send_claim(host, (slot, claim, true));
                 }
             }
             Action::EpochLostQuorum { .. } => {}
             Action::SlotClosed { slot } => {
-                if let Some(process) = &mut self.hosts[host].process {
-                    process.slot_claims.remove(&slot);
+                if let Some(process) = &mut self.hosts[host].process
+                    && let Some(claim) = process.slot_claims.remove(&slot)
+                {
+                    self.send_claim(host, (slot, claim, false));
                 }
             }
             Action::LogCommitted {

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use super::gossip::host_named;
 use super::host::Host;
 use super::{CheckResult, Event, FaultProfile, World};
-use crate::identity::NodeBoot;
-use crate::slots::{IdentityResetCause, NodeId, Rule};
+use crate::peer_table::LivePeer;
+use crate::slots::{IdentityResetCause, NodeId};
 
 /// Maximum number of hosts at a time.
 const MAX_HOSTS: usize = 7;
@@ -105,10 +106,10 @@ impl World {
             return;
         }
         let is_counted = process.slot_protocol.membership().voters.contains(&it.id);
-        let sees_successor = process
-            .host_by_peer
-            .values()
-            .any(|other| self.is_host_ready(*other));
+        let sees_successor = self
+            .peer_hosts(host)
+            .into_iter()
+            .any(|other| self.is_host_ready(other));
         let is_done = progress.is_finished && progress.pending_slots.is_empty() && sees_successor;
         let has_left = is_done && !is_counted && progress.unconfirmed_room_count == 0;
         let may_go = self.hosts_still_in_cluster().count() > it.cluster_size.max(2);
@@ -176,77 +177,22 @@ impl World {
         it.process.is_some()
             && !it.is_draining
             && !it.is_waiting_to_meet_cluster
-            && !it.is_withdrawn()
+            && !it.is_disk_hung
     }
 
-    fn boot_of_host(&self, host: usize) -> NodeBoot {
-        let it = &self.hosts[host];
-        NodeBoot {
-            node_id: it.id,
-            number: it.boot_number,
-            previous_number: it.previous_boot_number,
-        }
-    }
-
-    /// Filters `visible` to the hosts that may use their node ids, as the driver does.
-    pub(super) fn hosts_with_accepted_id(
-        &mut self,
-        host: usize,
-        mut visible: Vec<usize>,
-    ) -> Vec<usize> {
-        let (own, now_ms) = (self.boot_of_host(host), self.host_clock(host).monotonic_ms);
-        visible.retain(|other| *other != host);
-        let boots: Vec<NodeBoot> = visible
-            .iter()
-            .map(|other| self.boot_of_host(*other))
-            .collect();
+    /// Lets a new host become ready once it sees a member of its cluster.
+    pub(super) fn end_wait_for_cluster(&mut self, host: usize, peers: &[LivePeer]) {
         // Hosts that meet only a newcomer without the roster could found a second cluster. Unrelated
         // histories are exempt from some invariants, and are the subject of `operator`.
-        let has_met = visible
+        let has_met = peers
             .iter()
-            .map(|other| &self.hosts[*other])
+            .map(|peer| &self.hosts[host_named(&peer.name)])
             .any(|other| {
                 let has_roster =
                     self.agreed_rosters.is_empty() || other.disk.membership.agreed_roster.is_some();
                 !other.is_waiting_to_meet_cluster && (has_roster || !other.joined_running_cluster)
             });
         self.hosts[host].is_waiting_to_meet_cluster &= !has_met;
-        let processes = visible.iter().flat_map(|it| &self.hosts[*it].process);
-        let is_outdated = (processes.clone()).any(|it| {
-            it.clone_check_result
-                .boots_with_outdated_disk
-                .contains(&(own.node_id, own.number))
-        });
-        let is_forgotten = (processes.clone()).any(|it| {
-            it.slot_protocol
-                .membership()
-                .forgotten_nodes
-                .contains(&own.node_id)
-        });
-        let detects = self.enabled_rules.is_enabled(Rule::DetectClonedDisk);
-        let Some(process) = &mut self.hosts[host].process else {
-            return visible;
-        };
-        let mut found = process.clone_detector.check_live_boots(own, &boots, now_ms);
-        found.is_own_id_duplicated &= detects;
-        if is_forgotten {
-            process.pending_identity_reset = Some(IdentityResetCause::ForgottenByOperator);
-        } else if (found.is_local_node_clone || is_outdated) && detects {
-            process.pending_identity_reset = Some(IdentityResetCause::ClonedDisk);
-        }
-        let accepted = visible.into_iter().zip(boots);
-        let accepted =
-            accepted.filter(|(_, it)| found.accepted_boots.get(&it.node_id) == Some(&it.number));
-        process.host_by_peer = accepted
-            .map(|(other, boot)| (boot.node_id, other))
-            .collect();
-        process.clone_check_result = found;
-        process
-            .host_by_peer
-            .values()
-            .copied()
-            .chain([host])
-            .collect()
     }
 
     /// Gives a node a new identity, and stores that before anything else happens.
@@ -272,7 +218,6 @@ impl World {
         (it.id, it.previous_boot_number) = (id, None);
         if let Some(process) = &mut it.process {
             process.request_purposes.clear();
-            process.clone_check_result = Default::default();
             process.slot_protocol.reset_node_identity(id, cause);
         }
         self.run_actions(host)?;

@@ -29,6 +29,12 @@ pub(in crate::sim) struct FaultRates {
     pub(super) process_stall_percent: u64,
     /// Interval at which a process reads its gossip state.
     pub(super) gossip_poll_interval_ms: u64,
+    /// Time from a returning peer's first heartbeat until its keys arrive.
+    pub(super) gossip_delta_delay_ms: u64,
+    /// Chance that a gossip delta has only some of the newer keys.
+    pub(super) partial_delta_percent: u64,
+    /// Chance that a host is paused or isolated just after it has received a claim.
+    pub(super) fault_after_slot_move_percent: u64,
     /// Time for which a process batches inputs before it executes their actions (a turn). Zero
     /// disables batching.
     pub(super) input_batching_ms: u64,
@@ -72,6 +78,9 @@ impl Default for FaultRates {
             slow_disk_percent: 2,
             process_stall_percent: 1,
             gossip_poll_interval_ms: 500,
+            gossip_delta_delay_ms: 400,
+            partial_delta_percent: 5,
+            fault_after_slot_move_percent: 2,
             input_batching_ms: 0,
             join_or_leave_percent: 12,
             has_removals: false,
@@ -114,6 +123,9 @@ impl FaultRates {
             message_delay_percent: 0,
             slow_disk_percent: 0,
             process_stall_percent: 0,
+            gossip_delta_delay_ms: 0,
+            partial_delta_percent: 0,
+            fault_after_slot_move_percent: 0,
             ..Self::default()
         }
     }
@@ -134,6 +146,9 @@ impl FaultRates {
             slow_disk_percent: *rng.pick(&[0, 2, 20, 50]),
             process_stall_percent: 1,
             gossip_poll_interval_ms: *rng.pick(&[500, 500, 3000, 50]),
+            gossip_delta_delay_ms: *rng.pick(&[0, 400, 3000]),
+            partial_delta_percent: *rng.pick(&[0, 0, 30]),
+            fault_after_slot_move_percent: *rng.pick(&[0, 0, 20]),
             input_batching_ms: *rng.pick(&[0, 0, 20, 100]),
             join_or_leave_percent: *rng.pick(&[12, 12, 60]),
             has_removals: false,

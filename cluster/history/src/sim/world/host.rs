@@ -1,17 +1,19 @@
 //! A simulated host: its disk, its process, and the process's inputs (ticks, gossip, messages).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::gateway::{RequestPurpose, Socket};
+use super::gossip::{ProcessGossip, host_named};
 use super::{CheckResult, Event, SLOT_COUNT, World};
-use crate::identity::{CloneCheckResult, CloneDetector};
+use crate::peer_table::PeerTable;
 use crate::sim::disk::SimDisk;
 use crate::slots::{
-    Action, ClockReading, ClusterView, EpochId, IdentityResetCause, NodeId, OwnershipClaim, Room,
-    SlotMessage, SlotNo, SlotProtocol, WriteToken,
+    Action, ClockReading, EpochId, IdentityResetCause, NodeId, OwnershipClaim, Room, SlotMessage,
+    SlotNo, SlotProtocol, WriteToken,
 };
+use crate::withdrawal::WithdrawalPolicy;
 
 const TICK_INTERVAL_MS: u64 = 100;
 
@@ -73,10 +75,11 @@ pub(super) struct Process {
     pub(super) latest_epochs: Vec<Option<EpochId>>,
     /// The highest promise observed for each slot.
     pub(super) highest_promised_epochs: Vec<EpochId>,
-    pub(super) clone_detector: CloneDetector,
-    pub(super) clone_check_result: CloneCheckResult,
-    /// The host of each live peer.
-    pub(super) host_by_peer: BTreeMap<NodeId, usize>,
+    pub(super) gossip: ProcessGossip,
+    pub(super) peer_table: PeerTable,
+    pub(super) withdrawal_policy: WithdrawalPolicy,
+    /// Time until which the process handles no tick, gossip or message.
+    pub(super) paused_until_ms: u64,
     /// Set when the process must take a new identity.
     pub(super) pending_identity_reset: Option<IdentityResetCause>,
     /// Deadline of the handover, once the process is draining.
@@ -91,15 +94,6 @@ impl Process {
 }
 
 impl Host {
-    /// Returns whether the host has noticed its hung disk, so that its peers treat it as dead.
-    pub(super) fn is_withdrawn(&self) -> bool {
-        self.is_disk_hung
-            && self
-                .process
-                .as_ref()
-                .is_some_and(|it| it.slot_protocol.is_disk_stalled())
-    }
-
     pub(super) fn new(host: usize, cluster_size: usize) -> Self {
         Self {
             id: NodeId(host as u64 + 1),
@@ -172,9 +166,10 @@ impl World {
             has_batched_actions: false,
             latest_epochs,
             highest_promised_epochs: vec![EpochId::default(); SLOT_COUNT.into()],
-            clone_detector: CloneDetector::default(),
-            clone_check_result: CloneCheckResult::default(),
-            host_by_peer: BTreeMap::new(),
+            gossip: ProcessGossip::default(),
+            peer_table: PeerTable::with_rules(rules),
+            withdrawal_policy: WithdrawalPolicy::default(),
+            paused_until_ms: 0,
             pending_identity_reset: None,
             handover_deadline_ms: None,
         });
@@ -239,7 +234,7 @@ impl World {
         Ok(())
     }
 
-    fn run_batched_actions(&mut self, host: usize) -> CheckResult {
+    pub(super) fn run_batched_actions(&mut self, host: usize) -> CheckResult {
         let process = self.hosts[host].process.as_ref();
         if process.is_some_and(|process| process.has_batched_actions) {
             self.run_actions(host)?;
@@ -256,84 +251,24 @@ impl World {
             .suspected_dead_until_ms
             .get(&other)
             .is_some_and(|it| *it > self.now_ms);
-        let up = self.hosts[other].process.is_some();
+        let up = self.hosts[other].process.is_some() && self.remaining_pause_ms(other) == 0;
         host == other
             || (up && self.is_link_up(other, host) && (!is_suspected || self.faults_stopped))
     }
 
-    pub(super) fn poll_gossip(&mut self, host: usize, boot: u64) -> CheckResult {
-        if !self.is_current_boot(host, boot) {
-            return Ok(());
-        }
-        if self.gossip_blocked_hosts.contains(&host) {
-            self.schedule_event(
-                self.fault_rates.gossip_poll_interval_ms,
-                Event::PollGossip(host, boot),
-            );
-            return Ok(());
-        }
-        self.run_batched_actions(host)?;
-        let mut view = ClusterView::default();
-        let mut claims = Vec::new();
-        let mut forgotten = BTreeSet::new();
-        let visible = (0..self.hosts.len()).filter(|other| self.considers_peer_alive(host, *other));
-        let visible = match (visible.collect(), self.fault_rates.has_automatic_membership) {
-            (visible, true) => self.hosts_with_accepted_id(host, visible),
-            (visible, false) => visible,
-        };
-        for other in visible {
-            let it = &self.hosts[other];
-            if other != host && it.is_withdrawn() {
-                continue;
-            }
-            if let Some(process) = it
-                .process
-                .as_ref()
-                .filter(|_| self.fault_rates.has_automatic_membership)
-            {
-                let roster = process.slot_protocol.membership().roster_id();
-                view.roster_by_node.insert(it.id, roster);
-            }
-            view.live_nodes.insert(it.id);
-            view.boot_number_by_node.insert(it.id, it.boot_number);
-            // Every fourth node runs an earlier version.
-            if !it.id.0.is_multiple_of(4) {
-                view.peers_supporting_early_notify.insert(it.id);
-                view.peers_supporting_ping
-                    .extend(self.fault_rates.supports_ping.then_some(it.id));
-            }
-            if self.is_host_ready(other) && !(other == host && self.is_node_id_duplicated(host)) {
-                view.ready_nodes.insert(it.id);
-            }
-            if other != host
-                && let Some(process) = &it.process
-            {
-                for slot in 0..SLOT_COUNT as u8 {
-                    claims.push((it.id, slot, process.slot_claims.get(&slot).copied()));
-                }
-            }
-            forgotten.extend(it.disk.membership.forgotten_nodes.iter().copied());
-        }
-        let now = self.host_clock(host);
-        if let Some(core) = self.slot_protocol_mut(host) {
-            core.update_cluster_view(view, now);
-            claims
-                .into_iter()
-                .for_each(|(node, slot, claim)| core.on_ownership_claim(node, slot, claim));
-            forgotten
-                .into_iter()
-                .for_each(|node| core.forget_node(node));
-        }
-        let after = self
-            .rng
-            .next_below(self.fault_rates.gossip_poll_interval_ms);
-        self.schedule_event(after, Event::PollGossip(host, boot));
-        self.run_actions(host)
+    pub(super) fn remaining_pause_ms(&self, host: usize) -> u64 {
+        let process = self.hosts[host].process.as_ref();
+        process.map_or(0, |it| it.paused_until_ms.saturating_sub(self.now_ms))
     }
 
-    fn is_node_id_duplicated(&self, host: usize) -> bool {
-        let process = self.hosts[host].process.as_ref();
-        process.is_some_and(|process| process.clone_check_result.is_own_id_duplicated)
+    /// Returns whether a host handles the messages of a boot. Releases without automatic membership
+    /// do not check boots.
+    pub(super) fn accepts_messages_from(&self, host: usize, (id, boot): (NodeId, u64)) -> bool {
+        let it = &self.hosts[host];
+        let accepts_boot = |it: &Process| it.peer_table.clone_check().accepts_boot(id, boot);
+        id != it.id
+            && (!self.fault_rates.has_automatic_membership
+                || it.process.as_ref().is_some_and(accepts_boot))
     }
 
     /// Returns the host to which a message for a node is sent, if any.
@@ -341,11 +276,8 @@ impl World {
         if !self.fault_rates.has_automatic_membership {
             return Some((to.0 - 1) as usize);
         }
-        let routes = &self.hosts[host].process.as_ref()?.host_by_peer;
-        routes
-            .get(&to)
-            .copied()
-            .filter(|_| !self.is_node_id_duplicated(host))
+        let table = &self.hosts[host].process.as_ref()?.peer_table;
+        Some(host_named(table.recipient_name(to)?))
     }
 
     pub(super) fn receive_message(
@@ -355,10 +287,9 @@ impl World {
         slot: SlotNo,
         message: SlotMessage,
     ) -> CheckResult {
-        let (own, now) = (self.hosts[to].id, self.host_clock(to));
-        if let Some(process) = &mut self.hosts[to].process
-            && from != own
-            && process.clone_check_result.accepts_boot(from, boot)
+        let now = self.host_clock(to);
+        if self.accepts_messages_from(to, (from, boot))
+            && let Some(process) = &mut self.hosts[to].process
         {
             process.slot_protocol.on_message(from, slot, message, now);
         }

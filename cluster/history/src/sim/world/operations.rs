@@ -140,6 +140,32 @@ impl World {
         }
     }
 
+    /// May pause or isolate a host that has just received a claim, which its gossip still lacks.
+    pub(super) fn maybe_inject_fault_after_slot_move(&mut self, host: usize) {
+        let percent = self.fault_rates.fault_after_slot_move_percent;
+        if self.faults_stopped
+            || self.fault_profile == FaultProfile::SingleFault
+            || !self.rng.true_with_percent_chance(percent)
+            || self.has_duplicate_node_id()
+        {
+            return;
+        }
+        let duration_ms = 2000 + self.rng.next_below(6000);
+        if self.rng.true_with_percent_chance(50) {
+            self.trace(|| format!("host{host} is isolated for {duration_ms} ms"));
+            for other in (0..self.hosts.len()).filter(|it| *it != host) {
+                for (from, to) in [(host, other), (other, host)] {
+                    self.blocked_links.insert((from, to));
+                    self.schedule_event(duration_ms, Event::HealLink(from, to));
+                }
+            }
+        } else if let Some(process) = &mut self.hosts[host].process {
+            process.paused_until_ms = self.now_ms + duration_ms;
+            process.gossip.interrupt();
+            self.trace(|| format!("host{host} is paused for {duration_ms} ms"));
+        }
+    }
+
     fn suspect_random_peer_is_dead(&mut self, host: usize) {
         let other = self.rng.next_below(self.hosts.len() as u64) as usize;
         let until_ms = self.now_ms + self.rng.next_below(5000);

@@ -5,6 +5,7 @@ use std::collections::BinaryHeap;
 
 use super::table::{PendingRequest, RequestClass, Stage};
 use super::window::Route;
+use crate::compat::Capability;
 use crate::slots::{Room, Rule, SlotMessage, SlotNo, SlotProtocol, SlotRequest};
 
 const CLASSES: [RequestClass; 3] = [
@@ -150,11 +151,7 @@ impl SlotProtocol {
         let queue = &self.requests.queues[usize::from(pending.slot)];
         let is_ordered = request.class() == RequestClass::Emit
             && queue.in_flight_emit_count > 0
-            && (route.owner == context.node_id
-                || context
-                    .cluster_view
-                    .peers_supporting_ping
-                    .contains(&route.owner));
+            && (route.owner == context.node_id || context.supports(route.owner, Capability::Ping));
         let message = match is_ordered {
             true => SlotMessage::OrderedRequest {
                 request_id,

@@ -8,6 +8,7 @@ use super::super::NodeId;
 use super::super::context::NodeContext;
 use super::super::replica::SlotReplica;
 use super::super::rules::Rule;
+use crate::compat::Capability;
 
 /// Time for which a node must be ready before it becomes a voter.
 const PROMOTE_TO_VOTER_AFTER_MS: u64 = 1000;
@@ -245,8 +246,9 @@ fn is_local_node_proposer(context: &NodeContext) -> bool {
         return false;
     }
     let voters = context.membership.voters.iter().copied();
-    let able = voters
-        .filter(|node| context.is_node_alive(*node) && context.supports_agreed_rosters(*node));
+    let able = voters.filter(|node| {
+        context.is_node_alive(*node) && context.supports(*node, Capability::AgreedRosters)
+    });
     able.min_by_key(|node| !context.cluster_view.ready_nodes.contains(node))
         == Some(context.node_id)
 }
@@ -272,7 +274,7 @@ fn can_bootstrap_roster(context: &NodeContext) -> bool {
         && context.membership.voters.len() > 1
         && nodes
             .iter()
-            .all(|node| context.supports_agreed_rosters(*node))
+            .all(|node| context.supports(*node, Capability::AgreedRosters))
         && !context.any_node_has_agreed_roster()
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::compat::Capability;
 use crate::slots::*;
 
 pub(crate) fn test_slot_settings() -> SlotSettings {
@@ -111,10 +112,8 @@ impl TestCluster {
     /// Makes all nodes appear to lack support for `SlotMessage::EarlyNotify`.
     pub(crate) fn disable_early_notify(&mut self) {
         let now = self.now();
-        let view = ClusterView {
-            peers_supporting_early_notify: BTreeSet::new(),
-            ..ClusterView::with_all_nodes_ready(self.nodes.keys().copied())
-        };
+        let mut view = ClusterView::with_all_nodes_ready(self.nodes.keys().copied());
+        view.remove_capability(Capability::EarlyNotify);
         for node in self.nodes.values_mut() {
             node.update_cluster_view(view.clone(), now);
         }
@@ -210,7 +209,7 @@ impl TestCluster {
         slot: SlotNo,
         claim: Option<OwnershipClaim>,
     ) {
-        for node in self.nodes.values_mut() {
+        for (_, node) in self.nodes.iter_mut().filter(|it| *it.0 != owner) {
             node.on_ownership_claim(owner, slot, claim);
         }
     }

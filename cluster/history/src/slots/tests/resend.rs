@@ -1,6 +1,7 @@
 //! When an owner resends entries, and when it replaces its follower.
 
 use super::cluster::{TestCluster, test_slot_settings};
+use crate::compat::Capability;
 use crate::slots::*;
 
 /// Emits an event at the owner of slot 0, with the selected messages held back.
@@ -74,7 +75,7 @@ fn peer_without_pings_gets_resends_with_backoff() {
         ClusterView::with_all_nodes_ready([NodeId(1), NodeId(2)]),
         cluster.now(),
     );
-    view.peers_supporting_ping.clear();
+    view.remove_capability(Capability::Ping);
     cluster
         .nodes
         .values_mut()

@@ -10,10 +10,12 @@ fn every_node_stays_active_until_it_has_pruned_a_replaced_voter() {
     let mut cluster = TestCluster::new(3, &test_slot_settings());
     let (supporting, dead) = ([NodeId(1), NodeId(2)], NodeId(4));
     // Node 3 lacks agreed rosters, which keeps the roster provisional.
-    let view = ClusterView {
+    let mut view = ClusterView {
         roster_by_node: supporting.map(|id| (id, RosterId::default())).into(),
         ..ClusterView::with_all_nodes_ready(cluster.nodes.keys().copied())
     };
+    view.capabilities_by_node
+        .extend(supporting.map(|id| (id, crate::compat::own_capabilities())));
     let now = cluster.now();
     for id in supporting {
         let node = cluster.node(id);

@@ -1,0 +1,57 @@
+//! PURE: what the release of each peer understands.
+//!
+//! A node gossips one key per capability. To add a message that earlier releases lack, add a
+//! [`Capability`], and ask `NodeContext::supports` before sending the message.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A part of the protocol that some releases lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Capability {
+    /// Votes on rosters, confirms events, and reports its slots during a handover. A node without
+    /// it keeps the roster provisional, and holds slots even if it is no voter.
+    AgreedRosters,
+    /// `SlotMessage::EarlyNotify`. A follower without it is notified after the commit.
+    EarlyNotify,
+    /// `SlotMessage::Ping`, `SlotMessage::OrderedRequest` and reports of packet loss. A node without
+    /// it gets timed resends.
+    Ping,
+}
+
+/// The capabilities of one node.
+pub(crate) type Capabilities = BTreeSet<Capability>;
+
+/// Gossip key for the lineage and version of a node's roster.
+pub(crate) const ROSTER_ID_KEY: &str = "roster";
+/// Idle time after which a successor without [`Capability::AgreedRosters`] is assumed to have
+/// fetched all entries.
+pub(crate) const HANDOVER_IDLE_TIMEOUT_MS: u64 = 1000;
+
+/// Each capability with the gossip key whose presence announces it.
+const GOSSIP_KEYS: [(Capability, &str); 3] = [
+    (Capability::AgreedRosters, ROSTER_ID_KEY),
+    (Capability::EarlyNotify, "ahead"),
+    (Capability::Ping, "ping"),
+];
+
+/// Returns the capabilities of this release.
+pub(crate) fn own_capabilities() -> Capabilities {
+    GOSSIP_KEYS.iter().map(|(it, _)| *it).collect()
+}
+
+/// Returns the capabilities of the node that gossips `entries`.
+pub(crate) fn capabilities_in(entries: &BTreeMap<String, String>) -> Capabilities {
+    let present = GOSSIP_KEYS
+        .iter()
+        .filter(|(_, key)| entries.contains_key(*key));
+    present.map(|(it, _)| *it).collect()
+}
+
+/// Returns the gossip keys that exist only to announce `capabilities`.
+pub(crate) fn flag_keys(capabilities: &Capabilities) -> impl Iterator<Item = &'static str> {
+    let keys = GOSSIP_KEYS
+        .iter()
+        .filter(|(it, _)| capabilities.contains(it));
+    keys.map(|(_, key)| *key)
+        .filter(|key| *key != ROSTER_ID_KEY)
+}
