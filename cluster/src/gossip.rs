@@ -66,20 +66,31 @@ struct GossipSocket {
     recently_answered_peers: RecentlyAnsweredPeers,
 }
 
+impl GossipSocket {
+    /// Returns whether an address has no link, and its node departed too long ago to be dialed.
+    fn is_retired(&self, address: SocketAddr) -> bool {
+        let is_linked = self.core.state_machine().has_link_to_address(address);
+        !is_linked && self.core.departed_nodes().is_address_retired(address)
+    }
+
+    fn is_overdue(&self, address: SocketAddr) -> bool {
+        let node = self.core.state_machine();
+        node.overdue_gossip_addresses(self.core.uptime_ms())
+            .any(|it| it == address)
+    }
+}
+
 #[async_trait]
 impl Socket for GossipSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let core = &self.core;
         let is_needed = match &message {
             // chitchat would dial every dead node that it remembers.
-            ChitchatMessage::Syn { .. }
-                if !core.has_link_to(to) && core.departed_nodes().is_address_retired(to) =>
-            {
-                false
-            }
+            ChitchatMessage::Syn { .. } if self.is_retired(to) => false,
             // The node with the lower address always sends its `Syn`.
             ChitchatMessage::Syn { .. } => {
                 to > core.config.advertised_address
+                    || self.is_overdue(to)
                     || !self.recently_answered_peers.is_peer_up_to_date(
                         to,
                         core.gossip_updated_at_ms(),
@@ -106,6 +117,11 @@ impl Socket for GossipSocket {
         let received = self.incoming_messages.recv().await;
         let received = received.ok_or_else(|| anyhow::anyhow!("the cluster has stopped"))?;
         self.last_received_at_ms = self.core.uptime_ms();
+        if let (from, ChitchatMessage::SynAck { .. }) = &received {
+            self.core
+                .state_machine()
+                .on_gossip_answered(*from, self.last_received_at_ms);
+        }
         if has_state_changes(&received.1) {
             self.core.mark_gossip_updated();
         }

@@ -9,6 +9,7 @@
 //! | `membership` | feeds gossip's view to the state machine, and publishes this node's state |
 //! | [`address`] | hosts and ports in the settings; the advertised address |
 //! | `seeds` | discovery, and diagnosis of why a node has not joined |
+//! | `compat` | PURE: what the release of each peer understands on a link |
 //! | `departed` | PURE: limits how many departed nodes are listed, dialed and gossiped |
 //! | [`extension`] | an application-defined protocol carried by links and gossip |
 //! | `identity`, `key` | node certificates, and the cluster key that signs them |
@@ -37,6 +38,7 @@
 
 pub mod address;
 pub mod aligned_timer;
+mod compat;
 mod departed;
 pub mod extension;
 mod gossip;
@@ -68,7 +70,7 @@ pub use net::{
     encode_length_prefixed, probe_cluster_node,
 };
 use net::{ClusterCore, GOSSIP_INBOX_CAPACITY};
-use proto::{LostTopics, NodeLifecycle, RoomKey};
+use proto::{GossipFault, LostTopics, NodeLifecycle, RoomKey};
 pub use status::{PeerStatus, Status, TrafficTotals};
 
 /// A boxed `Send` future.
@@ -270,6 +272,14 @@ impl Cluster {
         let peers = self.core.state_machine().peer_snapshots();
         let mut alive = peers.iter().filter(|peer| peer.is_alive);
         alive.any(|peer| !peer.has_outbound_link || !peer.has_inbound_link)
+    }
+
+    /// Returns the nodes that have accepted this node's link, but have not answered its gossip for
+    /// 20 s.
+    pub fn gossip_faults(&self) -> Vec<(Arc<str>, GossipFault)> {
+        self.core
+            .state_machine()
+            .gossip_faults(self.core.uptime_ms())
     }
 
     /// Returns this node's lifecycle state.

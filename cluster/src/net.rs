@@ -7,6 +7,7 @@
 //! | `hello` | the handshake that identifies both ends of a link |
 //! | `dial` | one connection attempt |
 //! | `probe` | reachability check for diagnostics |
+//! | `gossip` | carries gossip messages to and from chitchat |
 //! | `gossip_compression` | PURE: compresses gossip messages |
 //! | `outbound` | a link to a peer: control frames, forwards, gossip, requests |
 //! | `extension` | the streams of the application-defined protocol |
@@ -30,6 +31,7 @@ mod extension;
 mod flow;
 mod forward_queues;
 mod forward_stream;
+mod gossip;
 pub(crate) mod gossip_compression;
 mod hello;
 mod inbound;
@@ -125,7 +127,7 @@ pub(crate) struct ClusterCore {
     /// Extension entries gossiped by the live peers.
     pub(crate) peer_gossip: watch::Sender<Arc<Vec<PeerGossip>>>,
     /// Notified when an outbound link is up.
-    pub(crate) link_up_notify: Notify,
+    pub(crate) link_up_tx: watch::Sender<()>,
     /// Notified when a peer is gone.
     pub(crate) peer_lost_notify: Notify,
     /// Reasons why the node has not joined yet.
@@ -144,15 +146,13 @@ pub(crate) struct ReceivedFrameStats {
     pub(crate) total_bytes: u64,
 }
 
-/// Open links, indexed by id, peer slot and address.
+/// Open links, indexed by id and by peer slot.
 #[derive(Default)]
 struct LinkTable {
     by_id: HashMap<LinkId, Link>,
     /// Outbound links that carry forwarded frames, by the peer's slot (its bit position in peer
     /// masks).
     outbound_by_peer_slot: BTreeMap<u8, Arc<OutboundLink>>,
-    /// Outbound links for gossip, by address.
-    outbound_by_address: HashMap<SocketAddr, Arc<OutboundLink>>,
 }
 
 impl LinkTable {
@@ -217,7 +217,7 @@ impl ClusterCore {
             metrics: ClusterMetrics::default(),
             protocol_extension: watch::Sender::new(None),
             peer_gossip: watch::Sender::new(Arc::default()),
-            link_up_notify: Notify::new(),
+            link_up_tx: watch::Sender::default(),
             peer_lost_notify: Notify::new(),
             cluster_join_problems: watch::Sender::default(),
             remembered_addresses: watch::Sender::default(),
@@ -327,7 +327,6 @@ impl ClusterCore {
     pub(crate) fn remove_link(&self, id: LinkId) {
         let mut links = self.write_lock_links();
         links.by_id.remove(&id);
-        links.outbound_by_address.retain(|_, link| link.id != id);
         links.outbound_by_peer_slot.retain(|_, link| link.id != id);
     }
 
@@ -341,20 +340,6 @@ impl ClusterCore {
             Some(link) => links.outbound_by_peer_slot.insert(slot, link),
             None => links.outbound_by_peer_slot.remove(&slot),
         };
-    }
-
-    /// Routes gossip for `address` over `link`.
-    pub(crate) fn set_link_for_address(&self, address: SocketAddr, link: Arc<OutboundLink>) {
-        self.write_lock_links()
-            .outbound_by_address
-            .insert(address, link);
-    }
-
-    /// Returns whether there is a link for gossip to `address`.
-    pub(crate) fn has_link_to(&self, address: SocketAddr) -> bool {
-        self.read_lock_links()
-            .outbound_by_address
-            .contains_key(&address)
     }
 
     /// Returns the outbound link to the peer in `slot`.
@@ -443,22 +428,6 @@ impl ClusterCore {
         self.metrics
             .dropped_frames
             .fetch_add(dropped, Ordering::Relaxed);
-    }
-
-    /// Queues a gossip message without blocking. Returns `false` if it was dropped.
-    pub(crate) fn send_gossip(&self, to: SocketAddr, message: Bytes) -> bool {
-        let link = self.read_lock_links().outbound_by_address.get(&to).cloned();
-        let Some(link) = link else {
-            self.update_state_machine(|node, now| node.request_dial(to, now));
-            return false;
-        };
-        let is_sent = link.gossip_tx.try_send(message).is_ok();
-        if !is_sent {
-            self.metrics
-                .dropped_gossip_messages
-                .fetch_add(1, Ordering::Relaxed);
-        }
-        is_sent
     }
 
     fn read_lock_links(&self) -> parking_lot::RwLockReadGuard<'_, LinkTable> {

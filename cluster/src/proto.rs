@@ -17,6 +17,7 @@
 //! | `node` | combines all of the above |
 //! | `forwards` | separate from `node`: resumes forwarded frames on a new link, and reports losses |
 //! | `paths` | separate from `node`: failover between the direct path and relays |
+//! | `stall` | separate from `node`: detects a link whose packets are no longer acknowledged |
 //! | `path_probe`, `relay_frame` | encoding of path probes and relayed frames |
 //!
 //! # Contract with the I/O layer
@@ -71,6 +72,7 @@ mod paths;
 mod relay_frame;
 mod room;
 mod rules;
+mod stall;
 mod wire;
 
 pub(crate) use action::{Action, LinkId};
@@ -82,10 +84,12 @@ pub(crate) use hello::{Hello, LinkRejection, PROBE_PROTOCOL_VERSION};
 pub(crate) use interest::{RoomInterestChange, RoomInterestSummary};
 pub(crate) use members::GossipMember;
 pub use members::NodeLifecycle;
+pub use node::GossipFault;
 pub(crate) use node::{Node, NodeSettings};
 pub(crate) use paths::{LinkCounters, PathAction, PeerLinkSnapshot, PeerPaths};
 pub(crate) use relay_frame::{RelayBody, RelayFrame, RelayHop};
 pub use room::RoomKey;
+pub(crate) use stall::StallDetector;
 pub(crate) use wire::ControlFrame;
 
 pub use rules::RuleSet;

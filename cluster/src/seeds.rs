@@ -40,7 +40,7 @@ pub(crate) async fn run_seed_discovery(core: &ClusterCore, gossip: &ChitchatHand
     let resolved = watch::Sender::new(BTreeSet::new());
     tokio::join!(
         resolve_seeds_periodically(core, &resolved),
-        contact_unjoined_nodes(core, gossip, resolved.subscribe()),
+        contact_silent_nodes(core, gossip, resolved.subscribe()),
         report_join_problems(core),
     );
 }
@@ -116,12 +116,14 @@ fn is_own_address(config: &Config, address: SocketAddr) -> bool {
         || (listen.ip().is_unspecified() && listen.port() == address.port() && is_local())
 }
 
-/// Gossips with the seeds and former peers that are not peers now, so that partitions merge.
-async fn contact_unjoined_nodes(
+/// Gossips with the seeds and former peers that are not peers now, so that partitions merge, and
+/// with the linked nodes that have not answered lately.
+async fn contact_silent_nodes(
     core: &ClusterCore,
     gossip: &ChitchatHandle,
     mut resolved: watch::Receiver<BTreeSet<SocketAddr>>,
 ) {
+    let mut new_links = core.link_up_tx.subscribe();
     let mut remembered = core.remembered_addresses.subscribe();
     let mut ticks = aligned_timer::aligned_interval(aligned_timer::ALIGNED_TICK_INTERVAL);
     loop {
@@ -130,7 +132,7 @@ async fn contact_unjoined_nodes(
             _ = ticks.tick() => {}
             _ = resolved.changed() => {}
             _ = remembered.changed() => {}
-            () = core.link_up_notify.notified() => {}
+            _ = new_links.changed() => {}
         }
         let mut targets = resolved.borrow_and_update().clone();
         targets.extend(remembered.borrow_and_update().iter());
@@ -139,11 +141,17 @@ async fn contact_unjoined_nodes(
         for address in core.state_machine().peer_addresses() {
             targets.remove(&address);
         }
+        targets.extend(
+            core.state_machine()
+                .overdue_gossip_addresses(core.uptime_ms()),
+        );
         for address in targets {
-            match core.has_link_to(address) {
+            if core
+                .update_state_machine(|node, now| node.route_gossip(address, now))
+                .is_some()
+            {
                 // This fails only once gossip has ended, which `membership` logs.
-                true => drop(gossip.gossip(address)),
-                false => core.update_state_machine(|node, now| node.request_dial(address, now)),
+                let _ = gossip.gossip(address);
             }
         }
     }

@@ -5,7 +5,8 @@
 //! directions. Links break with frames in flight, and each end notices on its own. Gossip travels
 //! over the links, so liveness information is late and sometimes wrong. Meanwhile rooms are joined
 //! and left, and counters change. Some worlds also drop or corrupt single frames on healthy links;
-//! the real transport never does, but the protocol's checks must detect it.
+//! the real transport never does, but the protocol's checks must detect it. Seeds may have two
+//! addresses, and a host may be unable to accept links.
 //!
 //! Checked after every step:
 //!
@@ -14,9 +15,9 @@
 //! - a join that the watermark has covered stays covered;
 //! - the slots, links and masks reported to the I/O layer are consistent.
 //!
-//! Checked after the faults stop: all nodes are ready and linked both ways, every view of a peer's
-//! rooms is exact, all joins are acknowledged, and each node that counts a key knows the others'
-//! sum.
+//! Checked after the faults stop: all nodes are ready, linked both ways and answer each other's
+//! gossip, every view of a peer's rooms is exact, all joins are acknowledged, and each node that
+//! counts a key knows the others' sum.
 //!
 //! `TIDINGS_SIM_SEEDS` sets the number of seeds, and `TIDINGS_SIM_FIRST` the first seed.
 
@@ -52,4 +53,17 @@ fn simulated_clusters_converge() {
     if is_many {
         stats.assert_all_happened();
     }
+}
+
+#[test]
+fn node_that_cannot_be_dialed_stays_dead_and_knows_why() {
+    let run = |seed| {
+        SimWorld::new(
+            SimRng::new(seed),
+            FrameFaultMode::NoFrameFaults,
+            EnabledRules::default(),
+        )
+        .run_with_undialable_host()
+    };
+    run_seeds_in_parallel(seed_range(30), run, |(), ()| ());
 }

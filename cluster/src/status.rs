@@ -60,6 +60,8 @@ pub struct PeerStatus {
     pub has_outbound_link: bool,
     /// Whether the peer has a link to this node.
     pub has_inbound_link: bool,
+    /// Time since the peer last answered gossip, or else since the link to it came up.
+    pub gossip_age: Option<Duration>,
     /// The node that relays packets to the peer, if the direct path is down.
     pub relayed_via: Option<Arc<str>>,
     /// Number of client connections at the peer.
@@ -177,6 +179,9 @@ pub(crate) async fn collect_status(core: &ClusterCore, gossip: &ChitchatHandle) 
             has_announced_shutdown: metadata.has_announced_shutdown,
             has_outbound_link: view.has_outbound_link,
             has_inbound_link: view.has_inbound_link,
+            gossip_age: view
+                .gossip_answered_at_ms
+                .map(|at_ms| Duration::from_millis(now_ms.saturating_sub(at_ms))),
             are_rooms_synced: view.are_rooms_synced,
             room_count: view.room_count,
             acked_join_seq: view.acked_room_change_seq,

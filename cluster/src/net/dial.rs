@@ -23,12 +23,10 @@ pub(super) async fn dial_and_run_link(core: Arc<ClusterCore>, address: SocketAdd
         Ok((link, gossip)) => {
             // Register the link before the state machine can emit actions for it.
             core.add_link(link.id, Link::Outbound(link.clone()));
-            core.set_link_for_address(address, link.clone());
-            core.set_link_for_address(link.peer_hello.address, link.clone());
             core.update_state_machine(|node, now| {
                 node.on_outbound_link_up(link.id, address, link.peer_hello.clone(), now);
             });
-            core.link_up_notify.notify_one();
+            core.link_up_tx.send_replace(());
             outbound::run_link_writers(core, link, gossip).await;
         }
         Err(DialError::HelloFailed(HelloError::Rejected(refused))) => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
 
 use super::{ClusterCore, Link, dial};
-use crate::{ClusterEvent, Peer, aligned_timer, proto::Action};
+use crate::{ClusterEvent, Peer, aligned_timer, compat::Capability, proto::Action};
 
 /// Maximum delay of the next tick after an event, or while the state machine has time-dependent
 /// work. When it is idle, the next aligned tick is soon enough.
@@ -71,7 +71,7 @@ fn execute_action(core: &Arc<ClusterCore>, action: Action) {
                     peer_slot,
                     link.id,
                     writer,
-                    link.peer_hello.accepts_extended_streams,
+                    link.peer_hello.supports(Capability::ExtendedStreams),
                 );
                 core.set_link_for_peer_slot(peer_slot, Some(link));
             }

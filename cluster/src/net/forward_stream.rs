@@ -1,7 +1,4 @@
 //! The stream of forwarded frames, at both ends of a link.
-//!
-//! Earlier releases use a unidirectional stream without positions or acknowledgements. Their frames
-//! are lost with the link.
 
 use std::{
     collections::VecDeque,
@@ -22,6 +19,7 @@ use super::{
 };
 use crate::{
     Peer,
+    compat::Capability,
     proto::{Delivery, ReceiveProgress, StreamCursor},
 };
 
@@ -57,7 +55,7 @@ pub(super) async fn write_forwarded_frames(
     core: Arc<ClusterCore>,
     link: Arc<OutboundLink>,
 ) -> io::Result<()> {
-    if !link.peer_hello.accepts_extended_streams {
+    if !link.peer_hello.supports(Capability::ExtendedStreams) {
         let stream = open_stream(&link, FORWARDED_FRAMES_STREAM_KIND, 0).await?;
         return write_queue(&core, &link, stream).await;
     }
@@ -96,7 +94,7 @@ fn take_chunks(core: &ClusterCore, link: &OutboundLink) -> Option<[Option<Bytes>
         return Some([None, None]);
     };
     let (mut position, frames) = (log.take_position(), log.take_chunk());
-    if !link.peer_hello.accepts_extended_streams {
+    if !link.peer_hello.supports(Capability::ExtendedStreams) {
         position = None;
         let seq = log.next_unsent_seq();
         log.acknowledge(seq);
@@ -184,8 +182,8 @@ async fn write_acks(mut stream: SendStream, mut delivered_rx: watch::Receiver<u6
     pending().await
 }
 
-/// Delivers the frames of a peer of an earlier release.
-pub(super) async fn read_legacy_frames(
+/// Delivers the frames of a peer without [`Capability::ExtendedStreams`].
+pub(super) async fn read_unnumbered_frames(
     core: &ClusterCore,
     peer: &Peer,
     mut stream: RecvStream,

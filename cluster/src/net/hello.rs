@@ -8,14 +8,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{Connection, RecvStream, SendStream};
 use tidings_codec::{Decode, Encode};
 
+use crate::compat::Capabilities;
 use crate::proto::{Hello, LinkRejection};
 
 /// Maximum size of an encoded hello.
 const MAX_HELLO_BYTES: usize = 4096;
-
-/// Flags in the byte that may follow the address.
-const COMPRESSED_GOSSIP_FLAG: u8 = 1;
-const EXTENDED_STREAMS_FLAG: u8 = 2;
 
 /// Timeout of the hello exchange that opens a link.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -129,25 +126,19 @@ fn encode_hello(hello: &Hello) -> Bytes {
     bytes.put_length_prefixed::<u16>(hello.node_name.as_bytes());
     bytes.put_u64(hello.generation);
     bytes.put_length_prefixed::<u16>(hello.address.to_string());
-    let flags = (u8::from(hello.accepts_compressed_gossip) * COMPRESSED_GOSSIP_FLAG)
-        | (u8::from(hello.accepts_extended_streams) * EXTENDED_STREAMS_FLAG);
-    if flags != 0 {
-        bytes.put_u8(flags);
-    }
+    bytes.extend(hello.capabilities.encode());
     bytes.freeze()
 }
 
 /// Decodes a hello. Trailing bytes belong to a later version and are ignored.
 fn decode_hello(buf: &mut Bytes) -> Option<Hello> {
-    let has_flag = |rest: &Bytes, flag: u8| rest.first().is_some_and(|flags| flags & flag != 0);
     Some(Hello {
         cluster_name: buf.take_string::<u16>()?,
         protocol_version: buf.try_get_u32().ok()?,
         node_name: buf.take_string::<u16>()?.into(),
         generation: buf.try_get_u64().ok()?,
         address: buf.take_string::<u16>()?.parse().ok()?,
-        accepts_compressed_gossip: has_flag(buf, COMPRESSED_GOSSIP_FLAG),
-        accepts_extended_streams: has_flag(buf, EXTENDED_STREAMS_FLAG),
+        capabilities: Capabilities::decode(buf),
     })
 }
 
@@ -212,8 +203,7 @@ mod tests {
                 node_name: name.into(),
                 generation: 1,
                 address: "10.0.0.1:7946".parse().unwrap(),
-                accepts_compressed_gossip: true,
-                accepts_extended_streams: true,
+                capabilities: Capabilities::OWN,
             }).into())),
             code in any::<u8>(),
         ) {
@@ -232,15 +222,13 @@ mod tests {
             node_name: "gw-1".into(),
             generation: 1_800_000_000_000,
             address: "10.0.0.1:7946".parse().unwrap(),
-            accepts_compressed_gossip: true,
-            accepts_extended_streams: true,
+            capabilities: Capabilities::OWN,
         };
         let mut buf = encode_hello(&hello);
         assert_eq!(decode_hello(&mut buf.clone()).unwrap(), hello);
         let without_flags = buf.len() - 1;
         let earlier_release = decode_hello(&mut buf.slice(..without_flags)).unwrap();
-        assert!(!earlier_release.accepts_compressed_gossip);
-        assert!(!earlier_release.accepts_extended_streams);
+        assert_eq!(earlier_release.capabilities, Capabilities::NONE);
         for len in 0..without_flags {
             assert_eq!(decode_hello(&mut buf.slice(..len)), None);
         }
@@ -278,8 +266,7 @@ mod tests {
             node_name: "gw".into(),
             generation: 258,
             address: holder_address,
-            accepts_compressed_gossip: false,
-            accepts_extended_streams: false,
+            capabilities: Capabilities::NONE,
         };
         let expected = b"\0\x01c\0\0\0\x03\0\x02gw\0\0\0\0\0\0\x01\x02\0\n10.0.0.1:7";
         assert_eq!(&encode_hello(&hello)[..], expected);

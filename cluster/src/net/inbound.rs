@@ -8,7 +8,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use chitchat::{ChitchatMessage, Deserializable};
 use quinn::{Connection, Incoming, RecvStream, SendStream};
 
 use super::{
@@ -69,9 +68,12 @@ async fn handle_connection(core: Arc<ClusterCore>, incoming: Incoming) {
         Err(error) => return reject(&error.to_string()),
     };
     let id = core.next_link_id();
+    // Register the link before the state machine can emit actions for it.
+    core.add_link(id, Link::Inbound(connection.clone()));
     if let Err(refused) =
         core.update_state_machine(|node, now| node.on_inbound_hello(id, theirs.clone(), now))
     {
+        core.remove_link(id);
         // A probe expects to be rejected.
         let is_unexpected = refused != crate::proto::LinkRejection::SelfDial
             && theirs.protocol_version != PROBE_PROTOCOL_VERSION;
@@ -83,7 +85,6 @@ async fn handle_connection(core: Arc<ClusterCore>, incoming: Incoming) {
         let _ = hello::respond_to_hello(send, Err(&refused)).await;
         return;
     }
-    core.add_link(id, Link::Inbound(connection.clone()));
     let own = core.local_hello_message();
     let why = tokio::select! {
         result = hello::respond_to_hello(send, Ok(&own)) => match result {
@@ -178,12 +179,15 @@ async fn read_uni_stream(
     match read_stream_kind(&mut stream).await? {
         CONTROL_STREAM_KIND => read_control_stream(core, id, stream).await,
         FORWARDED_FRAMES_STREAM_KIND => {
-            forward_stream::read_legacy_frames(core, &peer, stream).await
+            forward_stream::read_unnumbered_frames(core, &peer, stream).await
         }
-        GOSSIP_STREAM_KIND => deliver_gossip(core, theirs, read_gossip(stream).await?),
+        GOSSIP_STREAM_KIND => {
+            core.deliver_gossip(theirs, read_gossip(stream).await?)
+                .await
+        }
         COMPRESSED_GOSSIP_STREAM_KIND => {
             let message = gossip_compression::decompress(&read_gossip(stream).await?)?;
-            deliver_gossip(core, theirs, message)
+            core.deliver_gossip(theirs, message).await
         }
         EXTENSION_STREAM_KIND => extension::read_extension_stream(core, &peer.name, stream).await,
         RELAY_STREAM_KIND => relay::read_relay_stream(core, id, &peer.name, stream).await,
@@ -220,21 +224,6 @@ async fn read_control_stream(
 async fn read_gossip(mut stream: RecvStream) -> io::Result<Vec<u8>> {
     let message = stream.read_to_end(MAX_GOSSIP_BYTES).await;
     message.map_err(invalid_data_error)
-}
-
-fn deliver_gossip(core: &ClusterCore, theirs: &Hello, message: Vec<u8>) -> io::Result<()> {
-    let message = core
-        .departed_nodes()
-        .add_departed_to_incoming_digest(theirs.address, message);
-    let message = ChitchatMessage::deserialize(&mut &message[..]).map_err(invalid_data_error)?;
-    if core
-        .incoming_gossip_tx
-        .try_send((theirs.address, message))
-        .is_err()
-    {
-        core.metrics.dropped_gossip_messages.fetch_add(1, Relaxed);
-    }
-    Ok(())
 }
 
 async fn handle_bi_stream(

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quinn::{Connection, SendStream};
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc},
@@ -26,8 +27,9 @@ use super::{
     },
 };
 use crate::{
+    compat::Capability,
     extension::Priority,
-    proto::{Hello, LinkId},
+    proto::{Hello, LinkId, StallDetector},
 };
 
 /// Maximum gossip messages queued for one peer. Further ones are dropped, as a network would.
@@ -50,6 +52,7 @@ pub(crate) struct OutboundLink {
     pub(crate) relay_frame_queue: Arc<SendQueue>,
     /// Queue of gossip messages.
     pub(crate) gossip_tx: mpsc::Sender<Bytes>,
+    pub(super) stall_detector: Mutex<StallDetector>,
     /// Limits concurrent tunnels and proxied requests.
     proxied_client_permits: Arc<Semaphore>,
     /// Notified when the state machine has a control frame for the peer.
@@ -91,6 +94,7 @@ impl OutboundLink {
             extension_queues: extension::ExtensionQueues::default(),
             relay_frame_queue: Arc::new(SendQueue::new(relay::RELAY_QUEUE_BYTES)),
             gossip_tx,
+            stall_detector: Mutex::default(),
             proxied_client_permits: Arc::new(Semaphore::new(MAX_PROXIED_CLIENTS)),
             control_frame_notify: Notify::new(),
             forwarded_write_count: AtomicU64::new(0),
@@ -203,7 +207,7 @@ async fn write_gossip_messages(
     mut gossip: mpsc::Receiver<Bytes>,
 ) -> io::Result<()> {
     while let Some(message) = gossip.recv().await {
-        let is_accepted = link.peer_hello.accepts_compressed_gossip;
+        let is_accepted = link.peer_hello.supports(Capability::CompressedGossip);
         let compressed = is_accepted.then(|| gossip_compression::compress(&message));
         let (kind, message) = match compressed.flatten() {
             Some(compressed) => {

@@ -14,6 +14,7 @@ use super::{
 use crate::{
     ClusterKey, StartError,
     address::{connect_udp_socket, wildcard_address_for},
+    compat::Capabilities,
     identity::{CLUSTER_SERVER_NAME, TlsIdentity},
     proto::{Hello, LinkRejection, PROBE_PROTOCOL_VERSION},
 };
@@ -151,8 +152,7 @@ pub async fn probe_cluster_node(
         node_name: Arc::from(PROBE_NODE_NAME),
         generation: 0,
         address: any,
-        accepts_compressed_gossip: false,
-        accepts_extended_streams: false,
+        capabilities: Capabilities::NONE,
     };
     let response = hello::exchange_hellos(&connection, &own).await;
     if connection

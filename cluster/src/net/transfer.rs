@@ -11,6 +11,7 @@ use super::{
         BULK_REQUEST_STREAM_KIND, BULK_STREAM_PRIORITY, MAX_RESPONSE_BYTES, REQUEST_STREAM_KIND,
     },
 };
+use crate::compat::Capability;
 use crate::extension::Priority;
 
 /// Time without progress after which a transfer fails.
@@ -34,7 +35,9 @@ impl OutboundLink {
             Priority::Bulk => (BULK_STREAM_PRIORITY, BULK_STALL_TIMEOUT),
         };
         let kind = match priority {
-            Priority::Bulk if self.peer_hello.accepts_extended_streams => BULK_REQUEST_STREAM_KIND,
+            Priority::Bulk if self.peer_hello.supports(Capability::ExtendedStreams) => {
+                BULK_REQUEST_STREAM_KIND
+            }
             _ => REQUEST_STREAM_KIND,
         };
         let (mut send, mut receive) = within(limit, self.connection.open_bi()).await?;

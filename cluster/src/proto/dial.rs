@@ -4,6 +4,8 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use tidings_util::backoff::Backoff;
 
+use super::Hello;
+
 /// Upper bounds of the random delays between failed dials.
 const DIAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// Time after gossip's last request at which an address is forgotten, unless it belongs to a peer.
@@ -22,11 +24,18 @@ pub(crate) struct Dialer {
     targets: BTreeMap<SocketAddr, DialTarget>,
 }
 
+/// The node that an address leads to. Several addresses may lead to one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ExpectedNode {
+    pub(crate) name: Arc<str>,
+    /// Once the node advertises another address, its former ones may belong to other nodes.
+    pub(crate) advertised_address: SocketAddr,
+}
+
 /// Dial state of one address.
 #[derive(Debug, Default)]
 pub(crate) struct DialTarget {
-    /// Name of the node expected at the address.
-    expected_node_name: Option<Arc<str>>,
+    expected_node: Option<ExpectedNode>,
     /// Time at which gossip last requested the address.
     dial_requested_at_ms: Option<u64>,
     /// Start of the current series of unsuccessful attempts.
@@ -66,12 +75,12 @@ impl Dialer {
         }
     }
 
-    /// Records that the peer `name` is reachable at `address`.
+    /// Records that the node `name` advertises `address`.
     pub(crate) fn set_peer_address(&mut self, address: SocketAddr, name: &Arc<str>) {
-        let target = self.get_or_insert_target(address);
-        if target.expected_node_name.as_ref() != Some(name) {
-            target.expected_node_name = Some(name.clone());
-        }
+        self.get_or_insert_target(address).expected_node = Some(ExpectedNode {
+            name: name.clone(),
+            advertised_address: address,
+        });
     }
 
     /// Records a failed dial and backs off. Returns `true` for the first of consecutive failures.
@@ -89,10 +98,15 @@ impl Dialer {
         self.get_or_insert_target(address).state = DialState::OwnAddress;
     }
 
-    /// Records that a dial reached the node `name`.
-    pub(crate) fn on_link_up(&mut self, address: SocketAddr, name: &Arc<str>, now_ms: u64) {
+    /// Records that a dial reached the node that sent `hello`.
+    pub(crate) fn on_link_up(&mut self, address: SocketAddr, hello: &Hello, now_ms: u64) {
+        self.set_peer_address(hello.address, &hello.node_name);
+        let node = self
+            .get_or_insert_target(hello.address)
+            .expected_node
+            .clone();
         let target = self.get_or_insert_target(address);
-        target.expected_node_name = Some(name.clone());
+        target.expected_node = node;
         target.state = DialState::Linked(now_ms);
         target.failing_since_ms = None;
     }
@@ -127,25 +141,27 @@ impl Dialer {
 
     /// Returns the addresses to dial now, and marks them as being dialed.
     ///
-    /// `is_linked` tests whether a node name has a link, and `is_peer` whether an address belongs
+    /// `is_linked` tests whether a node has a link, and `is_peer` whether an address belongs
     /// to a peer.
     pub(crate) fn start_due_dials(
         &mut self,
         now_ms: u64,
-        is_linked: impl Fn(&str) -> bool,
+        is_linked: impl Fn(&ExpectedNode) -> bool,
         is_peer: impl Fn(SocketAddr) -> bool,
     ) -> Vec<SocketAddr> {
         let mut due_addresses = Vec::new();
+        // A node is dialed at one address at a time. Of two links, each end might close a different one.
+        let dialing = self
+            .targets
+            .values()
+            .filter(|it| matches!(it.state, DialState::Dialing(_)) && !it.is_due(now_ms));
+        let mut dialed_nodes: Vec<_> = dialing.filter_map(|it| it.expected_node.clone()).collect();
         for (address, target) in &mut self.targets {
-            let is_due = match target.state {
-                DialState::ReadyToDial => true,
-                DialState::Backoff(until_ms) => until_ms <= now_ms,
-                DialState::Dialing(since_ms) => now_ms >= since_ms + DIAL_TIMEOUT_MS,
-                DialState::Linked(_) | DialState::OwnAddress => false,
-            };
             let is_needed = target.is_recently_requested(now_ms) || is_peer(*address);
-            let is_reached = target.expected_node_name.as_deref().is_some_and(&is_linked);
-            if is_due && is_needed && !is_reached {
+            let node = target.expected_node.as_ref();
+            let is_redundant = || node.is_some_and(|it| is_linked(it) || dialed_nodes.contains(it));
+            if target.is_due(now_ms) && is_needed && !is_redundant() {
+                dialed_nodes.extend(node.cloned());
                 target.state = DialState::Dialing(now_ms);
                 target.failing_since_ms.get_or_insert(now_ms);
                 due_addresses.push(*address);
@@ -154,13 +170,13 @@ impl Dialer {
         due_addresses
     }
 
-    /// Returns the time at which the earliest backoff ends.
-    pub(crate) fn next_retry_at_ms(&self) -> Option<u64> {
+    /// Returns the time at which the next backoff ends.
+    pub(crate) fn next_retry_at_ms(&self, now_ms: u64) -> Option<u64> {
         let due = self
             .targets
             .values()
             .filter_map(|target| match target.state {
-                DialState::Backoff(until_ms) => Some(until_ms),
+                DialState::Backoff(until_ms) if until_ms > now_ms => Some(until_ms),
                 _ => None,
             });
         due.min()
@@ -180,13 +196,20 @@ impl Dialer {
         })
     }
 
-    /// Returns whether every requested address has a link or is this node's own.
-    pub(crate) fn are_all_targets_linked(&self, now_ms: u64) -> bool {
+    /// Returns whether every requested address leads to a linked node or to this one.
+    pub(crate) fn are_all_targets_linked(
+        &self,
+        now_ms: u64,
+        is_linked: impl Fn(&ExpectedNode) -> bool,
+    ) -> bool {
         let mut requested = self
             .targets
             .values()
             .filter(|it| it.is_recently_requested(now_ms));
-        requested.all(|target| matches!(target.state, DialState::Linked(_) | DialState::OwnAddress))
+        requested.all(|target| {
+            target.state == DialState::OwnAddress
+                || target.expected_node.as_ref().is_some_and(&is_linked)
+        })
     }
 
     fn get_or_insert_target(&mut self, address: SocketAddr) -> &mut DialTarget {
@@ -195,6 +218,15 @@ impl Dialer {
 }
 
 impl DialTarget {
+    fn is_due(&self, now_ms: u64) -> bool {
+        match self.state {
+            DialState::ReadyToDial => true,
+            DialState::Backoff(until_ms) => until_ms <= now_ms,
+            DialState::Dialing(since_ms) => now_ms >= since_ms + DIAL_TIMEOUT_MS,
+            DialState::Linked(_) | DialState::OwnAddress => false,
+        }
+    }
+
     fn is_recently_requested(&self, now_ms: u64) -> bool {
         self.dial_requested_at_ms
             .is_some_and(|requested_at_ms| now_ms < requested_at_ms + DIAL_TARGET_TTL_MS)

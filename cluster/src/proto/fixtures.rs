@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use super::{GossipMember, Hello, NodeLifecycle, NodeSettings, PROTOCOL_VERSION};
+use crate::compat::Capabilities;
 
 pub(crate) fn test_address(port: u16) -> SocketAddr {
     ([10, 0, 0, 1], port).into()
@@ -27,8 +28,7 @@ pub(crate) fn test_hello(name: &str, generation: u64, port: u16) -> Hello {
         node_name: name.into(),
         generation,
         address: test_address(port),
-        accepts_compressed_gossip: true,
-        accepts_extended_streams: true,
+        capabilities: Capabilities::OWN,
     }
 }
 

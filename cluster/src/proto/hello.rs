@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use crate::compat::{Capabilities, Capability};
+
 /// Version of the protocol between nodes. Nodes with different versions do not link.
 pub const PROTOCOL_VERSION: u32 = 1;
 
@@ -23,11 +25,14 @@ pub(crate) struct Hello {
     pub generation: u64,
     /// The node's advertised address, which may differ from the link's source address.
     pub address: SocketAddr,
-    /// Whether the node reads compressed gossip, which earlier releases do not.
-    pub accepts_compressed_gossip: bool,
-    /// Whether the node reads streams of resumable frames and of bulk requests, which earlier
-    /// releases do not.
-    pub accepts_extended_streams: bool,
+    pub capabilities: Capabilities,
+}
+
+impl Hello {
+    /// Returns whether the node that sent this hello has a capability.
+    pub(crate) fn supports(&self, capability: Capability) -> bool {
+        self.capabilities.contains(capability)
+    }
 }
 
 /// Reason why a node rejects a link.

@@ -2,6 +2,7 @@
 
 mod events;
 mod frames;
+mod gossip;
 mod links;
 mod pause;
 mod reconcile;
@@ -20,6 +21,8 @@ use super::rules::EnabledRules;
 use super::{
     Action, AmountWithTtl, Hello, NodeLifecycle, PROTOCOL_VERSION, RoomInterestSummary, RoomKey,
 };
+use crate::compat::Capabilities;
+pub use gossip::GossipFault;
 use links::{ConfigConflict, InboundLinkState, OutboundLinkState};
 
 /// Maximum interval at which the I/O layer calls [`Node::tick`].
@@ -162,8 +165,7 @@ impl Node {
             node_name: self.settings.name.clone(),
             generation: self.settings.generation,
             address: self.settings.address,
-            accepts_compressed_gossip: true,
-            accepts_extended_streams: true,
+            capabilities: Capabilities::OWN,
         }
     }
 

@@ -87,6 +87,8 @@ pub(super) struct SimWorld {
     failure_detection_timeout_ms: u64,
     /// Percentage of the randomly drawn faults that are injected.
     fault_injection_percent: u64,
+    /// Whether the seeds lead to each node by two addresses, as names with A and AAAA records do.
+    has_two_addresses_per_seed: bool,
     have_faults_stopped: bool,
     pub(super) stats: SimStats,
 }
@@ -115,6 +117,7 @@ impl SimWorld {
             max_network_delay_ms: *rng.pick(&[2, 20, 200]),
             failure_detection_timeout_ms: 1500 + rng.next_below(2000),
             fault_injection_percent: *rng.pick(&[50, 25, 10]),
+            has_two_addresses_per_seed: rng.true_with_percent_chance(30),
             have_faults_stopped: false,
             stats: SimStats::default(),
             rng,
@@ -132,6 +135,24 @@ impl SimWorld {
     pub(super) fn run(&mut self) -> CheckResult {
         let faults_end_ms = self.now_ms + FAULT_PHASE_MS;
         self.run_until(faults_end_ms)?;
+        self.stop_faults_and_converge()
+    }
+
+    /// Makes a host of a converged cluster undialable. Checks that the others consider it dead
+    /// throughout, that only the host reports a fault, and that it returns afterwards.
+    pub(super) fn run_with_undialable_host(&mut self) -> CheckResult {
+        self.stop_faults_and_converge()?;
+        let victim = self.rng.next_below(self.hosts.len() as u64) as usize;
+        self.make_undialable(victim, 120_000);
+        self.run_until(self.now_ms + 40_000)?;
+        while self.now_ms < self.hosts[victim].undialable_until_ms {
+            self.check_only_host_is_excluded(victim)?;
+            self.run_until(self.now_ms + 250)?;
+        }
+        self.stop_faults_and_converge()
+    }
+
+    fn stop_faults_and_converge(&mut self) -> CheckResult {
         self.stop_faults()?;
         let deadline_ms = self.now_ms + CONVERGENCE_TIMEOUT_MS;
         while let Err(why) = self.check_converged() {

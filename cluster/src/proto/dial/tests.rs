@@ -1,5 +1,5 @@
 use super::*;
-use crate::proto::fixtures::test_address;
+use crate::proto::fixtures::{test_address, test_hello};
 
 fn start_dials_and_list_ports(
     dialer: &mut Dialer,
@@ -7,7 +7,7 @@ fn start_dials_and_list_ports(
     linked: &[&str],
     peers: &[u16],
 ) -> Vec<u16> {
-    let is_linked = |name: &str| linked.contains(&name);
+    let is_linked = |node: &ExpectedNode| linked.contains(&&*node.name);
     let is_peer = |address: SocketAddr| peers.contains(&address.port());
     let due = dialer.start_due_dials(now_ms, is_linked, is_peer);
     due.iter().map(SocketAddr::port).collect()
@@ -29,7 +29,7 @@ fn backoff_doubles_up_to_two_seconds() {
             "a dial is in flight"
         );
         dialer.on_dial_failed(test_address(1), now_ms, 0);
-        let next_ms = dialer.next_retry_at_ms().unwrap();
+        let next_ms = dialer.next_retry_at_ms(0).unwrap();
         assert!(start_dials_and_list_ports(&mut dialer, next_ms - 1, &[], &[]).is_empty());
         delays.push(next_ms - now_ms);
         now_ms = next_ms;
@@ -60,16 +60,16 @@ fn stable_link_resets_backoff() {
         dialer.set_peer_address(test_address(1), &name);
         dialer.on_dial_failed(test_address(1), 0, 0);
     }
-    dialer.on_link_up(test_address(1), &name, 0);
+    dialer.on_link_up(test_address(1), &test_hello("a", 1, 1), 0);
     dialer.on_link_down(test_address(1), 10, 0);
     assert_eq!(
-        dialer.next_retry_at_ms(),
+        dialer.next_retry_at_ms(0),
         Some(1010),
         "a short-lived link keeps the backoff"
     );
-    dialer.on_link_up(test_address(1), &name, 10);
+    dialer.on_link_up(test_address(1), &test_hello("a", 1, 1), 10);
     dialer.on_link_down(test_address(1), 2010, 0);
-    assert_eq!(dialer.next_retry_at_ms(), Some(2060));
+    assert_eq!(dialer.next_retry_at_ms(0), Some(2060));
 }
 
 #[test]

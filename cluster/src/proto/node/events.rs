@@ -66,7 +66,7 @@ impl Node {
             });
         }
         self.recompute_derived_state(now_ms);
-        let due = self.dialer.next_retry_at_ms().into_iter();
+        let due = self.dialer.next_retry_at_ms(now_ms).into_iter();
         let round_deadline = self
             .announcement_rounds
             .blocked_until_ms(self.acked_join_seq(), now_ms);

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use super::Node;
+use crate::proto::dial::ExpectedNode;
 use crate::proto::interest::feed::RoomInterestFeed;
 use crate::proto::interest::view::PeerRoomInterest;
 use crate::proto::rules::Rule;
@@ -30,6 +31,8 @@ pub(super) struct OutboundLinkState {
     pub(super) is_writer_awake: bool,
     /// Whether a counter frame goes before a room frame next time. The two kinds alternate.
     pub(super) is_counter_frame_next: bool,
+    /// Time at which the peer last answered this node's gossip, or else at which the link came up.
+    pub(super) gossip_answered_at_ms: u64,
     /// The peer's bit position in peer masks, once it has one.
     pub(super) peer_slot: Option<u8>,
 }
@@ -49,6 +52,12 @@ pub(super) struct InboundLinkState {
     pub(super) synced_peer_bit: u64,
     /// Whether the link is lost but retained, which happens only when a simulation disables a rule.
     pub(super) is_lost: bool,
+}
+
+impl OutboundLinkState {
+    pub(super) fn leads_to(&self, node: &ExpectedNode) -> bool {
+        self.peer_hello.address == node.advertised_address && self.peer_hello.node_name == node.name
+    }
 }
 
 impl InboundLinkState {
@@ -127,8 +136,7 @@ impl Node {
             }
         } else {
             self.detect_peer_restart(&peer_hello, now_ms);
-            self.dialer
-                .on_link_up(address, &peer_hello.node_name, now_ms);
+            self.dialer.on_link_up(address, &peer_hello, now_ms);
             // Any earlier conflict with that node is resolved.
             self.config_conflicts.retain(|it| it.address != address);
             if self.has_outbound_link_to(&peer_hello.node_name) {
@@ -147,6 +155,7 @@ impl Node {
                     last_sent_ack: None,
                     is_writer_awake: false,
                     is_counter_frame_next: false,
+                    gossip_answered_at_ms: now_ms,
                     peer_slot: None,
                 });
             }

@@ -244,7 +244,9 @@ impl Node {
     fn may_still_find_running_cluster(&self, now_ms: u64) -> bool {
         let mut peers = self.members.peers();
         let is_pending = self.outbound_links.iter().any(|it| it.peer_slot.is_none())
-            || !self.dialer.are_all_targets_linked(now_ms);
+            || !self.dialer.are_all_targets_linked(now_ms, |node| {
+                self.outbound_links.iter().any(|it| it.leads_to(node))
+            });
         !self.settings.may_start_alone
             && peers.all(|(_, peer)| peer.lifecycle == NodeLifecycle::Joining)
             && is_pending
@@ -288,7 +290,7 @@ impl Node {
         }
         let is_peer = |address| missing.contains(&address);
         let outbound = &self.outbound_links;
-        let is_linked = |name: &str| outbound.iter().any(|it| *it.peer_hello.node_name == *name);
+        let is_linked = |node: &_| outbound.iter().any(|it| it.leads_to(node));
         for address in self.dialer.start_due_dials(now_ms, is_linked, is_peer) {
             self.actions.push(Action::Dial { address });
         }

@@ -25,6 +25,8 @@ pub(crate) struct PeerSnapshot {
     pub is_alive: bool,
     pub has_outbound_link: bool,
     pub has_inbound_link: bool,
+    /// Time at which the node last answered gossip, or else at which the link to it came up.
+    pub gossip_answered_at_ms: Option<u64>,
     /// Whether the node's rooms are known exactly. If not, the events of all rooms are forwarded to
     /// it.
     pub are_rooms_synced: bool,
@@ -106,6 +108,7 @@ impl Node {
                     is_alive: peer_mask_bit_index.is_some(),
                     has_outbound_link: outbound.is_some(),
                     has_inbound_link: inbound.is_some(),
+                    gossip_answered_at_ms: outbound.map(|it| it.gossip_answered_at_ms),
                     are_rooms_synced: view.is_some_and(|view| view.is_synced()),
                     room_count: view.map_or(0, |view| view.len()),
                     applied_room_change_seq: view.map_or(0, |view| view.last_applied_change_seq()),

@@ -6,10 +6,12 @@ use bytes::Bytes;
 
 use super::host::Process;
 use super::{CheckResult, SimWorld};
-use crate::proto::{NodeLifecycle, RoomKey};
+use crate::proto::{GossipFault, NodeLifecycle, RoomKey};
 
 /// Upper bound of the time that a count takes to propagate.
 const MAX_COUNT_PROPAGATION_MS: u64 = 4000;
+/// Time within which each node must have answered the gossip of each other.
+const MAX_GOSSIP_AGE_MS: u64 = 12_000;
 
 impl SimWorld {
     /// Stops all faults: heals partitions, resumes or restarts processes, and replaces draining
@@ -21,6 +23,7 @@ impl SimWorld {
         // Random choice of gossip targets alone must not make a node look dead.
         self.failure_detection_timeout_ms = 8000;
         for host in 0..self.hosts.len() {
+            self.hosts[host].undialable_until_ms = 0;
             if let Some(boot) = self.process_and_clock(host).map(|it| it.0.boot_id) {
                 self.resume_process(host, boot)?;
             }
@@ -70,6 +73,30 @@ impl SimWorld {
         Ok(())
     }
 
+    /// Checks that all hosts but `excluded` are each other's only peers, and that only `excluded`
+    /// reports that it cannot be dialed.
+    pub(super) fn check_only_host_is_excluded(&self, excluded: usize) -> CheckResult {
+        for host in 0..self.hosts.len() {
+            let process = self.running_process(host)?;
+            let faults = process
+                .node
+                .gossip_faults(self.now_ms - process.clock_origin_ms);
+            let peers = &process.peer_names_by_slot;
+            let is_right = match host == excluded {
+                true => {
+                    peers.is_empty() && faults.iter().any(|it| it.1 == GossipFault::NotDialable)
+                }
+                false => peers.len() + 2 == self.hosts.len() && faults.is_empty(),
+            };
+            if !is_right {
+                return Err(format!(
+                    "host{host} has the peers {peers:?} and the faults {faults:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     fn running_process(&self, host: usize) -> Result<&Process, String> {
         let process = self.hosts[host].process.as_ref();
         process.ok_or_else(|| format!("host{host} is not running"))
@@ -86,6 +113,14 @@ impl SimWorld {
             .peer_snapshots()
             .into_iter()
             .find(|peer| peer.peer_mask_bit_index == Some(slot));
+        let answered_at_ms = peer.as_ref().and_then(|it| it.gossip_answered_at_ms);
+        if answered_at_ms
+            .is_none_or(|it| here.clock_origin_ms + it + MAX_GOSSIP_AGE_MS < self.now_ms)
+        {
+            return Err(format!(
+                "host{other} does not answer the gossip of host{host}"
+            ));
+        }
         if peer.is_none_or(|peer| peer.lifecycle != NodeLifecycle::Ready) {
             return Err(format!("host{host} does not see that host{other} is ready"));
         }

@@ -1,10 +1,13 @@
 //! Simulated gossip: heartbeats over the links, with a separate view in each process.
+//!
+//! As in chitchat (`process_message` in its `lib.rs`), a `Syn` has only heartbeats, and states follow
+//! in the `SynAck` and the `Ack`.
 
-use std::sync::Arc;
+use std::{net::SocketAddr, sync::Arc};
 
-use super::host::address;
+use super::host::{address, second_address};
 use super::{CheckResult, Event, SimWorld};
-use crate::proto::{GossipMember, NodeLifecycle, RoomInterestSummary};
+use crate::proto::{GossipMember, Hello, NodeLifecycle, RoomInterestSummary};
 
 const GOSSIP_INTERVAL_MS: u64 = 250;
 
@@ -23,8 +26,21 @@ pub(super) struct GossipEntry {
     presumed_dead_until_ms: u64,
 }
 
-/// A process's complete gossip state, as sent to others.
-pub(super) type GossipMessage = Arc<Vec<((usize, u64), GossipEntry)>>;
+/// The step of an exchange that a message belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Syn,
+    SynAck,
+    Ack,
+}
+
+/// A process's complete gossip state. The step determines which parts the receiver takes.
+#[derive(Clone, Debug)]
+pub(super) struct GossipMessage {
+    sender: Hello,
+    step: Step,
+    entries: Vec<((usize, u64), GossipEntry)>,
+}
 
 impl GossipEntry {
     pub(super) fn new(now_ms: u64) -> Self {
@@ -34,13 +50,13 @@ impl GossipEntry {
         }
     }
 
-    fn merge(&mut self, message: &Self, now_ms: u64) {
-        if message.version > self.version {
+    fn merge(&mut self, message: &Self, step: Step, now_ms: u64) {
+        if step != Step::Syn && message.version > self.version {
             self.lifecycle = message.lifecycle;
             self.interest_summary = message.interest_summary;
             self.version = message.version;
         }
-        if message.heartbeat_counter > self.heartbeat_counter {
+        if step != Step::Ack && message.heartbeat_counter > self.heartbeat_counter {
             self.heartbeat_counter = message.heartbeat_counter;
             self.heartbeats_received += 1;
             self.last_heartbeat_at_ms = now_ms;
@@ -53,49 +69,52 @@ impl SimWorld {
         let hosts = self.hosts.len() as u64;
         let any = [self.rng.next_below(hosts), self.rng.next_below(hosts)];
         let seed = self.rng.next_below(2) as usize;
-        let Some((process, _)) = self.process_with_boot_id(host, boot) else {
+        let second_seed = self
+            .has_two_addresses_per_seed
+            .then(|| second_address(seed));
+        let Some((process, now_ms)) = self.process_with_boot_id(host, boot) else {
             return Ok(());
         };
         if let Some(own) = process.gossip_entries.get_mut(&(host, process.generation)) {
             own.heartbeat_counter += 1;
         }
-        let message = process
-            .gossip_entries
-            .iter()
-            .map(|(who, entry)| (*who, entry.clone()));
-        let message: GossipMessage = Arc::new(message.collect());
         // Gossip with two known nodes, dead or alive, and with one of the seeds (the first two
         // hosts).
-        let is_known = |to: &usize| *to != host && message.iter().any(|(who, _)| who.0 == *to);
+        let is_known =
+            |to: &usize| *to != host && process.gossip_entries.keys().any(|who| who.0 == *to);
         let known = any.map(|to| to as usize).into_iter().filter(is_known);
-        for to in known.chain([seed]) {
-            self.send_gossip(host, to, &message)?;
+        let mut targets: Vec<_> = known
+            .chain([seed])
+            .map(address)
+            .chain(second_seed)
+            .collect();
+        targets.extend(process.node.overdue_gossip_addresses(now_ms));
+        for to in targets {
+            self.send_gossip(host, to, Step::Syn)?;
         }
         self.schedule_event(GOSSIP_INTERVAL_MS, Event::GossipRound(host, boot));
         self.update_membership_view(host)
     }
 
-    fn send_gossip(&mut self, host: usize, to: usize, message: &GossipMessage) -> CheckResult {
-        let mut links = self.links.values();
-        let wire = links.find(|it| {
-            it.dialer_host_and_boot.0 == host
-                && it.target_host_and_boot.0 == to
-                && it.is_up_at_dialer
-        });
-        let Some(wire) = wire else {
-            if let Some((process, now_ms)) = self.process_and_clock(host) {
-                process.node.request_dial(address(to), now_ms);
-            }
+    fn send_gossip(&mut self, host: usize, to: SocketAddr, step: Step) -> CheckResult {
+        let Some((process, now_ms)) = self.process_and_clock(host) else {
+            return Ok(());
+        };
+        let Some(link) = process.node.route_gossip(to, now_ms) else {
             return self.run_actions(host);
         };
-        let (is_up, boot) = (
-            wire.is_up_at_target && !wire.is_broken,
-            wire.target_host_and_boot.1,
-        );
-        if is_up && self.can_reach(host, to) {
-            let (delay, message) = (self.random_network_delay_ms(), message.clone());
-            let host = to;
-            self.schedule_event(delay, Event::GossipArrived(host, boot, message));
+        let entries = process.gossip_entries.iter();
+        let message = GossipMessage {
+            sender: process.node.local_hello_message(),
+            step,
+            entries: entries.map(|(who, entry)| (*who, entry.clone())).collect(),
+        };
+        let wire = self.links.get(&link).filter(|it| it.is_up_at_dialer);
+        let wire = wire.ok_or_else(|| format!("host{host} routes gossip over a closed link"))?;
+        let (target, boot) = wire.target_host_and_boot;
+        if wire.is_up_at_target && !wire.is_broken && self.can_reach(host, target) {
+            let delay = self.random_network_delay_ms();
+            self.schedule_event(delay, Event::GossipArrived(target, boot, message));
         }
         Ok(())
     }
@@ -106,16 +125,38 @@ impl SimWorld {
         boot: u64,
         message: &GossipMessage,
     ) -> CheckResult {
-        let world_ms = self.now_ms;
-        let Some((process, _)) = self.process_with_boot_id(host, boot) else {
+        let (world_ms, from) = (self.now_ms, message.sender.address);
+        let Some((process, now_ms)) = self.process_with_boot_id(host, boot) else {
             return Ok(());
         };
+        if process
+            .node
+            .route_gossip_answer(&message.sender, now_ms)
+            .is_none()
+        {
+            return self.run_actions(host);
+        }
         let own = (host, process.generation);
-        for (who, gossip_update) in message.iter().filter(|(who, _)| *who != own) {
-            let known = process.gossip_entries.entry(*who);
-            known
-                .or_insert_with(|| GossipEntry::new(world_ms))
-                .merge(gossip_update, world_ms);
+        let mut is_sender_behind = message.entries.len() < process.gossip_entries.len();
+        for (who, theirs) in &message.entries {
+            let known = process
+                .gossip_entries
+                .entry(*who)
+                .or_insert_with(|| GossipEntry::new(world_ms));
+            is_sender_behind |= theirs.version < known.version;
+            if *who != own {
+                known.merge(theirs, message.step, world_ms);
+            }
+        }
+        match message.step {
+            Step::Syn => self.send_gossip(host, from, Step::SynAck)?,
+            Step::SynAck => {
+                process.node.on_gossip_answered(from, now_ms);
+                if is_sender_behind {
+                    self.send_gossip(host, from, Step::Ack)?;
+                }
+            }
+            Step::Ack => {}
         }
         self.update_membership_view(host)
     }
@@ -146,7 +187,10 @@ impl SimWorld {
                 && world_ms >= entry.presumed_dead_until_ms,
             room_interest_summary: entry.interest_summary,
         });
-        let view: Vec<GossipMember> = view.collect();
+        let mut view: Vec<GossipMember> = view.collect();
+        process
+            .node
+            .excuse_silence_after_pause(&mut view, |_| false, now_ms);
         if view != process.last_membership_view {
             process.last_membership_view.clone_from(&view);
             process.node.on_gossip(view, now_ms, random);

@@ -23,6 +23,8 @@ pub(super) struct Host {
     pub(super) clock_offset_ms: u64,
     pub(super) process: Option<Process>,
     pub(super) is_paused: bool,
+    /// Time until which the host can dial but cannot be dialed.
+    pub(super) undialable_until_ms: u64,
     /// Events that arrived while the process was paused.
     pub(super) events_while_paused: Vec<Event>,
     /// The application's counts with their expiry times; they survive restarts.
@@ -34,7 +36,7 @@ pub(super) struct Process {
     pub(super) boot_id: u64,
     pub(super) generation: u64,
     /// World time at which the process's clock showed 0.
-    clock_origin_ms: u64,
+    pub(super) clock_origin_ms: u64,
     /// Gossip state of all nodes, including this one, by host and generation.
     pub(super) gossip_entries: BTreeMap<(usize, u64), GossipEntry>,
     /// The gossip membership view that was last passed to the node.
@@ -61,6 +63,7 @@ impl Host {
             clock_offset_ms: 500_000,
             process: None,
             is_paused: false,
+            undialable_until_ms: 0,
             events_while_paused: Vec::new(),
             counts_by_key: BTreeMap::new(),
         }
@@ -69,6 +72,11 @@ impl Host {
 
 pub(super) fn address(host: usize) -> SocketAddr {
     (Ipv4Addr::new(10, 0, 0, 1 + host as u8), 7946).into()
+}
+
+/// Returns a further address of a host, which it does not advertise.
+pub(super) fn second_address(host: usize) -> SocketAddr {
+    (Ipv4Addr::new(10, 0, 1, 1 + host as u8), 7946).into()
 }
 
 impl Process {

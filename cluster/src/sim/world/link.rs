@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use super::host::address;
+use super::host::{address, second_address};
 use super::{CheckResult, Event, FrameFaultMode, SimWorld};
 use crate::proto::{ControlFrame, Hello, LinkId, LinkRejection, RoomInterestChange, RoomKey};
 
@@ -16,6 +16,7 @@ pub(super) struct SimLink {
     pub(super) dialer_host_and_boot: (usize, u64),
     /// Host and boot number of the target. The boot number is 0 until the dial arrives.
     pub(super) target_host_and_boot: (usize, u64),
+    uses_second_address: bool,
     frames_in_flight: VecDeque<ControlFrame>,
     /// Arrival time of the last frame in flight.
     last_frame_arrival_at_ms: u64,
@@ -42,7 +43,8 @@ pub(super) enum DialResult {
 
 impl SimWorld {
     pub(super) fn begin_dial(&mut self, host: usize, to: SocketAddr) {
-        let target = (0..self.hosts.len()).find(|host| address(*host) == to);
+        let target = (0..self.hosts.len())
+            .find(|host| [address(*host), second_address(*host)].contains(&to));
         let Some((target, boot)) = target.zip(self.process_and_clock(host).map(|it| it.0.boot_id))
         else {
             return;
@@ -52,6 +54,7 @@ impl SimWorld {
         let wire = SimLink {
             dialer_host_and_boot: (host, boot),
             target_host_and_boot: (target, 0),
+            uses_second_address: to != address(target),
             idle_timeout_ms: 1000 + self.rng.next_below(5000),
             ..SimLink::default()
         };
@@ -65,6 +68,7 @@ impl SimWorld {
         if self.can_reach(host, target)
             && self.can_reach(target, host)
             && !self.hosts[target].is_paused
+            && self.now_ms >= self.hosts[target].undialable_until_ms
         {
             self.schedule_event(delay, Event::DialArrived(link));
         } else {
@@ -115,10 +119,11 @@ impl SimWorld {
         };
         wire.is_dial_complete = true;
         wire.is_up_at_dialer = matches!(answer, DialResult::Connected(_));
-        let ((host, boot), to) = (
-            wire.dialer_host_and_boot,
-            address(wire.target_host_and_boot.0),
-        );
+        let (host, boot) = wire.dialer_host_and_boot;
+        let to = match wire.uses_second_address {
+            true => second_address(wire.target_host_and_boot.0),
+            false => address(wire.target_host_and_boot.0),
+        };
         let is_up = wire.is_up_at_dialer;
         if let Some((process, now_ms)) = self.process_with_boot_id(host, boot) {
             match answer {

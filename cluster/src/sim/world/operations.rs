@@ -32,6 +32,10 @@ impl SimWorld {
             920..940 => self.pause_process(host),
             940..960 => self.kill_process(host),
             960..965 => self.drain_host(host)?,
+            965..980 => {
+                let duration_ms = self.rng.next_below(8000);
+                self.make_undialable(host, duration_ms);
+            }
             _ => self.jump_wall_clock(host),
         }
         self.check_invariants(host)?;
@@ -129,6 +133,16 @@ impl SimWorld {
                     self.partitioned_host_pairs.insert(route);
                     self.schedule_event(duration_ms, Event::HealPartition(route.0, route.1));
                 }
+            }
+        }
+    }
+
+    /// Breaks the links to a host, and lets dials to it time out. Its own links keep working.
+    pub(super) fn make_undialable(&mut self, host: usize, duration_ms: u64) {
+        self.hosts[host].undialable_until_ms = self.now_ms + duration_ms;
+        for link in self.links_of_host(host) {
+            if self.links[&link].target_host_and_boot.0 == host {
+                self.break_link(link);
             }
         }
     }
