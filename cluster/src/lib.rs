@@ -54,6 +54,8 @@ mod seeds;
 #[cfg(test)]
 mod sim;
 mod status;
+#[cfg(test)]
+mod tests;
 
 use std::{future::Future, io, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
@@ -142,8 +144,11 @@ pub struct Peer {
 pub enum ClusterEvent {
     /// A peer has joined.
     PeerUp(Peer),
-    /// A peer has left or failed.
+    /// A peer has left or failed. Frames are still queued for it until it expires.
     PeerDown(Arc<str>),
+    /// Frames are no longer queued for a peer that is down, because it has left or its grace period
+    /// is over. Not sent if a peer of that name comes up first.
+    PeerExpired(Arc<str>),
     /// All ready peers have acknowledged this node's room joins up to this sequence number.
     AckedJoinSeqChanged(u64),
     /// The other nodes' share of a cluster-wide counter has changed.
@@ -186,6 +191,28 @@ pub trait ApplicationCallbacks: Send + Sync + 'static {
 
     /// Called for each cluster event. Must not block.
     fn on_event(&self, event: ClusterEvent);
+}
+
+/// No application: frames and events are ignored, and responses are empty.
+impl ApplicationCallbacks for () {
+    fn deliver_frames<'a>(&'a self, _: &'a Peer, _: Vec<Bytes>) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
+
+    fn handle_request<'a>(&'a self, _: &'a Peer, _: Bytes) -> BoxFuture<'a, Bytes> {
+        Box::pin(async { Bytes::new() })
+    }
+
+    fn serve_tunneled_client<'a>(
+        &'a self,
+        _: &'a Peer,
+        _: Bytes,
+        _: ClientTunnel,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
+
+    fn on_event(&self, _: ClusterEvent) {}
 }
 
 /// Results of a request sent to several peers.

@@ -14,6 +14,8 @@ const ACTIVE_TICK_INTERVAL_MS: u64 = 100;
 /// Ticks the state machine and executes its actions until the cluster stops.
 pub(crate) async fn run(core: Arc<ClusterCore>) {
     let mut due = Instant::now();
+    // The peers that are down and have not expired.
+    let mut silent_peers: Vec<Arc<str>> = Vec::new();
     loop {
         if Instant::now() >= due {
             let (now, random) = (core.uptime_ms(), super::random_u64());
@@ -26,7 +28,17 @@ pub(crate) async fn run(core: Arc<ClusterCore>) {
         }
         let actions = core.state_machine().take_actions();
         for action in actions {
+            match &action {
+                Action::PeerUp { name, .. } => silent_peers.retain(|it| it != name),
+                Action::PeerDown { name, .. } => silent_peers.push(name.clone()),
+                _ => {}
+            }
             execute_action(&core, action);
+        }
+        for name in silent_peers.extract_if(.., |name| {
+            core.forward_queues.read().mask_of_peer(name) == 0
+        }) {
+            core.app_callbacks.on_event(ClusterEvent::PeerExpired(name));
         }
         // All branches are cancel-safe: missed actions are picked up in the next iteration.
         tokio::select! {

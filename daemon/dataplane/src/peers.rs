@@ -4,6 +4,8 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `table` | what is known about each live or silent peer |
+//! | `capabilities` | PURE: the parts of the protocol that a release may lack |
 //! | `frame` | PURE: wire format of a forwarded emit |
 //! | `commits` | PURE: recoverable events that peers must deliver before the next command |
 //! | `flush` | waits until peers have applied what was forwarded |
@@ -15,6 +17,7 @@
 //! | `server_directory` | the linked servers of all nodes |
 //! | `sequence` | numbers what is sent to linked servers |
 
+pub(crate) mod capabilities;
 pub(crate) mod changed_values;
 mod clock;
 mod commits;
@@ -25,9 +28,9 @@ pub(crate) mod frame;
 pub(crate) mod room_classes;
 pub mod sequence;
 pub mod server_directory;
+mod table;
 
 use std::{
-    collections::HashMap,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -48,18 +51,17 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    cursor::room,
-    ids::{NodeBootHash, NodeNameHash, node_boot_hash, node_name_hash},
-};
+use crate::{cursor::room, ids::NodeBootHash};
+use capabilities::{Capability, Support};
 pub use clock::ClusterClock;
 use commits::UnsentCommits;
 use first_members::LatestValueFetchQueue;
 pub(crate) use first_members::NamespacedRoom;
 pub(crate) use forward::ForwardOptions;
-use room_classes::{PeerRoomClasses, RoomPattern};
+use room_classes::RoomPattern;
 use sequence::Sequencer;
 use server_directory::ServerDirectory;
+use table::PeerTable;
 
 /// Maximum time that a client waits for peers to acknowledge its rooms. A healthy peer takes
 /// milliseconds; gossip detects a dead or partitioned one within twice this time.
@@ -70,9 +72,7 @@ pub(crate) const ROOM_ANNOUNCEMENT_ACK_TIMEOUT: Duration = Duration::from_secs(1
 pub struct Peers {
     /// Set once at startup, if clustering is enabled.
     cluster: OnceLock<Cluster>,
-    live_peers: RwLock<LivePeers>,
-    /// Locked after `live_peers`.
-    room_classes: RwLock<PeerRoomClasses>,
+    table: RwLock<PeerTable>,
     /// Orders conflated values and hook events across nodes.
     pub clock: ClusterClock,
     /// The linked servers of all nodes.
@@ -88,31 +88,6 @@ pub struct Peers {
     notify_room_announcement_acked: Notify,
     /// Number of replies sent to clients before all peers had acknowledged their rooms.
     announcement_ack_timeout_count: AtomicU64,
-}
-
-/// The live peers, indexed for routing by connection and socket id.
-#[derive(Default)]
-struct LivePeers {
-    name_by_boot_hash: HashMap<NodeBootHash, Arc<str>>,
-    by_name: HashMap<Arc<str>, LivePeer>,
-}
-
-/// A live peer.
-struct LivePeer {
-    generation: u64,
-    /// The peer's last reported `Cluster::forwarding_epoch` for this node.
-    forwarding_epoch: Option<(u64, u64)>,
-    /// Whether the peer has reported that it takes actions among the forwarded frames.
-    has_ordered_actions: bool,
-    /// Cancelled when gossip reports the peer as down. The connections to the peer notice that much
-    /// later.
-    cancelled_when_down: CancellationToken,
-}
-
-impl Drop for LivePeer {
-    fn drop(&mut self) {
-        self.cancelled_when_down.cancel();
-    }
 }
 
 impl Peers {
@@ -212,7 +187,7 @@ impl Peers {
 
     /// Returns the live peer that holds the connections with this boot tag.
     pub(crate) fn peer_by_boot_hash(&self, boot: NodeBootHash) -> Option<Arc<str>> {
-        self.live_peers().name_by_boot_hash.get(&boot).cloned()
+        self.table().live_peer_by_boot_hash(boot)
     }
 
     /// Returns the names of the live peers.
@@ -222,26 +197,11 @@ impl Peers {
             .unwrap_or_default()
     }
 
-    /// Returns the live peers that run an earlier release, or have not said yet.
-    pub(crate) fn peers_without_ordered_actions(&self) -> Vec<Arc<str>> {
-        let (mut names, live) = (self.live_peer_names(), self.live_peers());
-        names.retain(|name| {
-            !live
-                .by_name
-                .get(name)
-                .is_some_and(|it| it.has_ordered_actions)
-        });
+    /// Returns the live peers that lack a capability, or have not said yet.
+    pub(crate) fn live_peers_that_may_lack(&self, capability: Capability) -> Vec<Arc<str>> {
+        let (mut names, table) = (self.live_peer_names(), self.table());
+        names.retain(|name| table.support(name, capability) != Support::Yes);
         names
-    }
-
-    /// Returns the live peers whose name hashes to `tag`.
-    fn peers_by_name_hash(&self, tag: NodeNameHash) -> Vec<Arc<str>> {
-        let live = self.live_peers();
-        let named = live
-            .by_name
-            .keys()
-            .filter(|name| node_name_hash(name) == tag);
-        named.cloned().collect()
     }
 
     /// Runs `work`, or returns `None` if `peer` goes down first.
@@ -250,12 +210,7 @@ impl Peers {
         peer: &Peer,
         work: impl Future<Output = T>,
     ) -> Option<T> {
-        let gone = {
-            let live = self.live_peers();
-            let entry = live.by_name.get(&peer.name);
-            let entry = entry.filter(|entry| entry.generation == peer.generation);
-            entry.map(|entry| entry.cancelled_when_down.clone())
-        };
+        let gone = self.table().liveness_token(peer);
         let Some(gone) = gone else {
             // The link came up before gossip reported the peer.
             return Some(work.await);
@@ -268,67 +223,47 @@ impl Peers {
     pub(crate) fn on_peer_up(&self, peer: Peer) -> CancellationToken {
         self.server_directory
             .update(|it| it.add_peer(&peer, Instant::now()));
-        let mut live = self.live_peers.write();
-        let tag = node_boot_hash(&peer.name, peer.generation);
-        live.name_by_boot_hash.retain(|_, name| *name != peer.name);
-        live.name_by_boot_hash.insert(tag, peer.name.clone());
-        let token = CancellationToken::new();
-        let entry = LivePeer {
-            generation: peer.generation,
-            forwarding_epoch: None,
-            has_ordered_actions: false,
-            cancelled_when_down: token.clone(),
-        };
-        self.room_classes_mut().remove_peer(&peer.name, now_ms());
-        live.by_name.insert(peer.name, entry);
+        let token = self.table_mut().on_peer_up(peer, now_ms());
         self.latest_value_fetch_queue.request_refresh();
         token
     }
 
-    /// Records what a live peer has reported about itself.
+    /// Records what a peer has reported about itself.
     pub(crate) fn update_peer(
         &self,
         name: &Arc<str>,
         recoverable_rooms: Option<Vec<RoomPattern>>,
         forwarding_epoch: Option<(u64, u64)>,
-        has_ordered_actions: bool,
     ) {
-        let mut live = self.live_peers.write();
-        let Some(peer) = live.by_name.get_mut(name) else {
-            return;
-        };
-        peer.has_ordered_actions = has_ordered_actions;
-        if std::mem::replace(&mut peer.forwarding_epoch, forwarding_epoch) != forwarding_epoch {
+        if self
+            .table_mut()
+            .update(name, recoverable_rooms, forwarding_epoch, now_ms())
+        {
             self.latest_value_fetch_queue.request_refresh();
-        }
-        if let Some(patterns) = recoverable_rooms {
-            self.room_classes_mut().set_peer(name, patterns, now_ms());
         }
     }
 
-    /// Removes a peer that went down.
+    /// Marks a peer as silent.
     pub(crate) fn on_peer_down(&self, name: &str) {
         self.server_directory
             .update(|it| it.remove_peer(name, Instant::now()));
-        let mut live = self.live_peers.write();
-        live.name_by_boot_hash.retain(|_, other| **other != *name);
-        live.by_name.remove(name);
-        self.flushes.send_modify(|it| it.remove_peer(name));
-        self.room_classes_mut().remove_peer(name, now_ms());
+        self.table_mut().on_peer_down(name);
         // Its last values may have reached only other nodes.
         self.latest_value_fetch_queue.request_refresh();
     }
 
-    pub(crate) fn room_classes(&self) -> RwLockReadGuard<'_, PeerRoomClasses> {
-        self.room_classes.read()
+    /// Forgets a silent peer for which frames are no longer queued.
+    pub(crate) fn on_peer_expired(&self, name: &str) {
+        self.table_mut().remove(name, now_ms());
+        self.flushes.send_modify(|it| it.remove_peer(name));
     }
 
-    pub(crate) fn room_classes_mut(&self) -> RwLockWriteGuard<'_, PeerRoomClasses> {
-        self.room_classes.write()
+    pub(crate) fn table(&self) -> RwLockReadGuard<'_, PeerTable> {
+        self.table.read()
     }
 
-    fn live_peers(&self) -> RwLockReadGuard<'_, LivePeers> {
-        self.live_peers.read()
+    pub(crate) fn table_mut(&self) -> RwLockWriteGuard<'_, PeerTable> {
+        self.table.write()
     }
 }
 
@@ -336,29 +271,4 @@ impl Peers {
 pub(crate) fn room_hash(namespace: &str, room: &str) -> RoomKey {
     // A namespace ends at the first NUL.
     RoomKey::from_name(&room::room_log_key(namespace, room))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn peers_are_found_by_boot_and_name_hashes() {
-        let peers = Peers::default();
-        let boot = |generation| Peer {
-            name: "b".into(),
-            generation,
-        };
-        peers.on_peer_up(boot(1));
-        assert_eq!(
-            peers.peer_by_boot_hash(node_boot_hash("b", 1)).as_deref(),
-            Some("b")
-        );
-        peers.on_peer_up(boot(2));
-        assert_eq!(peers.peer_by_boot_hash(node_boot_hash("b", 1)), None);
-        assert_eq!(peers.peers_by_name_hash(node_name_hash("b")), ["b".into()]);
-        peers.on_peer_down("b");
-        assert_eq!(peers.peer_by_boot_hash(node_boot_hash("b", 2)), None);
-        assert!(peers.peers_by_name_hash(node_name_hash("b")).is_empty());
-    }
 }

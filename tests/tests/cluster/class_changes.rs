@@ -46,6 +46,41 @@ async fn no_event_is_missed_silently_while_classes_differ() {
     assert_recovery_is_complete_or_fails(&cluster).await;
 }
 
+/// `x` is recoverable only on the silent node, and `y` only on the others.
+#[tokio::test]
+async fn events_arrive_once_after_an_outage_while_classes_differ() {
+    let nodes = ["a", "b", "silent"];
+    let builder = ClusterBuilder::with_nodes(nodes)
+        .with_config_value("cluster.grace_period", "60s")
+        .with_toml_tables(&channels("live"));
+    let (mut cluster, network) = builder.start_on_emulated_network().await;
+    cluster["silent"].replace_toml_tables(&channels("recoverable"));
+    cluster["silent"].restart().await;
+    cluster.wait_until_nodes_synced().await;
+    cluster.wait_for_slot_owners(&nodes).await;
+    let mut clients = [
+        subscribe(&cluster, "silent", &["x"]).await,
+        subscribe(&cluster, "silent", &["y"]).await,
+    ];
+    network.disconnect("silent");
+    cluster.wait_for_peer_liveness("a", "silent", false).await;
+    cluster.wait_for_slot_owners(&["a", "b"]).await;
+    let events = ["first", "second", "third"];
+    for event in events {
+        for room in ["x", "y"] {
+            cluster["a"].emit_to_room(room, event, 0).await;
+        }
+    }
+    network.reconnect("silent");
+    cluster.wait_for_slot_owners(&nodes).await;
+    for client in &mut clients {
+        for event in events {
+            client.expect_event(event).await;
+        }
+        client.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
+    }
+}
+
 #[tokio::test]
 async fn client_does_not_recover_across_a_change_that_was_rolled_back() {
     let node = NodeBuilder::new().toml_tables(&channels("recoverable"));

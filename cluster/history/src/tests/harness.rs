@@ -12,10 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tidings_cluster::{
-    ApplicationCallbacks, BoxFuture, ClientTunnel, Cluster, ClusterEvent, ClusterKey, Config, Peer,
-    StartError,
-};
+use tidings_cluster::{BoxFuture, Cluster, ClusterKey, Config, StartError};
 use tokio::{runtime::Runtime, sync::mpsc};
 
 use super::relay::UdpRelay;
@@ -89,30 +86,6 @@ impl HistoryStore for MemoryStore {
     fn store_node_id(&self, id: NodeId) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
         Box::pin(self.write(move |contents| contents.node_id = Some(id)))
     }
-}
-
-/// A cluster application that ignores everything.
-struct NoopApplication;
-
-impl ApplicationCallbacks for NoopApplication {
-    fn deliver_frames<'a>(&'a self, _from: &'a Peer, _frames: Vec<Bytes>) -> BoxFuture<'a, ()> {
-        Box::pin(async {})
-    }
-
-    fn handle_request<'a>(&'a self, _from: &'a Peer, _question: Bytes) -> BoxFuture<'a, Bytes> {
-        Box::pin(async { Bytes::new() })
-    }
-
-    fn serve_tunneled_client<'a>(
-        &'a self,
-        _: &'a Peer,
-        _: Bytes,
-        _: ClientTunnel,
-    ) -> BoxFuture<'a, ()> {
-        Box::pin(async {})
-    }
-
-    fn on_event(&self, _change: ClusterEvent) {}
 }
 
 /// Three nodes that share all slots, with two replicas of each.
@@ -274,7 +247,7 @@ impl Host {
             grace_period: Duration::from_secs(10),
         };
         let cluster = loop {
-            let started = runtime.spawn(Cluster::start(config.clone(), Arc::new(NoopApplication)));
+            let started = runtime.spawn(Cluster::start(config.clone(), Arc::new(())));
             match started.await.unwrap() {
                 // A node that was just killed may still hold the socket.
                 Err(StartError::Bind { .. }) => {

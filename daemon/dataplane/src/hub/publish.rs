@@ -29,7 +29,7 @@ use crate::{
         is_database_change_emit_id,
     },
     ids,
-    peers::ForwardOptions,
+    peers::{ForwardOptions, capabilities::Capability},
     recovery::service::AppendPolicy,
     room_index::UNKNOWN_NAMESPACE_ID,
     shard::context::DataPlane,
@@ -106,7 +106,7 @@ impl Hub {
                 |room| plane.client_handler.room_class(&request.namespace, room),
                 |room, is_recoverable| {
                     peers.cluster().is_some()
-                        && peers.room_classes().is_disputed(
+                        && peers.table().room_classes.is_disputed(
                             &request.namespace,
                             room,
                             is_recoverable,
@@ -302,7 +302,7 @@ fn forward(plane: &DataPlane, planned: &mut PlannedEmit, has_live_room: bool) {
     };
     let mut served_peers = 0;
     if plan.has_disputed_room {
-        served_peers = peers.peer_mask_with_known_classes();
+        served_peers = !peers.peer_mask_lacking(Capability::Summaries);
         emit.options.logged_rooms.clone_from(&plan.logged_rooms);
         peers.forward_emit(emit, served_peers, options);
         emit.options.logged_rooms.clear();

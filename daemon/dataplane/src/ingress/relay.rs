@@ -20,6 +20,7 @@
 //! | `history_deletion` | deletes a room's history and last values on all nodes |
 //! | `node_summary` | exchanges clocks and room classes, and detects lost forwards |
 //! | `rpc` | requests between nodes, and their dispatch |
+//! | `compat` | learns what each peer's release understands, and serves earlier releases |
 //! | `presence` | syncs presence with peers and notifies clients |
 //! | `replication` | replicates sessions, users, admins, keys and cookie secrets |
 //! | `sessions` | looks up sessions that have not been replicated here yet |
@@ -39,6 +40,7 @@ pub(super) mod actions;
 mod admin_watchers;
 pub(super) mod barrier;
 mod client_proxy;
+mod compat;
 mod emit;
 mod history_deletion;
 mod latest_values;
@@ -130,7 +132,7 @@ impl ClusterRelay {
             weak_self: weak_self.clone(),
             pubsub: Arc::new(PubSub::new(peers.clone())),
             client_proxy: ClientProxy::new(peers.clone(), local_node.clone()),
-            rebalancer: Arc::new(Rebalancer::new(local_node.clone())),
+            rebalancer: Arc::new(Rebalancer::new(peers.clone(), local_node.clone())),
             replica: Arc::new(replica),
             action_inbox: actions::ActionInbox::default(),
             ack_collector: PeerAckCollector::default(),
@@ -215,6 +217,7 @@ impl ApplicationCallbacks for ClusterRelay {
                         .exempt_orphaned_clients(recovery.recovery_window());
                 }
             }
+            ClusterEvent::PeerExpired(name) => self.peers.on_peer_expired(&name),
             ClusterEvent::AckedJoinSeqChanged(_) => {
                 self.peers.notify_room_announcement_acked();
                 if let Some(local) = self.local_node.upgrade() {

@@ -21,7 +21,7 @@ const FLUSH_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(super) struct Flushes {
     last_id: u64,
-    /// The latest request to which each live peer has responded.
+    /// The latest request to which each peer has responded.
     confirmed_ids: HashMap<Arc<str>, u64>,
 }
 

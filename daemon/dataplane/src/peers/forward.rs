@@ -9,6 +9,7 @@ use tidings_cluster::Cluster;
 
 use super::{
     Peers,
+    capabilities::Capability,
     frame::{self, EmitDependency, RemoteAckRequest, tag},
     room_hash,
 };
@@ -32,9 +33,9 @@ pub(crate) struct ForwardOptions<'a> {
 }
 
 impl Peers {
-    /// Returns the bitmask of peers that have reported their recoverable rooms.
-    pub(crate) fn peer_mask_with_known_classes(&self) -> u64 {
-        let names: Vec<_> = self.room_classes().known_peers().cloned().collect();
+    /// Returns the bitmask of the peers that are known to lack a capability.
+    pub(crate) fn peer_mask_lacking(&self, capability: Capability) -> u64 {
+        let names = self.table().peers_lacking(capability);
         self.mask_of(&names)
     }
 
@@ -75,7 +76,10 @@ impl Peers {
             let mut bytes = vec![tag::COMMITS];
             frame::append_dependencies(&mut bytes, &commits.take_all());
             cluster.forward_frame(
-                !peer_mask_from_names(cluster, &self.peers_without_ordered_actions()),
+                !peer_mask_from_names(
+                    cluster,
+                    &self.live_peers_that_may_lack(Capability::OrderedActions),
+                ),
                 &bytes,
             );
         }
@@ -163,6 +167,12 @@ impl Peers {
         })
     }
 
+    /// Like `peer_mask_for_room`, but includes the silent peers, whose frames are held.
+    pub(crate) fn recipient_mask_for_room(&self, namespace: &str, room: &str) -> u64 {
+        self.cluster()
+            .map_or(0, |it| it.recipient_mask(&[room_hash(namespace, room)]))
+    }
+
     /// Returns the bitmask of peers that announced any of the rooms or that a socket id points to.
     fn interested_peer_mask(&self, cluster: &Cluster, emit: &Emit, is_namespace_wide: bool) -> u64 {
         let (request, is_everywhere) = (
@@ -178,9 +188,8 @@ impl Peers {
         };
         for room in &request.rooms {
             if let Some(tag) = node_name_hash_of_socket_id(room) {
-                for name in self.peers_by_name_hash(tag) {
-                    peers |= cluster.mask_of_peer(&name);
-                }
+                let names = self.table().peers_by_name_hash(tag);
+                peers |= peer_mask_from_names(cluster, &names);
             }
         }
         peers

@@ -7,10 +7,10 @@ use tidings_config::RoomTemplate;
 /// A namespace and the text of a room template.
 pub(crate) type RoomPattern = (String, String);
 
-/// The recoverable rooms of the peers that have reported theirs. Earlier releases do not.
+/// The recoverable rooms of the peers that have reported theirs.
 #[derive(Debug, Default)]
 pub(crate) struct PeerRoomClasses {
-    /// Live peers, grouped by their settings. Outside a rollout there is one group.
+    /// Live and silent peers, grouped by their settings. Outside a rollout there is one group.
     groups: Vec<PeerGroup>,
     /// Rooms that were recoverable on a node that has since stopped or changed, and until when.
     former: BTreeMap<RoomPattern, (RoomTemplate, u64)>,
@@ -77,10 +77,6 @@ impl PeerRoomClasses {
         }
         self.former
             .retain(|_, (_, until_ms)| *until_ms >= oldest_ms);
-    }
-
-    pub(crate) fn known_peers(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.groups.iter().flat_map(|group| &group.peers)
     }
 
     /// Returns whether a peer disagrees with `is_recoverable`. A peer that had the room as

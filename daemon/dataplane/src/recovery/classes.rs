@@ -118,9 +118,11 @@ fn has_changed_room(
                 }
                 _ => {
                     has_position
-                        || peers
-                            .room_classes()
-                            .was_recoverable_since(namespace, room, connected_ms)
+                        || peers.table().room_classes.was_recoverable_since(
+                            namespace,
+                            room,
+                            connected_ms,
+                        )
                 }
             }
         })

@@ -74,7 +74,7 @@ impl Hub {
         let (namespace, peers) = (&emit.request.namespace, plane.peers.clone());
         let rooms_in_cluster = peers.cluster().map_or(&[][..], |_| &plan.logged_rooms);
         let remote_rooms = rooms_in_cluster.iter().map(|room| {
-            let peer_mask = peers.peer_mask_for_room(namespace, room);
+            let peer_mask = peers.recipient_mask_for_room(namespace, room);
             (peer_mask != 0).then(|| (room_log_key(namespace, room), peer_mask))
         });
         let mut remote_rooms = Vec::from_iter(remote_rooms).into_iter();

@@ -4,7 +4,6 @@
 //! request fetches each peer's outcome, and enforces a removal whose frame is late or lost.
 
 mod inbox;
-pub(super) mod legacy;
 
 use std::sync::Arc;
 
@@ -12,7 +11,7 @@ use futures_util::future::{OptionFuture, join_all};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ClusterQueryResult,
+    ClusterQueryResult, compat,
     linked_servers::send_fence,
     removals::{RemovalPeriod, to_removals},
     rpc::{PeerRequest, encode_json, request_peer},
@@ -21,7 +20,7 @@ use crate::{
     hub::{
         LocalNode, actions::ActionOutcome, linked_servers::skips_own_clients, order::OrderTimeout,
     },
-    peers::frame::tag,
+    peers::{capabilities::Capability, frame::tag},
     shard::target::{ActionCommand, ActionSource},
 };
 pub(super) use inbox::ActionInbox;
@@ -41,9 +40,9 @@ pub(crate) struct NodeScope {
 pub(super) struct PeerAction {
     /// Pairs the frame with the request for its outcome.
     id: u64,
-    command: ActionCommand,
+    pub(super) command: ActionCommand,
     /// Present if the action also applies to clients that are offline.
-    removal: Option<RemovalPeriod>,
+    pub(super) removal: Option<RemovalPeriod>,
 }
 
 /// Starts an action, so that whatever this node delivers or forwards next follows it. The returned
@@ -72,7 +71,7 @@ pub(crate) async fn start_action(
         let (own, of_current, of_others) = tokio::join!(
             own,
             join_all(current_peers.iter().map(|peer| confirm(peer))),
-            legacy::request_action(&local, &other_peers, &action),
+            compat::actions::request_action(&local, &other_peers, &action),
         );
         let nodes = current_peers
             .iter()
@@ -105,14 +104,14 @@ fn forward(
     skip_nodes: &[String],
 ) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
     let peers = &local.peers;
-    let legacy_peers = peers.peers_without_ordered_actions();
+    let legacy_peers = peers.live_peers_that_may_lack(Capability::OrderedActions);
     let (legacy_mask, skip_mask) = (peers.mask_of(&legacy_peers), peers.mask_of(skip_nodes));
     send_fence(local);
     // This includes silent peers, whose frames are held for the grace period.
     peers.forward_frame(!legacy_mask & !skip_mask, || {
         [&[tag::ACTION], &encode_json(action)[..]].concat()
     });
-    legacy::forward_server_action(local, legacy_mask & !skip_mask, &action.command);
+    compat::actions::forward_server_action(local, legacy_mask & !skip_mask, &action.command);
     let gets_frame = |name: &Arc<str>| {
         !legacy_peers.contains(name) && !skip_nodes.iter().any(|it| **it == **name)
     };

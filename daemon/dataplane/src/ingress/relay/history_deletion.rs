@@ -10,9 +10,14 @@ use tidings_storage::{ReplicatedRecord, StoreError};
 
 use super::{
     ClusterRelay,
+    compat::{ResponseError, decode_response},
     rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
 };
-use crate::{cursor::room::room_log_key, hub::LocalNode};
+use crate::{
+    cursor::room::room_log_key,
+    hub::LocalNode,
+    peers::{Peers, capabilities::Capability},
+};
 pub(super) use tombstone::Tombstone;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
@@ -146,18 +151,17 @@ impl ClusterRelay {
             .request_peers(&peers, request, REQUEST_TIMEOUT)
             .await;
         let mut reached = NodeNames::new();
+        let mut unreachable: NodeNames = outcome.failed_peers.into_iter().map(|it| it.0).collect();
         for (name, response) in outcome.responses {
-            self.peers.clock.observe(decode_clock(&name, &response)?);
-            reached.insert(name);
+            match decode_clock(&self.peers, &name, &response)? {
+                Some(clock_ns) => {
+                    self.peers.clock.observe(clock_ns);
+                    reached.insert(name)
+                }
+                None => unreachable.insert(name),
+            };
         }
-        Ok((
-            reached,
-            outcome
-                .failed_peers
-                .into_iter()
-                .map(|(name, _)| name)
-                .collect(),
-        ))
+        Ok((reached, unreachable))
     }
 
     fn is_quorum(&self, roster: &RosterStatus, counts: impl Fn(&RosterMember) -> bool) -> bool {
@@ -184,9 +188,16 @@ impl Tombstone {
     }
 }
 
-/// Decodes a peer's clock. A release that does not know the request sends an empty response.
-fn decode_clock(peer: &Arc<str>, response: &[u8]) -> Result<u64, DeletionError> {
-    serde_json::from_slice(response).map_err(|_| DeletionError::NodeTooOld(peer.clone()))
+/// Decodes a peer's clock. Returns `None` if the response is invalid.
+fn decode_clock(
+    peers: &Peers,
+    peer: &Arc<str>,
+    response: &[u8],
+) -> Result<Option<u64>, DeletionError> {
+    match decode_response(peers, peer, Capability::HistoryDeletion, response) {
+        Err(ResponseError::Unsupported) => Err(DeletionError::NodeTooOld(peer.clone())),
+        clock_ns => Ok(clock_ns.ok()),
+    }
 }
 
 #[cfg(test)]
@@ -195,7 +206,7 @@ mod tests {
 
     #[test]
     fn peer_that_does_not_know_the_request_is_too_old() {
-        let error = decode_clock(&"b".into(), b"").unwrap_err();
+        let error = decode_clock(&Peers::default(), &"b".into(), b"").unwrap_err();
         assert!(matches!(error, DeletionError::NodeTooOld(name) if &*name == "b"));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use tidings_codec::{Decode, Encode};
 
-use super::actions::legacy::receive_server_action;
+use super::compat::actions::receive_server_action;
 use crate::{
     hub::LocalNode,
     linked_servers::{LinkedServers, message::MessageToServer},

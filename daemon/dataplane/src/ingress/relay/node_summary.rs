@@ -1,5 +1,5 @@
 //! Exchanges with each peer what the delivery of emits depends on: the cluster's time, which rooms
-//! are recoverable, and whether forwarded emits were lost.
+//! are recoverable, what the peer understands, and whether forwarded emits were lost.
 
 use std::{
     sync::{Arc, Weak},
@@ -13,9 +13,13 @@ use tidings_common::{backoff::Backoff, clock::now_ms};
 
 use super::{
     ClusterRelay,
-    rpc::{PeerRequest, request_peer},
+    compat::{CapabilityReport, decode_response},
+    rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
 };
-use crate::{hub::LocalNode, peers::room_classes::RoomPattern};
+use crate::{
+    hub::LocalNode,
+    peers::{capabilities::Capability, room_classes::RoomPattern},
+};
 
 /// Interval between checks for a change to report.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,8 +27,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time between two exchanges, which bounds the drift of the clocks.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// First delay after a failed exchange. It doubles up to `EXCHANGE_INTERVAL`, because a peer of an
-/// earlier release never responds.
+/// First delay after a failed exchange. It doubles up to `EXCHANGE_INTERVAL`, because a peer may
+/// lack `Capability::Summaries`.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Time by which a client's absence may exceed the recovery window, which starts only when its loss
@@ -39,9 +43,8 @@ pub(super) struct NodeSummary {
     formerly_recoverable: Vec<(RoomPattern, u64)>,
     /// See `Cluster::forwarding_epoch`.
     forwarding_epoch: Option<(u64, u64)>,
-    /// Whether the node takes actions among the forwarded frames. Earlier releases do not.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    has_ordered_actions: bool,
+    #[serde(flatten)]
+    capabilities: CapabilityReport,
 }
 
 impl ClusterRelay {
@@ -70,7 +73,12 @@ impl ClusterRelay {
             return last_sent;
         }
         let request = PeerRequest::ExchangeSummaries(summary.clone());
-        let response = request_peer(self.cluster()?, peer, &request).await?;
+        let response = self
+            .cluster()?
+            .request_peer(peer, encode_json(&request), REQUEST_TIMEOUT)
+            .await
+            .ok()?;
+        let response = decode_response(&self.peers, peer, Capability::Summaries, &response).ok()?;
         apply_summary(&local, peer, response);
         Some((summary, Instant::now()))
     }
@@ -95,7 +103,7 @@ pub(super) async fn run_summary_exchange(relay: Weak<ClusterRelay>, peer: Arc<st
 }
 
 pub(super) fn build_summary(local: &LocalNode, peer: &str) -> NodeSummary {
-    let formerly_recoverable = local.peers.room_classes().former_patterns();
+    let formerly_recoverable = local.peers.table().room_classes.former_patterns();
     NodeSummary {
         recoverable: local.client_handler.recoverable_room_templates(),
         formerly_recoverable,
@@ -104,22 +112,19 @@ pub(super) fn build_summary(local: &LocalNode, peer: &str) -> NodeSummary {
             .cluster()
             .and_then(|it| it.forwarding_epoch(peer)),
         clock_ns: local.peers.clock.now_ns(),
-        has_ordered_actions: true,
+        capabilities: CapabilityReport::own(),
     }
 }
 
 pub(super) fn apply_summary(local: &LocalNode, peer: &Arc<str>, summary: NodeSummary) {
     let peers = &local.peers;
     peers.clock.observe(summary.clock_ns);
-    peers.update_peer(
-        peer,
-        summary.recoverable,
-        summary.forwarding_epoch,
-        summary.has_ordered_actions,
-    );
+    summary.capabilities.record(peers, peer);
+    peers.update_peer(peer, summary.recoverable, summary.forwarding_epoch);
     let retention = local.recovery_service.recovery_window() + LOSS_DETECTION_MARGIN;
     let oldest_ms = now_ms().saturating_sub(retention.as_millis() as u64);
     peers
-        .room_classes_mut()
+        .table_mut()
+        .room_classes
         .merge_former_patterns(summary.formerly_recoverable, oldest_ms);
 }

@@ -10,13 +10,11 @@
 //! | `push` | sends changes, through a third node if a link is down |
 //! | `pull` | anti-entropy |
 //! | `apply` | merges records, and closes the sockets and clears the caches that they affect |
-//! | `legacy` | peers of releases that do not replicate |
 //!
 //! **Invariant:** a node pulls from each peer when that comes up, and when any peer goes down. A peer that misses
 //! a push is asked to pull until it answers.
 
 mod apply;
-mod legacy;
 mod members;
 mod message;
 mod pull;
@@ -41,9 +39,9 @@ use tokio::{
 };
 
 use super::LocalNodeHandle;
-use crate::peers::Peers;
-pub(super) use message::SyncRequest;
-use message::{SyncError, SyncResponse};
+use crate::peers::{Peers, capabilities::Capability};
+use message::SyncResponse;
+pub(super) use message::{SyncError, SyncRequest};
 
 /// Time without progress after which a previously synchronized node serves what it has stored.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -84,7 +82,7 @@ pub struct ReplicationMetrics {
 
 /// The sending side of replication: pushes local changes, and knows which nodes are reachable.
 pub struct Replicator {
-    store: Store,
+    pub(super) store: Store,
     peers: Arc<Peers>,
     /// The live peers and the progress with each, which [`Replica`] keeps up to date.
     members: watch::Sender<ReplicationPeers>,
@@ -131,7 +129,14 @@ impl Replicator {
 
     /// Whether a live peer runs a release that does not replicate.
     pub fn has_legacy_peers(&self) -> bool {
-        self.members.borrow().legacy_peer_count() > 0
+        self.legacy_peer_count() > 0
+    }
+
+    fn legacy_peer_count(&self) -> usize {
+        self.peers
+            .table()
+            .peers_lacking(Capability::Replication)
+            .len()
     }
 
     /// Whether the store has caught up with the cluster since the start. True without a cluster.
@@ -230,7 +235,7 @@ impl Replicator {
         self.members.borrow().peer_signals(peer)
     }
 
-    fn require_cluster(&self) -> Result<&Cluster, SyncError> {
+    pub(super) fn require_cluster(&self) -> Result<&Cluster, SyncError> {
         self.peers.cluster().ok_or(SyncError::NodeNotRunning)
     }
 }
@@ -260,7 +265,7 @@ impl Replica {
             rows_changed_by_push: self.rows_changed_by_push.load(Relaxed),
             rows_changed_by_pull: self.rows_changed_by_pull.load(Relaxed),
             error_count: self.replicator.error_count.load(Relaxed),
-            legacy_peer_count: members.legacy_peer_count(),
+            legacy_peer_count: self.replicator.legacy_peer_count(),
         }
     }
 

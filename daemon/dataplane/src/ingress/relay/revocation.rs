@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use tidings_common::clock::now_ms;
 use tidings_storage::{ReplicatedRecord, Revocation, Session};
 
-use super::{Replica, Replicator};
+use super::Replicator;
 use crate::hub::LocalNode;
 
 /// Sessions that have been revoked in the local store.
@@ -40,32 +39,13 @@ impl Replicator {
     }
 }
 
-impl Replica {
-    /// Applies the revocations of a peer whose release does not replicate. Returns the number of
-    /// sockets that were closed, or `None` if the store failed.
-    pub(super) async fn apply_legacy_revocations(
-        &self,
-        local: &LocalNode,
-        revocations: Vec<Revocation>,
-    ) -> Option<usize> {
-        let store = self.store();
-        let mut count = 0;
-        for revocation in revocations {
-            match store.revoke_sessions(revocation.clone(), now_ms()).await {
-                Ok(ended) => count += close_sockets(local, revocation, ended).await,
-                Err(error) => {
-                    tracing::warn!(%error, "failed to store a peer's session revocation");
-                    return None;
-                }
-            }
-        }
-        Some(count)
-    }
-}
-
 /// Closes this node's sockets that a revocation covers. Returns the number of those that were in the
 /// `ended` sessions, which belong to one user.
-async fn close_sockets(local: &LocalNode, revocation: Revocation, ended: Vec<Session>) -> usize {
+pub(super) async fn close_sockets(
+    local: &LocalNode,
+    revocation: Revocation,
+    ended: Vec<Session>,
+) -> usize {
     local.hub.disconnect_revoked_logins(&[revocation]).await;
     let Some(user) = ended.first().map(|session| session.user.clone()) else {
         return 0;

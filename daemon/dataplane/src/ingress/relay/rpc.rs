@@ -13,7 +13,8 @@ use tidings_storage::{Revocation, Session};
 
 use super::{
     ClusterRelay,
-    actions::{PeerAction, legacy::respond_to_action},
+    actions::PeerAction,
+    compat::actions::respond_to_action,
     latest_values::{
         PeerLatestValue,
         fetch::find_newer_values,
@@ -73,10 +74,10 @@ pub(super) enum PeerRequest {
     /// A replication request.
     #[serde(rename = "Sync")]
     Replication(SyncRequest),
-    /// A session was created or its expiry changed. Only for releases that do not replicate.
+    /// A session was created or its expiry changed. Only without `Capability::Replication`.
     #[serde(rename = "Made")]
     SessionCreated(Session),
-    /// Sessions were revoked. Only for releases that do not replicate.
+    /// Sessions were revoked. Only without `Capability::Replication`.
     #[serde(rename = "Revoked")]
     SessionsRevoked(Vec<Revocation>),
     /// Returns the latest values of conflated rooms, given as namespace and name.
@@ -129,7 +130,7 @@ pub(super) enum PeerRequest {
     },
     /// Carries the requester's linked servers, and returns the peer's.
     ExchangeServerLists(ServerList),
-    /// Returns the peer's clock, and shows that its release can delete history.
+    /// Returns the peer's clock.
     PrepareHistoryDeletion,
     /// A request of a rebalance.
     Rebalance(RebalanceRequest),
@@ -155,7 +156,7 @@ impl ClusterRelay {
                     .respond_to_sync_request(&from.name, request)
                     .await
             }
-            // An empty response would make this node count as one of an earlier release.
+            // An empty response would say that this node lacks these capabilities.
             (Ok(PeerRequest::ExchangeServerLists(list)), _) => {
                 encode_json(&self.exchange_server_lists(from, list))
             }

@@ -13,12 +13,14 @@ use tokio::time::{sleep, timeout, timeout_at};
 
 use super::{
     ClusterRelay,
+    compat::{ResponseError, decode_response},
     rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
 };
 use crate::{
     hub::LocalNode,
     peers::{
         Peers,
+        capabilities::Capability,
         server_directory::{DirectoryState, ServerList},
     },
 };
@@ -110,12 +112,17 @@ pub(super) async fn run_list_exchange(peers: Arc<Peers>, peer: Peer) {
                 .await
                 .ok()
         };
-        let Some(response) = response.await else {
-            sleep(RETRY_DELAY).await;
-            continue;
-        };
-        let Ok(list) = serde_json::from_slice(&response) else {
-            return directory.update(|it| it.mark_legacy(&peer));
+        let decode =
+            |it: bytes::Bytes| decode_response(&peers, &peer.name, Capability::ServerLists, &it);
+        let list = match response.await.map(decode) {
+            Some(Ok(list)) => list,
+            Some(Err(ResponseError::Unsupported)) => {
+                return directory.update(|it| it.mark_legacy(&peer));
+            }
+            Some(Err(ResponseError::Invalid)) | None => {
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
         };
         directory.update(|it| {
             it.apply_peer_list(&peer, list, Instant::now());

@@ -115,15 +115,8 @@ impl SessionLookup {
         }
     }
 
-    /// Stores a session pushed by a peer whose release does not replicate.
-    pub(super) async fn receive_legacy_session(&self, session: Session) {
-        if let Err(error) = self.store_peer_session(session).await {
-            tracing::warn!(%error, "failed to store a peer's session");
-        }
-    }
-
     /// Stores a peer's session, and returns whether the store accepted it.
-    async fn store_peer_session(&self, session: Session) -> Result<bool, StoreError> {
+    pub(super) async fn store_peer_session(&self, session: Session) -> Result<bool, StoreError> {
         let Some(local) = self.local_node.upgrade() else {
             return Ok(false);
         };

@@ -10,6 +10,7 @@ use crate::{
     event::{BROADCAST_ROOM, RoomClass, RoomName},
     handler::BoxFuture,
     hub::LocalNode,
+    peers::capabilities::Capability,
 };
 
 /// Maximum wait for peers to acknowledge the announced rooms.
@@ -36,7 +37,12 @@ pub(super) fn start<'a>(
         is_join,
     } in upcoming
     {
-        let is_namespace_wide = is_join && !node.peers.server_directory.read().has_legacy_peer();
+        let is_namespace_wide = is_join
+            && node
+                .peers
+                .table()
+                .peers_lacking(Capability::ServerLists)
+                .is_empty();
         for room in rooms {
             let class = node.client_handler.room_class(namespace, room);
             if class == RoomClass::Recoverable && RoomName::validate(room).is_ok() {

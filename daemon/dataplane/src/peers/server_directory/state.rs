@@ -163,6 +163,7 @@ impl DirectoryState {
         }
     }
 
+    /// Stops waiting for the list of a peer that lacks `Capability::ServerLists`.
     pub(crate) fn mark_legacy(&mut self, peer: &Peer) {
         if let Some(entry) = self.entry_of(peer) {
             entry.is_legacy = true;
@@ -190,7 +191,7 @@ impl DirectoryState {
             linked: self.links().flatten().filter_map(id).collect(),
             missing: self.missing.keys().filter_map(id).collect(),
             is_complete: self.local.has_formed && !self.awaits_list(),
-            has_legacy_node: self.has_legacy_peer(),
+            has_legacy_node: self.peers.values().any(|entry| entry.is_legacy),
         }
     }
 
@@ -201,10 +202,6 @@ impl DirectoryState {
 
     pub(crate) fn has_servers(&self) -> bool {
         self.links().next().is_some()
-    }
-
-    pub(crate) fn has_legacy_peer(&self) -> bool {
-        self.peers.values().any(|entry| entry.is_legacy)
     }
 
     /// Returns whether a peer has closed its links, and its clients before them.

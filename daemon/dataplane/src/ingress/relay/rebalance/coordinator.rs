@@ -9,7 +9,11 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{ParticipantState, RebalanceRequest, Rebalancer};
 use crate::{
-    ingress::relay::rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
+    ingress::relay::{
+        compat::{ResponseError, decode_response},
+        rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
+    },
+    peers::capabilities::Capability,
     rebalance::{Availability, NodeLoad, Outcome, Planner, STEP_INTERVAL, Step, compute_shares},
 };
 
@@ -101,11 +105,12 @@ impl Coordinator {
         let response = self
             .request(node, RebalanceRequest::GetState, REQUEST_TIMEOUT)
             .await;
-        let availability = match response.map(|it| serde_json::from_slice(&it)) {
+        let decode =
+            |it: Bytes| decode_response(&self.rebalancer.peers, node, Capability::Rebalance, &it);
+        let availability = match response.map(decode) {
             Some(Ok(state)) => return state,
-            // The response to an unknown request is empty.
-            Some(Err(_)) => Availability::OlderRelease,
-            None => Availability::Unreachable,
+            Some(Err(ResponseError::Unsupported)) => Availability::OlderRelease,
+            Some(Err(ResponseError::Invalid)) | None => Availability::Unreachable,
         };
         ParticipantState {
             availability,

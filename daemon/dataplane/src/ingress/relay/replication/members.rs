@@ -167,13 +167,6 @@ impl ReplicationPeers {
         }
     }
 
-    pub(super) fn legacy_peer_count(&self) -> usize {
-        let is_legacy = |member: &&ReplicationPeer| {
-            member.pull_outcome == Some(PullOutcome::ReplicationUnsupported)
-        };
-        self.peers.values().filter(is_legacy).count()
-    }
-
     pub(super) fn live_peer_names(&self) -> Vec<Arc<str>> {
         self.peers.keys().cloned().collect()
     }

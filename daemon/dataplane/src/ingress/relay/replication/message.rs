@@ -1,5 +1,4 @@
-//! Requests of replication and their responses. A node that does not know them responds with no
-//! bytes.
+//! Requests of replication and their responses.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +10,13 @@ use tidings_storage::{
 };
 
 use super::{Replica, Replicator, pull::PullScope};
-use crate::ingress::relay::rpc::{PeerRequest, encode_json};
+use crate::{
+    ingress::relay::{
+        compat::{ResponseError, decode_response},
+        rpc::{PeerRequest, encode_json},
+    },
+    peers::capabilities::Capability,
+};
 
 /// Timeout of a request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -75,7 +80,7 @@ pub(super) enum SyncResponse {
 
 /// The reason why a request failed. The request may have taken effect, and is safe to retry.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SyncError {
+pub(in crate::ingress::relay) enum SyncError {
     #[error("the node is starting or stopping")]
     NodeNotRunning,
     #[error(transparent)]
@@ -122,11 +127,11 @@ impl Replicator {
             Some(priority) => cluster.request_transfer(peer, request, priority).await?,
             None => cluster.request_peer(peer, request, timeout).await?,
         };
-        match serde_json::from_slice(&response) {
+        match decode_response(&self.peers, peer, Capability::Replication, &response) {
             Ok(SyncResponse::Failed(reason)) => Err(SyncError::PeerFailed(reason)),
             Ok(response) => Ok(response),
-            Err(_) if response.is_empty() => Err(SyncError::UnsupportedByPeer),
-            Err(_) => Err(SyncError::UnexpectedResponse),
+            Err(ResponseError::Unsupported) => Err(SyncError::UnsupportedByPeer),
+            Err(ResponseError::Invalid) => Err(SyncError::UnexpectedResponse),
         }
     }
 }

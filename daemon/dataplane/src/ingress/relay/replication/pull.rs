@@ -177,8 +177,6 @@ impl Replica {
                 Ok(()) => {}
                 // A disk that is too full for users still takes revocations.
                 Err(error @ SyncError::Store(_)) => store_error = Some(error),
-                // A peer that stops responds with no bytes, too.
-                Err(SyncError::UnsupportedByPeer) => return Err(SyncError::UnexpectedResponse),
                 Err(error) => return Err(error),
             }
         }

@@ -1,15 +1,19 @@
-//! Peers of releases that do not replicate. They take single sessions and lists of revocations, and
+//! Peers without `Capability::Replication`. They take single sessions and lists of revocations, and
 //! nothing else. They cannot list their sessions: `ingress/relay/sessions.rs` asks them for each one that a
 //! client presents.
 
 use tidings_common::clock::now_ms;
-use tidings_storage::ReplicatedRecord;
+use tidings_storage::{ReplicatedRecord, Revocation, Session};
 
-use super::{
-    Replicator,
-    message::{REQUEST_TIMEOUT, SyncError},
+use crate::{
+    hub::LocalNode,
+    ingress::relay::{
+        Replica, Replicator, SessionLookup,
+        replication::SyncError,
+        revocation::close_sockets,
+        rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
+    },
 };
-use crate::ingress::relay::rpc::{PeerRequest, encode_json};
 
 /// Overlap between consecutive resends. Covers pushes in flight and clock steps.
 const RESEND_OVERLAP_MS: u64 = 60_000;
@@ -19,7 +23,7 @@ const REVOCATION_PAGE_SIZE: usize = 1000;
 
 impl Replicator {
     /// Pushes those of the records that the peer understands.
-    pub(super) async fn push_to_legacy_peer(
+    pub(in crate::ingress::relay) async fn push_to_legacy_peer(
         &self,
         peer: &str,
         records: &[ReplicatedRecord],
@@ -39,7 +43,7 @@ impl Replicator {
 
     /// Sends the revocations that this node has learned of since `since_ms`, and advances that
     /// time.
-    pub(super) async fn resend_revocations(
+    pub(in crate::ingress::relay) async fn resend_revocations(
         &self,
         peer: &str,
         since_ms: &mut u64,
@@ -75,6 +79,38 @@ impl Replicator {
         match response.is_empty() {
             true => Err(SyncError::UnexpectedResponse),
             false => Ok(()),
+        }
+    }
+}
+
+impl Replica {
+    /// Applies the revocations of a peer whose release does not replicate. Returns the number of
+    /// sockets that were closed, or `None` if the store failed.
+    pub(in crate::ingress::relay) async fn apply_legacy_revocations(
+        &self,
+        local: &LocalNode,
+        revocations: Vec<Revocation>,
+    ) -> Option<usize> {
+        let store = self.store();
+        let mut count = 0;
+        for revocation in revocations {
+            match store.revoke_sessions(revocation.clone(), now_ms()).await {
+                Ok(ended) => count += close_sockets(local, revocation, ended).await,
+                Err(error) => {
+                    tracing::warn!(%error, "failed to store a peer's session revocation");
+                    return None;
+                }
+            }
+        }
+        Some(count)
+    }
+}
+
+impl SessionLookup {
+    /// Stores a session pushed by a peer whose release does not replicate.
+    pub(in crate::ingress::relay) async fn receive_legacy_session(&self, session: Session) {
+        if let Err(error) = self.store_peer_session(session).await {
+            tracing::warn!(%error, "failed to store a peer's session");
         }
     }
 }

@@ -1,16 +1,16 @@
-//! Actions to and from peers of earlier releases. For them, a backend's action is a request, and a
-//! linked server's is a forwarded message without a response.
+//! Actions to and from peers without `Capability::OrderedActions`. For them, a backend's action is a
+//! request, and a linked server's is a forwarded message without a response.
 
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tidings_storage::Revocation;
 
-use super::PeerAction;
 use crate::{
     event::{EmitOptions, RoomClass},
     hub::{LocalNode, actions::ActionOutcome},
     ingress::relay::{
+        actions::PeerAction,
         barrier::wait_for_delivery,
         linked_servers::{NODE_RECIPIENT_ID, encode_node_message},
         removals::to_tombstones,
@@ -20,7 +20,11 @@ use crate::{
 };
 
 /// Forwards an action to the peers in a bitmask, if it is a linked server's.
-pub(super) fn forward_server_action(local: &LocalNode, peer_mask: u64, command: &ActionCommand) {
+pub(in crate::ingress::relay) fn forward_server_action(
+    local: &LocalNode,
+    peer_mask: u64,
+    command: &ActionCommand,
+) {
     if command.source == ActionSource::Backend {
         return;
     }
@@ -40,7 +44,7 @@ pub(super) fn forward_server_action(local: &LocalNode, peer_mask: u64, command: 
 }
 
 /// Completes an action at the peers that did not get its frame, and returns the outcome of each.
-pub(super) async fn request_action(
+pub(in crate::ingress::relay) async fn request_action(
     local: &LocalNode,
     peers: &[Arc<str>],
     action: &PeerAction,

@@ -1,0 +1,46 @@
+//! PURE: the parts of the protocol between nodes that a release may lack.
+//!
+//! `ingress/relay/compat.rs` finds out which of them a peer has, and serves the peers that lack one.
+
+use serde::{Deserialize, Serialize};
+
+/// A part of the protocol between nodes. Nodes list theirs by these names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Capability {
+    /// Replicates sessions, users and keys.
+    Replication,
+    /// Exchanges summaries, and skips the rooms of a forwarded emit that it gets from the log.
+    Summaries,
+    /// Lists its linked servers, answers flushes, and sends their emits to whole namespaces.
+    ServerLists,
+    Rebalance,
+    /// Takes joins, leaves and disconnects among the forwarded frames.
+    OrderedActions,
+    HistoryDeletion,
+    /// Any capability of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Capability {
+    /// The capabilities of this release.
+    pub(crate) const OWN: [Self; 6] = [
+        Self::Replication,
+        Self::Summaries,
+        Self::ServerLists,
+        Self::Rebalance,
+        Self::OrderedActions,
+        Self::HistoryDeletion,
+    ];
+}
+
+/// Whether a peer has a capability. During one run of the peer, the answer only moves down this
+/// list: a node that is starting or stopping responds like one that lacks the capability.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Support {
+    #[default]
+    NotKnownYet,
+    No,
+    Yes,
+}
