@@ -5,6 +5,7 @@
 //! | command | effect | answer |
 //! |---|---|---|
 //! | `add NAME LISTEN ADVERTISE` | adds a node; port 0 picks a free one | the advertised address |
+//! | `addresses NAME ADDRESS...` | replaces the addresses at which a node is reached | `ok` |
 //! | `shape RTT_MS LOSS MBIT` | sets all links; 0 Mbit/s is unlimited | `ok` |
 //! | `disconnect NAME`, `reconnect NAME` | starts or ends a node's outage | `ok` |
 //! | `bytes` | | the bytes that all nodes have sent |
@@ -41,10 +42,16 @@ fn execute(network: &EmulatedNetwork, line: &str) -> Result<String> {
                 .with_loss(loss.parse()?)
                 .with_mbit(mbit.parse()?),
         ),
+        ["addresses", name, ref addresses @ ..] => {
+            let addresses: Result<Vec<_>, _> = addresses.iter().map(|it| it.parse()).collect();
+            network.set_addresses(name, &addresses?);
+        }
         ["disconnect", name] => network.disconnect(name),
         ["reconnect", name] => network.reconnect(name),
         ["bytes"] => return Ok(network.total_traffic().bytes.to_string()),
-        _ => bail!("expected add, shape, disconnect, reconnect or bytes, with its arguments"),
+        _ => bail!(
+            "expected add, addresses, shape, disconnect, reconnect or bytes, with its arguments"
+        ),
     }
     Ok("ok".to_owned())
 }

@@ -57,6 +57,12 @@ pub(crate) struct ClusterHealth {
     pub(crate) was_history_interrupted: AtomicBool,
     /// Whether a live cluster peer has had no connection with this node for several seconds.
     pub(crate) has_disconnected_peer: AtomicBool,
+    /// Whether slots stay without an owner, or with several.
+    pub(crate) has_unsettled_slots: AtomicBool,
+    /// Whether a node that is linked both ways does not answer gossip.
+    pub(crate) is_gossip_stuck: AtomicBool,
+    /// Whether a node that this one reaches cannot connect back.
+    pub(crate) is_not_dialable: AtomicBool,
 }
 
 impl Node {

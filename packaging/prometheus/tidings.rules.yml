@@ -176,6 +176,25 @@ groups:
         annotations:
           summary: "Hook {{ $labels.url }} is not responding to {{ $labels.instance }}: clients are told that the application is unavailable"
           action: "GET /api/health/detailed gives the cause; see docs/hooks.md."
+      # These three need no `for`, because the node waits 20 s before it reports them.
+      - alert: TidingsSlotsUnsettled
+        expr: tidings_health_reason{reason="slots_unsettled"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} sees slots without an owner or with several: their rooms may refuse or miss events"
+          action: "Compare tidings cluster slots on all nodes, and restart the node that disagrees."
+      - alert: TidingsGossipStuck
+        expr: tidings_health_reason{reason="gossip_stuck"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "A linked node does not answer the gossip of {{ $labels.instance }}"
+          action: "tidings_cluster_peer_gossip_age_seconds names that node. Restart it, or this one if no node answers."
+      - alert: TidingsAddressUnreachable
+        expr: tidings_health_reason{reason="address_unreachable"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "Other nodes cannot connect to the address that {{ $labels.instance }} advertises"
+          action: "Restart the node if its address has changed, or else check cluster.advertise and firewalls."
       - alert: TidingsPeerLost
         expr: tidings_cluster_peer_alive == 1 and (tidings_cluster_peer_linked == 0 or tidings_cluster_peer_in_step == 0)
         for: 30s

@@ -19,8 +19,8 @@ use self::responders::Responders;
 use super::{
     HistoryConfig, SharedHistoryState, admission::BacklogPermits, disk::DiskWriteQueue,
     events::EventSender, eviction_log::EvictionLog, input::DriverInput, metrics::OwnershipTracker,
-    packet_loss::LossWithdrawal, peers::Peers, retry_log::RetryLog, rooms::Subscriptions,
-    rounds::AppendRounds, withdrawal::WithdrawalPolicy,
+    ownership_monitor::OwnershipMonitor, packet_loss::LossWithdrawal, peers::Peers,
+    retry_log::RetryLog, rooms::Subscriptions, rounds::AppendRounds, withdrawal::WithdrawalPolicy,
 };
 use crate::slots::{
     Action, ClockReading, EnabledRules, HandoverProgress, IDLE_TICK_INTERVAL_MS,
@@ -66,6 +66,7 @@ pub(super) struct Driver {
     pub(super) configured_cluster_size: u64,
     pub(super) withdrawal_policy: WithdrawalPolicy,
     pub(super) loss_withdrawal: LossWithdrawal,
+    ownership_monitor: OwnershipMonitor,
     eviction_log: EvictionLog,
     retry_log: RetryLog,
     /// Empty between turns.
@@ -130,6 +131,7 @@ impl Driver {
             configured_cluster_size: size,
             withdrawal_policy: WithdrawalPolicy::default(),
             loss_withdrawal: LossWithdrawal::default(),
+            ownership_monitor: OwnershipMonitor::new(SLOT_COUNT.into()),
             eviction_log: EvictionLog::default(),
             retry_log: RetryLog::default(),
             action_buffer: Vec::new(),
@@ -284,8 +286,20 @@ impl Driver {
         metrics.room_feeds = self.subscriptions.feed_count() as u64;
         metrics.unconfirmed_rooms = self.slot_protocol.unconfirmed_room_count() as u64;
         drop(metrics);
+        self.check_ownership(now.monotonic_ms);
         self.publish_roster_join_status();
         self.respond_if_handover_done();
+    }
+
+    fn check_ownership(&mut self, now_ms: u64) {
+        let expects_owners = self.peers.is_local_node_ready() && self.slot_protocol.has_quorum();
+        let counts = self.slot_protocol.owner_counts();
+        if let Some(unsettled) = self
+            .ownership_monitor
+            .sample(counts, expects_owners, now_ms)
+        {
+            self.shared_state.metrics.lock().unsettled_slots = unsettled;
+        }
     }
 
     fn is_handing_over(&self) -> bool {

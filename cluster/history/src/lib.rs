@@ -29,6 +29,7 @@
 //! | `outbox` | PURE: one batch of messages per peer and turn |
 //! | `links`, `gossip` | encoding for links and for gossip |
 //! | `claims` | PURE: the other nodes' ownership claims |
+//! | `ownership_monitor` | PURE: finds slots that stay without an owner, or with several |
 //! | `identity` | PURE: detection of cloned disks |
 //! | `membership` | the driver's side of the roster: logging, new identities, handover |
 //! | `metrics`, `eviction_log`, `retry_log` | status and metrics; warnings of evictions and lost emits |
@@ -60,6 +61,7 @@ mod membership;
 mod metrics;
 mod order;
 mod outbox;
+mod ownership_monitor;
 mod packet_loss;
 mod peer_table;
 mod peers;
@@ -100,6 +102,7 @@ use input::DriverInput;
 use links::InboundHandler;
 use metrics::SharedStats;
 pub use metrics::{HistoryStats, OwnedSlotStatus, RosterMember, RosterStatus, SlotStatus};
+pub use ownership_monitor::UnsettledSlots;
 use peers::Peers;
 pub use range::RoomEvents;
 pub use recover::{RecoveredState, RecoveryOutcome, ShareEntryFn};

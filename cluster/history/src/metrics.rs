@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::UnsettledSlots;
 pub use crate::slots::OwnedSlotStatus;
 use crate::slots::{EpochId, Evictions, NodeId, RetryStatus, SlotNo};
 
@@ -85,6 +86,8 @@ pub struct HistoryStats {
     pub under_replicated_slots: u64,
     /// Slots that this node is currently opening.
     pub opening_slots: u64,
+    /// Slots of the whole cluster whose ownership does not settle.
+    pub unsettled_slots: UnsettledSlots,
     /// Time from the first attempt to ownership, for the most recently opened slot.
     pub last_open_duration_ms: u64,
     /// Longest time that opening a slot has taken.

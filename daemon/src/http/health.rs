@@ -1,5 +1,6 @@
 //! `GET /health`, `/health/ready` and `/health/live`, on both listeners.
 
+mod convergence;
 mod monitor;
 mod recent;
 
@@ -88,7 +89,7 @@ const CLUSTER_NOT_JOINED_REASON: &str = "not_joined";
 pub(crate) const WITHDRAWN_REASON: &str = "withdrawn";
 
 /// Reasons why a serving node can be degraded.
-const DEGRADATION_CHECKS: [DegradationCheck; 11] = [
+const DEGRADATION_CHECKS: [DegradationCheck; 14] = [
     ("no_quorum", |node| {
         node.cluster_health.has_no_quorum.load(Relaxed)
     }),
@@ -122,6 +123,15 @@ const DEGRADATION_CHECKS: [DegradationCheck; 11] = [
     }),
     ("packet_loss", |node| {
         node.recovery_service.event_log().has_packet_loss()
+    }),
+    ("slots_unsettled", |node| {
+        node.cluster_health.has_unsettled_slots.load(Relaxed)
+    }),
+    ("gossip_stuck", |node| {
+        node.cluster_health.is_gossip_stuck.load(Relaxed)
+    }),
+    ("address_unreachable", |node| {
+        node.cluster_health.is_not_dialable.load(Relaxed)
     }),
 ];
 

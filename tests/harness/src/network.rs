@@ -79,14 +79,16 @@ struct Host {
     name: String,
     /// The node's `cluster.listen`, which identifies the sender of a packet.
     listen: SocketAddr,
-    /// Bound to the node's `cluster.advertise`.
-    socket: Arc<UdpSocket>,
+    /// Indexes of the ports at which the node is reached now, one per path.
+    paths: Vec<usize>,
     /// Whether the node has an outage.
     is_disconnected: bool,
 }
 
 struct State {
     hosts: Vec<Host>,
+    /// Every port that a host has had, with the index of that host.
+    ports: Vec<(usize, Arc<UdpSocket>)>,
     /// Indexed by sender, then by receiver.
     links: Vec<Vec<Link>>,
     /// Profile for the links of nodes that are added later.
@@ -103,8 +105,8 @@ struct Link {
     rng: fastrand::Rng,
     /// Time at which the last accepted packet has left the buffer.
     busy_until: Instant,
-    /// Packets with their arrival times, oldest first.
-    in_flight: VecDeque<(Instant, Vec<u8>)>,
+    /// Packets with their arrival times and source ports, oldest first.
+    in_flight: VecDeque<(Instant, usize, Vec<u8>)>,
     traffic: Traffic,
 }
 
@@ -145,6 +147,7 @@ impl EmulatedNetwork {
     pub fn start(nodes: &[(&str, SocketAddr)], seed: u64) -> EmulatedNetwork {
         let state = Arc::new(Mutex::new(State {
             hosts: Vec::new(),
+            ports: Vec::new(),
             links: Vec::new(),
             profile: LinkProfile::default(),
             rng: fastrand::Rng::with_seed(seed),
@@ -152,7 +155,7 @@ impl EmulatedNetwork {
         }));
         for &(name, listen) in nodes {
             let advertise = SocketAddr::new(listen.ip(), 0);
-            state.lock().add_host(Host::bind(name, listen, advertise));
+            state.lock().add_host(name, listen, advertise);
         }
         let shared = Arc::clone(&state);
         let thread = Some(std::thread::spawn(move || forward_until_stopped(&shared)));
@@ -161,14 +164,22 @@ impl EmulatedNetwork {
 
     /// Adds a node, whose links get the last profile of [`Self::set_all_links`].
     pub fn add_node(&self, name: &str, listen: SocketAddr, advertise: SocketAddr) {
-        let host = Host::bind(name, listen, advertise);
-        self.state.lock().add_host(host);
+        self.state.lock().add_host(name, listen, advertise);
+    }
+
+    /// Replaces the addresses at which a node is reached, and from which its packets seem to come. The
+    /// node does not notice. A packet to a node's second address comes from its sender's second one, as
+    /// with IPv4 and IPv6.
+    pub fn set_addresses(&self, name: &str, addresses: &[SocketAddr]) {
+        let index = self.index_of(name);
+        self.state.lock().set_addresses(index, addresses);
     }
 
     /// Returns the address for a node's `cluster.advertise`, and for the seeds of the others.
     pub fn advertised_address(&self, name: &str) -> SocketAddr {
         let index = self.index_of(name);
-        let socket = &self.state.lock().hosts[index].socket;
+        let state = self.state.lock();
+        let (_, socket) = &state.ports[state.hosts[index].paths[0]];
         socket.local_addr().expect("the socket is bound")
     }
 
@@ -245,8 +256,14 @@ impl Drop for EmulatedNetwork {
 }
 
 impl State {
-    fn add_host(&mut self, host: Host) {
-        self.hosts.push(host);
+    fn add_host(&mut self, name: &str, listen: SocketAddr, advertise: SocketAddr) {
+        self.hosts.push(Host {
+            name: name.to_owned(),
+            listen,
+            paths: Vec::new(),
+            is_disconnected: false,
+        });
+        self.set_addresses(self.hosts.len() - 1, &[advertise]);
         self.links.push(Vec::new());
         for links in &mut self.links {
             let new_link = || Link::new(self.profile, self.rng.fork(), Instant::now());
@@ -254,17 +271,38 @@ impl State {
         }
     }
 
-    /// Moves the packets addressed to host `to` onto their links. Ignores unknown senders.
-    fn receive(&mut self, to: usize) {
+    fn set_addresses(&mut self, host: usize, addresses: &[SocketAddr]) {
+        let port_of = |address: &SocketAddr| {
+            let known = self
+                .ports
+                .iter()
+                .position(|(_, it)| it.local_addr().ok() == Some(*address));
+            known.unwrap_or_else(|| {
+                self.ports.push((host, Arc::new(bind(*address))));
+                self.ports.len() - 1
+            })
+        };
+        self.hosts[host].paths = addresses.iter().map(port_of).collect();
+    }
+
+    /// Moves the packets that have arrived at a port onto their links. Ignores unknown senders.
+    fn receive(&mut self, port: usize) {
+        let (to, ref socket) = self.ports[port];
+        let path = self.hosts[to].paths.iter().position(|it| *it == port);
         // A truncated packet exceeds the MTU with its headers, and is dropped.
         let mut buffer = [0; MTU];
         for _ in 0..READ_BATCH {
-            let Ok((length, sender)) = self.hosts[to].socket.recv_from(&mut buffer) else {
+            let Ok((length, sender)) = socket.recv_from(&mut buffer) else {
                 return;
             };
             if let Some(from) = self.hosts.iter().position(|it| it.listen == sender) {
                 let is_down = self.hosts[from].is_disconnected || self.hosts[to].is_disconnected;
-                self.links[from][to].push(&buffer[..length], is_down, Instant::now());
+                let source = path.and_then(|it| self.hosts[from].paths.get(it).copied());
+                self.links[from][to].push(
+                    &buffer[..length],
+                    source.filter(|_| !is_down),
+                    Instant::now(),
+                );
             }
         }
     }
@@ -273,14 +311,14 @@ impl State {
     fn deliver(&mut self) -> Duration {
         let now = Instant::now();
         let mut next = now + MAX_WAIT;
-        for (from, links) in self.hosts.iter().zip(&mut self.links) {
+        for links in &mut self.links {
             for (to, link) in self.hosts.iter().zip(links) {
-                while let Some(packet) = link.pop_due(now) {
-                    if from.socket.send_to(&packet, to.listen).is_err() {
+                while let Some((source, packet)) = link.pop_due(now) {
+                    if self.ports[source].1.send_to(&packet, to.listen).is_err() {
                         link.traffic.dropped_packets += 1;
                     }
                 }
-                if let Some((arrival, _)) = link.in_flight.front() {
+                if let Some((arrival, ..)) = link.in_flight.front() {
                     next = next.min(*arrival);
                 }
             }
@@ -289,19 +327,12 @@ impl State {
     }
 }
 
-impl Host {
-    fn bind(name: &str, listen: SocketAddr, advertise: SocketAddr) -> Host {
-        let socket = UdpSocket::bind(advertise).expect("failed to bind a UDP port");
-        socket.set_nonblocking(true).expect("the socket is open");
-        // Linux caps the size, while macOS rejects one over its limit and keeps the default.
-        let _ = set_socket_recv_buffer_size(&socket, SOCKET_BUFFER_BYTES);
-        Host {
-            name: name.to_owned(),
-            listen,
-            socket: Arc::new(socket),
-            is_disconnected: false,
-        }
-    }
+fn bind(address: SocketAddr) -> UdpSocket {
+    let socket = UdpSocket::bind(address).expect("failed to bind a UDP port");
+    socket.set_nonblocking(true).expect("the socket is open");
+    // Linux caps the size, while macOS rejects one over its limit and keeps the default.
+    let _ = set_socket_recv_buffer_size(&socket, SOCKET_BUFFER_BYTES);
+    socket
 }
 
 impl Link {
@@ -315,28 +346,33 @@ impl Link {
         }
     }
 
-    /// Counts a packet, and either schedules its arrival or drops it.
-    fn push(&mut self, packet: &[u8], is_down: bool, now: Instant) {
+    /// Counts a packet, and either schedules its arrival or drops it. `source` is the port that
+    /// sends it on, if there is a path.
+    fn push(&mut self, packet: &[u8], source: Option<usize>, now: Instant) {
         let size = packet.len() + HEADER_BYTES;
         self.traffic.bytes += size as u64;
         self.traffic.packets += 1;
         let is_full =
             self.busy_until > now + self.profile.buffer || self.in_flight.len() >= MAX_IN_FLIGHT;
-        if is_down || is_full || size > MTU || self.rng.f64() < self.profile.loss {
+        let Some(source) =
+            source.filter(|_| !is_full && size <= MTU && self.rng.f64() >= self.profile.loss)
+        else {
             self.traffic.dropped_packets += 1;
             return;
-        }
+        };
         self.busy_until = self.busy_until.max(now);
         if let Some(mbit) = self.profile.mbit {
             self.busy_until += Duration::from_micros(size as u64 * 8) / mbit;
         }
         let arrival = self.busy_until + self.profile.delay;
-        self.in_flight.push_back((arrival, packet.to_vec()));
+        self.in_flight.push_back((arrival, source, packet.to_vec()));
     }
 
-    fn pop_due(&mut self, now: Instant) -> Option<Vec<u8>> {
-        self.in_flight.front().filter(|(at, _)| *at <= now)?;
-        self.in_flight.pop_front().map(|(_, packet)| packet)
+    fn pop_due(&mut self, now: Instant) -> Option<(usize, Vec<u8>)> {
+        self.in_flight.front().filter(|(at, ..)| *at <= now)?;
+        self.in_flight
+            .pop_front()
+            .map(|(_, source, packet)| (source, packet))
     }
 }
 
@@ -352,14 +388,14 @@ fn forward_until_stopped(state: &Mutex<State>) {
         if state.is_stopped {
             return;
         }
-        for (to, port) in ports.iter().enumerate() {
+        for (index, port) in ports.iter().enumerate() {
             if !port.revents().is_empty() {
-                state.receive(to);
+                state.receive(index);
             }
         }
         wait = state.deliver().max(MIN_WAIT);
-        let added = &state.hosts[sockets.len()..];
-        sockets.extend(added.iter().map(|host| Arc::clone(&host.socket)));
+        let added = &state.ports[sockets.len()..];
+        sockets.extend(added.iter().map(|(_, socket)| Arc::clone(socket)));
     }
 }
 
@@ -373,7 +409,7 @@ mod tests {
         for number in 0..count {
             let mut packet = number.to_be_bytes().to_vec();
             packet.resize(1250 - HEADER_BYTES, 0);
-            link.push(&packet, false, now);
+            link.push(&packet, Some(0), now);
         }
         link
     }

@@ -13,6 +13,7 @@ mod elastic;
 mod faults;
 mod fleet;
 mod grace_period;
+mod healing;
 mod health;
 mod key;
 mod kit;

@@ -382,6 +382,54 @@ tests:
             exp_annotations:
               summary: "a cannot reach a majority of its cluster: recoverable events are not stored"
               action: "Run tidings cluster status. Start or replace the missing nodes, or repair the network. Restarting this node does not help."
+  - name: slots without exactly one owner
+    interval: 1m
+    input_series:
+      - { series: 'tidings_health_reason{instance="a", reason="slots_unsettled"}', values: '0 1' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{ labels: '{alertname="TidingsSlotsUnsettled"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: TidingsSlotsUnsettled
+        exp_alerts:
+          - exp_labels: { instance: a, reason: slots_unsettled, severity: critical }
+            exp_annotations:
+              summary: "a sees slots without an owner or with several: their rooms may refuse or miss events"
+              action: "Compare tidings cluster slots on all nodes, and restart the node that disagrees."
+  - name: stuck gossip
+    interval: 1m
+    input_series:
+      - { series: 'tidings_health_reason{instance="a", reason="gossip_stuck"}', values: '0 1' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{ labels: '{alertname="TidingsGossipStuck"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: TidingsGossipStuck
+        exp_alerts:
+          - exp_labels: { instance: a, reason: gossip_stuck, severity: critical }
+            exp_annotations:
+              summary: "A linked node does not answer the gossip of a"
+              action: "tidings_cluster_peer_gossip_age_seconds names that node. Restart it, or this one if no node answers."
+  - name: a node that cannot be dialed
+    interval: 1m
+    input_series:
+      - { series: 'tidings_health_reason{instance="a", reason="address_unreachable"}', values: '0 1' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{ labels: '{alertname="TidingsAddressUnreachable"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: TidingsAddressUnreachable
+        exp_alerts:
+          - exp_labels: { instance: a, reason: address_unreachable, severity: critical }
+            exp_annotations:
+              summary: "Other nodes cannot connect to the address that a advertises"
+              action: "Restart the node if its address has changed, or else check cluster.advertise and firewalls."
   - name: a node that cannot store events
     interval: 1m
     input_series:

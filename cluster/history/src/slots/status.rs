@@ -49,6 +49,11 @@ impl SlotProtocol {
             .count()
     }
 
+    /// Returns whether enough voters are alive for an epoch to be quorum-committed.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.node_context.has_quorum()
+    }
+
     /// Returns for each slot the number of live nodes that claim to own it.
     pub(crate) fn owner_counts(&self) -> impl Iterator<Item = usize> {
         self.replicas

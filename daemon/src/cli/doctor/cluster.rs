@@ -174,6 +174,18 @@ fn assess_health_report(report: &DetailedHealthBody) -> Vec<Finding> {
             )
             .with_advice("run tidings cluster status to see which peer; UDP must be open in both directions"),
         ),
+        "slots_unsettled" => Some(
+            Finding::problem(CHECK_LABEL, "some slots stay without an owner, or with several")
+                .with_advice("compare tidings cluster slots on all nodes, and restart the node that disagrees"),
+        ),
+        "gossip_stuck" => Some(
+            Finding::problem(CHECK_LABEL, "a linked node does not answer this node's gossip")
+                .with_advice("the log names that node; restart it, or this one if no node answers"),
+        ),
+        "address_unreachable" => Some(
+            Finding::problem(CHECK_LABEL, "other nodes cannot connect to the address that this node advertises")
+                .with_advice("restart this node if its address has changed, or else check cluster.advertise and firewalls"),
+        ),
         _ => None,
     });
     not_joined.chain(faults).collect()

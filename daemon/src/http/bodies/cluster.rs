@@ -72,6 +72,7 @@ pub(crate) struct PeerBody {
     pub(crate) has_outbound_link: bool,
     #[serde(rename = "heard")]
     pub(crate) has_inbound_link: bool,
+    pub(crate) gossip_age_ms: Option<u64>,
     pub(crate) relayed_via: Option<Arc<str>>,
     pub(crate) connections: usize,
     #[serde(rename = "inStep")]

@@ -8,7 +8,7 @@ use std::{
 use tidings_cluster::{Cluster, aligned_timer};
 use tidings_storage::Health;
 
-use super::{FAULT_GRACE_PERIOD, recent::RecentResults};
+use super::{FAULT_GRACE_PERIOD, convergence, recent::RecentResults};
 use crate::node::{Node, NodePhase};
 
 /// Time between two samples.
@@ -49,6 +49,9 @@ pub(crate) async fn run(node: Arc<Node>, cluster: Option<Cluster>) {
             .has_disconnected_peer
             .store(has_unlinked_peer, Relaxed);
 
+        if let Some(cluster) = cluster.as_ref().filter(|_| is_ready) {
+            convergence::report(health, cluster, stats.unsettled_slots);
+        }
         if is_ready && is_logged != has_no_quorum {
             is_logged = has_no_quorum;
             let quorum = roster.quorum_size;

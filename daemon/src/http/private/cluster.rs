@@ -95,11 +95,13 @@ const REPLICATION_METRICS: [MetricDef<ReplicationMetrics>; 5] = metric_defs! {
         "Live peers running a release that does not replicate sessions, users and keys.";
 };
 
-const PEER_METRICS: [MetricDef<PeerStatus>; 8] = metric_defs! {
+const PEER_METRICS: [MetricDef<PeerStatus>; 9] = metric_defs! {
     "cluster_peer_alive" = |it| f64::from(it.is_alive),
         "1 if gossip reports the peer as alive, else 0.";
     "cluster_peer_linked" = |it| f64::from(it.has_outbound_link && it.has_inbound_link),
         "1 if there are links to and from the peer, else 0.";
+    "cluster_peer_gossip_age_seconds" = |it| it.gossip_age.unwrap_or_default().as_secs_f64(),
+        "Time since the peer last answered gossip, normally at most 11 s; 0 without a link to it.";
     "cluster_peer_relayed" = |it| f64::from(it.relayed_via.is_some()),
         "1 if the peer is reached only through another node, else 0.";
     "cluster_peer_in_step" = |it| f64::from(it.are_rooms_synced),
@@ -173,6 +175,7 @@ fn peer_body(peer: &PeerStatus, status: &Status) -> PeerBody {
         is_alive: peer.is_alive,
         has_outbound_link: peer.has_outbound_link,
         has_inbound_link: peer.has_inbound_link,
+        gossip_age_ms: peer.gossip_age.map(|it| it.as_millis() as u64),
         relayed_via: peer.relayed_via.clone(),
         connections: peer.client_count,
         are_rooms_synced: peer.are_rooms_synced,

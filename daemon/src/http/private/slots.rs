@@ -125,7 +125,7 @@ pub(in crate::http) async fn remove_cluster_member(api: &PrivateApi, id: &str) -
     ))
 }
 
-const HISTORY_METRICS: [MetricDef<HistoryStats>; 19] = metric_defs! {
+const HISTORY_METRICS: [MetricDef<HistoryStats>; 21] = metric_defs! {
     "history_opens_total" = |it| it.slots_opened as f64, "Slots that this node took ownership of.";
     "history_aborted_total" = |it| it.slot_opens_aborted as f64, "Failed attempts to take ownership of a slot.";
     "history_cuts_total" = |it| it.history_resets as f64,
@@ -156,6 +156,10 @@ const HISTORY_METRICS: [MetricDef<HistoryStats>; 19] = metric_defs! {
         "Slots of this node that have too few replicas, are still being copied, or are unknown to \
          a majority.";
     "history_opening_slots" = |it| it.opening_slots as f64, "Slots that this node is taking ownership of.";
+    "history_unowned_slots" = |it| it.unsettled_slots.without_owner as f64,
+        "Slots for which this node has known no owner for 20 s, although it has a quorum.";
+    "history_disputed_slots" = |it| it.unsettled_slots.with_several_owners as f64,
+        "Slots that several live nodes have claimed for 20 s.";
     "history_time_to_own_seconds" = |it| it.last_open_duration_ms as f64 / 1000.0,
         "Time that the latest slot takeover took.";
     "history_worst_time_to_own_seconds" = |it| it.max_open_duration_ms as f64 / 1000.0,
