@@ -1,12 +1,12 @@
 # The parts that `tests/run --long` adds to the gate. Sourced by tests/run, after gate.sh.
 # shellcheck shell=bash disable=SC2034,SC2154
 
-# An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, ee9443e is 0.1.0, and
-# a72c3f7a resends on timers and has no grace period.
+# An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, ee9443e is 0.1.0,
+# a72c3f7a resends on timers and has no grace period, and 0c7944ec does not list its capabilities.
 long_parts=(
     builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
-    balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a chaos differential differential-redis latency
-    ordering deploy system
+    balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec chaos differential
+    differential-redis latency ordering deploy system
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,

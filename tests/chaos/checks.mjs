@@ -3,7 +3,9 @@
 // 1. A client receives every accepted event, once and in order, or gets `recovered: false`.
 // 2. Service is steady within 30 s whenever a majority of the nodes is well.
 // 3. A node's health is not `ok` while its service is not steady.
+// 4. The cluster converges after each operation, and an ordinary failover raises no alert about that.
 import { until } from "../clients/lib/check.mjs";
+import { CONVERGENCE_REASONS, findDivergences } from "./convergence.mjs";
 import { PUBLISHER_CHANNEL, STEADY_CONNECTIONS } from "./publisher.mjs";
 import { inParallel, log, now, POLL_INTERVAL_MS, sleep } from "./support.mjs";
 
@@ -143,6 +145,23 @@ export class Checks {
       .flatMap((client) => client.disconnects)
       .filter((it) => it.machine === machine && isInPeriod(it.at)).length;
     return dropped > 0 && `${dropped} clients were disconnected`;
+  }
+
+  /** Check 4. Each pair of nodes must have exchanged gossip after the time `since`. */
+  async expectConverged(since) {
+    if (!this.fleet.isClustered) return;
+    await expectNoProblem("the cluster converges", STEADY_TIMEOUT_MS, async () =>
+      listProblems(await findDivergences(this.fleet.machines, since)),
+    );
+  }
+
+  /** Check 4, for an operation that began at `since`. */
+  expectNoConvergenceAlert(since) {
+    for (const machine of this.fleet.machines) {
+      const reasons = machine.probes.filter(({ at }) => at > since).flatMap((it) => it.reasons);
+      const reason = reasons.find((it) => CONVERGENCE_REASONS.includes(it));
+      if (reason) throw new Error(`${machine} reported ${reason}`);
+    }
   }
 
   /** Waits until the cluster tolerates another failure, as a careful operator does. */

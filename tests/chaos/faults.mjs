@@ -33,6 +33,26 @@ export async function partition({ fleet, random }, machine) {
   return fleet.cutLinks(machine, peers);
 }
 
+/** Gives a running node's machine another address. The node advertises it only after a restart. */
+export function changeAddress({ fleet }, machine) {
+  machine.addresses[0] = machine.newAddress();
+  log(`  ${machine} gets the address ${machine.addresses[0]}`);
+  machine.isCutOff = true;
+  fleet.network.setAddresses(machine, machine.addresses);
+  return async () => {
+    await machine.stop();
+    fleet.launch(machine);
+  };
+}
+
+/** Puts a machine behind address translation, so that only its own connections work. */
+export function blockDials({ fleet }, machine) {
+  log(`  ${machine} can dial, but cannot be dialed`);
+  machine.isCutOff = true;
+  fleet.network.setAddresses(machine, machine.addresses.map(() => machine.newAddress()));
+  return () => fleet.network.setAddresses(machine, machine.addresses);
+}
+
 export async function fillDisk({ random }, machine) {
   const freeMiB = random.pick([0, 8, 40]);
   log(`  ${machine} has ${freeMiB} MiB of disk space left`);

@@ -15,6 +15,8 @@ export class Fleet {
   isClustered = false;
   /** The class that the channel `orders` gets at a node's next start. */
   ordersClass = "live";
+  /** The number of addresses by which the seeds lead to each machine. */
+  addressCount = 1;
   #machinesAdded = 0;
 
   constructor(program, logDir, random, network) {
@@ -30,7 +32,7 @@ export class Fleet {
 
   /** Adds machines with empty disks, without starting their nodes. */
   add(count) {
-    const create = () => new Machine(++this.#machinesAdded, this.program, this.logDir);
+    const create = () => new Machine(++this.#machinesAdded, this.program, this.logDir, this.addressCount);
     const added = Array.from({ length: count }, create);
     this.machines = [...this.machines, ...added];
     added.forEach((machine) => this.network.add(machine));
@@ -98,13 +100,13 @@ export class Fleet {
     for (; this.machines.includes(machine); await sleep(PROBE_INTERVAL_MS)) await machine.probe();
   }
 
-  #settings({ name, address, clusterAddress, advertisedAddress, disk }) {
+  #settings({ name, address, clusterAddress, addresses, disk }) {
     const cluster = `
       [cluster]
       key = "chaos0test0cluster0key0123456789abcdefghij"
       listen = "${clusterAddress}"
-      advertise = "${advertisedAddress}"
-      seeds = ${JSON.stringify(this.machines.map((machine) => machine.advertisedAddress))}
+      advertise = "${addresses[0]}"
+      seeds = ${JSON.stringify(this.machines.flatMap((machine) => machine.addresses))}
       size = ${MIN_CLUSTER_SIZE}`;
     return `
       node = { name = "${name}", data_dir = "${disk.dataDir}", shards = 2 }

@@ -30,17 +30,19 @@ export class Machine {
   /** Whether the node may exit by itself, and is then restarted as by systemd. */
   mayExit = false;
   isReady = false;
-  /** The results of all health probes: `{ at, status }`. */
+  /** The results of all health probes: `{ at, status, reasons }`. */
   probes = [];
   /** The node's latest process: `{ hasCrashed }`. */
   boot;
   #process;
+  #lastPort = 7946;
 
-  constructor(number, program, logDir) {
+  constructor(number, program, logDir, addressCount) {
     this.name = `node-${number}`;
     this.address = `127.0.1.${number}`;
     this.clusterAddress = `${this.address}:7946`;
-    this.advertisedAddress = `${this.address}:7947`;
+    /** The addresses at which peers reach the node. It advertises the first. */
+    this.addresses = Array.from({ length: addressCount }, () => this.newAddress());
     this.program = program;
     this.logFile = fs.openSync(`${logDir}/${this.name}.log`, "a");
     // A short path, because the data directory holds a Unix socket.
@@ -54,6 +56,11 @@ export class Machine {
 
   toString() {
     return this.name;
+  }
+
+  /** Returns a cluster address that the machine has not had yet. */
+  newAddress() {
+    return `${this.address}:${++this.#lastPort}`;
   }
 
   start(settings) {
@@ -128,7 +135,7 @@ export class Machine {
   async probe() {
     const { code, body } = await this.request("/health/ready", undefined, PROBE_TIMEOUT_MS);
     this.isReady = code === 200;
-    this.probes.push({ at: now(), status: body.status });
+    this.probes.push({ at: now(), status: body.status, reasons: body.reasons ?? [] });
     const health = [code, body.status, ...(body.reasons ?? [])].join(" ");
     if (health !== this.health) fs.writeSync(this.logFile, withTime(`health probe: ${health}\n`));
     this.health = health;

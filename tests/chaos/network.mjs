@@ -18,7 +18,13 @@ export class Network {
   }
 
   add(machine) {
-    this.#send("add", machine, machine.clusterAddress, machine.advertisedAddress);
+    this.#send("add", machine, machine.clusterAddress, machine.addresses[0]);
+    this.setAddresses(machine, machine.addresses);
+  }
+
+  /** Changes the addresses at which a machine is reached. Its node does not notice. */
+  setAddresses(machine, addresses) {
+    this.#send("addresses", machine, ...addresses);
   }
 
   /** Gives all links a random delay, loss and bandwidth. */

@@ -30,6 +30,8 @@ export const OPERATIONS = {
   full: { standalone: 1, clustered: 2, run: oneFault(faults.fillDisk) },
   pause: { standalone: 0, clustered: 1, run: oneFault(faults.pause) },
   partition: { standalone: 0, clustered: 2, run: oneFault(faults.partition) },
+  address: { standalone: 0, clustered: 2, run: oneFault(faults.changeAddress) },
+  undialable: { standalone: 0, clustered: 2, run: oneFault(faults.blockDials) },
   clock: { standalone: 1, clustered: 2, run: oneFault(faults.stepClock) },
   restore: { standalone: 1, clustered: 1, run: oneFault(faults.loseDiskAndRestore) },
   overlap: { standalone: 0, clustered: 3, run: twoFaults },

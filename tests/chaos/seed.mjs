@@ -26,8 +26,9 @@ const isPossible = (shape) => operations.some((name) => OPERATIONS[name][shape] 
 async function setUp() {
   const shape = random.pick(["standalone", "clustered"].filter(isPossible));
   fleet.isClustered = shape === "clustered";
+  fleet.addressCount = random.pick([1, 1, 2]);
   const machines = fleet.add(fleet.isClustered ? MIN_CLUSTER_SIZE + random.pick([0, 0, 1, 2]) : 1);
-  log(`seed ${seed} begins with ${machines}`);
+  log(`seed ${seed} begins with ${machines}; addresses per node: ${fleet.addressCount}`);
   fleet.network.drawProfile(random);
   await fleet.start(...machines);
   await checks.waitUntilReplicated();
@@ -47,6 +48,7 @@ function drawOperation() {
 /** Runs an operation while half of the clients are away. Some return in the middle of it. */
 async function runOperation(name) {
   log(name);
+  const startedAt = now();
   if (random.chance(0.5)) fleet.network.drawProfile(random);
   const failedBefore = sumOfClients("failedRecoveries");
   const away = sample(random, backend.clients, USER_COUNT / 2);
@@ -63,6 +65,8 @@ async function runOperation(name) {
   away.forEach((client) => client.comeOnline());
   await checks.expectNoSilentLoss();
   await checks.waitUntilReplicated();
+  await checks.expectConverged(startedAt);
+  if (outcome === LOSSLESS) checks.expectNoConvergenceAlert(startedAt);
   fleet.machines.forEach((machine) => (machine.mayExit = false));
 
   const failed = sumOfClients("failedRecoveries") - failedBefore;
@@ -89,7 +93,7 @@ setInterval(() => {
 }, 1000);
 const deadline = now() + seconds * 1000;
 for (let name; now() < deadline && (name = drawOperation()); ) await runOperation(name);
-await checks.expectSteady();
+await Promise.all([checks.expectSteady(), checks.expectConverged(now())]);
 if (falseHealth) throw new Error(falseHealth);
 const accepted = backend.requests.filter(({ code }) => code === 202).length;
 const published = publisher.events.filter(({ acceptedAt }) => acceptedAt).length;
