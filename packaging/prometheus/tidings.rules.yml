@@ -194,7 +194,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Other nodes cannot connect to the address that {{ $labels.instance }} advertises"
-          action: "Restart the node if its address has changed, or else check cluster.advertise and firewalls."
+          action: "Check cluster.advertise and firewalls. If the machine's address has changed, update that setting and restart the node."
       - alert: TidingsPeerLost
         expr: tidings_cluster_peer_alive == 1 and (tidings_cluster_peer_linked == 0 or tidings_cluster_peer_in_step == 0)
         for: 30s

@@ -429,7 +429,7 @@ tests:
           - exp_labels: { instance: a, reason: address_unreachable, severity: critical }
             exp_annotations:
               summary: "Other nodes cannot connect to the address that a advertises"
-              action: "Restart the node if its address has changed, or else check cluster.advertise and firewalls."
+              action: "Check cluster.advertise and firewalls. If the machine's address has changed, update that setting and restart the node."
   - name: a node that cannot store events
     interval: 1m
     input_series:

@@ -215,7 +215,7 @@ async fn recognizes_advertised_cluster_address() {
     let found = parse_finding_lines(&out);
     assert_finding(
         &found,
-        &format!("ok ports cluster.advertise: the node listens on … {advertised}"),
+        &format!("ok ports cluster.advertise: the node advertises … {advertised}"),
     );
 }
 

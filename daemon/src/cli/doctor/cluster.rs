@@ -152,6 +152,8 @@ fn assess_health_report(report: &DetailedHealthBody) -> Vec<Finding> {
             .with_advice("the node keeps retrying and becomes ready once it reaches another node")
     });
     let faults = report.reasons.iter().filter_map(|reason| match reason.as_str() {
+        // The address is then the cause, and this advice would mislead.
+        "no_quorum" if report.reasons.iter().any(|it| it == "address_unreachable") => None,
         "no_quorum" => Some(
             Finding::problem(
                 CHECK_LABEL,
@@ -184,7 +186,7 @@ fn assess_health_report(report: &DetailedHealthBody) -> Vec<Finding> {
         ),
         "address_unreachable" => Some(
             Finding::problem(CHECK_LABEL, "other nodes cannot connect to the address that this node advertises")
-                .with_advice("restart this node if its address has changed, or else check cluster.advertise and firewalls"),
+                .with_advice("check cluster.advertise and firewalls, then restart this node if its address has changed"),
         ),
         _ => None,
     });

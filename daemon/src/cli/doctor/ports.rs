@@ -121,6 +121,11 @@ fn bound_listener_address(listening: &ListenAddresses, name: &str) -> Option<(So
 fn assess_listener(key: &str, configured: SocketAddr, used: Option<(SocketAddr, bool)>) -> Finding {
     const ADDRESS_MISMATCH_ADVICE: &str = "restart the node if its settings have changed since it started; otherwise run this \
          command with the service's environment; see docs/operations.md, Running";
+    let verb = if key == "cluster.advertise" {
+        "advertises"
+    } else {
+        "listens on"
+    };
     match used {
         Some((at, true)) => Finding::ok(
             CHECK_LABEL,
@@ -130,10 +135,10 @@ fn assess_listener(key: &str, configured: SocketAddr, used: Option<(SocketAddr, 
         Some((at, _))
             if at == configured || (configured.port() == 0 && at.ip() == configured.ip()) =>
         {
-            Finding::ok(CHECK_LABEL, format!("{key}: the node listens on {at}"))
+            Finding::ok(CHECK_LABEL, format!("{key}: the node {verb} {at}"))
         }
         Some((at, _)) => {
-            let message = format!("{key} = {configured}, but the node listens on {at}");
+            let message = format!("{key} = {configured}, but the node {verb} {at}");
             Finding::warning(CHECK_LABEL, message).with_advice(ADDRESS_MISMATCH_ADVICE)
         }
         None => Finding::warning(CHECK_LABEL, format!("{key} = {configured} is not in use"))

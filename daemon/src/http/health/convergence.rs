@@ -13,6 +13,7 @@ pub(super) fn report(health: &ClusterHealth, cluster: &Cluster, slots: Unsettled
         slots != UnsettledSlots::default(),
     ) {
         Some(true) => tracing::warn!(
+            reason = "slots_unsettled",
             without_owner = slots.without_owner,
             with_several_owners = slots.with_several_owners,
             "slots stay without exactly one owner; compare `tidings cluster slots` on all nodes"
@@ -28,15 +29,17 @@ pub(super) fn report(health: &ClusterHealth, cluster: &Cluster, slots: Unsettled
     };
     let peers = peers_with(GossipFault::Stuck);
     match update(&health.is_gossip_stuck, !peers.is_empty()) {
-        Some(true) => tracing::warn!(%peers, "gossip is stuck: linked nodes do not answer it"),
+        Some(true) => {
+            tracing::warn!(reason = "gossip_stuck", %peers, "gossip is stuck: linked nodes do not answer it")
+        }
         Some(false) => tracing::info!("the health reason gossip_stuck has ended"),
         None => {}
     }
     let (peers, address) = (peers_with(GossipFault::NotDialable), cluster.address());
     match update(&health.is_not_dialable, !peers.is_empty()) {
-        Some(true) => tracing::warn!(%peers, %address,
-            "other nodes cannot connect to this node's address; restart this node if the address has \
-             changed, or else check cluster.advertise and firewalls"),
+        Some(true) => tracing::warn!(reason = "address_unreachable", %peers, %address,
+            "other nodes cannot connect to this node's address; check cluster.advertise and \
+             firewalls, and restart this node if its address has changed"),
         Some(false) => tracing::info!("the health reason address_unreachable has ended"),
         None => {}
     }
