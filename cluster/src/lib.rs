@@ -299,6 +299,10 @@ impl Cluster {
         let peers = self.core.state_machine().peer_snapshots();
         let mut alive = peers.iter().filter(|peer| peer.is_alive);
         alive.any(|peer| !peer.has_outbound_link || !peer.has_inbound_link)
+            || self
+                .gossip_faults()
+                .iter()
+                .any(|it| it.1 == GossipFault::CannotDial)
     }
 
     /// Returns the nodes that have accepted this node's link, but have not answered its gossip for

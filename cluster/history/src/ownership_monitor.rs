@@ -2,6 +2,8 @@
 
 /// Time for which a slot may have no owner or several.
 const UNSETTLED_LIMIT_MS: u64 = 20_000;
+/// Time with one owner after which a slot counts as settled, so that one that flaps does not.
+const SETTLE_TIME_MS: u64 = 5000;
 const SAMPLE_INTERVAL_MS: u64 = 1000;
 
 /// The slots that have not had exactly one owner for 20 s, as far as this node knows.
@@ -15,14 +17,21 @@ pub struct UnsettledSlots {
 
 #[derive(Debug)]
 pub(crate) struct OwnershipMonitor {
-    unsettled_ms_by_slot: Vec<u64>,
+    slots: Vec<SlotHistory>,
     sampled_at_ms: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+struct SlotHistory {
+    unsettled_ms: u64,
+    /// The last sample without exactly one owner: its time, and the number of owners.
+    last_fault: (u64, usize),
 }
 
 impl OwnershipMonitor {
     pub(crate) fn new(slot_count: usize) -> Self {
         Self {
-            unsettled_ms_by_slot: vec![0; slot_count],
+            slots: vec![SlotHistory::default(); slot_count],
             sampled_at_ms: 0,
         }
     }
@@ -42,14 +51,16 @@ impl OwnershipMonitor {
         }
         self.sampled_at_ms = now_ms;
         let mut found = UnsettledSlots::default();
-        for (unsettled_ms, count) in self.unsettled_ms_by_slot.iter_mut().zip(owner_counts) {
-            *unsettled_ms = if count != 1 && expects_owners {
-                *unsettled_ms + elapsed_ms
-            } else {
-                0
-            };
-            match count {
-                _ if *unsettled_ms < UNSETTLED_LIMIT_MS => {}
+        for (slot, count) in self.slots.iter_mut().zip(owner_counts) {
+            if count != 1 {
+                slot.unsettled_ms += elapsed_ms;
+                slot.last_fault = (now_ms, count);
+            }
+            if !expects_owners || now_ms >= slot.last_fault.0 + SETTLE_TIME_MS {
+                slot.unsettled_ms = 0;
+            }
+            match slot.last_fault.1 {
+                _ if slot.unsettled_ms < UNSETTLED_LIMIT_MS => {}
                 0 => found.without_owner += 1,
                 _ => found.with_several_owners += 1,
             }
@@ -82,7 +93,21 @@ mod tests {
         assert_eq!(observe(monitor, [0, 1, 1], true, 0..15), (0, 0));
         assert_eq!(observe(monitor, [1, 0, 2], true, 15..34), (0, 0));
         assert_eq!(observe(monitor, [1, 0, 2], true, 34..35), (1, 1));
-        assert_eq!(observe(monitor, [1, 1, 1], true, 35..36), (0, 0));
+        assert_eq!(observe(monitor, [1, 1, 1], true, 35..40), (0, 0));
+    }
+
+    #[test]
+    fn slot_that_flaps_is_reported() {
+        let monitor = &mut OwnershipMonitor::new(3);
+        for second in 0..40 {
+            observe(
+                monitor,
+                [1 + second as usize % 2, 1, 1],
+                true,
+                second + 1..second + 2,
+            );
+        }
+        assert_eq!(observe(monitor, [1; 3], true, 41..42), (0, 1));
     }
 
     #[test]

@@ -77,7 +77,11 @@ impl Dialer {
 
     /// Records that the node `name` advertises `address`.
     pub(crate) fn set_peer_address(&mut self, address: SocketAddr, name: &Arc<str>) {
-        self.get_or_insert_target(address).expected_node = Some(ExpectedNode {
+        let target = self.get_or_insert_target(address);
+        if target.state == DialState::OwnAddress {
+            target.state = DialState::ReadyToDial;
+        }
+        target.expected_node = Some(ExpectedNode {
             name: name.clone(),
             advertised_address: address,
         });
@@ -91,6 +95,13 @@ impl Dialer {
         let is_first = target.consecutive_failures == 0;
         target.schedule_retry_with_backoff(now_ms, random);
         is_first
+    }
+
+    /// Returns whether another node is expected at `address`.
+    pub(crate) fn expects_node_at(&self, address: SocketAddr) -> bool {
+        self.targets
+            .get(&address)
+            .is_some_and(|it| it.expected_node.is_some())
     }
 
     /// Marks an address as this node's own, so that it is not dialed again.

@@ -11,13 +11,15 @@ use crate::proto::{Hello, LinkId};
 /// Time without an answer after which a node is sent gossip, even if chitchat does not choose it.
 const GOSSIP_OVERDUE_MS: u64 = 10_000;
 /// Time without an answer after which a fault is reported. The link to a dead node ends sooner.
-const GOSSIP_FAULT_MS: u64 = 20_000;
+pub(super) const GOSSIP_FAULT_MS: u64 = 20_000;
 
 /// The reason why a node that has accepted this node's link does not answer its gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GossipFault {
-    /// The other node does not reach this one at its advertised address.
+    /// No node reaches this one at its advertised address.
     NotDialable,
+    /// The other node does not reach this one, although a third does.
+    CannotDial,
     /// Both links are open.
     Stuck,
 }
@@ -87,27 +89,32 @@ impl Node {
                 .any(|it| it.peer_hello == link.peer_hello)
             {
                 true => GossipFault::Stuck,
-                false => GossipFault::NotDialable,
+                false if self.inbound_links.is_empty() => GossipFault::NotDialable,
+                false => GossipFault::CannotDial,
             };
             (link.peer_hello.node_name.clone(), fault)
         });
         faults.collect()
     }
 
-    /// Returns the index of the newest link that was dialed at `address`, or whose node advertises it.
+    /// Returns the index of the newest link whose node advertises `address`, or else that was dialed there.
     fn find_link_to_address(&self, address: SocketAddr) -> Option<usize> {
         let links = self.outbound_links.iter().enumerate();
         let matching = links
             .filter(|(_, it)| it.peer_hello.address == address || it.dialed_address == address);
-        Some(matching.max_by_key(|(_, it)| it.link_id)?.0)
+        Some(
+            matching
+                .max_by_key(|(_, it)| (it.peer_hello.address == address, it.link_id))?
+                .0,
+        )
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::Action;
     use crate::proto::fixtures::{test_address, test_hello, test_settings};
+    use crate::proto::{Action, LinkRejection};
 
     /// Returns a node that has reached `b`, which advertises port 2, at each of `ports` in turn.
     fn node_that_dialed(ports: &[u16]) -> Node {
@@ -185,6 +192,41 @@ mod tests {
         );
         node.on_gossip_answered(test_address(2), 70_000);
         assert_eq!(node.gossip_faults(70_000), []);
+    }
+
+    #[test]
+    fn nodes_that_swap_addresses_get_their_own_gossip() {
+        let mut node = node_that_dialed(&[3]);
+        node.on_outbound_link_up(LinkId(2), test_address(2), test_hello("c", 10, 3), 0);
+        assert_eq!(
+            [2, 3].map(|port| node.route_gossip(test_address(port), 0)),
+            [Some(LinkId(1)), Some(LinkId(2))]
+        );
+    }
+
+    #[test]
+    fn own_address_is_dialed_again_while_another_node_advertises_it() {
+        let mut node = node_that_dialed(&[]);
+        for now_ms in [0, 3000] {
+            node.on_dial_rejected(test_address(2), LinkRejection::SelfDial, now_ms, 0);
+            assert!(dialed_ports(&mut node).is_empty());
+            node.route_gossip_answer(&test_hello("b", 10, 2), now_ms + 2000);
+            assert_eq!(dialed_ports(&mut node), [2]);
+        }
+    }
+
+    #[test]
+    fn node_that_cannot_dial_is_blamed_and_not_awaited() {
+        let mut node = node_that_dialed(&[2]);
+        node.on_inbound_hello(LinkId(2), test_hello("c", 10, 3), 0)
+            .unwrap();
+        assert!(node.needs_peer_acks);
+        gossip_during(&mut node, 0..21_000);
+        assert!(!node.needs_peer_acks);
+        assert_eq!(
+            node.gossip_faults(21_000),
+            [("b".into(), GossipFault::CannotDial)]
+        );
     }
 
     #[test]

@@ -131,7 +131,9 @@ impl Node {
         if let Err(refused) = self.validate_hello(&peer_hello) {
             self.actions.push(Action::CloseLink(link_id));
             match refused {
-                LinkRejection::SelfDial => self.dialer.mark_own_address(address),
+                LinkRejection::SelfDial if !self.dialer.expects_node_at(address) => {
+                    self.dialer.mark_own_address(address)
+                }
                 _ => _ = self.record_dial_failure(address, now_ms),
             }
         } else {
@@ -314,7 +316,7 @@ impl Node {
         now_ms: u64,
     ) -> bool {
         let is_first = match refused {
-            LinkRejection::SelfDial => {
+            LinkRejection::SelfDial if !self.dialer.expects_node_at(address) => {
                 self.dialer.mark_own_address(address);
                 false
             }

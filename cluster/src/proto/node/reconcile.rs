@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{CLUSTER_JOIN_SETTLE_TIME_MS, JOINING_PEER_TIMEOUT_MS, Node, SEED_TIMEOUT_MS};
+use super::{
+    CLUSTER_JOIN_SETTLE_TIME_MS, JOINING_PEER_TIMEOUT_MS, Node, SEED_TIMEOUT_MS,
+    gossip::GOSSIP_FAULT_MS,
+};
 use crate::hash::splitmix64_finalize;
 use crate::proto::members::{MemberEvent, Peer};
 use crate::proto::rules::Rule;
@@ -26,7 +29,7 @@ impl Node {
     /// Recomputes the part of the derived state that a control frame can change.
     pub(super) fn recompute_interest_state(&mut self, now_ms: u64) {
         self.update_peer_masks();
-        self.update_acked_join_seq();
+        self.update_acked_join_seq(now_ms);
         self.update_readiness(now_ms);
         self.release_room_changes(now_ms);
         self.wake_link_writers(now_ms);
@@ -146,7 +149,7 @@ impl Node {
     }
 
     /// Advances the ack watermark to the lowest acknowledgement among the relevant peers.
-    fn update_acked_join_seq(&mut self) {
+    fn update_acked_join_seq(&mut self, now_ms: u64) {
         let before = self.acked_join_seq();
         if !self.needs_peer_acks {
             // Until now no peer had to acknowledge, so all joins were covered.
@@ -162,10 +165,18 @@ impl Node {
                 || (peer.has_ever_been_linked && waits_for_joining)
         });
         let peers = ackers.map(|(slot, _)| self.seq_acked_by_peer(slot).unwrap_or_default());
+        // A node that has long failed to dial back can neither acknowledge nor forward events.
         let early = self
             .outbound_links
             .iter()
-            .filter(|it| it.peer_slot.is_none() && waits_for_joining);
+            .filter(|it| it.peer_slot.is_none() && waits_for_joining)
+            .filter(|link| {
+                now_ms < link.gossip_answered_at_ms + GOSSIP_FAULT_MS
+                    || self
+                        .inbound_links
+                        .iter()
+                        .any(|it| it.peer_hello == link.peer_hello)
+            });
         let early = early.map(|it| it.acked_room_change_seq.unwrap_or_default());
         let lowest = peers.chain(early).min();
         self.needs_peer_acks = lowest.is_some();
