@@ -56,16 +56,30 @@ pub(super) fn next_deliveries(
 }
 
 /// Returns whether a delivery may be moved across this action, which holds unless the action
-/// changes the state of a feed.
+/// changes a feed or its source.
 fn is_reorderable(action: &Action) -> bool {
-    matches!(
-        action,
+    match action {
+        Action::RoomJoined { .. }
+        | Action::InterruptRoomFeed { .. }
+        | Action::EpochChanged { .. }
+        | Action::SlotOpened { .. }
+        | Action::SlotClosed { .. }
+        | Action::ResetNodeIdentity { .. } => false,
         Action::DeliverEntries { .. }
-            | Action::CompleteRequest { .. }
-            | Action::LogCommitted { .. }
-            | Action::StoreLogWrites { .. }
-            | Action::SendMessage { .. }
-    )
+        | Action::CompleteRequest { .. }
+        | Action::LogCommitted { .. }
+        | Action::StoreLogWrites { .. }
+        | Action::SendMessage { .. }
+        | Action::RecoveryRecordTakenOver { .. }
+        | Action::RenewRecoveryRecords { .. }
+        | Action::EmitDeduplicated { .. }
+        | Action::GapMarkerAppended { .. }
+        | Action::FsyncEpochPromise { .. }
+        | Action::FsyncMembership { .. }
+        | Action::SlotOpenStarted { .. }
+        | Action::SlotOpenAborted { .. }
+        | Action::EpochLostQuorum { .. } => true,
+    }
 }
 
 #[cfg(test)]
@@ -133,12 +147,20 @@ mod tests {
             deliver_action(1, &[5, 6]),
             commit_response_action(11, 5),
             commit_response_action(13, 6),
+            Action::RecoveryRecordTakenOver {
+                private_session_id: Bytes::new(),
+                evicted_connection: Default::default(),
+            },
+            Action::EmitDeduplicated {
+                room: Bytes::new(),
+                emit_id: Bytes::new(),
+            },
             deliver_action(2, &[7, 8, 9]),
             commit_response_action(12, 7),
             commit_response_action(14, 9),
         ];
         let expected = vec![(1, 5), (2, 7), (2, 8), (1, 6), (2, 9)];
-        assert_eq!(next_seqs(&actions, slot_of), (6, expected));
+        assert_eq!(next_seqs(&actions, slot_of), (8, expected));
     }
 
     #[test]
