@@ -45,7 +45,16 @@ impl History {
         known: Position,
     ) -> Result<bool, HistoryError> {
         let start = Position { seq: 0, ..known };
-        Ok(self.read_proven_chunk(room, start, start).await?.is_none())
+        Ok(!self.is_range_complete(room, (start, start)).await?)
+    }
+
+    /// Returns whether a room still has all its events in `(after, up_to]`, and no gap among them.
+    pub async fn is_range_complete(
+        &self,
+        room: &Room,
+        (after, up_to): (Position, Position),
+    ) -> Result<bool, HistoryError> {
+        Ok(self.read_proven_chunk(room, after, up_to).await?.is_some())
     }
 
     /// Reads the events in `(after, up_to]` that still exist and that `keep` accepts.

@@ -288,17 +288,18 @@ impl EncodedEvent {
 
     /// Returns whether these frames encode `event`.
     pub(crate) fn is_encoding_of(&self, event: &Event) -> bool {
-        self.to_event().to_bytes() == event.to_bytes()
+        self.to_event()
+            .is_some_and(|it| it.to_bytes() == event.to_bytes())
     }
 
-    /// Reconstructs the event, for sending to a peer.
-    pub(crate) fn to_event(&self) -> Event {
-        let (name, args) = self.frame_template.decode_name_and_args();
-        Event {
+    /// Reconstructs the event. Returns `None` if its JSON is corrupt.
+    pub(crate) fn to_event(&self) -> Option<Event> {
+        let (name, args) = self.frame_template.decode_name_and_args()?;
+        Some(Event {
             name,
             args,
             attachments: self.frame_template.attachments().collect(),
-        }
+        })
     }
 
     /// Returns when this node started delivering the event; for a recoverable event, that is after
@@ -570,7 +571,7 @@ mod tests {
             args.push(RawValue::from_string(r#"{"_placeholder":true,"num":0}"#.into()).unwrap());
             let event = Event { name, args, attachments: vec![attachment.into()] };
             let body = EncodedEvent::new("/x", &event);
-            prop_assert_eq!(format!("{:?}", body.to_event()), format!("{event:?}"));
+            prop_assert_eq!(format!("{:?}", body.to_event().unwrap()), format!("{event:?}"));
         }
 
         /// Repeated placeholders must not amplify a small input.

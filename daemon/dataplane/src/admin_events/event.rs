@@ -97,7 +97,10 @@ impl AdminEvent {
                 )]
             }
             AdminEventKind::EmitDelivered(namespace, ids, emit) => {
-                let data = raw_json_or_null(truncated_event_json(&emit.encoded_event.to_event()));
+                let Some(event) = emit.encoded_event.to_event() else {
+                    return Vec::new();
+                };
+                let data = raw_json_or_null(truncated_event_json(&event));
                 let to = |id| build_event("event_sent", &(&namespace, id, &data, &at));
                 ids.iter().map(to).collect()
             }

@@ -4,7 +4,7 @@ use std::{slice, sync::Arc};
 
 use tidings_history::{
     HistoryEvent,
-    slots::{Entry, EntryBody as HistoryEntryBody},
+    slots::{Entry, EntryBody as HistoryEntryBody, Room},
 };
 use tokio::{sync::mpsc, task::coop::unconstrained};
 
@@ -41,12 +41,7 @@ pub async fn dispatch_history_events(
             HistoryEvent::RoomFeedInterrupted { slot, room } => {
                 // After a reset of the history, sequence numbers start again.
                 node.hub.delivery_watermarks.set(slot, 0);
-                if let Some((namespace, name)) = room::split_room_log_key(&room) {
-                    let start_feed = || start_room_feed(&node, namespace, name);
-                    let subscriptions = &node.linked_servers.subscriptions;
-                    subscriptions.restart_feed(namespace, name, start_feed);
-                    node.hub.disconnect_room_members(namespace, name).await;
-                }
+                interrupt_room(&node, &room).await;
             }
             HistoryEvent::RecoveryRecordTakenOver {
                 evicted_connection, ..
@@ -71,14 +66,27 @@ pub async fn dispatch_history_events(
     }
 }
 
+/// Disconnects the members of a room whose feed has a gap. Their recovery fills or reports it.
+async fn interrupt_room(node: &LocalNode, room: &Room) {
+    if let Some((namespace, name)) = room::split_room_log_key(room) {
+        let start_feed = || start_room_feed(node, namespace, name);
+        let subscriptions = &node.linked_servers.subscriptions;
+        subscriptions.restart_feed(namespace, name, start_feed);
+        node.hub.disconnect_room_members(namespace, name).await;
+    }
+}
+
 async fn deliver_batch(
     node: &LocalNode,
     entries: Vec<(SlotNo, Arc<Entry>)>,
     delivered_copies: &mut DeliveredCopies,
 ) {
     for (slot, entry) in entries {
-        if let Err(error) = deliver_log_entry(node, slot, &entry, delivered_copies).await {
-            tracing::error!(%error, "failed to decode a recoverable event; it was not delivered");
+        if let Err(error) = deliver_log_entry(node, slot, &entry, delivered_copies).await
+            && let HistoryEntryBody::Event { room, .. } = &entry.body
+        {
+            tracing::error!(%error, "failed to decode a recoverable event; disconnecting its room's clients");
+            interrupt_room(node, room).await;
         }
         node.hub.delivery_watermarks.set(slot, entry.position.seq);
     }

@@ -271,7 +271,11 @@ impl LatestValues {
             ),
         };
         let describe = || {
-            let [old_name, new_name] = [old, new].map(|it| it.encoded_event.to_event().name);
+            let [old_name, new_name] = [old, new].map(|it| {
+                it.encoded_event
+                    .to_event()
+                    .map_or_else(String::new, |it| it.name)
+            });
             format!("{new_name} replaced {old_name} in {}", new.rooms[0])
         };
         if let Some(summary) = throttle.record_occurrence(now_ms(), describe) {

@@ -180,14 +180,13 @@ impl EventTemplate {
 
     /// Decodes the name and arguments back from the template. The limits for client input do not
     /// apply. Both are empty if an argument was not JSON.
-    pub fn decode_name_and_args(&self) -> (String, Vec<Box<RawValue>>) {
+    pub fn decode_name_and_args(&self) -> Option<(String, Vec<Box<RawValue>>)> {
         let items = &self.text()[self.json_array_offset..];
-        let read = serde_json::from_str::<Vec<Box<RawValue>>>(items);
-        let mut items = read.unwrap_or_default().into_iter();
-        let name = items
-            .next()
-            .and_then(|name| json::unquote(name.get()).map(Cow::into_owned));
-        (name.unwrap_or_default(), items.collect())
+        let mut items = serde_json::from_str::<Vec<Box<RawValue>>>(items)
+            .ok()?
+            .into_iter();
+        let name = json::unquote(items.next()?.get()).map(Cow::into_owned);
+        Some((name.unwrap_or_default(), items.collect()))
     }
 
     /// Returns copies of the event's binary attachments.

@@ -28,6 +28,8 @@ const MAX_REVERSE_PAGE_BYTES: usize = 1 << 20;
 struct Page {
     entries: Vec<Arc<Entry>>,
     has_more: bool,
+    /// The position after which the page starts, or `None` for the room's oldest event.
+    read_after: Option<Position>,
     read_up_to: Position,
 }
 
@@ -57,13 +59,19 @@ pub(super) async fn get_room_history(api: &PrivateApi, name: &str, query: &Query
         .await
         .map_err(to_api_error)?;
     let offset = |position| LogOffset { slot, position }.encode();
-    let events = page.entries.iter();
+    let events: Vec<_> = page
+        .entries
+        .iter()
+        .filter_map(|entry| StoredEventResponse::from_entry(name, entry, offset))
+        .collect();
+    let has_gap = has_gap(log, &key, &page, is_trimmed)
+        .await
+        .map_err(to_api_error)?;
     Ok(JsonResponse::ok(&HistoryPage {
         room: name,
         namespace: &namespace,
-        events: events
-            .filter_map(|entry| StoredEventResponse::from_entry(name, entry, offset))
-            .collect(),
+        is_complete: !has_gap && events.len() == page.entries.len(),
+        events,
         next_page_cursor: page
             .entries
             .last()
@@ -152,6 +160,7 @@ async fn read_oldest_first(
         has_more = !rest.entries.is_empty();
     }
     Ok(Page {
+        read_after: after,
         entries,
         has_more,
         read_up_to,
@@ -180,10 +189,34 @@ async fn read_newest_first(
         .zip(entries.last())
         .is_some_and(|(oldest, last)| oldest.position < last.position);
     Ok(Page {
+        read_after: entries.last().filter(|_| has_more).map(|it| it.position),
         entries,
         has_more,
         read_up_to,
     })
+}
+
+/// Returns whether an accepted event is known to be missing from the range that a page covers.
+async fn has_gap(
+    log: &History,
+    room: &Room,
+    page: &Page,
+    is_trimmed: bool,
+) -> Result<bool, HistoryError> {
+    let up_to = page.read_up_to;
+    let start = (!is_trimmed).then_some(Position { seq: 0, ..up_to });
+    if let Some(after) = page.read_after.or(start) {
+        return Ok(!log.is_range_complete(room, (after, up_to)).await?);
+    }
+    // What precedes the oldest event counts as trimmed, and so does what is trimmed during this request.
+    let oldest = page
+        .entries
+        .iter()
+        .map(|it| it.position)
+        .min()
+        .unwrap_or(up_to);
+    Ok(!log.is_range_complete(room, (oldest, up_to)).await?
+        && log.is_range_complete(room, (oldest, oldest)).await?)
 }
 
 fn to_api_error(error: HistoryError) -> ApiError {
@@ -218,6 +251,8 @@ struct HistoryPage<'a> {
     last_read_offset: String,
     #[serde(rename = "trimmed")]
     is_trimmed: bool,
+    #[serde(rename = "complete")]
+    is_complete: bool,
 }
 
 /// One stored event of a recoverable room.

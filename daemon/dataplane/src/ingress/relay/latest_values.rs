@@ -68,7 +68,7 @@ impl PeerLatestValue {
             age_ms: local.peers.clock.now_ns().saturating_sub(value.version) / NANOS_PER_MILLI,
             version: Some(value.version),
             excluded_rooms: emit.excluded_rooms.clone(),
-            encoded_event: emit.encoded_event.to_event().to_bytes().into(),
+            encoded_event: emit.encoded_event.to_event()?.to_bytes().into(),
         })
     }
 

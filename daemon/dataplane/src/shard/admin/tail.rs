@@ -120,7 +120,9 @@ pub(super) fn report_delivered(emit: &EncodedEmit, targets: &[SocketIndex], sock
             recipients: Some(count(filter)),
             emit_id: Some(trace.emit_id.clone()).filter(|id| !id.is_empty()),
             payload: (filter.payloads && stands_alone)
-                .then(|| truncated_event_json(&emit.encoded_event.to_event())),
+                .then(|| emit.encoded_event.to_event())
+                .flatten()
+                .map(|it| truncated_event_json(&it)),
             ..Line::new(kind).with_rooms(&emit.rooms)
         }
     };

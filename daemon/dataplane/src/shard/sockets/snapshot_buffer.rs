@@ -212,7 +212,11 @@ mod tests {
     }
 
     fn first_args_of(emits: &[Arc<EncodedEmit>]) -> Vec<String> {
-        let arg = |emit: &Arc<EncodedEmit>| emit.encoded_event.to_event().args[0].get().to_owned();
+        let arg = |emit: &Arc<EncodedEmit>| {
+            emit.encoded_event.to_event().unwrap().args[0]
+                .get()
+                .to_owned()
+        };
         emits.iter().map(arg).collect()
     }
 
