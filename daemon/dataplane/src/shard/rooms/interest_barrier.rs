@@ -2,14 +2,17 @@
 //! because an emit may be accepted on any node. The wait is bounded, so that a failing peer cannot
 //! stall clients.
 
-use std::{collections::VecDeque, time::Instant};
+use std::{
+    collections::{HashMap, VecDeque},
+    time::Instant,
+};
 
 use tidings_protocol::frame::Frame;
 use tokio::sync::oneshot;
 
 use crate::{
     peers::{Peers, ROOM_ANNOUNCEMENT_ACK_TIMEOUT},
-    shard::keys::SocketKey,
+    shard::{keys::SocketKey, sockets::LossNotice},
 };
 
 /// A socket that is waiting at the barrier.
@@ -24,6 +27,8 @@ struct BarrierWaiter {
 pub(crate) enum BarrierAction {
     /// Sends an acknowledgement to the client.
     SendAck(Vec<Frame>),
+    /// Sends a notice, and then the emits that the snapshot with this id has buffered.
+    SendNotice(LossNotice, u64),
     /// Starts the snapshot with this id.
     StartSnapshot(u64),
     /// Wakes a waiting task.
@@ -44,9 +49,14 @@ pub(crate) enum BarrierPollResult {
 #[derive(Default)]
 pub(crate) struct PeerAckBarrier {
     waiters: VecDeque<BarrierWaiter>,
+    waiter_counts: HashMap<SocketKey, usize>,
 }
 
 impl PeerAckBarrier {
+    pub(crate) fn has_waiter(&self, socket: SocketKey) -> bool {
+        self.waiter_counts.contains_key(&socket)
+    }
+
     /// Makes `action_on_release` wait until all peers have acknowledged `room_announcement_seq`.
     pub(crate) fn add_waiter(
         &mut self,
@@ -55,6 +65,7 @@ impl PeerAckBarrier {
         action_on_release: BarrierAction,
     ) {
         let deadline = Instant::now() + ROOM_ANNOUNCEMENT_ACK_TIMEOUT;
+        *self.waiter_counts.entry(socket).or_default() += 1;
         self.waiters.push_back(BarrierWaiter {
             room_announcement_seq,
             deadline,
@@ -75,6 +86,9 @@ impl PeerAckBarrier {
         }
         match self.waiters.pop_front() {
             Some(waiter) => {
+                if let Some(count @ 2..) = self.waiter_counts.remove(&waiter.socket) {
+                    self.waiter_counts.insert(waiter.socket, count - 1);
+                }
                 BarrierPollResult::WaiterReleased(waiter.socket, waiter.action_on_release)
             }
             None => BarrierPollResult::NoWaiters,

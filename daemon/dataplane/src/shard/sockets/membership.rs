@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidings_common::claims::Claims;
 use tidings_protocol::frame::Frame;
 
-use super::{HeldOutput, Socket, SocketTable};
+use super::{HeldOutput, LossNotice, Socket, SocketTable};
 use crate::{
     event::RoomClass,
     handler::{ApplicationHandler, BoxFuture, Effect},
@@ -50,6 +50,16 @@ impl Socket {
             }
             _ => Some(frames),
         }
+    }
+
+    /// Like `defer_ack_until_commit`, and holds the later events of the notice's rooms too.
+    pub(crate) fn defer_notice_until_commit(&mut self, notice: LossNotice) -> Option<Vec<Frame>> {
+        if self.has_recovery_io_in_flight() {
+            self.removal_buffer
+                .get_or_insert_default()
+                .hold_rooms(notice.rooms);
+        }
+        self.defer_ack_until_commit(notice.frames)
     }
 
     /// Marks a snapshot as past the interest barrier. Returns whether it can start, which it cannot

@@ -4,7 +4,7 @@
 //! restore the room (rule *leave*). Other output waits only to stay in order.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{HashMap, HashSet, VecDeque},
     sync::Arc,
 };
 
@@ -24,6 +24,8 @@ pub(crate) struct RemovalBuffer {
     cursor_version: Option<u64>,
     /// Output in order, each with the record version that it waits for.
     queue: VecDeque<(u64, HeldOutput)>,
+    /// The rooms of the notices that were queued since `queue` was last empty.
+    held_rooms: HashSet<Arc<str>>,
     /// Number of entries in `queue` that are not replies.
     event_count: usize,
     frame_bytes: usize,
@@ -37,6 +39,12 @@ struct UncommittedRemoval {
     version: u64,
     /// When a backend removed the socket. A lost permission needs no tombstone, and has no time.
     removed_ms: Option<u64>,
+}
+
+/// The packet that tells a client of lost rooms.
+pub(crate) struct LossNotice {
+    pub(crate) frames: Vec<Frame>,
+    pub(crate) rooms: Vec<Arc<str>>,
 }
 
 /// An entry of a `RemovalBuffer`.
@@ -72,16 +80,17 @@ impl RemovalBuffer {
         self.cursor_version = self.cursor_version.max(version);
     }
 
+    /// Makes the events of `rooms` follow the notice that is queued next.
+    pub(crate) fn hold_rooms(&mut self, rooms: Vec<Arc<str>>) {
+        self.held_rooms.extend(rooms);
+    }
+
     /// Returns the record version that an emit waits for, or `None` if it may be sent now. With 0,
     /// it waits only for its turn.
     pub(crate) fn version_awaited_by(&self, emit: &EncodedEmit) -> Option<u64> {
         let is_recoverable = matches!(emit.delivery_mode, DeliveryMode::Recoverable { .. });
         // After a rejoin, a room's events follow the notice of its loss.
-        let follows_notice = !self.queue.is_empty()
-            && emit
-                .rooms
-                .iter()
-                .any(|room| self.removals.contains_key(room));
+        let follows_notice = emit.rooms.iter().any(|room| self.held_rooms.contains(room));
         let for_order = (self.has_events() || follows_notice).then_some(0);
         self.cursor_version.filter(|_| is_recoverable).or(for_order)
     }
@@ -118,6 +127,9 @@ impl RemovalBuffer {
             .front()
             .filter(|(awaited, _)| *awaited <= version)?;
         let (_, output) = self.queue.pop_front()?;
+        if self.queue.is_empty() {
+            self.held_rooms.clear();
+        }
         self.event_count -= usize::from(!output.is_reply());
         self.frame_bytes -= output.frame_bytes();
         self.overhead_bytes -= output.overhead_bytes();

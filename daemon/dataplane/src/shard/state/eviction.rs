@@ -18,7 +18,7 @@ use super::ShardState;
 use crate::{
     event::{BROADCAST_ROOM, RoomClass},
     login::{LossReason, RequestTicket},
-    shard::{admin::tail, keys::SocketKey, rooms::BarrierAction, target::SocketSelector},
+    shard::{admin::tail, keys::SocketKey, sockets::LossNotice, target::SocketSelector},
 };
 
 impl ShardState {
@@ -154,11 +154,14 @@ impl ShardState {
         }
         self.call_handler(key.index, |context| handler.on_rooms_lost(context, rooms));
         self.write_recovery_record(key);
+        self.report_loss(key, reported, reason);
+    }
+
+    fn report_loss(&mut self, key: SocketKey, rooms: Vec<Arc<str>>, reason: LossReason) {
         if let Some(socket) = self.sockets.get(key)
-            && let Some(notice) = socket.encode_loss_notice(&reported, reason)
+            && let Some(frames) = socket.encode_loss_notice(&rooms, reason)
         {
-            // Queued like an acknowledgement, so that it follows the rooms' last events.
-            self.run_after_peers_ack_rooms(key, BarrierAction::SendAck(notice));
+            self.send_notice_in_order(key, LossNotice { frames, rooms });
         }
     }
 
@@ -167,11 +170,8 @@ impl ShardState {
         self.sockets
             .forget_old_losses(key, self.data_plane.recovery_service.recovery_window());
         for reason in [LossReason::Forbidden, LossReason::Removed] {
-            if let Some(socket) = self.sockets.get(key)
-                && let Some(notice) =
-                    socket.encode_loss_notice(&socket.join_log.lost_rooms(reason), reason)
-            {
-                self.run_after_peers_ack_rooms(key, BarrierAction::SendAck(notice));
+            if let Some(socket) = self.sockets.get(key) {
+                self.report_loss(key, socket.join_log.lost_rooms(reason), reason);
             }
         }
     }

@@ -7,6 +7,7 @@ use crate::{
     shard::{
         keys::SocketKey,
         rooms::{BarrierAction, BarrierPollResult},
+        sockets::LossNotice,
         state::ShardState,
     },
     transport::outbox::DropPolicy,
@@ -28,10 +29,31 @@ impl ShardState {
             .data_plane
             .peers
             .is_room_announcement_acked(interest_seq)
+            && !self.peer_ack_barrier.has_waiter(key)
         {
             return self.run_barrier_action(key, action);
         }
         self.peer_ack_barrier.add_waiter(key, interest_seq, action);
+    }
+
+    /// Sends a notice after the socket's earlier acknowledgements, and before the events of a rejoin.
+    pub(in crate::shard) fn send_notice_in_order(&mut self, key: SocketKey, notice: LossNotice) {
+        if !self.peer_ack_barrier.has_waiter(key) {
+            return self.send_notice(key, notice);
+        }
+        let handler = &*self.data_plane.client_handler;
+        let buffer_id = self
+            .sockets
+            .buffer_emits(key, notice.rooms.clone(), None, handler);
+        self.run_after_peers_ack_rooms(key, BarrierAction::SendNotice(notice, buffer_id));
+    }
+
+    fn send_notice(&mut self, key: SocketKey, notice: LossNotice) {
+        let socket = &mut self.sockets[key.index];
+        let connection = socket.connection_key;
+        if let Some(frames) = socket.defer_notice_until_commit(notice) {
+            self.send_frames(connection, &frames, DropPolicy::Never);
+        }
     }
 
     /// Releases the waiters that are acknowledged or have timed out. Returns the next deadline.
@@ -59,6 +81,10 @@ impl ShardState {
                 if let Some(frames) = socket.defer_ack_until_commit(frames) {
                     self.send_frames(connection, &frames, DropPolicy::Never);
                 }
+            }
+            (BarrierAction::SendNotice(notice, buffer_id), Some(_)) => {
+                self.send_notice(key, notice);
+                self.finish_snapshot(key, buffer_id, Vec::new());
             }
             (BarrierAction::StartSnapshot(id), Some(socket)) => {
                 if socket.on_snapshot_barrier_passed(id) {
