@@ -374,7 +374,7 @@ where
     node.recovery_service
         .record_room_classes(&*plane.client_handler, now_ms())
         .await?;
-    relay.replicate_unrecorded_removals(&node);
+    relay.replicate_unrecorded_changes(&node);
     let server_directory = relay
         .start_server_directory(store.clone(), config.cluster.size)
         .await?;

@@ -3,7 +3,7 @@
 //! | table | key | value |
 //! |---|---|---|
 //! | `sessions` | session id | expiry envelope: session |
-//! | `revocations` | `s` + session id, or `u` + user | expiry envelope: revocation or [removal](removals) |
+//! | `revocations` | `s` + session id, or `u` + user | expiry envelope: revocation, or a row of a command for offline clients |
 //! | `shared_sessions` | `_id` of the document | expiry envelope: cached MongoDB session |
 //! | `stays` (connection records), `counters` | opaque | expiry envelope: opaque |
 //! | `users`, `admins` | name | password hash |
@@ -42,7 +42,6 @@ pub(crate) mod meta;
 pub(crate) mod mongo_sessions;
 pub(crate) mod opaque;
 pub(crate) mod persisted;
-pub(crate) mod removals;
 pub(crate) mod replication;
 pub(crate) mod revocations;
 mod row_chunks;

@@ -64,7 +64,6 @@ pub use embedded::keys::ApiKey;
 pub use embedded::log::{HistoryLogBatch, HistoryLogDump};
 pub use embedded::mongo_sessions::CachedMongoSession;
 pub use embedded::opaque::{ConnectionRecord, CounterRow, KeyValue, RowChange};
-pub use embedded::removals::{Removal, RemovalSubject};
 pub use embedded::replication::{
     MergeOutcome, RecordPage, ReplicatedRecord, ScanPosition, ScanRequest,
 };

@@ -125,6 +125,16 @@ impl Driver {
                 request_id,
                 response,
             } => self.complete_request(request_id, response),
+            Action::CompleteRetry {
+                request_id,
+                slot,
+                response,
+            } => {
+                if let Some(tx) = self.responders.awaiting_retry.remove(&request_id) {
+                    let _ =
+                        tx.send(to_receipt(slot, &response).ok_or(HistoryError::SlotUnavailable));
+                }
+            }
             Action::RoomJoined {
                 request_id,
                 start_position,
@@ -210,45 +220,43 @@ impl Driver {
             return;
         };
         self.append_rounds.on_completed(request_id);
-        let slot = pending.slot;
-        {
-            let mut metrics = self.shared_state.metrics.lock();
-            metrics.requests_rejected += u64::from(response == SlotResponse::Unavailable);
-            if let (
-                ResponseSender::AppendReceipt(_),
-                SlotResponse::Committed {
-                    quorum_committed, ..
-                },
-            ) = (&pending.sender, &response)
-            {
-                metrics.emits_with_quorum += u64::from(*quorum_committed);
-                metrics.emits_without_quorum += u64::from(!quorum_committed);
-            }
+        let mut metrics = self.shared_state.metrics.lock();
+        let is_unavailable = response == SlotResponse::Unavailable;
+        metrics.requests_rejected += u64::from(is_unavailable);
+        let (tx, is_final) = match pending.sender {
+            ResponseSender::AppendReceipt(tx) => (tx, false),
+            ResponseSender::FinalAppendReceipt(tx) => (tx, true),
+            ResponseSender::SlotResponse(tx) => return drop(tx.send(response)),
+        };
+        let receipt = to_receipt(pending.slot, &response);
+        match &receipt {
+            Some(it) if it.quorum_committed => metrics.emits_with_quorum += 1,
+            Some(_) => metrics.emits_without_quorum += 1,
+            None => metrics.emits_unavailable += 1,
         }
-        match (pending.sender, response) {
-            (
-                ResponseSender::AppendReceipt(tx),
-                SlotResponse::Committed {
-                    position,
-                    replica_count,
-                    quorum_committed,
-                },
-            ) => {
-                let _ = tx.send(Ok(AppendReceipt {
-                    slot,
-                    position,
-                    replica_count,
-                    quorum_committed,
-                }));
+        match pending.is_retried {
+            true if is_final && is_unavailable => {
+                drop(self.responders.awaiting_retry.insert(request_id, tx))
             }
-            (ResponseSender::AppendReceipt(tx), _) => {
-                self.shared_state.metrics.lock().emits_unavailable += 1;
-                let _ = tx.send(Err(match pending.is_retried {
-                    true => HistoryError::RetryPending,
-                    false => HistoryError::SlotUnavailable,
-                }));
-            }
-            (ResponseSender::SlotResponse(tx), response) => drop(tx.send(response)),
+            true => _ = tx.send(receipt.ok_or(HistoryError::RetryPending)),
+            false => _ = tx.send(receipt.ok_or(HistoryError::SlotUnavailable)),
         }
     }
+}
+
+fn to_receipt(slot: SlotNo, response: &SlotResponse) -> Option<AppendReceipt> {
+    let &SlotResponse::Committed {
+        position,
+        replica_count,
+        quorum_committed,
+    } = response
+    else {
+        return None;
+    };
+    Some(AppendReceipt {
+        slot,
+        position,
+        replica_count,
+        quorum_committed,
+    })
 }

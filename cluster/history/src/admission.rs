@@ -165,6 +165,17 @@ impl Admission {
         })
     }
 
+    pub(crate) fn can_admit_emit(&self, bytes: usize) -> bool {
+        let has_room = |limit: &Semaphore, max: usize| {
+            limit.available_permits() >= (REQUEST_OVERHEAD_BYTES + bytes).min(max)
+        };
+        has_room(&self.in_flight_bytes, MAX_IN_FLIGHT_BYTES)
+            && self
+                .backlog_bytes
+                .get(RequestClass::Emit as usize)
+                .is_none_or(|it| has_room(it, MAX_BACKLOG_BYTES))
+    }
+
     /// Returns whether the next emit has to wait until earlier ones are sent.
     pub(crate) fn is_emit_backlog_full(&self) -> bool {
         self.backlog_bytes

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::input::{DriverInput, ResponseSender};
+use super::input::{AppendResultSender, DriverInput, ResponseSender};
 use super::recover::response_to_error;
 use super::rooms::RoomSubscription;
 use super::{
@@ -87,6 +87,35 @@ impl History {
         payload: Bytes,
         batch: Option<&mut AppendBatch>,
     ) -> AppendResultReceiver {
+        self.submit(room, emit_id, payload, batch, ResponseSender::AppendReceipt)
+            .await
+    }
+
+    /// Like [`Self::submit_append`], but the result waits for the end of the node's retries.
+    pub async fn submit_append_with_final_result(
+        &self,
+        room: Room,
+        emit_id: Bytes,
+        payload: Bytes,
+    ) -> AppendResultReceiver {
+        self.submit(
+            room,
+            emit_id,
+            payload,
+            None,
+            ResponseSender::FinalAppendReceipt,
+        )
+        .await
+    }
+
+    async fn submit(
+        &self,
+        room: Room,
+        emit_id: Bytes,
+        payload: Bytes,
+        batch: Option<&mut AppendBatch>,
+        to_responder: fn(AppendResultSender) -> ResponseSender,
+    ) -> AppendResultReceiver {
         let (tx, rx) = oneshot::channel();
         let is_too_large = room.len() > MAX_ROOM_KEY_BYTES
             || room.len() + emit_id.len() + payload.len() > MAX_EVENT_BYTES;
@@ -122,10 +151,21 @@ impl History {
         let _ = self.send_to_driver(DriverInput::SlotOwnerRequest {
             slot,
             request,
-            responder: ResponseSender::AppendReceipt(tx),
+            responder: to_responder(tx),
             permit,
         });
         rx
+    }
+
+    /// Returns whether appends of about this size would now be admitted without a wait.
+    pub fn can_admit(&self, bytes: usize) -> bool {
+        self.shared_state.admission.can_admit_emit(bytes)
+    }
+
+    /// Records a gap for an accepted event that this node will not append.
+    pub fn abandon_event(&self, room: Room) {
+        let slot = self.slot_of_room(&room);
+        let _ = self.send_to_driver(DriverInput::AbandonEvent { slot, room });
     }
 
     /// Sends the submitted appends to their owners now. Otherwise, they may wait a few milliseconds

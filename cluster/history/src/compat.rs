@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::slots::MULTI_ROOM_ID_SUFFIX;
+
 /// A part of the protocol that some releases lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Capability {
@@ -54,4 +56,30 @@ pub(crate) fn flag_keys(capabilities: &Capabilities) -> impl Iterator<Item = &'s
         .filter(|(it, _)| capabilities.contains(it));
     keys.map(|(_, key)| *key)
         .filter(|key| *key != ROSTER_ID_KEY)
+}
+
+/// Returns the id that the same emit to several rooms has in a release with the other form: a copy's
+/// suffix, or a space and the room's name, which follows the first NUL in its key.
+pub(crate) fn other_form_of_emit_id(room: &[u8], id: &[u8]) -> Option<Vec<u8>> {
+    let (name, suffix) = (
+        room.splitn(2, |it| *it == 0).last()?,
+        MULTI_ROOM_ID_SUFFIX.as_bytes(),
+    );
+    Some(match id.strip_suffix(suffix) {
+        Some(id) => [id, b" ", name].concat(),
+        None => [id.strip_suffix(name)?.strip_suffix(b" ")?, suffix].concat(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_forms_of_an_id_lead_to_each_other() {
+        let other = |id: &str| other_form_of_emit_id(b"/\0chat:a", id.as_bytes());
+        assert_eq!(other("x…"), Some("x chat:a".into()));
+        assert_eq!(other("x chat:a"), Some("x…".into()));
+        assert_eq!(other("x").or(other("x chat:b")).or(other("x-chat:a")), None);
+    }
 }

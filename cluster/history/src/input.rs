@@ -24,6 +24,8 @@ pub(super) enum DriverInput {
     },
     /// Submits the appends that wait for the next round.
     FlushAppends,
+    /// Records the loss of an event that was never submitted.
+    AbandonEvent { slot: SlotNo, room: Room },
     /// Subscribes to a room.
     Subscribe {
         slot: SlotNo,
@@ -72,10 +74,14 @@ pub(super) enum DriverInput {
     Close(oneshot::Sender<()>),
 }
 
+pub(super) type AppendResultSender = oneshot::Sender<Result<AppendReceipt, HistoryError>>;
+
 /// The channel on which a request's response is returned.
 pub(super) enum ResponseSender {
     /// Returns a receipt to an emitter.
-    AppendReceipt(oneshot::Sender<Result<AppendReceipt, HistoryError>>),
+    AppendReceipt(AppendResultSender),
+    /// The same, but only once the node's retries have ended.
+    FinalAppendReceipt(AppendResultSender),
     /// Returns the unconverted response, for all other requests.
     SlotResponse(oneshot::Sender<SlotResponse>),
 }

@@ -67,6 +67,7 @@ fn is_reorderable(action: &Action) -> bool {
         | Action::ResetNodeIdentity { .. } => false,
         Action::DeliverEntries { .. }
         | Action::CompleteRequest { .. }
+        | Action::CompleteRetry { .. }
         | Action::LogCommitted { .. }
         | Action::StoreLogWrites { .. }
         | Action::SendMessage { .. }

@@ -57,6 +57,34 @@ impl History {
         Ok(self.read_proven_chunk(room, after, up_to).await?.is_some())
     }
 
+    /// Returns the latest copies of multi-room emits in `(after, up_to]`, without their payloads. A range
+    /// on a dropped branch has none.
+    pub async fn read_copies(
+        &self,
+        room: Room,
+        (after, up_to): (Position, Position),
+    ) -> Result<Vec<Arc<Entry>>, HistoryError> {
+        let read_from = |position| {
+            self.read_chunk(
+                &room,
+                SlotRequest::ReadMissedEntries {
+                    room_start_positions: vec![(room.clone(), position)],
+                    required_positions: vec![after, up_to],
+                    up_to: Some(position),
+                },
+            )
+        };
+        let page = match read_from(up_to).await? {
+            // The ids outlast the events, but no read can start at a trimmed position.
+            None => read_from(self.end_position(&room).await?).await?,
+            page => page,
+        };
+        let entries = page.into_iter().flat_map(|it| it.entries);
+        Ok(entries
+            .filter(|it| after.seq < it.position.seq && it.position.seq <= up_to.seq)
+            .collect())
+    }
+
     /// Reads the events in `(after, up_to]` that still exist and that `keep` accepts.
     pub async fn read_room_range<T, E: From<HistoryError>>(
         &self,

@@ -23,6 +23,9 @@ pub mod range;
 pub mod room;
 pub mod slot;
 
+use serde::{Deserialize, Serialize};
+use tidings_cluster::hash::splitmix64_finalize;
+
 use slot::{EpochId, LogOffset, Position, SLOT_COUNT, SlotNo};
 
 const FORMAT_VERSION: u8 = b'1';
@@ -41,7 +44,8 @@ const MAX_ENTRY_LEN: usize = ENCODED_SLOT_LEN + 3 * MAX_ENCODED_U64_LEN + 3;
 pub const MAX_ENCODED_LEN: usize = 1 + (SLOT_COUNT + 1) * MAX_ENTRY_LEN;
 
 /// The position in each slot up to which all events were sent to a socket.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
 pub struct Cursor {
     /// Sorted by slot, at most one per slot. A socket has only a few.
     slot_positions: Vec<(SlotNo, Position)>,
@@ -132,6 +136,19 @@ impl Cursor {
         self.slot_positions.iter().copied()
     }
 
+    /// Returns a hash of the slots' positions. Records store it, so it must never change.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        let numbers = self.iter().flat_map(|(slot, at)| {
+            [
+                slot.into(),
+                at.seq,
+                at.epoch.counter,
+                at.epoch.random_tiebreaker,
+            ]
+        });
+        numbers.fold(u64::MAX, |hash, number| splitmix64_finalize(hash ^ number))
+    }
+
     /// Encodes the cursor for the client.
     pub fn encode(&self) -> String {
         encode_to_string(|text| self.write_to(text))
@@ -152,6 +169,20 @@ impl Cursor {
         } else {
             Err(CursorError::Malformed)
         }
+    }
+}
+
+impl From<Cursor> for String {
+    fn from(cursor: Cursor) -> Self {
+        cursor.encode()
+    }
+}
+
+impl TryFrom<String> for Cursor {
+    type Error = CursorError;
+
+    fn try_from(text: String) -> Result<Self, CursorError> {
+        Self::decode(&text)
     }
 }
 

@@ -39,6 +39,9 @@ pub type NamespaceId = u32;
 /// The implicit room of all sockets in a namespace. Its name is invalid for clients and backends.
 pub const BROADCAST_ROOM: &str = "";
 
+/// Starts the names of the rooms and markers that only nodes and the link protocol use.
+pub const RESERVED_ROOM_PREFIX: &str = "\u{1}\u{1}";
+
 /// Separates the exclusions that an emitter asked for from the emit's other rooms, whose members
 /// get the event there. To a node of an earlier release, it is a room without members.
 pub const OTHER_ROOMS_MARKER: &str = "\u{1}\u{1}other-rooms";
@@ -150,8 +153,10 @@ pub(crate) enum DeliveryMode {
     Recoverable {
         /// The entry's location in the log.
         offset: LogOffset,
-        /// The emit's id, if it was copied to many rooms. A socket gets only one of the copies.
+        /// The emit's id, if it was copied to several rooms. A socket gets only one of the copies.
         multi_room_emit_id: Option<Bytes>,
+        /// Whether this stands in for an entry that excludes the socket, and only moves its cursor.
+        is_skipped: bool,
     },
     /// Requests an acknowledgement from each recipient.
     AckRequested(Arc<AckRequest>),

@@ -16,6 +16,7 @@ pub mod order;
 mod plan;
 pub mod publish;
 pub mod query;
+pub mod sender_queues;
 mod shed;
 pub(crate) mod subscribers;
 pub mod tail;
@@ -28,7 +29,6 @@ use std::{
 pub use crate::event::IDEMPOTENCY_WINDOW;
 use ack_ids::AckIdGenerator;
 use tidings_common::histogram::Histogram;
-use tokio_util::task::TaskTracker;
 
 use crate::{
     cursor::slot::{LogOffset, SlotNo},
@@ -108,8 +108,8 @@ pub struct Hub {
     emit_deduplicator: dedup::EmitDeduplicator,
     /// Counts the commands that stopped waiting for earlier ones.
     pub order_timeouts: order::OrderTimeouts,
-    /// Has a token for each command in a sender's queue, so that a drain can wait for them.
-    pub queued_commands: TaskTracker,
+    /// The state of the senders' queues.
+    pub sender_queues: sender_queues::SenderQueues,
     delivery_watermarks: delivery_watermark::DeliveryWatermarks,
     /// Time from accepting an emit to its commit in all recoverable rooms.
     pub commit_latency: Arc<Histogram>,
@@ -127,7 +127,7 @@ impl Hub {
             room_index,
             emit_deduplicator: dedup::EmitDeduplicator::default(),
             order_timeouts: order::OrderTimeouts::default(),
-            queued_commands: TaskTracker::new(),
+            sender_queues: sender_queues::SenderQueues::default(),
             delivery_watermarks: delivery_watermark::DeliveryWatermarks::default(),
             commit_latency: Arc::default(),
             ack_id_generator: AckIdGenerator::new(),

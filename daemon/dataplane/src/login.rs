@@ -1,11 +1,13 @@
 //! PURE: what a socket's login says beyond its user and session: its claims and its lifetime.
 
 mod join_log;
+mod past_rooms;
 mod removal_log;
 
 use std::{fmt, sync::Arc};
 
 pub use join_log::{JoinLog, LossReason};
+pub(crate) use past_rooms::ReceivedRange;
 pub(crate) use removal_log::RemovalLog;
 pub use removal_log::RequestTicket;
 use tidings_common::claims::Claims;

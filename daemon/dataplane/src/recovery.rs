@@ -10,32 +10,38 @@
 //! | `event` | log format of an event and its exclusions |
 //! | `exclusions` | PURE: the recipient check that replays share with live delivery |
 //! | `record` | the socket state stored in a recovery record |
-//! | `copies` | PURE: deduplicates an emit that was copied to many rooms |
+//! | `copies` | PURE: deduplicates an emit that was copied to several rooms |
 //! | `replay` | missed events, shared by the clients that replay them |
 //! | `reader` | reads the events of a replay, within the memory budget |
 //! | `catch_up` | PURE: requests for the events from before a socket joined a room |
 //! | `socket_state` | a shard's recovery state for one socket |
+//! | `returning` | PURE: a reconnecting client, and what its record says about its past |
 //! | `stalls` | ends a loop of recoveries at an event that the client cannot parse |
 //! | `store_adapter` | connects the log to the store, and loads it at startup |
 //! | `service` | the recovery API for shards and emitters |
-//! | `removals` | keeps a client from recovering what it was removed from while offline |
-//! | `unrecorded` | stores the removals that a record lacked when its connection ended |
+//! | `skips` | PURE: the entries that a socket was spared, which its client's cursor does not cover |
+//! | `commands` | PURE: the commands that offline clients must learn of, and their stored form |
+//! | `recheck` | applies those commands and the current permissions to a returning client |
+//! | `unrecorded` | stores the joins and removals that a record lacked when its connection ended |
 //! | `classes` | keeps a client from recovering across a change of its rooms' classes |
 //! | `metrics` | counts attempts to recover |
 //! | `reconnect_allowance` | exempts reconnecting clients from per-address limits |
 
 pub mod catch_up;
 mod classes;
+pub(crate) mod commands;
 pub(crate) mod copies;
 pub mod event;
 pub(crate) mod exclusions;
 pub mod metrics;
 pub(crate) mod reader;
+mod recheck;
 pub mod reconnect_allowance;
 pub mod record;
-mod removals;
 pub(crate) mod replay;
+pub(crate) mod returning;
 pub mod service;
+pub(crate) mod skips;
 pub(crate) mod socket_state;
 mod stalls;
 pub mod store_adapter;

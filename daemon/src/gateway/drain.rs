@@ -11,6 +11,7 @@ use tokio::{
     sync::oneshot,
     time::{Instant, timeout, timeout_at},
 };
+use tokio_util::task::TaskTracker;
 
 use super::Gateway;
 use crate::node::Node;
@@ -91,13 +92,7 @@ impl Gateway {
         // New emits are rejected from here on. Accepted ones are still committed and delivered.
         node.advance_phase(NodePhase::Closed);
         shutdown_token.cancel();
-        tasks.close();
-        node.hub.queued_commands.close();
-        let accepted_work = async {
-            tasks.wait().await;
-            node.hub.queued_commands.wait().await;
-        };
-        let finished = timeout_at(deadline, accepted_work).await;
+        let all_tasks_finished = finish_accepted_work(&node, &tasks, deadline).await;
         let relay = node.relay.clone();
         let state = tokio::spawn(async move {
             let values = relay.hand_over_latest_values(handover_deadline(deadline));
@@ -129,12 +124,40 @@ impl Gateway {
         drop(shard_threads);
         DrainReport {
             all_clients_told_to_reconnect: moved.is_ok(),
-            all_tasks_finished: finished.is_ok(),
+            all_tasks_finished,
             is_history_handed_over: history_closed.unwrap_or(false),
             is_state_replicated,
             is_store_closed: closed.is_ok(),
         }
     }
+}
+
+/// Waits for the requests and the parked commands. Returns whether all took effect.
+async fn finish_accepted_work(node: &Node, tasks: &TaskTracker, deadline: Instant) -> bool {
+    let queues = &node.hub.sender_queues;
+    tasks.close();
+    queues.commands.close();
+    let accepted_work = || async {
+        tasks.wait().await;
+        queues.commands.wait().await;
+    };
+    if timeout_at(handover_deadline(deadline), accepted_work())
+        .await
+        .is_ok()
+    {
+        return true;
+    }
+    let count = queues.commands.len();
+    if count > 0 {
+        tracing::error!(
+            count,
+            "senders still have commands queued; giving up on the recoverable events among them"
+        );
+        queues.abandoned.cancel();
+    }
+    // The other half is for the history's hand-over.
+    let rest = deadline.saturating_duration_since(Instant::now()) / 2;
+    timeout(rest, accepted_work()).await.is_ok() && count == 0
 }
 
 /// Time that hooks get to process the events that clients sent before they moved.

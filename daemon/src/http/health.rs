@@ -89,7 +89,7 @@ const CLUSTER_NOT_JOINED_REASON: &str = "not_joined";
 pub(crate) const WITHDRAWN_REASON: &str = "withdrawn";
 
 /// Reasons why a serving node can be degraded.
-const DEGRADATION_CHECKS: [DegradationCheck; 14] = [
+const DEGRADATION_CHECKS: [DegradationCheck; 15] = [
     ("no_quorum", |node| {
         node.cluster_health.has_no_quorum.load(Relaxed)
     }),
@@ -132,6 +132,9 @@ const DEGRADATION_CHECKS: [DegradationCheck; 14] = [
     }),
     ("address_unreachable", |node| {
         node.cluster_health.is_not_dialable.load(Relaxed)
+    }),
+    ("sender_backlog", |node| {
+        node.hub.sender_queues.lagging_count.load(Relaxed) > 0
     }),
 ];
 

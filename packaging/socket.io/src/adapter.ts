@@ -79,7 +79,8 @@ export class LinkAdapter extends Adapter {
   /** Socket.IO calls this after the namespace's `disconnect` handlers, which may have sent requests. */
   override async close(): Promise<void> {
     this.subscriptions.close();
-    await Promise.all([this.context.cluster.finishRequests(), this.context.links.ackRequests.finish()]);
+    const { cluster, links } = this.context;
+    await Promise.all([cluster.finishRequests(), links.ackRequests.finish(), links.unconfirmed.finish()]);
   }
 
   /** The pending requests to other servers. */

@@ -5,6 +5,7 @@ import { Adapters } from "./adapters";
 import { addExitHook, removeExitHook } from "./drain";
 import { Links } from "./links";
 import { busyTimeout, key, nodes, type TidingsOptions } from "./options";
+import { LostEventsError } from "./unconfirmed-emits";
 import { ADAPTER_PATH } from "./words";
 
 /** Options of `createAdapter`. */
@@ -57,7 +58,7 @@ function linkServer(server: Server, urls: string[], options: AdapterOptions): (n
   const reported = new Set<string>();
   const report = (error: Error, subject = "not linked to Tidings"): void => {
     if (reported.has(error.message)) return;
-    reported.add(error.message);
+    if (!(error instanceof LostEventsError)) reported.add(error.message);
     const adapter = adapters.find("/");
     if (adapter && adapter.listenerCount("error") > 0) adapter.emit("error", error);
     else process.emitWarning(`${subject}: ${error.message}`, { code: "TIDINGS_LINK" });

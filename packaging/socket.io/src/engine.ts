@@ -15,6 +15,7 @@ import { OptionSync } from "./option-sync";
 import type { Options } from "./options";
 import { Proxy } from "./proxy";
 import { type ClientRequest, request } from "./request";
+import { LostEventsError } from "./unconfirmed-emits";
 import type { Arriving, FromNode, Opened } from "./words";
 
 /** The transports that nodes have. */
@@ -400,11 +401,12 @@ export class Engine extends EventEmitter {
   /** Tells why something between here and the nodes does not work. */
   failed(error: Error, what: string): void {
     if (this.complaints.has(error.message)) return;
-    this.complaints.add(error.message);
+    const isLoss = error instanceof LostEventsError;
+    if (!isLoss) this.complaints.add(error.message);
     if (!this.emit("link_error", error)) {
       const warning = `${what}: ${error.message}`;
       const isNew = Date.now() - (shown.get(warning) ?? 0) > ONCE;
-      shown.set(warning, Date.now());
+      if (!isLoss) shown.set(warning, Date.now());
       // Nothing works until this is mended, and nobody else would say so.
       if (isNew) process.emitWarning(warning, { code: "TIDINGS_LINK" });
     }

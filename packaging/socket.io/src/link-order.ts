@@ -77,7 +77,7 @@ function mayChangeRecoverableRoom(node: Hello | undefined, message: ToNode, chan
 }
 
 /** Compares rooms only with the fixed prefix of each template: a false positive merely costs a round trip. */
-function mayBeRecoverable(node: Hello | undefined, nsp: string, rooms: string[]): boolean {
+export function mayBeRecoverable(node: Hello | undefined, nsp: string, rooms: string[]): boolean {
   return (node?.recoverable ?? []).some(([templateNsp, template]) => {
     const [prefix = ""] = template.split("{", 1);
     return templateNsp === nsp && rooms.some((room) => room.startsWith(prefix));

@@ -6,6 +6,7 @@ import type { LinkOrder } from "./link-order";
 import { machineKey } from "./machine";
 import type { NodeOptions } from "./node-options";
 import type { TidingsOptions } from "./options";
+import { UnconfirmedChanges } from "./unconfirmed-changes";
 import { BROKEN, type Listener, WebSocket } from "./websocket";
 import { read, write } from "./wire";
 import { type FromNode, type Hello, type Part, PROTOCOL, type Roster, type ToNode } from "./words";
@@ -67,6 +68,8 @@ export class Link extends EventEmitter<Events> {
   isDraining = false;
   /** Whether another link to the same address has replaced this one, which therefore does not reconnect. */
   isReplaced = false;
+  /** Present if emits on this connection can be resent. */
+  changes: UnconfirmedChanges | undefined;
   private isPaused = false;
   private readonly writes = new WriteQueue((frame) => this.socket?.send(frame));
   /** The messages in `out` that must wait for something on other links. */
@@ -111,6 +114,11 @@ export class Link extends EventEmitter<Events> {
   /** Whether the node supports subscriptions to rooms. */
   get hasSubscriptions(): boolean {
     return this.protocol >= 3;
+  }
+
+  /** Whether the node takes emits with ids, and reports them stored. */
+  get confirmsEmits(): boolean {
+    return this.protocol >= 5;
   }
 
   /** Whether this server forwards live events to the node's clients itself. */
@@ -161,6 +169,7 @@ export class Link extends EventEmitter<Events> {
     if (!this.hasSubscriptions && "action" in word) return;
     const conditions = this.order?.track(this, word);
     if (conditions?.length) this.conditions.set(word, Promise.all(conditions));
+    this.changes?.track(word);
     this.out.push(word);
     this.outLength += packetLength(word);
     if (this.out.length >= MANY || this.outLength >= MAX_BATCH_LENGTH) {
@@ -332,6 +341,7 @@ export class Link extends EventEmitter<Events> {
     this.dealt = 0;
     this.node = node;
     this.roster = undefined;
+    this.changes = this.confirmsEmits && node.recoverable?.length ? new UnconfirmedChanges(this) : undefined;
     this.isDraining = this.isPaused = false;
     const part: Partial<Part> = this.protocol < 2 ? {} : { application, path, survive, takes };
     if (this.protocol >= 3) Object.assign(part, { delivers, timeout, options });

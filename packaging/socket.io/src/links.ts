@@ -10,6 +10,7 @@ import { OfflineQueue } from "./offline-queue";
 import type { TidingsOptions } from "./options";
 import { PrimaryLink } from "./primary-link";
 import { Rejoin } from "./rejoin";
+import { UnconfirmedEmits } from "./unconfirmed-emits";
 import { ADAPTER_PATH, type ClusterMessage, type Emit, type FromNode, type Part, type Reach, type Roster, type ToNode } from "./words";
 
 /** Time after a node's graceful stop in which its absence is no error, as long as there is another link. */
@@ -45,6 +46,7 @@ export class Links extends EventEmitter<Events> {
   /** When the node at each URL last announced a graceful stop. */
   private readonly drainTimes = new Map<string, number>();
   readonly ackRequests = new AckRequests();
+  readonly unconfirmed = new UnconfirmedEmits(this.id, (error) => this.emit("dropped", error));
   private readonly queue = new OfflineQueue((problem) => this.reportLoss(problem));
   private readonly rejoin = new Rejoin(() => this.applyRoster());
   private readonly primaryLink = new PrimaryLink({
@@ -52,6 +54,7 @@ export class Links extends EventEmitter<Events> {
     replace: (link) => this.replace(link),
     subscribe: (link) => this.emit("subscribe", link),
     onChanged: (isSeamless) => this.onPrimaryChanged(isSeamless),
+    onSenderChanged: (link) => this.unconfirmed.resendOn(link),
     onInterrupted: ({ url }) => this.reportLoss(`the link to ${new URL(url).origin} has failed or ended; messages between servers may be lost`),
     onMessage: (link, message) => this.emit("word", link, message),
   });
@@ -99,6 +102,7 @@ export class Links extends EventEmitter<Events> {
     this.closing = Promise.all([this.closing, ...this.all.map((link) => link.close())]);
     this.all = this.all.filter((link) => !link.isReplaced);
     this.ackRequests.clear();
+    this.unconfirmed.close();
     this.primaryLink.close();
     await this.sendAfterClose();
   }
@@ -242,8 +246,9 @@ export class Links extends EventEmitter<Events> {
       return this.queue.push(message);
     }
     const others = this.all.length > 1 ? this.linksForCopies(sender, message) : [];
-    if (others.length === 0) return sender.say(message);
-    sender.say(withReach(message, { near: false, skip: others.map((link) => link.node?.node ?? "") }));
+    const tracked = this.unconfirmed.track(sender, message);
+    if (others.length === 0) return sender.say(tracked);
+    sender.say(withReach(tracked, { near: false, skip: others.map((link) => link.node?.node ?? "") }));
     for (const link of others) {
       if ("ask" in message) this.ackRequests.addCopy(message.ask.q);
       link.say(withReach(message, { near: true, skip: [] }));
@@ -298,7 +303,9 @@ export class Links extends EventEmitter<Events> {
 
   private down(link: Link): void {
     if (link.isReplaced) this.all = this.all.filter((other) => other !== link);
+    this.unconfirmed.onDown(link);
     this.primaryLink.onDown(link);
+    if (this.primaryLink.sender) this.unconfirmed.resendOn(this.primaryLink.sender);
     this.emit("down", link);
   }
 
@@ -340,6 +347,7 @@ export class Links extends EventEmitter<Events> {
     if (word.drain) this.drainTimes.set(link.url, performance.now());
     if (word.event ?? word.relay ?? word.action ?? word.lost) this.primaryLink.receive(link, word);
     else if (word.count ?? word.ack) this.ackRequests.receive(word);
+    else if (word.stored) this.unconfirmed.onStored(link, word.stored.id, word.stored.error);
     else if (word.drain) this.primaryLink.onDrain(link, word.drain.peers);
     else if (!word.servers) this.emit("word", link, word);
     else if (link === this.primary) this.applyRoster();

@@ -23,6 +23,8 @@ export interface PrimaryLinkOwner {
   subscribe(link: Link): void;
   /** The primary link has changed. Unless `isSeamless`, messages may have been lost. */
   onChanged(isSeamless: boolean): void;
+  /** Further messages go to this link. */
+  onSenderChanged(link: Link): void;
   /** Messages on this link may have been lost. */
   onInterrupted(link: Link): void;
   onMessage(link: Link, message: FromNode): void;
@@ -64,7 +66,7 @@ export class PrimaryLink {
     } else if (link === this.successor?.link) {
       const wasSender = link === this.sender;
       this.successor = undefined;
-      this.sender = this.receiver;
+      this.setSender(this.receiver);
       if (wasSender) this.owner.onInterrupted(link);
     }
   }
@@ -115,7 +117,7 @@ export class PrimaryLink {
       if (this.successor !== successor) continue;
       // From here on, everything arrives on both links. The old one must catch up, in both directions.
       link.setPaused(true);
-      this.sender = link;
+      this.setSender(link);
       await old.barrier();
       if (this.successor === successor) this.switchTo(link, true);
     }
@@ -134,7 +136,8 @@ export class PrimaryLink {
   private switchTo(link: Link | undefined, isSeamless: boolean): void {
     const { successor, receiver: old } = this;
     this.successor = undefined;
-    this.receiver = this.sender = link;
+    this.receiver = link;
+    this.setSender(link);
     if (successor) link?.setPaused(false);
     if (link && !successor) this.owner.subscribe(link);
     this.owner.onChanged(isSeamless);
@@ -142,6 +145,11 @@ export class PrimaryLink {
     if (!link) return;
     for (const message of successor?.buffered ?? []) this.receive(link, message);
     if (link.isDraining) void this.moveFrom(link, true);
+  }
+
+  private setSender(link: Link | undefined): void {
+    this.sender = link;
+    if (link) this.owner.onSenderChanged(link);
   }
 
   /** Returns whether a sequence number is new. */

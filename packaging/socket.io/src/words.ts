@@ -126,6 +126,7 @@ export interface FromNode {
   event?: RoomEvent;
   action?: RoomAction;
   synced?: { q: number };
+  stored?: { id: string; error: string | null };
   servers?: Roster;
   drain?: { peers: boolean };
 }
@@ -165,7 +166,7 @@ export interface Part {
 
 /** A message that concerns all nodes. */
 export type ClusterMessage =
-  | { emit: Emit & Partial<Reach> }
+  | { emit: Emit & Partial<Reach> & { id?: string; resent?: boolean } }
   | { ask: { q: number; timeout?: number; emit: Emit & Partial<Reach> } }
   | { action: Action & Partial<Reach> }
   | { relay: { to: string | null; body: Uint8Array } };
@@ -194,7 +195,7 @@ export type ToNode =
   | { bye: Record<string, never> };
 
 /** The protocol that is spoken here. */
-export const PROTOCOL = 4;
+export const PROTOCOL = 5;
 
 /** The `path` by which nodes recognize an adapter. No client can request it. */
 export const ADAPTER_PATH = "adapter";

@@ -21,7 +21,7 @@ use crate::{
 const TABLE_NAME: &str = "revocations";
 /// First byte of the key of a single session's revocation, followed by the session id. Keys with
 /// `USER_KEY_PREFIX` continue with a user instead.
-pub(super) const SESSION_KEY_PREFIX: u8 = b's';
+const SESSION_KEY_PREFIX: u8 = b's';
 const USER_KEY_PREFIX: u8 = b'u';
 
 /// Revokes one session, or all sessions of a user.
@@ -228,7 +228,7 @@ pub(crate) fn read_page(
     Ok(page)
 }
 
-pub(super) fn row_key(kind: u8, name: &str) -> Vec<u8> {
+fn row_key(kind: u8, name: &str) -> Vec<u8> {
     [&[kind], name.as_bytes()].concat()
 }
 

@@ -14,7 +14,6 @@ use crate::{
         CacheableSession,
         kinds::{DecodeRow, TableKind},
         mongo_sessions::{self, CachedMongoSession},
-        removals::{self, Removal, RemovalSubject},
         revocations::{self, Revocation, RevocationPage},
         sessions::{self, Session},
         trees::StoreTables,
@@ -129,20 +128,17 @@ impl Store {
         self.shared.revoked_users.revoked_at_ms(user)
     }
 
-    /// Returns the stored removals of these subjects.
-    pub fn list_removals(&self, subjects: Vec<RemovalSubject>) -> StoreFuture<'_, Vec<Removal>> {
-        self.run_read_call(move |ctx| {
-            let list = |subject| removals::list_for_subject(ctx.tables, subject);
-            Ok(subjects.iter().flat_map(list).collect())
-        })
-    }
-
-    /// Returns the revocations whose session id starts with `prefix`.
-    pub fn list_revocations_with_prefix(
+    /// Returns the revocations whose session id starts with one of `prefixes`, sorted within each prefix.
+    pub fn list_revocations_with_prefixes(
         &self,
-        prefix: &'static str,
+        prefixes: Vec<String>,
     ) -> StoreFuture<'_, Vec<Revocation>> {
-        self.run_read_call(move |ctx| Ok(revocations::list_with_id_prefix(ctx.tables, prefix)))
+        self.run_read_call(move |ctx| {
+            Ok(prefixes
+                .iter()
+                .flat_map(|it| revocations::list_with_id_prefix(ctx.tables, it))
+                .collect())
+        })
     }
 
     /// Scans `limit` revocations after the key `after`, and returns those received at or after

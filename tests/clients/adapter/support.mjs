@@ -83,6 +83,7 @@ export async function startTap(cleanup, url) {
   const streams = new Set();
   const tap = { target: url, fromNode: "", isOpen: true, cut: () => streams.forEach((stream) => stream.destroy()) };
   tap.hold = () => streams.forEach((stream) => stream.cork());
+  tap.holdResponses = () => streams.forEach((stream) => stream.server && stream.cork());
   tap.release = () => streams.forEach((stream) => stream.uncork());
   const listener = net.createServer((near) => {
     if (!tap.isOpen) return void near.destroy();

@@ -67,6 +67,8 @@ export function spawnChild(program, args, { killSignal = "SIGKILL", ...options }
 export class Node {
   log = "";
   addresses = {};
+  /** Replaces TIDINGS_BINARY. */
+  program;
   #stdio;
 
   /**
@@ -180,7 +182,7 @@ export class Node {
 
   /** Starts a command with the node's settings. */
   spawn(args, options) {
-    return spawnChild(resolve(process.env.TIDINGS_BINARY), args, { cwd: this.home, env: this.env, ...options });
+    return spawnChild(resolve(this.program ?? process.env.TIDINGS_BINARY), args, { cwd: this.home, env: this.env, ...options });
   }
 
   /** Runs a command with the node's settings to its end. */

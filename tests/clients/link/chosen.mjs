@@ -21,7 +21,7 @@ const serve = async (id, fields = {}, verdict) => {
   const opened = [];
   link.on("message", (bytes) => {
     for (const { hello, arrive, open, connect } of decode(bytes)) {
-      if (hello) assert.equal(hello.protocol, 4);
+      if (hello) assert.equal(hello.protocol, 5);
       if (arrive) say("verdict", { q: arrive.q, ...verdict(arrive) });
       if (open) opened.push(Object.fromEntries(open.headers));
       if (connect) say("packet", { c: connect.c, p: [`0${JSON.stringify({ sid: connect.sid })}`] });

@@ -18,14 +18,14 @@ const told = (...messages) =>
     link.on("error", reject);
     link.on("close", (code, reason) => resolve(`${code} ${reason}`));
     link.once("message", (bytes) => {
-      assert.equal(decode(bytes)[0].hello.protocol, 4);
+      assert.equal(decode(bytes)[0].hello.protocol, 5);
       for (const message of messages) link.send(message);
     });
   });
 
 const ready = (fields) => encode([{ ready: { protocol: 1, id: "stranger", ...fields } }]);
 
-assert.equal(await told(ready({ protocol: 99 })), "1002 protocol 99 is not spoken here, only 1 to 4");
+assert.equal(await told(ready({ protocol: 99 })), "1002 protocol 99 is not spoken here, only 1 to 5");
 assert.equal(await told(encode([{ done: { n: 1 } }])), "1002 the first word must be ready, with an id");
 assert.equal(await told(ready({ id: "" })), "1002 the first word must be ready, with an id");
 assert.match(await told(ready(), encode([{ dance: {} }])), /^1002 not understood: .*dance/);

@@ -67,7 +67,7 @@ const leaves = (c, reason = "transport close") => [
 const place = { port: 1, path: "/socket.io", secure: false, more: 1 };
 say({ hello: { protocol: 7, node: "n", version: "9.0.0", public: place, more: [1] } });
 const { id, name, ...ready } = await hears("ready");
-assert.deepEqual(ready, { protocol: 4, roster: true, application: "", path: "/socket.io", survive: false, takes: true, delivers: false, timeout: 45_000, options: {} });
+assert.deepEqual(ready, { protocol: 5, roster: true, application: "", path: "/socket.io", survive: false, takes: true, delivers: false, timeout: 45_000, options: {} });
 say({ dance: { c: 1 } }, open(1), connect(1));
 assert.equal((await hears("packet")).p[0], '0{"sid":"s1"}');
 say(packet(1, '25["echo","hi"]'));

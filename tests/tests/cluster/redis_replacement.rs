@@ -22,6 +22,7 @@ cases! {
     python_servers_share_clients_across_a_restart: run("pubsub/python.mjs", &[]),
     servers_lose_nothing_silently_when_they_or_nodes_stop: run("adapter/outages.mjs", &[]),
     rolling_restart_loses_no_broadcast: run("adapter/restarts.mjs", &[]),
+    recoverable_events_survive_their_links_and_nodes: run("history/senders.mjs", &[]),
     applications_stay_apart: run("adapter/applications.mjs", &[]),
     three_processes_behave_as_on_redis: run("differential/processes/main.mjs", &["--count=6"]),
 }

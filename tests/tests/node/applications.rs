@@ -8,6 +8,7 @@ use crate::logins::run_script;
 cases! {
     subscriptions_catch_up: run_script("history/catch-up.mjs"),
     client_package_resubscribes_and_renews: run_script("logins/client.mjs"),
+    recovery_knows_what_skipped_a_client: run_script("history/overlap.mjs"),
     unreadable_event_causes_no_loop: run_script("history/unreadable.mjs"),
     streams_are_rebalanced_and_tailed: run_script("sse/operations.mjs"),
     tail_shows_why_an_event_does_not_arrive: run_script("tail.mjs"),

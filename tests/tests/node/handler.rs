@@ -10,6 +10,7 @@ use hyper::Response;
 use serde_json::json;
 use tempfile::TempDir;
 use tidings::config::Config;
+use tidings::cursor::room::room_log_key;
 use tidings::event::{EmitRequest, Event, RoomClass};
 use tidings::gateway::{self, Application, Gateway, TestOptions};
 use tidings::handler::{
@@ -30,6 +31,9 @@ const FLOOD_JOB_COUNT: usize = 6000;
 
 /// Room whose emits are buffered while deferred work is pending.
 const BUFFERED_ROOM: &str = "settled";
+
+/// Room that the event `join` adds.
+const RECOVERABLE_ROOM: &str = "log";
 
 /// A handler that echoes events, unless the event's name tells it to panic or to defer the ack.
 #[derive(Default)]
@@ -59,8 +63,11 @@ impl ApplicationHandler for ScriptedHandler {
         })
     }
 
-    fn room_class(&self, _namespace: &str, _room: &str) -> RoomClass {
-        RoomClass::Live
+    fn room_class(&self, _namespace: &str, room: &str) -> RoomClass {
+        match room {
+            RECOVERABLE_ROOM => RoomClass::Recoverable,
+            _ => RoomClass::Live,
+        }
     }
 
     fn authorize_connect(
@@ -93,6 +100,9 @@ impl ApplicationHandler for ScriptedHandler {
             args,
             attachments: Vec::new(),
         };
+        if event.event.name == "join" {
+            context.push_effect(Effect::JoinRoom(RECOVERABLE_ROOM.into()));
+        }
         let mut gate = self.deferred_acks_released.subscribe();
         let read_snapshot: BoxFuture<Vec<Effect>> = match &*event.event.name {
             "later" | "settled" => Box::pin(async move {
@@ -435,5 +445,31 @@ async fn panic_in_deferred_work_closes_connection() {
         .send_raw_packet("427[\"settled panic\"]".to_owned())
         .await;
     victim.wait_for_disconnect().await;
+    embedded.shut_down().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undecodable_entry_counts_as_a_gap() {
+    let handler = ScriptedHandler {
+        has_recoverable_rooms: true,
+        ..ScriptedHandler::default()
+    };
+    let embedded = EmbeddedNode::start(handler, |_| {}).await;
+    let mut client = embedded.connect_client().await;
+    client.emit_with_ack("join", json!([])).await;
+    let history = embedded.gateway.node().recovery_service.event_log();
+    let appended = history
+        .submit_append(
+            room_log_key("/", RECOVERABLE_ROOM),
+            "id".into(),
+            "damaged".into(),
+            None,
+        )
+        .await;
+    appended.await.expect("the node runs").expect("append");
+    assert!(client.next_event_or_disconnect().await.is_none());
+    let returning = SioClientBuilder::new(&embedded.listen_address)
+        .with_recovery_token(&client.recovery_token());
+    assert!(!returning.connect().await.expect("connect").is_recovered());
     embedded.shut_down().await;
 }

@@ -53,6 +53,9 @@ impl Driver {
             } => self.on_request(slot, request, response, permit, now),
             // Like every call, it has already flushed them.
             DriverInput::FlushAppends => {}
+            DriverInput::AbandonEvent { slot, room } => {
+                self.slot_protocol.abandon_event(slot, &room)
+            }
             DriverInput::Subscribe {
                 slot,
                 room,
@@ -219,7 +222,8 @@ impl Driver {
     fn reject_request(&mut self, responder: ResponseSender) {
         self.shared_state.metrics.lock().requests_rejected += 1;
         match responder {
-            ResponseSender::AppendReceipt(responder) => {
+            ResponseSender::AppendReceipt(responder)
+            | ResponseSender::FinalAppendReceipt(responder) => {
                 self.shared_state.metrics.lock().emits_unavailable += 1;
                 let _ = responder.send(Err(HistoryError::SlotUnavailable));
             }

@@ -1,10 +1,13 @@
 //! Where the responses to this node's requests go. The core tracks the requests themselves.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::{input::ResponseSender, slots::SlotNo};
+use crate::{
+    input::{AppendResultSender, ResponseSender},
+    slots::SlotNo,
+};
 
 /// Number of responders for which the emptied queue keeps its capacity.
 const MAX_IDLE_CAPACITY: usize = 1024;
@@ -25,6 +28,8 @@ pub(crate) struct Responder {
 pub(crate) struct Responders {
     first_id: u64,
     queue: VecDeque<Option<Responder>>,
+    /// The callers that wait for the core's retry queue, which is bounded too.
+    pub(crate) awaiting_retry: BTreeMap<u64, AppendResultSender>,
 }
 
 impl Responders {

@@ -86,6 +86,12 @@ pub(crate) enum Action {
         request_id: u64,
         response: SlotResponse,
     },
+    /// Report the end of rule *retry* for an emit that has completed as unavailable.
+    CompleteRetry {
+        request_id: u64,
+        slot: SlotNo,
+        response: SlotResponse,
+    },
     /// A room's feed to this node has started.
     RoomJoined {
         slot: SlotNo,

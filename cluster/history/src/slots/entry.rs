@@ -27,7 +27,7 @@ pub const MAX_ROOM_KEY_BYTES: usize = 2048;
 /// Maximum size of an event including its id. An event is stored as one row.
 pub(crate) const MAX_EVENT_BYTES: usize = 8 << 20;
 
-/// Suffix of the id of an emit to many rooms. Each room gets a *copy* with the same id, and a
+/// Suffix of the id of an emit to several rooms. Each room gets a *copy* with the same id, and a
 /// client in several of the rooms must receive only one. Other ids are ASCII, so none ends with
 /// this by accident.
 pub const MULTI_ROOM_ID_SUFFIX: &str = "…";

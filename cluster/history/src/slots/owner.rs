@@ -20,6 +20,8 @@ use super::{
     SlotRequest, SlotResponse,
 };
 
+use crate::compat::other_form_of_emit_id;
+
 /// Time for which a follower may leave delivered entries unacknowledged before failover replaces it.
 const FOLLOWER_TIMEOUT_MS: u64 = 1000;
 
@@ -312,7 +314,11 @@ impl SlotReplica {
     ) {
         let id_ttl_ms = context.settings.log_limits.emit_id_ttl_ms;
         let own = self.owned_epoch();
-        let known = self.log.find_by_emit_id(&room, &emit_id).filter(|entry| {
+        let known = self.log.find_by_emit_id(&room, &emit_id).or_else(|| {
+            self.log
+                .find_by_emit_id(&room, &other_form_of_emit_id(&room, &emit_id)?)
+        });
+        let known = known.filter(|entry| {
             let age_ms = context
                 .now
                 .wall_clock_ms

@@ -71,7 +71,9 @@ impl SlotReplica {
             return SlotResponse::InvalidRequest;
         }
         let budget = ChunkBudget::new(&context.settings);
-        let mut entries = self.log.multi_room_events_up_to(rooms, budget);
+        // A client was sent nothing before its lowest position.
+        let after_seq = required.iter().map(|it| it.seq).min().unwrap_or(u64::MAX);
+        let mut entries = self.log.multi_room_events_up_to(rooms, after_seq, budget);
         let rooms = rooms.iter().map(|(room, after)| (room, after.seq));
         let (missed, read_up_to) = self.read_entries_within_budget(rooms, up_to, budget);
         entries.extend(missed);

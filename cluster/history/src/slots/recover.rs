@@ -21,7 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::rules::{EnabledRules, Rule};
-use super::{Entry, Position, RecoveryRecord, Room, SlotNo, SlotRequest, SlotResponse};
+use super::{Entry, EntryBody, Position, RecoveryRecord, Room, SlotNo, SlotRequest, SlotResponse};
 
 /// For each slot, the position up to which all entries have been queued on a socket.
 pub type DeliveryCursor = BTreeMap<SlotNo, Position>;
@@ -194,15 +194,21 @@ impl ClientRecovery {
     pub(crate) fn build_read_request(&mut self, slot: SlotNo, up_to: Position) -> SlotRequest {
         self.pending_reads.insert(slot, up_to);
         let rooms = self.read_start_positions.get(&slot).into_iter().flatten();
+        let mut required_positions: Vec<_> = self
+            .positions_to_verify
+            .get(&slot)
+            .into_iter()
+            .flatten()
+            .rev()
+            .copied()
+            .collect();
+        if self.keeps_copies {
+            // An epoch's highest position implies the others, and this client needs no earlier copies.
+            required_positions.dedup_by_key(|it| it.epoch);
+        }
         SlotRequest::ReadMissedEntries {
             room_start_positions: rooms.map(|(room, after)| (room.clone(), *after)).collect(),
-            required_positions: self
-                .positions_to_verify
-                .get(&slot)
-                .into_iter()
-                .flatten()
-                .copied()
-                .collect(),
+            required_positions,
             up_to: Some(up_to),
         }
     }
@@ -292,6 +298,25 @@ impl ClientRecovery {
         self.received_multi_room_events.extend(received_copies);
     }
 
+    /// Merges the slots' entries by timestamp. Order within a slot is preserved, even if a change of
+    /// owner made its clock go back.
+    fn sort_missed_entries(&mut self) {
+        let mut latest_by_slot = BTreeMap::new();
+        let mut timed = Vec::with_capacity(self.missed_entries.len());
+        for entry in self.missed_entries.drain(..) {
+            let slot = match &entry.body {
+                EntryBody::Event { room, .. } => self.resume_positions.get(room).map(|it| it.0),
+                EntryBody::RecoveryRecordChange { .. } => None,
+            };
+            let latest_ms = latest_by_slot.entry(slot).or_insert(0);
+            *latest_ms = entry.appended_at_ms.max(*latest_ms);
+            timed.push((*latest_ms, entry));
+        }
+        timed.sort_by_key(|(at_ms, _)| *at_ms);
+        self.missed_entries
+            .extend(timed.into_iter().map(|(_, entry)| entry));
+    }
+
     /// Removes missed copies of emits that the client gets through another room.
     fn dedup_multi_room_events(&mut self) {
         let id = |entry: &Arc<Entry>| entry.as_multi_room_event().map(|(_, id)| id.clone());
@@ -314,6 +339,8 @@ impl ClientRecovery {
         if !self.pending_reads.is_empty() {
             return RecoveryStep::Wait;
         }
+        // Sorted first, so that no cursor passes a dropped copy before the client has the emit.
+        self.sort_missed_entries();
         if !self.keeps_copies {
             self.dedup_multi_room_events();
         }
@@ -391,5 +418,74 @@ mod tests {
             recover_at_feed_position(position_at(6, 86), without),
             RecoveryStep::Recovered { .. }
         ));
+    }
+
+    /// Returns the slot and the id of each replayed entry, given the id and time of each slot's entries.
+    fn replay(slots: [&[(&'static str, u64)]; 2]) -> Vec<String> {
+        let room = |slot: SlotNo| Room::from(slot.to_string());
+        let at = |seq| Position {
+            seq,
+            ..Position::default()
+        };
+        let record = RecoveryRecord {
+            room_positions: [0, 1].map(|slot| (room(slot), (slot, at(0)))).into(),
+            ..RecoveryRecord::default()
+        };
+        let mut recovery = ClientRecovery::from_recovery_record(
+            &record,
+            ReconnectOffset::Absent,
+            EnabledRules::default(),
+        )
+        .unwrap();
+        let mut step = RecoveryStep::Wait;
+        for (slot, events) in (0..).zip(slots) {
+            let entries = (1..).zip(events).map(|(seq, &(id, appended_at_ms))| {
+                Arc::new(Entry {
+                    position: at(seq),
+                    appended_at_ms,
+                    body: EntryBody::Event {
+                        room: room(slot),
+                        emit_id: id.into(),
+                        payload: Some(format!("{slot}{id}").into()),
+                    },
+                })
+            });
+            step = recovery.on_read_response(
+                slot,
+                SlotResponse::Entries {
+                    entries: entries.collect(),
+                    read_up_to: at(9),
+                },
+            );
+        }
+        let RecoveryStep::Recovered { missed_entries, .. } = step else {
+            panic!("{step:?}")
+        };
+        missed_entries
+            .iter()
+            .map(|entry| match &entry.body {
+                EntryBody::Event {
+                    payload: Some(text),
+                    ..
+                } => String::from_utf8_lossy(text).into(),
+                other => panic!("{other:?}"),
+            })
+            .collect()
+    }
+
+    #[test]
+    fn slots_are_merged_by_timestamp() {
+        assert_eq!(
+            replay([&[("a", 10), ("b", 5), ("c", 30)], &[("d", 8), ("e", 20)]]),
+            ["1d", "0a", "0b", "1e", "0c"]
+        );
+    }
+
+    #[test]
+    fn the_copy_that_is_replayed_first_is_kept() {
+        assert_eq!(
+            replay([&[("a…", 30)], &[("a…", 10), ("b", 20)]]),
+            ["1a…", "1b"]
+        );
     }
 }

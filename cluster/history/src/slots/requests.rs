@@ -5,7 +5,7 @@ mod table;
 mod window;
 
 use super::resend::{Awaited, ResendTimer};
-use super::{Action, ClockReading, NodeId, SlotNo, SlotProtocol, SlotRequest, SlotResponse};
+use super::{Action, ClockReading, NodeId, Room, SlotNo, SlotProtocol, SlotRequest, SlotResponse};
 pub(crate) use table::RequestClass;
 pub(super) use table::RequestTable;
 use table::{PendingRequest, Stage, Waiter};
@@ -125,7 +125,10 @@ impl SlotProtocol {
         }
         match pending.waiter {
             Waiter::Caller(request_id) => self.complete_request(request_id, response),
-            Waiter::RetryQueue => self.requests.retry_status.remove(&pending.request),
+            Waiter::RetryQueue(request_id) => {
+                self.requests.retry_status.remove(&pending.request);
+                self.complete_retry(request_id, pending.slot, response);
+            }
             Waiter::Nobody => {}
         }
     }
@@ -135,6 +138,16 @@ impl SlotProtocol {
             .queued_actions
             .push(Action::CompleteRequest {
                 request_id,
+                response,
+            });
+    }
+
+    fn complete_retry(&mut self, request_id: u64, slot: SlotNo, response: SlotResponse) {
+        self.node_context
+            .queued_actions
+            .push(Action::CompleteRetry {
+                request_id,
+                slot,
                 response,
             });
     }
@@ -190,7 +203,7 @@ impl SlotProtocol {
             .saturating_sub(self.node_context.now.monotonic_ms);
         match (pending.waiter, pending.stage, pending.request.class()) {
             (Waiter::Nobody, ..) => false,
-            (Waiter::RetryQueue, ..) => left_ms == 0 || self.requests.gives_up_retries,
+            (Waiter::RetryQueue(_), ..) => left_ms == 0 || self.requests.gives_up_retries,
             (_, Stage::Queued, class @ RequestClass::Read)
                 if (1..MIN_READ_TIME_MS).contains(&left_ms) =>
             {
@@ -208,23 +221,19 @@ impl SlotProtocol {
             return;
         };
         let waiter = std::mem::replace(&mut pending.waiter, Waiter::Nobody);
-        if let Some(room) = pending
-            .request
-            .retried_room()
-            .filter(|_| waiter != Waiter::Nobody)
+        let mut abandoned = None;
+        if let Some(room) = pending.request.retried_room()
+            && let Waiter::Caller(request_id) | Waiter::RetryQueue(request_id) = waiter
         {
             let status = &mut requests.retry_status;
-            if waiter == Waiter::RetryQueue {
+            if waiter == Waiter::RetryQueue(request_id) {
                 status.remove(&pending.request);
             } else if !requests.gives_up_retries && status.try_add(&pending.request) {
-                pending.waiter = Waiter::RetryQueue;
+                pending.waiter = Waiter::RetryQueue(request_id);
                 pending.deadline_ms += RETRY_TIMEOUT_MS;
             }
             if pending.waiter == Waiter::Nobody {
-                let replica = &mut self.replicas[usize::from(pending.slot)];
-                status.abandoned_count += 1;
-                status.unreported_count +=
-                    u64::from(!replica.mark_event_lost(room, &mut self.node_context));
+                abandoned = Some((request_id, pending.slot, room.clone()));
             }
         }
         if pending.waiter == Waiter::Nobody && !matches!(pending.stage, Stage::InFlight { .. }) {
@@ -233,6 +242,21 @@ impl SlotProtocol {
         if let Waiter::Caller(request_id) = waiter {
             self.complete_request(request_id, SlotResponse::Unavailable);
         }
+        if let Some((request_id, slot, room)) = abandoned {
+            self.abandon_event(slot, &room);
+            self.complete_retry(request_id, slot, SlotResponse::Unavailable);
+        }
+    }
+
+    /// Gives up on an event whose sender cannot retry, so that it becomes a gap.
+    pub(crate) fn abandon_event(&mut self, slot: SlotNo, room: &Room) {
+        let (status, replica) = (
+            &mut self.requests.retry_status,
+            &mut self.replicas[usize::from(slot)],
+        );
+        status.abandoned_count += 1;
+        status.unreported_count +=
+            u64::from(!replica.mark_event_lost(room, &mut self.node_context));
     }
 
     /// Gives up on the emits that this node would retry, because it is stopping.

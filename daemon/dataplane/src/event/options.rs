@@ -31,6 +31,8 @@ pub(crate) struct EmitOptions {
     /// Id of the linked server that sent the emit.
     pub(crate) server_id: Option<Arc<str>>,
     pub(crate) is_from_adapter: bool,
+    /// Whether the emit is only appended, because its other parts may have been delivered. Never encoded.
+    pub(crate) is_resent: bool,
     /// Whether the emit goes to every node and linked server with sockets in its namespace. They
     /// may have joined its rooms too recently for others to know.
     pub(crate) is_everywhere: bool,
@@ -128,7 +130,7 @@ mod tests {
             logged_rooms in vec(".{0,9}", 0..3),
             exclusions in vec("\u{1}{0,2}[a-z:]{0,4}", 0..3),
         ) {
-            let options = EmitOptions {
+            let options = EmitOptions { is_resent: false,
                 server_id: server_id.map(Arc::from),
                 is_from_adapter: flags[0],
                 is_everywhere: flags[1],

@@ -82,11 +82,6 @@ mod tests {
         let bytes = with_arg(b'{');
         let view = EventView::read(&bytes, 0).unwrap();
         assert!(view.to_event().is_none());
-        assert!(
-            EncodedEvent::recoverable("/", &view)
-                .to_event()
-                .args
-                .is_empty()
-        );
+        assert!(EncodedEvent::recoverable("/", &view).to_event().is_none());
     }
 }

@@ -164,6 +164,7 @@ async fn deliver_log_entry(
     let delivery = DeliveryMode::Recoverable {
         offset,
         multi_room_emit_id,
+        is_skipped: false,
     };
     let emit = Arc::new(part.into_encoded_emit(body, delivery));
     node.hub.send_to_shards(shards, emit).await;

@@ -69,7 +69,7 @@ impl EmitPlan {
         });
         plan.recoverable_count = plan.logged_rooms.len();
         plan.logged_rooms.extend(logged_for_peers);
-        if live.is_empty() && conflated.is_empty() {
+        if emit.options.is_resent || live.is_empty() && conflated.is_empty() {
             return plan;
         }
 

@@ -5,6 +5,7 @@
 
 mod acks;
 mod commit;
+mod compat;
 
 use std::{
     slice,
@@ -50,6 +51,8 @@ pub(crate) struct PlannedEmit {
     is_copy: bool,
     /// The emit's version as a conflated value, once a node has given it one.
     value_version: Option<u64>,
+    /// The commit of the emit's appends, once they have started.
+    commit: Option<CommitFuture>,
 }
 
 impl Hub {
@@ -121,8 +124,10 @@ impl Hub {
         Ok(PlannedEmit {
             dedup_key: dedup::dedup_key(&id, plan.is_mixed(), request.local_only).map(String::from),
             // A server that is linked to several nodes sends a copy to each.
-            is_copy: request.local_only && emit.options.server_id.is_some(),
+            is_copy: emit.options.is_resent
+                || request.local_only && emit.options.server_id.is_some(),
             value_version: None,
+            commit: None,
             emit,
             plan,
             namespace_id,
@@ -149,14 +154,10 @@ impl Hub {
         planned: &mut PlannedEmit,
         policy: &mut AppendPolicy,
     ) -> PendingEmit {
-        self.report_accepted(
-            plane,
-            planned.namespace_id,
-            &planned.emit.request,
-            &planned.id,
-        );
-        self.wait_for_pending_room_changes(planned).await;
-        let commit = self.append(plane, planned, policy).await;
+        let commit = match planned.commit.take() {
+            None => self.accept_and_append(plane, planned, policy).await,
+            started => started,
+        };
         self.send_to_namespace_subscribers(plane, planned);
         let has_live_room = planned.plan.has_live_room();
         let first_delivered_by = self.check_for_retry(planned);
@@ -173,6 +174,35 @@ impl Hub {
             emit_id: std::mem::take(&mut planned.id),
             commit,
         }
+    }
+
+    /// Starts only an emit's appends. `execute_emit` later does the rest.
+    pub(crate) async fn append_early(
+        &self,
+        plane: &DataPlane,
+        planned: &mut PlannedEmit,
+        policy: &mut AppendPolicy,
+    ) -> Option<CommitFuture> {
+        if planned.commit.is_none() {
+            planned.commit = self.accept_and_append(plane, planned, policy).await;
+        }
+        planned.commit.clone()
+    }
+
+    async fn accept_and_append(
+        &self,
+        plane: &DataPlane,
+        planned: &PlannedEmit,
+        policy: &mut AppendPolicy,
+    ) -> Option<CommitFuture> {
+        self.report_accepted(
+            plane,
+            planned.namespace_id,
+            &planned.emit.request,
+            &planned.id,
+        );
+        self.wait_for_pending_room_changes(planned).await;
+        self.append(plane, planned, policy).await
     }
 
     /// Waits until shards have applied a linked server's joins and leaves, if its emit is stored. The
@@ -207,7 +237,9 @@ impl Hub {
     fn send_to_namespace_subscribers(&self, plane: &DataPlane, planned: &PlannedEmit) {
         if !planned.is_copy && plane.peers.server_directory.may_have_servers() {
             let (emit, emit_id) = (&planned.emit, &planned.id);
-            let is_retryable = emit.request.idempotency_key.is_some() && planned.plan.is_logged();
+            let is_retryable = emit.request.idempotency_key.is_some()
+                && planned.plan.is_logged()
+                && emit.options.server_id.is_none();
             let needs_dedup = is_retryable || is_database_change_emit_id(emit_id);
             self.publish_namespace_event(
                 plane,
@@ -290,7 +322,7 @@ impl Hub {
 /// Forwards an emit to the peers, except for the rooms that they get from the slots' owners.
 fn forward(plane: &DataPlane, planned: &mut PlannedEmit, has_live_room: bool) {
     let (emit, plan, peers) = (&mut planned.emit, &planned.plan, &plane.peers);
-    if emit.request.local_only || peers.cluster().is_none() {
+    if emit.request.local_only || emit.options.is_resent || peers.cluster().is_none() {
         return;
     }
     let options = ForwardOptions {

@@ -235,7 +235,7 @@ pub(crate) fn start_room_feed(plane: &DataPlane, namespace: &str, room: &str) ->
     })))
 }
 
-/// The rooms in which subscribers have received each recent emit that was copied to many
+/// The rooms in which subscribers have received each recent emit that was copied to several
 /// recoverable rooms. Later copies exclude them, so that a socket gets the event once.
 #[derive(Default)]
 pub(super) struct DeliveredCopies {

@@ -8,12 +8,16 @@
 //! | `subscriptions` | the rooms that a server has subscribed to |
 //! | `roster` | tells a server of the application's other servers, and of a drain |
 //! | `commands` | passes a server's requests to its sender |
+//! | `receipt` | tells a server whether its emit is stored |
 //! | `idle` | the idle timeout |
+//! | `pause` | ends a link after the node was suspended |
 //! | `streams` | a second WebSocket, which multiplexes the clients that a server proxies |
 
 mod commands;
 mod idle;
+mod pause;
 mod read_buffer;
+mod receipt;
 mod roster;
 mod streams;
 mod subscriptions;
@@ -32,6 +36,7 @@ use futures_util::{
     stream::{FuturesUnordered, SplitStream},
 };
 use idle::IdleTimer;
+use pause::PauseDetector;
 use read_buffer::ReadBufferShrinker;
 use tidings_common::{memory::MemoryUse, utf8::truncate_utf8};
 use tidings_protocol::frame::MAX_CLOSE_REASON_BYTES;
@@ -109,6 +114,8 @@ enum CloseReason {
     NodeDraining,
     #[error("this node has not joined its cluster yet")]
     NodeJoining,
+    #[error("this node was suspended")]
+    NodePaused,
 }
 
 impl CloseReason {
@@ -117,9 +124,11 @@ impl CloseReason {
         let code = match self {
             Self::ConnectionEnded => return None,
             Self::ServerLeft => CloseCode::Normal,
-            Self::TimedOut(_) | Self::QueueOverflowed | Self::NodeDraining | Self::NodeJoining => {
-                CloseCode::Again
-            }
+            Self::TimedOut(_)
+            | Self::QueueOverflowed
+            | Self::NodeDraining
+            | Self::NodeJoining
+            | Self::NodePaused => CloseCode::Again,
             Self::ProtocolError(_) => CloseCode::Protocol,
             Self::ApiKeyRevoked => CloseCode::Policy,
         };
@@ -248,11 +257,13 @@ impl ServerLink {
         let server = local_node.linked_servers.register(info);
         local_node.linked_servers.configure(&server, &options);
         let idle_timer = IdleTimer::default();
+        let pauses = PauseDetector::new();
         // A separate task, so that these conditions are not polled for every message.
         let watchdog = AbortOnDropHandle::new(tokio::spawn(wait_for_close_reason(
             server.clone(),
             idle_timer.clone(),
             idle_timeout,
+            pauses.clone(),
             api_key_revocation_watcher,
             drain_token,
         )));
@@ -306,6 +317,9 @@ impl ServerLink {
                 let Some(Ok(message)) = message else {
                     return CloseReason::ConnectionEnded;
                 };
+                if pauses.was_paused() {
+                    return CloseReason::NodePaused;
+                }
                 buffer_shrinker.on_message(&message);
                 let Message::Binary(bytes) = message else {
                     continue;
@@ -342,17 +356,19 @@ impl ServerLink {
 }
 
 /// Waits until the server has been silent for `idle_timeout`, its queue overflows, its key is
-/// revoked, or the node drains.
+/// revoked, or the node drains or was suspended.
 async fn wait_for_close_reason(
     server: Arc<LinkedServer>,
     idle_timer: IdleTimer,
     idle_timeout: Duration,
+    pauses: PauseDetector,
     revoked: AbortOnDropHandle<()>,
     draining: CancellationToken,
 ) -> CloseReason {
     tokio::select! {
         () = idle_timer.expired(idle_timeout) => CloseReason::TimedOut(idle_timeout),
         () = server.queue_overflowed.notified() => CloseReason::QueueOverflowed,
+        () = pauses.wait_for_pause() => CloseReason::NodePaused,
         _ = revoked => CloseReason::ApiKeyRevoked,
         () = draining.cancelled() => CloseReason::NodeDraining,
     }

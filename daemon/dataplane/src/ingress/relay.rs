@@ -25,7 +25,7 @@
 //! | `replication` | replicates sessions, users, admins, keys and cookie secrets |
 //! | `sessions` | looks up sessions that have not been replicated here yet |
 //! | `revocation` | ends sessions on all nodes |
-//! | `removals` | makes leaves and disconnects reach clients that are offline |
+//! | `offline_clients` | makes joins, leaves and disconnects reach clients that are offline |
 //! | `proxied_request` | PURE: wire format of a proxied poll or POST |
 //! | `tunnel_header` | PURE: wire format of the header that opens a WebSocket tunnel |
 //! | `transport_options` | looks up the options of a connection on another node |
@@ -47,12 +47,12 @@ mod latest_values;
 pub mod linked_servers;
 mod node_handle;
 mod node_summary;
+pub(super) mod offline_clients;
 mod presence;
 mod proxied_request;
 mod pubsub;
 pub(super) mod query;
 mod rebalance;
-pub(super) mod removals;
 mod replication;
 mod revocation;
 mod rpc;

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `footprint` | PURE: which command must follow which |
 //! | `schedule` | PURE: when parked commands start |
+//! | `lag` | PURE: whether parked commands stay late |
 //! | `client_action` | applies a hook's action to its client |
 //! | `announce` | prepares the cluster for a linked server's joins |
 //! | `appends` | the appends in flight that started without the queue |
@@ -19,6 +20,7 @@ mod appends;
 mod client_action;
 mod command;
 mod footprint;
+mod lag;
 mod queue;
 mod schedule;
 
@@ -49,6 +51,9 @@ use appends::{Append, Appends};
 use command::{Command, describe_action, describe_client_command, describe_emit, describe_emit_to};
 use footprint::{Footprint, Kind};
 use queue::Queue;
+
+/// Time for which a node may be suspended, and still append what it had been sent before.
+pub(super) const MAX_PAUSE: Duration = Duration::from_secs(30);
 
 /// Number of leaves of a linked server's clients that are remembered.
 const MAX_RECENT_LEAVERS: usize = 1024;
@@ -99,6 +104,14 @@ impl OrderedSender {
     pub fn with_node_retries(node: Arc<LocalNode>) -> Self {
         Self {
             append_policy: AppendPolicy::NodeRetries,
+            ..Self::new(node)
+        }
+    }
+
+    /// Creates the sender of a linked server, which is told whether the node's retries succeed.
+    pub(super) fn for_link(node: Arc<LocalNode>) -> Self {
+        Self {
+            append_policy: AppendPolicy::NodeRetriesAndReports,
             ..Self::new(node)
         }
     }
@@ -359,9 +372,9 @@ impl OrderedSender {
     }
 
     async fn enqueue(&mut self, footprint: Footprint, command: Command) {
-        let queue = self
-            .queue
-            .get_or_insert_with(|| Queue::spawn(self.node.clone(), self.append_policy));
+        let queue = self.queue.get_or_insert_with(|| {
+            Queue::spawn(self.node.clone(), self.append_policy, !self.orders_slots)
+        });
         while let Some(it) = self.appends.pop() {
             let footprint = describe_emit_to(
                 &self.node,

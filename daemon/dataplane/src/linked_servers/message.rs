@@ -181,6 +181,8 @@ pub enum MessageToServer {
     RoomAction(Arc<RoomAction>, u64),
     /// The node has applied everything that the server sent before the `sync` with this request id.
     Synced(u64),
+    /// The emit with this id is stored, or has failed with this error.
+    Stored(String, Option<String>),
     /// The servers of the application have changed.
     Roster(ServerRoster),
     /// The node will close the link.
@@ -211,6 +213,7 @@ impl MessageToServer {
             | Self::RoomAction(..)
             | Self::Roster(_)
             | Self::Drain { .. }
+            | Self::Stored(..)
             | Self::Synced(_) => None,
         }
     }

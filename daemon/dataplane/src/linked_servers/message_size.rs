@@ -33,6 +33,7 @@ pub(super) fn message_bytes(message: &MessageToServer) -> usize {
         Message::RoomsJoined(_, _, rooms) | Message::RoomsLeft(_, _, rooms) => list_bytes(rooms),
         Message::RelayedFromServer(id, body, _) => id.len() + body.len(),
         Message::ServerLost(id) => id.len(),
+        Message::Stored(id, error) => list_bytes(error.iter().chain([id])),
         Message::RoomEvent(event, _) => room_event_bytes(event),
         Message::RoomAction(action, _) => room_action_bytes(action),
         Message::Roster(roster) => list_bytes(&roster.linked) + list_bytes(&roster.missing),

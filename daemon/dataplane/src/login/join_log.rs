@@ -1,10 +1,12 @@
 //! PURE: when and how a socket joined its rooms, which decides whether it keeps them later.
 
-use std::sync::Arc;
+use std::{ops::RangeInclusive, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use tidings_common::small_map::SmallMap;
-use tidings_storage::{Removal, RemovalSubject};
+
+use super::past_rooms::{EndedMembership, PastRooms, ReceivedRange};
+use crate::cursor::Cursor;
 
 /// Maximum number of lost rooms that a socket remembers.
 const MAX_LOSSES: usize = 1024;
@@ -21,6 +23,8 @@ pub struct JoinLog {
     /// notice.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     losses: Vec<Loss>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    past: Option<Box<PastRooms>>,
 }
 
 /// The reason why a socket left a room without asking to.
@@ -107,20 +111,109 @@ impl JoinLog {
         has_changed
     }
 
-    pub(crate) fn record_leave(&mut self, room: &str) {
+    /// Forgets a room of a socket that cannot recover.
+    pub(crate) fn forget_join(&mut self, room: &str) {
         self.joins.remove(room);
     }
 
-    /// Returns whether a removal of this socket, or of a room that it is in, has taken effect on
-    /// what the socket had at that time.
-    pub(crate) fn is_affected_by(&self, removal: &Removal) -> bool {
-        let selected_by = match &removal.subject {
-            RemovalSubject::Member(room) => Some(room),
-            RemovalSubject::User(_) => None,
-        };
-        let rooms = selected_by.into_iter().chain(&removal.room);
-        let joined_ms = rooms.filter_map(|room| Some(self.joins.get(room.as_str())?.at_ms));
-        joined_ms.fold(self.connected_ms, u64::max) <= removal.removed_ms
+    pub(crate) fn record_leave(&mut self, room: &str, at_ms: u64, received: Option<ReceivedRange>) {
+        self.end_membership(room, at_ms, false, received)
+            .forget_oldest();
+    }
+
+    /// Records a leave that took place at or before `at_ms`. The recovery that applies it needs all past
+    /// rooms, so none is forgotten yet.
+    pub(crate) fn record_offline_leave(
+        &mut self,
+        room: &str,
+        at_ms: u64,
+        received: Option<ReceivedRange>,
+    ) {
+        self.end_membership(room, at_ms, true, received);
+    }
+
+    /// Bounds the past rooms, once a recovery no longer needs them.
+    pub(crate) fn forget_oldest_rooms(&mut self) {
+        if let Some(past) = &mut self.past {
+            past.forget_oldest();
+        }
+    }
+
+    fn end_membership(
+        &mut self,
+        room: &str,
+        left_ms: u64,
+        was_offline: bool,
+        received: Option<ReceivedRange>,
+    ) -> &mut PastRooms {
+        let joined_ms = self.joined_ms(room);
+        self.forget_join(room);
+        let past = self.past.get_or_insert_default();
+        past.memberships.push(EndedMembership {
+            room: room.into(),
+            joined_ms,
+            left_ms,
+            was_offline,
+            received,
+        });
+        past
+    }
+
+    /// Returns when the socket joined one of its present rooms, or 0 if it has had the room from the start.
+    pub(crate) fn joined_ms(&self, room: &str) -> u64 {
+        self.joins.get(room).map_or(0, |it| it.at_ms)
+    }
+
+    pub(crate) fn has_left_since(&self, room: &str, at_ms: u64) -> bool {
+        self.ended()
+            .any(|it| *it.room == *room && it.left_ms >= at_ms)
+    }
+
+    pub(crate) fn has_left_offline(&self, room: &str) -> bool {
+        self.ended().any(|it| *it.room == *room && it.was_offline)
+    }
+
+    /// Returns whether the socket has left so many rooms since `at_ms` that some are forgotten.
+    pub(crate) fn has_forgotten(&self, at_ms: u64) -> bool {
+        self.past
+            .as_ref()
+            .is_some_and(|it| at_ms <= it.forgotten_ms)
+    }
+
+    /// Returns whether the socket was in `room` during all of `period` or none of it, if either is certain.
+    pub(crate) fn was_member(
+        &self,
+        room: &str,
+        is_member: bool,
+        period: RangeInclusive<u64>,
+    ) -> Option<bool> {
+        let joined_ms = self.joined_ms(room);
+        if is_member && joined_ms <= *period.end() {
+            return (joined_ms < *period.start()).then_some(true);
+        }
+        self.past
+            .as_ref()
+            .map_or(Some(false), |it| it.covers(room, &period))
+    }
+
+    /// Returns the entries that the socket was sent in the rooms that it has left since `at_ms`.
+    pub(crate) fn received_ranges_since(&self, at_ms: u64) -> Vec<(&str, ReceivedRange)> {
+        self.ended()
+            .filter(|it| it.left_ms >= at_ms)
+            .filter_map(|it| Some((&*it.room, it.received?)))
+            .collect()
+    }
+
+    /// Removes from those ranges what never reached a client with this cursor, which other rooms will
+    /// advance. Returns the affected rooms.
+    pub(crate) fn limit_received_ranges(&mut self, cursor: &Cursor) -> Vec<Arc<str>> {
+        self.past
+            .as_mut()
+            .map_or_else(Vec::new, |it| it.limit_received_ranges(cursor))
+    }
+
+    fn ended(&self) -> impl Iterator<Item = &EndedMembership> {
+        self.past.iter().flat_map(|it| &it.memberships)
     }
 }
 
@@ -129,31 +222,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removal_affects_only_what_preceded_it() {
-        let mut log = JoinLog::new(10);
+    fn membership_is_certain_only_away_from_its_changes() {
+        let mut log = JoinLog::new(1);
         log.record_join(&"a".into(), 20, false);
-        log.record_join(&"b".into(), 30, true);
-        let user = || RemovalSubject::User("ann".into());
-        for (subject, room, earliest_ms) in [
-            (user(), None, 10),
-            (user(), Some("user:ann"), 10),
-            (user(), Some("a"), 20),
-            (RemovalSubject::Member("socket-id".into()), Some("a"), 20),
-            (RemovalSubject::Member("b".into()), Some("a"), 30),
-        ] {
-            let at = |removed_ms| Removal {
-                subject: subject.clone(),
-                namespace: None,
-                room: room.map(str::to_owned),
-                except: Vec::new(),
-                removed_ms,
-            };
-            assert!(log.is_affected_by(&at(earliest_ms)), "{subject:?} {room:?}");
-            assert!(
-                !log.is_affected_by(&at(earliest_ms - 1)),
-                "{subject:?} {room:?}"
-            );
+        log.record_leave("a", 30, None);
+        log.record_join(&"a".into(), 40, false);
+        log.record_offline_leave("a", 50, None);
+        log.record_join(&"a".into(), 60, true);
+        let (yes, no) = (Some(true), Some(false));
+        let answers = [18, 19, 21, 22, 28, 29, 31, 32, 45, 52, 59, 61, 62]
+            .map(|at| log.was_member("a", true, at - 1..=at + 1));
+        assert_eq!(
+            answers,
+            [
+                no, None, None, yes, yes, None, None, no, None, no, None, None, yes
+            ]
+        );
+        assert_eq!(log.was_member("user:ann", true, 1..=2), yes);
+        assert!(log.is_assigned("a") && !log.is_assigned("user:ann"));
+    }
+
+    #[test]
+    fn forgotten_rooms_leave_their_time_uncertain() {
+        let mut log = JoinLog::new(1);
+        for at_ms in 10..=42 {
+            assert_eq!(log.was_member("a", false, 10..=10), Some(false));
+            log.record_leave("b", at_ms, None);
         }
-        assert!(log.is_assigned("b") && !log.is_assigned("a"));
+        assert_eq!(log.was_member("a", false, 10..=10), None);
+        assert_eq!(log.was_member("a", false, 11..=11), Some(false));
+        assert_eq!(
+            log.was_member(&"A".repeat(20), false, 10..=10),
+            Some(false),
+            "a socket id"
+        );
     }
 }

@@ -18,6 +18,8 @@ pub(crate) enum Capability {
     /// Takes joins, leaves and disconnects among the forwarded frames.
     OrderedActions,
     HistoryDeletion,
+    /// Copies every emit to several recoverable rooms, and recognizes both forms of its id.
+    CopyIds,
     /// Any capability of a later release.
     #[serde(other)]
     Unknown,
@@ -25,13 +27,14 @@ pub(crate) enum Capability {
 
 impl Capability {
     /// The capabilities of this release.
-    pub(crate) const OWN: [Self; 6] = [
+    pub(crate) const OWN: [Self; 7] = [
         Self::Replication,
         Self::Summaries,
         Self::ServerLists,
         Self::Rebalance,
         Self::OrderedActions,
         Self::HistoryDeletion,
+        Self::CopyIds,
     ];
 }
 

@@ -80,6 +80,13 @@ impl CatchUpLog {
         self.entries.iter_mut().find(|entry| *entry.room == *room)
     }
 
+    /// Returns the catch-ups that have begun for a client with this progress.
+    pub(crate) fn begun(&self, progress: CatchUpProgress) -> impl Iterator<Item = &CatchUp> {
+        self.entries
+            .iter()
+            .filter(move |it| it.number <= progress.number)
+    }
+
     pub(crate) fn last_number(&self) -> u64 {
         self.last_number
     }

@@ -10,9 +10,8 @@ use tidings_config::RoomTemplate;
 use tidings_storage::StoreError;
 
 use super::{
-    metrics::AttemptResult,
-    service::RecoveryService,
-    socket_state::{RecoveryStartMode, ReturningClient},
+    metrics::AttemptResult, returning::ReturningClient, service::RecoveryService,
+    socket_state::RecoveryStartMode,
 };
 use crate::{
     cursor::room::room_log_key,

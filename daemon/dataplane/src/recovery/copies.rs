@@ -1,5 +1,5 @@
-//! PURE: deduplicates an emit that was copied to many recoverable rooms, so that a socket in
-//! several of them gets it once.
+//! PURE: deduplicates an emit that was copied to several recoverable rooms, so that a socket in
+//! more than one of them gets it once.
 //!
 //! Copies arrive in any order, and some much later, when the emitter retries for rooms that had no
 //! owner. Each such emit gets a number, and each socket tracks the numbers that it has received.
@@ -7,6 +7,7 @@
 
 use std::{
     collections::{HashMap, VecDeque},
+    hash::{BuildHasher, RandomState},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -23,37 +24,51 @@ use crate::{cursor::slot::Position, event::IDEMPOTENCY_WINDOW};
 const DUPLICATE_DETECTION_WINDOW: Duration =
     IDEMPOTENCY_WINDOW.saturating_add(Duration::from_secs(5));
 
-/// Maximum number of copies tracked; the oldest emits are evicted first.
-const MAX_TRACKED_LOG_ENTRIES: usize = 64 << 10;
+/// Maximum number of copies tracked; the oldest are evicted first.
+const MAX_TRACKED_COPIES: usize = 64 << 10;
 
-/// Estimated memory of a tracked emit, besides its id and its copies.
-const EMIT_OVERHEAD_BYTES: usize = 448;
+/// Estimated memory of a tracked copy, with its share of its emit.
+const COPY_BYTES: usize = 128;
 
-/// Estimated memory of a tracked copy, besides the name of its room.
-const COPY_OVERHEAD_BYTES: usize = 96;
-
-/// Assigns numbers to the recent emits that were copied to many rooms, so that a shard can deliver
-/// each to a socket only once.
-#[derive(Debug, Default)]
-pub(crate) struct MultiRoomEmitTracker {
-    emits_by_id: HashMap<Bytes, TrackedEmit>,
-    /// Number, id and arrival time of each emit, oldest first.
-    expiry_queue: VecDeque<(u64, Bytes, Instant)>,
-    /// The last number assigned.
-    last_emit_number: u64,
-    /// Number of copies tracked.
-    tracked_log_entry_count: usize,
-}
-
+/// Assigns numbers to the recent emits that were copied to several rooms, so that a shard can deliver
+/// each to a socket only once. Names are kept as keyed hashes.
 #[derive(Debug)]
-struct TrackedEmit {
-    emit_number: u64,
-    /// Log position of each copy seen so far, by room.
-    position_by_room: HashMap<Arc<str>, Position>,
+pub(crate) struct MultiRoomEmitTracker {
+    hasher: RandomState,
+    numbers_by_id: HashMap<u64, u64>,
+    /// By emit number and room.
+    positions_by_copy: HashMap<u64, Position>,
+    /// Oldest first.
+    copies: VecDeque<TrackedCopy>,
+    max_copies: usize,
+    last_emit_number: u64,
+    /// The lowest number that may still be in use.
+    pub(crate) oldest_emit_number: u64,
     charge: MemoryCharge,
 }
 
+#[derive(Debug)]
+struct TrackedCopy {
+    id: u64,
+    key: u64,
+    emit_number: u64,
+    arrived_at: Instant,
+}
+
 impl MultiRoomEmitTracker {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self {
+            hasher: RandomState::new(),
+            numbers_by_id: HashMap::new(),
+            positions_by_copy: HashMap::new(),
+            copies: VecDeque::new(),
+            max_copies: (max_bytes / COPY_BYTES).min(MAX_TRACKED_COPIES),
+            last_emit_number: 0,
+            oldest_emit_number: 0,
+            charge: MemoryUse::Caches.charge(0),
+        }
+    }
+
     /// Returns the number of the emit that a copy belongs to, assigning one if needed.
     pub(crate) fn get_or_assign_emit_number(
         &mut self,
@@ -63,75 +78,61 @@ impl MultiRoomEmitTracker {
         now: Instant,
     ) -> u64 {
         self.remove_expired(now);
-        if let Some(known) = self.emits_by_id.get_mut(id) {
-            match known.position_by_room.get(room) {
-                // A log holds an id only once while it remembers it, so this is a new emit.
-                Some(before) if *before < position => self.remove(id),
-                Some(_) => return known.emit_number,
-                None => {
-                    known.position_by_room.insert(room.clone(), position);
-                    let bytes = known.charge.bytes() + COPY_OVERHEAD_BYTES + room.len();
-                    known.charge.set(bytes);
-                    self.tracked_log_entry_count += 1;
-                    return known.emit_number;
-                }
+        let (id, key_of) = (self.hasher.hash_one(id), |number: u64| {
+            self.hasher.hash_one((number, room))
+        });
+        let known = self
+            .numbers_by_id
+            .get(&id)
+            .map(|it| (*it, self.positions_by_copy.get(&key_of(*it))));
+        let emit_number = match known {
+            Some((number, None)) => number,
+            Some((number, Some(before))) if position <= *before => return number,
+            // A log holds an id only once while it remembers it, so a later entry is a new emit.
+            _ => {
+                self.last_emit_number += 1;
+                self.numbers_by_id.insert(id, self.last_emit_number);
+                self.last_emit_number
             }
-        }
-        self.last_emit_number += 1;
-        self.tracked_log_entry_count += 1;
-        // The id may be a slice of the whole event.
-        let id = Bytes::copy_from_slice(id);
-        let bytes = EMIT_OVERHEAD_BYTES + id.len() + COPY_OVERHEAD_BYTES + room.len();
-        let known = TrackedEmit {
-            emit_number: self.last_emit_number,
-            position_by_room: HashMap::from([(room.clone(), position)]),
-            charge: MemoryUse::Caches.charge(bytes),
         };
-        self.emits_by_id.insert(id.clone(), known);
-        self.expiry_queue
-            .push_back((self.last_emit_number, id, now));
-        self.last_emit_number
-    }
-
-    /// Returns the lowest number that is still in use.
-    pub(crate) fn oldest_emit_number(&self) -> u64 {
-        self.expiry_queue
-            .front()
-            .map_or(self.last_emit_number, |(number, ..)| *number)
+        let key = key_of(emit_number);
+        self.positions_by_copy.insert(key, position);
+        self.copies.push_back(TrackedCopy {
+            id,
+            key,
+            emit_number,
+            arrived_at: now,
+        });
+        self.charge.set(self.copies.len() * COPY_BYTES);
+        emit_number
     }
 
     /// Returns whether no emit is tracked, so that `sweep` has no work.
     pub(crate) fn is_empty(&self) -> bool {
-        self.expiry_queue.is_empty()
+        self.copies.is_empty()
     }
 
     /// Removes expired emits and frees their memory. Call periodically.
     pub(crate) fn sweep(&mut self, now: Instant) {
         self.remove_expired(now);
-        shrink_if_sparse(&mut self.emits_by_id);
-        self.expiry_queue.shrink_to(4 * self.expiry_queue.len());
+        shrink_if_sparse(&mut self.numbers_by_id);
+        shrink_if_sparse(&mut self.positions_by_copy);
+        self.copies.shrink_to(4 * self.copies.len());
+        self.charge.set(self.copies.len() * COPY_BYTES);
     }
 
     fn remove_expired(&mut self, now: Instant) {
-        let is_expired =
-            |since: Instant| now.saturating_duration_since(since) > DUPLICATE_DETECTION_WINDOW;
-        while let Some((number, id, since)) = self.expiry_queue.front()
-            && (is_expired(*since) || self.tracked_log_entry_count > MAX_TRACKED_LOG_ENTRIES)
+        while let Some(oldest) = self.copies.front()
+            && (self.copies.len() >= self.max_copies
+                || now.saturating_duration_since(oldest.arrived_at) > DUPLICATE_DETECTION_WINDOW)
         {
-            let is_same_emit = |known: &TrackedEmit| known.emit_number == *number;
-            let id = self
-                .emits_by_id
-                .get(id)
-                .is_some_and(is_same_emit)
-                .then(|| id.clone());
-            self.expiry_queue.pop_front();
-            id.iter().for_each(|id| self.remove(id));
+            if self.numbers_by_id.get(&oldest.id) == Some(&oldest.emit_number) {
+                self.numbers_by_id.remove(&oldest.id);
+            }
+            self.positions_by_copy.remove(&oldest.key);
+            self.oldest_emit_number = self.oldest_emit_number.max(oldest.emit_number + 1);
+            self.copies.pop_front();
         }
-    }
-
-    fn remove(&mut self, id: &Bytes) {
-        let known = self.emits_by_id.remove(id);
-        self.tracked_log_entry_count -= known.map_or(0, |known| known.position_by_room.len());
     }
 }
 
@@ -140,6 +141,10 @@ impl MultiRoomEmitTracker {
 pub(crate) struct ReceivedEmitBitset(Vec<(u64, u64)>);
 
 impl ReceivedEmitBitset {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Adds `number`, and returns `false` if it was already present. Prunes rows below `oldest`.
     pub(crate) fn insert(&mut self, number: u64, oldest: u64) -> bool {
         let (row, bit) = (number / 64, 1 << (number % 64));
@@ -164,6 +169,8 @@ mod tests {
     use super::*;
     use crate::cursor::slot::EpochId;
 
+    const CAPACITY: usize = 1000;
+
     struct Fixture {
         tracker: MultiRoomEmitTracker,
         now: Instant,
@@ -171,7 +178,10 @@ mod tests {
 
     impl Fixture {
         fn new() -> Self {
-            let (tracker, now) = (MultiRoomEmitTracker::default(), Instant::now());
+            let (tracker, now) = (
+                MultiRoomEmitTracker::new(CAPACITY * COPY_BYTES),
+                Instant::now(),
+            );
             Self { tracker, now }
         }
 
@@ -188,7 +198,7 @@ mod tests {
             let number =
                 self.tracker
                     .get_or_assign_emit_number(&id, &room.into(), position, self.now);
-            received.insert(number, self.tracker.oldest_emit_number())
+            received.insert(number, self.tracker.oldest_emit_number)
         }
     }
 
@@ -218,7 +228,7 @@ mod tests {
         assert!(!fixture.deliver_unless_duplicate(&mut received, "x", "b", 1));
         fixture.now += IDEMPOTENCY_WINDOW;
         assert!(fixture.deliver_unless_duplicate(&mut received, "x", "c", 1));
-        assert_eq!(fixture.tracker.emits_by_id.len(), 1);
+        assert_eq!(fixture.tracker.numbers_by_id.len(), 1);
     }
 
     #[test]
@@ -237,7 +247,7 @@ mod tests {
     #[test]
     fn memory_is_bounded_and_no_emit_is_skipped() {
         let (mut fixture, mut received) = (Fixture::new(), ReceivedEmitBitset::default());
-        for seq in 0..2 * MAX_TRACKED_LOG_ENTRIES as u64 {
+        for seq in 0..2 * CAPACITY as u64 {
             let id = Bytes::from(seq.to_string());
             let epoch = EpochId::default();
             let position = Position { epoch, seq };
@@ -245,19 +255,19 @@ mod tests {
                 fixture
                     .tracker
                     .get_or_assign_emit_number(&id, &"a".into(), position, fixture.now);
-            assert!(received.insert(number, fixture.tracker.oldest_emit_number()));
+            assert!(received.insert(number, fixture.tracker.oldest_emit_number));
         }
         assert!(
-            fixture.tracker.emits_by_id.len() <= MAX_TRACKED_LOG_ENTRIES + 1
-                && fixture.tracker.expiry_queue.len() <= MAX_TRACKED_LOG_ENTRIES + 1
+            fixture.tracker.numbers_by_id.len() <= CAPACITY
+                && fixture.tracker.copies.len() <= CAPACITY
         );
-        assert!(received.0.len() <= MAX_TRACKED_LOG_ENTRIES / 64 + 2);
+        assert!(received.0.len() <= CAPACITY / 64 + 2);
         fixture.now += 2 * DUPLICATE_DETECTION_WINDOW;
         assert!(fixture.deliver_unless_duplicate(&mut received, "x", "a", u64::MAX));
         assert_eq!(
             (
-                fixture.tracker.tracked_log_entry_count,
-                fixture.tracker.expiry_queue.len()
+                fixture.tracker.positions_by_copy.len(),
+                fixture.tracker.copies.len()
             ),
             (1, 1)
         );
@@ -269,9 +279,9 @@ mod tests {
         fixture.deliver_unless_duplicate(&mut ReceivedEmitBitset::default(), "x", "a", 1);
         let Fixture { mut tracker, now } = fixture;
         tracker.sweep(now);
-        assert!(tracker.emits_by_id[&b"x"[..]].charge.bytes() > EMIT_OVERHEAD_BYTES);
+        assert_eq!(tracker.charge.bytes(), COPY_BYTES);
         tracker.sweep(now + 2 * DUPLICATE_DETECTION_WINDOW);
         assert!(tracker.is_empty());
-        assert_eq!(tracker.emits_by_id.capacity(), 0);
+        assert_eq!(tracker.numbers_by_id.capacity(), 0);
     }
 }

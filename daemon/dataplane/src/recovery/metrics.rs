@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tidings_common::tail::{self, Kind, Line};
 
-use super::socket_state::ReturningClient;
+use super::returning::ReturningClient;
 
 /// How an attempt to recover ended. `docs/operations.md` explains each case.
 #[derive(Clone, Copy, Debug)]
@@ -13,6 +13,8 @@ pub(super) enum AttemptResult {
     NoRecord,
     OtherUser,
     Removed,
+    MissedJoin,
+    UncertainRooms,
     ClassChanged,
     InvalidOffset,
     HistoryIncomplete,
@@ -24,11 +26,13 @@ pub(super) enum AttemptResult {
 }
 
 /// The outcome and reason labels of each result.
-const LABELS: [(AttemptResult, [&str; 2]); 12] = [
+const LABELS: [(AttemptResult, [&str; 2]); 14] = [
     (AttemptResult::Recovered, ["recovered", "none"]),
     (AttemptResult::NoRecord, ["failed", "no_record"]),
     (AttemptResult::OtherUser, ["failed", "other_user"]),
     (AttemptResult::Removed, ["failed", "removed"]),
+    (AttemptResult::MissedJoin, ["failed", "missed_join"]),
+    (AttemptResult::UncertainRooms, ["failed", "uncertain_rooms"]),
     (AttemptResult::ClassChanged, ["failed", "class_changed"]),
     (AttemptResult::InvalidOffset, ["failed", "invalid_offset"]),
     (

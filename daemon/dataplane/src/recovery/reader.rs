@@ -2,7 +2,6 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use bytes::Bytes;
 use tidings_history::{History, HistoryError, RecoveryOutcome, RoomEvents, slots::Entry};
 
 use super::{
@@ -27,8 +26,8 @@ pub(crate) struct ReplayReader<'a> {
     /// Memory of the events that no other client was replaying.
     added_bytes: usize,
     pub(super) is_memory_short: bool,
-    /// Emits to many rooms of which a catch-up has read a copy.
-    copied_emit_ids: HashSet<Bytes>,
+    /// Hashes of the multi-room emits of which a catch-up has read a copy.
+    pub(crate) copy_hashes: HashSet<u64>,
 }
 
 /// The reason why there is no replay.
@@ -68,7 +67,7 @@ impl<'a> ReplayReader<'a> {
             namespace,
             added_bytes: 0,
             is_memory_short: false,
-            copied_emit_ids: HashSet::new(),
+            copy_hashes: HashSet::new(),
         }
     }
 
@@ -114,7 +113,8 @@ impl<'a> ReplayReader<'a> {
             let event = self.share(slot, &entry)?;
             Ok::<_, ReplayError>(
                 event
-                    .is_for(is_member, |room| {
+                    .exclusions()
+                    .allow(is_member, |room| {
                         others.is_some_and(|it| it.get(room).is_some())
                     })
                     .then_some(event),
@@ -138,13 +138,13 @@ impl<'a> ReplayReader<'a> {
                 .await?
             }
         };
-        read.events.retain(|event| {
-            let copy = event
-                .entry
-                .as_multi_room_event()
-                .filter(|_| others.is_some());
-            copy.is_none_or(|(_, id)| self.copied_emit_ids.insert(id.clone()))
-        });
+        if others.is_some() {
+            read.events.retain(|event| {
+                event
+                    .copy_hash()
+                    .is_none_or(|it| self.copy_hashes.insert(it))
+            });
+        }
         Ok(read)
     }
 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
-use super::catch_up::CatchUpLog;
+use super::{catch_up::CatchUpLog, skips::SavedCursor};
 use crate::login::JoinLog;
 
 /// The state needed to restore a socket. Borrows from the socket while it is being saved.
@@ -29,6 +29,9 @@ pub struct SavedSocket<'a> {
     /// The earlier events that the socket has asked for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catch_ups: Option<Cow<'a, CatchUpLog>>,
+    /// The socket's cursor, and the entries that it has skipped.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cursor: SavedCursor,
 }
 
 /// Error from decoding a `SavedSocket`.
@@ -47,8 +50,8 @@ const FORMAT_VERSION: u8 = 2;
 /// Initial capacity for encoding, which suits a socket with a few rooms.
 const TYPICAL_ENCODED_BYTES: usize = 384;
 
-fn is_default(join_log: &JoinLog) -> bool {
-    *join_log == JoinLog::default()
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl SavedSocket<'_> {
@@ -86,7 +89,7 @@ mod tests {
         fn saved_socket_round_trips(strings in vec("\\PC{0,8}", 4), rooms in vec("\\PC{0,8}", 0..4)) {
             let [socket_id, user, session_id, namespace] = <[String; 4]>::try_from(strings).unwrap().map(Cow::from);
             let rooms = rooms.into_iter().map(Cow::from).collect();
-            let saved = SavedSocket { socket_id, user, session_id, namespace, rooms, join_log: Cow::Owned(JoinLog::new(1)), catch_ups: None };
+            let saved = SavedSocket { socket_id, user, session_id, namespace, rooms, join_log: Cow::Owned(JoinLog::new(1)), catch_ups: None, cursor: SavedCursor::default() };
             prop_assert_eq!(SavedSocket::decode(&saved.encode()).unwrap(), saved);
         }
 

@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tidings_cluster::hash::stable_hash;
 use tidings_common::memory::{MemoryCharge, MemoryUse};
 use tidings_history::slots::{Entry, EntryBody};
 use tidings_protocol::frame::{OutgoingFrame, total_websocket_len};
@@ -21,7 +22,7 @@ use crate::{
         room::split_room_log_key,
         slot::{EpochId, LogOffset, Position, SlotNo},
     },
-    event::{EncodedEvent, ExtraArgs},
+    event::{EmitOptions, EncodedEvent, ExtraArgs},
     recovery::exclusions::Exclusions,
 };
 
@@ -144,9 +145,10 @@ impl ReplayCache {
             return Err(EventDecodeError);
         };
         let LoggedEvent {
-            excluded_rooms,
+            mut excluded_rooms,
             event,
         } = LoggedEvent::decode(payload)?;
+        EmitOptions::take_from(&mut excluded_rooms);
         *payload = Bytes::new();
         let exclusion_bytes: usize = excluded_rooms
             .iter()
@@ -173,14 +175,25 @@ impl ReplayCache {
 }
 
 impl MissedEvent {
-    /// Returns whether a socket gets this entry. `has_events_of` tells whether another room has
-    /// given the socket the same emit.
-    pub(crate) fn is_for(
-        &self,
-        is_member: impl Fn(&str) -> bool,
-        has_events_of: impl Fn(&str) -> bool,
-    ) -> bool {
-        Exclusions::new(&self.excluded_rooms).allow(is_member, has_events_of)
+    pub(super) fn exclusions(&self) -> Exclusions<'_, String> {
+        Exclusions::new(&self.excluded_rooms)
+    }
+
+    pub(crate) fn offset(&self) -> LogOffset {
+        LogOffset {
+            slot: self.slot,
+            position: self.entry.position,
+        }
+    }
+
+    /// Returns the emit's id, if this is a copy of a multi-room emit.
+    pub(crate) fn copy_id(&self) -> Option<&Bytes> {
+        self.entry.as_multi_room_event().map(|(_, id)| id)
+    }
+
+    /// Returns a hash of `copy_id`.
+    pub(crate) fn copy_hash(&self) -> Option<u64> {
+        self.copy_id().map(|id| stable_hash(id))
     }
 
     pub(super) fn memory_bytes(&self) -> usize {

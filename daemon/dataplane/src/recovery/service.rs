@@ -2,10 +2,11 @@
 
 mod append;
 mod claim;
+mod command_store;
 mod commit;
 mod missed_events;
+mod past_rooms;
 mod release;
-mod removal_writes;
 
 use std::{
     collections::HashSet,
@@ -26,7 +27,7 @@ use super::{
     socket_state::RecoveryRecordRelease, stalls::ReplayStalls,
 };
 
-pub(crate) use append::AppendPolicy;
+pub(crate) use append::{AppendPolicy, EntryDraft};
 
 /// Connection state recovery for shards and emitters: appends events to the log, and manages
 /// sockets' recovery records.
@@ -40,7 +41,7 @@ pub struct RecoveryService {
     recovery_window: Duration,
     replay_cache: ReplayCache,
     replay_stalls: ReplayStalls,
-    pub(super) removal_writes: removal_writes::RemovalWrites,
+    command_writes: command_store::CommandWrites,
     /// The `pid`s of permanently ended sockets whose records are about to be deleted.
     ended_private_session_ids: Mutex<HashSet<Arc<str>>>,
     /// Releases of recovery records that did not reach the slot's owner. They are retried, because
@@ -48,7 +49,7 @@ pub struct RecoveryService {
     record_releases_to_retry: Mutex<Vec<RecoveryRecordRelease>>,
     reconnect_limit_exemptions: ReconnectLimitExemptions,
     pub(super) dropped_patterns: std::sync::OnceLock<super::classes::DroppedPatterns>,
-    pub(super) removal_replicator: std::sync::OnceLock<super::unrecorded::RemovalReplicator>,
+    pub(super) command_replicator: std::sync::OnceLock<super::unrecorded::CommandReplicator>,
     /// Counts clients' attempts to recover.
     pub metrics: RecoveryMetrics,
 }
@@ -70,12 +71,12 @@ impl RecoveryService {
             recovery_window,
             replay_cache: ReplayCache::default(),
             replay_stalls: ReplayStalls::new(),
-            removal_writes: Default::default(),
+            command_writes: Default::default(),
             ended_private_session_ids: Mutex::default(),
             record_releases_to_retry: Mutex::default(),
             reconnect_limit_exemptions: ReconnectLimitExemptions::default(),
             dropped_patterns: Default::default(),
-            removal_replicator: Default::default(),
+            command_replicator: Default::default(),
             metrics: RecoveryMetrics::default(),
         }
     }

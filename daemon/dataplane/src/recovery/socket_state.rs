@@ -10,20 +10,26 @@ use bytes::Bytes;
 use tidings_common::small_map::SmallMap;
 use tidings_history::{
     PendingSubscription, RecordWriteReceipt, RoomSubscription,
-    slots::{RecoveryRecord, RecoveryRecordOwner, Room},
+    slots::{RecoveryRecordOwner, Room},
 };
 use tidings_protocol::{frame::Frame, reason::Reason};
 use tokio::sync::oneshot;
 
-use super::{catch_up::CatchUpLog, copies::ReceivedEmitBitset, replay::MissedEvent};
+use super::{
+    catch_up::CatchUpLog,
+    copies::ReceivedEmitBitset,
+    replay::MissedEvent,
+    returning::ReturningClient,
+    skips::{SavedCursor, SkipLog},
+};
 use crate::{
     cursor::{
         Cursor,
         progress::CatchUpProgress,
-        slot::{LogOffset, Position, SlotNo, slot_of_hash_tag},
+        slot::{LogOffset, Position, SlotNo, slot_of_hash_tag, slot_of_room},
     },
     handler::AdmittedClient,
-    login::JoinLog,
+    login::ReceivedRange,
 };
 
 /// Number of retries of a record write that nobody waits for. Each attempt times out after 3 s, so
@@ -52,36 +58,6 @@ pub(crate) enum RecoveryStartMode {
     ResumeFromRecord(Box<ReturningClient>),
 }
 
-/// A reconnecting client and the record that its connection has taken over.
-#[derive(Debug)]
-pub(crate) struct ReturningClient {
-    pub(crate) private_session_id: Arc<str>,
-    /// The public socket id to restore.
-    pub(crate) socket_id: String,
-    pub(crate) namespace: String,
-    pub(crate) rooms: Vec<String>,
-    pub(crate) join_log: JoinLog,
-    pub(crate) catch_ups: Option<CatchUpLog>,
-    /// Whether the client gets an emit through each of its rooms, to tell subscriptions apart.
-    pub(crate) wants_room_names: bool,
-    /// Whether rooms or assignments were dropped from the record, which must then be rewritten.
-    pub(crate) is_record_outdated: bool,
-    /// The recovery record as of the takeover.
-    pub(crate) recovery_record: RecoveryRecord,
-    pub(crate) record_takeover_receipt: RecordWriteReceipt,
-    /// The offset that the client presented.
-    pub(crate) client_reported_offset: Option<String>,
-    /// The admission to use if recovery fails.
-    pub(crate) identity_if_recovery_fails: AdmittedClient,
-}
-
-impl ReturningClient {
-    /// Returns whether `room` is one of the client's rooms, or its socket id.
-    pub(crate) fn is_in(&self, room: &str) -> bool {
-        room == self.socket_id || self.rooms.iter().any(|it| it == room)
-    }
-}
-
 /// The number of a catch-up, and the events to replay for it.
 pub(crate) type CatchUpEvents = (u64, Vec<Arc<MissedEvent>>);
 
@@ -91,6 +67,8 @@ pub(crate) struct CatchUpState {
     pub(crate) log: CatchUpLog,
     /// Number of the latest catch-up whose events are queued.
     pub(crate) queued_number: u64,
+    /// Hashes of the multi-room emits that each room's catch-up has sent.
+    pub(crate) copies_by_room: SmallMap<Arc<str>, Vec<u64>>,
     /// Closes when the latest request is answered. The next one waits for that.
     pub(crate) last_request_done: Option<oneshot::Receiver<()>>,
 }
@@ -174,6 +152,9 @@ pub(crate) struct MissedEventsReplay {
     pub(crate) missed_events: Vec<Arc<MissedEvent>>,
     /// The cursor after the last entry.
     pub(crate) cursor_after_replay: Cursor,
+    /// The cursor that the client has after the replay, which lacks the last entries that it was spared.
+    pub(crate) last_sent_cursor: Cursor,
+    pub(crate) skipped_count: u32,
     /// Multi-room emits that the client has after the replay: each emit id, with the room and
     /// position of one copy.
     pub(crate) received_multi_room_emits: Vec<(Bytes, (Arc<str>, Position))>,
@@ -213,6 +194,7 @@ pub(crate) struct RecoveryState {
     pub(crate) recovery_record: Option<OwnedRecoveryRecord>,
     /// Positions up to which all events have been queued to this socket.
     cursor: Cursor,
+    pub(crate) skips: SkipLog,
     pub(crate) catch_ups: Option<Box<CatchUpState>>,
     /// Recoverable rooms whose feeds have started.
     pub(crate) room_subscriptions: SmallMap<String, RoomLogSubscription>,
@@ -223,7 +205,7 @@ pub(crate) struct RecoveryState {
     rooms_being_left: BTreeSet<String>,
     /// The rooms being left that the record write in flight no longer contains.
     rooms_left_in_pending_write: BTreeSet<String>,
-    /// Emits to many rooms of which the socket has already received a copy.
+    /// Emits to several rooms of which the socket has already received a copy.
     pub(crate) received_multi_room_emits: ReceivedEmitBitset,
     /// For each room, the position up to which the replay covered events.
     replay_end_by_room: SmallMap<String, Position>,
@@ -320,17 +302,63 @@ impl RecoveryState {
         self.recovery_record.is_some()
     }
 
-    /// Advances the cursor to a live event from a room's feed. Returns `false` if the replay
-    /// already covered the event.
-    pub(crate) fn try_advance_cursor(&mut self, room: &str, offset: LogOffset) -> bool {
-        if let Some(replayed_upto) = self.replay_end_by_room.get(room) {
-            if offset.position <= *replayed_upto {
-                return false;
-            }
-            self.replay_end_by_room.remove(room);
-        }
+    /// Advances the cursor to an event from a room's feed, which will carry it to the client.
+    pub(crate) fn advance_cursor(&mut self, room: &str, offset: LogOffset) {
+        self.replay_end_by_room.remove(room);
+        self.skips.on_cursor_sent();
         self.set_cursor_position(offset);
-        true
+    }
+
+    /// Advances the cursor past an entry that the client does not get.
+    pub(crate) fn skip_entry(&mut self, offset: LogOffset) {
+        self.skips
+            .record_skips(&self.cursor, self.has_recovery_record().into());
+        self.set_cursor_position(offset);
+    }
+
+    /// Returns the cursor's state for a write of the record.
+    pub(crate) fn save_cursor(&mut self) -> SavedCursor {
+        self.skips.save(&self.cursor)
+    }
+
+    /// Returns the entries of `room` that the socket was sent.
+    pub(crate) fn received_range(&self, room: &str) -> Option<ReceivedRange> {
+        let feed = self.room_subscriptions.get(room)?;
+        ReceivedRange::new(
+            feed.start_position,
+            self.cursor.slot_position(feed.subscription.slot())?,
+        )
+    }
+
+    /// The same for a room that delivers until the next write is committed. If no other room moves its
+    /// slot's position, the client's cursor will tell where the range ends.
+    pub(crate) fn received_range_until_commit(&self, room: &str) -> Option<ReceivedRange> {
+        match self.shares_slot(room) {
+            true => self.received_range(room),
+            false => Some(ReceivedRange::open(
+                self.room_subscriptions.get(room)?.start_position,
+            )),
+        }
+    }
+
+    /// Returns whether a room that has just been left may have delivered copies that its saved range lacks.
+    pub(crate) fn has_outdated_range(&self, room: &str) -> bool {
+        !self.received_multi_room_emits.is_empty() && self.shares_slot(room)
+    }
+
+    fn shares_slot(&self, room: &str) -> bool {
+        let slot = slot_of_room(room);
+        self.room_subscriptions.iter().any(|(name, it)| {
+            it.subscription.slot() == slot && name != room && !self.is_leaving_room(name)
+        }) || self
+            .rooms_awaiting_subscription
+            .keys()
+            .any(|it| slot_of_room(it) == slot)
+    }
+
+    /// Returns the rooms whose leave awaits the record's commit.
+    pub(crate) fn rooms_being_left(&self) -> &BTreeSet<String> {
+        &self.rooms_being_left
     }
 
     /// Advances the cursor to `offset`.
@@ -368,7 +396,16 @@ impl RecoveryState {
     }
 
     /// Records that a catch-up is queued, so that the client has `room` up to `end`.
-    pub(crate) fn finish_catch_up(&mut self, number: u64, room: &str, end: Position) {
+    pub(crate) fn finish_catch_up(
+        &mut self,
+        number: u64,
+        room: &str,
+        end: Position,
+        has_events: bool,
+    ) {
+        if has_events {
+            self.skips.on_cursor_sent();
+        }
         self.catch_ups.get_or_insert_default().queued_number = number;
         self.replay_end_by_room.insert(room.to_owned(), end);
         let Some(feed) = self.room_subscriptions.get_mut(room) else {
@@ -385,6 +422,7 @@ impl RecoveryState {
             .count()
             == 1
         {
+            self.skips.record_skips(&self.cursor, 0);
             self.set_cursor_position(LogOffset {
                 slot,
                 position: end,
@@ -392,23 +430,23 @@ impl RecoveryState {
         }
     }
 
-    /// Forgets what was replayed in a room that the socket has left.
-    pub(crate) fn forget_replays(&mut self, room: &str) {
+    /// Forgets the feed and the replays of a room that the socket has left.
+    pub(crate) fn forget_room(&mut self, room: &str) {
+        self.room_subscriptions.remove(room);
         self.replay_end_by_room.remove(room);
         if let Some(catch_ups) = &mut self.catch_ups {
             catch_ups.log.remove(room);
+            catch_ups.copies_by_room.remove(room);
         }
     }
 
     /// Sets the state after the whole replay has been queued.
-    pub(crate) fn finish_replay(
-        &mut self,
-        cursor_after: Cursor,
-        replayed_upto: SmallMap<String, Position>,
-    ) {
-        self.cursor = cursor_after;
+    pub(crate) fn finish_replay(&mut self, replay: MissedEventsReplay) {
+        self.skips
+            .record_skips(&replay.last_sent_cursor, replay.skipped_count);
+        self.cursor = replay.cursor_after_replay;
         self.copy_record_position_to_cursor();
-        self.replay_end_by_room = replayed_upto;
+        self.replay_end_by_room = replay.replay_end_by_room;
     }
 
     fn copy_record_position_to_cursor(&mut self) {
@@ -454,10 +492,9 @@ impl RecoveryState {
         true
     }
 
-    /// Leaves a room without waiting for the record. A rejoin starts a new feed.
+    /// Prepares to leave a room without waiting for the record.
     pub(crate) fn remove_room(&mut self, room: &str) {
         self.rooms_awaiting_subscription.remove(room);
-        self.room_subscriptions.remove(room);
         self.rooms_being_left.remove(room);
         self.rooms_left_in_pending_write.remove(room);
     }

@@ -9,7 +9,7 @@ use std::{
 
 use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 
-use super::socket_state::{MissedEventsReplay, ReturningClient};
+use super::{returning::ReturningClient, socket_state::MissedEventsReplay};
 
 /// Replays from one offset that a client gets. It may lose the first for another reason.
 const MAX_REPLAYS: u8 = 2;

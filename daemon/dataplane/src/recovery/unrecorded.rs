@@ -1,63 +1,62 @@
-//! Stores tombstones for the removals that a socket's record lacked when its connection ended.
+//! Stores the joins and removals that a socket's record lacked when its connection ended.
 
 use std::sync::Arc;
 
-use tidings_common::clock::now_ms;
-use tidings_storage::{Removal, RemovalSubject, ReplicatedRecord};
+use tidings_storage::{ReplicatedRecord, StoreError};
 
-use super::service::RecoveryService;
+use super::{
+    commands::{SocketChange, SocketCommand, StoredCommand, Subject},
+    service::RecoveryService,
+};
 use crate::handler::BoxFuture;
 
-/// Pushes tombstones to the peers. If it is given a socket id, another connection has recovered that
-/// socket, whose transport it must then close so that the next recovery applies the tombstones.
-pub(crate) type RemovalReplicator =
+/// Pushes commands to the peers. If it is given a socket id, it then closes that socket's transport, so
+/// that the next recovery applies the commands.
+pub(crate) type CommandReplicator =
     Box<dyn Fn(Vec<ReplicatedRecord>, Option<Arc<str>>) -> BoxFuture<()> + Send + Sync>;
 
-/// The rooms that a closed socket was removed from, and that its record may still have.
-pub(crate) struct UnrecordedRemovals {
-    pub(crate) namespace: Arc<str>,
+/// The changes that a closed socket's record may lack.
+pub(crate) struct UnrecordedChanges {
+    pub(crate) namespace: Option<String>,
     pub(crate) socket_id: Arc<str>,
-    /// Each room, with the time of its removal in Unix milliseconds.
-    pub(crate) rooms: Vec<(Arc<str>, u64)>,
-    /// Whether another connection has taken the record over.
-    pub(crate) is_replaced: bool,
+    /// Each change, with its time in Unix milliseconds.
+    pub(crate) changes: Vec<(SocketChange, u64)>,
+    /// Whether another connection may have taken the record over.
+    pub(crate) may_be_replaced: bool,
 }
 
 impl RecoveryService {
-    /// Sets the way in which tombstones reach peers ahead of anti-entropy. Later calls do nothing.
-    pub(crate) fn set_removal_replicator(&self, replicator: RemovalReplicator) {
-        let _ = self.removal_replicator.set(replicator);
+    /// Sets the way in which commands reach peers ahead of anti-entropy. Later calls do nothing.
+    pub(crate) fn set_command_replicator(&self, replicator: CommandReplicator) {
+        let _ = self.command_replicator.set(replicator);
     }
 
-    /// Keeps a socket from recovering the rooms of `removals`.
-    pub(crate) async fn store_unrecorded_removals(&self, removals: UnrecordedRemovals) {
-        let (stored, expires_ms) = (removals.to_removals(), self.removal_expiry_ms(now_ms()));
-        let tombstones = stored
-            .iter()
-            .map(|it| ReplicatedRecord::Revocation(it.to_tombstone(expires_ms)))
+    /// Keeps a socket from recovering as if the changes had not happened. A failure is logged.
+    pub(crate) async fn store_unrecorded_changes(
+        &self,
+        socket: UnrecordedChanges,
+    ) -> Result<(), StoreError> {
+        let commands: Vec<_> = socket
+            .changes
+            .into_iter()
+            .map(|(change, at_ms)| {
+                StoredCommand::Sockets(SocketCommand {
+                    subjects: vec![Subject::Member(socket.socket_id.to_string())],
+                    namespace: socket.namespace.clone(),
+                    except: Vec::new(),
+                    change,
+                    period: self.command_period(at_ms),
+                })
+            })
             .collect();
-        let storing = self.store_removals(stored, expires_ms);
-        if let Some(push) = self.removal_replicator.get() {
-            push(
-                tombstones,
-                removals.is_replaced.then_some(removals.socket_id),
-            )
-            .await;
+        let records = commands
+            .iter()
+            .flat_map(StoredCommand::to_records)
+            .collect();
+        let storing = self.store_commands(commands);
+        if let Some(push) = self.command_replicator.get() {
+            push(records, socket.may_be_replaced.then_some(socket.socket_id)).await;
         }
-        // A failure is logged already.
-        let _ = storing.await;
-    }
-}
-
-impl UnrecordedRemovals {
-    fn to_removals(&self) -> Vec<Removal> {
-        let removals = self.rooms.iter().map(|(room, removed_ms)| Removal {
-            subject: RemovalSubject::Member(self.socket_id.to_string()),
-            namespace: Some(self.namespace.to_string()),
-            room: Some(room.to_string()),
-            except: Vec::new(),
-            removed_ms: *removed_ms,
-        });
-        removals.collect()
+        storing.await
     }
 }

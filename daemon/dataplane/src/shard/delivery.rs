@@ -76,6 +76,11 @@ impl DeliveryState {
         )
     }
 
+    /// Takes the members that the last selection has excluded from a recoverable event.
+    pub(super) fn take_excluded_members(&mut self) -> Vec<SocketIndex> {
+        std::mem::take(&mut self.recipient_selector.excluded_members)
+    }
+
     /// Keeps the allocation of a list of recipients for the next emit.
     pub(super) fn recycle_recipient_list(&mut self, recipients: Vec<SocketIndex>) {
         self.recipient_selector.recycle_buffer(recipients);

@@ -12,6 +12,7 @@ use crate::{
     handler::AdmittedClient,
     recovery::{
         copies::MultiRoomEmitTracker,
+        replay::MissedEvent,
         socket_state::{
             RecoveryRecordKey, RecoveryRecordRelease, RecoveryStartMode, RecoveryState,
             recovery_record_slot,
@@ -19,11 +20,14 @@ use crate::{
     },
     shard::{
         context::DataPlane,
-        keys::SocketIndex,
+        keys::{SocketIndex, SocketKey},
         loop_status::EventLoopStatus,
         sockets::{Socket, SocketTable},
     },
 };
+
+/// All shards together track copies in this fraction of the node's memory.
+const COPIES_MEMORY_DIVISOR: usize = 16;
 
 /// The recovery state of one shard that outlives or spans its sockets.
 pub(crate) struct RecoveryTracker {
@@ -33,15 +37,21 @@ pub(crate) struct RecoveryTracker {
     /// Records of closed sockets, to be released by the control plane.
     pending_record_releases: Vec<RecoveryRecordRelease>,
     pub(super) multi_room_emit_tracker: MultiRoomEmitTracker,
+    /// Sockets whose records may lack skips, oldest first.
+    pub(super) sockets_with_skips: Vec<SocketKey>,
 }
 
 impl RecoveryTracker {
     pub(crate) fn new(data_plane: Arc<DataPlane>) -> Self {
+        let max_bytes = data_plane.memory_budget.limit_bytes()
+            / COPIES_MEMORY_DIVISOR
+            / data_plane.shards.len();
         Self {
             data_plane,
             sockets_by_record_owner: HashMap::new(),
             pending_record_releases: Vec::new(),
-            multi_room_emit_tracker: MultiRoomEmitTracker::default(),
+            multi_room_emit_tracker: MultiRoomEmitTracker::new(max_bytes),
+            sockets_with_skips: Vec::new(),
         }
     }
 
@@ -149,7 +159,30 @@ impl RecoveryTracker {
         );
         socket
             .received_multi_room_emits
-            .insert(number, self.multi_room_emit_tracker.oldest_emit_number())
+            .insert(number, self.multi_room_emit_tracker.oldest_emit_number)
+    }
+
+    /// Records the copies among a room's earlier events, so that no other room repeats them.
+    pub(crate) fn mark_catch_up_received(
+        &mut self,
+        socket: &mut RecoveryState,
+        room: &Arc<str>,
+        events: &[Arc<MissedEvent>],
+    ) {
+        let mut hashes = Vec::new();
+        for event in events {
+            if let Some(id) = event.copy_id() {
+                self.mark_multi_room_emit_received(socket, id, room, event.offset().position);
+                hashes.extend(event.copy_hash());
+            }
+        }
+        if !hashes.is_empty() {
+            socket
+                .catch_ups
+                .get_or_insert_default()
+                .copies_by_room
+                .insert(room.clone(), hashes);
+        }
     }
 
     /// Marks copied emits as received, so that the socket gets no further copy of them.

@@ -4,6 +4,6 @@ mod interest_barrier;
 mod members;
 
 pub(super) use self::{
-    interest_barrier::{BarrierAction, BarrierPollResult, PeerAckBarrier},
+    interest_barrier::{BarrierAction, BarrierPollResult, LossNotice, PeerAckBarrier},
     members::{JoinOutcome, LeaveOutcome, MAX_ROOMS_PER_SOCKET, Rooms},
 };

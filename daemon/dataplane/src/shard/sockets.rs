@@ -38,7 +38,7 @@ pub(super) use self::{
     connect_buffer::BufferedItem,
     linked_socket::LinkedSocket,
     overload::ClientBehind,
-    removal_buffer::{HeldOutput, LossNotice},
+    removal_buffer::HeldOutput,
     socket::{ConnectPhase, Socket},
 };
 

@@ -199,6 +199,7 @@ impl ShardState {
         self.sockets.expire_ended_sessions(now);
         self.removal_log.sweep();
         self.recovery_tracker.multi_room_emit_tracker.sweep(now);
+        self.write_lasting_skips();
         let servers = &self.data_plane.linked_servers;
         let late = self.linked_clients.connections_past_wait_timeout(
             now,

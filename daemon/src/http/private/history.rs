@@ -10,7 +10,7 @@ use tidings_dataplane::{
         room,
         slot::{LogOffset, Position, slot_of_room},
     },
-    event::{OTHER_ROOMS_MARKER, RoomName, inline_attachments},
+    event::{RESERVED_ROOM_PREFIX, RoomName, inline_attachments},
     ingress::relay::DeletionError,
     recovery::event::LoggedEvent,
 };
@@ -283,7 +283,7 @@ impl StoredEventResponse {
             mut excluded_rooms,
             event,
         } = LoggedEvent::decode(payload).map_err(unreadable).ok()?;
-        excluded_rooms.retain(|room| room != OTHER_ROOMS_MARKER);
+        excluded_rooms.retain(|room| !room.starts_with(RESERVED_ROOM_PREFIX));
         let id = String::from_utf8_lossy(tidings_history::slots::visible_emit_id(emit_id));
         Some(Self {
             offset: offset(entry.position),

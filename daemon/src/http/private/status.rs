@@ -269,6 +269,9 @@ fn write_node_metrics(node: &Node, page: &mut MetricsPage) {
         OrderTimeout::ALL.map(|it| ([it.name()], node.hub().order_timeouts.count(it) as f64));
     let help = "Emits and actions that stopped waiting for earlier ones, and actions that a node did not confirm.";
     page.add_family("ordering_timeouts_total", help, ["kind"], timeouts);
+    let early = node.hub().sender_queues.early_append_count.load(Relaxed);
+    let help = "Recoverable emits stored ahead of their sender's earlier live emits, because it was several round trips behind.";
+    page.add_metric("early_appends_total", help, early as f64);
     let jobs = node.control_plane_job_tx.max_capacity() - node.control_plane_job_tx.capacity();
     let help = "Shard jobs queued for the control plane, at most 4096.";
     page.add_metric("jobs", help, jobs as f64);

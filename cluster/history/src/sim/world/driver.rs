@@ -177,7 +177,7 @@ impl World {
                     process.pending_identity_reset = Some(cause);
                 }
             }
-            Action::EmitDeduplicated { .. } => {}
+            Action::EmitDeduplicated { .. } | Action::CompleteRetry { .. } => {}
             Action::GapMarkerAppended { .. } => self.membership_stats.gaps_appended += 1,
             Action::SlotOpenStarted { slot, epoch } => {
                 let id = self.hosts[host].id;

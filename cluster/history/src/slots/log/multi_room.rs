@@ -10,22 +10,27 @@ use super::super::chunk::ChunkBudget;
 use super::super::{Entry, Position, Room};
 use super::SlotLog;
 
+/// Number of a room's copies that a read returns. Every recovery of a member fetches them.
+const MAX_COPIES_PER_ROOM: usize = 1024;
+
 impl SlotLog {
-    /// Returns the copies of multi-room emits at or before each room's position, without their
-    /// payloads. Covers only emits whose ids are still retained, and only the newest if they exceed
-    /// the budget.
+    /// Returns the copies of multi-room emits after `after_seq` and up to each room's position,
+    /// without their payloads. Covers only the newest emits whose ids are still retained.
     pub(in super::super) fn multi_room_events_up_to(
         &self,
         rooms: &[(Room, Position)],
+        after_seq: u64,
         mut budget: ChunkBudget,
     ) -> Vec<Arc<Entry>> {
         let mut seqs = Vec::new();
-        for (room, up_to) in rooms {
-            let of_room = (room.clone(), 0)..=(room.clone(), up_to.seq);
+        for (room, up_to) in rooms.iter().filter(|(_, it)| it.seq > after_seq) {
+            let of_room = (room.clone(), after_seq + 1)..=(room.clone(), up_to.seq);
             seqs.extend(
                 self.entries
                     .multi_room_copies
                     .range(of_room)
+                    .rev()
+                    .take(MAX_COPIES_PER_ROOM)
                     .map(|(_, seq)| *seq),
             );
         }

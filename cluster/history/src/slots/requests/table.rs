@@ -81,7 +81,7 @@ pub(super) enum Waiter {
     /// A caller, by the driver's id for the request.
     Caller(u64),
     /// The caller has timed out, and the node keeps trying.
-    RetryQueue,
+    RetryQueue(u64),
     /// The request only takes up its window, for as long as it is on its way.
     Nobody,
 }

@@ -226,8 +226,8 @@ fn chunked_recovery_replays_every_multi_room_event() {
     assert_eq!(client.received_event_ids, all.collect::<Vec<_>>());
 }
 
-/// The owner returns copies at or before the read position without payloads, and omits other
-/// earlier events.
+/// The owner returns copies between the join and the read position without payloads, and omits
+/// other earlier events.
 #[test]
 fn multi_room_events_before_read_position_have_no_payload() {
     let mut cluster = TestCluster::new(1, &test_slot_settings());
@@ -236,7 +236,7 @@ fn multi_room_events_before_read_position_have_no_payload() {
     let last = append_multi_room_event(&mut cluster, 2, ROOMS[0]);
     let mut read = |after: Position| {
         let room_start_positions = vec![(Bytes::from_static(b"a:0"), after)];
-        let (required_positions, up_to) = (Vec::new(), None);
+        let (required_positions, up_to) = (vec![Position { seq: 0, ..first }], None);
         match cluster.request_and_wait(
             NodeId(1),
             0,

@@ -1,18 +1,20 @@
 //! Appends an emit to the logs of its rooms, and awaits their commits.
 
+use std::iter::repeat_n;
+
 use futures_util::{
     FutureExt,
-    future::{BoxFuture, Shared},
+    future::{BoxFuture, Shared, ready},
 };
 use tidings_history::{AppendReceipt, HistoryError};
 use tokio::{task::coop::unconstrained, time::Instant};
 
-use super::PlannedEmit;
+use super::{PlannedEmit, compat::entries_for_older_peers};
 use crate::{
     cursor::{room::room_log_key, slot::LogOffset},
     hub::{CommitInfo, EmitError, EmitReceipt, Hub},
     peers::frame::EmitDependency,
-    recovery::service::AppendPolicy,
+    recovery::service::{AppendPolicy, EntryDraft},
     shard::context::DataPlane,
 };
 
@@ -47,6 +49,32 @@ impl PendingEmit {
     }
 }
 
+impl PlannedEmit {
+    /// Returns the approximate size of the emit's log entries.
+    pub(crate) fn logged_bytes(&self) -> usize {
+        self.plan.logged_rooms.len() * self.emit.request.event.serialized_len()
+    }
+
+    /// Fails the appends, unless they have started. If the sender cannot retry, its rooms get a gap.
+    pub(crate) fn abandon_appends(&mut self, plane: &DataPlane, policy: AppendPolicy) {
+        if self.commit.is_some() || !self.plan.is_logged() {
+            return;
+        }
+        self.commit = Some(ready(Err(EmitError::NodeDraining)).boxed().shared());
+        for room in self
+            .plan
+            .logged_rooms
+            .iter()
+            .filter(|_| policy.is_retried_by_node())
+        {
+            plane
+                .recovery_service
+                .event_log()
+                .abandon_event(room_log_key(&self.emit.request.namespace, room));
+        }
+    }
+}
+
 impl Hub {
     pub(super) async fn append(
         &self,
@@ -61,8 +89,20 @@ impl Hub {
         let (started_at, is_from_server) = (Instant::now(), emit.options.server_id.is_some());
 
         let service = &plane.recovery_service;
+        let (rooms, prefix) = (&plan.logged_rooms, policy.id_prefix());
+        let older = entries_for_older_peers(&plane.peers, planned, prefix);
+        let copies = older.is_none().then(|| {
+            repeat_n(
+                EntryDraft::for_rooms(emit, rooms, [prefix, id]),
+                rooms.len(),
+            )
+        });
+        let entries = older
+            .unwrap_or_default()
+            .into_iter()
+            .chain(copies.into_iter().flatten());
         let results = service
-            .append_to_room_logs(emit, &plan.logged_rooms, id, plan.has_disputed_room, policy)
+            .append_to_room_logs(&emit.request.namespace, rooms, entries, policy)
             .await;
         let log = service.event_log().clone();
         if is_from_server {

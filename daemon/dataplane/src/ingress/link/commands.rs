@@ -8,10 +8,10 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use tidings_common::{clock::now_ms, log_throttle::LogThrottle};
 use tidings_protocol::socket;
 
 use super::{
+    receipt::Receipt,
     roster::DirectoryEntry,
     subscriptions::LinkSubscriptions,
     wire::{ActionMessage, DisconnectScope, EmitMessage, LinkedServerRequest},
@@ -20,14 +20,12 @@ use crate::{
     event::{AckReport, Emit, EmitRequest, Event, RoomName},
     handler::BoxFuture,
     hub::{
-        LocalNode,
-        disputed_rooms::exclude_logged_rooms,
-        linked_servers::LinkThread,
-        publish::{AckProgress, PendingEmit},
+        LocalNode, disputed_rooms::exclude_logged_rooms, linked_servers::LinkThread,
+        publish::AckProgress,
     },
     ingress::{
         relay::{ClusterRelay, actions::NodeScope, linked_servers::InterServerMessage},
-        sender::{OrderedSender, Submitted, UpcomingRooms},
+        sender::{OrderedSender, UpcomingRooms},
     },
     linked_servers::{
         LinkedServer,
@@ -38,6 +36,8 @@ use crate::{
     peers::ROOM_ANNOUNCEMENT_ACK_TIMEOUT,
     shard::target::{ActionCommand, ActionSource, SocketAction, SocketSelector},
 };
+
+const MAX_EMIT_ID_BYTES: usize = 128;
 
 /// Number of deferred requests at which the link is no longer read.
 const MAX_DEFERRED_REQUESTS: usize = 4096;
@@ -75,7 +75,7 @@ impl<H: LinkThread> RequestHandler<H> {
         link_thread: H,
     ) -> Self {
         Self {
-            sender: OrderedSender::with_node_retries(local_node.clone()),
+            sender: OrderedSender::for_link(local_node.clone()),
             subscriptions: LinkSubscriptions::new(local_node.clone(), linked_server.clone()),
             directory_entry: DirectoryEntry::new(local_node.clone(), linked_server.clone()),
             local_node,
@@ -379,8 +379,10 @@ impl<H: LinkThread> RequestHandler<H> {
     }
 
     async fn emit(&mut self, message: EmitMessage) {
-        let Some(mut emit) = self.decode_emit(message) else {
-            return;
+        let receipt = Receipt::new(&self.linked_server, message.id.clone());
+        let mut emit = match self.decode_emit(message) {
+            Ok(emit) => emit,
+            Err(cause) => return receipt.send(Some(cause.into())),
         };
         if emit.request.local_only && !emit.request.volatile {
             // The forwarding node appends to the recoverable rooms.
@@ -392,12 +394,15 @@ impl<H: LinkThread> RequestHandler<H> {
                 .collect();
         }
         let Some(emit) = exclude_logged_rooms(emit, &*self.local_node.client_handler) else {
-            return;
+            return receipt.send(None);
         };
         match self.sender.emit(emit).await {
-            Ok(submitted) if submitted.is_complete() => {}
-            Ok(submitted) => drop(tokio::spawn(log_commit_failure(submitted))),
-            Err(error) => self.warn_request_rejected(&error),
+            Ok(submitted) if submitted.is_complete() => receipt.send(None),
+            Ok(submitted) => drop(tokio::spawn(receipt.send_after_commit(submitted))),
+            Err(error) => {
+                self.warn_request_rejected(&error);
+                receipt.fail(&error);
+            }
         }
     }
 
@@ -407,7 +412,7 @@ impl<H: LinkThread> RequestHandler<H> {
         message: EmitMessage,
         ack_timeout: Duration,
     ) {
-        let Some(emit) = self.decode_emit(message) else {
+        let Ok(emit) = self.decode_emit(message) else {
             return;
         };
         let pending = match self.sender.emit_with_ack(emit, ack_timeout).await {
@@ -443,9 +448,11 @@ impl<H: LinkThread> RequestHandler<H> {
             });
     }
 
-    /// Converts a server's emit for the hub. Returns `None` if its packet is not an event.
-    fn decode_emit(&mut self, emit: EmitMessage) -> Option<Emit> {
+    /// Converts a server's emit for the hub, or logs and returns why it is malformed.
+    fn decode_emit(&mut self, emit: EmitMessage) -> Result<Emit, &'static str> {
         let EmitMessage {
+            id,
+            is_resent,
             nsp,
             rooms,
             except: excluded_rooms,
@@ -458,11 +465,16 @@ impl<H: LinkThread> RequestHandler<H> {
             .ok()
             .map(|envelope| envelope.raw_payload);
         let Some(Ok(event)) = data.map(socket::parse_event) else {
-            let cause = "the emit's packet is not an event";
-            crate::hub::tail::report_malformed("emit of a linked server", cause);
-            self.warn_request_rejected(&cause);
-            return None;
+            return Err(self.report_malformed("the emit's packet is not an event"));
         };
+        if id.as_ref().is_some_and(|id| {
+            !(1..=MAX_EMIT_ID_BYTES).contains(&id.len())
+                || !id.bytes().all(|it| it.is_ascii_graphic())
+        }) {
+            return Err(
+                self.report_malformed("the emit's id is not 1 to 128 visible ASCII characters")
+            );
+        }
         let name_json = data.map(|data| data.trim_start_matches(['[', ' ', '\t', '\r', '\n']));
         let request = EmitRequest {
             namespace: nsp,
@@ -474,7 +486,7 @@ impl<H: LinkThread> RequestHandler<H> {
                 attachments,
             },
             volatile,
-            idempotency_key: None,
+            idempotency_key: id,
             local_only,
         };
         let mut emit = Emit {
@@ -485,7 +497,14 @@ impl<H: LinkThread> RequestHandler<H> {
         emit.options.is_from_adapter = self.linked_server.info.is_adapter;
         emit.options.encoding.has_numeric_name =
             name_json.is_some_and(|name| !name.starts_with('"'));
-        Some(emit)
+        emit.options.is_resent = is_resent;
+        Ok(emit)
+    }
+
+    fn report_malformed(&mut self, cause: &'static str) -> &'static str {
+        crate::hub::tail::report_malformed("emit of a linked server", cause);
+        self.warn_request_rejected(&cause);
+        cause
     }
 
     fn warn_request_rejected(&mut self, error: &dyn std::fmt::Display) {
@@ -521,15 +540,5 @@ fn start_accepting_clients(node: &LocalNode, server: &LinkedServer) {
             setting = "[[namespaces]]",
             "a server has linked but will get no clients; set linked = true in its namespaces"
         );
-    }
-}
-
-/// Waits for an emit's commit, and logs a failure.
-async fn log_commit_failure(pending: Submitted<PendingEmit>) {
-    static FAILURE_LOG: LogThrottle = LogThrottle::new();
-    if let Err(error) = pending.wait_for_commit().await
-        && let Some(summary) = FAILURE_LOG.record_occurrence(now_ms(), String::new)
-    {
-        tracing::warn!(%error, count = summary.occurrence_count, "failed to commit a linked server's emit");
     }
 }

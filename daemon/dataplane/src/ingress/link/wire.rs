@@ -17,7 +17,7 @@ pub use outbound::{HelloMessage, PublicEndpoint};
 pub(super) use outbound::{encode_batches, encode_hello};
 
 /// The newest supported protocol version. All earlier versions are supported too.
-pub(super) const PROTOCOL_VERSION: u32 = 4;
+pub(super) const PROTOCOL_VERSION: u32 = 5;
 
 /// The scope of a disconnect: one namespace or the whole connection.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]

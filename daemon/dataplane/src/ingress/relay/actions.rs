@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use futures_util::future::{OptionFuture, join_all};
 use serde::{Deserialize, Serialize};
+use tidings_common::clock::now_ms;
 
 use super::{
     ClusterQueryResult, compat,
     linked_servers::send_fence,
-    removals::{RemovalPeriod, to_removals},
+    offline_clients::{affects_offline_clients, to_stored_command},
     rpc::{PeerRequest, encode_json, request_peer},
 };
 use crate::{
@@ -21,6 +22,7 @@ use crate::{
         LocalNode, actions::ActionOutcome, linked_servers::skips_own_clients, order::OrderTimeout,
     },
     peers::{capabilities::Capability, frame::tag},
+    recovery::commands::{CommandPeriod, StoredCommand},
     shard::target::{ActionCommand, ActionSource},
 };
 pub(super) use inbox::ActionInbox;
@@ -42,7 +44,14 @@ pub(super) struct PeerAction {
     id: u64,
     pub(super) command: ActionCommand,
     /// Present if the action also applies to clients that are offline.
-    pub(super) removal: Option<RemovalPeriod>,
+    #[serde(rename = "removal")]
+    period: Option<CommandPeriod>,
+}
+
+impl PeerAction {
+    pub(super) fn to_stored_command(&self) -> Option<StoredCommand> {
+        to_stored_command(&self.command, self.period?)
+    }
 }
 
 /// Starts an action, so that whatever this node delivers or forwards next follows it. The returned
@@ -52,12 +61,12 @@ pub(crate) async fn start_action(
     command: ActionCommand,
     scope: NodeScope,
 ) -> impl Future<Output = ClusterQueryResult<usize>> {
-    let is_stored =
-        !scope.local_only && !skips_own_clients(&local, command.source == ActionSource::Adapter);
+    let is_stored = !scope.local_only
+        && !skips_own_clients(&local, command.source == ActionSource::Adapter)
+        && affects_offline_clients(&local, &command);
     let action = PeerAction {
         id: u64::from_ne_bytes(tidings_common::random::bytes()),
-        removal: RemovalPeriod::start(&local, &command.target, &command.action)
-            .filter(|_| is_stored),
+        period: is_stored.then(|| local.recovery_service.command_period(now_ms())),
         command,
     };
     let own = start_locally(&local, action.clone()).await;
@@ -123,19 +132,13 @@ async fn start_locally(
     local: &LocalNode,
     action: PeerAction,
 ) -> impl Future<Output = ActionOutcome> + use<> {
-    let PeerAction {
-        command, removal, ..
-    } = action;
-    let stored = removal.map(|period| {
-        let removals = to_removals(&command.target, &command.action, period);
-        local
-            .recovery_service
-            .store_removals(removals, period.expires_ms)
-    });
-    let applied = local.hub.start_action(local, command).await;
+    let stored = action
+        .to_stored_command()
+        .map(|it| local.recovery_service.store_commands(vec![it]));
+    let applied = local.hub.start_action(local, action.command).await;
     async move {
         let mut outcome = applied.await;
-        outcome.is_confirmed &= matches!(OptionFuture::from(stored).await, None | Some(Ok(Ok(()))));
+        outcome.is_confirmed &= matches!(OptionFuture::from(stored).await, None | Some(Ok(())));
         outcome
     }
 }

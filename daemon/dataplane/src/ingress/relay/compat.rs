@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `actions` | `Capability::OrderedActions` |
 //! | `replication` | `Capability::Replication` |
+//! | `hub/publish/compat.rs`, a layer below | `Capability::CopyIds` |
 
 pub(super) mod actions;
 mod replication;
@@ -85,6 +86,12 @@ pub(super) fn decode_response<T: DeserializeOwned>(
     };
     if shown > known {
         peers.table_mut().record_support(peer, capability, shown);
+        if (capability, shown) == (Capability::Summaries, Support::No) {
+            // No request reveals this one, and no list will.
+            peers
+                .table_mut()
+                .record_support(peer, Capability::CopyIds, shown);
+        }
     }
     match shown.max(known) {
         Support::Yes => serde_json::from_slice(response).or(Err(ResponseError::Invalid)),

@@ -1,12 +1,10 @@
 //! Deletes a room's history and last values on all nodes (rules *delete* and *tombstone*).
 
-mod tombstone;
-
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tidings_common::clock::now_ms;
 use tidings_history::{HistoryError, RosterMember, RosterStatus, slots::Position};
-use tidings_storage::{ReplicatedRecord, StoreError};
+use tidings_storage::StoreError;
 
 use super::{
     ClusterRelay,
@@ -17,8 +15,8 @@ use crate::{
     cursor::room::room_log_key,
     hub::LocalNode,
     peers::{Peers, capabilities::Capability},
+    recovery::commands::{HistoryDeletion, StoredCommand},
 };
-pub(super) use tombstone::Tombstone;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -70,7 +68,7 @@ impl ClusterRelay {
             return Err(DeletionError::NoQuorum);
         }
         let events = log.plan_deletion(key.clone(), up_to).await?;
-        let tombstone = Tombstone {
+        let deletion = HistoryDeletion {
             namespace: namespace.to_owned(),
             room: room.into(),
             events,
@@ -79,14 +77,12 @@ impl ClusterRelay {
         let (node, replicator) = (local.clone(), self.replicator.clone());
         // A task of its own, so that a stored deletion takes effect even if the caller hangs up.
         let spreading = tokio::spawn(async move {
-            let records = vec![ReplicatedRecord::Revocation(tombstone.encode())];
-            let store = node.recovery_service.store();
-            let stored = store
-                .merge_peer_records(records.clone(), now_ms(), true)
-                .await;
-            tombstone.apply(&node);
+            let command = StoredCommand::DeleteHistory(deletion.clone());
+            let records = command.to_records().collect();
+            let stored = node.recovery_service.store_commands(vec![command]).await;
+            deletion.apply(&node);
             let unconfirmed = replicator.replicate_records(records).await;
-            stored.map(|_| unconfirmed)
+            stored.map(|()| unconfirmed)
         });
         unreachable.extend(spreading.await.map_err(|_| DeletionError::Unconfirmed)??);
         let live = self
@@ -117,12 +113,8 @@ impl ClusterRelay {
     /// Applies the stored deletions. Call once the local node is attached, so that none falls between
     /// these and the ones that peers send.
     pub async fn load_history_deletions(&self, local: &LocalNode) -> Result<(), StoreError> {
-        let store = local.recovery_service.store();
-        let rows = store
-            .list_revocations_with_prefix(tombstone::ID_PREFIX)
-            .await?;
-        for tombstone in rows.iter().filter_map(Tombstone::decode) {
-            tombstone.apply(local);
+        for deletion in local.recovery_service.list_history_deletions().await? {
+            deletion.apply(local);
         }
         Ok(())
     }
@@ -170,7 +162,7 @@ impl ClusterRelay {
     }
 }
 
-impl Tombstone {
+impl HistoryDeletion {
     /// Deletes this node's copies.
     pub(super) fn apply(&self, local: &LocalNode) {
         let Self {

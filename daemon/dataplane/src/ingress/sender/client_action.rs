@@ -2,13 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tidings_common::clock::now_ms;
 use tokio::{sync::oneshot, time::timeout};
 
 use crate::{
     handler::{Effect, EffectSender, SocketContext},
     hub::{LocalNode, order::OrderTimeout},
-    ingress::relay::actions::{NodeScope, start_action},
+    ingress::relay::{
+        actions::{NodeScope, start_action},
+        offline_clients::affects_offline_clients,
+    },
     login::LossReason,
+    recovery::{commands::SocketChange, unrecorded::UnrecordedChanges},
     shard::target::{ActionCommand, SocketAction},
 };
 
@@ -29,8 +34,10 @@ pub(super) async fn start(
     }
     async move {
         if command.action.is_join() {
-            if timeout(JOIN_TIMEOUT, applied).await.is_err() {
-                node.hub.order_timeouts.report(OrderTimeout::Confirmation);
+            match timeout(JOIN_TIMEOUT, applied).await {
+                Ok(Ok(())) => {}
+                Ok(Err(_)) => store_missed_join(&node, command).await,
+                Err(_) => node.hub.order_timeouts.report(OrderTimeout::Confirmation),
             }
         } else if applied.await.is_err() || !matches!(command.action, SocketAction::Leave(_)) {
             // The socket is offline or on another connection, or could return before its record is gone.
@@ -38,6 +45,28 @@ pub(super) async fn start(
                 .await
                 .await;
         }
+    }
+}
+
+/// Keeps a socket whose connection has ended from recovering without its new rooms. It is not added to
+/// them on another connection, where no removal could cancel the join.
+async fn store_missed_join(node: &LocalNode, command: ActionCommand) {
+    if affects_offline_clients(node, &command)
+        && let [socket_id] = &command.target.rooms[..]
+    {
+        let changes = UnrecordedChanges {
+            namespace: command.target.namespace,
+            socket_id: socket_id.as_str().into(),
+            changes: vec![(
+                SocketChange::Join(command.action.rooms().to_vec()),
+                now_ms(),
+            )],
+            may_be_replaced: true,
+        };
+        let _ = node
+            .recovery_service
+            .store_unrecorded_changes(changes)
+            .await;
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
         acks::emit_with_ack,
         actions::{NodeScope, start_action},
         linked_servers::InterServerMessage,
-        removals::has_recoverable_rooms,
+        offline_clients::has_recoverable_rooms,
     },
     linked_servers::{
         message::{ClientCommand, ClientNumber},
@@ -178,6 +178,10 @@ pub(super) fn describe_emit_to(
     let is_stored = |room: &&String| {
         kind.is_append() || node.client_handler.room_class(namespace, room) != RoomClass::Live
     };
+    let is_unlogged = |room: &&String| {
+        !kind.is_append()
+            || node.client_handler.room_class(namespace, room) != RoomClass::Recoverable
+    };
     let stored = rooms
         .iter()
         .filter(is_stored)
@@ -186,6 +190,7 @@ pub(super) fn describe_emit_to(
         read_rooms: KeySet::of_names(rooms.iter().chain(excluded_rooms)),
         excluded_rooms: KeySet::of_names(excluded_rooms),
         stored_under: KeySet::of_names(stored),
+        unlogged_rooms: KeySet::of_names(rooms.iter().filter(is_unlogged)),
         reaches_servers: has_subscribed_servers(node, namespace),
         ..Footprint::new(kind)
     };

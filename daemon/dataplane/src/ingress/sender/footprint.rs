@@ -53,6 +53,8 @@ pub(super) struct Footprint {
     pub(super) read_rooms: KeySet,
     /// The subset of `read_rooms` that excludes an emit's clients.
     pub(super) excluded_rooms: KeySet,
+    /// The rooms that get an emit without the log.
+    pub(super) unlogged_rooms: KeySet,
     /// The rooms that it joins or leaves.
     pub(super) changed_rooms: KeySet,
     /// The names, after the first colon, of the rooms that store the event for absent clients.
@@ -87,6 +89,7 @@ impl Footprint {
             clients: Clients::Known(KeySet::default()),
             read_rooms: KeySet::default(),
             excluded_rooms: KeySet::default(),
+            unlogged_rooms: KeySet::default(),
             changed_rooms: KeySet::default(),
             stored_under: KeySet::default(),
             reaches_servers: false,
@@ -174,15 +177,7 @@ impl Footprint {
 
     fn awaits_commit(&self, append: &Self, shares_clients: bool) -> bool {
         match self.kind {
-            // Each client gets both from the same room, and so on the same path.
-            Kind::Emit { .. }
-                if self.kind == append.kind
-                    && self.recipients.is_some()
-                    && self.recipients == append.recipients
-                    && self.read_rooms == append.read_rooms =>
-            {
-                false
-            }
+            Kind::Emit { .. } if self.has_same_path_as(append) => false,
             Kind::Emit {
                 follows_appends, ..
             } => follows_appends && shares_clients,
@@ -194,6 +189,14 @@ impl Footprint {
             Kind::Marker { is_sync } => is_sync,
             Kind::Message | Kind::Announcement => false,
         }
+    }
+
+    /// Returns whether each client gets both emits from the same room, and so in order.
+    pub(super) fn has_same_path_as(&self, other: &Self) -> bool {
+        self.kind == other.kind
+            && self.recipients.is_some()
+            && self.recipients == other.recipients
+            && self.read_rooms == other.read_rooms
     }
 
     fn awaits_confirmation(&self, action: &Self, shares_clients: bool) -> bool {
@@ -253,6 +256,14 @@ impl KeySet {
             .collect()
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = u32> {
+        self.0.iter().copied()
+    }
+
+    pub(super) fn contains(&self, key: u32) -> bool {
+        self.0.binary_search(&key).is_ok()
+    }
+
     fn len(&self) -> usize {
         self.0.len()
     }
@@ -263,7 +274,7 @@ impl KeySet {
         } else {
             (other, self)
         };
-        fewer.0.iter().any(|key| more.0.binary_search(key).is_ok())
+        fewer.iter().any(|key| more.contains(key))
     }
 }
 

@@ -8,17 +8,19 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures_util::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
 use tidings_common::memory::{MemoryCharge, MemoryUse};
 use tokio::{
     sync::mpsc,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout},
 };
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
+    MAX_PAUSE,
     command::Command,
     footprint::Footprint,
+    lag::LagDetector,
     schedule::{CommandId, Lookup, Pass, Schedule},
 };
 use crate::{
@@ -37,6 +39,12 @@ const COMMAND_OVERHEAD_BYTES: usize = 2048;
 
 /// Time for which commands are collected into one lookup. On a fast network, most have started by then.
 const LOOKUP_DELAY: Duration = Duration::from_millis(4);
+
+/// Delay before early appends are tried again, if the history was full.
+const ADMISSION_RETRY_DELAY: Duration = Duration::from_millis(5);
+
+/// Time after which an append leaves the schedule. Nothing waits for it by then, but the node may retry it.
+const MAX_APPEND_TIME: Duration = Duration::from_secs(3);
 
 /// The handle of the task, which ends once this is dropped and all commands have finished.
 pub(super) struct Queue {
@@ -66,15 +74,23 @@ struct Worker {
     schedule: Schedule<(Command, Reservation)>,
     in_flight: FuturesUnordered<BoxFuture<Completion>>,
     lookup_due_at: Option<Instant>,
+    may_append_early: bool,
+    lag: LagDetector,
     unfinished_count: Arc<AtomicUsize>,
 }
 
 impl Queue {
-    pub(super) fn spawn(node: Arc<LocalNode>, append_policy: AppendPolicy) -> Self {
+    pub(super) fn spawn(
+        node: Arc<LocalNode>,
+        append_policy: AppendPolicy,
+        may_append_early: bool,
+    ) -> Self {
         let (input_tx, input_rx) = mpsc::unbounded_channel();
         let unfinished_count = Arc::<AtomicUsize>::default();
-        let queued_commands = node.hub.queued_commands.clone();
+        let queued_commands = node.hub.sender_queues.commands.clone();
         let worker = Worker {
+            may_append_early: may_append_early && node.peers.cluster().is_some(),
+            lag: LagDetector::default(),
             node,
             append_policy,
             schedule: Schedule::new(),
@@ -122,6 +138,7 @@ impl Worker {
     async fn run(mut self, mut input_rx: mpsc::UnboundedReceiver<(Footprint, Input)>) {
         let (mut is_open, mut wake_at) = (true, None);
         while is_open || !self.schedule.is_empty() {
+            let waiting_since = self.schedule.parked_since().map(|_| Instant::now());
             // All branches are cancel-safe.
             tokio::select! {
                 input = input_rx.recv(), if is_open => match input {
@@ -137,9 +154,19 @@ impl Worker {
             while let Some(Some(completion)) = self.in_flight.next().now_or_never() {
                 self.complete(completion);
             }
+            // Every command that is waited for has a far shorter timeout, so the node was suspended.
+            let was_paused = waiting_since.is_some_and(|at| at.elapsed() > MAX_PAUSE);
+            if was_paused || self.node.hub.sender_queues.abandoned.is_cancelled() {
+                self.abandon_appends();
+            }
             let pass = self.start_ready_commands().await;
+            let early_at = self.append_early_if_behind().await;
+            self.report_lag();
             self.look_up_if_due(pass.needs_lookup);
-            wake_at = pass.deadline.into_iter().chain(self.lookup_due_at).min();
+            wake_at = [pass.deadline, self.lookup_due_at, early_at]
+                .into_iter()
+                .flatten()
+                .min();
         }
     }
 
@@ -151,7 +178,7 @@ impl Worker {
             }
             Input::InFlight(finished) => {
                 let id = self.schedule.insert(footprint, Instant::now());
-                self.watch(id, finished, None);
+                self.watch_append(id, finished);
             }
         }
     }
@@ -164,25 +191,86 @@ impl Worker {
                 self.node.hub.order_timeouts.report(kind);
             }
             let (command, reservation) = ready.command;
-            // The history limits the appends in flight.
-            let keeps_reservation = !matches!(command, Command::Emit(..));
+            let is_emit = matches!(command, Command::Emit(..));
             match command.start(&self.node, &mut self.append_policy).await {
-                Some(finished) => {
-                    self.watch(ready.id, finished, keeps_reservation.then_some(reservation))
-                }
+                // The history limits the appends in flight.
+                Some(commit) if is_emit => self.watch_append(ready.id, commit),
+                Some(finished) => self.watch(ready.id, finished.map(|()| drop(reservation))),
                 None => self.complete(Completion::Command(ready.id)),
             }
         }
         pass
     }
 
-    fn watch(&mut self, id: CommandId, finished: BoxFuture<()>, reservation: Option<Reservation>) {
+    /// Returns when to try again, if only time has to pass.
+    async fn append_early_if_behind(&mut self) -> Option<Instant> {
+        let behind_from = self
+            .may_append_early
+            .then(|| self.schedule.behind_from())??;
+        if Instant::now() < behind_from {
+            return Some(behind_from);
+        }
+        let (node, mut commits, mut retry_at) = (&self.node, Vec::new(), None);
+        // A wait for admission would delay the commands whose turn has come.
+        let is_admitted = |(command, _): &(Command, _)| matches!(command, Command::Emit(planned, _) if node.recovery_service.event_log().can_admit(planned.logged_bytes()));
+        for id in self.schedule.find_early_appends() {
+            let Some((Command::Emit(planned, _), _)) =
+                self.schedule.take_early_append(id, is_admitted)
+            else {
+                retry_at = Some(Instant::now() + ADMISSION_RETRY_DELAY);
+                break;
+            };
+            commits.extend(
+                node.hub
+                    .append_early(node, planned, &mut self.append_policy)
+                    .await,
+            );
+        }
+        if !commits.is_empty() {
+            node.hub
+                .sender_queues
+                .early_append_count
+                .fetch_add(commits.len() as u64, Ordering::Relaxed);
+            tokio::spawn(join_all(commits));
+        }
+        retry_at
+    }
+
+    fn abandon_appends(&mut self) {
+        for (command, _) in self.schedule.parked_commands() {
+            if let Command::Emit(planned, _) = command {
+                planned.abandon_appends(&self.node, self.append_policy);
+            }
+        }
+    }
+
+    fn report_lag(&mut self) {
+        let count = &self.node.hub.sender_queues.lagging_count;
+        match self
+            .lag
+            .update(self.schedule.parked_since(), Instant::now())
+        {
+            Some(true) if count.fetch_add(1, Ordering::Relaxed) == 0 => tracing::warn!(
+                reason = "sender_backlog",
+                "a sender's commands arrive faster than they can be kept in order; its events are late"
+            ),
+            Some(false) => _ = count.fetch_sub(1, Ordering::Relaxed),
+            _ => {}
+        }
+    }
+
+    fn watch_append(&mut self, id: CommandId, mut commit: BoxFuture<()>) {
+        // An early append has often ended by its turn. The same pass then starts the next command.
+        match (&mut commit).now_or_never() {
+            Some(()) => self.complete(Completion::Command(id)),
+            None => self.watch(id, timeout(MAX_APPEND_TIME, commit)),
+        }
+    }
+
+    fn watch(&mut self, id: CommandId, finished: impl Future + Send + 'static) {
         self.schedule.on_started(id, Instant::now());
-        self.in_flight.push(Box::pin(async move {
-            finished.await;
-            drop(reservation);
-            Completion::Command(id)
-        }));
+        self.in_flight
+            .push(finished.map(move |_| Completion::Command(id)).boxed());
     }
 
     fn complete(&mut self, completion: Completion) {

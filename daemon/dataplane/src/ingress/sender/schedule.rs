@@ -1,5 +1,7 @@
 //! PURE: one sender's unfinished commands, and when the parked ones start.
 
+mod early;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -47,6 +49,8 @@ struct Parked<C> {
     /// The oldest command that may still delay this one. A reason to wait never comes back.
     blocker: CommandId,
     has_timed_out: bool,
+    /// Whether the command's appends have started ahead of its turn.
+    is_appended: bool,
 }
 
 /// A command that may start.
@@ -89,6 +93,15 @@ impl<C> Schedule<C> {
         self.entries.is_empty()
     }
 
+    /// Returns when the oldest parked command was submitted.
+    pub(super) fn parked_since(&self) -> Option<Instant> {
+        Some(self.entries[self.parked.keys().next()?].submitted_at)
+    }
+
+    pub(super) fn parked_commands(&mut self) -> impl Iterator<Item = &mut C> {
+        self.parked.values_mut().map(|it| &mut it.command)
+    }
+
     /// Adds a command that has not started.
     pub(super) fn park(&mut self, mut footprint: Footprint, command: C, now: Instant) {
         for id in &self.joins {
@@ -101,6 +114,7 @@ impl<C> Schedule<C> {
                 command,
                 blocker: 0,
                 has_timed_out: false,
+                is_appended: false,
             },
         );
     }

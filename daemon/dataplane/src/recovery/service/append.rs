@@ -10,16 +10,7 @@ use tidings_history::{
 };
 
 use super::RecoveryService;
-use crate::{
-    cursor::room,
-    event::{Emit, exclude_served_room},
-    recovery::event::LoggedEvent,
-};
-
-/// Largest number of target rooms for which each log entry of an emit lists the earlier rooms as
-/// exclusions. With more rooms, the entries are identical copies that shards deduplicate. A node of
-/// an earlier version delivers every copy, once for each of a client's rooms.
-const MAX_ROOMS_FOR_DEDUP_BY_EXCLUSION: usize = 16;
+use crate::{cursor::room, event::Emit, recovery::event::LoggedEvent};
 
 /// What happens to an append that the cluster cannot take in time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,66 +22,95 @@ pub(crate) enum AppendPolicy {
     SenderRetriesBatch(AppendBatch),
     /// The node retries it, because the sender never learns the outcome.
     NodeRetries,
+    /// The node retries it, and the result is that of the last attempt.
+    NodeRetriesAndReports,
 }
 
-impl RecoveryService {
-    /// Appends an event to the log of each room, in call order, and returns one result per room.
-    ///
-    /// A socket in several of the rooms gets the event once, because each entry excludes the rooms
-    /// before its own. With many rooms those lists would dwarf the event, so the entries are
-    /// identical copies instead, which shards deduplicate. They are also copies if
-    /// `has_disputed_room`, because some nodes then read only some of the entries.
-    pub(crate) async fn append_to_room_logs(
-        &self,
-        emit: &Emit,
-        rooms: &[Arc<str>],
-        id: &str,
-        has_disputed_room: bool,
-        policy: &mut AppendPolicy,
-    ) -> Vec<AppendResultReceiver> {
-        let (request, markers) = (&emit.request, emit.options.to_markers());
-        let mut own_batch = AppendBatch::default();
-        let (prefix, mut batch) = match policy {
-            AppendPolicy::SenderRetries => ("", (rooms.len() > 1).then_some(&mut own_batch)),
-            AppendPolicy::SenderRetriesBatch(batch) => ("", Some(batch)),
-            AppendPolicy::NodeRetries => (RETRIED_ID_PREFIX, None),
+impl AppendPolicy {
+    pub(crate) fn is_retried_by_node(self) -> bool {
+        matches!(self, Self::NodeRetries | Self::NodeRetriesAndReports)
+    }
+
+    pub(crate) fn id_prefix(self) -> &'static str {
+        if self.is_retried_by_node() {
+            RETRIED_ID_PREFIX
+        } else {
+            ""
+        }
+    }
+}
+
+/// An emit's entry in the log of one room.
+#[derive(Clone)]
+pub(crate) struct EntryDraft {
+    id: Bytes,
+    payload: Bytes,
+}
+
+impl EntryDraft {
+    /// Returns the entry that each of `rooms` gets. Shards deliver one of the copies to each socket.
+    pub(crate) fn for_rooms(emit: &Emit, rooms: &[Arc<str>], [prefix, id]: [&str; 2]) -> Self {
+        let id = match rooms {
+            _ if emit.request.rooms.len() <= 1 => [prefix, id].concat(),
+            [room] => [prefix, id, " ", room].concat(),
+            _ => [prefix, id, MULTI_ROOM_ID_SUFFIX].concat(),
         };
-        let deadline = batch.as_ref().and_then(|it| it.deadline);
-        let mut except: Vec<&str> = request
+        Self::new(emit, id, &[])
+    }
+
+    pub(crate) fn new(emit: &Emit, id: String, more_exclusions: &[&str]) -> Self {
+        let (request, markers) = (&emit.request, emit.options.to_markers());
+        let except = request
             .excluded_rooms
             .iter()
             .chain(&markers)
-            .map(String::as_str)
-            .collect();
-        let encode = |except: &[&str]| LoggedEvent::encode(except.iter().copied(), &request.event);
-        let needs_copies = rooms.len() > MAX_ROOMS_FOR_DEDUP_BY_EXCLUSION
-            || (has_disputed_room && rooms.len() > 1);
-        let copy = needs_copies.then(|| {
-            let id = format!("{prefix}{id}{MULTI_ROOM_ID_SUFFIX}");
-            (Bytes::from(id), encode(&except))
-        });
-        let mut submitted = Vec::with_capacity(rooms.len());
-        for room in rooms {
-            let (id, payload) = copy.clone().unwrap_or_else(|| {
-                let id = match request.rooms.len() {
-                    0 | 1 => [prefix, id].concat(),
-                    _ => format!("{prefix}{id} {room}"),
-                };
-                (id.into(), encode(&except))
-            });
-            let key = room::room_log_key(&request.namespace, room);
-            let response = self
-                .event_log
-                .submit_append(key, id, payload, batch.as_deref_mut())
-                .await;
+            .map(String::as_str);
+        let except: Vec<_> = except.chain(more_exclusions.iter().copied()).collect();
+        Self {
+            id: id.into(),
+            payload: LoggedEvent::encode(except.iter().copied(), &request.event),
+        }
+    }
+}
+
+impl RecoveryService {
+    /// Appends an emit's entries in call order, and returns one result for each.
+    pub(crate) async fn append_to_room_logs(
+        &self,
+        namespace: &str,
+        rooms: &[Arc<str>],
+        entries: impl Iterator<Item = EntryDraft>,
+        policy: &mut AppendPolicy,
+    ) -> Vec<AppendResultReceiver> {
+        let count = rooms.len();
+        let awaits_retries = matches!(policy, AppendPolicy::NodeRetriesAndReports);
+        let mut own_batch = AppendBatch::default();
+        let mut batch = match policy {
+            AppendPolicy::SenderRetries => (count > 1).then_some(&mut own_batch),
+            AppendPolicy::SenderRetriesBatch(batch) => Some(batch),
+            AppendPolicy::NodeRetries | AppendPolicy::NodeRetriesAndReports => None,
+        };
+        let deadline = batch.as_ref().and_then(|it| it.deadline);
+        let mut submitted = Vec::with_capacity(count);
+        for (room, EntryDraft { id, payload }) in rooms.iter().zip(entries) {
+            let key = room::room_log_key(namespace, room);
+            let response = match awaits_retries {
+                true => {
+                    self.event_log
+                        .submit_append_with_final_result(key, id, payload)
+                        .await
+                }
+                false => {
+                    self.event_log
+                        .submit_append(key, id, payload, batch.as_deref_mut())
+                        .await
+                }
+            };
             if let Some(batch) = &mut batch {
                 // The deadline applies between emits only, or a retry might never reach the last rooms.
-                batch.deadline = deadline.filter(|_| submitted.len() + 1 == rooms.len());
+                batch.deadline = deadline.filter(|_| submitted.len() + 1 == count);
             }
             submitted.push(response);
-            if submitted.len() < rooms.len() {
-                exclude_served_room(&mut except, room);
-            }
         }
         submitted
     }

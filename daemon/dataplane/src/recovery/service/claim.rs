@@ -13,9 +13,8 @@ use crate::{
     recovery::{
         metrics::AttemptResult,
         record::SavedSocket,
-        socket_state::{
-            RecoveryRecordRelease, RecoveryStartMode, ReturningClient, recovery_record_slot,
-        },
+        returning::ReturningClient,
+        socket_state::{RecoveryRecordRelease, RecoveryStartMode, recovery_record_slot},
     },
 };
 
@@ -147,6 +146,7 @@ impl RecoveryService {
             rooms: saved.rooms.into_iter().map(String::from).collect(),
             join_log: saved.join_log.into_owned(),
             catch_ups: saved.catch_ups.map(|it| it.into_owned()),
+            saved_cursor: saved.cursor,
             wants_room_names: false,
             is_record_outdated: false,
             recovery_record: taken.recovery_record,

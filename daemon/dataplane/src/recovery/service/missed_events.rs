@@ -1,32 +1,32 @@
 //! Reads the events that a returning client missed, and builds their replay.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::HashSet, sync::Arc};
 
-use bytes::Bytes;
 use tidings_history::{
-    RecoveredState, RecoveryOutcome,
+    RecoveredState, RecoveryOutcome, RoomEvents,
     slots::{DeliveryCursor as SlotPositions, Entry, EntryBody, ReconnectOffset},
 };
 use tidings_protocol::reason::Reason;
 
 use super::RecoveryService;
 use crate::{
-    cursor::{
-        progress::{CatchUpProgress, ClientOffset},
-        room,
-        slot::SlotNo,
-    },
+    cursor::{Cursor, progress::CatchUpProgress, room},
+    handler::ApplicationHandler,
     memory_budget::MemoryBudget,
     recovery::{
+        catch_up::CatchUp,
         metrics::AttemptResult,
         reader::{ReplayError, ReplayReader},
         replay::{MissedEvent, ReplayCache},
+        returning::ReturningClient,
         socket_state::{
-            CatchUpEvents, MissedEventsOutcome, MissedEventsReplay, ReturningClient,
-            RoomLogSubscription,
+            CatchUpEvents, MissedEventsOutcome, MissedEventsReplay, RoomLogSubscription,
         },
     },
 };
+
+/// The difference between the clocks of two nodes that a recovery allows for.
+const MAX_CLOCK_SKEW_MS: u64 = 1000;
 
 impl RecoveryService {
     /// Reads the events that a returning client missed. Its socket must already be in all its rooms
@@ -34,41 +34,41 @@ impl RecoveryService {
     pub(crate) async fn read_missed_events(
         &self,
         returning: Box<ReturningClient>,
+        handler: &dyn ApplicationHandler,
         budget: &MemoryBudget,
+        is_clustered: bool,
     ) -> MissedEventsOutcome {
-        // A removal since the admission may have missed the socket. The client's retry applies it.
-        if !self
-            .find_removals(&returning)
-            .await
-            .is_ok_and(|it| it.is_empty())
-        {
-            self.metrics.record(&returning, AttemptResult::Unavailable);
-            return MissedEventsOutcome::TransientFailure(Reason::Unavailable);
+        let max_skew_ms = if is_clustered { MAX_CLOCK_SKEW_MS } else { 0 };
+        let result = match self.find_missed_removals(&returning, handler).await {
+            Ok(removals) if removals.is_empty() => {
+                self.read_replay(&returning, budget, max_skew_ms).await
+            }
+            // A command since the admission may have missed the socket. The client's retry applies it.
+            _ => Err(AttemptResult::Unavailable),
+        };
+        self.metrics.record(
+            &returning,
+            *result.as_ref().err().unwrap_or(&AttemptResult::Recovered),
+        );
+        match result {
+            Ok(replay) => MissedEventsOutcome::Recovered(Box::new(replay)),
+            Err(AttemptResult::Unavailable | AttemptResult::MemoryShort) => {
+                MissedEventsOutcome::TransientFailure(Reason::Unavailable)
+            }
+            Err(_) => self.replace_unrecoverable_record(returning).await,
         }
-        let ReturningClient {
-            recovery_record,
-            client_reported_offset,
-            ..
-        } = &*returning;
-        let text = client_reported_offset
-            .as_ref()
-            .map(|text| Bytes::copy_from_slice(text.as_bytes()));
-        let cursor = client_reported_offset.as_deref().map(ClientOffset::decode);
-        let positions: SlotPositions = match &cursor {
-            Some(Ok(offset)) => offset.cursor.iter().collect(),
-            _ => SlotPositions::new(),
-        };
-        let presented = match (&text, &cursor) {
-            (Some(text), Some(Ok(_))) => ReconnectOffset::Valid(text, &positions),
-            (Some(text), Some(Err(_))) => ReconnectOffset::Unreadable(text),
-            _ => ReconnectOffset::Absent,
-        };
-        let has_invalid_offset =
-            matches!(cursor, Some(Err(_))) && text != recovery_record.previous_session_offset;
-        let progress = match &cursor {
-            Some(Ok(offset)) if text != recovery_record.previous_session_offset => offset.progress,
-            _ => CatchUpProgress::default(),
-        };
+    }
+
+    async fn read_replay(
+        &self,
+        returning: &ReturningClient,
+        budget: &MemoryBudget,
+        max_skew_ms: u64,
+    ) -> Result<MissedEventsReplay, AttemptResult> {
+        let offset = returning.offset().or(Err(AttemptResult::InvalidOffset))?;
+        let cursor = returning.resume_cursor();
+        let positions: SlotPositions = cursor.iter().collect();
+        let text = cursor.encode().into();
         let mut reader = self.replay_reader(&returning.namespace, budget);
         // Keeps the events in the cache until the replay has them.
         let mut events = Vec::new();
@@ -78,49 +78,55 @@ impl RecoveryService {
             events.push(event);
             Ok(entry)
         };
-        let mut outcome = self
-            .event_log
-            .recover_client(
-                recovery_record,
-                presented,
-                returning.wants_room_names,
-                &mut share,
-            )
-            .await;
-        let mut catch_ups = Vec::new();
-        if matches!(outcome, RecoveryOutcome::Recovered(_)) {
-            match read_remaining_catch_ups(&mut reader, &returning, progress).await {
-                Ok(remaining) => catch_ups = remaining,
-                Err(error) => outcome = error.into(),
+        let recovering = self.event_log.recover_client(
+            &returning.recovery_record,
+            ReconnectOffset::Valid(&text, &positions),
+            returning.wants_room_names,
+            &mut share,
+        );
+        let mut recovered = match recovering.await {
+            RecoveryOutcome::Recovered(recovered) => *recovered,
+            RecoveryOutcome::Unrecoverable => {
+                return Err(to_result(&reader, ReplayError::Impossible));
             }
-        }
-        let is_memory_short = reader.is_memory_short;
-        let is_transient = matches!(outcome, RecoveryOutcome::RetryLater);
-        let failure = match outcome {
-            RecoveryOutcome::Recovered(recovered) => {
-                let replay = build_missed_events_replay(
-                    &self.replay_cache,
-                    &returning,
-                    *recovered,
-                    catch_ups,
-                );
-                if self.replay_stalls.admit(&returning, &replay) {
-                    self.metrics.record(&returning, AttemptResult::Recovered);
-                    return MissedEventsOutcome::Recovered(Box::new(replay));
-                }
-                AttemptResult::UnreadableEvent
-            }
-            RecoveryOutcome::Unrecoverable if has_invalid_offset => AttemptResult::InvalidOffset,
-            RecoveryOutcome::Unrecoverable if is_memory_short => AttemptResult::ReplayTooLarge,
-            RecoveryOutcome::Unrecoverable => AttemptResult::HistoryIncomplete,
-            RecoveryOutcome::RetryLater if is_memory_short => AttemptResult::MemoryShort,
-            RecoveryOutcome::RetryLater => AttemptResult::Unavailable,
+            RecoveryOutcome::RetryLater => return Err(to_result(&reader, ReplayError::RetryLater)),
         };
-        self.metrics.record(&returning, failure);
-        if is_transient {
-            return MissedEventsOutcome::TransientFailure(Reason::Unavailable);
+        self.drop_copies_of_past_rooms(returning, &mut recovered)
+            .await
+            .or(Err(AttemptResult::Unavailable))?;
+        let catch_ups = read_remaining_catch_ups(&mut reader, returning, offset.progress)
+            .await
+            .map_err(|error| to_result(&reader, error))?;
+
+        let mut missed = Vec::new();
+        for entry in &recovered.missed_entries {
+            if let Some(event) = find_missed_event(&self.replay_cache, entry, returning)
+                && returning
+                    .is_recipient(&event, max_skew_ms)
+                    .ok_or(AttemptResult::UncertainRooms)?
+            {
+                missed.push(event);
+            }
         }
-        self.replace_unrecoverable_record(returning).await
+        let last_sent_cursor =
+            match missed.is_empty() && catch_ups.iter().all(|(_, it)| it.is_empty()) {
+                true => offset.cursor,
+                false => cursor
+                    .iter()
+                    .chain(missed.iter().map(|it| (it.slot, it.entry.position)))
+                    .collect(),
+            };
+        let replay = build_missed_events_replay(
+            recovered,
+            catch_ups,
+            missed,
+            last_sent_cursor,
+            events.len(),
+        );
+        self.replay_stalls
+            .admit(returning, &replay)
+            .then_some(replay)
+            .ok_or(AttemptResult::UnreadableEvent)
     }
 
     pub(crate) fn replay_reader<'a>(
@@ -142,52 +148,78 @@ impl RecoveryService {
     }
 }
 
+fn to_result(reader: &ReplayReader<'_>, error: ReplayError) -> AttemptResult {
+    match (error, reader.is_memory_short) {
+        (ReplayError::Impossible, true) => AttemptResult::ReplayTooLarge,
+        (ReplayError::Impossible, false) => AttemptResult::HistoryIncomplete,
+        (ReplayError::RetryLater, true) => AttemptResult::MemoryShort,
+        (ReplayError::RetryLater, false) => AttemptResult::Unavailable,
+    }
+}
+
 /// Reads the earlier events that a returning client had asked for and not yet received.
 async fn read_remaining_catch_ups(
     reader: &mut ReplayReader<'_>,
     returning: &ReturningClient,
     progress: CatchUpProgress,
 ) -> Result<Vec<CatchUpEvents>, ReplayError> {
-    let remaining = returning
-        .catch_ups
-        .as_ref()
-        .map(|it| it.remaining_after(progress));
+    let Some(log) = &returning.catch_ups else {
+        return Ok(Vec::new());
+    };
     let mut replays = Vec::new();
-    for catch_up in remaining.unwrap_or_default() {
-        let key = room::room_log_key(&returning.namespace, &catch_up.room);
-        let Some((_, start)) = returning.recovery_record.room_positions.get(&key) else {
-            continue;
-        };
-        let read = reader
-            .read_catch_up(
-                &catch_up,
-                *start,
-                &|room| returning.is_in(room),
-                returning
-                    .catch_ups
-                    .as_ref()
-                    .filter(|_| !returning.wants_room_names),
-            )
-            .await?;
+    for catch_up in log.remaining_after(progress) {
+        let read = read_catch_up(reader, returning, &catch_up).await?;
         if !read.is_complete && !catch_up.is_incomplete {
             return Err(ReplayError::Impossible);
         }
         replays.push((catch_up.number, read.events));
     }
+    if std::mem::take(&mut reader.copy_hashes).is_empty() {
+        return Ok(replays);
+    }
+    // The earlier catch-ups may have had copies of the same emits.
+    for earlier in log.begun(progress) {
+        let read = read_catch_up(reader, returning, earlier).await?;
+        let sent: HashSet<_> = read.events.iter().filter_map(|it| it.copy_id()).collect();
+        for (_, events) in replays
+            .iter_mut()
+            .filter(|(number, _)| *number > earlier.number)
+        {
+            events.retain(|it| it.copy_id().is_none_or(|id| !sent.contains(id)));
+        }
+    }
     Ok(replays)
+}
+
+async fn read_catch_up(
+    reader: &mut ReplayReader<'_>,
+    returning: &ReturningClient,
+    catch_up: &CatchUp,
+) -> Result<RoomEvents<Arc<MissedEvent>>, ReplayError> {
+    let key = room::room_log_key(&returning.namespace, &catch_up.room);
+    let Some((_, start)) = returning.recovery_record.room_positions.get(&key) else {
+        return Ok(RoomEvents {
+            events: Vec::new(),
+            is_complete: true,
+        });
+    };
+    let others = returning
+        .catch_ups
+        .as_ref()
+        .filter(|_| !returning.wants_room_names);
+    reader
+        .read_catch_up(catch_up, *start, &|room| returning.is_in(room), others)
+        .await
 }
 
 /// Builds the replay for a recovered socket.
 fn build_missed_events_replay(
-    cache: &ReplayCache,
-    returning: &ReturningClient,
     recovered: RecoveredState,
     catch_ups: Vec<CatchUpEvents>,
+    missed_events: Vec<Arc<MissedEvent>>,
+    last_sent_cursor: Cursor,
+    read_count: usize,
 ) -> MissedEventsReplay {
-    let entries = recovered
-        .missed_entries
-        .iter()
-        .filter_map(|entry| find_missed_event(cache, entry, returning));
     let starts = recovered
         .subscriptions
         .into_iter()
@@ -216,7 +248,9 @@ fn build_missed_events_replay(
     MissedEventsReplay {
         catch_ups,
         cursor_before_replay: recovered.cursor_before_replay.into_iter().collect(),
-        missed_events: merge_events_by_timestamp(entries),
+        skipped_count: (read_count - missed_events.len()) as u32,
+        missed_events,
+        last_sent_cursor,
         cursor_after_replay: recovered.cursor_after_replay.into_iter().collect(),
         received_multi_room_emits: had.collect(),
         replay_end_by_room: seen.collect(),
@@ -224,7 +258,7 @@ fn build_missed_events_replay(
     }
 }
 
-/// Returns the shared copy of a missed entry, or `None` if the socket is excluded from it.
+/// Returns the shared copy of a missed entry.
 fn find_missed_event(
     cache: &ReplayCache,
     entry: &Entry,
@@ -234,49 +268,9 @@ fn find_missed_event(
         return None;
     };
     let (slot, _) = returning.recovery_record.room_positions.get(room)?;
-    let event = cache
-        .get(*slot, entry.position)
-        .expect("the reader holds every event that it has read");
-    let is_member = |room: &str| returning.is_in(room);
-    event
-        .is_for(is_member, |room| {
-            !returning.wants_room_names && is_member(room)
-        })
-        .then_some(event)
-}
-
-/// Merges per-slot sequences by timestamp. Order within a slot is preserved, even if a change of
-/// owner made its clock go back.
-fn merge_events_by_timestamp(
-    missed: impl Iterator<Item = Arc<MissedEvent>>,
-) -> Vec<Arc<MissedEvent>> {
-    let mut latest = BTreeMap::<SlotNo, u64>::new();
-    let mut timed: Vec<_> = missed
-        .map(|missed| {
-            let latest = latest.entry(missed.slot).or_default();
-            *latest = missed.entry.appended_at_ms.max(*latest);
-            (*latest, missed)
-        })
-        .collect();
-    timed.sort_by_key(|(at_ms, _)| *at_ms);
-    let mut merged = Vec::with_capacity(timed.len());
-    merged.extend(timed.into_iter().map(|(_, missed)| missed));
-    merged
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn missed_events_of_all_slots_are_merged_by_timestamp() {
-        let cache = ReplayCache::default();
-        let missed = [(1, 1, 10), (1, 2, 5), (1, 3, 30), (2, 1, 8), (2, 2, 20)]
-            .map(|(slot, seq, at_ms)| cache.event_for_test(slot, seq, at_ms));
-        let offsets: Vec<_> = merge_events_by_timestamp(missed.into_iter())
-            .iter()
-            .map(|missed| (missed.slot, missed.entry.position.seq))
-            .collect();
-        assert_eq!(offsets, [(2, 1), (1, 1), (1, 2), (2, 2), (1, 3)]);
-    }
+    Some(
+        cache
+            .get(*slot, entry.position)
+            .expect("the reader holds every event that it has read"),
+    )
 }

@@ -6,7 +6,10 @@ use futures_util::future::join_all;
 use tidings_history::HistoryError;
 
 use super::{RecoveryService, private_session_id_to_bytes};
-use crate::recovery::socket_state::{RecoveryRecordRelease, ReturningClient, recovery_record_slot};
+use crate::recovery::{
+    returning::ReturningClient,
+    socket_state::{RecoveryRecordRelease, recovery_record_slot},
+};
 
 impl RecoveryService {
     /// Releases the record of a client that does not resume from it.

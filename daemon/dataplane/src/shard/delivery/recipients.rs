@@ -1,7 +1,7 @@
 //! PURE: selects the recipients of an emit, so that a socket in several of its rooms gets it once.
 
 use crate::{
-    event::EncodedEmit,
+    event::{DeliveryMode, EncodedEmit},
     recovery::exclusions::Exclusions,
     shard::{keys::SocketIndex, rooms::Rooms},
 };
@@ -16,6 +16,8 @@ pub(super) struct RecipientSelector {
     selection_epoch: u32,
     /// The buffer that `select` returns.
     recipient_buffer: Vec<SocketIndex>,
+    /// The members that the last emit excludes, if it is a log entry.
+    pub(super) excluded_members: Vec<SocketIndex>,
 }
 
 impl RecipientSelector {
@@ -32,6 +34,7 @@ impl RecipientSelector {
     ) -> Vec<SocketIndex> {
         let mut selected = std::mem::take(&mut self.recipient_buffer);
         selected.clear();
+        self.excluded_members.clear();
         if let ([room], []) = (&emit.rooms[..], &emit.excluded_rooms[..]) {
             let members = rooms.members(emit.namespace_id, room);
             selected.extend_from_slice(members);
@@ -55,6 +58,13 @@ impl RecipientSelector {
         let served = other_rooms.iter().flat_map(|room| members(room));
         for index in excluded.chain(served.filter(|index| !wants_each_room(*index))) {
             self.last_seen_epoch_by_socket[index as usize] = self.selection_epoch;
+        }
+        if matches!(emit.delivery_mode, DeliveryMode::Recoverable { .. }) {
+            let is_excluded = |index: &SocketIndex| {
+                self.last_seen_epoch_by_socket[*index as usize] == self.selection_epoch
+            };
+            self.excluded_members
+                .extend(members(&emit.rooms[0]).filter(is_excluded));
         }
         for room in &emit.rooms {
             for index in members(room) {

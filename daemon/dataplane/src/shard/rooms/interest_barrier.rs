@@ -4,6 +4,7 @@
 
 use std::{
     collections::{HashMap, VecDeque},
+    sync::Arc,
     time::Instant,
 };
 
@@ -12,7 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     peers::{Peers, ROOM_ANNOUNCEMENT_ACK_TIMEOUT},
-    shard::{keys::SocketKey, sockets::LossNotice},
+    shard::keys::SocketKey,
 };
 
 /// A socket that is waiting at the barrier.
@@ -21,6 +22,12 @@ struct BarrierWaiter {
     deadline: Instant,
     socket: SocketKey,
     action_on_release: BarrierAction,
+}
+
+/// The packet that tells a client of lost rooms.
+pub(crate) struct LossNotice {
+    pub(crate) frames: Vec<Frame>,
+    pub(crate) rooms: Vec<Arc<str>>,
 }
 
 /// The action to run after the barrier.

@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
-use tidings_common::claims::Claims;
+use tidings_common::{claims::Claims, clock::now_ms};
 use tidings_protocol::frame::Frame;
 
-use super::{HeldOutput, LossNotice, Socket, SocketTable};
+use super::{HeldOutput, Socket, SocketTable};
 use crate::{
     event::RoomClass,
     handler::{ApplicationHandler, BoxFuture, Effect},
     room_index::UserInRoom,
-    shard::keys::{SocketIndex, SocketKey},
+    shard::{
+        keys::{SocketIndex, SocketKey},
+        rooms::LossNotice,
+    },
 };
 
 impl Socket {
@@ -20,6 +23,27 @@ impl Socket {
             self.recovery_state
                 .get_or_insert_default()
                 .join_room(&self.id, None);
+        }
+    }
+
+    pub(crate) fn on_room_left(&mut self, room: &str) {
+        let is_removal = self.removal_buffer.is_some();
+        match self
+            .recovery_state
+            .as_deref()
+            .filter(|it| it.has_recovery_record())
+        {
+            Some(recovery) => self.join_log.record_leave(
+                room,
+                now_ms(),
+                recovery
+                    .received_range(room)
+                    .filter(|_| is_removal || !recovery.received_multi_room_emits.is_empty()),
+            ),
+            None => self.join_log.forget_join(room),
+        }
+        if let Some(recovery) = &mut self.recovery_state {
+            recovery.forget_room(room);
         }
     }
 

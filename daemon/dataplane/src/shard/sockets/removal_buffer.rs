@@ -41,12 +41,6 @@ struct UncommittedRemoval {
     removed_ms: Option<u64>,
 }
 
-/// The packet that tells a client of lost rooms.
-pub(crate) struct LossNotice {
-    pub(crate) frames: Vec<Frame>,
-    pub(crate) rooms: Vec<Arc<str>>,
-}
-
 /// An entry of a `RemovalBuffer`.
 pub(crate) enum HeldOutput {
     /// An emit, with the room names and the offset that it had on arrival.

@@ -231,6 +231,7 @@ mod tests {
             "b",
             1,
             DeliveryMode::Recoverable {
+                is_skipped: false,
                 offset,
                 multi_room_emit_id: None
             }

@@ -158,6 +158,15 @@ impl Socket {
         self.recovery_record().is_some()
     }
 
+    /// Returns whether the socket has recovered, or is trying to.
+    pub(crate) fn is_returning(&self) -> bool {
+        self.is_recovered
+            || self
+                .recovery_state
+                .as_ref()
+                .is_some_and(|it| it.is_reading_missed_events())
+    }
+
     /// Returns whether the socket is approved but its CONNECT is not answered yet.
     pub(crate) fn awaits_connect_reply(&self) -> bool {
         self.pre_connect_buffer.is_some() && self.connect_phase.is_admitted()

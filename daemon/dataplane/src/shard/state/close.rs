@@ -106,6 +106,7 @@ impl ShardState {
                     .on_socket_left(&room_user);
             }
         }
+        self.write_last_skips(self.sockets.key_of(index), reason);
         for (namespace, room) in self.rooms.leave_all(index) {
             self.on_room_emptied(namespace, &room);
         }

@@ -31,8 +31,10 @@ use crate::{
     handler::{AdmittedClient, ConnectError, ConnectRequest},
     ids,
     login::{JoinLog, Login},
-    recovery::socket_state::{
-        CatchUpState, OwnedRecoveryRecord, RecoveryStartMode, RecoveryState, ReturningClient,
+    recovery::{
+        returning::ReturningClient,
+        skips::SkipLog,
+        socket_state::{CatchUpState, OwnedRecoveryRecord, RecoveryStartMode, RecoveryState},
     },
     shard::{
         keys::{ConnectionKey, SocketKey},
@@ -421,9 +423,10 @@ impl ShardState {
             Box::new(CatchUpState {
                 queued_number: log.last_number(),
                 log,
-                last_request_done: None,
+                ..CatchUpState::default()
             })
         });
+        recovery.skips = SkipLog::restore(&returning.saved_cursor);
         // Block writes from now on: a record written before the missed events are read would reset
         // the rooms' start positions.
         recovery.begin_reading_missed_events(returning.is_record_outdated);

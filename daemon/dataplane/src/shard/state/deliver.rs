@@ -3,6 +3,7 @@
 
 mod batch;
 mod conflated;
+mod cursor;
 mod recipient;
 
 use std::{slice, sync::Arc, time::Instant};
@@ -11,33 +12,14 @@ use tidings_protocol::frame::Frame;
 
 use super::ShardState;
 use crate::{
-    cursor::slot::LogOffset,
     event::{AckReport, DeliveryMode, EncodedEmit},
-    recovery::socket_state::RecoveryState,
     shard::{
         keys::SocketIndex,
         sockets::{BufferedItem, HeldOutput},
     },
     transport::outbox::DropPolicy,
 };
-
-/// The effect of a recoverable event on its recipient's cursor.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum CursorUpdate {
-    Advance,
-    /// The event is one of a lost room's last, and overtakes others of its slot.
-    Keep,
-}
-
-impl CursorUpdate {
-    /// Updates the cursor. Returns `false` if a replay has already covered the event.
-    fn apply(self, recovery: &mut RecoveryState, room: &str, offset: LogOffset) -> bool {
-        match self {
-            Self::Advance => recovery.try_advance_cursor(room, offset),
-            Self::Keep => !recovery.was_replayed(room, offset.position),
-        }
-    }
-}
+pub(super) use cursor::CursorUpdate;
 
 impl ShardState {
     /// Delivers an emit to its recipients on this shard.
@@ -57,6 +39,10 @@ impl ShardState {
                 let sent = self.deliver_with_ack_request(emit);
                 let _ = call.report_tx.send(AckReport::SentToSockets(sent));
             }
+            DeliveryMode::Recoverable {
+                multi_room_emit_id: Some(_),
+                ..
+            } => self.deliver_copy(emit),
             DeliveryMode::Live
             | DeliveryMode::Volatile
             | DeliveryMode::BestEffort
@@ -68,10 +54,29 @@ impl ShardState {
 
     fn deliver_to_recipients(&mut self, emit: &Arc<EncodedEmit>) {
         let targets = self.select_and_report_recipients(slice::from_ref(emit));
+        let excluded = self.delivery.take_excluded_members();
         for index in &targets {
             self.deliver_to_socket(*index, emit);
         }
         self.delivery.recycle_recipient_list(targets);
+        self.skip_excluded_members(emit, excluded);
+    }
+
+    /// Delivers one room's copy of an emit. Sockets that skip it for an earlier copy are not reported.
+    fn deliver_copy(&mut self, emit: &Arc<EncodedEmit>) {
+        let mut targets = self.select_recipients(emit);
+        let excluded = self.delivery.take_excluded_members();
+        targets.retain(|index| {
+            let before = self.counters.delivery_count;
+            self.deliver_to_socket(*index, emit);
+            self.counters.delivery_count > before
+                || self.sockets.get_by_index(*index).is_some_and(|it| {
+                    it.pre_connect_buffer.is_some() || it.snapshot_buffer.is_some()
+                })
+        });
+        self.report_recipients(&targets, slice::from_ref(emit));
+        self.delivery.recycle_recipient_list(targets);
+        self.skip_excluded_members(emit, excluded);
     }
 
     /// Delivers an emit that requests acknowledgements, and returns the recipients' ids.
@@ -93,20 +98,29 @@ impl ShardState {
 
     /// Returns the recipients that `emits` share, and reports the delivery to the Admin UI.
     fn select_and_report_recipients(&mut self, emits: &[Arc<EncodedEmit>]) -> Vec<SocketIndex> {
-        let targets = self
-            .delivery
-            .select_recipients(&emits[0], &self.rooms, &self.sockets);
+        let targets = self.select_recipients(&emits[0]);
+        self.report_recipients(&targets, emits);
+        targets
+    }
+
+    fn report_recipients(&mut self, targets: &[SocketIndex], emits: &[Arc<EncodedEmit>]) {
         self.admin_reporter.report_sent_emits(
-            &targets,
+            targets,
             emits,
             &self.sockets,
             &self.data_plane.room_index,
         );
+    }
+
+    fn select_recipients(&mut self, emit: &EncodedEmit) -> Vec<SocketIndex> {
+        let targets = self
+            .delivery
+            .select_recipients(emit, &self.rooms, &self.sockets);
         if self.metrics.are_most_clients_lagging(&self.counters)
             && self.sockets.are_most_lagging(&targets, &self.connections)
         {
             // Slow down further emits to these rooms.
-            self.metrics.lagging_rooms.insert_rooms_of(&emits[0]);
+            self.metrics.lagging_rooms.insert_rooms_of(emit);
         }
         targets
     }
@@ -140,27 +154,11 @@ impl ShardState {
         emit: &Arc<EncodedEmit>,
         cursor_update: CursorUpdate,
     ) {
-        let socket = &mut self.sockets[index];
-        let connection = socket.connection_key;
-        if let DeliveryMode::Recoverable {
-            offset,
-            multi_room_emit_id: Some(id),
-        } = &emit.delivery_mode
-            && !socket.wants_room_names
-            && let Some(recovery) = &mut socket.recovery_state
-        {
-            let room = &emit.rooms[0];
-            if !self.recovery_tracker.mark_multi_room_emit_received(
-                recovery,
-                id,
-                room,
-                offset.position,
-            ) {
-                // The socket already got this emit through another room.
-                cursor_update.apply(recovery, room, *offset);
-                return;
-            }
+        if !self.pass_entry(index, emit, cursor_update) {
+            return;
         }
+        let socket = &self.sockets[index];
+        let connection = socket.connection_key;
         let policy = drop_policy(&emit.delivery_mode);
         if let DeliveryMode::AckRequested(call) = &emit.delivery_mode
             && !socket.is_sse
@@ -184,18 +182,12 @@ impl ShardState {
                 extra.add_mark("seq", offset.position.seq);
             }
         }
-        let mut offset = None;
-        if let DeliveryMode::Recoverable { offset: logged, .. } = &emit.delivery_mode
-            && let Some(recovery) = &mut socket.recovery_state
-        {
-            // A log entry always has exactly one room.
-            if !cursor_update.apply(recovery, &emit.rooms[0], *logged) {
-                return;
-            }
-            if recovery.has_recovery_record() {
-                offset = Some((recovery.cursor(), recovery.catch_up_progress()));
-            }
-        }
+        let is_logged = matches!(emit.delivery_mode, DeliveryMode::Recoverable { .. });
+        let recovery = socket
+            .recovery_state
+            .as_deref()
+            .filter(|it| is_logged && it.has_recovery_record());
+        let offset = recovery.map(|it| (it.cursor(), it.catch_up_progress()));
         if let Some(buffer) = &mut socket.removal_buffer
             && let Some(version) = buffer.version_awaited_by(emit)
         {

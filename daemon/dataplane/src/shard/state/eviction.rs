@@ -18,7 +18,7 @@ use super::ShardState;
 use crate::{
     event::{BROADCAST_ROOM, RoomClass},
     login::{LossReason, RequestTicket},
-    shard::{admin::tail, keys::SocketKey, sockets::LossNotice, target::SocketSelector},
+    shard::{admin::tail, keys::SocketKey, rooms::LossNotice, target::SocketSelector},
 };
 
 impl ShardState {

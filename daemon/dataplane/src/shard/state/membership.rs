@@ -110,10 +110,7 @@ impl ShardState {
             LeaveOutcome::Removed => {}
             LeaveOutcome::RemovedLastMember => self.on_room_emptied(namespace, room),
         }
-        self.sockets[index].join_log.record_leave(room);
-        if let Some(recovery) = &mut self.sockets[index].recovery_state {
-            recovery.forget_replays(room);
-        }
+        self.sockets[index].on_room_left(room);
         if let Some((room_user, _)) =
             self.sockets
                 .presence_entry(index, &Arc::from(room), &*self.data_plane.client_handler)

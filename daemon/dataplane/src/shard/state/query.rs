@@ -56,7 +56,12 @@ impl ShardState {
     ) -> (usize, Vec<oneshot::Receiver<()>>) {
         let mut found = self.find_action_targets(&command.target);
         if command.source != ActionSource::Backend {
-            found.retain(|key| self.sockets[key.index].connect_phase.is_admitted());
+            // A returning socket has its rooms already, and has been checked against the stored commands.
+            let changes_rooms = !command.action.rooms().is_empty();
+            found.retain(|key| {
+                let socket = &self.sockets[key.index];
+                socket.connect_phase.is_admitted() || changes_rooms && socket.is_returning()
+            });
         }
         if let SocketAction::Leave(rooms) = &command.action {
             self.cancel_pending_joins(&command.target, rooms);

@@ -7,6 +7,7 @@ mod failure;
 
 use std::{borrow::Cow, sync::Arc};
 
+use tidings_common::clock::now_ms;
 use tidings_history::PendingSubscription;
 use tidings_protocol::reason::Reason;
 
@@ -16,9 +17,10 @@ use crate::{
     handler::AdmittedClient,
     recovery::{
         record::SavedSocket,
+        returning::ReturningClient,
         socket_state::{
             MissedEventsOutcome, MissedEventsReplay, RecordWriteOutcome, RecoveryRecordKey,
-            RecoveryStartMode, ReturningClient, RoomLogSubscription,
+            RecoveryStartMode, RoomLogSubscription,
         },
     },
     shard::{command::Command, keys::SocketKey},
@@ -29,21 +31,52 @@ impl ShardState {
     /// Starts a socket's pending feeds and writes its record, if it has one. If a write is in
     /// flight, schedules another.
     pub(super) fn write_recovery_record(&mut self, key: SocketKey) {
+        if !self.try_write_recovery_record(key) {
+            self.close_connection(self.sockets[key.index].connection_key, Reason::Unavailable);
+        }
+    }
+
+    /// Writes the skips of an existing socket whose connection is ending, unless a write is in flight.
+    pub(super) fn write_last_skips(&mut self, key: SocketKey, reason: Reason) {
+        let socket = &self.sockets[key.index];
+        let has_skips = socket
+            .recovery_state
+            .as_ref()
+            .is_some_and(|it| it.skips.has_unsaved());
+        if has_skips
+            && reason.is_recoverable()
+            && reason != Reason::Replaced
+            && socket.removal_buffer.is_none()
+        {
+            self.try_write_recovery_record(key);
+        }
+    }
+
+    /// Returns `false` if the control plane cannot take the write.
+    fn try_write_recovery_record(&mut self, key: SocketKey) -> bool {
         let plane = self.data_plane.clone();
         let Some(socket) = self.sockets.get_mut(key) else {
-            return;
+            return true;
         };
         let (connection, name) = (socket.connection_key, socket.namespace_name.clone());
         let is_connecting = socket.pre_connect_buffer.is_some();
         let user = socket.logged_in_user().unwrap_or_default().to_owned();
         let Some(recovery) = &mut socket.recovery_state else {
-            return;
+            return true;
         };
         if recovery.has_nothing_to_commit() || !recovery.try_begin_record_write() {
-            return;
+            return true;
         }
-        let pending_rooms = recovery.take_rooms_awaiting_subscription();
+        let cursor = recovery.save_cursor();
         let draft = recovery.recovery_record.as_ref().map(|_| {
+            let mut join_log = Cow::Borrowed(&socket.join_log);
+            for room in recovery.rooms_being_left() {
+                join_log.to_mut().record_leave(
+                    room,
+                    now_ms(),
+                    recovery.received_range_until_commit(room),
+                );
+            }
             let rooms = self
                 .rooms
                 .rooms_of_socket(key.index)
@@ -55,7 +88,8 @@ impl ShardState {
                 session_id: socket.session.as_deref().unwrap_or_default().into(),
                 namespace: Cow::Borrowed(&name),
                 rooms: rooms.map(|room| Cow::Borrowed(&**room)).collect(),
-                join_log: Cow::Borrowed(&socket.join_log),
+                join_log,
+                cursor,
                 catch_ups: recovery.catch_ups.as_ref().map(|it| Cow::Borrowed(&it.log)),
             }
         });
@@ -66,7 +100,11 @@ impl ShardState {
                 joining.unwrap_or_else(|| plane.recovery_service.subscribe_to_room(&name, &room));
             (String::from(&*room), joining)
         };
-        let pending_rooms = pending_rooms.into_iter().map(listen).collect();
+        let pending_rooms = recovery
+            .take_rooms_awaiting_subscription()
+            .into_iter()
+            .map(listen)
+            .collect();
         let backoff = recovery.record_write_backoff();
         // Before the CONNECT reply the client was promised nothing, so the job may be dropped.
         // `tear_down_socket` then releases the old record for a later recovery.
@@ -81,14 +119,11 @@ impl ShardState {
             let _ = plane.shards[shard].mailbox.send(command).await;
         };
         if let Some(delay) = backoff {
-            return self.job_backlog.submit_after(delay, Box::pin(job));
+            self.job_backlog.submit_after(delay, Box::pin(job));
+            return true;
         }
-        if !self
-            .job_backlog
+        self.job_backlog
             .submit(Box::pin(job), only_for, &self.connections)
-        {
-            self.close_connection(connection, Reason::Unavailable);
-        }
     }
 
     /// Handles the result of writing a socket's recovery record.
@@ -116,6 +151,8 @@ impl ShardState {
             return;
         };
         let (needs_rewrite, left) = recovery.end_record_write();
+        let needs_rewrite =
+            needs_rewrite || left.iter().any(|room| recovery.has_outdated_range(room));
         match outcome {
             RecordWriteOutcome::Committed {
                 mut room_subscriptions,
@@ -159,9 +196,6 @@ impl ShardState {
             return;
         }
         for room in left {
-            if let Some(recovery) = self.sockets.recovery_state_mut(key) {
-                recovery.room_subscriptions.remove(&room);
-            }
             self.leave_room(key.index, &room);
         }
         self.continue_after_record_write(key, needs_rewrite);
@@ -229,7 +263,12 @@ impl ShardStateCell {
         let work = async move {
             plane
                 .recovery_service
-                .read_missed_events(returning, &plane.memory_budget)
+                .read_missed_events(
+                    returning,
+                    &*plane.client_handler,
+                    &plane.memory_budget,
+                    plane.peers.cluster().is_some(),
+                )
                 .await
         };
         let read = self.run_on_control_plane(connection, work).await?;

@@ -192,6 +192,12 @@ fn yes() -> bool {
 /// A server's emit to rooms.
 #[derive(Debug, Deserialize, PartialEq)]
 pub(in crate::ingress::link) struct EmitMessage {
+    /// Asks for `stored`, and lets the history recognize a resend.
+    #[serde(default)]
+    pub(in crate::ingress::link) id: Option<String>,
+    /// Whether a node may have had the emit, so that only its recoverable rooms get it.
+    #[serde(default, rename = "resent")]
+    pub(in crate::ingress::link) is_resent: bool,
     pub(in crate::ingress::link) nsp: String,
     /// Target rooms; empty for the whole namespace.
     #[serde(default, deserialize_with = "names_of")]

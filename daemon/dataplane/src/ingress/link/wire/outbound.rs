@@ -173,6 +173,9 @@ impl Serialize for OutboundMessage<'_> {
                 serialize_room_action(to, *request_id, action)
             }
             MessageToServer::Synced(request_id) => message!(to, "synced", "q" => request_id),
+            MessageToServer::Stored(id, error) => {
+                message!(to, "stored", "id" => id, "error" => error)
+            }
             MessageToServer::Roster(it) => message!(
                 to, "servers",
                 "linked" => it.linked,

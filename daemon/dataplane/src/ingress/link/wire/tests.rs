@@ -51,6 +51,8 @@ fn decodes_server_requests() {
             volatile: false,
         },
         LinkedServerRequest::Emit(EmitMessage {
+            id: None,
+            is_resent: false,
             nsp: "/".into(),
             rooms: Vec::new(),
             except: Vec::new(),

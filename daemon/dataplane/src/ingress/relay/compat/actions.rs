@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use tidings_storage::Revocation;
+use tidings_storage::{ReplicatedRecord, Revocation};
 
 use crate::{
     event::{EmitOptions, RoomClass},
@@ -13,7 +13,6 @@ use crate::{
         actions::PeerAction,
         barrier::wait_for_delivery,
         linked_servers::{NODE_RECIPIENT_ID, encode_node_message},
-        removals::to_tombstones,
         rpc::{PeerRequest, encode_json, request_peer},
     },
     shard::target::{ActionCommand, ActionSource, SocketAction, SocketSelector},
@@ -55,7 +54,7 @@ pub(in crate::ingress::relay) async fn request_action(
     wait_for_delivery(local, peers).await;
     let ActionCommand { target, source, .. } = &action.command;
     let request = PeerRequest::ApplySocketAction {
-        // The peers have a server's action already, and only store its removals.
+        // The peers have a server's action already, and only store it.
         target: match source {
             ActionSource::Backend => target.clone(),
             ActionSource::Server | ActionSource::Adapter => SocketSelector {
@@ -64,7 +63,10 @@ pub(in crate::ingress::relay) async fn request_action(
             },
         },
         action: action.command.action.clone(),
-        removals: to_tombstones(target, &action.command.action, action.removal),
+        removals: action
+            .to_stored_command()
+            .map(|it| it.to_rows())
+            .unwrap_or_default(),
     };
     let counts = join_all(
         peers
@@ -84,9 +86,10 @@ pub(in crate::ingress::relay) async fn respond_to_action(
     local: &LocalNode,
     target: SocketSelector,
     action: SocketAction,
-    tombstones: Vec<Revocation>,
+    rows: Vec<Revocation>,
 ) -> Option<usize> {
-    let stored = local.recovery_service.store_tombstones(tombstones).await;
+    let records = rows.into_iter().map(ReplicatedRecord::Revocation).collect();
+    let stored = local.recovery_service.store_encoded_commands(records).await;
     let command = ActionCommand {
         target,
         action,

@@ -9,7 +9,7 @@ use tidings_common::clock::now_ms;
 use tidings_storage::{MergeOutcome, ReplicatedRecord};
 
 use super::{Replica, message::SyncError};
-use crate::{ingress::relay::history_deletion::Tombstone, shard::target::NewUserByEndedSession};
+use crate::{recovery::commands::rows::decode_deletion, shard::target::NewUserByEndedSession};
 
 impl Replica {
     /// Applies a peer's push, and forwards it once to the nodes that the peer does not reach.
@@ -60,7 +60,7 @@ impl Replica {
             });
             let logouts: Vec<_> = revocations.collect();
             let deletions = records.iter().filter_map(|record| match record {
-                ReplicatedRecord::Revocation(it) => Tombstone::decode(it),
+                ReplicatedRecord::Revocation(it) => decode_deletion(it),
                 _ => None,
             });
             let deletions: Vec<_> = deletions.collect();

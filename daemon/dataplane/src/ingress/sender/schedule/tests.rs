@@ -22,6 +22,7 @@ fn parse(command: &str) -> Footprint {
         true => footprint.changed_rooms = KeySet::of_names(&words[2..]),
         false => footprint.read_rooms = KeySet::of_names(&words[1..]),
     }
+    footprint.unlogged_rooms = KeySet::of_names((words[0] == "live").then_some(words[1]));
     footprint.stored_under = KeySet::of_names(kind.is_append().then_some(words[1]));
     footprint
 }
@@ -135,4 +136,32 @@ fn slow_confirmation_delays_later_removals_only_once() {
     );
     assert_eq!(start_ready(&mut schedule, now), "1");
     assert_eq!(start_ready(&mut schedule, now + ORDER_TIMEOUT), "3!5!");
+}
+
+#[test]
+fn early_append_passes_only_live_emits_to_other_rooms() {
+    for (program, expected) in [
+        ("log a1, live a2, log a1, live a2, log a3", &[3, 5][..]),
+        ("log a1, live a1, log a1, log a3", &[]),
+        ("log a1, live a2, log a1, leave a a1, log a1", &[3]),
+        ("log a1, live ab, disconnect a, log a1, log b1", &[5]),
+        ("join a b1, log a1, live a2, log a1, log b1", &[4]),
+    ] {
+        let now = Instant::now();
+        let mut schedule = submit(program, now);
+        look_up(&mut schedule);
+        start_ready(&mut schedule, now);
+        assert_eq!(schedule.find_early_appends(), expected, "{program}");
+    }
+}
+
+#[test]
+fn short_burst_is_never_behind() {
+    let now = Instant::now();
+    let delays = [4, 5, 10, 11].map(|pairs| {
+        let mut schedule = submit(&vec!["log a1, live a2"; pairs].join(", "), now);
+        start_ready(&mut schedule, now);
+        schedule.behind_from().map(|at| (at - now).as_millis())
+    });
+    assert_eq!(delays, [None, Some(600), Some(600), Some(250)]);
 }

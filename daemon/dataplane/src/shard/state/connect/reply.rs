@@ -1,7 +1,7 @@
 //! Sends the CONNECT reply, then a recovered client's missed events, then the output buffered
 //! during admission.
 
-use std::sync::Arc;
+use std::{mem::take, sync::Arc};
 
 use tidings_protocol::reason::Reason;
 
@@ -39,36 +39,29 @@ impl ShardState {
     }
 
     /// Sends a recovered client the missed and the buffered events.
-    fn complete_recovery(&mut self, key: SocketKey, replay: MissedEventsReplay) {
-        let MissedEventsReplay {
-            catch_ups,
-            cursor_before_replay,
-            missed_events,
-            cursor_after_replay,
-            received_multi_room_emits,
-            replay_end_by_room,
-            ..
-        } = replay;
+    fn complete_recovery(&mut self, key: SocketKey, mut replay: MissedEventsReplay) {
         let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
+        socket.join_log.forget_oldest_rooms();
         let user = socket.user.clone().unwrap_or_default();
         let connection = socket.connection_key;
         let format = ReplayFormat {
-            cursor: cursor_before_replay,
+            cursor: take(&mut replay.cursor_before_replay),
             ..socket.replay_format()
         };
 
-        for (number, events) in catch_ups {
+        for (number, events) in take(&mut replay.catch_ups) {
             self.send_replay(connection, events, format.for_catch_up(number));
         }
-        self.send_replay(connection, missed_events, format);
+        self.send_replay(connection, take(&mut replay.missed_events), format);
         let Some(recovery) = self.sockets.recovery_state_mut(key) else {
             return;
         };
-        recovery.finish_replay(cursor_after_replay, replay_end_by_room);
         self.recovery_tracker
-            .mark_multi_room_emits_received(recovery, &received_multi_room_emits);
+            .mark_multi_room_emits_received(recovery, &replay.received_multi_room_emits);
+        recovery.finish_replay(replay);
+        self.schedule_write_of_skips(key);
         if self
             .data_plane
             .recovery_service

@@ -1,9 +1,9 @@
-//! Ends the wait for a removal's record: releases the held output, or stores tombstones instead.
+//! Ends the wait for a removal's record: releases the held output, or stores the removal instead.
 
 use tidings_protocol::{frame::Frame, reason::Reason};
 
 use crate::{
-    recovery::unrecorded::UnrecordedRemovals,
+    recovery::{commands::SocketChange, unrecorded::UnrecordedChanges},
     shard::{
         keys::SocketKey,
         sockets::{HeldOutput, Socket},
@@ -91,18 +91,21 @@ impl ShardState {
         let Some(rooms) = rooms.filter(|it| !it.is_empty() && reason.is_recoverable()) else {
             return;
         };
-        let removals = UnrecordedRemovals {
-            namespace: socket.namespace_name.clone(),
+        let removals = UnrecordedChanges {
+            namespace: Some(socket.namespace_name.to_string()),
             socket_id: socket.id.clone(),
-            rooms,
-            is_replaced: reason == Reason::Replaced,
+            changes: rooms
+                .into_iter()
+                .map(|(room, at_ms)| (SocketChange::Leave(vec![room.to_string()]), at_ms))
+                .collect(),
+            may_be_replaced: reason == Reason::Replaced,
         };
         let plane = self.data_plane.clone();
         let job = async move {
-            plane
+            let _ = plane
                 .recovery_service
-                .store_unrecorded_removals(removals)
-                .await
+                .store_unrecorded_changes(removals)
+                .await;
         };
         self.job_backlog
             .submit(Box::pin(job), None, &self.connections);

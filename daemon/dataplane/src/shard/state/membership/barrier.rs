@@ -6,8 +6,7 @@ use std::time::Instant;
 use crate::{
     shard::{
         keys::SocketKey,
-        rooms::{BarrierAction, BarrierPollResult},
-        sockets::LossNotice,
+        rooms::{BarrierAction, BarrierPollResult, LossNotice},
         state::ShardState,
     },
     transport::outbox::DropPolicy,

@@ -41,6 +41,8 @@ struct CatchUpQuery {
     /// The socket's rooms, including the one named by its id.
     rooms: HashSet<Arc<str>>,
     log: CatchUpLog,
+    /// Hashes of the multi-room emits in the catch-ups of the other rooms.
+    copy_hashes: HashSet<u64>,
     wants_room_names: bool,
 }
 
@@ -54,11 +56,17 @@ impl CatchUpQuery {
         let recovery = socket.recovery_state.as_ref()?;
         let feeds = &recovery.room_subscriptions;
         let with_start = |it: CatchUp| Some((feeds.get(&*it.room)?.start_position, it));
+        let state = recovery.catch_ups.as_ref()?;
+        let others = state
+            .copies_by_room
+            .iter()
+            .filter(|(room, _)| catch_ups.iter().all(|it| it.room != **room));
         Some(Self {
+            copy_hashes: others.flat_map(|(_, hashes)| hashes).copied().collect(),
             namespace: socket.namespace_name.clone(),
             starts: catch_ups.into_iter().filter_map(with_start).collect(),
             rooms: rooms.chain([&socket.id]).cloned().collect(),
-            log: recovery.catch_ups.as_ref()?.log.clone(),
+            log: state.log.clone(),
             wants_room_names: socket.wants_room_names,
         })
     }
@@ -69,6 +77,7 @@ impl CatchUpQuery {
         let mut reader = plane
             .recovery_service
             .replay_reader(&self.namespace, &plane.memory_budget);
+        reader.copy_hashes = self.copy_hashes;
         let mut reads = Vec::new();
         for (start, mut catch_up) in self.starts {
             // A client repeats its subscription after each connect, which must not read the history again.
@@ -253,7 +262,16 @@ impl ShardState {
         let known = catch_up
             .after_position()
             .filter(|it| found.is_complete && it.seq > start.seq);
-        recovery.finish_catch_up(catch_up.number, &catch_up.room, known.unwrap_or(start));
+        recovery.finish_catch_up(
+            catch_up.number,
+            &catch_up.room,
+            known.unwrap_or(start),
+            !found.events.is_empty(),
+        );
+        if !socket.wants_room_names {
+            self.recovery_tracker
+                .mark_catch_up_received(recovery, &catch_up.room, &found.events);
+        }
         self.send_replay(connection, found.events, format);
         if !found.is_complete || known.is_some() {
             self.write_recovery_record(key);

@@ -1,0 +1,34 @@
+//! The log entries of an emit while a peer lacks `Capability::CopyIds`.
+//!
+//! Such a peer gives an emit to a few rooms one id per room, and each entry skips the members of the
+//! earlier rooms. As a slot's owner, it would not recognize the copy that retries such an entry.
+
+use super::PlannedEmit;
+use crate::{
+    event::exclude_served_room,
+    peers::{Peers, capabilities::Capability},
+    recovery::service::EntryDraft,
+};
+
+/// Number of rooms above which those peers use copies too.
+const MAX_ROOMS: usize = 16;
+
+/// Returns the entries in that form, if the emit may have been tried at such a peer, or may be later.
+pub(super) fn entries_for_older_peers(
+    peers: &Peers,
+    PlannedEmit { emit, plan, id, .. }: &PlannedEmit,
+    prefix: &str,
+) -> Option<Vec<EntryDraft>> {
+    let is_needed = (2..=MAX_ROOMS).contains(&plan.logged_rooms.len())
+        && !plan.has_disputed_room
+        && emit.request.idempotency_key.is_some()
+        && emit.options.server_id.is_none()
+        && !peers.table().peers_lacking(Capability::CopyIds).is_empty();
+    let mut served = Vec::new();
+    let entries = plan.logged_rooms.iter().map(|room| {
+        let entry = EntryDraft::new(emit, format!("{prefix}{id} {room}"), &served);
+        exclude_served_room(&mut served, &**room);
+        entry
+    });
+    is_needed.then(|| entries.collect())
+}

@@ -1,0 +1,68 @@
+//! PURE: the commands that every node stores, because clients that are offline must learn of them.
+//!
+//! A client's record may be in any slot and may seem to be in use, so commands do not change records.
+//! They are applied when the client returns.
+
+pub(super) mod missed;
+pub(crate) mod rows;
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tidings_history::slots::Deletion;
+
+/// A command that outlasts its execution.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum StoredCommand {
+    Sockets(SocketCommand),
+    DeleteHistory(HistoryDeletion),
+}
+
+/// A join, leave or disconnect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SocketCommand {
+    pub(crate) subjects: Vec<Subject>,
+    /// `None` for all namespaces.
+    pub(crate) namespace: Option<String>,
+    /// Rooms whose members are exempt.
+    pub(crate) except: Vec<String>,
+    pub(crate) change: SocketChange,
+    pub(crate) period: CommandPeriod,
+}
+
+/// Some of the sockets that a command selects.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Subject {
+    User(String),
+    /// The members of a room, or the socket with this id.
+    Member(String),
+}
+
+/// What a command does to its sockets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum SocketChange {
+    Join(Vec<String>),
+    Leave(Vec<String>),
+    Disconnect,
+}
+
+/// When a command was given, and until when it is kept, in Unix milliseconds. Equal on all nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CommandPeriod {
+    /// A removal that was repeated keeps only its latest time.
+    #[serde(rename = "removed_ms")]
+    pub(crate) issued_ms: u64,
+    pub(crate) expires_ms: u64,
+}
+
+/// The deletion of a room's events and last values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct HistoryDeletion {
+    pub(crate) namespace: String,
+    pub(crate) room: Arc<str>,
+    pub(crate) events: Deletion,
+    /// The cluster's time before which last values are deleted.
+    pub(crate) value_version: u64,
+}

@@ -1,0 +1,128 @@
+// What a recovery makes of emits that skipped the client, and of commands that it missed. tests/ordering has the
+// random cases. These need a full history, a connection that dies unnoticed, or large commands.
+import assert from "node:assert/strict";
+import { Emitter } from "@socket.io/redis-emitter";
+import Redis from "ioredis";
+import { check, runChecks, until } from "../lib/check.mjs";
+import { serveJson } from "../lib/json-server.mjs";
+import { startNode } from "../lib/node.mjs";
+import { CHAT, Member, range } from "./member.mjs";
+
+const BOTH = ["chat:item", "chat:all"];
+const note = (node, rooms, data, except) => node.api("POST", "/emit", { rooms, event: "note", data, except });
+const change = (node, verb, room) => node.api("POST", `/rooms/${room}/${verb}`, { users: ["ann"] });
+const failures = (node, reason) => node.metric(`recoveries_total{outcome="failed",reason="${reason}"}`);
+
+for (const ending of ["its connection ends", "the node is killed"]) {
+  check(`a client that was only excluded recovers after ${ending}`, async (defer) => {
+    const node = await startNode(defer, `${CHAT}\nmax_entries = 3`, { hasFixedPorts: true });
+    const ann = await Member.start(defer, node, "ann");
+    await note(node, ["chat:ann"], "first");
+    const strokes = Array(20).fill({ room: "chat:ann", event: "note", except: ann.socket.id });
+    const { offset } = (await node.api("POST", "/emit/batch", strokes)).results.at(-1);
+    await ann.notes();
+    if (ending === "its connection ends") await ann.drop();
+    // The user's record is in the same log. A read of the trimmed room would itself append to it.
+    await until("the record is written", async () => (await node.api("GET", "/rooms/empty:ann/history")).upTo !== offset);
+    if (ending === "the node is killed") await node.restart("SIGKILL");
+    assert.equal(await ann.connect(), true);
+    assert.deepEqual(await ann.notes(), ["first"]);
+  });
+}
+
+check("a full history that has evicted both copies repeats nothing", async (defer) => {
+  const node = await startNode(defer, `recovery.memory = "1MiB"\n${CHAT}`);
+  const ann = await Member.start(defer, node, "item", "all");
+  await note(node, BOTH, 1);
+  let count = 0;
+  await until("the copies are evicted", async () => {
+    await node.api("POST", "/emit/batch", range(100).map(() => ({ room: `chat:${count++}`, event: "ballast", data: "x".repeat(2000) })));
+    return (await node.api("GET", "/rooms/chat:all/history")).trimmed;
+  });
+  await ann.drop();
+  await note(node, BOTH, 2);
+  assert.equal(await ann.connect(), true);
+  assert.deepEqual(await ann.notes(), [1, 2]);
+});
+
+check("a room that was left on a dead connection counts only for what had arrived", async (defer) => {
+  const node = await startNode(defer, CHAT);
+  const ann = await Member.start(defer, node, "item", "all");
+  await note(node, BOTH, 1);
+  await ann.notes();
+  ann.tap.hold();
+  await note(node, BOTH, 2);
+  await change(node, "leave", "chat:item");
+  await note(node, BOTH, 3);
+  for (const attempt of [1, 2]) assert.equal(await ann.connect(), true, `attempt ${attempt}`);
+  assert.deepEqual(await ann.notes(), [1, 2, 3]);
+});
+
+check("a rejoin hides no event that was lost with a dead connection", async (defer) => {
+  const node = await startNode(defer, CHAT);
+  const ann = await Member.start(defer, node, "item");
+  ann.tap.hold();
+  await note(node, ["chat:item"], 1);
+  for (const verb of ["leave", "join"]) await change(node, verb, "chat:item");
+  assert.equal(await ann.connect(), false);
+});
+
+check("`except` applies to the members at the time of the emit", async (defer) => {
+  const node = await startNode(defer, CHAT);
+  const ann = await Member.start(defer, node, "game");
+  const nextMillisecond = (now = Date.now()) => until("the clock moves", () => Date.now() > now + 5);
+  ann.tap.hold();
+  for (const [data, verb] of [[1, "join"], ["secret", "leave"], [2, "join"]]) {
+    await note(node, ["chat:game"], data, "guessers").then(() => nextMillisecond());
+    await change(node, verb, "guessers").then(() => nextMillisecond());
+  }
+  assert.equal(await ann.connect(), true);
+  assert.deepEqual(await ann.notes(), [1, 2]);
+
+  await ann.drop();
+  await note(node, ["chat:game"], "secret", "guessers");
+  await change(node, "leave", "guessers");
+  assert.equal(await ann.connect(), false);
+  assert.equal(await failures(node, "uncertain_rooms"), 1);
+});
+
+check("two requests for earlier events return an emit to both rooms once", async (defer) => {
+  const node = await startNode(defer, CHAT);
+  await note(node, BOTH, 1);
+  await note(node, ["chat:item"], 2);
+  const ann = await Member.start(defer, node);
+  for (const id of ["all", "item"]) await ann.request("subscribe", id, { all: true });
+  assert.deepEqual(await ann.notes(), [1, 2]);
+});
+
+check("large commands reach exactly their offline clients, also after a crash", async (defer) => {
+  const node = await startNode(defer, CHAT, { hasFixedPorts: true });
+  const rooms = (name) => range(300).map((nth) => `chat:${name}${nth}`);
+  const members = await Promise.all([["a7", "b9"], ["a7", "b9", "x299"], ["b9"], ["c1"]].map((ids) => Member.start(defer, node, ...ids)));
+  for (const member of members) await member.drop();
+  const [redis, replies] = [new Redis(node.emitterUrl, { enableReadyCheck: false }), []];
+  const emitter = new Emitter({ publish: (...args) => replies.push(redis.publish(...args)) });
+  emitter.in(rooms("a")).except(rooms("x")).socketsLeave(rooms("b"));
+  emitter.in(rooms("c")).socketsJoin(rooms("d"));
+  await Promise.all(replies).finally(() => redis.disconnect());
+  await node.restart("SIGKILL");
+  await note(node, ["chat:b9"], 1);
+  const outcomes = await Promise.all(members.map(async (it) => [await it.connect(), ...(await it.notes())]));
+  assert.deepEqual(outcomes, [[true], [true, 1], [true, 1], [false]]);
+  assert.equal(await failures(node, "missed_join"), 1);
+});
+
+check("a hook's join that finds its client gone fails the recovery", async (defer) => {
+  const url = await serveJson(defer, async (_, body) => {
+    await ann.drop();
+    const actions = [{ join: "chat:game" }, { emit: { room: "chat:game", event: "note" } }];
+    return [200, { results: JSON.parse(body).events.map(({ id }) => ({ id, do: actions })) }];
+  });
+  const node = await startNode(defer, `${CHAT}\n[[hooks]]\nurl = "${url}"\nevents = ["play"]\nsecret = "secret-of-the-overlap-test"`);
+  const ann = await Member.start(defer, node);
+  ann.socket.emit("play");
+  await until("the response is applied", async () => (await node.api("GET", "/rooms/chat:game/history")).events.length === 1);
+  assert.equal(await ann.connect(), false);
+});
+
+await runChecks();

@@ -1,0 +1,51 @@
+// Retries and removals in a cluster that is upgraded from TIDINGS_PREVIOUS, a build of 0c7944ec.
+import assert from "node:assert/strict";
+import { Emitter } from "@socket.io/redis-emitter";
+import Redis from "ioredis";
+import { check, runChecks, until } from "../lib/check.mjs";
+import { formCluster, Node } from "../lib/node.mjs";
+import { CHAT, Member, range } from "./member.mjs";
+
+const SETTLE_MS = 20_000;
+
+/** Starts one new node and two old ones. */
+function startMixedCluster(defer) {
+  const nodes = range(3).map(() => new Node(defer, `drain.spread = "100ms"\n${CHAT}`, { hasFixedPorts: true }));
+  for (const node of nodes.slice(1)) node.program = process.env.TIDINGS_PREVIOUS;
+  return formCluster(nodes);
+}
+
+check("an emit to two rooms is stored once, wherever it is retried", async (defer) => {
+  const nodes = await startMixedCluster(defer);
+  const ann = await Member.start(defer, nodes[0], "all", ...range(12));
+  await ann.drop();
+  const emitAll = async (nodeOf) => {
+    for (const data of range(12)) {
+      const body = { rooms: [`chat:${data}`, "chat:all"], event: "note", data, id: `id-${data}` };
+      await until("the emit is accepted", async () => (await nodeOf(data).request("POST", "/api/v1/emit", body)).ok, SETTLE_MS);
+    }
+  };
+  for (const shift of [0, 1]) await emitAll((data) => nodes[(data + shift) % 2]);
+  for (const node of nodes.slice(1)) await Object.assign(node, { program: undefined }).restart();
+  await emitAll(() => nodes[2]);
+  assert.equal(await ann.connect(), true);
+  assert.deepEqual((await ann.notes()).toSorted((a, b) => a - b), range(12));
+});
+
+check("removals of any size hold at an old node that was down", async (defer) => {
+  const [node, old] = await startMixedCluster(defer);
+  const members = await Promise.all([["small"], ["a1", "b1"]].map((ids) => Member.start(defer, old, ...ids)));
+  await old.stop();
+  const [redis, replies] = [new Redis(node.emitterUrl, { enableReadyCheck: false }), []];
+  const emitter = new Emitter({ publish: (...args) => replies.push(redis.publish(...args)) });
+  const rooms = (name) => range(20).map((nth) => `chat:${name}${nth}`);
+  emitter.socketsLeave("chat:small");
+  emitter.in(rooms("a")).socketsLeave(rooms("b"));
+  emitter.to(["chat:small", "chat:b1"]).emit("note", "secret");
+  await Promise.all(replies).finally(() => redis.disconnect());
+  await (await old.start()).waitUntilReady();
+  const outcomes = await Promise.all(members.map(async (it) => [await it.connect(), ...(await it.notes())]));
+  assert.deepEqual(outcomes, [[true], [false]]);
+});
+
+await runChecks();
