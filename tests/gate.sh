@@ -74,7 +74,7 @@ run_clients() {
     step 'clients and services' without_namespaces "${behaviour_tests[@]}" --test-threads "$threads" \
         "${others[@]/#/--skip=}"
     step 'heavy tests' without_namespaces "${behaviour_tests[@]}" --test-threads 1 "${heavy_filters[@]}"
-    step 'ordering test' ordering --seeds 1-4 --programs 1-50 --jobs 2
+    step 'ordering test' ordering --seeds 1-5 --programs 1-50 --jobs 2
 }
 
 run_faults() {

@@ -55,6 +55,8 @@ run_long_part() {
             local program=$root/.tools/tidings-$commit
             step "build of $commit" earlier_program "$commit" "$program"
             TIDINGS_PREVIOUS=$program step "upgrade from $commit" cluster_soak "${upgrade_filters[@]}"
+            [[ $commit != 0c7944ec ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
+                step 'retries and removals during that upgrade' node tests/clients/history/upgrade.mjs
             ;;
         chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
         ordering) step '2,000 programs against the ordering model' ordering --seeds 1-20 --jobs 2 ;;

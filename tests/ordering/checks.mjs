@@ -7,6 +7,8 @@ import { BACKEND_NODE, classOf, keyOf } from "./program.mjs";
 /** How long a live event waits for a recoverable one: "Ordering" in docs/http-api.md. */
 const STORE_WAIT_MS = 1000;
 const PEER_WAIT_MS = 50;
+/** How long a sender is behind before its appends pass its live events: "When events change places" in docs/guarantees.md. */
+const EARLY_APPEND_MS = 250;
 
 /** Returns what the client must still receive, although no removal sets a deadline for it. */
 export function findOutstanding(client, timeline) {
@@ -22,7 +24,7 @@ export function findOutstanding(client, timeline) {
 export function findViolations(client, timeline, { isClustered }) {
   const checks = [checkDeadline, checkAbsence, checkUniqueness];
   return [
-    ...client.expectations.flatMap((it) => checks.flatMap((check) => check(it, timeline, client) ?? [])),
+    ...client.expectations.flatMap((it) => checks.flatMap((check) => check(it, timeline) ?? [])),
     ...checkOrder(client, timeline, isClustered),
   ];
 }
@@ -43,22 +45,22 @@ function isLate(arrival, removal, timeline) {
   return notice >= 0 && notice < entries.indexOf(arrival);
 }
 
-function checkAbsence(it, timeline, { user }) {
+function checkAbsence(it, timeline) {
   const arrival = arrivalOf(it, timeline);
   if (it.verdict !== "never" || !arrival || arrival.index >= it.until) return;
-  if (it.emit.except === user) return violation("rule 2", it, "reached an excepted user");
+  if (it.isExcluded) return violation("rule 2", it, "reached an excluded client");
   return violation("rule 2", it, it.after ? `arrived after ${describe(it.after)}` : "reached a non-member");
 }
 
 function checkUniqueness(it, timeline) {
   const count = timeline.filter(({ id }) => id === it.emit.id).length;
-  if (count > 1 && classOf(it.emit) !== "conflated") return violation("duplicate", it, "arrived twice");
+  if (count > 1 && !it.mayRepeat) return violation("duplicate", it, "arrived twice");
 }
 
 function* checkOrder({ expectations }, timeline, isClustered) {
   const arrived = expectations
     .map((it) => ({ ...it, arrival: arrivalOf(it, timeline) }))
-    .filter((it) => it.verdict === "must" && it.arrival && classOf(it.emit) !== "conflated");
+    .filter((it) => it.verdict === "must" && it.arrival && !it.isUnordered && classOf(it.emit) !== "conflated");
   for (const [position, second] of arrived.entries()) {
     for (const first of arrived.slice(0, position)) {
       const isInOrder = timeline.indexOf(first.arrival) < timeline.indexOf(second.arrival);
@@ -70,16 +72,17 @@ function* checkOrder({ expectations }, timeline, isClustered) {
   }
 }
 
-function mayOvertake({ emit: first, arrival, isMissed, followsAck }, { emit: second, node }, isClustered) {
+function mayOvertake({ emit: first, arrival, isMissed, followsAck }, { emit: second, node, others, arrival: overtaking }, isClustered) {
   // A room's events wait for its snapshot: "Subscriptions" in docs/hooks.md.
-  if (followsAck && first.room !== second.room) return true;
+  if (followsAck && (first.room !== second.room || first.also)) return true;
   const isRemote = node !== BACKEND_NODE;
-  if (classOf(first) === "live") return classOf(second) === "recoverable" && isRemote;
+  const isBehind = isClustered && first.index === second.index && overtaking.at - second.sentAt >= EARLY_APPEND_MS;
+  if (classOf(first) === "live") return classOf(second) === "recoverable" && (isRemote || isBehind);
   // These ways have no response. The marker that stands in for one has the same timeout.
-  if (["link", "admin"].includes(first.way) && arrival.at - first.sentAt >= STORE_WAIT_MS && classOf(second) === "live") return true;
+  if (["link", "broken", "admin"].includes(first.way) && arrival.at - first.sentAt >= STORE_WAIT_MS && classOf(second) === "live") return true;
   const waitedMs = arrival.at - second.sentAt;
   if (classOf(second) === "live") return waitedMs >= (isRemote ? PEER_WAIT_MS : STORE_WAIT_MS);
-  if (keyOf(first.room) !== keyOf(second.room) && (isClustered || isMissed)) return true;
+  if ([second.room, ...others].some((room) => keyOf(room) !== keyOf(first.room)) && (isClustered || isMissed)) return true;
   return first.index !== second.index && waitedMs >= STORE_WAIT_MS;
 }
 

@@ -1,10 +1,10 @@
 // Runs one program on the nodes and on the model, side by side.
 import assert from "node:assert/strict";
-import { until } from "../clients/lib/check.mjs";
+import { sleep, until } from "../clients/lib/check.mjs";
 import { findOutstanding, findViolations } from "./checks.mjs";
 import { Client } from "./client.mjs";
 import { Model } from "./model.mjs";
-import { channelOf, keyOf } from "./program.mjs";
+import { channelOf, keyOf, ROLE_ROOM } from "./program.mjs";
 import { StreamClient } from "./stream-client.mjs";
 
 const WAIT_TIMEOUT_MS = 15_000;
@@ -68,7 +68,8 @@ export class Execution {
   }
 
   async connect({ node }, client) {
-    const { status, isLoggedOut } = this.model.client(client.name);
+    const expected = this.model.client(client.name);
+    const { status, isLoggedOut } = expected;
     await this.#settle(client);
     if (!client.auth) await client.logIn(this.fleet.backendNode);
     let outcome;
@@ -76,7 +77,9 @@ export class Execution {
     await until("the node answers CONNECT", attempt, WAIT_TIMEOUT_MS, RETRY_INTERVAL_MS);
     assert.equal(outcome === "refused", isLoggedOut, isLoggedOut ? "connected after a logout" : "login refused");
     assert.ok(outcome !== "recovered" || status === "offline", "recovered after a disconnect");
-    assert.ok(outcome !== "new" || status !== "offline" || this.fleet.hasCrashed, "not recovered after an outage");
+    assert.ok(outcome !== "recovered" || expected.missedJoins.size === 0 || this.fleet.isOlder(node), "recovered without a join");
+    const mayFail = this.fleet.hasCrashed || expected.isInDoubt || expected.hasUncertainRole(this.fleet.nodes.length > 1);
+    assert.ok(outcome !== "new" || status !== "offline" || mayFail || !this.#isHeldToRules(expected), "not recovered after an outage");
     return { isRecovered: outcome === "recovered" };
   }
 
@@ -96,6 +99,13 @@ export class Execution {
     await Promise.race([reached, client.subscription]);
   }
 
+  async toggle({ room, delayMs }, client) {
+    await this.#settle(client);
+    const verb = this.model.client(client.name).rooms.has(room) ? "unsubscribe" : "subscribe";
+    void this.fleet.hooks.expectSubscription(client.id);
+    client.subscription = sleep(delayMs).then(() => client.request(`${verb}:${channelOf(room)}`, { id: this.globalName(keyOf(room)) }));
+  }
+
   async await(_, client) {
     const { isCancelled } = this.model.client(client.name).subscription;
     const response = await client.subscription;
@@ -106,7 +116,7 @@ export class Execution {
     const results = await this.ways[way](commands.map((it) => this.#resolve(it)), client);
     for (const [position, { hasFailed }] of (results ?? []).entries()) {
       const { type } = commands[position];
-      assert.ok(!hasFailed || (type === "emit" && this.fleet.hasCrashed), `${type} (${way}) failed`);
+      assert.ok(!hasFailed || (type === "emit" && this.fleet.hasLostNode), `${type} (${way}) failed`);
     }
     return { results };
   }
@@ -115,12 +125,12 @@ export class Execution {
     return this.fleet.burst();
   }
 
-  /** The seed kills the node once for all its programs, after `runUntilCrash`. */
+  /** The seed stops the node once for all its programs, after `runUntilCrash`. */
   crash() {
-    assert.ok(this.fleet.hasCrashed);
+    assert.ok(this.fleet.hasLostNode);
   }
 
-  /** Gives a command global names, and the room `target` that selects its sockets. */
+  /** Gives a command global names, the room `target` that selects its sockets, and all such `targets`. */
   #resolve(command) {
     const { globalName } = this;
     const userRoom = (user) => user && `user:${globalName(user)}`;
@@ -128,7 +138,10 @@ export class Execution {
     const room = globalName(command.room);
     const users = (command.user ? [command.user] : command.users)?.map(globalName);
     const target = client?.id ?? userRoom(command.user) ?? room;
-    return { ...command, client, room, users, target, except: userRoom(command.except) };
+    const targets = [target, ...(command.also ?? []).map(globalName), ...(command.crowd ? [`crowd:${command.crowd}`] : [])];
+    while (targets.length < command.roomCount) targets.push(globalName(`end:empty${targets.length}`));
+    const except = [userRoom(command.except), this.clients.get(command.exceptClient)?.id, command.exceptRole && globalName(ROLE_ROOM)];
+    return { ...command, client, room, also: command.also?.map(globalName), users, target, targets, except: except.filter(Boolean) };
   }
 
   /** Waits until the client has all that the model expects so far. */
@@ -158,10 +171,10 @@ export class Execution {
     }
   }
 
-  /** Rule 1 yields only after a crash, and only if a node has counted a timeout. */
+  /** Rule 1 yields only after a crash or drain, and only if a node has counted a timeout. */
   async #isExcused({ missedRemoval }) {
     const { fleet } = this;
-    return missedRemoval && fleet.hasCrashed && (await fleet.countOrderingTimeouts()) > fleet.timeoutsAtCrash;
+    return missedRemoval && fleet.hasLostNode && (await fleet.countOrderingTimeouts()) > fleet.timeoutsAtCrash;
   }
 
   #isHeldToRules({ nodes }) {

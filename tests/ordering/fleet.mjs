@@ -2,25 +2,18 @@
 import { EventEmitter, once as nextEvent } from "node:events";
 import { io } from "socket.io-client";
 import { once } from "../clients/lib/check.mjs";
-import { Node, spawnChild } from "../clients/lib/node.mjs";
+import { Node } from "../clients/lib/node.mjs";
 import { Hooks } from "./hooks.mjs";
 import { startEvenNetwork, startUnevenNetwork } from "./network.mjs";
-import { BACKEND_NODE, CRASHING_NODE, OLDER_NODE } from "./program.mjs";
+import { BACKEND_NODE, CRASHING_NODE, CROWDS, OLDER_NODE } from "./program.mjs";
 import { ADMIN_LOGIN, formatConfig } from "./setup.mjs";
 
 const BYSTANDERS = "user:bystander";
 const BURST = Array(50).fill({ room: BYSTANDERS, event: "ballast", data: "x".repeat(3000) });
 
-/** A node with a program of its own. */
-class VersionedNode extends Node {
-  spawn(args, options) {
-    return spawnChild(this.program, args, { cwd: this.home, env: this.env, ...options });
-  }
-}
-
 export class Fleet {
   nodes = [];
-  hasCrashed = false;
+  hasLostNode = false;
   #markers = new EventEmitter().setMaxListeners(0);
   #markerCount = 0;
 
@@ -32,8 +25,12 @@ export class Fleet {
     return this.nodes[BACKEND_NODE];
   }
 
+  get hasCrashed() {
+    return this.hasLostNode && this.setup.stopSignal === "SIGKILL";
+  }
+
   get liveNodes() {
-    return this.nodes.filter((_, index) => !this.hasCrashed || index !== CRASHING_NODE);
+    return this.nodes.filter((_, index) => !this.hasLostNode || index !== CRASHING_NODE);
   }
 
   isOlder(index) {
@@ -45,14 +42,13 @@ export class Fleet {
     this.hooks = await new Hooks().start(defer);
     for (let index = 0; index < setup.nodeCount; index++) {
       const env = { TIDINGS_NODE__NAME: `node-${index}`, TIDINGS_NODE__SHARDS: String(setup.shards) };
-      nodes.push(new VersionedNode(defer, formatConfig(setup, this.hooks.url), { env, hasFixedPorts: true }));
+      nodes.push(new Node(defer, formatConfig(setup, this.hooks.url), { env, hasFixedPorts: true }));
       nodes[index].program = this.isOlder(index) ? options.older : options.program;
     }
     if (setup.admin) await this.#enableAdminUi();
     if (nodes.length > 1) await this.#configureCluster();
     await Promise.all(nodes.map((node) => node.start()));
     for (const node of nodes) await (await node.waitUntilReady()).waitForPeers(nodes.length - 1);
-    await Promise.all(nodes.map((node) => this.#connectBystander(node)));
     if (!setup.tail) return;
     const tail = this.backendNode.spawn(["tail", "--payloads"], { stdio: "ignore" });
     defer(() => tail.kill("SIGKILL"));
@@ -80,12 +76,23 @@ export class Fleet {
     }
   }
 
-  async #connectBystander(node) {
-    const auth = await node.session("bystander");
+  /** Call once a linked namespace has its servers. */
+  async connectBystanders() {
+    for (const node of this.nodes) {
+      const socket = await this.#connect(node, await node.session("bystander"));
+      socket.on("marker", (id) => this.#markers.emit(`${node.host} ${id}`));
+    }
+    const { backendNode } = this;
+    const auth = await backendNode.session("crowd");
+    const crowd = await Promise.all(Array.from({ length: Math.max(...CROWDS) }, () => this.#connect(backendNode, auth)));
+    for (const size of CROWDS) await backendNode.api("POST", `/rooms/crowd:${size}/join`, { sockets: crowd.slice(0, size).map(({ id }) => id) });
+  }
+
+  async #connect(node, auth) {
     const socket = io(node.url, { auth, transports: ["websocket"], forceNew: true, reconnection: false });
     this.defer(() => socket.disconnect());
-    socket.on("marker", (id) => this.#markers.emit(`${node.host} ${id}`));
     await once(socket, "connect");
+    return socket;
   }
 
   /** Calls `emit(room, event, id)`, and awaits that event on all nodes. */
@@ -100,9 +107,11 @@ export class Fleet {
   }
 
   async crash() {
-    this.hasCrashed = true;
+    this.hasLostNode = true;
     this.timeoutsAtCrash = await this.countOrderingTimeouts();
-    await this.nodes[CRASHING_NODE].stop("SIGKILL");
+    const stopped = this.nodes[CRASHING_NODE].stop(this.setup.stopSignal);
+    // The programs go on during a drain.
+    if (this.hasCrashed) await stopped;
   }
 
   /** Returns how often the nodes have given up waiting for earlier events. */

@@ -1,6 +1,6 @@
 // PURE: draws a program. Its steps come in episodes, so that emits and removals meet in one room.
 import { Model } from "./model.mjs";
-import { BACKEND_NODE, CRASHING_NODE, ROOMS, SENTINEL_ROOMS } from "./program.mjs";
+import { BACKEND_NODE, CRASHING_NODE, CROWDS, isRecoverable, ROLE_ROOM, ROOM_COUNTS, ROOMS, roomsOf, SENTINEL_ROOMS } from "./program.mjs";
 
 const USERS = { ann1: "ann", ann2: "ann", bob1: "bob" };
 
@@ -17,6 +17,7 @@ class Generator {
     this.clients = Object.entries(USERS).map(([name, user]) => ({
       name,
       user,
+      isLinked: setup.linked,
       login: random.pick(["session", "token"]),
       transport: random.chance(0.1) ? "polling" : "websocket",
       ...(setup.sse && random.chance(0.25) && { transport: "sse", urlRooms: drawUrlRooms(random) }),
@@ -30,10 +31,12 @@ class Generator {
     const count = random.integer(1, 3);
     for (let episode = 0; episode < count; episode++) {
       const client = random.pick(this.online());
-      const hasCrash = episode === 0 && this.setup.shape === "crash";
+      const hasCrash = episode === 0 && this.setup.stopSignal !== undefined;
       const room = hasCrash && random.chance(0.5) ? "log:a" : random.pick(ROOMS);
       if (client) this.episode(client, room, hasCrash);
     }
+    if (this.online().length > 0 && random.chance(0.5)) this.overlap(random.pick(this.online()));
+    if (this.online().length > 0 && random.chance(0.05)) this.alternate(random.pick(this.online()));
     const remote = this.online().find(({ node }) => node !== BACKEND_NODE);
     if (remote && random.chance(0.05)) this.farewellAfterBurst(remote);
     else if (remote && random.chance(0.3)) this.storedFarewell(remote);
@@ -58,6 +61,43 @@ class Generator {
     if (random.chance(0.7)) this.send(client, this.emits(client, room, 1));
   }
 
+  /** Changes a client's rooms and role around emits that skip it, and then has it recover. */
+  overlap(client) {
+    const { random } = this;
+    const [item, overview] = random.pick([["log:a", "log:b"], ["log:b", "log:a"]]);
+    const change = (type, room) => this.send(client, [{ type, room, client: client.name }]);
+    const emit = () => this.send(client, random.list(1, 4, () => ({ type: "emit", room: item, also: [overview], ...this.emitOptions(0.3) })));
+    const toggle = (meanwhile) => {
+      this.add({ type: "toggle", client: client.name, room: item, delayMs: random.integer(0, 2 * (this.setup.rttMs ?? 30)) });
+      meanwhile?.();
+      this.add({ type: "await", client: client.name });
+    };
+    const act = () =>
+      random.weighted(
+        [2, emit],
+        [2, () => change(client.rooms.has(ROLE_ROOM) ? "leave" : "join", ROLE_ROOM)],
+        [1, () => change("leave", item)],
+        [client.status === "online" && !client.isReadOnly ? 4 : 0, () => toggle(random.pick([emit, emit, undefined]))],
+      );
+    for (const room of [overview, item]) this.subscribe(client, room);
+    if (random.chance(0.5)) change("join", ROLE_ROOM);
+    emit();
+    random.list(1, 3, act);
+    this.add({ type: "drop", client: client.name });
+    random.list(0, 2, act);
+    this.connect(client);
+  }
+
+  /** Puts a sender several round trips behind, with joins and removals in between. */
+  alternate(client) {
+    const { random } = this;
+    const pairs = () => random.list(10, 25, () => ["log:a", "live:a"].map((room) => ({ type: "emit", room }))).flat();
+    for (const room of ["log:a", "live:a"]) this.subscribe(client, room);
+    const way = random.pick(this.setup.ways.filter((it) => ["stream", "redis", "link"].includes(it)));
+    const commands = [...pairs(), ...this.commands(client, "log:a"), ...pairs()];
+    if (way) this.add({ type: "send", way, commands: commands.filter((it) => canExpress(way, it, client)) });
+  }
+
   /** Removes a client while its last event is queued behind those of strangers. */
   farewellAfterBurst(client) {
     const removal = this.random.pick([{ type: "logout" }, { type: "disconnect", close: false }]);
@@ -71,15 +111,16 @@ class Generator {
     this.send(client, [{ type: "emit", room: "log:a" }, { type: "logout", client: client.name }]);
   }
 
-  complicate({ name: client, rooms, isReadOnly }, room) {
+  complicate({ name: client, rooms, isReadOnly, isLinked }, room) {
+    const hasHooks = !isReadOnly && !isLinked;
     const { random } = this;
     const newRoom = rooms.has(room) ? random.pick(ROOMS.filter((it) => !rooms.has(it))) : room;
     const subscribe = (slowHook) => this.add({ type: "subscribe", client, room: newRoom, slowHook });
     random.weighted(
       [5, () => {}],
       [isReadOnly ? 5 : 2, () => this.add({ type: "drop", client })],
-      [newRoom === room && !isReadOnly ? 6 : 0, () => subscribe("subscribe")],
-      [newRoom && !isReadOnly ? 3 : 0, () => subscribe("snapshot")],
+      [newRoom === room && hasHooks ? 6 : 0, () => subscribe("subscribe")],
+      [newRoom && hasHooks ? 3 : 0, () => subscribe("snapshot")],
     );
   }
 
@@ -91,6 +132,7 @@ class Generator {
         [client.rooms.has(room) ? 2 : 12, () => ({ type: "join", room, ...selector() })],
         [6, () => ({ type: "leave", room, ...selector() })],
         [1, () => ({ type: "leave", room, membersOf: room })],
+        [3, () => ({ type: random.pick(["join", "join", "leave"]), room: ROLE_ROOM, ...selector() })],
         [2, () => ({ type: "disconnect", ...selector(), close: random.chance(0.5) })],
         [3, () => ({ type: "logout", ...selector() })],
       );
@@ -100,12 +142,24 @@ class Generator {
 
   emits({ user }, room, min) {
     const { random } = this;
+    const several = () => ({ room, also: ROOMS.filter((it) => it !== room && random.chance(0.5)) });
     return random.list(min, 3, () => ({
       type: "emit",
-      ...random.pick([{ room }, { room }, { room }, { room }, { user }, { room: random.pick(ROOMS) }]),
-      ...(random.chance(0.15) && { except: random.pick(Object.values(USERS)) }),
-      ...(random.chance(0.04) && { volatile: true }),
+      ...random.pick([{ room }, { room }, { room }, several(), { user }, { room: random.pick(ROOMS) }]),
+      ...this.emitOptions(0.1),
     }));
+  }
+
+  emitOptions(roleChance) {
+    const { random } = this;
+    return {
+      ...(random.chance(0.1) && { except: random.pick(Object.values(USERS)) }),
+      ...(random.chance(0.1) && { exceptClient: random.pick(Object.keys(USERS)) }),
+      ...(random.chance(roleChance) && { exceptRole: true }),
+      ...(random.chance(0.03) && { roomCount: random.pick(ROOM_COUNTS) }),
+      ...(random.chance(0.02) && { crowd: random.pick(CROWDS) }),
+      ...(random.chance(0.04) && { volatile: true }),
+    };
   }
 
   /** Splits commands into steps, each for a way that can express its part. */
@@ -161,7 +215,8 @@ class Generator {
     for (const command of step.commands ?? []) if (command.type === "emit") command.id = ++this.emitCount;
     step.index = this.steps.length;
     this.steps.push(step);
-    this.model.apply({ ...step, isRecovered: this.model.client(step.client)?.status === "offline" });
+    const client = this.model.client(step.client);
+    this.model.apply({ ...step, isRecovered: client?.status === "offline" && !client.isInDoubt });
   }
 }
 
@@ -170,10 +225,13 @@ function drawUrlRooms(random) {
   return ["live:a", "last:a", random.pick(["log:a", "log:b"])].filter(() => random.chance(0.6));
 }
 
-function canExpress(way, { type, except, volatile }, client) {
+function canExpress(way, command, client) {
+  const { type, room, also, roomCount, crowd, except, exceptClient, exceptRole, volatile } = command;
   if (type === "logout") return way === "http";
   if (way === "batch" || way === "stream") return type === "emit";
-  if (way === "admin") return !except && !volatile;
+  if (way === "admin") return ![also, roomCount, crowd, except, exceptClient, exceptRole, volatile].some(Boolean);
+  // A link that breaks loses everything else.
+  if (way === "broken") return type === "emit" && room !== undefined && roomsOf(command).every(isRecoverable) && !volatile;
   if (way === "hook" && client.isReadOnly) return false;
   if (way === "hook") return client.status === "online" && client.node === BACKEND_NODE && !client.subscription;
   return true;

@@ -40,11 +40,12 @@ export async function runSeed(seed, options) {
 
 async function runPrograms(seed, fleet, numbers) {
   const ways = await openWays(fleet);
+  await fleet.connectBystanders();
   const executions = numbers.map((number) => {
     const program = generateProgram(new Random(seed * PROGRAM_SEED_STRIDE + number), fleet.setup);
     return new Execution(number, program, { fleet, ways });
   });
-  if (fleet.setup.shape === "crash") {
+  if (fleet.setup.stopSignal) {
     await forEachConcurrently(executions, CONCURRENCY, (it) => it.runUntilCrash());
     await fleet.crash();
   }

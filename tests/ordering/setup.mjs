@@ -1,10 +1,10 @@
 // PURE: draws the nodes, the network and the optional features that a seed's programs share.
 import { CHANNELS } from "./program.mjs";
 
-export const SHAPES = ["single", "delay", "uneven", "crash"];
-const WAYS = ["http", "batch", "stream", "redis", "hook", "link", "admin"];
+export const SHAPES = ["single", "delay", "uneven", "crash", "drain"];
+const WAYS = ["http", "batch", "stream", "redis", "hook", "link", "broken", "admin"];
 /** Only "http" can express every command. */
-export const OPTIONAL = [...WAYS.filter((way) => way !== "http"), "tail", "compression", "presence", "sse"];
+export const OPTIONAL = [...WAYS.filter((way) => way !== "http"), "tail", "compression", "presence", "sse", "linked"];
 export const JWT_SECRET = "secret-of-the-ordering-test-0123456789";
 export const ADMIN_LOGIN = { username: "admin", password: "password-of-the-ordering-test" };
 
@@ -18,13 +18,19 @@ export function drawSetup(random, shape, excluded) {
     shards: random.integer(1, 3),
     sse: true,
   };
+  // The servers of the way "link" would notice one whose link breaks.
+  features.broken = !features.link;
+  features.linked = random.chance(0.7);
   for (const name of excluded) features[name] = false;
+  features.linked &&= features.link === "server";
+  if (features.linked) features.sse = features.hook = false;
   const ways = WAYS.filter((way) => features[way] !== false);
-  const rttMs = { delay: random.pick([2, 10, 30]), crash: random.pick([2, 10]) }[shape];
-  return { shape, nodeCount: shape === "single" ? 1 : 3, rttMs, ...features, ways };
+  const rttMs = { delay: random.pick([2, 10, 30]), crash: random.pick([2, 10]), drain: random.pick([2, 30]) }[shape];
+  const stopSignal = { crash: "SIGKILL", drain: "SIGTERM" }[shape];
+  return { shape, nodeCount: shape === "single" ? 1 : 3, rttMs, stopSignal, ...features, ways };
 }
 
-export function formatConfig({ compression, presence }, hookUrl) {
+export function formatConfig({ compression, presence, linked }, hookUrl) {
   const channels = Object.entries(CHANNELS).map(
     ([name, roomClass]) => `
     [channels.${name}]
@@ -32,14 +38,16 @@ export function formatConfig({ compression, presence }, hookUrl) {
     class = "${roomClass}"
     ${roomClass === "conflated" ? 'interval = "100ms"' : `presence = ${presence}`}`,
   );
-  return `
-    engine.per_message_deflate = ${compression}
-    auth = { mode = "session", jwt.secret = "${JWT_SECRET}" }
-    namespaces = [{ name = "/" }]
+  const hook = `
     [[hooks]]
     url = "${hookUrl}"
     events = ["subscribe:*", "snapshot:*", "perform"]
     secret = "hook-secret-of-the-ordering-test"
-    timeout = "10s"
+    timeout = "10s"`;
+  return `
+    engine.per_message_deflate = ${compression}
+    auth = { mode = "session", jwt.secret = "${JWT_SECRET}" }
+    namespaces = [{ name = "/", linked = ${linked} }]
+    ${linked ? "" : hook}
     ${channels.join("")}`;
 }

@@ -4,9 +4,9 @@ import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";
 import { operator } from "../clients/lib/admin.mjs";
-import { until } from "../clients/lib/check.mjs";
+import { sleep, until } from "../clients/lib/check.mjs";
 import { API_KEY } from "../clients/lib/node.mjs";
-import { classOf } from "./program.mjs";
+import { isRecoverable, roomsOf } from "./program.mjs";
 import { ADMIN_LOGIN } from "./setup.mjs";
 
 const STORE_TIMEOUT_MS = 30_000;
@@ -14,7 +14,7 @@ const STORE_TIMEOUT_MS = 30_000;
 const PADDING = "x".repeat(1100);
 
 const dataOf = ({ id }) => (id % 4 === 0 ? { id, padding: PADDING } : { id });
-const bodyOf = (emit) => ({ room: emit.target, except: emit.except, volatile: emit.volatile, event: "note", data: dataOf(emit) });
+const bodyOf = (emit) => ({ rooms: emit.targets, except: emit.except, volatile: emit.volatile, event: "note", data: dataOf(emit) });
 
 export async function openWays(fleet) {
   const { backendNode: node, setup } = fleet;
@@ -25,6 +25,7 @@ export async function openWays(fleet) {
     redis: (commands) => sendToRedisPort(node, commands),
     hook: sendHookResponse,
     link: setup.link && (await openLink(fleet)),
+    broken: setup.broken && (await openBreakingLink(fleet)),
     admin: setup.admin && (await openAdminUi(fleet)),
   };
 }
@@ -71,8 +72,8 @@ async function sendStream(node, commands) {
 
 /** Calls the methods that a Redis emitter and a server have in common. */
 function broadcast(io, command) {
-  const { type, target, room, except = [], volatile, close } = command;
-  const selection = io.to(target).except(except);
+  const { type, targets, room, except, volatile, close } = command;
+  const selection = io.to(targets).except(except);
   if (type === "emit") (volatile ? selection.volatile : selection).emit("note", dataOf(command));
   if (type === "join") selection.socketsJoin(room);
   if (type === "leave") selection.socketsLeave(room);
@@ -97,11 +98,15 @@ async function sendHookResponse(commands, client) {
 /** Stands in for a response: a later event has reached all nodes, and the emits are stored. */
 async function confirm(fleet, commands, emit) {
   await fleet.sendMarker(emit);
-  const stored = commands.filter((it) => it.type === "emit" && classOf(it) === "recoverable" && !it.volatile);
-  for (const [room, lastId] of new Map(stored.map(({ room, id }) => [room, id]))) {
+  await waitUntilStored(fleet, commands);
+}
+
+async function waitUntilStored(fleet, commands) {
+  const stored = commands.filter((it) => it.type === "emit" && !it.volatile);
+  for (const [room, lastId] of new Map(stored.flatMap((it) => roomsOf(it).filter(isRecoverable).map((room) => [room, it.id])))) {
     const isStored = async () => {
-      const { events } = await (await fleet.backendNode.request("GET", `/api/v1/rooms/${room}/history`)).json();
-      return events?.some(({ args }) => args[0].id === lastId);
+      const { events } = await (await fleet.backendNode.request("GET", `/api/v1/rooms/${room}/history?order=newest`)).json();
+      return events?.some(({ args }) => args[0]?.id === lastId);
     };
     await until("a recoverable emit is stored", isStored, STORE_TIMEOUT_MS);
   }
@@ -112,15 +117,37 @@ async function openLink(fleet) {
   // Imported late, so that runs without this way need no installed package.
   const { startServer } = await import("../clients/adapter/support.mjs");
   process.env.TIDINGS_API_KEY = API_KEY;
-  const start = () => startServer(fleet.defer, fleet.setup.link, { tidings: fleet.backendNode.privateUrl });
-  const { io, linked } = await start();
-  await Promise.all([linked, (await start()).linked]);
+  const start = (nodes) => startServer(fleet.defer, fleet.setup.link, { tidings: nodes.map((it) => it.privateUrl).join() });
+  const { io, linked } = await start([fleet.backendNode]);
+  // The second server takes a linked namespace's clients on the other nodes.
+  await Promise.all([linked, (await start(fleet.setup.linked ? fleet.nodes : [fleet.backendNode])).linked]);
   await until("the servers know each other", async () => (await io.of("/").adapter.serverCount()) === 2);
   return async (commands) => {
     for (const command of commands) broadcast(io, command);
     // Unlike an event for other clients, a request to the other server follows all of them.
     await io.in("nobody").fetchSockets();
     return confirm(fleet, commands, (room, ...event) => io.to(room).emit(...event));
+  };
+}
+
+/** Starts a server whose link breaks before its emits reach the node, or before the node's replies return. */
+async function openBreakingLink(fleet) {
+  const { startServer, startTap } = await import("../clients/adapter/support.mjs");
+  process.env.TIDINGS_API_KEY = API_KEY;
+  const tap = await startTap(fleet.defer, fleet.backendNode.privateUrl);
+  const { io, linked } = await startServer(fleet.defer, "adapter", { tidings: tap.url });
+  await linked;
+  let isBreaking = false;
+  return async (commands) => {
+    for (const command of commands) broadcast(io, command);
+    const breaks = !isBreaking;
+    isBreaking = true;
+    if (breaks) await (commands[0].id % 2 === 0 ? sleep(commands[0].id) : Promise.resolve()).then(tap.cut);
+    await waitUntilStored(fleet, commands);
+    if (breaks) isBreaking = false;
+    // Unlike the history route, a response to an emit means that the node knows of the earlier commits.
+    const rooms = [...new Set(commands.flatMap(roomsOf))];
+    await fleet.backendNode.request("POST", "/api/v1/emit", { rooms, event: "fence" });
   };
 }
 
