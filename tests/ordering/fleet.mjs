@@ -81,6 +81,9 @@ export class Fleet {
     for (const node of this.nodes) {
       const socket = await this.#connect(node, await node.session("bystander"));
       socket.on("marker", (id) => this.#markers.emit(`${node.host} ${id}`));
+      socket.on("disconnect", (reason) => {
+        if (socket.active && this.liveNodes.includes(node)) console.log(`  the bystander on ${node.host} was disconnected: ${reason}`);
+      });
     }
     const { backendNode } = this;
     const auth = await backendNode.session("crowd");

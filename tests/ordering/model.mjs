@@ -193,6 +193,8 @@ class ClientModel {
       this.isInDoubt ||= this.rooms.get(command.room) !== "member";
     }
     if (this.status !== "online" || this.rooms.get(command.room) === "member") return;
+    // Joining an excluded room ends access to such events, as a removal does.
+    if (command.room === ROLE_ROOM) for (const it of this.#open("must").filter(({ emit }) => emit.exceptRole)) it.before = command;
     if (["link", "admin"].includes(command.way)) this.unconfirmedJoins.add(command.room);
     this.#enter(command, this.#isConfirmed(command) ? "member" : "unknown");
   }
