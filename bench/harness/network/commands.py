@@ -76,7 +76,7 @@ async def measure(cluster: CommandCluster, sender: type[Sender]) -> dict[str, An
     gc.disable()
     try:
         started_at, cpu_s = time.monotonic(), time.process_time()
-        lags = await _offer(backend, commands, started_at)
+        lags = await offer(backend, commands, started_at, RATE)
         load_cores = (time.process_time() - cpu_s) / (time.monotonic() - started_at)
         with suppress(TimeoutError):
             async with asyncio.timeout(DELIVERY_TIMEOUT_S):
@@ -95,15 +95,17 @@ def _plan(number: int, nodes: int) -> Command:
     return Command(number, kind, user, f"{prefix[kind]}:user-{user}")
 
 
-async def _offer(sender: Sender, commands: Sequence[Command], started_at: float) -> list[float]:
+async def offer(
+    sender: Sender, commands: Sequence[Command], started_at: float, rate: int
+) -> list[float]:
     """Sends the commands on schedule, whatever the responses. Returns how late each was sent."""
     lags: list[float] = []
     while len(lags) < len(commands):
         await asyncio.sleep(TICK_S)
         elapsed = time.monotonic() - started_at
-        due = commands[len(lags) : int(elapsed * RATE) + 1]
+        due = commands[len(lags) : int(elapsed * rate) + 1]
         sender.send(due)
-        lags += (elapsed - it.number / RATE for it in due)
+        lags += (elapsed - it.number / rate for it in due)
     return lags
 
 

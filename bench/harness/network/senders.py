@@ -150,7 +150,7 @@ class Stream(Batches):
         await super().open()
         self._stream = await connect_loopback(self._node.private)
         self._stream.writer.write(_head("emit/stream", "Transfer-Encoding: chunked"))
-        self._spawn(_discard(self._stream))
+        self._spawn(discard(self._stream))
 
     def _send_emits(self, emits: Sequence[bytes]) -> None:
         lines = b"\n".join(emits) + b"\n"
@@ -168,7 +168,7 @@ class RedisEmitter(Sender):
         self._connection.writer.write(_resp(b"AUTH", KEY.encode()))
         if (reply := await self._connection.reader.readline()) != b"+OK\r\n":
             raise Invalid(f"the Redis port refused the key: {reply!r}")
-        self._spawn(_discard(self._connection))
+        self._spawn(discard(self._connection))
 
     def send(self, commands: Sequence[Command]) -> None:
         self._connection.writer.write(b"".join(self._encoded[it.number] for it in commands))
@@ -196,7 +196,7 @@ class LinkedServer(Sender):
         # The timeout outlasts the measurement, so pings need no reply.
         ready = {"protocol": LINK_PROTOCOL, "id": "bench", "name": "bench", "timeout": 60_000}
         self._link.writer.write(encode_frame(_pack([{"ready": ready}]), BINARY))
-        self._spawn(_discard(self._link))
+        self._spawn(discard(self._link))
 
     def send(self, commands: Sequence[Command]) -> None:
         self._link.writer.write(b"".join(self._encoded[it.number] for it in commands))
@@ -257,7 +257,7 @@ async def _read_http_body(reader: asyncio.StreamReader) -> bytes:
     return await reader.readexactly(int(length[1]))
 
 
-async def _discard(connection: Connection) -> None:
+async def discard(connection: Connection) -> None:
     with suppress(*CONNECTION_ERRORS):
         while await connection.reader.read(READ_BYTES):
             pass

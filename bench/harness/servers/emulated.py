@@ -102,6 +102,11 @@ secret = "only-for-measuring"
         super().gather()
 
 
+class FarCommandCluster(CommandCluster):
+    name = "80 ms"
+    rtt_ms = 80
+
+
 def inherited_settings() -> dict[str, str]:
     """Returns the settings in this process's environment."""
     return {

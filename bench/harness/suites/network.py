@@ -8,11 +8,12 @@ from dataclasses import replace
 
 from ..figures import at
 from ..model import Bar, Figure, Scenario, entries, entry
-from ..network import burst, commands, crash, overload
-from ..network.senders import SENDERS, Kind
+from ..network import alternating, burst, commands, crash, overload
+from ..network.senders import SENDERS, Kind, LinkedServer, RedisEmitter, Stream
 from ..servers.emulated import (
     CommandCluster,
     EmulatedCluster,
+    FarCommandCluster,
     LossyCluster,
     SlowCluster,
     inherited_settings,
@@ -29,6 +30,8 @@ RESETS = Figure("recovered: false", at("failed_recoveries"), 0)
 FAULTS = Figure("events missing or repeated", at("faults"), 0)
 RATE = Figure("commands/s", at("rate"), 0, drawn=True)
 P99 = Figure("p99 in round trips", at("p99"), 1, drawn=True)
+DELAY = Figure("longest delay, s", at("max_s"), drawn=True)
+GROWTH = Figure("median delay, last / first third", at("growth"), drawn=True)
 
 OVERLOAD = Scenario(
     f"{overload.FACTOR} times the sustainable rate for {overload.OVERLOAD_S} s",
@@ -100,20 +103,40 @@ COMMANDS = Scenario(
         Bar("commands", FAULTS, 0),
     ),
 )
+ALTERNATING = Scenario(
+    f"{alternating.RATE} emits/s of alternating classes, with a room of {alternating.MEMBERS}",
+    async_runner(alternating.measure),
+    (),
+    (DELAY, GROWTH, FAULTS, Figure("median delay, s", at("p50_s"))),
+    (Bar("alternating", DELAY, 1), Bar("alternating", GROWTH, 1.25), Bar("alternating", FAULTS, 0)),
+)
 
-LOADS = {"overload": OVERLOAD, "burst": BURST, "crash": CRASH, "commands": COMMANDS}
+LOADS = {
+    "overload": OVERLOAD,
+    "burst": BURST,
+    "crash": CRASH,
+    "commands": COMMANDS,
+    "alternating": ALTERNATING,
+}
 NETWORKS = {"loopback": EmulatedCluster, "slow": SlowCluster, "lossy": LossyCluster}
 ROWS = (*LOADS, *NETWORKS, *SENDERS)
 
 
 def suite(session: Session) -> None:
-    """Measures the selected loads on the selected networks, or `commands` with the selected senders."""
+    """Measures the selected loads on the selected networks, or with the selected senders."""
     if settings := inherited_settings():
         session.versions["settings from the environment"] = ", ".join(settings)
     networks = entries(*session.select(NETWORKS))
     senders = tuple(entry(CommandCluster, it.name, sender=it) for it in session.select(SENDERS))
+    # The other senders have no order between their requests.
+    connections = tuple(
+        entry(cluster, f"{it.name}, {cluster.name}", sender=it)
+        for it in session.select(SENDERS)
+        if it in (Stream, RedisEmitter, LinkedServer)
+        for cluster in (CommandCluster, FarCommandCluster)
+    )
     for load in session.select(LOADS):
-        variants = senders if load is COMMANDS else networks
+        variants = senders if load is COMMANDS else connections if load is ALTERNATING else networks
         bars = tuple(
             replace(bar, title=f"{bar.title}, {it.name}: {bar.figure.title}", entry=it.name)
             for it in variants
