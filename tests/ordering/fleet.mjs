@@ -92,7 +92,8 @@ export class Fleet {
   }
 
   async #connect(node, auth) {
-    const socket = io(node.url, { auth, transports: ["websocket"], forceNew: true, reconnection: false });
+    // `ws` inflates one message per turn of the event loop, so markers would wait behind bursts on a busy machine.
+    const socket = io(node.url, { auth, transports: ["websocket"], forceNew: true, reconnection: false, perMessageDeflate: false });
     this.defer(() => socket.disconnect());
     await once(socket, "connect");
     return socket;
