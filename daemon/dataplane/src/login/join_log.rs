@@ -220,6 +220,7 @@ impl JoinLog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::IdGenerator;
 
     #[test]
     fn membership_is_certain_only_away_from_its_changes() {
@@ -252,7 +253,7 @@ mod tests {
         assert_eq!(log.was_member("a", false, 10..=10), None);
         assert_eq!(log.was_member("a", false, 11..=11), Some(false));
         assert_eq!(
-            log.was_member(&"A".repeat(20), false, 10..=10),
+            log.was_member(&IdGenerator::new("a", 1).new_socket_id(), false, 10..=10),
             Some(false),
             "a socket id"
         );
