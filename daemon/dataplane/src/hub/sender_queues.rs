@@ -1,4 +1,4 @@
-//! What the queues of all senders share with the node's drain, health and metrics.
+//! State that the queues of all senders share with the node's drain, health and metrics.
 
 use std::sync::atomic::AtomicU64;
 

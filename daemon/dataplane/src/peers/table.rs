@@ -1,4 +1,4 @@
-//! What this node knows about each peer for which it queues frames.
+//! The known state of each peer for which this node queues frames.
 //!
 //! **Invariant:** an entry lasts as long as the peer's queue takes frames, which includes the grace
 //! period of a silent peer. Held frames are therefore encoded as if the peer were still linked.

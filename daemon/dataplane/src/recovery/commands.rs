@@ -39,7 +39,7 @@ pub(crate) enum Subject {
     Member(String),
 }
 
-/// What a command does to its sockets.
+/// The effect of a command on its sockets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum SocketChange {

@@ -14,7 +14,7 @@ const MAX_NOTES: usize = 4;
 /// default size trims the first.
 const MAX_UNSAVED_SKIPS: u32 = 128;
 
-/// What a record knows of its socket's cursor.
+/// A record's view of its socket's cursor.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedCursor {
     /// The socket's cursor at the time of the write.

@@ -330,8 +330,8 @@ impl RecoveryState {
         )
     }
 
-    /// The same for a room that delivers until the next write is committed. If no other room moves its
-    /// slot's position, the client's cursor will tell where the range ends.
+    /// Returns the received range of a room that delivers until the next write is committed. If no other
+    /// room moves its slot's position, the client's cursor will tell where the range ends.
     pub(crate) fn received_range_until_commit(&self, room: &str) -> Option<ReceivedRange> {
         match self.shares_slot(room) {
             true => self.received_range(room),
