@@ -1,7 +1,8 @@
 // Presents the credentials, renews tokens, and retries logins that Socket.IO gives up on.
 import type { Socket } from "socket.io-client";
+import { EmitAuthors } from "./emit-authors.js";
 import type { Reply } from "./protocol.js";
-import { identityOf, renewalDelayMs } from "./token.js";
+import { type Credentials, identityOf, renewalDelayMs } from "./token.js";
 import type { ClientError, ConnectOptions } from "./types.js";
 
 // Each attempt counts against the connection limit of the address, which other users may share.
@@ -17,7 +18,10 @@ interface LoginEvents {
 }
 
 export class Login {
-  private credentials: Record<string, unknown> = {};
+  private readonly authors: EmitAuthors;
+  /** Connects without beginning a new login, unlike the application's `socket.connect()`. */
+  private readonly reconnect: () => Socket;
+  private credentials: Credentials = {};
   /** Identity of the last credentials that the node accepted. */
   private identity?: string;
   private failures = 0;
@@ -36,6 +40,14 @@ export class Login {
     private readonly options: ConnectOptions,
     private readonly events: LoginEvents,
   ) {
+    this.authors = new EmitAuthors(socket, () => loadCredentials(options), events.onError);
+    this.reconnect = socket.connect.bind(socket);
+    let hasStarted = socket.active;
+    socket.connect = () => {
+      if (hasStarted && !socket.active) this.authors.beginLogin();
+      hasStarted = true;
+      return this.reconnect();
+    };
     socket.auth = (send) => void this.authenticate(send);
     socket.on("connect", () => this.handleConnect());
     socket.on("connect_error", (error) => this.handleConnectError(error));
@@ -51,9 +63,10 @@ export class Login {
 
   /** Renews the token. Offline, the next connection does. */
   refresh(): Promise<void> {
+    if (this.options.getToken) this.authors.handleRefresh();
     if (this.isWaitingToRetry) {
       this.cancel();
-      this.socket.connect();
+      this.reconnect();
     }
     this.isOutdated = Boolean(this.options.getToken);
     const renewIfOutdated = (): Promise<void> | void => (this.isOutdated && this.socket.connected ? this.renew() : undefined);
@@ -65,12 +78,10 @@ export class Login {
     this.isOutdated = false;
     this.renewal = Promise.resolve();
     const { generation } = this;
-    const { auth, getToken } = this.options;
     try {
-      const fields = typeof auth === "function" ? await new Promise<object>((resolve) => auth(resolve)) : auth;
-      const token = await getToken?.();
+      const credentials = await this.authors.readCredentials();
       if (generation !== this.generation) return;
-      this.credentials = { ...fields, ...(token ? { token } : {}) };
+      this.credentials = credentials;
       send({ ...this.credentials, withRooms: true, withRequests: true });
     } catch (cause) {
       if (generation !== this.generation) return;
@@ -81,6 +92,7 @@ export class Login {
   }
 
   private handleConnect(): void {
+    this.authors.handleConnect(this.credentials);
     const previous = this.identity;
     this.identity = identityOf(this.credentials);
     this.failures = 0;
@@ -102,7 +114,7 @@ export class Login {
   private retry(maxDelayMs: number): void {
     this.isWaitingToRetry = true;
     const delay = Math.min(1000 * 4 ** this.failures++, maxDelayMs);
-    this.timer = setTimeout(() => this.socket.connect(), delay + Math.random() * 500);
+    this.timer = setTimeout(this.reconnect, delay + Math.random() * 500);
   }
 
   private scheduleRenewal(maxDelayMs = Infinity): void {
@@ -138,10 +150,17 @@ export class Login {
       this.events.onRenewed();
     } else if (!reply || reply.error.code === "user_mismatch") {
       this.socket.io.engine.close();
+      this.authors.beginLogin();
     } else {
       return reply.error;
     }
   }
+}
+
+async function loadCredentials({ auth, getToken }: ConnectOptions): Promise<Credentials> {
+  const fields = typeof auth === "function" ? await new Promise<object>((resolve) => auth(resolve)) : auth;
+  const token = await getToken?.();
+  return { ...fields, ...(token ? { token } : {}) };
 }
 
 function tokenError(cause: unknown): ClientError {

@@ -1,5 +1,7 @@
 // Reads credentials without verifying them, which is the node's job.
 
+export type Credentials = Record<string, unknown>;
+
 /** Claims that differ between two tokens of one login. */
 const PER_TOKEN_CLAIMS = ["iat", "exp", "nbf", "jti"];
 const MIN_RENEWAL_DELAY_MS = 1000;
@@ -7,10 +9,17 @@ const MIN_RENEWAL_DELAY_MS = 1000;
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
 /** Returns a text that is equal only for credentials of one user. A cookie's user is unknown. */
-export function identityOf({ token, sessionID, userId }: Record<string, unknown>): string | undefined {
+export function identityOf({ token, sessionID, userId }: Credentials): string | undefined {
   if (!token && !sessionID && !userId) return undefined;
   const claims = Object.entries(claimsOf(token)).filter(([name]) => !PER_TOKEN_CLAIMS.includes(name));
   return JSON.stringify([claims.length ? claims : token, sessionID, userId]);
+}
+
+/** Returns the user that credentials name. All opaque tokens look alike, as do all cookies. */
+export function subjectOf({ token, sessionID, userId }: Credentials): string {
+  const claims = claimsOf(token);
+  const subject = claims.sub ?? (Object.keys(claims).length ? identityOf({ token }) : Boolean(token));
+  return JSON.stringify([claims.iss, subject, userId ?? sessionID]);
 }
 
 /** Returns the time until a token should be renewed, if it is a JWT that expires. */

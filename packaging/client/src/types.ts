@@ -57,7 +57,7 @@ export interface SubscribeOptions<Events = unknown, Snapshot = unknown> {
 }
 
 export interface ClientError {
-  /** A code of the node, `removed`, `token_unavailable`, `handler_failed` or `unsupported`. */
+  /** A code of the node, `removed`, `token_unavailable`, `handler_failed`, `user_changed` or `unsupported`. */
   code: string;
   message: string;
   /** Seconds until the rate limit admits another request. */
