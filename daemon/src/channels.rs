@@ -11,71 +11,67 @@
 //! | `renewal` | renews the login of a connected socket |
 //! | `client_events` | relays events between the members of a room |
 //! | `params` | PURE: maps an event's argument to rooms |
-//! | `subscribe` | joins and leaves rooms |
-//! | `requests` | numbered requests, as `@tidings/client` sends them |
-//! | `batches` | counts those against the rate limit |
-//! | `counted` | subscriptions counted against the per-user limit |
+//! | `subscribe` | the steps of every subscription |
+//! | `unsubscribe` | leaves rooms at a client's request |
+//! | `subscriber` | the state that a socket keeps for its subscriptions |
+//! | `rate_limit` | counts events and requests against the rate limit |
+//! | `batches` | the allowance of a socket's numbered requests |
 //! | `history` | PURE: the earlier events that a subscription asks for |
 //! | `snapshot` | reads a subscription's initial data from MongoDB |
 //! | `stored` | subscribes to a user's list stored in MongoDB |
 //! | `linked` | namespaces handled by linked servers |
-//! | `hook_calls` | forwards events and authorization to hooks |
-//! | `pending` | subscriptions awaiting a hook's authorization |
-//! | `removed` | applies a backend's removals to pending subscriptions |
+//! | `hook_calls` | forwards events to hooks, and asks them for snapshots |
 //! | `reply` | PURE: replies to clients |
 //! | `tail` | reports refusals to `tidings tail` |
 
 mod access;
 mod batches;
 mod client_events;
-mod counted;
 mod history;
 mod hook_calls;
 mod linked;
 mod params;
-mod pending;
-mod removed;
+mod rate_limit;
 mod renewal;
 mod reply;
-mod requests;
 mod snapshot;
 mod stored;
 mod subscribe;
+mod subscriber;
 pub(crate) mod summary;
 mod tail;
+mod unsubscribe;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::AtomicU64},
+    sync::Arc,
     time::Duration,
 };
 
 use serde_json::value::RawValue;
 
-use batches::Batches;
-use counted::QuotaSubscriptions;
 pub use linked::LinkedNamespaces;
 use params::EventError;
-use pending::PendingSubscriptions;
-use reply::{error_event, error_reply};
-use requests::RequestOptions;
+use reply::{EventOutcome, error_event, error_reply};
 pub use snapshot::SnapshotReader;
-use subscribe::EventOutcome;
-use tidings_common::{claims::Claims, clock::now_ms, reloadable::Reloadable};
+use tidings_common::{claims::Claims, reloadable::Reloadable, utf8::truncate_utf8};
 use tidings_config::{Channel, DeliveryClass};
 use tidings_dataplane::{
     event::{Conflation, RoomClass},
     handler::{
         AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
-        Effect, NamespaceRules, SocketContext, SocketView,
+        NamespaceRules, SocketContext, SocketView,
     },
-    ids::ANONYMOUS_USER_NAME,
-    limits::{RateLimiter, ReservedEvent},
+    limits::RateLimiter,
     login::Login,
 };
 use tidings_protocol::reason::Reason;
+use unsubscribe::LEAVE_EVENT_NAME;
 
 use crate::{auth::logins::Logins, hooks::Hooks};
+
+/// Maximum size of an unknown event's name in its error message.
+const MAX_ECHOED_NAME_BYTES: usize = 256;
 
 /// The default `ApplicationHandler`, driven by the configured channels. Cheap to clone.
 #[derive(Clone)]
@@ -90,14 +86,9 @@ pub struct ChannelHandler {
     /// Names of the handshake headers that logins and connect hooks need.
     auth_header_names: Arc<[String]>,
     limits: RateLimiter,
-    quota_subscriptions: QuotaSubscriptions,
-    batches: Batches,
     snapshot_reader: Option<SnapshotReader>,
     linked_namespaces: LinkedNamespaces,
     hooks: Hooks,
-    pending_subscriptions: PendingSubscriptions,
-    /// Counter that assigns ids to subscription requests that wait for a snapshot.
-    next_snapshot_request_id: Arc<AtomicU64>,
 }
 
 impl ChannelHandler {
@@ -118,13 +109,9 @@ impl ChannelHandler {
             auth_header_names: logins.header_names().into(),
             logins,
             limits,
-            quota_subscriptions: QuotaSubscriptions::default(),
-            batches: Batches::default(),
             snapshot_reader,
             linked_namespaces: LinkedNamespaces::default(),
             hooks: Hooks::default(),
-            pending_subscriptions: PendingSubscriptions::default(),
-            next_snapshot_request_id: Arc::default(),
         }
     }
 
@@ -162,44 +149,6 @@ impl ChannelHandler {
             .any(|channel| channel.rooms.iter().any(|template| template.matches(room)))
     }
 
-    /// Counts an event against its user's rate limit. Disconnects the socket on sustained abuse.
-    fn check_rate_limit(
-        &self,
-        context: &mut SocketContext<'_>,
-        event: &str,
-    ) -> Result<(), EventError> {
-        let user = context.socket.user.map_or(ANONYMOUS_USER_NAME, |user| user);
-        let counted = match self.reserve_for_event(context.socket.namespace, event) {
-            Some(kind) => self.limits.try_count_reserved_event(kind, user, now_ms()),
-            None => self.limits.try_count_event(user, now_ms()),
-        };
-        let Err(refused) = counted else {
-            return Ok(());
-        };
-        let seconds = refused.retry_after.seconds();
-        if refused.is_abuse {
-            let message = "disconnected for repeatedly exceeding the event rate limit";
-            let failure = EventError {
-                retry_after_secs: Some(seconds),
-                ..EventError::new("rate_limited", message)
-            };
-            context.emit(error_event(&failure));
-            context.push_effect(Effect::Disconnect {
-                close_connection: false,
-            });
-        }
-        Err(EventError::rate_limited(seconds))
-    }
-
-    /// Returns the reserve that `event` may use beyond the rate limit.
-    fn reserve_for_event(&self, namespace: &str, event: &str) -> Option<ReservedEvent> {
-        if event.starts_with("unsubscribe:") && self.is_channel_event(namespace, event) {
-            return Some(ReservedEvent::Unsubscribe);
-        }
-        self.is_refresh_event(namespace, event)
-            .then_some(ReservedEvent::Refresh)
-    }
-
     /// Passes a client's event to whatever handles it.
     fn dispatch_event(
         &self,
@@ -210,34 +159,36 @@ impl ChannelHandler {
         if self.is_client_event(namespace, name) {
             return self.relay_client_event(context, event);
         }
-        if Self::is_request(&context.socket, name) {
-            return self.handle_request(context, event);
+        let socket = context.socket;
+        let batch = self.count_event(context, event)?;
+        if socket.sends_requests && name == LEAVE_EVENT_NAME {
+            return self.leave_named_rooms(context, event);
         }
-        self.check_rate_limit(context, name)?;
-        self.route_event(context, event, RequestOptions::default())
-    }
-
-    /// Handles an event that has passed the rate limit.
-    fn route_event(
-        &self,
-        context: &mut SocketContext<'_>,
-        event: &ClientEvent<'_>,
-        request: RequestOptions,
-    ) -> Result<EventOutcome, EventError> {
-        let (namespace, name) = (context.socket.namespace, &*event.event.name);
+        if self.is_channel_event(namespace, name) {
+            if let Some(channel) = name.strip_prefix("unsubscribe:") {
+                return self.unsubscribe(context, channel, event);
+            } else if let Some(channel) = name.strip_prefix("subscribe:") {
+                return self
+                    .subscribe(context, channel, event, batch)
+                    .map(|()| EventOutcome::Deferred);
+            }
+        }
         // An event stream is read-only, so an unknown channel must not reach a hook as an event.
-        if self.is_channel_event(namespace, name) || context.socket.handshake.is_sse {
-            self.handle_channel_event(context, event, request)
-        } else if context.socket.login.is_some_and(Login::is_guest) {
-            // A hook may rely on its events being from users.
-            Err(access::login_required_error())
-        } else if self.is_refresh_event(namespace, name) {
-            self.refresh_token(context, event)
-        } else if self.forward_to_hook(context, event)? {
-            Ok(EventOutcome::Deferred)
-        } else {
-            self.handle_channel_event(context, event, request)
+        if !socket.handshake.is_sse {
+            if socket.login.is_some_and(Login::is_guest) {
+                // A hook may rely on its events being from users.
+                return Err(access::login_required_error());
+            } else if self.is_refresh_event(namespace, name) {
+                return self.refresh_token(context, event);
+            } else if self.forward_to_hook(context, event)? {
+                return Ok(EventOutcome::Deferred);
+            }
         }
+        let name = truncate_utf8(name, MAX_ECHOED_NAME_BYTES);
+        Err(EventError::new(
+            "unknown_event",
+            format!("there is no event {name:?}; see the configured channels"),
+        ))
     }
 }
 
@@ -322,8 +273,19 @@ impl ApplicationHandler for ChannelHandler {
         user: Option<&str>,
         login: Option<&Login>,
         room: &str,
+        channels: Option<&[String]>,
     ) -> bool {
-        self.permits(namespace, user, login, room)
+        self.with_rules(namespace, user, login, |rules, applicant| {
+            rules.permits(applicant, access::approval_of(channels), room)
+        })
+    }
+
+    fn has_session_ended(&self, session: &str) -> BoxFuture<Result<bool, ConnectError>> {
+        let (logins, session) = (self.logins.clone(), session.to_owned());
+        Box::pin(async move {
+            let has_ended = logins.has_shared_session_ended(session).await;
+            has_ended.or(Err(ConnectError::Transient(Reason::Unavailable)))
+        })
     }
 
     fn authorize_connect(
@@ -365,21 +327,13 @@ impl ApplicationHandler for ChannelHandler {
     fn on_connected(&self, context: &mut SocketContext<'_>) {
         self.hooks.on_connect(&context.socket);
         // A recovered socket is already in rooms, which must be counted again for this connection.
-        let Some(user) = context.socket.user else {
-            return;
-        };
         for room in context.rooms {
-            if self.is_channel_room(context.socket.namespace, room)
-                && self
-                    .quota_subscriptions
-                    .add_confirmed(context.socket.id, room)
-                && self
-                    .limits
-                    .try_add_subscription(user, room, now_ms())
-                    .is_err()
-            {
-                // The limit was lowered: stay in the room without counting it.
-                self.quota_subscriptions.remove(context.socket.id, room);
+            if self.is_channel_room(context.socket.namespace, room) {
+                // If the limit was lowered, the socket stays in the room without counting it.
+                let _ = self
+                    .subscriber(context)
+                    .quota
+                    .try_add(std::slice::from_ref(room));
             }
         }
         if !context.socket.was_recovered {
@@ -443,13 +397,7 @@ impl ApplicationHandler for ChannelHandler {
     }
 
     fn on_rooms_lost(&self, context: &mut SocketContext<'_>, rooms: &[Arc<str>]) {
-        for room in rooms {
-            self.release_subscription_quota(
-                context.socket.id,
-                &subscribe::socket_user_id(context),
-                room,
-            );
-        }
+        self.subscriber(context).quota.remove(rooms);
     }
 
     fn on_claims_changed(&self, context: &mut SocketContext<'_>) {
@@ -466,15 +414,6 @@ impl ApplicationHandler for ChannelHandler {
 
     fn on_disconnected(&self, socket: &SocketView<'_>, reason: Reason) {
         self.hooks.on_disconnect(socket, reason);
-        if socket.sends_requests {
-            self.batches.remove_socket(socket.id);
-        }
-        let rooms = self.quota_subscriptions.remove_socket(socket.id);
-        if let Some(user) = socket.user {
-            rooms
-                .iter()
-                .for_each(|room| self.limits.remove_subscription(user, room));
-        }
     }
 }
 

@@ -71,6 +71,7 @@ const MAX_PENDING_SNAPSHOT_REQUESTS: usize = 256;
 #[derive(Clone)]
 pub struct Hooks {
     hooks: Arc<[Arc<Hook>]>,
+    settings: Arc<[config::Hook]>,
     snapshot_request_permits: Arc<Semaphore>,
 }
 
@@ -78,6 +79,7 @@ impl Default for Hooks {
     fn default() -> Self {
         Self {
             hooks: Arc::new([]),
+            settings: Arc::new([]),
             snapshot_request_permits: Arc::new(Semaphore::new(MAX_PENDING_SNAPSHOT_REQUESTS)),
         }
     }
@@ -93,8 +95,13 @@ impl Hooks {
         }
         Ok(Self {
             hooks: hooks.into(),
+            settings: settings.into(),
             ..Self::default()
         })
+    }
+
+    pub(crate) fn settings(&self) -> &[config::Hook] {
+        &self.settings
     }
 
     /// Iterates over the hooks in configuration order.

@@ -13,6 +13,15 @@ impl RequiredClaims {
         self.0.is_empty()
     }
 
+    /// Returns whether every login that meets these requirements also meets `other`.
+    pub(super) fn implies(&self, other: &Self) -> bool {
+        other.0.iter().all(|(name, allowed)| {
+            self.0
+                .get(name)
+                .is_some_and(|own| own.iter().all(|it| allowed.contains(it)))
+        })
+    }
+
     /// Returns the name of the first claim that has none of its required values. `has_claim` takes a
     /// claim's name and a value.
     pub fn first_unmet(&self, has_claim: impl Fn(&str, &str) -> bool) -> Option<&str> {

@@ -12,8 +12,8 @@ use super::value_type;
 use super::{Config, RedactedUrl, Secret};
 use crate::tls;
 
-/// Prefix of the event that asks a hook to authorize a subscription.
-const SUBSCRIBE_EVENT_PREFIX: &str = "subscribe:";
+/// Prefixes of the events with which a hook can refuse a subscription.
+pub(super) const CHANNEL_EVENT_PREFIXES: [&str; 2] = ["subscribe:", "snapshot:"];
 
 /// Events that the node generates itself rather than receives from a client.
 const LIFECYCLE_EVENTS: [&str; 2] = ["connect", "disconnect"];
@@ -56,13 +56,22 @@ settings! {
 }
 
 impl Hook {
+    /// Returns whether this hook can refuse subscriptions to a channel of its namespace.
+    pub(super) fn guards(&self, channel: &str) -> bool {
+        self.events
+            .iter()
+            .filter_map(|it| split_channel_event(it))
+            .any(|(_, pattern)| matches_channel(pattern, channel))
+    }
+
     /// Returns whether `event` is sent to this hook.
     ///
     /// Lifecycle, subscription and snapshot events must be listed explicitly: a hook for all client
     /// events (`*`) should not be asked to authorize subscriptions.
     pub fn matches_event(&self, event: &str) -> bool {
-        let kind = [SUBSCRIBE_EVENT_PREFIX, "snapshot:"];
-        let kind = kind.into_iter().find(|kind| event.starts_with(kind));
+        let kind = CHANNEL_EVENT_PREFIXES
+            .into_iter()
+            .find(|kind| event.starts_with(kind));
         let is_lifecycle_event = LIFECYCLE_EVENTS.contains(&event);
         self.events
             .iter()
@@ -76,31 +85,68 @@ impl Hook {
     }
 }
 
-/// Returns a warning for each configured hook event that can never fire.
+/// Splits a hook's event into its prefix and a channel's name, which may end in a wildcard.
+fn split_channel_event(event: &str) -> Option<(&str, &str)> {
+    CHANNEL_EVENT_PREFIXES
+        .into_iter()
+        .find_map(|prefix| Some((prefix, event.strip_prefix(prefix)?)))
+}
+
+fn matches_channel(pattern: &str, name: &str) -> bool {
+    pattern
+        .strip_suffix('*')
+        .map_or(pattern == name, |start| name.starts_with(start))
+}
+
+impl Config {
+    /// Returns the hooks that list an event of a namespace.
+    pub(super) fn hooks_for(&self, namespace: &str, event: String) -> impl Iterator<Item = &Hook> {
+        self.hooks
+            .iter()
+            .filter(move |it| it.namespace == namespace && it.matches_event(&event))
+    }
+}
+
+/// Returns a warning for each hook event that can never fire, or that misses channels which it names.
 pub(super) fn unreachable_event_warnings(config: &Config) -> impl Iterator<Item = String> {
-    let is_channel = |namespace: &str, name: &str| {
-        let channel = config.channels.get(name);
-        channel.is_some_and(|channel| channel.namespace == namespace)
-    };
     config.hooks.iter().flat_map(move |hook| {
         hook.events.iter().filter_map(move |event| {
-            let named = event.split_once(':').filter(|(kind, _)| {
-                let kinds = [SUBSCRIBE_EVENT_PREFIX, "snapshot:"];
-                kinds.contains(&&*format!("{kind}:"))
-            });
-            let message = match (named, event.as_str()) {
-                (Some((_, name)), _) if name.contains('*') || is_channel(&hook.namespace, name) => {
-                    return None;
-                }
-                (Some((_, name)), _) => format!("there is no channel {name:?} in its namespace"),
-                (None, "connection") => {
-                    "the event for a new client is called \"connect\"".to_owned()
-                }
-                (None, _) => return None,
+            let message = match event.as_str() {
+                "connection" => "the event for a new client is called \"connect\"".to_owned(),
+                _ => describe_missed_channels(config, hook, event)?,
             };
             Some(format!("hooks.events contains {event:?}, but {message}"))
         })
     })
+}
+
+fn describe_missed_channels(config: &Config, hook: &Hook, event: &str) -> Option<String> {
+    let (prefix, pattern) = split_channel_event(event)?;
+    let mut named = config
+        .channels
+        .iter()
+        .filter(|(name, _)| matches_channel(pattern, name));
+    let is_reachable = named.clone().any(|(_, it)| it.namespace == hook.namespace);
+    let missed = named.find(|(name, it)| {
+        config
+            .hooks_for(&it.namespace, format!("{prefix}{name}"))
+            .next()
+            .is_none()
+    });
+    Some(
+        match (missed.map(|(name, it)| (name, &it.namespace)), is_reachable) {
+            (None, true) => return None,
+            (None, false) => format!("there is no channel {pattern:?} in its namespace"),
+            (Some((name, namespace)), false) => format!(
+                "there is no channel {pattern:?} in its namespace, so no hook decides on \
+             channels.{name}; set the hook's namespace = {namespace:?}"
+            ),
+            (Some((name, namespace)), true) => format!(
+                "channels.{name} is in another namespace, so no hook decides on it; add a hook with \
+             namespace = {namespace:?}, or list this hook's channels by name"
+            ),
+        },
+    )
 }
 
 /// Validates the `[[hooks]]` entries.

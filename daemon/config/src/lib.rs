@@ -80,7 +80,7 @@ pub use param::{CharSet, CharSetError, ParamRule};
 pub use problem::{ConfigError, SettingProblem};
 pub use reload::ReloadPlan;
 pub use room::{RoomTemplate, RoomTemplateError, USER_TEMPLATE_VARIABLE};
-pub use room_access::{Applicant, is_room_permitted};
+pub use room_access::{AccessRules, Applicant, Approval};
 pub use snapshot::{FilterCondition, FilterValue, SnapshotQuery, SortField};
 pub use source::SettingSource;
 pub use stored::StoredList;

@@ -93,6 +93,8 @@ settings! {
         expires_claim: String = "expires".into(), CLAIM_NAME_TYPE;
         /// Whether a redirect, as to a login page, rejects the client like 401 and 403.
         reject_on_redirect: bool = false, BOOLEAN_TYPE;
+        /// Whether the application gets the Host of the client's handshake as X-Forwarded-Host.
+        forward_host: bool = false, BOOLEAN_TYPE;
         /// How long an accepted login is cached. The default is 5s.
         cache: Duration = Duration::from_secs(5), DURATION_OR_OFF_TYPE;
         /// Interval at which the logins of connected clients are checked again. The default is 1m.

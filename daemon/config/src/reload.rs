@@ -4,6 +4,8 @@
 //! guarantees of an existing room would change. MongoDB settings are not, because cached sessions
 //! and open change streams depend on the connection.
 
+mod dependencies;
+
 use super::keys::SECTIONS;
 use super::problem::ProblemCollector;
 use super::{Channel, Config, ConfigError, DeliveryClass, check};
@@ -33,22 +35,20 @@ impl ReloadPlan {
         if running.tls.is_some() && requested.tls.is_some() {
             config.tls.clone_from(&requested.tls);
         }
-        for name in changed_channels(running, requested) {
-            let (old, new) = (running.channels.get(&name), requested.channels.get(&name));
-            if is_channel_change_reloadable(old, new) {
-                match new {
-                    Some(new) => {
-                        let mut new = new.clone();
-                        if running.mongodb.uri.is_none() {
-                            // There is no MongoDB connection until the restart.
-                            new.snapshot = None;
-                            new.stored = None;
-                        }
-                        config.channels.insert(name, new)
-                    }
-                    None => config.channels.remove(&name),
-                };
+        for name in dependencies::applicable_channel_changes(running, requested) {
+            let Some(mut new) = requested.channels.get(&name).cloned() else {
+                config.channels.remove(&name);
+                continue;
+            };
+            if running.mongodb.uri.is_none() {
+                // There is no MongoDB connection until the restart.
+                new.snapshot = None;
+                new.stored = None;
             }
+            config.channels.insert(name, new);
+        }
+        if dependencies::must_origins_wait(running, &config, requested) {
+            config.http.origins.clone_from(&running.http.origins);
         }
         let mut problems = ProblemCollector::default();
         check::check_setting_conflicts(&config, &mut problems);

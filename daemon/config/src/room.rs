@@ -137,6 +137,12 @@ impl RoomTemplate {
             && self.segments.iter().zip(&other.segments).all(is_alike)
     }
 
+    /// Returns whether every room of `other` also fits this template.
+    pub(super) fn includes(&self, other: &Self) -> bool {
+        // No room name has this character, so only a variable can match it.
+        self.matches(&other.expand(|_| "\0"))
+    }
+
     /// Returns the variable names in order.
     pub fn variables(&self) -> impl Iterator<Item = &str> {
         self.segments.iter().filter_map(|segment| match segment {
@@ -207,12 +213,13 @@ impl<'r, F: FnMut(&[&'r str])> SplitSearch<'r, F> {
                 }
             }
             [TemplateSegment::Variable(_), segments @ ..] => {
-                let can_end_at = |at: &usize| match segments {
-                    [TemplateSegment::Text(text), ..] => rest[*at..].starts_with(text.as_str()),
-                    _ => *at == rest.len(),
+                let (first_end, next) = match segments {
+                    [TemplateSegment::Text(text), ..] => (1, text.as_str()),
+                    _ => (rest.len().max(1), ""),
                 };
-                let ends = rest.char_indices().map(|(at, c)| at + c.len_utf8());
-                for end in ends.filter(can_end_at) {
+                let can_end_at =
+                    |at: &usize| rest.get(*at..).is_some_and(|it| it.starts_with(next));
+                for end in (first_end..=rest.len()).filter(can_end_at) {
                     self.values.push(&rest[..end]);
                     self.visit(segments, &rest[end..])?;
                     self.values.pop();
@@ -256,11 +263,23 @@ fn segments_match_room_name(segments: &[TemplateSegment], room: &str) -> bool {
             .strip_prefix(text.as_str())
             .is_some_and(|room| segments_match_room_name(rest, room)),
         [TemplateSegment::Variable(_)] => !room.is_empty(),
-        // The variable consumes at least one character; try every possible end.
-        [TemplateSegment::Variable(_), rest @ ..] => room
-            .char_indices()
-            .skip(1)
-            .any(|(at, _)| segments_match_room_name(rest, &room[at..])),
+        [TemplateSegment::Variable(_), TemplateSegment::Text(text)] => {
+            room.len() > text.len() && room.ends_with(text.as_str())
+        }
+        // Another variable follows and takes whatever is left, so the first occurrence is enough.
+        [
+            TemplateSegment::Variable(_),
+            TemplateSegment::Text(text),
+            rest @ ..,
+        ] => room
+            .strip_prefix(|_: char| true)
+            .and_then(|it| it.split_once(text.as_str()))
+            .is_some_and(|(_, room)| segments_match_room_name(rest, room)),
+        [
+            TemplateSegment::Variable(_),
+            TemplateSegment::Variable(_),
+            ..,
+        ] => false,
     }
 }
 

@@ -2,13 +2,16 @@
 //!
 //! Backends name rooms themselves, so values cannot be escaped, and a name may have several
 //! *readings*: `inbox:ann-marie-new` fits `inbox:{user}-{folder}` in two ways. One reading is
-//! chosen from the name alone, and only its rules give access.
+//! chosen from the name alone, and decides which user or claim owns the room. Other patterns with
+//! the same owner must admit the client too, unless they are wider than the chosen one.
 //!
 //! **Invariant:** a room that fits any template with `{user}` admits at most one user.
 
-use std::{cmp::Reverse, sync::LazyLock};
+mod warnings;
 
-use super::{Channel, Config, ParamRule, RoomTemplate, USER_TEMPLATE_VARIABLE};
+use std::{cmp::Reverse, collections::BTreeMap, sync::LazyLock};
+
+use super::{Channel, Hook, ParamRule, RoomTemplate, USER_TEMPLATE_VARIABLE};
 
 /// The room that all sockets of a user join.
 pub(super) static USER_ROOM: LazyLock<RoomTemplate> =
@@ -23,11 +26,41 @@ pub struct Applicant<'a> {
     pub has_claim: &'a dyn Fn(&str, &str) -> bool,
 }
 
+/// The channels whose hooks count as having admitted a client.
+#[derive(Clone, Copy)]
+pub enum Approval<'a> {
+    /// All of them, as for a member that a backend has added.
+    All,
+    /// The channels with these names.
+    Channels(&'a [String]),
+    /// The channel that a request names, for the one template that gives the room.
+    Request(&'a str, &'a RoomTemplate),
+}
+
+/// The settings that decide on the rooms of one namespace.
+#[derive(Clone, Copy)]
+pub struct AccessRules<'a> {
+    /// The namespace. Channels and hooks of others are ignored.
+    pub namespace: &'a str,
+    /// The channels by name.
+    pub channels: &'a BTreeMap<String, Channel>,
+    /// The hooks, which may guard channels.
+    pub hooks: &'a [Hook],
+    /// The rule for user ids.
+    pub user_id_rule: &'a ParamRule,
+}
+
+/// A template, with the channel that lists it.
+#[derive(Clone, Copy)]
+struct Pattern<'a> {
+    template: &'a RoomTemplate,
+    /// The channel and its name, or `None` for the user's own room.
+    channel: Option<(&'a str, &'a Channel)>,
+}
+
 /// One way to read a room name as an expansion of a template.
 struct Reading<'a> {
-    template: &'a RoomTemplate,
-    /// The template's channel, or `None` for the user's own room.
-    channel: Option<&'a Channel>,
+    pattern: Pattern<'a>,
     user: Option<&'a str>,
     /// The values that must be in claims, each after the name of its claim.
     claims: Vec<(&'a str, &'a str)>,
@@ -42,18 +75,6 @@ impl Channel {
             && self.require.first_unmet(applicant.has_claim).is_none()
     }
 
-    /// Returns whether this channel alone entitles the applicant to `room`.
-    pub fn grants_room(
-        &self,
-        user_id_rule: &ParamRule,
-        applicant: Applicant<'_>,
-        room: &str,
-    ) -> bool {
-        self.rooms.iter().any(|template| template.matches(room))
-            && self.admits(applicant)
-            && decide_access(std::iter::once(self), user_id_rule, applicant, room) == Some(true)
-    }
-
     /// Returns whether a variable of `template` takes its value from a claim.
     pub(super) fn has_claim_variable(&self, template: &RoomTemplate) -> bool {
         let mut rules = template
@@ -63,81 +84,184 @@ impl Channel {
     }
 }
 
-/// Returns whether the applicant may be in `room`, given the channels of its namespace and the rule
-/// for user ids. A room that belongs to no channel is not restricted.
-pub fn is_room_permitted<'a>(
-    channels: impl Iterator<Item = &'a Channel>,
-    user_id_rule: &ParamRule,
-    applicant: Applicant<'_>,
-    room: &'a str,
-) -> bool {
-    decide_access(channels, user_id_rule, applicant, room).unwrap_or(true)
-}
-
-/// Returns whether the applicant may be in `room`, or `None` if no subscription can name it.
-fn decide_access<'a>(
-    channels: impl Iterator<Item = &'a Channel>,
-    user_id_rule: &ParamRule,
-    applicant: Applicant<'_>,
-    room: &'a str,
-) -> Option<bool> {
-    let templates = channels.flat_map(|channel| {
-        let rooms = channel.rooms.iter();
-        rooms.map(move |template| (template, Some(channel)))
-    });
-    let mut readings = Vec::new();
-    for (template, channel) in templates.chain([(&*USER_ROOM, None)]) {
-        let mut chosen: Option<Reading<'_>> = None;
-        let searched = template.for_each_split(room, |values| {
-            if let Some(reading) = Reading::new(template, channel, values, user_id_rule)
-                && chosen
-                    .as_ref()
-                    .is_none_or(|it| reading.rank_in_template() < it.rank_in_template())
-            {
-                chosen = Some(reading);
-            }
-        });
-        if searched.is_none() {
-            return Some(false);
-        }
-        if let Some(reading) = chosen {
-            readings.push(reading);
+impl Approval<'_> {
+    fn covers(self, channel: &str, template: &RoomTemplate) -> bool {
+        match self {
+            Self::All => true,
+            Self::Channels(names) => names.iter().any(|name| name == channel),
+            Self::Request(name, named) => name == channel && named == template,
         }
     }
-    let best = readings
-        .iter()
-        .min_by(|one, other| one.rank().cmp(&other.rank()))?;
-    // Channels may share a template, as for the viewers and the editors of a document.
-    let mut alike = readings
-        .iter()
-        .filter(|it| it.template.has_same_shape(best.template));
-    let has_one_owner = alike
-        .clone()
-        .all(|it| it.user.is_none() || it.user == best.user);
-    Some(has_one_owner && alike.any(|it| it.user == best.user && it.admits(applicant)))
+}
+
+impl<'a> AccessRules<'a> {
+    /// Returns whether the applicant may be in `room`. A room that belongs to no channel is not
+    /// restricted.
+    pub fn permits(self, applicant: Applicant<'_>, approval: Approval<'_>, room: &'a str) -> bool {
+        self.decide(self.patterns(), applicant, approval, room)
+            .is_ok()
+    }
+
+    /// Returns whether a member of `room` has the rights of one channel there.
+    pub fn lends_rights(
+        self,
+        channel: &str,
+        applicant: Applicant<'_>,
+        approval: Approval<'_>,
+        room: &'a str,
+    ) -> bool {
+        let own = self
+            .patterns()
+            .filter(|it| it.channel.is_some_and(|(name, _)| name == channel));
+        own.clone()
+            .any(|it| it.template.matches(room) && self.is_open_to(it, applicant, approval))
+            && matches!(self.decide(own, applicant, approval, room), Ok(true))
+    }
+
+    /// Returns whether a hook can refuse subscriptions to a channel.
+    pub fn is_guarded(self, channel: &str) -> bool {
+        self.hooks
+            .iter()
+            .any(|hook| hook.namespace == self.namespace && hook.guards(channel))
+    }
+
+    fn patterns(self) -> impl Iterator<Item = Pattern<'a>> + Clone {
+        let channels = self
+            .channels
+            .iter()
+            .filter(move |(_, it)| it.namespace == self.namespace);
+        channels.flat_map(|(name, channel)| {
+            channel.rooms.iter().map(move |template| Pattern {
+                template,
+                channel: Some((name, channel)),
+            })
+        })
+    }
+
+    /// Returns whether any subscription can name `room`. Fails with the template that keeps the
+    /// applicant out.
+    fn decide(
+        self,
+        patterns: impl Iterator<Item = Pattern<'a>>,
+        applicant: Applicant<'_>,
+        approval: Approval<'_>,
+        room: &'a str,
+    ) -> Result<bool, &'a RoomTemplate> {
+        let mut readings = Vec::new();
+        for pattern in patterns.chain([Pattern {
+            template: &USER_ROOM,
+            channel: None,
+        }]) {
+            readings.extend(self.read(pattern, room)?);
+        }
+        let Some(best) = readings.iter().min_by_key(|it| it.rank()) else {
+            return Ok(false);
+        };
+        let has_say = |other: &&Reading<'_>| {
+            std::ptr::eq(*other, best)
+                || other.has_same_owner(best)
+                    && !other.pattern.template.includes(best.pattern.template)
+        };
+        for template in readings
+            .iter()
+            .filter(has_say)
+            .map(|it| it.pattern.template)
+        {
+            // Channels may share a template, as for the viewers and the editors of a document.
+            let mut alike = readings
+                .iter()
+                .filter(|it| it.pattern.template.has_same_shape(template));
+            if let Some(other) = alike
+                .clone()
+                .find(|it| it.user.is_some() && it.user != best.user)
+            {
+                return Err(other.pattern.template);
+            }
+            if !alike.any(|it| it.user == best.user && self.admits(it, applicant, approval)) {
+                return Err(template);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Chooses among one pattern's readings of `room`. Fails if there are too many to try.
+    fn read(
+        self,
+        pattern: Pattern<'a>,
+        room: &'a str,
+    ) -> Result<Option<Reading<'a>>, &'a RoomTemplate> {
+        let mut chosen = None;
+        let searched = pattern.template.for_each_split(room, |values| {
+            // Ranked first, because validating every split would let a client's separators multiply
+            // the work.
+            let rank = pattern.rank_split(values);
+            if chosen.as_ref().is_none_or(|(best, _)| rank < *best)
+                && let Some(reading) = Reading::new(pattern, values, self.user_id_rule)
+            {
+                chosen = Some((rank, reading));
+            }
+        });
+        searched
+            .map(|()| chosen.map(|(_, reading)| reading))
+            .ok_or(pattern.template)
+    }
+
+    fn admits(
+        self,
+        reading: &Reading<'_>,
+        applicant: Applicant<'_>,
+        approval: Approval<'_>,
+    ) -> bool {
+        let has_claim = |(name, value): &(&str, &str)| (applicant.has_claim)(name, value);
+        (reading.user.is_none() || reading.user == applicant.user)
+            && reading.claims.iter().all(has_claim)
+            && self.is_open_to(reading.pattern, applicant, approval)
+    }
+
+    fn is_open_to(
+        self,
+        pattern: Pattern<'_>,
+        applicant: Applicant<'_>,
+        approval: Approval<'_>,
+    ) -> bool {
+        pattern.channel.is_none_or(|(name, channel)| {
+            channel.admits(applicant)
+                && (approval.covers(name, pattern.template) || !self.is_guarded(name))
+        })
+    }
+}
+
+impl Pattern<'_> {
+    /// Orders the ways to split a room name; the lowest is chosen. A separator belongs to the user id
+    /// or claim, not to a client's value.
+    fn rank_split(&self, values: &[&str]) -> (usize, Reverse<usize>) {
+        let (mut free_bytes, mut user_bytes) = (0, 0);
+        for (name, value) in self.template.variables().zip(values) {
+            match self.channel.and_then(|(_, it)| it.params.get(name)) {
+                None => user_bytes = value.len(),
+                Some(rule) if rule.claim.is_none() => free_bytes += value.len(),
+                Some(_) => {}
+            }
+        }
+        (free_bytes, Reverse(user_bytes))
+    }
 }
 
 impl<'a> Reading<'a> {
     /// Returns `None` if a value breaks its rule, so that no subscription has this reading.
-    fn new(
-        template: &'a RoomTemplate,
-        channel: Option<&'a Channel>,
-        values: &[&'a str],
-        user_id_rule: &ParamRule,
-    ) -> Option<Self> {
+    fn new(pattern: Pattern<'a>, values: &[&'a str], user_id_rule: &ParamRule) -> Option<Self> {
         let mut reading = Self {
-            template,
-            channel,
+            pattern,
             user: None,
             claims: Vec::new(),
             free_bytes: 0,
         };
-        for (name, value) in template.variables().zip(values) {
+        for (name, value) in pattern.template.variables().zip(values) {
             if name == USER_TEMPLATE_VARIABLE {
                 reading.user = Some(Some(*value).filter(|it| user_id_rule.allows(it))?);
                 continue;
             }
-            let rule = channel?.params.get(name)?;
+            let rule = pattern.channel?.1.params.get(name)?;
             match &rule.claim {
                 Some(claim) => reading.claims.push((claim, value)),
                 None if rule.allows(value) => reading.free_bytes += value.len(),
@@ -147,24 +271,19 @@ impl<'a> Reading<'a> {
         Some(reading)
     }
 
-    /// Orders the readings of one template; the lowest is chosen. A separator belongs to the user
-    /// id or claim, not to a client's value.
-    fn rank_in_template(&self) -> impl Ord + use<> {
-        (self.free_bytes, Reverse(self.user.map(str::len)))
-    }
-
     /// Orders the readings of different templates; the lowest is chosen.
     ///
     /// Rooms of users come first, then rooms of claims. A colon is more likely a separator than part
     /// of an id. After that, the template that leaves the least to the client wins.
     fn rank(&self) -> impl Ord + use<> {
-        let ids = self.claims.iter().map(|(_, value)| *value).chain(self.user);
+        let ids = self.ids();
         let colons: usize = ids.clone().map(|id| id.matches(':').count()).sum();
         let id_bytes: usize = ids.map(str::len).sum();
         let is_unowned = self.user.is_none() && self.claims.is_empty();
         let is_open = self
+            .pattern
             .channel
-            .is_none_or(|channel| channel.require.is_empty());
+            .is_none_or(|(_, channel)| channel.require.is_empty());
         (
             self.user.is_none(),
             is_unowned,
@@ -175,112 +294,14 @@ impl<'a> Reading<'a> {
         )
     }
 
-    fn admits(&self, applicant: Applicant<'_>) -> bool {
-        let has_claim = |(name, value): &(&str, &str)| (applicant.has_claim)(name, value);
-        (self.user.is_none() || self.user == applicant.user)
-            && self.claims.iter().all(has_claim)
-            && self.channel.is_none_or(|channel| channel.admits(applicant))
+    /// Returns the values that come from a login.
+    fn ids(&self) -> impl Iterator<Item = &str> + Clone {
+        self.claims.iter().map(|(_, value)| *value).chain(self.user)
     }
-}
 
-/// Returns warnings about templates whose rooms are not protected as their settings suggest.
-pub(super) fn room_access_warnings(config: &Config) -> Vec<String> {
-    let user_id_rule = config.auth.user_id_rule();
-    let user = sample_value(&user_id_rule, 0);
-    let mut warnings = Vec::new();
-    for (name, channel) in &config.channels {
-        for template in &channel.rooms {
-            let room = template.expand(|variable| match channel.params.get(variable) {
-                Some(rule) => sample_value(rule, 1),
-                None => user.clone(),
-            });
-            let channels = config.channels.values();
-            let channels = channels.filter(|other| other.namespace == channel.namespace);
-            let permits = |has_claims: bool| {
-                let applicant = Applicant {
-                    user: Some(&user),
-                    has_claim: &|_, _| has_claims,
-                };
-                is_room_permitted(channels.clone(), &user_id_rule, applicant, &room)
-            };
-            let needs_claims = !channel.require.is_empty() || channel.has_claim_variable(template);
-            let shadowed_user = room.strip_prefix("user:").filter(|id| {
-                user_id_rule.allows(id) && template.client_supplied_variables().next().is_some()
-            });
-            let problem = if !permits(true) {
-                format!(
-                    "nobody can subscribe to \"{template}\", because a room such as {room:?} could \
-                     be another user's; rename it, or exclude its separator from auth.user_id_chars"
-                )
-            } else if let Some(id) = shadowed_user {
-                format!(
-                    "\"{template}\" takes the own room of a user with an id such as {id:?}, who \
-                     cannot connect; rename it, or exclude its separator from auth.user_id_chars"
-                )
-            } else if needs_claims && channel.client_events.is_empty() && permits(false) {
-                format!("another channel admits users to \"{template}\" without its claims")
-            } else if let Some(variable) = find_mistaken_user_variable(channel, template) {
-                format!(
-                    "users can join each other's \"{template}\", because the client chooses \
-                     {{{variable}}}; write {{user}} for the logged-in user"
-                )
-            } else if template.is_per_user()
-                && template.client_supplied_variables().next().is_some()
-                && let Some(owner) =
-                    possible_owners(channels, &user_id_rule, &room).find(|it| *it != user)
-            {
-                format!(
-                    "\"{template}\" lets the user {user:?} join {room:?}, which is also a room of the \
-                     user {owner:?}; rename it, or exclude its separator from auth.user_id_chars"
-                )
-            } else {
-                continue;
-            };
-            warnings.push(format!("channels.{name}: {problem}"));
-        }
+    fn has_same_owner(&self, other: &Reading<'_>) -> bool {
+        self.user == other.user && self.ids().eq(other.ids())
     }
-    warnings
-}
-
-/// Returns a variable that is named like the user's id, but that nothing restricts.
-fn find_mistaken_user_variable<'a>(
-    channel: &Channel,
-    template: &'a RoomTemplate,
-) -> Option<&'a str> {
-    let mut variables = template.client_supplied_variables();
-    let variable = variables.find(|name| {
-        let is_free = channel
-            .params
-            .get(*name)
-            .is_some_and(|rule| rule.claim.is_none());
-        is_free && matches!(&*name.to_ascii_lowercase(), "userid" | "user_id" | "uid")
-    });
-    variable.filter(|_| !template.is_per_user() && channel.require.is_empty())
-}
-
-/// Returns the user of each reading of `room`.
-fn possible_owners<'a>(
-    channels: impl Iterator<Item = &'a Channel>,
-    user_id_rule: &'a ParamRule,
-    room: &'a str,
-) -> impl Iterator<Item = &'a str> {
-    let templates = channels.flat_map(|channel| channel.rooms.iter().map(move |it| (channel, it)));
-    templates.flat_map(move |(channel, template)| {
-        let splits = template.split_values(room).into_iter().flatten();
-        splits.filter_map(move |values| {
-            Reading::new(template, Some(channel), &values, user_id_rule)?.user
-        })
-    })
-}
-
-/// Returns the `nth` letter or digit that `rule` allows.
-fn sample_value(rule: &ParamRule, nth: usize) -> String {
-    let candidates = ('1'..='9')
-        .chain('a'..='z')
-        .chain('A'..='Z')
-        .map(String::from);
-    let mut allowed = candidates.filter(|value| rule.allows(value));
-    allowed.nth(nth).unwrap_or_default()
 }
 
 #[cfg(test)]

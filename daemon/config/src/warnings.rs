@@ -65,9 +65,8 @@ impl Config {
             "admin_ui.mode is \"development\": anyone who logs in to the Admin UI can see all \
              event payloads",
         );
-        warnings.extend(super::hooks::unreachable_event_warnings(self));
         warnings.extend(super::logins::login_warnings(self));
-        warnings.extend(super::room_access::room_access_warnings(self));
+        warnings.extend(self.access_warnings());
         warnings.extend(self.presence_interval_warnings());
         warnings.extend(self.channel_window_warnings());
         warnings

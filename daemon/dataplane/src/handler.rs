@@ -6,9 +6,12 @@
 //! work to `Effect::SpawnTask`. Their effects are applied after they return. If they panic, no
 //! effect is applied and the connection is closed.
 
-use std::{future::Future, net::IpAddr, pin::Pin, sync::Arc};
+mod load;
+
+use std::{any::Any, future::Future, net::IpAddr, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
+pub use load::{LoadCallback, LoadOutcome, LoadRequest, ReplayPermit, RoomState};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tidings_common::claims::Claims;
@@ -19,9 +22,8 @@ use tidings_protocol::{
 };
 
 use crate::{
-    cursor::range::HistoryRange,
     event::{EmitRequest, Event, RoomClass},
-    login::{JoinLog, Login, LossReason, RemovalLog, RequestTicket},
+    login::{Grantor, JoinLog, Login, LossReason, RemovalLog, RequestTicket},
     memory_budget::MemoryBudget,
 };
 
@@ -79,16 +81,22 @@ pub trait ApplicationHandler: Send + Sync + 'static {
         Claims::default()
     }
 
-    /// Returns whether a client's own login entitles it to a room. A socket that was entitled when
-    /// it joined does not recover the room once it no longer is.
+    /// Returns whether a client's own login entitles it to a room that `channels`, or else a backend,
+    /// have granted. A socket that was entitled does not recover the room once it no longer is.
     fn is_room_permitted(
         &self,
         _namespace: &str,
         _user: Option<&str>,
         _login: Option<&Login>,
         _room: &str,
+        _channels: Option<&[String]>,
     ) -> bool {
         true
+    }
+
+    /// Returns whether the application has ended a session without telling the node.
+    fn has_session_ended(&self, _session: &str) -> BoxFuture<Result<bool, ConnectError>> {
+        Box::pin(std::future::ready(Ok(false)))
     }
 
     /// Authenticates a client and decides whether it may join a namespace.
@@ -124,7 +132,7 @@ pub trait ApplicationHandler: Send + Sync + 'static {
         false
     }
 
-    /// Called when a socket has been evicted from rooms.
+    /// Called when a socket has been evicted from rooms, or its pending joins have failed.
     fn on_rooms_lost(&self, _socket: &mut SocketContext<'_>, _rooms: &[Arc<str>]) {}
 
     /// Called when the session of a socket has got other claims.
@@ -291,6 +299,8 @@ pub struct SocketView<'a> {
     pub namespace: &'a Arc<str>,
     /// The authenticated user, if any.
     pub user: Option<&'a Arc<str>>,
+    /// The name under which rate limits count the socket's events.
+    pub limit_key: &'a str,
     /// The login session, if any.
     pub session_id: Option<&'a Arc<str>>,
     /// The claims and lifetime of the login.
@@ -351,12 +361,12 @@ pub enum Effect {
         /// Binary attachments.
         attachments: Vec<Bytes>,
     },
-    /// Adds the socket to a room.
+    /// Adds the socket to a room on behalf of a backend.
     JoinRoom(Arc<str>),
-    /// Sends the earlier events of recoverable rooms. Must come before the effects that join them.
-    CatchUp(CatchUpRequest),
-    /// Answers a numbered request. Must come before the effects that join its rooms.
-    SendRoomState(RoomStateRequest),
+    /// Adds the socket to a room, or a grantor to its membership.
+    GrantRoom(Arc<str>, Grantor),
+    /// Sends a subscriber what precedes its rooms' new events. Must come before their joins.
+    Load(LoadRequest),
     /// Removes the socket from a room.
     LeaveRoom(Arc<str>),
     /// Removes the socket from rooms that its client did not ask to leave, and tells the client.
@@ -389,9 +399,10 @@ pub enum Effect {
     SpawnTask(BoxFuture<Vec<Effect>>),
     /// Runs a callback on the shard with the socket's current state, as for an event.
     RunCallback(SocketCallback),
-    /// Runs a future that reads a snapshot for the socket, once preceding joins are committed and
+    /// Runs a future that reads a snapshot for the socket, once its joins are committed and
     /// known to peers, and applies the effects that it returns. Emits to `buffered_rooms` are held
-    /// back from now until then, so the client sees the snapshot first.
+    /// back from now until then, so the client sees the snapshot first. The socket then leaves those
+    /// rooms that are still [`Grantor::Pending`].
     ReadAndSendSnapshot {
         /// Rooms whose emits are buffered.
         buffered_rooms: Vec<Arc<str>>,
@@ -410,6 +421,8 @@ pub struct SocketContext<'a> {
     pub memory_budget: &'a MemoryBudget,
     /// Effects requested so far.
     pub requested_effects: &'a mut Vec<Effect>,
+    /// The handler's own state, which ends with the socket.
+    pub state: &'a mut Option<Box<dyn Any>>,
     pub(crate) removal_log: &'a RemovalLog,
 }
 
@@ -454,52 +467,4 @@ impl SocketContext<'_> {
     pub fn push_effect(&mut self, effect: Effect) {
         self.requested_effects.push(effect);
     }
-}
-
-/// A request for the events from before a socket joined its rooms.
-pub struct CatchUpRequest {
-    /// The rooms, in the order in which they are replayed.
-    pub rooms: Vec<(Arc<str>, HistoryRange)>,
-    /// Runs once the socket is in the rooms. An error holds the effects that replace the replay.
-    pub prepare: BoxFuture<Result<CatchUpReply, Vec<Effect>>>,
-}
-
-/// A request for what one listener of a client needs to start, whether or not the socket is a member.
-pub struct RoomStateRequest {
-    /// The client's number, which marks the events.
-    pub number: u32,
-    /// The rooms, each with the earlier events to send.
-    pub rooms: Vec<(Arc<str>, Option<HistoryRange>)>,
-    /// Whether `prepare` reads a snapshot, which new values must follow.
-    pub has_snapshot: bool,
-    /// Awaited on the shard before earlier events are read. The permit is held until they are
-    /// counted. An error holds the effects that replace the answer.
-    pub replay_permit: BoxFuture<Result<tokio::sync::OwnedSemaphorePermit, Vec<Effect>>>,
-    /// As in [`CatchUpRequest`].
-    pub prepare: BoxFuture<Result<CatchUpReply, Vec<Effect>>>,
-}
-
-/// A room's class, and the position at which a listener starts in it.
-#[derive(Clone, Debug, Serialize)]
-pub struct RoomState {
-    pub(crate) room: Arc<str>,
-    pub(crate) class: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) offset: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) seq: Option<u64>,
-}
-
-/// Returns the effects that follow a replay, and precede the rooms' live events.
-pub type CatchUpReply = Box<dyn FnOnce(CatchUpOutcome) -> Vec<Effect> + Send>;
-
-/// The result of a [`CatchUpRequest`] or a [`RoomStateRequest`].
-#[derive(Clone, Debug)]
-pub struct CatchUpOutcome {
-    /// The rooms of a [`RoomStateRequest`] that the socket is still in.
-    pub states: Option<Vec<RoomState>>,
-    /// Whether the client has all events that it asked for.
-    pub is_complete: bool,
-    /// Number of events that were read.
-    pub event_count: usize,
 }

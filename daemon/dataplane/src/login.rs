@@ -1,11 +1,13 @@
 //! PURE: what a socket's login says beyond its user and session: its claims and its lifetime.
 
+mod grants;
 mod join_log;
 mod past_rooms;
 mod removal_log;
 
 use std::{fmt, sync::Arc};
 
+pub use grants::Grantor;
 pub use join_log::{JoinLog, LossReason};
 pub(crate) use past_rooms::ReceivedRange;
 pub(crate) use removal_log::RemovalLog;
@@ -76,6 +78,11 @@ impl Login {
         }
     }
 
+    /// Returns the [`device_logout_key`] of a login that names its device.
+    pub(crate) fn device_key(&self) -> Option<&str> {
+        self.as_external()?.device_key.as_deref()
+    }
+
     /// Returns whether this is an external login that precedes a logout of `user` or of its device.
     /// `look_up` returns the last logout by key.
     pub(crate) fn is_revoked(
@@ -110,6 +117,11 @@ impl ExternalLogin {
 /// a user, also by nodes of earlier releases.
 pub fn device_logout_key(user: &str, device: &str) -> Arc<str> {
     format!("{user}\u{1}{device}").into()
+}
+
+/// Returns whether a revocation's user is a [`device_logout_key`].
+pub(crate) fn is_device_logout_key(user: &str) -> bool {
+    user.contains('\u{1}')
 }
 
 impl fmt::Debug for Recheck {

@@ -25,6 +25,7 @@
 //! | `command` | `Command` | the mailbox's commands, and the handle to a shard |
 //! | `context` | `DataPlane` | state shared by all shards of a node |
 //! | `recovery` | `RecoveryTracker` | record owners, record releases and copied emits |
+//! | `membership` | `Memberships` | joins and leaves, and checks of one socket's rooms |
 //! | `polling` | | routes HTTP polls and POSTs to a shard |
 //! | `state` | `ShardState` | everything that a shard owns, and the operations on it |
 //! | `moving` | `MovableClient` | connections that a rebalance closes |
@@ -41,6 +42,7 @@ mod keys;
 mod lagging_rooms;
 mod linked;
 mod loop_status;
+mod membership;
 pub mod metrics;
 pub(crate) mod moving;
 pub mod polling;

@@ -184,9 +184,14 @@ impl ApplicationHandler for AdminUiHandler {
         user: Option<&str>,
         login: Option<&Login>,
         room: &str,
+        channels: Option<&[String]>,
     ) -> bool {
         self.inner_handler
-            .is_room_permitted(namespace, user, login, room)
+            .is_room_permitted(namespace, user, login, room, channels)
+    }
+
+    fn has_session_ended(&self, session: &str) -> BoxFuture<Result<bool, ConnectError>> {
+        self.inner_handler.has_session_ended(session)
     }
 
     fn reports_room_loss(&self, namespace: &str, room: &str) -> bool {

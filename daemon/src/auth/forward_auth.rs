@@ -16,7 +16,10 @@ use std::{
 
 use bytes::Bytes;
 use client::{ApplicationClient, QUEUE_TIMEOUT};
-use hyper::{Response, StatusCode, header::USER_AGENT};
+use hyper::{
+    Response, StatusCode,
+    header::{HOST, HeaderName, USER_AGENT},
+};
 use tidings_common::{
     claims::{ClaimSet, Claims},
     clock::now_ms,
@@ -65,6 +68,8 @@ pub(super) struct ForwardedCredentials {
     cookie: Option<String>,
     authorization: Option<Arc<str>>,
     user_agent: Option<String>,
+    /// Present with `forward_host`, where one cookie may be another user's at each host.
+    host: Option<String>,
     ip: IpAddr,
     uses_tls: bool,
 }
@@ -127,6 +132,14 @@ impl ForwardAuth {
         }))
     }
 
+    /// Returns the headers that a connection must retain for its checks, besides its credentials.
+    pub(super) fn header_names(&self) -> impl Iterator<Item = String> {
+        let host = self.settings.forward_host.then_some(HOST);
+        host.into_iter()
+            .chain([USER_AGENT])
+            .map(|it| it.to_string())
+    }
+
     /// Returns the credentials to send, or `None` if the client has none.
     pub(super) fn credentials(
         &self,
@@ -148,14 +161,18 @@ impl ForwardAuth {
         };
         let cookie = pairs.filter(is_listed).collect::<Vec<_>>().join("; ");
         let cookie = Some(cookie).filter(|it| !it.is_empty());
-        let user_agent = handshake
-            .auth_headers
-            .iter()
-            .find(|(name, _)| name == USER_AGENT.as_str());
+        let header = |name: HeaderName| {
+            let found = handshake
+                .auth_headers
+                .iter()
+                .find(|it| it.0 == name.as_str());
+            found.map(|(_, value)| value.clone())
+        };
         (cookie.is_some() || authorization.is_some()).then_some(ForwardedCredentials {
             cookie,
             authorization,
-            user_agent: user_agent.map(|(_, value)| value.clone()),
+            user_agent: header(USER_AGENT),
+            host: header(HOST).filter(|_| self.settings.forward_host),
             ip: handshake.ip,
             uses_tls: handshake.secure,
         })
@@ -281,6 +298,7 @@ impl ForwardedCredentials {
         self.cookie.as_deref().map_or(0, str::len)
             + self.authorization.as_deref().map_or(0, str::len)
             + self.user_agent.as_deref().map_or(0, str::len)
+            + self.host.as_deref().map_or(0, str::len)
     }
 }
 
@@ -376,6 +394,7 @@ mod tests {
                 cookie: Some(format!("id={number}")),
                 authorization: None,
                 user_agent: None,
+                host: None,
                 ip: [127, 0, 0, 1].into(),
                 uses_tls: false,
             });

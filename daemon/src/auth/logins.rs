@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use hyper::header::USER_AGENT;
 use serde_json::value::RawValue;
 use tidings_common::{
     clock::now_ms,
@@ -136,8 +135,17 @@ impl Logins {
         let token = self
             .accepts_tokens()
             .then(|| AUTHORIZATION_HEADER.to_owned());
-        let user_agent = self.0.forward.is_some().then(|| USER_AGENT.to_string());
-        token.into_iter().chain(user_agent).collect()
+        let forwarded = self.0.forward.iter().flat_map(|it| it.header_names());
+        token.into_iter().chain(forwarded).collect()
+    }
+
+    /// Returns whether the application has deleted a session from MongoDB.
+    pub(crate) async fn has_shared_session_ended(&self, id: String) -> Result<bool, AuthError> {
+        self.0
+            .sessions
+            .has_shared_session_ended(&id)
+            .await
+            .map_err(AuthError::SessionLookupFailed)
     }
 
     pub(crate) fn user_id_rule(&self) -> &ParamRule {

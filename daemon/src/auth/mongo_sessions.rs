@@ -180,6 +180,14 @@ impl MongoSessionCache {
         self.0.watch_mode.lock().clone()
     }
 
+    /// Returns whether MongoDB has a session, whatever the cache says.
+    pub(super) async fn exists(&self, sid: &str) -> Result<bool, String> {
+        let found = self
+            .fetch_deduplicated(&self.0.session_document_id(sid), sid, true)
+            .await;
+        found.map(|it| it.is_some()).map_err(|it| it.message)
+    }
+
     /// Reads and caches a session, sharing the read among concurrent callers. Unless
     /// `force_refresh` is set, a fresh cached copy is returned instead.
     async fn fetch_deduplicated(

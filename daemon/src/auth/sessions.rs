@@ -234,6 +234,22 @@ impl Authenticator {
         let session = session.map_err(AuthError::SessionLookupFailed)?;
         validate_session(session, credentials.user_id.as_deref(), now_ms)
     }
+
+    /// Returns whether a session that may have been in MongoDB is gone. No stored command records
+    /// such a logout.
+    pub(super) async fn has_shared_session_ended(
+        &self,
+        id: &str,
+    ) -> Result<bool, SessionLookupError> {
+        let AuthenticatorMode::RequireSession(sources) = &*self.0 else {
+            return Ok(false);
+        };
+        let Some(mongo) = &sources.mongo_sessions else {
+            return Ok(false);
+        };
+        Ok(!matches!(sources.store.get_session(id).await, Ok(Some(_)))
+            && !mongo.exists(id).await.map_err(SessionLookupError::Mongo)?)
+    }
 }
 
 impl SessionSources {

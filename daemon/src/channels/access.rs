@@ -2,7 +2,7 @@
 
 use std::{
     cell::{LazyCell, RefCell},
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -11,21 +11,19 @@ use tidings_common::{
     claims::{ClaimSet, Claims},
     rejection_log::{Cause, log_rejection},
 };
-use tidings_config as config;
-use tidings_config::{Applicant, Channel};
+use tidings_config::{AccessRules, Applicant, Approval, Channel};
 use tidings_dataplane::{
     event::BROADCAST_ROOM,
-    handler::{AdmittedClient, ConnectError, ConnectRequest, Effect, SocketContext, SocketView},
+    handler::{
+        AdmittedClient, ApplicationHandler, ConnectError, ConnectRequest, Effect, SocketContext,
+        SocketView,
+    },
+    ids::ANONYMOUS_USER_NAME,
     login::{Login, LossReason},
 };
 use tidings_protocol::reason::Reason;
 
-use super::{
-    ChannelHandler,
-    params::{EventError, RejectedParamValue, ValidatedSubscriptions},
-    reply::to_raw_json,
-    user_room_name,
-};
+use super::{ChannelHandler, params::EventError, reply::to_raw_json, user_room_name};
 use crate::auth::{
     logins::has_explicit_credentials,
     sessions::{AuthError, RejectionCode, rejection_error},
@@ -54,7 +52,7 @@ impl ChannelHandler {
                 let own_room = user.map(user_room_name);
                 if own_room
                     .as_ref()
-                    .is_some_and(|room| !self.permits(namespace, user, login, room))
+                    .is_some_and(|room| !self.is_room_permitted(namespace, user, login, room, None))
                 {
                     let message = "a channel gives the room of this user id to another user";
                     let error = rejection_error(RejectionCode::InvalidUser, message);
@@ -75,78 +73,60 @@ impl ChannelHandler {
         }
     }
 
-    /// Returns whether a login entitles its user, or a guest, to a room.
-    pub(super) fn permits(
+    /// Calls `decide` with a namespace's current rules and a client's login. Every decision on a room
+    /// is made through this.
+    pub(super) fn with_rules<T>(
         &self,
         namespace: &str,
         user: Option<&str>,
         login: Option<&Login>,
-        room: &str,
-    ) -> bool {
-        with_applicant(user, login, |applicant| {
-            self.permits_applicant(namespace, applicant, room)
-        })
+        decide: impl FnOnce(AccessRules<'_>, Applicant<'_>) -> T,
+    ) -> T {
+        let (channels, none) = (self.channels.load(), BTreeMap::new());
+        let rules = AccessRules {
+            namespace,
+            channels: if self.linked_namespaces.is_implicitly_linked(namespace) {
+                &none
+            } else {
+                &channels
+            },
+            hooks: self.hooks.settings(),
+            user_id_rule: self.logins.user_id_rule(),
+        };
+        with_applicant(user, login, |applicant| decide(rules, applicant))
     }
 
-    fn permits_applicant(&self, namespace: &str, applicant: Applicant<'_>, room: &str) -> bool {
-        let channels = self.channels.load();
-        let channels = channels
-            .values()
-            .filter(|it| self.is_channel_in_namespace(it, namespace));
-        config::is_room_permitted(channels, self.logins.user_id_rule(), applicant, room)
-    }
-
-    /// Returns whether this channel alone entitles a socket to a room.
-    pub(super) fn channel_permits(
-        &self,
-        channel: &Channel,
-        socket: &SocketView<'_>,
-        room: &str,
-    ) -> bool {
-        with_applicant(logged_in_user(socket), socket.login, |applicant| {
-            channel.grants_room(self.logins.user_id_rule(), applicant, room)
-        })
-    }
-
-    /// Moves the subscriptions that the socket is not entitled to among the rejected values.
-    pub(super) fn retain_permitted(
+    /// Calls `with_rules` for a connected socket.
+    pub(super) fn with_rules_for<T>(
         &self,
         socket: &SocketView<'_>,
-        channel: &Channel,
-        selection: &mut ValidatedSubscriptions,
-    ) -> Result<(), EventError> {
-        check_channel_access(socket, channel)?;
-        let user = logged_in_user(socket);
-        let subscriptions = std::mem::take(&mut selection.accepted_subscriptions);
-        with_applicant(user, socket.login, |applicant| {
-            for subscription in subscriptions {
-                let mut rooms = subscription.rooms.iter();
-                match rooms.find(|room| !self.permits_applicant(socket.namespace, applicant, room))
-                {
-                    None => selection.accepted_subscriptions.push(subscription),
-                    Some(room) => {
-                        let id = &subscription.client_facing_id;
-                        selection.rejected_values.push(reject_room(id, room, user));
-                    }
-                }
-            }
-        });
-        Ok(())
+        decide: impl FnOnce(AccessRules<'_>, Applicant<'_>) -> T,
+    ) -> T {
+        self.with_rules(
+            socket.namespace,
+            logged_in_user(socket),
+            socket.login,
+            decide,
+        )
     }
 
     /// Leaves the rooms that the socket's login no longer entitles it to, and returns them.
     pub(super) fn leave_forbidden_rooms(&self, context: &mut SocketContext<'_>) -> Vec<Arc<str>> {
         let socket = context.socket;
-        let forbidden: Vec<_> =
-            with_applicant(logged_in_user(&socket), socket.login, |applicant| {
-                let is_forbidden = |room: &&Arc<str>| {
-                    ***room != *BROADCAST_ROOM
-                        && !socket.join_log.is_assigned(room)
-                        && self.is_channel_room(socket.namespace, room)
-                        && !self.permits_applicant(socket.namespace, applicant, room)
-                };
-                context.rooms.iter().filter(is_forbidden).cloned().collect()
-            });
+        let forbidden: Vec<_> = self.with_rules_for(&socket, |rules, applicant| {
+            let is_forbidden = |room: &&Arc<str>| {
+                // A pending room is checked against its channel when its snapshot arrives.
+                let channels = socket
+                    .join_log
+                    .granting_channels(room)
+                    .filter(|it| !it.is_empty());
+                ***room != *BROADCAST_ROOM
+                    && !socket.join_log.is_assigned(room)
+                    && self.is_channel_room(socket.namespace, room)
+                    && !rules.permits(applicant, approval_of(channels), room)
+            };
+            context.rooms.iter().filter(is_forbidden).cloned().collect()
+        });
         context.push_effect(Effect::EvictFromRooms(
             forbidden.clone(),
             LossReason::Forbidden,
@@ -202,15 +182,15 @@ pub(super) fn check_channel_access(
     })
 }
 
-fn reject_room(value: &str, room: &str, user: Option<&str>) -> RejectedParamValue {
-    log_rejection(Cause::ForeignRoom, || {
-        format!("{room} for {}", user.unwrap_or("a guest"))
-    });
-    RejectedParamValue {
-        value: to_raw_json(&value),
-        code: "forbidden",
-        message: format!("the room {room:?} may belong to another user or needs other claims"),
-    }
+/// Returns the hooks that have admitted a member, given the channels that granted its room.
+pub(super) fn approval_of(channels: Option<&[String]>) -> Approval<'_> {
+    channels.map_or(Approval::All, Approval::Channels)
+}
+
+/// Returns the socket's user id, or the anonymous id.
+pub(super) fn socket_user_id(context: &SocketContext<'_>) -> Arc<str> {
+    let user = context.socket.user.cloned();
+    user.unwrap_or_else(|| ANONYMOUS_USER_NAME.into())
 }
 
 /// Returns the error for a guest who tries something that only users may.

@@ -11,9 +11,9 @@ use tidings_dataplane::{
 
 use super::{
     ChannelHandler,
+    access::{approval_of, socket_user_id},
     params::EventError,
-    reply::to_raw_json,
-    subscribe::{EventOutcome, socket_user_id},
+    reply::{EventOutcome, to_raw_json},
 };
 
 /// The argument that a client sends.
@@ -50,7 +50,9 @@ impl ChannelHandler {
         event: &ClientEvent<'_>,
     ) -> Result<EventOutcome, EventError> {
         let (socket, user, name) = (context.socket, socket_user_id(context), &*event.event.name);
-        let counted = self.limits.try_count_client_event(&user, now_ms());
+        let counted = self
+            .limits
+            .try_count_client_event(socket.limit_key, now_ms());
         counted.map_err(|wait| EventError::rate_limited(wait.seconds()))?;
         let SentArgument { room, data } = parse_argument(event)?;
         let limit = self.limits.rules().client_event_bytes;
@@ -60,12 +62,19 @@ impl ChannelHandler {
                 format!("data must be at most {limit} bytes"),
             ));
         }
-        let is_member = room != BROADCAST_ROOM && context.rooms.iter().any(|it| **it == *room);
-        let allows = |channel: &Channel| {
-            self.lists_client_event(channel, socket.namespace, name)
-                && self.channel_permits(channel, &socket, &room)
-        };
-        if !is_member || !self.channels.load().values().any(allows) {
+        let is_member = room != BROADCAST_ROOM
+            && context.rooms.iter().any(|it| **it == *room)
+            && !socket.join_log.is_pending(&room);
+        let approval = approval_of(socket.join_log.granting_channels(&room));
+        let is_allowed = is_member
+            && self.with_rules_for(&socket, |rules, applicant| {
+                let mut listing = rules
+                    .channels
+                    .iter()
+                    .filter(|(_, it)| self.lists_client_event(it, socket.namespace, name));
+                listing.any(|(channel, _)| rules.lends_rights(channel, applicant, approval, &room))
+            });
+        if !is_allowed {
             let message = "the socket is not in that room, or may not send this event to it";
             return Err(EventError::new("forbidden", message));
         }

@@ -1,6 +1,11 @@
 //! PURE: validates a subscription's parameters and maps them to rooms.
 
-use std::{borrow::Cow, cell::LazyCell, collections::BTreeMap, sync::Arc};
+use std::{
+    borrow::Cow,
+    cell::LazyCell,
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+};
 
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -8,7 +13,7 @@ use tidings_common::id;
 use tidings_config::{Channel, USER_TEMPLATE_VARIABLE};
 use tidings_dataplane::{event::RoomName, login::Login};
 
-use super::{access::parse_claims, reply::to_raw_json, requests::RequestOptions};
+use super::{access::parse_claims, reply::to_raw_json};
 
 /// Maximum number of values, or combinations of values, in one event.
 const MAX_PARAM_VALUES_PER_EVENT: usize = 1000;
@@ -64,16 +69,13 @@ pub(super) type RawParams = BTreeMap<String, Box<RawValue>>;
 pub(super) struct Subscription {
     pub(super) client_facing_id: String,
     pub(super) rooms: Vec<Arc<str>>,
-    /// Values of the channel's variables.
-    pub(super) variable_values: BTreeMap<String, String>,
+    /// Values of the channel's variables, in the order of their names.
+    pub(super) variable_values: Vec<String>,
 }
 
 /// A subscription request, split into valid and rejected values.
 #[derive(Debug)]
 pub(super) struct ValidatedSubscriptions {
-    pub(super) request: RequestOptions,
-    /// The earlier events to send.
-    pub(super) history: Option<super::history::HistoryOption>,
     pub(super) accepted_subscriptions: Vec<Subscription>,
     pub(super) rejected_values: Vec<RejectedParamValue>,
 }
@@ -137,10 +139,9 @@ pub(super) fn expand_subscriptions(
 ) -> Result<ValidatedSubscriptions, EventError> {
     let claims = LazyCell::new(|| parse_claims(login));
     let mut rejected_values = Vec::new();
-    // Cartesian product of the variables' values. Usually there is at most one variable.
-    let mut combinations: Vec<BTreeMap<&str, String>> = vec![BTreeMap::new()];
+    let mut values_by_variable = Vec::new();
     for (name, rule) in &channel.params {
-        let mut accepted: Vec<String> = Vec::new();
+        let (mut accepted, mut seen) = (Vec::new(), HashSet::new());
         let granted = rule.claim.as_ref().map(|claim| claims.values(claim));
         let values = match &granted {
             // A misspelt field must not subscribe to everything that is permitted.
@@ -151,13 +152,14 @@ pub(super) fn expand_subscriptions(
             }
             _ => param_values(params, name)?,
         };
-        let validate = |text: String| match &granted {
+        let allowed = granted.as_ref().map(HashSet::<&String>::from_iter);
+        let validate = |text: String| match &allowed {
             Some(granted) => Some(text).filter(|it| !it.is_empty() && granted.contains(it)),
             None => rule.normalize_if_valid(&text),
         };
         for value in values {
             match id::from_json(&value).and_then(validate) {
-                Some(text) if accepted.contains(&text) => {}
+                Some(text) if !seen.insert(text.clone()) => {}
                 Some(text) => accepted.push(text),
                 None => {
                     let cause = match &rule.claim {
@@ -186,34 +188,37 @@ pub(super) fn expand_subscriptions(
                 }
             }
         }
-        combinations = cartesian_product(&combinations, name, &accepted)?;
+        values_by_variable.push(accepted);
     }
-    let candidate = combinations.into_iter().map(|variables| {
-        let expand = |variable: &str| match variable {
-            USER_TEMPLATE_VARIABLE => user.to_owned(),
-            _ => variables.get(variable).cloned().unwrap_or_default(),
-        };
-        let rooms: Vec<Arc<str>> = channel
-            .rooms
-            .iter()
-            .map(|template| template.expand(expand).into())
-            .collect();
-        let client_facing_id = match variables.len() {
-            0 => rooms
-                .first()
-                .map(|room| room.to_string())
-                .unwrap_or_default(),
-            _ => variables.values().cloned().collect::<Vec<_>>().join(":"),
-        };
-        let variables = variables.into_iter();
-        Subscription {
-            client_facing_id,
-            rooms,
-            variable_values: variables
-                .map(|(name, value)| (name.to_owned(), value))
-                .collect(),
-        }
-    });
+    let candidate = cartesian_product(&values_by_variable)?
+        .into_iter()
+        .map(|variables| {
+            let expand = |variable: &str| match variable {
+                USER_TEMPLATE_VARIABLE => user,
+                _ => channel
+                    .params
+                    .keys()
+                    .position(|it| it == variable)
+                    .map_or("", |at| &variables[at]),
+            };
+            let rooms: Vec<Arc<str>> = channel
+                .rooms
+                .iter()
+                .map(|template| template.expand(expand).into())
+                .collect();
+            let client_facing_id = match variables.len() {
+                0 => rooms
+                    .first()
+                    .map(|room| room.to_string())
+                    .unwrap_or_default(),
+                _ => variables.join(":"),
+            };
+            Subscription {
+                client_facing_id,
+                rooms,
+                variable_values: variables,
+            }
+        });
     let mut selected_subscriptions = Vec::new();
     for candidate in candidate {
         match candidate
@@ -231,8 +236,6 @@ pub(super) fn expand_subscriptions(
         }
     }
     Ok(ValidatedSubscriptions {
-        history: None,
-        request: RequestOptions::default(),
         accepted_subscriptions: selected_subscriptions,
         rejected_values,
     })
@@ -242,10 +245,10 @@ pub(super) fn expand_subscriptions(
 fn param_values(params: &RawParams, name: &str) -> Result<Vec<Box<RawValue>>, EventError> {
     let list = format!("{name}s");
     let invalid = |message: String| EventError::new("invalid_params", message);
-    let values: Vec<Box<RawValue>> = match (params.get(&list), params.get(name)) {
+    let values: Vec<&RawValue> = match (params.get(&list), params.get(name)) {
         (Some(values), None) => serde_json::from_str(values.get())
             .map_err(|_| invalid(format!("{list} must be a list of strings")))?,
-        (None, Some(value)) => vec![value.clone()],
+        (None, Some(value)) => vec![value],
         (Some(_), Some(_)) => return Err(invalid(format!("give {name} or {list}, not both"))),
         (None, None) => {
             let message = format!("{list} is missing: a list of strings, or {name}: one string");
@@ -254,7 +257,7 @@ fn param_values(params: &RawParams, name: &str) -> Result<Vec<Box<RawValue>>, Ev
     };
     match values.len() {
         0 => Err(invalid(format!("{list} is empty"))),
-        1..=MAX_PARAM_VALUES_PER_EVENT => Ok(values),
+        1..=MAX_PARAM_VALUES_PER_EVENT => Ok(values.into_iter().map(ToOwned::to_owned).collect()),
         many => Err(invalid(format!(
             "{list} has {many} values, at most {MAX_PARAM_VALUES_PER_EVENT} are allowed"
         ))),
@@ -283,25 +286,26 @@ fn truncate_rejected_value(value: &RawValue) -> Box<RawValue> {
     }
 }
 
-fn cartesian_product<'a>(
-    combinations: &[BTreeMap<&'a str, String>],
-    name: &'a str,
-    values: &[String],
-) -> Result<Vec<BTreeMap<&'a str, String>>, EventError> {
-    if combinations.len() * values.len() > MAX_PARAM_VALUES_PER_EVENT {
+/// Returns each combination of the variables' values. Usually there is at most one variable.
+fn cartesian_product(values_by_variable: &[Vec<String>]) -> Result<Vec<Vec<String>>, EventError> {
+    let count = values_by_variable
+        .iter()
+        .map(Vec::len)
+        .fold(1, usize::saturating_mul);
+    if count > MAX_PARAM_VALUES_PER_EVENT {
         let message =
             format!("at most {MAX_PARAM_VALUES_PER_EVENT} combinations of values are allowed");
         return Err(EventError::new("invalid_params", message));
     }
-    let with = |variables: &BTreeMap<&'a str, String>, value: &String| {
-        let mut variables = variables.clone();
-        variables.insert(name, value.clone());
-        variables
+    let combination = |number: usize| {
+        let mut stride = count;
+        let pick = |values: &Vec<String>| {
+            stride /= values.len();
+            values[number / stride % values.len()].clone()
+        };
+        values_by_variable.iter().map(pick).collect()
     };
-    Ok(combinations
-        .iter()
-        .flat_map(|variables| values.iter().map(move |value| with(variables, value)))
-        .collect())
+    Ok((0..count).map(combination).collect())
 }
 
 #[cfg(test)]

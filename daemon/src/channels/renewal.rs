@@ -9,10 +9,10 @@ use tidings_dataplane::{
 
 use super::{
     ChannelHandler,
+    access::socket_user_id,
     hook_calls::report_error_effects,
     params::EventError,
-    reply::to_raw_json,
-    subscribe::{EventOutcome, socket_user_id},
+    reply::{EventOutcome, to_raw_json},
 };
 use crate::auth::{accounts::format_rfc3339, logins::RecheckOutcome, sessions::AuthError};
 

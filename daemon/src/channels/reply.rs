@@ -11,8 +11,16 @@ use super::params::{EventError, RejectedParamValue};
 /// Event that reports an error to a client that requested no acknowledgement.
 const ERROR_EVENT_NAME: &str = "error";
 
+/// Result of handling a client's event.
+pub(super) enum EventOutcome {
+    /// The reply is ready.
+    Reply(Box<RawValue>),
+    /// The reply is sent separately.
+    Deferred,
+}
+
 /// Acknowledgement of `subscribe:<channel>`.
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 pub(super) struct SubscribeReply {
     pub(super) ok: bool,
     /// The values that the client is now subscribed to.

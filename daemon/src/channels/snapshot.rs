@@ -128,7 +128,12 @@ impl SnapshotReader {
             let find = build_find_query(
                 snapshot,
                 user,
-                &subscriptions.variable_values,
+                &channel
+                    .params
+                    .keys()
+                    .cloned()
+                    .zip(subscriptions.variable_values.clone())
+                    .collect(),
                 self.max_bytes,
             );
             (subscriptions.client_facing_id.clone(), find)
@@ -143,13 +148,6 @@ impl SnapshotReader {
 }
 
 impl SnapshotQueries {
-    /// Keeps only the queries for the values in `granted`, which the client was actually subscribed
-    /// to.
-    pub(super) fn retain_granted_subscriptions(&mut self, granted: &[String]) {
-        self.queries_by_subscription
-            .retain(|(value, _)| granted.contains(value));
-    }
-
     /// Runs all queries and combines their results.
     pub(super) async fn execute(self) -> Result<SnapshotReplyField, EventError> {
         let reader = &self.reader;

@@ -167,6 +167,8 @@ async fn run_checks(config: Config) -> Vec<Finding> {
             ),
         }
     }
+    let access_warnings = context.config.access_warnings().into_iter();
+    findings.extend(access_warnings.map(|it| Finding::warning("access", it)));
     findings.extend(history::check_history_memory(&context));
     findings.extend(link::check_linked_servers(&context));
     findings.extend(redis::check_refused_commands(&context));

@@ -20,6 +20,10 @@ const MAX_TOTAL_QUEUE_SIZE: QueueSize = QueueSize {
     bytes: 64 << 20,
 };
 
+/// Further space that only small events may use, so that one user's large events block nobody else.
+const SMALL_EVENT_RESERVE_BYTES: usize = 4 << 20;
+const MAX_SMALL_EVENT_BYTES: usize = 8 << 10;
+
 /// Maximum size of a batch, unless it consists of a single larger event.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
@@ -117,8 +121,11 @@ impl<T: QueueItem> HookEventQueue<T> {
         let has_capacity = size
             .unwrap_or_default()
             .has_capacity(bytes, MAX_QUEUE_SIZE_PER_SOCKET);
-        let is_accepted =
-            force || has_capacity && self.total_size.has_capacity(bytes, MAX_TOTAL_QUEUE_SIZE);
+        let mut max_total = MAX_TOTAL_QUEUE_SIZE;
+        if bytes <= MAX_SMALL_EVENT_BYTES {
+            max_total.bytes += SMALL_EVENT_RESERVE_BYTES;
+        }
+        let is_accepted = force || has_capacity && self.total_size.has_capacity(bytes, max_total);
         if self.is_closed || !is_accepted {
             return Err(QueueFull);
         }

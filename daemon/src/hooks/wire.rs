@@ -55,7 +55,9 @@ impl<'a> SenderDetails<'a> {
         let rooms = context.rooms.iter().map(|room| &**room);
         Self {
             claims: claims.and_then(|claims| claims.as_json()),
-            rooms: rooms.filter(|room| *room != BROADCAST_ROOM).collect(),
+            rooms: rooms
+                .filter(|room| *room != BROADCAST_ROOM && !context.socket.join_log.is_pending(room))
+                .collect(),
         }
     }
 }

@@ -66,7 +66,7 @@ struct StreamRequest {
 struct ConnectDetails {
     recovered: bool,
     sid: String,
-    /// The acknowledgement of each channel.
+    /// The acknowledgement of each channel, unless a recovery has left it nothing to join.
     subscriptions: BTreeMap<String, Box<RawValue>>,
 }
 
@@ -80,6 +80,8 @@ struct ConnectReply {
 struct SubscribeReply {
     ok: bool,
     error: Option<Value>,
+    #[serde(default)]
+    joined: Vec<String>,
 }
 
 /// Handles a request from an allowed origin. With a stream, the response is only its head.
@@ -165,13 +167,12 @@ impl StreamRequest {
             sid,
             ..Default::default()
         };
-        let (mut id, mut outcome) = (self.id.clone(), Ok(()));
-        // A recovered socket has its rooms. Subscribing again would undo a removal.
+        let mut id = self.id.clone();
         if !recovered {
             id.restart(pid.as_deref());
             client.mark_socket_as_new();
-            outcome = self.subscribe(&mut client, &mut details).await;
         }
+        let outcome = self.subscribe(&mut client, &mut details).await;
         match outcome.and_then(|()| Ok(client.check_socket()?)) {
             Ok(()) => {}
             // The stream delivers the backend's last events, and then ends.
@@ -194,6 +195,7 @@ impl StreamRequest {
     }
 
     /// Subscribes to one channel at a time, so that a retry adds at most one refused event.
+    /// A recovered socket only gains rooms, and goes on with those that it has if it is refused.
     async fn subscribe(
         &self,
         client: &mut SseClient,
@@ -202,13 +204,15 @@ impl StreamRequest {
         for (channel, [params, history]) in &self.query.subscriptions {
             let event = json!([format!("subscribe:{channel}"), params, history]).to_string();
             let [ack]: [Box<RawValue>; 1] = parse_reply(&client.call(&event).await?)?;
-            if let SubscribeReply { ok: false, error } = parse_reply(ack.get())? {
-                let error = error.unwrap_or_default();
+            let SubscribeReply { ok, error, joined } = parse_reply(ack.get())?;
+            if !ok && !details.recovered {
                 return Err(Refusal::from_subscription_error(
                     channel,
-                    &error,
+                    &error.unwrap_or_default(),
                     self.has_id,
                 ));
+            } else if ok && details.recovered && joined.is_empty() {
+                continue;
             }
             details.subscriptions.insert(channel.clone(), ack);
         }

@@ -436,6 +436,13 @@ impl ClientConnection {
                 report_failure("to act on sockets, the API key also needs the scope `admin`")
             }
             EmitterAction::SocketAction(mut target, mut act) => {
+                if let Err(error) = target
+                    .namespace
+                    .iter()
+                    .try_for_each(|it| local_node.require_namespace(it))
+                {
+                    return report_failure(&error.to_string());
+                }
                 if let Some(application) = application {
                     target.restrict(&mut act, application);
                 }

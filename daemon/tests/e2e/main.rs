@@ -1,6 +1,7 @@
 //! End-to-end tests of the daemon's main job, with real nodes on loopback. They need no privileges
 //! and no other program; tests that do are in `tests/tests`.
 
+mod access;
 mod api;
 mod backup;
 mod cluster;

@@ -57,7 +57,7 @@ async fn expect_events(client: &mut SioClient, names: &[&str]) {
 }
 
 /// Asserts that the client has no further event, and does not get one that is emitted to `room`.
-async fn assert_not_in_room(node: &RunningNode, client: &mut SioClient, room: &str) {
+pub(crate) async fn assert_not_in_room(node: &RunningNode, client: &mut SioClient, room: &str) {
     node.emit_to_room(room, "members only", 0).await;
     node.emit_to_room(client.sid(), "marker", 0).await;
     client.expect_event("marker").await;

@@ -236,4 +236,18 @@ check("only a connect hook that opts in sees credentials", async (defer) => {
   assert.deepEqual(seen, { "/plain": plain, "/all": { ...plain, auth, claims: { sub: "ann" }, headers } });
 });
 
+check("forward_host keeps the tenants' logins apart, also in rechecks", async (defer) => {
+  const at = (host) => ({ extraHeaders: { cookie: "sid=1", host, "x-forwarded-host": "forged" } });
+  const { app, node } = await startWithApplication(defer, 'forward_host = true\nrecheck = "3s"\ncache = "2s"');
+  const hosts = ["acme.app.example", "beta.app.example:8443"];
+  for (const host of hosts) await connectClient(node, {}, at(host));
+  const forwarded = () => app.requests.map((it) => it["x-forwarded-host"]);
+  assert.deepEqual(new Set(forwarded()), new Set(hosts));
+  await until("the rechecks", () => hosts.every((it) => forwarded().slice(2).includes(it)));
+
+  const plain = await startWithApplication(defer);
+  await connectClient(plain.node, {}, at(hosts[0]));
+  assert.equal(plain.app.requests[0]["x-forwarded-host"], undefined);
+});
+
 await runChecks();

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::*;
+use crate::Config;
 
 fn load(text: &str) -> Option<Config> {
     Config::from_toml_and_env(text, &BTreeMap::new()).ok()
@@ -30,6 +31,7 @@ fn channels_of(templates: &[impl AsRef<str>]) -> String {
 }
 
 /// `login` is a user id, followed by claims as in `ann org=acme`. The user `guest` is a guest.
+/// With `+c1`, the hook of that channel has admitted the user.
 fn permits(config: &Config, login: &str, room: &str) -> bool {
     let mut parts = login.split(' ');
     let applicant = Applicant {
@@ -40,12 +42,18 @@ fn permits(config: &Config, login: &str, room: &str) -> bool {
                 .any(|it| it.split_once('=') == Some((name, value)))
         },
     };
-    is_room_permitted(
-        config.channels.values(),
-        &config.auth.user_id_rule(),
-        applicant,
-        room,
-    )
+    let approved: Vec<_> = parts
+        .clone()
+        .filter_map(|it| it.strip_prefix('+'))
+        .map(String::from)
+        .collect();
+    let rules = AccessRules {
+        namespace: "/",
+        channels: &config.channels,
+        hooks: &config.hooks,
+        user_id_rule: &config.auth.user_id_rule(),
+    };
+    rules.permits(applicant, Approval::Channels(&approved), room)
 }
 
 #[test]
@@ -114,7 +122,7 @@ fn rule_for_user_ids_removes_the_ambiguity() {
     let channels = channels_of(&["in:{user}", "in:{user}-{folder}"]);
     let config = load(&format!("[auth]\nuser_id_chars = \"0-9\"\n{channels}")).unwrap();
     assert!(permits(&config, "12", "in:12-to-do"));
-    assert_eq!(room_access_warnings(&config), [""; 0]);
+    assert_eq!(Config::access_warnings(&config), [""; 0]);
 }
 
 #[test]
@@ -138,13 +146,13 @@ fn misleading_channels_cause_a_warning() {
         ),
         (open_and_restricted, "restricted: another channel admits"),
     ] {
-        let warnings = room_access_warnings(&load(channels).unwrap());
+        let warnings = Config::access_warnings(&load(channels).unwrap());
         assert!(
             matches!(&warnings[..], [it] if it.contains(expected)),
             "{warnings:?}"
         );
     }
-    assert_eq!(room_access_warnings(&load("").unwrap()), [""; 0]);
+    assert_eq!(Config::access_warnings(&load("").unwrap()), [""; 0]);
 }
 
 #[test]
@@ -168,6 +176,113 @@ fn most_specific_template_sets_the_requirements() {
         ("ann", "not:of:a:channel", true),
     ] {
         assert_eq!(permits(&config, login, room), expected, "{login} in {room}");
+    }
+}
+
+fn with_hook(channels: &str, event: &str) -> Config {
+    let secret = "s".repeat(32);
+    load(&format!(
+        "{channels}\n[[hooks]]\nurl = 'http://app/'\nsecret = '{secret}'\nevents = ['{event}']"
+    ))
+    .unwrap()
+}
+
+#[test]
+fn guarded_room_needs_its_own_hook() {
+    for (open, guarded, room) in [
+        ("i:{id}", "i:{id}:internal", "i:7:internal"),
+        ("i.{id}", "i.{id}.internal", "i.7.internal"),
+        ("i:{org}:{id}", "i:{org}:admin", "i:a:admin"),
+        ("i:{user}/{id}", "i:{user}/admin", "i:ann/admin"),
+        ("i:public:{id}", "i:{id}:x", "i:public:x"),
+    ] {
+        for event in ["subscribe:c1", "snapshot:c1"] {
+            let config = with_hook(&channels_of(&[open, guarded]), event);
+            assert!(!permits(&config, "ann org=a +c0", room), "{room}");
+            assert!(permits(&config, "ann org=a +c1", room), "{room}");
+        }
+    }
+}
+
+#[test]
+fn unambiguous_shared_and_narrower_patterns_stay_open() {
+    for (open, guarded, room) in [
+        ("i:{id}", "i:{id}:internal", "i:7:other"),
+        ("i:{id}", "i:{name}", "i:7"),
+        ("i:lobby", "i:{id}", "i:lobby"),
+    ] {
+        assert!(
+            permits(
+                &with_hook(&channels_of(&[open, guarded]), "subscribe:c1"),
+                "ann",
+                room
+            ),
+            "{room}"
+        );
+    }
+}
+
+#[test]
+fn warning_names_both_patterns() {
+    for templates in [
+        ["org.{org}", "org.{org}.doc.{id}"],
+        ["org.{org}.{topic}", "org.{org}.{id}.internal"],
+        ["i:public:{id}", "i:{id}:x"],
+        ["doc:{id}:comments", "doc:{id}"],
+    ] {
+        let warnings = with_hook(&channels_of(&templates), "subscribe:c1").access_warnings();
+        let names_both =
+            |text: &String| templates.iter().all(|it| text.contains(&format!("{it:?}")));
+        assert!(
+            warnings.iter().any(names_both),
+            "{templates:?}: {warnings:?}"
+        );
+    }
+}
+
+#[test]
+fn clear_patterns_cause_no_warning() {
+    let restricted = channels_of(&["doc:{id}:comments", "doc:{id}"]) + "params.id.chars = '0-9'";
+    for channels in [
+        channels_of(&["org:{org}", "org:{org}:doc:{id}"]),
+        channels_of(&["i:{id}", "i:{id}:internal"]),
+        channels_of(&["i:lobby", "i:{id}"]),
+        restricted,
+    ] {
+        for event in ["subscribe:c1", "subscribe:*"] {
+            assert_eq!(with_hook(&channels, event).access_warnings(), [""; 0]);
+        }
+    }
+}
+
+#[test]
+fn shared_presence_and_missed_channels_cause_a_warning() {
+    let shared = channels_of(&["show:{id}", "show:{id}"]);
+    let elsewhere =
+        format!("namespaces = [{{ name = '/' }}, {{ name = '/app' }}]\n{shared}namespace = '/app'");
+    for (channels, event, remedy) in [
+        (&shared, "subscribe:c1", "restrict channels.c0 too"),
+        (
+            &format!("{shared}presence = true"),
+            "subscribe:*",
+            "the same presence settings",
+        ),
+        (
+            &elsewhere,
+            "subscribe:c1*",
+            "set the hook's namespace = \"/app\"",
+        ),
+        (
+            &elsewhere,
+            "subscribe:*",
+            "add a hook with namespace = \"/app\"",
+        ),
+    ] {
+        let warnings = with_hook(channels, event).access_warnings();
+        assert!(
+            matches!(&warnings[..], [it] if it.contains(remedy)),
+            "{warnings:?}"
+        );
     }
 }
 
@@ -236,6 +351,12 @@ proptest! {
                 prop_assert!(members.iter().all(|(user, _)| user == owner), "{room}: {members:?}");
             }
         }
+    }
+
+    #[test]
+    fn room_matches_if_it_has_a_split(template in template_strategy(), room in "[aé:-]{0,9}") {
+        let template = RoomTemplate::parse(&template).unwrap();
+        prop_assert_eq!(template.matches(&room), !template.split_values(&room).unwrap().is_empty());
     }
 
     #[test]

@@ -23,3 +23,14 @@ impl Deref for LocalNode {
         &self.data_plane
     }
 }
+
+impl LocalNode {
+    /// Fails as an emit does, unless clients can be in `namespace`.
+    pub fn require_namespace(&self, namespace: &str) -> Result<(), super::EmitError> {
+        match namespace.starts_with('/') && self.client_handler.namespace_rules(namespace).is_some()
+        {
+            true => Ok(()),
+            false => Err(super::EmitError::UnknownNamespace(namespace.to_owned())),
+        }
+    }
+}

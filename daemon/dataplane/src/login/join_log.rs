@@ -5,7 +5,10 @@ use std::{ops::RangeInclusive, sync::Arc};
 use serde::{Deserialize, Serialize};
 use tidings_common::small_map::SmallMap;
 
-use super::past_rooms::{EndedMembership, PastRooms, ReceivedRange};
+use super::{
+    grants::{ChannelSetId, ChannelSets, Grantor},
+    past_rooms::{EndedMembership, PastRooms, ReceivedRange},
+};
 use crate::cursor::Cursor;
 
 /// Maximum number of lost rooms that a socket remembers.
@@ -19,6 +22,15 @@ const MAX_LOSSES: usize = 1024;
 pub struct JoinLog {
     connected_ms: u64,
     joins: SmallMap<Arc<str>, Join>,
+    #[serde(
+        default,
+        rename = "channels",
+        skip_serializing_if = "ChannelSets::is_empty"
+    )]
+    channel_sets: ChannelSets,
+    /// Whether `losses` has every removal since the connect, as an event stream needs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    keeps_removals: bool,
     /// Rooms that were recently taken from the socket, oldest first. The client may have missed the
     /// notice.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -50,6 +62,9 @@ struct Join {
     /// Whether a backend put the socket into a room that its login has not entitled it to since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_assigned: bool,
+    /// The channels that have granted the room. Absent for a backend, and in earlier releases.
+    #[serde(default, rename = "by", skip_serializing_if = "Option::is_none")]
+    channels: Option<ChannelSetId>,
 }
 
 impl JoinLog {
@@ -57,6 +72,14 @@ impl JoinLog {
         Self {
             connected_ms,
             ..Self::default()
+        }
+    }
+
+    /// Creates the log of an event stream, which subscribes again whenever it resumes.
+    pub(crate) fn for_stream(connected_ms: u64) -> Self {
+        Self {
+            keeps_removals: true,
+            ..Self::new(connected_ms)
         }
     }
 
@@ -69,15 +92,61 @@ impl JoinLog {
         self.joins.get(room).is_some_and(|join| join.is_assigned)
     }
 
-    pub(crate) fn record_join(&mut self, room: &Arc<str>, at_ms: u64, is_assigned: bool) {
-        self.joins.insert(room.clone(), Join { at_ms, is_assigned });
-        self.losses.retain(|loss| loss.room != *room);
+    /// Returns the channels that have granted one of the socket's rooms, or `None` if a backend has.
+    pub fn granting_channels(&self, room: &str) -> Option<&[String]> {
+        Some(self.channel_sets.get(self.joins.get(room)?.channels?))
+    }
+
+    /// Returns whether the socket is in `room` only as [`Grantor::Pending`].
+    pub fn is_pending(&self, room: &str) -> bool {
+        self.granting_channels(room).is_some_and(<[_]>::is_empty)
+    }
+
+    pub(crate) fn record_join(
+        &mut self,
+        room: &Arc<str>,
+        at_ms: u64,
+        grantor: &Grantor,
+        is_assigned: bool,
+    ) {
+        let channels = self.channel_sets.add(None, grantor);
+        self.joins.insert(
+            room.clone(),
+            Join {
+                at_ms,
+                is_assigned,
+                channels,
+            },
+        );
+        self.forget_loss(room, grantor);
+    }
+
+    /// Adds a grantor to a membership, and returns whether that changes it.
+    pub(crate) fn record_grant(
+        &mut self,
+        room: &str,
+        grantor: &Grantor,
+        is_assigned: bool,
+    ) -> bool {
+        self.forget_loss(room, grantor);
+        let Some(join) = self.joins.get_mut(room).filter(|it| it.channels.is_some()) else {
+            return false;
+        };
+        let earlier = join.channels;
+        (join.channels, join.is_assigned) = (self.channel_sets.add(earlier, grantor), is_assigned);
+        join.channels != earlier
+    }
+
+    fn forget_loss(&mut self, room: &str, grantor: &Grantor) {
+        if *grantor != Grantor::Pending {
+            self.losses.retain(|loss| *loss.room != *room);
+        }
     }
 
     pub(crate) fn record_loss(&mut self, room: Arc<str>, reason: LossReason, at_ms: u64) {
         self.losses.retain(|loss| loss.room != room);
         if self.losses.len() >= MAX_LOSSES {
-            self.losses.remove(0);
+            self.keeps_removals &= self.losses.remove(0).reason != LossReason::Removed;
         }
         self.losses.push(Loss {
             room,
@@ -87,7 +156,9 @@ impl JoinLog {
     }
 
     pub(crate) fn forget_losses_before(&mut self, at_ms: u64) {
-        self.losses.retain(|loss| loss.at_ms >= at_ms);
+        self.losses.retain(|loss| {
+            loss.at_ms >= at_ms || self.keeps_removals && loss.reason == LossReason::Removed
+        });
     }
 
     /// Returns the rooms that the socket has recently lost for `reason`, and not rejoined.
@@ -97,6 +168,11 @@ impl JoinLog {
             .filter(|loss| loss.reason == reason)
             .map(|loss| loss.room.clone())
             .collect()
+    }
+
+    /// Returns whether [`Self::lost_rooms`] has all rooms that a backend has ever removed.
+    pub fn knows_all_removals(&self) -> bool {
+        self.keeps_removals
     }
 
     /// Makes the assigned rooms that a new login permits depend on the claims from now on. Returns
@@ -111,7 +187,7 @@ impl JoinLog {
         has_changed
     }
 
-    /// Forgets a room of a socket that cannot recover.
+    /// Forgets a room that no recovery needs to know of.
     pub(crate) fn forget_join(&mut self, room: &str) {
         self.joins.remove(room);
     }
@@ -225,11 +301,11 @@ mod tests {
     #[test]
     fn membership_is_certain_only_away_from_its_changes() {
         let mut log = JoinLog::new(1);
-        log.record_join(&"a".into(), 20, false);
+        log.record_join(&"a".into(), 20, &Grantor::Backend, false);
         log.record_leave("a", 30, None);
-        log.record_join(&"a".into(), 40, false);
+        log.record_join(&"a".into(), 40, &Grantor::Backend, false);
         log.record_offline_leave("a", 50, None);
-        log.record_join(&"a".into(), 60, true);
+        log.record_join(&"a".into(), 60, &Grantor::Backend, true);
         let (yes, no) = (Some(true), Some(false));
         let answers = [18, 19, 21, 22, 28, 29, 31, 32, 45, 52, 59, 61, 62]
             .map(|at| log.was_member("a", true, at - 1..=at + 1));

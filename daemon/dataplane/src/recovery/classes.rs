@@ -76,6 +76,13 @@ impl RecoveryService {
         Ok(())
     }
 
+    /// Returns whether a room was recoverable with the settings of an earlier start.
+    pub fn was_room_recoverable(&self, namespace: &str, room: &str) -> bool {
+        self.dropped_patterns
+            .get()
+            .is_some_and(|it| it.was_dropped_since(namespace, room, 0))
+    }
+
     /// Starts a returning client as a new one, unless its record fits the current settings.
     pub(crate) async fn recheck_room_classes(
         &self,

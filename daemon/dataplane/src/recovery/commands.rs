@@ -35,6 +35,8 @@ pub(crate) struct SocketCommand {
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Subject {
     User(String),
+    /// The sockets of a session, or of the device with this logout key.
+    Login(String),
     /// The members of a room, or the socket with this id.
     Member(String),
 }

@@ -14,7 +14,6 @@ use super::{
     socket_state::RecoveryStartMode,
 };
 use crate::{
-    cursor::room::room_log_key,
     event::{BROADCAST_ROOM, RoomClass},
     handler::{ApplicationHandler, ConnectError},
     login::{LossReason, ReceivedRange},
@@ -22,18 +21,22 @@ use crate::{
 
 impl RecoveryService {
     /// Drops the rooms that a client was removed from, or that its login no longer permits. A client
-    /// that was disconnected, or has missed a join, starts as a new one.
+    /// that was disconnected or logged out, or has missed a join, starts as a new one.
     pub(crate) async fn recheck_permissions(
         &self,
         mut returning: Box<ReturningClient>,
         handler: &dyn ApplicationHandler,
     ) -> Result<RecoveryStartMode, ConnectError> {
+        returning.remove_pending_rooms();
         let cursor = returning.resume_cursor();
         let cut_short = returning.join_log.limit_received_ranges(&cursor);
         // A rejoin starts after the last events of the earlier membership, and has no notice of its loss.
         let assessment = match cut_short.iter().any(|room| returning.is_in(room)) {
             true => Err(AttemptResult::HistoryIncomplete),
-            false => self.find_missed_removals(&returning, handler).await,
+            false => match check_last_session(&returning, handler).await {
+                Ok(()) => self.find_missed_removals(&returning, handler).await,
+                Err(failure) => Err(failure),
+            },
         };
         let removals = match assessment {
             Ok(removals) => removals,
@@ -50,17 +53,21 @@ impl RecoveryService {
         };
         let client = &returning.identity_if_recovery_fails;
         let (user, login) = (client.user.as_deref(), client.login.as_deref());
-        let is_permitted =
-            |room: &str| handler.is_room_permitted(&returning.namespace, user, login, room);
+        let is_permitted = |room: &str, channels: Option<&[String]>| {
+            handler.is_room_permitted(&returning.namespace, user, login, room, channels)
+        };
         let is_removed = |room: &String| removals.contains_key(room);
         let is_lost = |room: &&String| {
-            !is_permitted(room) && !returning.join_log.is_assigned(room) || is_removed(room)
+            !is_permitted(room, returning.join_log.granting_channels(room))
+                && !returning.join_log.is_assigned(room)
+                || is_removed(room)
         };
         let lost: Vec<String> = returning.rooms.iter().filter(is_lost).cloned().collect();
-        let has_new_permissions = returning.join_log.end_assignments(is_permitted);
+        let has_new_permissions = returning
+            .join_log
+            .end_assignments(|room| is_permitted(room, None));
         for room in &lost {
-            let key = room_log_key(&returning.namespace, room);
-            let start = returning.recovery_record.room_positions.remove(&key);
+            let start = returning.remove_room(room);
             let received = start
                 .and_then(|(slot, start)| ReceivedRange::new(start, cursor.slot_position(slot)?));
             returning.join_log.record_offline_leave(
@@ -68,10 +75,6 @@ impl RecoveryService {
                 removals.get(room).copied().unwrap_or_else(now_ms),
                 received,
             );
-            returning
-                .catch_ups
-                .iter_mut()
-                .for_each(|log| log.remove(room));
             if handler.reports_room_loss(&returning.namespace, room) {
                 let reason = if is_removed(room) {
                     LossReason::Removed
@@ -83,9 +86,7 @@ impl RecoveryService {
                     .record_loss(room.as_str().into(), reason, now_ms());
             }
         }
-        returning.rooms.retain(|room| !lost.contains(room));
-        returning.is_record_outdated =
-            has_new_permissions || !cut_short.is_empty() || !lost.is_empty();
+        returning.is_record_outdated |= has_new_permissions || !cut_short.is_empty();
         Ok(RecoveryStartMode::ResumeFromRecord(returning))
     }
 
@@ -106,6 +107,10 @@ impl RecoveryService {
                 .chain([&*returning.socket_id, BROADCAST_ROOM])
                 .collect(),
             join_log: &returning.join_log,
+            login: returning
+                .last_session
+                .as_deref()
+                .or(returning.last_device.as_deref()),
         };
         let commands = self
             .list_socket_commands(client.subjects())
@@ -117,5 +122,25 @@ impl RecoveryService {
         // A socket cannot leave the room of its id.
         removals.retain(|room, _| returning.rooms.contains(room));
         Ok(removals)
+    }
+}
+
+/// Fails if the application has ended the session that a client no longer presents.
+async fn check_last_session(
+    returning: &ReturningClient,
+    handler: &dyn ApplicationHandler,
+) -> Result<(), AttemptResult> {
+    let current = returning.identity_if_recovery_fails.session_id.as_deref();
+    let Some(last) = returning
+        .last_session
+        .as_deref()
+        .filter(|it| Some(*it) != current)
+    else {
+        return Ok(());
+    };
+    match handler.has_session_ended(last).await {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(AttemptResult::Removed),
+        Err(_) => Err(AttemptResult::Unavailable),
     }
 }

@@ -1,7 +1,7 @@
 //! PURE: the socket state that recovery restores, apart from log positions. The cluster stores it
 //! in the socket's record as opaque bytes.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,12 @@ pub struct SavedSocket<'a> {
     /// The login session; verified again on recovery.
     #[serde(rename = "session")]
     pub session_id: Cow<'a, str>,
+    /// The logout key of the login's device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device: Option<Cow<'a, str>>,
+    /// The name under which rate limits count a guest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit_key: Option<Arc<str>>,
     /// Namespace name.
     pub namespace: Cow<'a, str>,
     /// All of the socket's rooms. Recovery restores those that it has not lost meanwhile.
@@ -89,7 +95,7 @@ mod tests {
         fn saved_socket_round_trips(strings in vec("\\PC{0,8}", 4), rooms in vec("\\PC{0,8}", 0..4)) {
             let [socket_id, user, session_id, namespace] = <[String; 4]>::try_from(strings).unwrap().map(Cow::from);
             let rooms = rooms.into_iter().map(Cow::from).collect();
-            let saved = SavedSocket { socket_id, user, session_id, namespace, rooms, join_log: Cow::Owned(JoinLog::new(1)), catch_ups: None, cursor: SavedCursor::default() };
+            let saved = SavedSocket { socket_id, user, session_id, namespace, rooms, join_log: Cow::Owned(JoinLog::new(1)), catch_ups: None, device: None, limit_key: None, cursor: SavedCursor::default() };
             prop_assert_eq!(SavedSocket::decode(&saved.encode()).unwrap(), saved);
         }
 

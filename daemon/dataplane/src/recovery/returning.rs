@@ -8,7 +8,12 @@ use super::{
     catch_up::CatchUpLog, exclusions::Exclusions, replay::MissedEvent, skips::SavedCursor,
 };
 use crate::{
-    cursor::{Cursor, CursorError, progress::ClientOffset},
+    cursor::{
+        Cursor, CursorError,
+        progress::ClientOffset,
+        room::room_log_key,
+        slot::{Position, SlotNo},
+    },
     event::RESERVED_ROOM_PREFIX,
     handler::AdmittedClient,
     login::JoinLog,
@@ -21,13 +26,17 @@ pub(crate) struct ReturningClient {
     /// The public socket id to restore.
     pub(crate) socket_id: String,
     pub(crate) namespace: String,
+    /// The session and the device with which the client was last connected.
+    pub(crate) last_session: Option<String>,
+    pub(crate) last_device: Option<String>,
+    pub(crate) limit_key: Option<Arc<str>>,
     pub(crate) rooms: Vec<String>,
     pub(crate) join_log: JoinLog,
     pub(crate) catch_ups: Option<CatchUpLog>,
     pub(crate) saved_cursor: SavedCursor,
     /// Whether the client gets an emit through each of its rooms, to tell subscriptions apart.
     pub(crate) wants_room_names: bool,
-    /// Whether rooms or assignments were dropped from the record, which must then be rewritten.
+    /// Whether the login, rooms or assignments have changed, so that the record must be rewritten.
     pub(crate) is_record_outdated: bool,
     /// The recovery record as of the takeover.
     pub(crate) recovery_record: RecoveryRecord,
@@ -39,6 +48,25 @@ pub(crate) struct ReturningClient {
 }
 
 impl ReturningClient {
+    /// Takes a room out of the record, and returns the position at which its feed started.
+    pub(super) fn remove_room(&mut self, room: &str) -> Option<(SlotNo, Position)> {
+        self.is_record_outdated = true;
+        self.rooms.retain(|it| it != room);
+        self.catch_ups.iter_mut().for_each(|log| log.remove(room));
+        self.recovery_record
+            .room_positions
+            .remove(&room_log_key(&self.namespace, room))
+    }
+
+    /// Forgets the subscriptions whose snapshot never arrived, and so may have been refused.
+    pub(super) fn remove_pending_rooms(&mut self) {
+        let pending = self.rooms.iter().filter(|it| self.join_log.is_pending(it));
+        for room in pending.cloned().collect::<Vec<_>>() {
+            self.remove_room(&room);
+            self.join_log.forget_join(&room);
+        }
+    }
+
     /// Returns whether `room` is one of the client's rooms, or its socket id.
     pub(super) fn is_in(&self, room: &str) -> bool {
         room == self.socket_id || self.rooms.iter().any(|it| it == room)

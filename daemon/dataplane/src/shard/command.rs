@@ -88,8 +88,6 @@ pub enum Command {
         socket: SocketKey,
         /// The effects, in order.
         effects: Vec<Effect>,
-        /// Id of the subscription snapshot that these effects complete, if any.
-        snapshot_id: Option<u64>,
     },
     /// A linked server's commands for clients on this shard.
     ApplyClientCommands {
@@ -186,17 +184,12 @@ impl ShardHandle {
     pub(super) fn effects_job(
         &self,
         socket: SocketKey,
-        snapshot_id: Option<u64>,
         work: impl Future<Output = Vec<Effect>> + Send + 'static,
     ) -> Job {
         let mailbox = self.mailbox.clone();
         Box::pin(async move {
             let effects = work.await;
-            let done = Command::ApplyHandlerEffects {
-                socket,
-                effects,
-                snapshot_id,
-            };
+            let done = Command::ApplyHandlerEffects { socket, effects };
             let _ = mailbox.send(done).await;
         })
     }

@@ -4,6 +4,7 @@
 
 mod connection;
 mod pace;
+mod quota;
 mod read_pause;
 mod server_binding;
 pub mod state_machine;

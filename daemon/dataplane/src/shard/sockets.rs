@@ -3,6 +3,7 @@
 //! `SocketTable` owns them, with their sessions and the output that is buffered for them.
 
 mod connect_buffer;
+mod held;
 mod inspect;
 mod linked_server;
 mod linked_socket;
@@ -36,6 +37,7 @@ use crate::{
 
 pub(super) use self::{
     connect_buffer::BufferedItem,
+    held::HeldEvents,
     linked_socket::LinkedSocket,
     overload::ClientBehind,
     removal_buffer::HeldOutput,
@@ -137,7 +139,8 @@ impl SocketTable {
     /// Takes a socket's oldest held output, unless that waits for a record above `version`.
     pub(super) fn pop_held_output(&mut self, key: SocketKey, version: u64) -> Option<HeldOutput> {
         self.get_mut(key)?
-            .removal_buffer
+            .held
+            .for_removals
             .as_mut()?
             .pop_up_to(version)
     }

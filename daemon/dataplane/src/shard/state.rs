@@ -13,7 +13,7 @@
 //! | `input` | WebSocket messages, polls and POSTs, upgrades, and backpressure |
 //! | `connect` | a CONNECT, from the packet to the reply |
 //! | `effects` | calls to the handler, and the effects that it requests |
-//! | `membership` | joins and leaves, the interest barrier, and snapshots |
+//! | `membership` | what follows a join: the interest barrier, snapshots and earlier events |
 //! | `deliver` | emits from the mailbox |
 //! | `output` | queueing frames and flushing outboxes |
 //! | `backlog` | limits on queued output, slow readers, and shedding |

@@ -367,14 +367,9 @@ impl Shard {
                 response_tx,
             } => state.handle_post_request(&sid, body, response_tx),
             Command::DeliverEmit(emit, _permit) => state.batch_or_deliver_emit(&emit),
-            Command::ApplyHandlerEffects {
-                socket,
-                effects,
-                snapshot_id,
-            } => match snapshot_id {
-                None => state.apply_effects(socket, effects),
-                Some(number) => state.finish_snapshot(socket, number, effects),
-            },
+            Command::ApplyHandlerEffects { socket, effects } => {
+                state.apply_effects(socket, effects)
+            }
             Command::ApplyClientCommands {
                 linked_server_id,
                 commands,

@@ -12,23 +12,29 @@ use super::super::frame::Frame;
 use super::super::json;
 
 /// Encodes a CONNECT reply with the socket id `sid`. `pid` is the secret with which the client can
-/// recover the connection, if recovery is enabled.
-pub fn encode_connect_reply(namespace: &str, sid: &str, pid: Option<&str>) -> Frame {
+/// recover the connection, if recovery is enabled. `user` is raw JSON, for clients that ask for it.
+pub fn encode_connect_reply(
+    namespace: &str,
+    sid: &str,
+    pid: Option<&str>,
+    user: Option<&str>,
+) -> Frame {
     let (namespace, comma) = namespace_and_separator(namespace);
-    let sid = json::quote(sid);
-    match pid.map(json::quote) {
-        None => Frame::from_text_parts(&["40", namespace, comma, "{\"sid\":", &sid, "}"]),
-        Some(pid) => Frame::from_text_parts(&[
-            "40",
-            namespace,
-            comma,
-            "{\"sid\":",
-            &sid,
-            ",\"pid\":",
-            &pid,
-            "}",
-        ]),
-    }
+    let (sid, pid) = (json::quote(sid), pid.map(json::quote));
+    let (pid_key, pid) = pid.as_deref().map_or(("", ""), |it| (",\"pid\":", it));
+    let (user_key, user) = user.map_or(("", ""), |it| (",\"user\":", it));
+    Frame::from_text_parts(&[
+        "40",
+        namespace,
+        comma,
+        "{\"sid\":",
+        &sid,
+        pid_key,
+        pid,
+        user_key,
+        user,
+        "}",
+    ])
 }
 
 /// Encodes a CONNECT_ERROR. The client does not retry after it. `data` is raw JSON.
@@ -277,14 +283,14 @@ mod tests {
     #[test]
     fn encodes_connect() {
         assert_eq!(
-            encode_connect_reply("/", "abc", None),
+            encode_connect_reply("/", "abc", None, None),
             Frame::text(r#"40{"sid":"abc"}"#)
         );
         assert_eq!(
-            encode_connect_reply("/custom", "abc", None),
+            encode_connect_reply("/custom", "abc", None, None),
             Frame::text(r#"40/custom,{"sid":"abc"}"#)
         );
-        let recoverable = encode_connect_reply("/", "abc", Some("def"));
+        let recoverable = encode_connect_reply("/", "abc", Some("def"), None);
         assert_eq!(recoverable, Frame::text(r#"40{"sid":"abc","pid":"def"}"#));
     }
 
@@ -486,7 +492,7 @@ mod tests {
         fn connect_replies_are_valid_json_without_separator(text: String, data in arbitrary::json_value_strategy()) {
             let data = data.to_string();
             for frame in [
-                encode_connect_reply("/n", &text, Some(&text)),
+                encode_connect_reply("/n", &text, Some(&text), None),
                 encode_connect_error("/n", &text, Some(&data)),
             ] {
                 let (header, json) = payload_as_str(&frame).split_once(',').unwrap();

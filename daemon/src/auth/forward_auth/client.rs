@@ -167,6 +167,9 @@ impl ApplicationClient {
             .header("x-forwarded-for", &ip)
             .header("x-real-ip", &ip)
             .header("x-forwarded-proto", scheme);
+        if let Some(host) = &credentials.host {
+            request = request.header("x-forwarded-host", host.as_bytes());
+        }
         if let Some(cookie) = &credentials.cookie {
             request = request.header(COOKIE, cookie.as_bytes());
         }

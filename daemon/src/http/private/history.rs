@@ -105,6 +105,11 @@ pub(super) async fn delete_room_history(
             "`namespace` must be the name of a namespace, such as /chat",
         ));
     }
+    if let Err(error) = api.node.require_namespace(&namespace)
+        && !has_earlier_history(api, &namespace, name).await?
+    {
+        return Err(error.into());
+    }
     let up_to = query
         .value("upTo")
         .map(|text| parse_offset("upTo", &text, name));
@@ -132,6 +137,26 @@ pub(super) async fn delete_room_history(
         up_to: LogOffset { slot, position }.encode(),
         unreachable,
     }))
+}
+
+/// Returns whether a room may have events from when its namespace was in the settings.
+async fn has_earlier_history(
+    api: &PrivateApi,
+    namespace: &str,
+    name: &str,
+) -> Result<bool, ApiError> {
+    let recovery = &api.node.recovery_service;
+    if recovery.was_room_recoverable(namespace, name) {
+        return Ok(true);
+    }
+    let page = read_oldest_first(
+        recovery.event_log(),
+        &room::room_log_key(namespace, name),
+        None,
+        1,
+    )
+    .await;
+    Ok(!page.map_err(to_api_error)?.entries.is_empty())
 }
 
 fn parse_offset(parameter: &str, text: &str, room: &str) -> Result<Position, ApiError> {

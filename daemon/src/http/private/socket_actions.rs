@@ -69,6 +69,9 @@ async fn apply_socket_action(
     target: SocketSelector,
     action: SocketAction,
 ) -> ApiResult {
+    if let Some(namespace) = &target.namespace {
+        api.node.require_namespace(namespace)?;
+    }
     let confirmed = api.node.new_sender().apply_action(target, action).await;
     let result = confirmed.await;
     let body = AffectedBody {

@@ -2,10 +2,15 @@
 
 use std::sync::Arc;
 
+use tidings_common::clock::now_ms;
 use tidings_storage::{ReplicatedRecord, Revocation, Session};
 
 use super::Replicator;
-use crate::hub::LocalNode;
+use crate::{
+    hub::LocalNode,
+    login::is_device_logout_key,
+    recovery::commands::{SocketChange, SocketCommand, StoredCommand, Subject},
+};
 
 /// Sessions that have been revoked in the local store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,8 +23,8 @@ pub struct EndedSessions {
 }
 
 impl Replicator {
-    /// Closes the sockets of ended sessions on this node and on peers. Returns the peers that did
-    /// not acknowledge.
+    /// Closes the sockets of ended sessions on this node and on peers, and keeps offline ones from
+    /// recovering. Returns the peers that did not acknowledge.
     pub async fn end_sessions(
         self: &Arc<Self>,
         local: &LocalNode,
@@ -29,13 +34,20 @@ impl Replicator {
         // Compute the expiry as the store does, so that the digests match.
         let expiries = ended.sessions.iter().map(|session| session.expires_ms);
         revocation.expires_ms = expiries.fold(revocation.expires_ms, u64::max);
-        let replication =
-            self.replicate_records(vec![ReplicatedRecord::Revocation(revocation.clone())]);
+        let commands = Vec::from_iter(to_stored_command(local, &revocation));
+        let mut records: Vec<_> = commands
+            .iter()
+            .flat_map(StoredCommand::to_records)
+            .collect();
+        records.push(ReplicatedRecord::Revocation(revocation.clone()));
+        // A failure is logged, and leaves the logout itself intact.
+        let storing = local.recovery_service.store_commands(commands);
         tokio::join!(
             close_sockets(local, revocation, ended.sessions),
-            replication
+            storing,
+            self.replicate_records(records)
         )
-        .1
+        .2
     }
 }
 
@@ -52,4 +64,23 @@ pub(super) async fn close_sockets(
     };
     let ids = ended.into_iter().map(|session| session.id).collect();
     local.hub.disconnect_sessions(&user, ids).await
+}
+
+/// Returns what a logout means for clients that are offline, and return with a new login.
+fn to_stored_command(local: &LocalNode, revocation: &Revocation) -> Option<StoredCommand> {
+    let subject = match (revocation.session_id.clone(), revocation.user.clone()) {
+        (Some(session), _) => Subject::Login(session),
+        (None, key) if is_device_logout_key(&key) => Subject::Login(key),
+        (None, user) => Subject::User(user),
+    };
+    let recovery = &local.recovery_service;
+    recovery.is_enabled().then(|| {
+        StoredCommand::Sockets(SocketCommand {
+            subjects: vec![subject],
+            namespace: None,
+            except: Vec::new(),
+            change: SocketChange::Disconnect,
+            period: recovery.command_period(now_ms()),
+        })
+    })
 }

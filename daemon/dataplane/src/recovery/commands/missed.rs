@@ -12,6 +12,8 @@ pub(in crate::recovery) type MissedRemovals = BTreeMap<String, u64>;
 pub(in crate::recovery) struct OfflineClient<'a> {
     pub(in crate::recovery) namespace: &'a str,
     pub(in crate::recovery) user: Option<&'a str>,
+    /// The session or device with which it was last connected.
+    pub(in crate::recovery) login: Option<&'a str>,
     /// Includes the socket's id and the broadcast room.
     pub(in crate::recovery) rooms: HashSet<&'a str>,
     pub(in crate::recovery) join_log: &'a JoinLog,
@@ -24,7 +26,9 @@ impl OfflineClient<'_> {
             .rooms
             .iter()
             .map(|it| Subject::Member((*it).to_owned()));
-        rooms.chain(self.user.map(|it| Subject::User(it.to_owned())))
+        rooms
+            .chain(self.user.map(|it| Subject::User(it.to_owned())))
+            .chain(self.login.map(|it| Subject::Login(it.to_owned())))
     }
 
     /// Returns the removals that the client has missed, or the reason why it cannot recover.
@@ -93,6 +97,7 @@ impl OfflineClient<'_> {
     fn is_selected(&self, command: &SocketCommand, is_kept: impl Fn(&str) -> bool) -> bool {
         command.subjects.iter().any(|subject| match subject {
             Subject::User(user) => self.user == Some(user),
+            Subject::Login(login) => self.login == Some(login),
             Subject::Member(room) => {
                 self.had_joined(room, command.period.issued_ms) && is_kept(room)
             }
@@ -107,6 +112,7 @@ impl OfflineClient<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::login::Grantor;
     use crate::recovery::commands::CommandPeriod;
 
     /// Assesses commands of the form `TIME SUBJECT CHANGE ROOM EXCEPT…` for ann, who connected at 10,
@@ -114,12 +120,13 @@ mod tests {
     fn assess(lines: &[&str]) -> String {
         let mut join_log = JoinLog::new(10);
         for (room, at_ms) in [("a", 20), ("old", 20), ("b", 30)] {
-            join_log.record_join(&room.into(), at_ms, false);
+            join_log.record_join(&room.into(), at_ms, &Grantor::Backend, false);
         }
         join_log.record_leave("old", 40, None);
         let client = OfflineClient {
             namespace: "/",
             user: Some("ann"),
+            login: None,
             rooms: HashSet::from(["a", "b", "id"]),
             join_log: &join_log,
         };

@@ -85,7 +85,7 @@ fn encode_socket_command(command: &SocketCommand) -> Vec<Revocation> {
         // Repeated joins may share a row only if they select the same sockets.
         let is_repeatable = has_permanent_except
             && match subject {
-                Subject::User(_) => true,
+                Subject::User(_) | Subject::Login(_) => true,
                 Subject::Member(room) => is_permanent(room),
             };
         let join_ms = matches!(change, SocketChange::Join(_)).then_some(if is_repeatable {

@@ -139,7 +139,13 @@ impl RecoveryService {
             .await;
             return Ok(None);
         };
+        let last_session = Some(saved.session_id.into_owned()).filter(|it| !it.is_empty());
+        let has_other_login = last_session.as_deref() != admission.session_id.as_deref()
+            || saved.device.as_deref() != admission.login.as_ref().and_then(|it| it.device_key());
         Ok(Some(ReturningClient {
+            last_session,
+            last_device: saved.device.map(String::from),
+            limit_key: saved.limit_key,
             private_session_id,
             socket_id: saved.socket_id.into_owned(),
             namespace: saved.namespace.into_owned(),
@@ -148,7 +154,7 @@ impl RecoveryService {
             catch_ups: saved.catch_ups.map(|it| it.into_owned()),
             saved_cursor: saved.cursor,
             wants_room_names: false,
-            is_record_outdated: false,
+            is_record_outdated: has_other_login,
             recovery_record: taken.recovery_record,
             record_takeover_receipt: RecordWriteReceipt {
                 log_position: taken.log_position,

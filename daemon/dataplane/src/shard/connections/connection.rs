@@ -22,6 +22,7 @@ use tidings_protocol::{
 
 use super::{
     pace::ReadPace,
+    quota::ConnectionQuota,
     read_pause::ReadPause,
     server_binding::ServerBinding,
     state_machine::{Action, ConnectionStateMachine, PacketSource},
@@ -65,6 +66,7 @@ pub(crate) struct Connection {
     sockets: Vec<(NamespaceId, SocketIndex)>,
     /// Namespaces whose CONNECT is still being decided.
     connecting_namespaces: Vec<Arc<str>>,
+    pub(crate) quota: ConnectionQuota,
     /// The assigned linked server, once the client has requested a linked namespace.
     linked_server_binding: Option<Box<ServerBinding>>,
     /// Reasons for pausing reads from the client, and the buffered input; `None` while reading
@@ -128,6 +130,7 @@ impl Connection {
             transport: ClientTransport::default(),
             sockets: Vec::new(),
             connecting_namespaces: Vec::new(),
+            quota: ConnectionQuota::default(),
             linked_server_binding: None,
             read_pause: None,
             timer_deadline: None,

@@ -36,8 +36,6 @@ pub(crate) enum BarrierAction {
     SendAck(Vec<Frame>),
     /// Sends a notice, and then the emits that the snapshot with this id has buffered.
     SendNotice(LossNotice, u64),
-    /// Starts the snapshot with this id.
-    StartSnapshot(u64),
     /// Wakes a waiting task.
     WakeTask(oneshot::Sender<()>),
 }

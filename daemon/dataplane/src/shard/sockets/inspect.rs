@@ -9,6 +9,7 @@ use crate::{
     admin_events::AdminSocketView,
     event::BROADCAST_ROOM,
     handler::SocketView,
+    ids::ANONYMOUS_USER_NAME,
     linked_servers::message::LinkedSocketInfo,
     shard::{
         connections::{Connection, ConnectionTable},
@@ -78,6 +79,10 @@ impl SocketTable {
             session_id: socket.session.as_ref(),
             login: socket.login.as_deref(),
             join_log: &socket.join_log,
+            limit_key: socket
+                .user
+                .as_ref()
+                .map_or(ANONYMOUS_USER_NAME, |it| connection.quota.limit_key(it)),
             wants_room_names: socket.wants_room_names,
             sends_requests: socket.sends_requests,
             was_recovered: socket.is_recovered,

@@ -1,6 +1,6 @@
 //! The logins of sockets, and the log of the rooms that they have joined and lost.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use tidings_common::{claims::Claims, clock::now_ms};
 use tidings_storage::Store;
@@ -37,13 +37,15 @@ impl SocketTable {
         login: Option<Box<Login>>,
         handler: &dyn ApplicationHandler,
     ) -> bool {
+        let has_other_device = self[index].login.as_deref().and_then(Login::device_key)
+            != login.as_deref().and_then(Login::device_key);
         self.update_login(index, |socket| socket.login = login);
         let socket = &mut self[index];
         let user = socket.logged_in_user().map(str::to_owned);
         let (namespace, login) = (&socket.namespace_name, socket.login.as_deref());
         socket.join_log.end_assignments(|room| {
-            handler.is_room_permitted(namespace, user.as_deref(), login, room)
-        })
+            handler.is_room_permitted(namespace, user.as_deref(), login, room, None)
+        }) || has_other_device
     }
 
     /// Schedules another check of a login, in case the one that starts now has no result.
@@ -105,27 +107,6 @@ impl SocketTable {
             None => false,
         };
         has_changed || self.has_session_ended(admission)
-    }
-
-    /// Notes a join in the socket's log, if a recovery or a renewal will need it.
-    pub(crate) fn log_join(
-        &mut self,
-        key: SocketKey,
-        room: &Arc<str>,
-        handler: &dyn ApplicationHandler,
-    ) {
-        let Some(socket) = self.get_mut(key) else {
-            return;
-        };
-        let can_recover = socket.has_recovery_record();
-        if !can_recover && socket.login.is_none() && socket.session.is_none() {
-            return;
-        }
-        let (user, login) = (socket.logged_in_user(), socket.login.as_deref());
-        let is_assigned = !handler.is_room_permitted(&socket.namespace_name, user, login, room);
-        if can_recover || is_assigned {
-            socket.join_log.record_join(room, now_ms(), is_assigned);
-        }
     }
 
     /// Forgets the losses of rooms that no recovery can need any more.

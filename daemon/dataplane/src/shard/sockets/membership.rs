@@ -8,7 +8,8 @@ use tidings_protocol::frame::Frame;
 use super::{HeldOutput, Socket, SocketTable};
 use crate::{
     event::RoomClass,
-    handler::{ApplicationHandler, BoxFuture, Effect},
+    handler::ApplicationHandler,
+    login::Grantor,
     room_index::UserInRoom,
     shard::{
         keys::{SocketIndex, SocketKey},
@@ -26,8 +27,32 @@ impl Socket {
         }
     }
 
+    /// Notes a join, or another grant of a room that is not new. Returns whether anything has changed.
+    pub(crate) fn log_join(
+        &mut self,
+        room: &Arc<str>,
+        grantor: &Grantor,
+        is_new: bool,
+        handler: &dyn ApplicationHandler,
+    ) -> bool {
+        let (is_backend, can_recover) = (*grantor == Grantor::Backend, self.has_recovery_record());
+        let is_rechecked = can_recover || self.login.is_some() || self.session.is_some();
+        let (user, login) = (self.logged_in_user(), self.login.as_deref());
+        let is_assigned = is_backend
+            && is_rechecked
+            && !handler.is_room_permitted(&self.namespace_name, user, login, room, None);
+        if !is_new {
+            return self.join_log.record_grant(room, grantor, is_assigned);
+        }
+        if can_recover || is_assigned || !is_backend {
+            self.join_log
+                .record_join(room, now_ms(), grantor, is_assigned);
+        }
+        true
+    }
+
     pub(crate) fn on_room_left(&mut self, room: &str) {
-        let is_removal = self.removal_buffer.is_some();
+        let is_removal = self.held.for_removals.is_some();
         match self
             .recovery_state
             .as_deref()
@@ -50,7 +75,7 @@ impl Socket {
     /// Notes removals that the next write of the record will commit, if there is a record.
     pub(crate) fn note_removals(&mut self, rooms: &[Arc<str>], removed_ms: Option<u64>) {
         if let Some(version) = self.recovery_record().map(|it| it.version + 1) {
-            let buffer = self.removal_buffer.get_or_insert_default();
+            let buffer = self.held.for_removals.get_or_insert_default();
             for room in rooms {
                 buffer.add_removal(room, version, removed_ms);
             }
@@ -63,7 +88,7 @@ impl Socket {
         match &mut self.recovery_state {
             Some(recovery) if recovery.is_record_io_in_flight() => {
                 recovery.frames_awaiting_commit.extend(frames);
-                if let Some(buffer) = &mut self.removal_buffer {
+                if let Some(buffer) = &mut self.held.for_removals {
                     let replies = std::mem::take(&mut recovery.frames_awaiting_commit);
                     buffer.push(
                         recovery.last_scheduled_version(),
@@ -79,20 +104,12 @@ impl Socket {
     /// Like `defer_ack_until_commit`, and holds the later events of the notice's rooms too.
     pub(crate) fn defer_notice_until_commit(&mut self, notice: LossNotice) -> Option<Vec<Frame>> {
         if self.has_recovery_io_in_flight() {
-            self.removal_buffer
+            self.held
+                .for_removals
                 .get_or_insert_default()
                 .hold_rooms(notice.rooms);
         }
         self.defer_ack_until_commit(notice.frames)
-    }
-
-    /// Marks a snapshot as past the interest barrier. Returns whether it can start, which it cannot
-    /// while a record write is in flight.
-    pub(crate) fn on_snapshot_barrier_passed(&mut self, snapshot_id: u64) -> bool {
-        if let Some(buffer) = &mut self.snapshot_buffer {
-            buffer.mark_peer_ack_barrier_passed(snapshot_id);
-        }
-        !self.has_recovery_io_in_flight()
     }
 }
 
@@ -121,7 +138,6 @@ impl SocketTable {
         &mut self,
         key: SocketKey,
         mut rooms: Vec<Arc<str>>,
-        work: Option<BoxFuture<Vec<Effect>>>,
         handler: &dyn ApplicationHandler,
     ) -> u64 {
         let snapshot_id = self.next_snapshot_id();
@@ -135,9 +151,9 @@ impl SocketTable {
             rooms.push(socket);
         }
         if let Some(socket) = self.get_mut(key) {
-            let buffer = socket.snapshot_buffer.get_or_insert_default();
+            let buffer = socket.held.for_snapshots.get_or_insert_default();
             buffer.list_room = socket.sends_requests.then(|| socket.id.clone());
-            buffer.add_pending_snapshot(snapshot_id, rooms, work);
+            buffer.add_pending_snapshot(snapshot_id, rooms);
         }
         snapshot_id
     }

@@ -1,6 +1,6 @@
 //! Finds the clients that do not keep up, for backpressure on their emitters and for shedding.
 
-use super::{Socket, SocketTable};
+use super::SocketTable;
 use crate::{
     memory_budget::{MemoryBudget, ShedAction},
     shard::{
@@ -46,7 +46,7 @@ impl SocketTable {
         let is_full = budget.requires(ShedAction::RejectEmit);
         let clients = connections.iter().map(|(key, connection)| {
             let sockets = self.sockets_of_connection(connection);
-            let held_bytes: usize = sockets.map(Socket::held_bytes).sum();
+            let held_bytes: usize = sockets.map(|it| it.held.total_bytes()).sum();
             let queued_bytes = if connection.pace().is_behind() {
                 connection.queued_bytes()
             } else {

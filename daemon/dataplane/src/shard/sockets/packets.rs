@@ -8,6 +8,7 @@ use tidings_protocol::{frame::Frame, socket};
 use super::Socket;
 use crate::{
     event::{EncodedEvent, Event},
+    ids::is_anonymous,
     login::LossReason,
 };
 
@@ -36,7 +37,16 @@ impl Socket {
                 .as_deref()
         };
         let pid = self.recovery_record().map(|it| &*it.private_session_id);
-        socket::encode_connect_reply(&self.namespace_name, &self.id, pid.or_else(from_server))
+        // The client must not send one user's buffered emits as another.
+        let user = self
+            .sends_requests
+            .then(|| json!(self.user.as_deref().filter(|it| !is_anonymous(it))).to_string());
+        socket::encode_connect_reply(
+            &self.namespace_name,
+            &self.id,
+            pid.or_else(from_server),
+            user.as_deref(),
+        )
     }
 
     /// Encodes a DISCONNECT for a client that would ignore it without a CONNECT reply. The client
@@ -46,8 +56,9 @@ impl Socket {
             &self.namespace_name,
             &self.id,
             None,
+            None,
         )];
-        let emits = self.pre_connect_buffer.iter().flat_map(|it| it.emits());
+        let emits = self.held.for_connect.iter().flat_map(|it| it.emits());
         for emit in emits.filter(|it| it.rooms.contains(&self.id)) {
             frames.extend_from_slice(emit.encoded_event.frames_without_recovery());
         }

@@ -11,7 +11,6 @@ use tidings_protocol::frame::total_websocket_len;
 
 use crate::{
     event::{DeliveryMode, EncodedEmit},
-    handler::{BoxFuture, Effect},
     transport::queue_charge::QueueCharge,
 };
 
@@ -33,46 +32,33 @@ pub(crate) struct SnapshotBuffer {
 struct PendingSnapshot {
     snapshot_id: u64,
     /// Rooms whose emits wait for this snapshot.
-    rooms: Vec<Arc<str>>,
-    /// The future that reads the snapshot; taken when it starts.
-    read_future: Option<BoxFuture<Vec<Effect>>>,
-    /// Whether peers have acknowledged the preceding joins.
-    has_passed_peer_ack_barrier: bool,
+    rooms: HashSet<Arc<str>>,
 }
 
 impl SnapshotBuffer {
-    /// Adds a snapshot that `work` will read, and starts buffering emits to `rooms`. Without `work`,
-    /// the caller does the reading.
-    pub(crate) fn add_pending_snapshot(
-        &mut self,
-        snapshot_id: u64,
-        rooms: Vec<Arc<str>>,
-        work: Option<BoxFuture<Vec<Effect>>>,
-    ) {
+    /// Starts buffering emits to `rooms` for a snapshot.
+    pub(crate) fn add_pending_snapshot(&mut self, snapshot_id: u64, rooms: Vec<Arc<str>>) {
         self.pending_snapshots.push(PendingSnapshot {
             snapshot_id,
-            rooms,
-            read_future: work,
-            has_passed_peer_ack_barrier: false,
+            rooms: rooms.into_iter().collect(),
         });
     }
 
-    /// Marks a snapshot as past the interest barrier.
-    pub(crate) fn mark_peer_ack_barrier_passed(&mut self, snapshot_id: u64) {
-        for snapshot in &mut self.pending_snapshots {
-            snapshot.has_passed_peer_ack_barrier |= snapshot.snapshot_id == snapshot_id;
-        }
-    }
-
-    /// Takes the id and work of each snapshot that has passed the barrier and has not started.
-    pub(crate) fn take_ready_snapshots(&mut self) -> Vec<(u64, BoxFuture<Vec<Effect>>)> {
-        let ready = self
-            .pending_snapshots
-            .iter_mut()
-            .filter(|it| it.has_passed_peer_ack_barrier);
-        ready
-            .filter_map(|it| Some((it.snapshot_id, it.read_future.take()?)))
-            .collect()
+    /// Returns the rooms that wait for this snapshot and no other, among those that match `filter`.
+    pub(crate) fn rooms_awaiting_only(
+        &self,
+        snapshot_id: u64,
+        filter: impl Fn(&str) -> bool,
+    ) -> Vec<Arc<str>> {
+        let snapshots = || self.pending_snapshots.iter();
+        let own = snapshots()
+            .filter(|it| it.snapshot_id == snapshot_id)
+            .flat_map(|it| &it.rooms);
+        own.filter(|room| {
+            filter(room) && snapshots().filter(|it| it.rooms.contains(*room)).count() == 1
+        })
+        .cloned()
+        .collect()
     }
 
     /// Returns whether any snapshot is not yet complete.
@@ -201,9 +187,7 @@ mod tests {
     fn buffer_with_pending_snapshots(rooms: &[&str]) -> SnapshotBuffer {
         let work = |(snapshot_id, room): (usize, &&str)| PendingSnapshot {
             snapshot_id: snapshot_id as u64,
-            rooms: vec![(*room).into()],
-            read_future: None,
-            has_passed_peer_ack_barrier: true,
+            rooms: [(*room).into()].into(),
         };
         SnapshotBuffer {
             pending_snapshots: rooms.iter().enumerate().map(work).collect(),

@@ -1,14 +1,11 @@
 //! A shard's state for one socket.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{any::Any, collections::HashMap, sync::Arc};
 
 use serde_json::value::RawValue;
 use tokio::sync::oneshot;
 
-use super::{
-    connect_buffer::PreConnectBuffer, linked_socket::LinkedSocket, removal_buffer::RemovalBuffer,
-    snapshot_buffer::SnapshotBuffer,
-};
+use super::{HeldEvents, linked_socket::LinkedSocket};
 use crate::{
     event::{AckRequest, DeliveryMode, EncodedEmit, NamespaceId},
     handler::ApplicationHandler,
@@ -40,12 +37,9 @@ pub(crate) struct Socket {
     /// Highest sequence number among the announcements of this socket's rooms to peers; 0 without a
     /// cluster.
     pub(crate) room_announcement_seq: u64,
-    /// Buffer for output that arrives before the CONNECT is answered; `None` afterwards.
-    pub(crate) pre_connect_buffer: Option<Box<PreConnectBuffer>>,
-    /// Buffer for emits that arrive while subscription snapshots are pending; `None` otherwise.
-    pub(crate) snapshot_buffer: Option<Box<SnapshotBuffer>>,
-    /// Present while the recovery record lacks a removal, or output waits behind one.
-    pub(crate) removal_buffer: Option<Box<RemovalBuffer>>,
+    pub(crate) held: HeldEvents,
+    /// The handler's own state.
+    pub(crate) handler_state: Option<Box<dyn Any>>,
     /// Emits that await this client's acknowledgement, by packet id.
     pub(crate) pending_acks: HashMap<u64, Arc<AckRequest>>,
     /// The CONNECT payload, if the handler retains it.
@@ -109,43 +103,19 @@ impl Socket {
 
     /// Returns whether the socket's CONNECT was answered.
     pub(crate) fn is_connected(&self) -> bool {
-        self.pre_connect_buffer.is_none()
+        self.held.for_connect.is_none()
     }
 
     /// Returns whether the socket is a recipient of an emit to its rooms. As in Socket.IO, a linked
     /// server's socket is one from its approval until the server disconnects it. Recovery must not
     /// miss events meanwhile, though.
     pub(crate) fn receives(&self, delivery_mode: &DeliveryMode) -> bool {
-        let (Some(held), Some(_)) = (&self.pre_connect_buffer, &self.linked_server_state) else {
+        let (Some(held), Some(_)) = (&self.held.for_connect, &self.linked_server_state) else {
             return true;
         };
         let is_logged = matches!(delivery_mode, DeliveryMode::Recoverable { .. });
         !held.has_deferred_disconnect()
             && (self.connect_phase.is_admitted() || self.is_recovered || is_logged)
-    }
-
-    /// Returns the bytes of output that are held back for the CONNECT reply, snapshots or removals.
-    pub(crate) fn held_bytes(&self) -> usize {
-        let for_connect = self
-            .pre_connect_buffer
-            .as_deref()
-            .map(PreConnectBuffer::total_bytes);
-        let for_snapshots = self
-            .snapshot_buffer
-            .as_deref()
-            .map(SnapshotBuffer::total_bytes);
-        let for_removals = self
-            .removal_buffer
-            .as_deref()
-            .map(RemovalBuffer::total_bytes);
-        for_connect.unwrap_or(0) + for_snapshots.unwrap_or(0) + for_removals.unwrap_or(0)
-    }
-
-    /// Returns whether output must wait until a removal is committed.
-    pub(crate) fn awaits_removal_commit(&self) -> bool {
-        self.removal_buffer
-            .as_deref()
-            .is_some_and(RemovalBuffer::delays_output)
     }
 
     /// Returns the socket's recovery record, if it has a `pid`.
@@ -169,7 +139,7 @@ impl Socket {
 
     /// Returns whether the socket is approved but its CONNECT is not answered yet.
     pub(crate) fn awaits_connect_reply(&self) -> bool {
-        self.pre_connect_buffer.is_some() && self.connect_phase.is_admitted()
+        self.held.for_connect.is_some() && self.connect_phase.is_admitted()
     }
 
     /// Returns whether a record write or a replay read is in flight.

@@ -23,7 +23,7 @@ impl ShardState {
     /// Enforces the limit on the output that is held back for a socket.
     pub(super) fn check_held_output(&mut self, index: SocketIndex) {
         let socket = &self.sockets[index];
-        let (key, held) = (socket.connection_key, socket.held_bytes());
+        let (key, held) = (socket.connection_key, socket.held.total_bytes());
         let limits = self.connections.outbox_limits();
         let connection = self.connections.get(key);
         let limits = connection.map_or(limits, |it| limits.raised_for(it.options()));

@@ -95,21 +95,8 @@ impl ShardState {
             &self.rooms,
             servers,
         );
-        for room in self.rooms.rooms_of_socket(index) {
-            if let Some((room_user, _)) =
-                self.sockets
-                    .presence_entry(index, room, &*self.data_plane.client_handler)
-            {
-                self.data_plane
-                    .room_index
-                    .presence
-                    .on_socket_left(&room_user);
-            }
-        }
         self.write_last_skips(self.sockets.key_of(index), reason);
-        for (namespace, room) in self.rooms.leave_all(index) {
-            self.on_room_emptied(namespace, &room);
-        }
+        self.memberships().leave_all(index);
         let socket = self.sockets.remove(index);
         self.store_uncommitted_removals(&socket, reason);
         self.metrics.socket_count.fetch_sub(1, Relaxed);

@@ -40,7 +40,7 @@ use crate::{
         keys::{ConnectionKey, SocketKey},
         metrics::ConnectOutcome,
         rooms::BarrierAction,
-        sockets::{ConnectPhase, LinkedSocket, Socket},
+        sockets::{ConnectPhase, HeldEvents, LinkedSocket, Socket},
     },
     transport::outbox::DropPolicy,
 };
@@ -213,6 +213,10 @@ impl ShardState {
         if joined || !connection.can_begin_connect(&namespace) {
             return self.close_connection(key, Reason::ParseError);
         }
+        let (age, per_minute) = (connection.age(), plane.limits.rules().events_per_user);
+        if !is_linked && !connection.quota.try_count_connect(age, per_minute) {
+            return self.close_connection(key, Reason::RateLimited);
+        }
         // Closing a connection that is in use would lock an admitted client out.
         if connection.socket_indexes().next().is_none()
             && !plane.memory_budget.try_admit_subscriptions(1)
@@ -369,12 +373,24 @@ impl ShardState {
         });
         let join_log = match &start {
             RecoveryStartMode::ResumeFromRecord(returning) => returning.join_log.clone(),
+            _ if extensions.is_sse => JoinLog::for_stream(now_ms()),
             _ => JoinLog::new(now_ms()),
         };
         let is_guest = admission.login.as_deref().is_some_and(Login::is_guest);
         let user = admission
             .user
             .or_else(|| is_guest.then(|| ids::guest_user(&id)));
+        if let Some((user, connection)) =
+            user.as_ref().zip(self.connections.get_mut(connection_key))
+        {
+            let recovered_key = match &start {
+                RecoveryStartMode::ResumeFromRecord(returning) => {
+                    returning.limit_key.as_ref().or(Some(user))
+                }
+                _ => None,
+            };
+            connection.quota.add_socket(user, recovered_key);
+        }
         let owner = record.as_ref().map(|record| record.owning_connection);
         let index = self.sockets.insert(Socket {
             generation: 0,
@@ -391,9 +407,8 @@ impl ShardState {
             recovery_state: record
                 .map(|record| Box::new(RecoveryState::with_recovery_record(record))),
             room_announcement_seq: 0,
-            pre_connect_buffer: Some(Box::default()),
-            snapshot_buffer: None,
-            removal_buffer: None,
+            held: HeldEvents::until_connected(),
+            handler_state: None,
             pending_acks: HashMap::new(),
             auth_payload,
             wants_room_names: extensions.wants_room_names,
@@ -409,9 +424,10 @@ impl ShardState {
         self.connections
             .get_mut(connection_key)?
             .add_socket(namespace, index);
-        self.join_room(index, &Arc::from(BROADCAST_ROOM));
+        self.memberships()
+            .join_at_connect(index, &Arc::from(BROADCAST_ROOM));
         for room in &rooms {
-            self.join_room(index, room);
+            self.memberships().join_at_connect(index, room);
         }
         self.sockets[index].subscribe_to_id_room(&*self.data_plane.client_handler);
         let key = self.sockets.key_of(index);

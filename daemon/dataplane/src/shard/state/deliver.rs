@@ -4,7 +4,6 @@
 mod batch;
 mod conflated;
 mod cursor;
-mod recipient;
 
 use std::{slice, sync::Arc, time::Instant};
 
@@ -13,10 +12,7 @@ use tidings_protocol::frame::Frame;
 use super::ShardState;
 use crate::{
     event::{AckReport, DeliveryMode, EncodedEmit},
-    shard::{
-        keys::SocketIndex,
-        sockets::{BufferedItem, HeldOutput},
-    },
+    shard::{keys::SocketIndex, sockets::HeldOutput},
     transport::outbox::DropPolicy,
 };
 pub(super) use cursor::CursorUpdate;
@@ -66,14 +62,7 @@ impl ShardState {
     fn deliver_copy(&mut self, emit: &Arc<EncodedEmit>) {
         let mut targets = self.select_recipients(emit);
         let excluded = self.delivery.take_excluded_members();
-        targets.retain(|index| {
-            let before = self.counters.delivery_count;
-            self.deliver_to_socket(*index, emit);
-            self.counters.delivery_count > before
-                || self.sockets.get_by_index(*index).is_some_and(|it| {
-                    it.pre_connect_buffer.is_some() || it.snapshot_buffer.is_some()
-                })
-        });
+        targets.retain(|index| self.deliver_to_socket(*index, emit));
         self.report_recipients(&targets, slice::from_ref(emit));
         self.delivery.recycle_recipient_list(targets);
         self.skip_excluded_members(emit, excluded);
@@ -125,38 +114,44 @@ impl ShardState {
         targets
     }
 
-    /// Delivers an emit to one socket, or buffers it during a CONNECT or a snapshot.
-    pub(super) fn deliver_to_socket(&mut self, index: SocketIndex, emit: &Arc<EncodedEmit>) {
-        let Some(socket) = self.sockets.get_by_index_mut(index) else {
-            return;
+    /// Delivers an emit to one socket, or holds it back. Returns `false` if the socket skips it.
+    pub(super) fn deliver_to_socket(
+        &mut self,
+        index: SocketIndex,
+        emit: &Arc<EncodedEmit>,
+    ) -> bool {
+        let Some(socket) = self
+            .sockets
+            .get_by_index_mut(index)
+            .filter(|it| it.receives(&emit.delivery_mode))
+        else {
+            return false;
         };
-        if !socket.receives(&emit.delivery_mode) {
-            return;
+        if socket.held.try_hold(emit) {
+            self.check_held_output(index);
+            return true;
         }
-        if let Some(held) = &mut socket.pre_connect_buffer {
-            held.push(BufferedItem::Emit(emit.clone()));
-            return self.check_held_output(index);
-        }
-        if let Some(buffer) = &mut socket.snapshot_buffer
-            && buffer.must_buffer_emit(emit)
-        {
-            buffer.push(emit.clone());
-            return self.check_held_output(index);
-        }
-        self.send_emit(index, emit, CursorUpdate::Advance);
+        self.send_emit(index, emit, CursorUpdate::Advance)
     }
 
-    /// Queues an emit for an existing socket, or holds it until a removal is committed.
+    /// Queues an emit for an existing socket, or holds it until a removal is committed. Returns
+    /// `false` if the socket skips it.
     #[inline]
     pub(super) fn send_emit(
         &mut self,
         index: SocketIndex,
         emit: &Arc<EncodedEmit>,
         cursor_update: CursorUpdate,
-    ) {
-        if !self.pass_entry(index, emit, cursor_update) {
-            return;
+    ) -> bool {
+        let is_sent = self.pass_entry(index, emit, cursor_update);
+        if is_sent {
+            self.queue_emit(index, emit);
         }
+        is_sent
+    }
+
+    #[inline]
+    fn queue_emit(&mut self, index: SocketIndex, emit: &Arc<EncodedEmit>) {
         let socket = &self.sockets[index];
         let connection = socket.connection_key;
         let policy = drop_policy(&emit.delivery_mode);
@@ -188,7 +183,7 @@ impl ShardState {
             .as_deref()
             .filter(|it| is_logged && it.has_recovery_record());
         let offset = recovery.map(|it| (it.cursor(), it.catch_up_progress()));
-        if let Some(buffer) = &mut socket.removal_buffer
+        if let Some(buffer) = &mut socket.held.for_removals
             && let Some(version) = buffer.version_awaited_by(emit)
         {
             let held = HeldOutput::Emit {

@@ -9,14 +9,18 @@ use bytes::Bytes;
 use serde_json::value::RawValue;
 use tidings_protocol::{reason::Reason, socket};
 
-use super::ShardState;
+use super::{
+    ShardState,
+    membership::{start_load, start_snapshot},
+};
 use crate::{
     event::{EmitRequest, EncodedEvent, Event, RoomName},
     handler::{Effect, SocketContext},
-    login::RequestTicket,
+    login::{Grantor, RequestTicket},
     shard::{
         context::DataPlane,
         keys::{SocketIndex, SocketKey},
+        membership::JoinChange,
         rooms::BarrierAction,
     },
     transport::outbox::DropPolicy,
@@ -62,6 +66,13 @@ impl ShardState {
         self.removal_log.begin_request();
         let rooms: Vec<Arc<str>> = self.rooms.rooms_of_socket(index).cloned().collect();
         let mut effects = Vec::new();
+        let Some(mut state) = self
+            .sockets
+            .get_by_index_mut(index)
+            .map(|it| it.handler_state.take())
+        else {
+            return;
+        };
         let outcome = self
             .sockets
             .socket_view_for_handler(index, &self.connections)
@@ -71,10 +82,12 @@ impl ShardState {
                     rooms: &rooms,
                     memory_budget: &self.data_plane.memory_budget,
                     requested_effects: &mut effects,
+                    state: &mut state,
                     removal_log: &self.removal_log,
                 };
                 catch_unwind(AssertUnwindSafe(|| decide(&mut context)))
             });
+        self.sockets[index].handler_state = state;
         match outcome {
             Some(Ok(())) => {
                 let key = self.sockets.key_of(index);
@@ -118,27 +131,15 @@ impl ShardState {
                 return;
             }
             match effect {
-                Effect::JoinRoom(room)
-                    if origin
-                        .ticket()
-                        .is_some_and(|it| self.is_join_cancelled(key, it, &room)) => {}
-                Effect::JoinRoom(room) => match RoomName::new(room) {
-                    Ok(room) if self.join_or_cancel_pending_leave(key, &room) => {
-                        rooms_changed = true;
-                        self.sockets.notify_server_of_room_change(
-                            key,
-                            &room,
-                            true,
-                            &self.connections,
-                        );
-                    }
-                    Ok(_) => {}
-                    Err(error) => tracing::warn!(%error, "failed to join a socket to a room"),
-                },
-                Effect::CatchUp(request) => self.start_catch_up(key, request),
-                Effect::SendRoomState(request) => self.start_room_state_request(key, request),
+                Effect::JoinRoom(room) => {
+                    rooms_changed |= self.apply_join(key, room, &Grantor::Backend, origin)
+                }
+                Effect::GrantRoom(room, grantor) => {
+                    rooms_changed |= self.apply_join(key, room, &grantor, origin)
+                }
+                Effect::Load(request) => start_load(self, key, request),
                 Effect::LeaveRoom(room) => {
-                    if self.leave_room_after_record_commit(key, &room) {
+                    if self.memberships().leave_after_record_commit(key, &room) {
                         rooms_changed = true;
                         self.sockets.notify_server_of_room_change(
                             key,
@@ -155,17 +156,7 @@ impl ShardState {
                 Effect::ReadAndSendSnapshot {
                     buffered_rooms,
                     read_snapshot,
-                } => {
-                    if std::mem::take(&mut rooms_changed) {
-                        must_wait = true;
-                        self.write_recovery_record(key);
-                    }
-                    let (work, handler) = (Some(read_snapshot), &*self.data_plane.client_handler);
-                    let id = self
-                        .sockets
-                        .buffer_emits(key, buffered_rooms, work, handler);
-                    self.run_after_peers_ack_rooms(key, BarrierAction::StartSnapshot(id));
-                }
+                } => start_snapshot(self, key, buffered_rooms, read_snapshot),
                 Effect::Ack {
                     id,
                     args,
@@ -194,7 +185,7 @@ impl ShardState {
                 ),
                 Effect::Broadcast(request) => self.data_plane.queue_handler_broadcast(request),
                 Effect::SpawnTask(work) => {
-                    let job = self.data_plane.shards[self.index].effects_job(key, None, work);
+                    let job = self.data_plane.shards[self.index].effects_job(key, work);
                     // Not tied to the connection: the request completes even if that closes.
                     self.job_backlog.submit(job, None, &self.connections);
                 }
@@ -206,6 +197,33 @@ impl ShardState {
         if rooms_changed {
             self.write_recovery_record(key);
         }
+    }
+
+    /// Returns whether the socket's record must be written.
+    fn apply_join(
+        &mut self,
+        key: SocketKey,
+        room: Arc<str>,
+        grantor: &Grantor,
+        origin: EffectOrigin<'_>,
+    ) -> bool {
+        if origin
+            .ticket()
+            .is_some_and(|it| self.is_join_cancelled(key, it, &room))
+        {
+            return false;
+        }
+        let room = RoomName::new(room)
+            .inspect_err(|error| tracing::warn!(%error, "failed to join a socket to a room"));
+        let Ok(room) = room else {
+            return false;
+        };
+        let change = self.join_room(key, &room, grantor);
+        if change.is_some_and(|it| it != JoinChange::Granted) {
+            self.sockets
+                .notify_server_of_room_change(key, &room, true, &self.connections);
+        }
+        change.is_some()
     }
 
     fn queue_ack(

@@ -16,7 +16,7 @@ use tidings_protocol::reason::Reason;
 
 use super::ShardState;
 use crate::{
-    event::{BROADCAST_ROOM, RoomClass},
+    event::BROADCAST_ROOM,
     login::{LossReason, RequestTicket},
     shard::{admin::tail, keys::SocketKey, rooms::LossNotice, target::SocketSelector},
 };
@@ -66,7 +66,7 @@ impl ShardState {
         room: &Arc<str>,
     ) -> bool {
         let socket = &self.sockets[key.index];
-        let is_member = |room: &str| self.is_in_room(key, room);
+        let is_member = |room: &str| self.member(key).is_in(room);
         self.removal_log.cancels_join(
             ticket,
             (&socket.namespace_name, &socket.id),
@@ -98,9 +98,9 @@ impl ShardState {
         self.sockets[key.index].note_removals(&rooms, (reason == LossReason::Removed).then(now_ms));
         self.flush_before_leave(key, &rooms);
         self.sockets.get(key)?;
-        rooms.retain(|room| self.end_membership(key, room));
+        rooms.retain(|room| self.memberships().end(key, room));
         let socket = &self.sockets[key.index];
-        if socket.awaits_removal_commit()
+        if socket.held.awaits_removal_commit()
             && socket
                 .recovery_state
                 .as_ref()
@@ -111,26 +111,6 @@ impl ShardState {
             return None;
         }
         Some(rooms)
-    }
-
-    /// Stops a room's events. Returns whether the socket was a member that meant to stay.
-    fn end_membership(&mut self, key: SocketKey, room: &str) -> bool {
-        let socket = &mut self.sockets[key.index];
-        let class = self
-            .data_plane
-            .client_handler
-            .room_class(&socket.namespace_name, room);
-        let mut was_leaving = false;
-        if class == RoomClass::Recoverable
-            && let Some(recovery) = &mut socket.recovery_state
-        {
-            was_leaving = recovery.is_leaving_room(room);
-            recovery.remove_room(room);
-            if let Some(buffer) = &mut socket.removal_buffer {
-                buffer.hold_cursor_for(room);
-            }
-        }
-        self.leave_room(key.index, room) && !was_leaving
     }
 
     fn record_and_report_loss(&mut self, key: SocketKey, rooms: &[Arc<str>], reason: LossReason) {

@@ -63,6 +63,21 @@ impl ShardState {
                 socket.connect_phase.is_admitted() || changes_rooms && socket.is_returning()
             });
         }
+        if command.action.is_join() {
+            // A subscriber that may still be refused must not get what the room's members get.
+            let SocketSelector {
+                everybody,
+                users,
+                rooms,
+                ..
+            } = &command.target;
+            found.retain(|key| {
+                let user = self.sockets[key.index].user.as_deref();
+                *everybody
+                    || users.iter().any(|it| Some(&**it) == user)
+                    || rooms.iter().any(|it| self.member(*key).is_granted(it))
+            });
+        }
         if let SocketAction::Leave(rooms) = &command.action {
             self.cancel_pending_joins(&command.target, rooms);
         }

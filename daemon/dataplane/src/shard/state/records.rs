@@ -46,7 +46,7 @@ impl ShardState {
         if has_skips
             && reason.is_recoverable()
             && reason != Reason::Replaced
-            && socket.removal_buffer.is_none()
+            && socket.held.for_removals.is_none()
         {
             self.try_write_recovery_record(key);
         }
@@ -59,8 +59,13 @@ impl ShardState {
             return true;
         };
         let (connection, name) = (socket.connection_key, socket.namespace_name.clone());
-        let is_connecting = socket.pre_connect_buffer.is_some();
+        let is_connecting = socket.held.for_connect.is_some();
         let user = socket.logged_in_user().unwrap_or_default().to_owned();
+        let limit_key = self
+            .connections
+            .get(connection)
+            .filter(|_| user.is_empty())
+            .and_then(|it| it.quota.anonymous_key().cloned());
         let Some(recovery) = &mut socket.recovery_state else {
             return true;
         };
@@ -86,6 +91,12 @@ impl ShardState {
                 socket_id: Cow::Borrowed(&socket.id),
                 user: user.into(),
                 session_id: socket.session.as_deref().unwrap_or_default().into(),
+                device: socket
+                    .login
+                    .as_ref()
+                    .and_then(|it| it.device_key())
+                    .map(Cow::Borrowed),
+                limit_key,
                 namespace: Cow::Borrowed(&name),
                 rooms: rooms.map(|room| Cow::Borrowed(&**room)).collect(),
                 join_log,
@@ -144,8 +155,8 @@ impl ShardState {
             return;
         };
         let connection = socket.connection_key;
-        let is_connecting = socket.pre_connect_buffer.is_some();
-        let delays_output = socket.awaits_removal_commit();
+        let is_connecting = socket.held.for_connect.is_some();
+        let delays_output = socket.held.awaits_removal_commit();
         let is_new = is_connecting && !socket.is_recovered;
         let Some(recovery) = self.sockets.recovery_state_mut(key) else {
             return;
@@ -196,13 +207,13 @@ impl ShardState {
             return;
         }
         for room in left {
-            self.leave_room(key.index, &room);
+            self.memberships().leave(key.index, &room);
         }
         self.continue_after_record_write(key, needs_rewrite);
     }
 
-    /// Starts the socket's next record write if needed, or else releases the waiters,
-    /// acknowledgements and snapshots that waited for the finished write.
+    /// Starts the socket's next record write if needed, or else releases the tasks and
+    /// acknowledgements that waited for the finished write.
     fn continue_after_record_write(&mut self, key: SocketKey, needs_rewrite: bool) {
         if needs_rewrite {
             self.write_recovery_record(key);
@@ -222,7 +233,6 @@ impl ShardState {
             }
             let waiting = std::mem::take(&mut recovery.frames_awaiting_commit);
             self.send_frames(connection, &waiting, DropPolicy::Never);
-            self.start_ready_snapshots(key);
         }
     }
 

@@ -62,12 +62,15 @@ impl ShardState {
             .mark_multi_room_emits_received(recovery, &replay.received_multi_room_emits);
         recovery.finish_replay(replay);
         self.schedule_write_of_skips(key);
-        if self
+        let exemptions = self
             .data_plane
             .recovery_service
-            .reconnect_limit_exemptions()
-            .try_exempt_recovery(&user)
-        {
+            .reconnect_limit_exemptions();
+        let exempt_as = self
+            .connections
+            .get(connection)
+            .and_then(|it| it.quota.recovery_key(&user));
+        if exempt_as.is_some_and(|name| exemptions.try_exempt_recovery(name)) {
             if let Some(connection) = self.connections.get_mut(connection) {
                 connection.refund_handshake_quota(&self.data_plane.limits);
             }
@@ -89,7 +92,7 @@ impl ShardState {
         };
         let connection = socket.connection_key;
         socket.connect_phase = ConnectPhase::Admitted;
-        let held = socket.pre_connect_buffer.take().unwrap_or_default();
+        let held = socket.held.for_connect.take().unwrap_or_default();
         let (items, disconnect) = held.into_parts();
         self.metrics
             .record_connect_outcome(ConnectOutcome::Accepted);
@@ -98,7 +101,9 @@ impl ShardState {
                 // `send_latest_conflated_value` below supplies each conflated room's value.
                 BufferedItem::Emit(emit)
                     if matches!(emit.delivery_mode, DeliveryMode::Conflated { .. }) => {}
-                BufferedItem::Emit(emit) => self.deliver_to_socket(key.index, &emit),
+                BufferedItem::Emit(emit) => {
+                    self.deliver_to_socket(key.index, &emit);
+                }
                 BufferedItem::DirectFrames(frames) => {
                     self.send_packet_in_order(key, frames, DropPolicy::Never)
                 }

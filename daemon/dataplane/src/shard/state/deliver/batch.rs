@@ -53,9 +53,7 @@ impl ShardState {
         };
         let key = socket.connection_key;
         let has_pid = socket.has_recovery_record();
-        let is_held = socket.pre_connect_buffer.is_some()
-            || socket.snapshot_buffer.is_some()
-            || socket.awaits_removal_commit();
+        let is_held = socket.held.is_active();
         let room = &*emits[0].rooms[0];
         let names_room = socket.wants_room_names
             && room != BROADCAST_ROOM
@@ -68,9 +66,10 @@ impl ShardState {
                 && !(names_room && it.per_message_deflate().is_some())
         }) else {
             // Poll responses, buffers and compressed room names need individual packets.
-            return emits
-                .iter()
-                .for_each(|emit| self.deliver_to_socket(index, emit));
+            for emit in emits {
+                self.deliver_to_socket(index, emit);
+            }
+            return;
         };
         let bytes = match connection.per_message_deflate() {
             None if names_room => coalesced.with_room_name(emits),

@@ -79,7 +79,7 @@ impl ShardState {
             );
             if outcome == Some(ConflateOutcome::DeliverNow) {
                 self.deliver_to_recipients(&latest);
-                if self.is_recipient(member, &latest) {
+                if self.member(member).is_recipient(&latest) {
                     delivered.push(latest);
                 }
             }
@@ -92,7 +92,7 @@ impl ShardState {
             .delivery
             .conflated_values_for_new_member(namespace, room, index)
         {
-            if self.is_late_recipient(member, &emit)
+            if self.member(member).is_late_recipient(&emit)
                 && !delivered.iter().any(|it| Arc::ptr_eq(it, &emit))
             {
                 self.deliver_value_to_socket(index, &emit);
@@ -110,7 +110,7 @@ impl ShardState {
                 .delivery
                 .take_pending_conflated_values(namespace, room, key.index)
             {
-                if self.is_recipient(key, &emit) {
+                if self.member(key).is_recipient(&emit) {
                     self.deliver_value_to_socket(key.index, &emit);
                 }
             }
@@ -130,12 +130,12 @@ impl ShardState {
         let Some(socket) = self.sockets.get(key) else {
             return;
         };
-        let (connection, buffer) = (socket.connection_key, socket.snapshot_buffer.as_deref());
+        let (connection, buffer) = (socket.connection_key, socket.held.for_snapshots.as_deref());
         let mut values =
             self.delivery
                 .conflated_values_for_new_member(socket.namespace, room, key.index);
         values.retain(|emit| {
-            self.is_late_recipient(key, emit) && !buffer.is_some_and(|it| it.contains(emit))
+            self.member(key).is_late_recipient(emit) && !buffer.is_some_and(|it| it.contains(emit))
         });
         values.retain(|emit| !self.data_plane.room_index.is_value_deleted(emit));
         let mut extra = ExtraArgs::default();

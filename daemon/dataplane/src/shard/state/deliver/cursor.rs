@@ -104,7 +104,7 @@ impl ShardState {
         let may_write = self
             .sockets
             .get(key)
-            .is_some_and(|it| it.removal_buffer.is_none());
+            .is_some_and(|it| it.held.for_removals.is_none());
         let Some(skips) = self.sockets.recovery_state_mut(key).map(|it| &mut it.skips) else {
             return;
         };

@@ -20,7 +20,7 @@ impl ShardState {
         };
         // A socket that continues without a record has nothing to wait for.
         let version = socket.recovery_record().map_or(u64::MAX, |it| it.version);
-        let Some(buffer) = &mut socket.removal_buffer else {
+        let Some(buffer) = &mut socket.held.for_removals else {
             return;
         };
         buffer.on_committed(version);
@@ -28,7 +28,7 @@ impl ShardState {
             self.send_held_output(key, output);
         }
         if let Some(socket) = self.sockets.get_mut(key) {
-            socket.removal_buffer.take_if(|it| it.is_empty());
+            socket.held.for_removals.take_if(|it| it.is_empty());
         }
     }
 
@@ -41,7 +41,12 @@ impl ShardState {
     ) {
         let socket = &mut self.sockets[key.index];
         let connection = socket.connection_key;
-        let Some(buffer) = socket.removal_buffer.as_mut().filter(|it| it.has_events()) else {
+        let Some(buffer) = socket
+            .held
+            .for_removals
+            .as_mut()
+            .filter(|it| it.has_events())
+        else {
             return self.send_frames(connection, &frames, policy);
         };
         buffer.push(0, HeldOutput::Packet(frames));
@@ -85,7 +90,8 @@ impl ShardState {
     /// Keeps a closed socket from recovering the rooms whose removal is not committed.
     pub(in crate::shard) fn store_uncommitted_removals(&mut self, socket: &Socket, reason: Reason) {
         let rooms = socket
-            .removal_buffer
+            .held
+            .for_removals
             .as_ref()
             .map(|it| it.backend_removals());
         let Some(rooms) = rooms.filter(|it| !it.is_empty() && reason.is_recoverable()) else {

@@ -48,7 +48,7 @@ impl ShardState {
         let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
-        let Some(buffer) = &mut socket.snapshot_buffer else {
+        let Some(buffer) = &mut socket.held.for_snapshots else {
             return;
         };
         let lost: HashSet<&str> = lost.iter().map(|room| &**room).collect();
@@ -56,11 +56,13 @@ impl ShardState {
         // Slots with an event that was not sent, which the cursor must not pass.
         let mut blocked_slots = HashSet::new();
         for emit in buffer.take_emits() {
-            if !self.is_in_any_room_of(key, &emit) {
+            let member = self.member(key);
+            if !emit.rooms.iter().any(|room| member.is_in(room)) {
                 continue;
             }
+            let may_read = member.may_read(&emit);
             let socket = &mut self.sockets[key.index];
-            let buffer = socket.snapshot_buffer.get_or_insert_default();
+            let buffer = socket.held.for_snapshots.get_or_insert_default();
             let slot = match emit.delivery_mode {
                 DeliveryMode::Recoverable { offset, .. } => Some(offset.slot),
                 _ => None,
@@ -72,13 +74,14 @@ impl ShardState {
             {
                 blocked_slots.extend(slot);
                 buffer.push(emit);
-            } else if slot.is_some()
-                && socket
-                    .recovery_state
-                    .as_ref()
-                    .is_some_and(|it| it.awaits_catch_up(room))
+            } else if !may_read
+                || slot.is_some()
+                    && socket
+                        .recovery_state
+                        .as_ref()
+                        .is_some_and(|it| it.awaits_catch_up(room))
             {
-                // Without the cancelled catch-up, this event would follow a gap.
+                // The room was never granted, or its cancelled catch-up has left a gap.
                 blocked_slots.extend(slot);
             } else if is_blocked {
                 self.send_emit(key.index, &emit, CursorUpdate::Keep);

@@ -1,6 +1,6 @@
 //! Feeds packets and timeouts to a connection's state machine, and performs the resulting actions.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tidings_protocol::{
     DecodeError,
@@ -23,6 +23,9 @@ use crate::{
     },
     transport::outbox::DropPolicy,
 };
+
+/// Longest pause in reading after a slow event, whose time may include a suspension of the process.
+const MAX_YIELD: Duration = Duration::from_millis(100);
 
 impl ShardState {
     pub(in crate::shard) fn handle_engine_packet(
@@ -108,7 +111,7 @@ impl ShardState {
         else {
             return self.close_connection(key, Reason::ParseError);
         };
-        if self.sockets[index].pre_connect_buffer.is_some() {
+        if self.sockets[index].held.for_connect.is_some() {
             // The client sent an event before its CONNECT was answered.
             return self.close_connection(key, Reason::ParseError);
         }
@@ -130,7 +133,7 @@ impl ShardState {
                 .connections
                 .forward_event_to_server(key, incoming, servers);
         }
-        let attachments = &incoming.attachments;
+        let (attachments, started) = (&incoming.attachments, Instant::now());
         self.call_handler(index, |context| {
             let event = ClientEvent {
                 event,
@@ -139,6 +142,18 @@ impl ShardState {
             };
             handler.on_client_event(context, event);
         });
+        let elapsed = started.elapsed();
+        if self
+            .connections
+            .get_mut(key)
+            .is_some_and(|it| it.quota.use_time_slice(elapsed))
+        {
+            self.connections.pause_reading_until(
+                key,
+                started + elapsed + elapsed.min(MAX_YIELD),
+                &mut self.timers,
+            );
+        }
     }
 
     /// Handles a client's acknowledgement. Unexpected ones are ignored.

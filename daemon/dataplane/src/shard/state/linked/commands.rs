@@ -9,7 +9,7 @@ use tidings_protocol::{
 use crate::{
     event::RoomName,
     linked_servers::message::{ClientCommand, ClientNumber, Packet},
-    login::LossReason,
+    login::{Grantor, LossReason},
     shard::{
         connections::ServerBinding,
         keys::ConnectionKey,
@@ -110,7 +110,7 @@ impl ShardState {
             PacketKind::Disconnect => {
                 let socket = &mut self.sockets[index];
                 if socket.awaits_connect_reply()
-                    && let Some(held) = &mut socket.pre_connect_buffer
+                    && let Some(held) = &mut socket.held.for_connect
                 {
                     held.defer_disconnect(text);
                     return;
@@ -135,7 +135,7 @@ impl ShardState {
         // What a server sends before its CONNECT reply precedes that reply, unless the node has
         // missed events to replay first.
         let must_wait = socket.connect_phase.is_admitted() || socket.is_recovered;
-        match socket.pre_connect_buffer.as_mut().filter(|_| must_wait) {
+        match socket.held.for_connect.as_mut().filter(|_| must_wait) {
             Some(held) if held.has_deferred_disconnect() => {}
             Some(held) => {
                 held.push(BufferedItem::DirectFrames(frames));
@@ -204,7 +204,9 @@ impl ShardState {
                 continue;
             }
             match RoomName::new(room.as_str()) {
-                Ok(room) if joins => changed |= self.join_or_cancel_pending_leave(key, &room),
+                Ok(room) if joins => {
+                    changed |= self.join_room(key, &room, &Grantor::Backend).is_some()
+                }
                 Ok(_) => left.push(room.as_str().into()),
                 // The link has already logged the invalid name.
                 Err(_) => {}

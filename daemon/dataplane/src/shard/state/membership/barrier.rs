@@ -1,4 +1,4 @@
-//! Runs acknowledgements, snapshots and CONNECTs once their socket has passed the
+//! Runs acknowledgements, notices and tasks once their socket has passed the
 //! `PeerAckBarrier`.
 
 use std::time::Instant;
@@ -43,7 +43,7 @@ impl ShardState {
         let handler = &*self.data_plane.client_handler;
         let buffer_id = self
             .sockets
-            .buffer_emits(key, notice.rooms.clone(), None, handler);
+            .buffer_emits(key, notice.rooms.clone(), handler);
         self.run_after_peers_ack_rooms(key, BarrierAction::SendNotice(notice, buffer_id));
     }
 
@@ -84,11 +84,6 @@ impl ShardState {
             (BarrierAction::SendNotice(notice, buffer_id), Some(_)) => {
                 self.send_notice(key, notice);
                 self.finish_snapshot(key, buffer_id, Vec::new());
-            }
-            (BarrierAction::StartSnapshot(id), Some(socket)) => {
-                if socket.on_snapshot_barrier_passed(id) {
-                    self.start_ready_snapshots(key);
-                }
             }
         }
     }

@@ -1,0 +1,52 @@
+//! A handler's request for a new subscriber's earlier events and positions.
+
+use std::{sync::Arc, time::Duration};
+
+use serde::Serialize;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{BoxFuture, SocketContext};
+use crate::cursor::range::HistoryRange;
+
+/// The wait for a turn to read earlier events. A refusal holds the time until a retry.
+pub type ReplayPermit = BoxFuture<Result<OwnedSemaphorePermit, Duration>>;
+
+/// Runs after the earlier events are queued, or the permit is refused, and before any new event.
+pub type LoadCallback =
+    Box<dyn FnOnce(&mut SocketContext<'_>, Result<LoadOutcome, Duration>) + Send>;
+
+/// A request for what a subscriber gets ahead of its acknowledgement.
+pub struct LoadRequest {
+    /// The rooms in the order of their replay, each with the earlier events to send.
+    pub rooms: Vec<(Arc<str>, Option<HistoryRange>)>,
+    /// The number of a numbered request, which marks its events.
+    pub number: Option<u32>,
+    /// Whether the acknowledgement has a snapshot, which even last values must follow.
+    pub has_snapshot: bool,
+    /// Awaited before earlier events are read. The permit is held until `on_loaded` returns.
+    pub replay_permit: Option<ReplayPermit>,
+    /// Acknowledges the request.
+    pub on_loaded: LoadCallback,
+}
+
+/// The result of a [`LoadRequest`].
+#[derive(Clone, Debug)]
+pub struct LoadOutcome {
+    /// The rooms of a numbered request that the socket is still in.
+    pub states: Option<Vec<RoomState>>,
+    /// Whether the client has all events that it asked for.
+    pub is_complete: bool,
+    /// Number of events that were read.
+    pub event_count: usize,
+}
+
+/// A room's class, and the position at which a listener starts in it.
+#[derive(Clone, Debug, Serialize)]
+pub struct RoomState {
+    pub(crate) room: Arc<str>,
+    pub(crate) class: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) offset: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) seq: Option<u64>,
+}

@@ -1,0 +1,56 @@
+//! Checks whether one socket gets an emit that was stored or held back.
+
+use crate::{
+    event::EncodedEmit,
+    recovery::exclusions::Exclusions,
+    shard::{keys::SocketIndex, rooms::Rooms, sockets::Socket},
+};
+
+/// One socket's memberships. A socket that is gone has none.
+#[derive(Clone, Copy)]
+pub(in crate::shard) struct Member<'a> {
+    pub(in crate::shard) socket: Option<&'a Socket>,
+    pub(in crate::shard) index: SocketIndex,
+    pub(in crate::shard) rooms: &'a Rooms,
+}
+
+impl Member<'_> {
+    /// Returns whether the socket is in `room`, which may be its id.
+    pub(in crate::shard) fn is_in(self, room: &str) -> bool {
+        self.socket.is_some_and(|it| {
+            *it.id == *room || self.rooms.has_member(it.namespace, room, self.index)
+        })
+    }
+
+    /// Returns whether the socket is in `room`, and not just pending.
+    pub(in crate::shard) fn is_granted(self, room: &str) -> bool {
+        self.is_in(room) && self.socket.is_some_and(|it| !it.join_log.is_pending(room))
+    }
+
+    /// Returns whether the socket has been granted `room`, and is not leaving it.
+    pub(in crate::shard) fn is_subscribed(self, room: &str) -> bool {
+        let recovery = self.socket.and_then(|it| it.recovery_state.as_ref());
+        self.is_granted(room) && !recovery.is_some_and(|it| it.is_leaving_room(room))
+    }
+
+    /// Returns whether an emit that was held back may be released to the socket.
+    pub(in crate::shard) fn may_read(self, emit: &EncodedEmit) -> bool {
+        emit.rooms.iter().any(|room| self.is_granted(room))
+    }
+
+    /// Returns whether a delivery of `emit` to its rooms would now select the socket.
+    pub(in crate::shard) fn is_recipient(self, emit: &EncodedEmit) -> bool {
+        let wants_one_copy = self.socket.is_some_and(|it| !it.wants_room_names);
+        self.is_selected(emit, |room| wants_one_copy && self.is_in(room))
+    }
+
+    /// Like `is_recipient` for a socket that joins later, which no other room may have served.
+    pub(in crate::shard) fn is_late_recipient(self, emit: &EncodedEmit) -> bool {
+        self.is_selected(emit, |_| false)
+    }
+
+    fn is_selected(self, emit: &EncodedEmit, is_served_by: impl Fn(&str) -> bool) -> bool {
+        emit.rooms.iter().any(|room| self.is_in(room))
+            && Exclusions::new(&emit.excluded_rooms).allow(|room| self.is_in(room), is_served_by)
+    }
+}

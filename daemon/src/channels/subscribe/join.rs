@@ -1,0 +1,197 @@
+//! Joins the rooms of an authorized request, and loads its snapshot and earlier events.
+
+use std::{collections::HashSet, sync::Arc};
+
+use tidings_common::rejection_log::{Cause, log_rejection};
+use tidings_config::Channel;
+use tidings_dataplane::{
+    handler::{BoxFuture, Effect, LoadRequest, SocketContext},
+    login::{Grantor, LossReason},
+};
+
+use super::{ReplyMode, StepResult, SubscribeRequest};
+use crate::channels::{
+    ChannelHandler, access::socket_user_id, params::EventError, snapshot::SnapshotReplyField, tail,
+};
+
+impl ChannelHandler {
+    pub(super) fn join(
+        &self,
+        context: &mut SocketContext<'_>,
+        channel: &Channel,
+        mut request: SubscribeRequest,
+    ) -> StepResult {
+        if request.history.is_some() && !channel.history {
+            let name = &request.channel_name;
+            return Err(EventError::new(
+                "forbidden",
+                format!("earlier events need history = true in the channel {name:?}"),
+            ));
+        }
+        if let Some(mut removed) = request.known_removals.take() {
+            removed.extend(context.socket.join_log.lost_rooms(LossReason::Removed));
+            request.lost_rooms = request.take_rooms(|room| removed.contains(room));
+        }
+        self.reserve_rooms(context, &mut request)?;
+        report_rejected_values(context, &request);
+        request.ticket = context.request_ticket();
+
+        let rooms = request.rooms();
+        let Some(reading) = self.prepare_snapshot(context, channel, &request) else {
+            return self.grant_and_load(context, request, rooms, None);
+        };
+        let suspended = self.suspend(context, request);
+        context.push_effect(Effect::ReadAndSendSnapshot {
+            buffered_rooms: rooms.clone(),
+            read_snapshot: Box::pin(async move {
+                let snapshot = reading.await;
+                suspended.into_effects(|this, context, request| {
+                    this.on_snapshot(context, request, snapshot?)
+                })
+            }),
+        });
+        grant(context, rooms, &Grantor::Pending);
+        Ok(())
+    }
+
+    /// Counts a request's new rooms against the subscription limit and the memory budget.
+    fn reserve_rooms(
+        &self,
+        context: &mut SocketContext<'_>,
+        request: &mut SubscribeRequest,
+    ) -> StepResult {
+        let (budget, own_rooms, mut added) = (context.memory_budget, context.rooms, Vec::new());
+        let quota = &mut self.subscriber(context).quota;
+        request.reject("subscription_limit", |rooms| {
+            quota
+                .try_add(rooms)
+                .map(|new| added.extend(new))
+                .err()
+                .map(|it| it.to_string())
+        });
+        if !added.iter().all(|it| own_rooms.contains(it))
+            && !budget.try_admit_subscriptions(added.len())
+        {
+            quota.remove(&added);
+            return Err(EventError::new(
+                "unavailable",
+                "the node has no memory for more subscriptions; try again later",
+            ));
+        }
+        request.require_accepted_value()
+    }
+
+    /// Returns the read of a channel's snapshot. A hook takes precedence over MongoDB, and is asked
+    /// even if no acknowledgement will carry its data, because it may refuse.
+    fn prepare_snapshot(
+        &self,
+        context: &SocketContext<'_>,
+        channel: &Channel,
+        request: &SubscribeRequest,
+    ) -> Option<BoxFuture<Result<SnapshotReplyField, EventError>>> {
+        if request.accepted.is_empty() && !request.lost_rooms.is_empty() {
+            return None;
+        }
+        self.request_hook_snapshot(&context.socket, request)
+            .or_else(|| {
+                let reader = request
+                    .reply_mode
+                    .ack_id()
+                    .and(self.snapshot_reader.as_ref())?;
+                Some(Box::pin(
+                    reader
+                        .prepare_queries(channel, &socket_user_id(context), &request.accepted)?
+                        .execute(),
+                ))
+            })
+    }
+
+    /// Continues with the rooms that the socket has neither left nor lost during the snapshot.
+    fn on_snapshot(
+        &self,
+        context: &mut SocketContext<'_>,
+        request: SubscribeRequest,
+        snapshot: SnapshotReplyField,
+    ) -> StepResult {
+        let forbidden = self.find_forbidden_pending_rooms(&context.socket, &request);
+        let gone: HashSet<_> = forbidden
+            .iter()
+            .chain(&request.unsubscribed_rooms)
+            .collect();
+        let mut rooms = request.rooms();
+        rooms.retain(|room| {
+            !gone.contains(room)
+                && !context.was_removed_since(&request.ticket, room)
+                && self.subscriber(context).quota.contains(room)
+        });
+        context.push_effect(Effect::EvictFromRooms(forbidden, LossReason::Forbidden));
+        self.grant_and_load(context, request, rooms, Some(snapshot))
+    }
+
+    fn grant_and_load(
+        &self,
+        context: &mut SocketContext<'_>,
+        request: SubscribeRequest,
+        rooms: Vec<Arc<str>>,
+        snapshot: Option<SnapshotReplyField>,
+    ) -> StepResult {
+        let (grantor, number, history) = (
+            Grantor::Channel(request.channel_name.clone()),
+            request.number,
+            request.history.as_ref(),
+        );
+        // An acknowledgement waits for its joins by itself, but an event does not.
+        if snapshot.is_none()
+            && history.is_none()
+            && number.is_none()
+            && request.reply_mode != ReplyMode::SubscribedEvent
+        {
+            grant(context, rooms, &grantor);
+            return self.acknowledge(context, request, None, None);
+        }
+        let ranges = rooms
+            .iter()
+            .map(|room| (room.clone(), history.map(|it| it.range_in(room, &rooms))))
+            .collect();
+        let replay_permit = number
+            .and(history)
+            .map(|_| self.subscriber(context).batch().replay_permit());
+        let suspended = self.suspend(context, request);
+        context.push_effect(Effect::Load(LoadRequest {
+            rooms: ranges,
+            number,
+            has_snapshot: snapshot.is_some(),
+            replay_permit,
+            on_loaded: Box::new(|context, loaded| {
+                suspended.resume(context, |this, context, request| {
+                    this.on_loaded(context, request, snapshot, loaded)
+                })
+            }),
+        }));
+        grant(context, rooms, &grantor);
+        Ok(())
+    }
+}
+
+fn grant(context: &mut SocketContext<'_>, rooms: Vec<Arc<str>>, grantor: &Grantor) {
+    let effects = rooms
+        .into_iter()
+        .map(|room| Effect::GrantRoom(room, grantor.clone()));
+    context.requested_effects.extend(effects);
+}
+
+fn report_rejected_values(context: &SocketContext<'_>, request: &SubscribeRequest) {
+    let Some(first) = request.rejected.first() else {
+        return;
+    };
+    let event = format!("subscribe:{}", request.channel_name);
+    for rejected in &request.rejected {
+        tail::report_refusal(&context.socket, &event, rejected.code, &rejected.message);
+    }
+    if request.reply_mode.ack_id().is_none() {
+        // The message would put the client's payload into the log.
+        log_rejection(Cause::PartialSubscription, || {
+            format!("{} in {event} for {}", first.code, socket_user_id(context))
+        });
+    }
+}

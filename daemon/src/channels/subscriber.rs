@@ -1,0 +1,40 @@
+//! The state that a socket keeps for its subscriptions. Only its shard uses it, and it ends with the
+//! socket.
+
+mod quota;
+mod waiting;
+
+use tidings_dataplane::handler::SocketContext;
+
+use self::{quota::RoomQuota, waiting::WaitingRequests};
+use super::{ChannelHandler, access::socket_user_id, batches::Batch};
+
+pub(super) struct Subscriber {
+    pub(super) quota: RoomQuota,
+    pub(super) waiting: WaitingRequests,
+    /// Absent until it is needed, as for most sockets.
+    batch: Option<Box<Batch>>,
+}
+
+impl Subscriber {
+    pub(super) fn batch(&mut self) -> &mut Batch {
+        self.batch.get_or_insert_default()
+    }
+}
+
+impl ChannelHandler {
+    /// Returns a socket's state, which is created at its first use.
+    pub(super) fn subscriber<'a>(&self, context: &'a mut SocketContext<'_>) -> &'a mut Subscriber {
+        let user = socket_user_id(context);
+        let state = context.state.get_or_insert_with(|| {
+            Box::new(Subscriber {
+                quota: RoomQuota::new(self.limits.clone(), user),
+                waiting: WaitingRequests::default(),
+                batch: None,
+            })
+        });
+        state
+            .downcast_mut()
+            .expect("only this handler sets the state of its sockets")
+    }
+}
