@@ -39,6 +39,7 @@ build_programs() {
 }
 
 chaos() { tests/isolate tests/chaos/run --logs "$target/chaos" "$@" "$daemon"; }
+access() { tests/access/run --logs "$target/access" "$@" "$daemon"; }
 ordering() { TIDINGS_PACKAGES=$(realpath "$target/npm") tests/ordering/run --logs "$target/ordering" "$@" "$daemon"; }
 
 # Keeps root from creating namespaces, so that a test in the wrong part fails for everyone.
@@ -75,6 +76,7 @@ run_clients() {
         "${others[@]/#/--skip=}"
     step 'heavy tests' without_namespaces "${behaviour_tests[@]}" --test-threads 1 "${heavy_filters[@]}"
     step 'ordering test' ordering --seeds 1-5 --programs 1-50 --jobs 2
+    step 'access test' access --seeds 1-50
 }
 
 run_faults() {

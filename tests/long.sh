@@ -6,7 +6,7 @@
 long_parts=(
     builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
     balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec chaos differential
-    differential-redis latency ordering deploy system
+    differential-redis latency ordering access deploy system
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -60,6 +60,7 @@ run_long_part() {
             ;;
         chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
         ordering) step '2,000 programs against the ordering model' ordering --seeds 1-20 --jobs 2 ;;
+        access) step '1,000 seeds against the access model' access --seeds 1-1000 --jobs 2 ;;
         differential)
             DIFFERENTIAL_PROGRAMS=2000 step '2,000 programs against Socket.IO' nodes node 1 differential::random
             ;;

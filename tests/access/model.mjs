@@ -1,0 +1,48 @@
+// PURE: the rooms that a client has, and what granted them.
+import { BACKEND, mayRead } from "./rules.mjs";
+
+export class Memberships {
+  #grants = new Map();
+  /** Rooms that a backend gave without the claims. Checks spare them until the claims permit them. */
+  #assigned = new Set();
+  /** Rooms that a backend took, which a resumed stream does not regain. */
+  removed = new Set();
+
+  get rooms() {
+    return [...this.#grants.keys()];
+  }
+
+  has(room) {
+    return this.#grants.has(room);
+  }
+
+  grantsOf(room) {
+    return this.#grants.get(room) ?? [];
+  }
+
+  grant(room, channel) {
+    this.#grants.set(room, [...this.grantsOf(room), channel]);
+    this.#assigned.delete(room);
+  }
+
+  assign(settings, login, room) {
+    this.grant(room, BACKEND);
+    if (!mayRead(settings, login, room, [BACKEND])) this.#assigned.add(room);
+  }
+
+  leave(room) {
+    this.#grants.delete(room);
+  }
+
+  remove(room) {
+    this.leave(room);
+    this.removed.add(room);
+  }
+
+  recheck(settings, login) {
+    for (const [room, grants] of this.#grants) {
+      if (mayRead(settings, login, room, grants)) this.#assigned.delete(room);
+      else if (!this.#assigned.has(room)) this.leave(room);
+    }
+  }
+}
