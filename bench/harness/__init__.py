@@ -7,9 +7,12 @@ servers   how each server under test is built, started and stopped
 load      runs of tidings-load, and how each kind of load is put on a server
 memory    the loads of the memory suite
 network   the loads of the network suite
+chat      the loads of the chat suite
+growth    the loads of the growth suite
 fleet     clients and backends on several nodes at once
 usage     CPU time, packets, wake-ups and system calls
 callgrind instructions and allocations, by task
+perf      CPU time, by task
 cgroup    memory caps
 model     figure, bar, entry, scenario
 figures   what reports of tidings-load hold

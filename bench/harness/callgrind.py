@@ -34,13 +34,13 @@ class Profile:
         inclusive: Counter[str] = Counter()
         for function, callee, calls, cost in _read_costs(dump):
             if function.startswith("tidings"):
-                inclusive[_shorten(function)] += cost
+                inclusive[shorten(function)] += cost
             if not callee:
                 total += cost
             elif callee.startswith(ALLOCATE) and not function.startswith(ALLOCATOR):
                 self.allocations += calls
             elif function == POLL_TASK and ("tidings" in callee or callee.endswith("::poll")):
-                tasks[_shorten(callee)] += cost
+                tasks[shorten(callee)] += cost
         rest = RUNTIME if tasks or not inclusive else f"thread of {inclusive.most_common()[0][0]}"
         tasks[rest] = total - tasks.total()
         self.instructions_by_task += tasks
@@ -89,5 +89,6 @@ def _read_costs(dump: str) -> Iterator[tuple[str, str, int, int]]:
             yield fields["fn"], "", 0, cost
 
 
-def _shorten(function: str) -> str:
+def shorten(function: str) -> str:
+    """Returns a function's name without closures and traits."""
     return re.sub(r"::\{\{closure\}\}|<impl [^>]*>::| as [\w:]+", "", function)

@@ -57,6 +57,7 @@ def _measure(options: argparse.Namespace) -> int:
             rows=tuple(options.row or ()),
             node_counts=(options.nodes,) if options.nodes else (),
             count_syscalls=options.syscalls,
+            profile=options.profile,
         )
         SUITES[options.suite].measure(session)
     return _finish(session, options, load)
@@ -70,13 +71,10 @@ def _arguments() -> argparse.Namespace:
         epilog="\n".join(f"  {name:16} {suite.about}" for name, suite in SUITES.items()),
     )
     parser.add_argument("suite", choices=SUITES, metavar="SUITE", help="what to measure; see below")
+    once = ", ".join(f"`{name}`" for name, it in SUITES.items() if it.default_rounds == 1)
+    parser.add_argument("--rounds", type=int, help=f"times each is run (default 5; {once}: 1)")
     parser.add_argument(
-        "--rounds",
-        type=int,
-        help="times each is run (default 5; `instructions`, `memory`, `network`, `sustained`: 1)",
-    )
-    parser.add_argument(
-        "--seconds", type=float, default=10, help="length of a measurement (default 10; at least 5)"
+        "--seconds", type=float, help="length of a measurement (default 10; `chat`: 60; at least 5)"
     )
     parser.add_argument(
         "--only", action="append", choices=FAMILIES, help="this server only; may be given again"
@@ -84,8 +82,8 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument(
         "--quick",
         action="store_true",
-        help="a tenth of the load in `store`, `join`, `memory`, `catch-up` and `scale`;"
-        " five seconds of `sustained`",
+        help="a tenth of the load in `store`, `join`, `memory`, `catch-up`, `scale`, `chat` and"
+        " `growth`; five seconds of `sustained`",
     )
     rows = "; ".join(f"`{name}`: {', '.join(it.rows)}" for name, it in SUITES.items() if it.rows)
     parser.add_argument("--row", action="append", help=f"this part only; repeatable ({rows})")
@@ -95,6 +93,12 @@ def _arguments() -> argparse.Namespace:
         help="count system calls in `scale` and `replicated` with perf, which slows them",
     )
     parser.add_argument(
+        "--profile",
+        type=Path,
+        metavar="FILE",
+        help="record the nodes of `chat` with perf, which slows them, and print their CPU by task",
+    )
+    parser.add_argument(
         "--nodes", type=int, choices=memory.NODE_COUNTS, help="`memory` on this many nodes only"
     )
     parser.add_argument("--no-build", action="store_true", help="use what was built before")
@@ -102,10 +106,14 @@ def _arguments() -> argparse.Namespace:
     options = parser.parse_args()
     if options.nodes and options.suite != "memory":
         parser.error("--nodes applies only to the memory suite")
+    if options.profile and options.suite != "chat":
+        parser.error("--profile applies only to the chat suite")
     if not set(options.row or ()) <= set(SUITES[options.suite].rows):
         parser.error(f"--row must name a part of the suite ({rows})")
     if options.rounds is None:
         options.rounds = SUITES[options.suite].default_rounds
+    if options.seconds is None:
+        options.seconds = SUITES[options.suite].default_seconds
     if options.rounds < 1 or options.seconds <= 0:
         parser.error("--rounds and --seconds must be positive")
     return options

@@ -57,6 +57,12 @@ def reset_peak_kib(pid: int) -> int:
     return memory_kib(pid, "VmHWM")
 
 
+def written_bytes(pid: int) -> int:
+    """Returns the bytes that a process has caused to be written to disk, in whole pages."""
+    fields = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+    return int(fields["write_bytes"])
+
+
 def disk_bytes(folder: Path) -> int:
     """What all files below a folder take on the disk, be they full of holes or longer than used."""
     found = 0

@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from subprocess import TimeoutExpired
 from typing import TypeVar
 
@@ -32,6 +33,8 @@ class Session:
     rows: tuple[str, ...] = ()
     node_counts: tuple[int, ...] = ()
     count_syscalls: bool = False
+    # The file for a recording of the nodes by perf.
+    profile: Path | None = None
     # Tables that open the report, each as its rows.
     summaries: list[list[list[str]]] = field(default_factory=list)
     results: list[Result] = field(default_factory=list)

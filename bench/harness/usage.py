@@ -49,10 +49,10 @@ def measure_usage(pids: Sequence[int], count_syscalls: bool) -> Iterator[Usage]:
     usage = Usage()
     with _count_syscalls(pids, usage) if count_syscalls else nullcontext():
         packets, switches = _read_packets(), _read_switches(pids)
-        started_at, cpu = time.monotonic(), {pid: _read_cpu_seconds(pid) for pid in pids}
+        started_at, cpu = time.monotonic(), {pid: read_cpu_seconds(pid) for pid in pids}
         yield usage
         usage.seconds = time.monotonic() - started_at
-        usage.cpu_seconds_by_pid = {pid: _read_cpu_seconds(pid) - cpu[pid] for pid in pids}
+        usage.cpu_seconds_by_pid = {pid: read_cpu_seconds(pid) - cpu[pid] for pid in pids}
         usage.counts = {name: count - packets[name] for name, count in _read_packets().items()}
         for (name, thread), count in _read_switches(pids).items():
             added = count - switches.get((name, thread), 0)
@@ -69,7 +69,7 @@ def read_thread_cpu_seconds(pid: int, name: str) -> dict[Path, float]:
     return seconds
 
 
-def _read_cpu_seconds(pid: int) -> float:
+def read_cpu_seconds(pid: int) -> float:
     """Reads the nanosecond clock that `clock_getcpuclockid(3)` returns, which Python lacks."""
     return time.clock_gettime((~pid << 3) | 2)
 

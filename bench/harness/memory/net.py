@@ -3,6 +3,8 @@
 import asyncio
 import socket
 import ssl
+import time
+from collections import deque
 from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import dataclass
@@ -12,6 +14,8 @@ from dataclasses import dataclass
 ETHERNET_MSS_BYTES = 1460
 CLIENT_RECEIVE_BUFFER_BYTES = 32 * 1024
 CONNECTION_ERRORS = (OSError, EOFError)
+# Older idle connections are not reused, because the node may be closing them.
+MAX_IDLE_S = 2
 
 
 @dataclass(frozen=True)
@@ -55,6 +59,35 @@ class Connection:
             chunks.append((await self.reader.readexactly(size + 2))[:-2])
         await self.reader.readexactly(2)
         return b"".join(chunks)
+
+
+class Pool:
+    """Idle HTTP connections to one address."""
+
+    def __init__(self, address: str):
+        self._address = address
+        self._idle = deque[tuple[Connection, float]]()
+
+    async def take(self) -> Connection:
+        """Returns an idle connection or a new one."""
+        while self._idle and self._idle[0][1] < time.monotonic() - MAX_IDLE_S:
+            self._idle.popleft()[0].close()
+        return self._idle.pop()[0] if self._idle else await connect_loopback(self._address)
+
+    async def request(
+        self, taken: Connection, method: str, path: str, headers: Mapping[str, str], body: bytes
+    ) -> Response:
+        """Sends a request on a connection from `take`, and then keeps or closes the connection."""
+        try:
+            response = await taken.request(method, path, headers, body)
+        except BaseException:
+            taken.close()
+            raise
+        if response.headers.get("connection") == "close":
+            taken.close()
+        else:
+            self._idle.append((taken, time.monotonic()))
+        return response
 
 
 async def connect_client(address: str, tls: ssl.SSLContext | None = None) -> Connection:

@@ -64,9 +64,8 @@ class Subscriber:
                 self.ready.clear()
                 self.disconnects += 1
                 attempts = 0
-            delay = MIN_BACKOFF_S * 2**attempts * random.uniform(1 - JITTER, 1 + JITTER)
+            await asyncio.sleep(backoff_s(attempts))
             attempts += 1
-            await asyncio.sleep(min(delay, MAX_BACKOFF_S))
 
     async def _serve_connection(self) -> None:
         """Leaves the connection open if it is cancelled, for `stall`."""
@@ -112,3 +111,9 @@ class Subscriber:
     def _record(self, data: Any) -> None:
         self._current[data["room"]].received.append(data["seq"])
         self._on_event(data)
+
+
+def backoff_s(attempts: int) -> float:
+    """Returns the delay before a reconnect, after this many failed attempts."""
+    delay = MIN_BACKOFF_S * 2.0**attempts * random.uniform(1 - JITTER, 1 + JITTER)
+    return min(delay, MAX_BACKOFF_S)

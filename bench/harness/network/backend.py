@@ -4,7 +4,6 @@ import asyncio
 import json
 import math
 import time
-from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import count, cycle
@@ -12,15 +11,13 @@ from itertools import count, cycle
 from ..load import Invalid
 from ..memory.backend import random_text
 from ..memory.client import EVENT_NAME, own_room
-from ..memory.net import CONNECTION_ERRORS, Connection, Response, connect_loopback
+from ..memory.net import CONNECTION_ERRORS, Pool, Response
 from ..servers.memory import MemoryNode
 from ..servers.tidings import HEADERS
 
 REQUEST_TIMEOUT_S = 15
 # Each takes a connection. Beyond it, the open loop skips batches, which then are not offered.
 MAX_IN_FLIGHT = 6000
-# Older idle connections are not reused, because the node may be closing them.
-MAX_IDLE_S = 2
 
 
 @dataclass
@@ -46,8 +43,7 @@ class Backend:
 
     def __init__(self, nodes: Sequence[MemoryNode], users: int, batch_events: int, size: int):
         self.batches: list[Batch] = []
-        self._idle = {node.private: deque[tuple[Connection, float]]() for node in nodes}
-        self._addresses = cycle(self._idle)
+        self._pools = cycle([Pool(node.private) for node in nodes])
         self._batch_events = batch_events
         self._groups = cycle(range(it, it + batch_events) for it in range(0, users, batch_events))
         # Each user's emit up to its number.
@@ -131,19 +127,7 @@ class Backend:
             raise Invalid(f"failed to emit: {response.status} {response.body.decode()}")
 
     async def _post(self, batch: Batch, body: bytes) -> Response:
-        address = next(self._addresses)
-        idle = self._idle[address]
-        while idle and idle[0][1] < time.monotonic() - MAX_IDLE_S:
-            idle.popleft()[0].close()
-        connection = idle.pop()[0] if idle else await connect_loopback(address)
+        pool = next(self._pools)
+        connection = await pool.take()
         batch.sent_at = time.monotonic()
-        try:
-            response = await connection.request("POST", "/api/v1/emit/batch", HEADERS, body)
-        except BaseException:
-            connection.close()
-            raise
-        if response.headers.get("connection") == "close":
-            connection.close()
-        else:
-            idle.append((connection, time.monotonic()))
-        return response
+        return await pool.request(connection, "POST", "/api/v1/emit/batch", HEADERS, body)

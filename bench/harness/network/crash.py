@@ -2,9 +2,11 @@
 
 import asyncio
 import time
+from collections.abc import Callable
 from typing import Any
 
 from ..memory.tasks import POLL_INTERVAL_S
+from ..servers.base import Server
 from ..servers.emulated import EmulatedCluster
 from .audience import Audience
 from .backend import Backend
@@ -27,12 +29,8 @@ async def measure(cluster: EmulatedCluster) -> dict[str, Any]:
     emitting = asyncio.create_task(backend.run_open_loop(EVENTS_PER_S, WARM_UP_S + TIMEOUT_S))
     await asyncio.sleep(WARM_UP_S)
 
-    victim.running.kill()
-    killed_at = offline_at = time.monotonic()
-    while time.monotonic() < min(offline_at + STABLE_S, killed_at + TIMEOUT_S):
-        await asyncio.sleep(POLL_INTERVAL_S)
-        if offline := audience.count_offline():
-            offline_at = time.monotonic()
+    killed_at, offline_at = await kill_and_wait(victim, audience.count_offline)
+    offline = audience.count_offline()
     emitting.cancel()
     await backend.flush()
 
@@ -43,3 +41,14 @@ async def measure(cluster: EmulatedCluster) -> dict[str, Any]:
         "failing_s": failed_at - killed_at,
         **await audience.audit(backend.batches),
     }
+
+
+async def kill_and_wait(victim: Server, count_offline: Callable[[], int]) -> tuple[float, float]:
+    """Returns the time of the kill, and the last time at which a client was offline."""
+    victim.running.kill()
+    killed_at = offline_at = time.monotonic()
+    while time.monotonic() < min(offline_at + STABLE_S, killed_at + TIMEOUT_S):
+        await asyncio.sleep(POLL_INTERVAL_S)
+        if count_offline():
+            offline_at = time.monotonic()
+    return killed_at, offline_at

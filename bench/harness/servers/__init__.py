@@ -9,6 +9,7 @@ peers    Socket.IO, socketioxide, Bun, the floor
 redis    what makes servers of Socket.IO one
 linked   Socket.IO's application with its clients in Tidings
 cluster  several servers that serve as one
+chat     clusters that serve a chat
 forward  an application under gunicorn, and a node that asks it for logins
 memory   nodes with default settings and an optional memory cap
 defaults nodes with the default channels

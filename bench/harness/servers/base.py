@@ -81,6 +81,13 @@ class Server:
         fields = {"resident": "VmRSS", "peak": "VmHWM"}
         return {name: machine.memory_kib(self.pid, field) for name, field in fields.items()}
 
+    def is_running(self) -> bool:
+        return self.running.poll() is None
+
+    def describe_exit(self) -> str:
+        """Returns the exit status and the end of the log."""
+        return str(self._failure())
+
     def read_log(self) -> str:
         return self._log.read_text()
 

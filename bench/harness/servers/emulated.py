@@ -27,7 +27,10 @@ class EmulatedCluster(ThreeNodes):
         self._emulator = self._stack.enter_context(emulator)
         self._advertised: list[str] = []
         super().gather()
-        self._ask(f"shape {self.rtt_ms} {self.loss} {self.mbit}")
+        self.set_rtt(self.rtt_ms)
+
+    def set_rtt(self, rtt_ms: int) -> None:
+        self._ask(f"shape {rtt_ms} {self.loss} {self.mbit}")
 
     def sent_bytes(self) -> int:
         """Returns the bytes that the nodes have sent each other, with headers and lost packets."""
@@ -105,6 +108,26 @@ secret = "only-for-measuring"
 class FarCommandCluster(CommandCluster):
     name = "80 ms"
     rtt_ms = 80
+
+
+class GrowthCluster(EmulatedCluster):
+    """A cluster with a channel of each class, whose load sets the round trip."""
+
+    name = "tidings, 3 nodes"
+    starts_together = True
+    history_kib = 64 * 1024
+    settings = {"TIDINGS_RECOVERY__MEMORY": f"{history_kib}KiB"}
+    channels = """
+[channels.news]
+rooms = ["news:{id}"]
+[channels.chat]
+rooms = ["chat:{id}"]
+class = "recoverable"
+history = true
+[channels.price]
+rooms = ["price:{id}"]
+class = "conflated"
+"""
 
 
 def inherited_settings() -> dict[str, str]:

@@ -49,15 +49,8 @@ class MemoryNode(ClusterNode):
         if self.cluster:
             self.environment = self.environment | {"TIDINGS_CLUSTER__LISTEN": self.cluster}
 
-    def is_running(self) -> bool:
-        return self.running.poll() is None
-
     def is_healthy(self) -> bool:
         return bool(json.loads(self.call("GET", "/health")[1])["status"] == "ok")
-
-    def describe_exit(self) -> str:
-        """Returns the exit status and the end of the log."""
-        return str(self._failure())
 
     def resident_bytes(self) -> int:
         return machine.memory_kib(self.pid, "VmRSS") * 1024

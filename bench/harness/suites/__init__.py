@@ -8,10 +8,12 @@ from . import (
     adapter,
     bars,
     catch_up,
+    chat,
     cluster,
     compression,
     connect,
     defaults,
+    delivery,
     fanout,
     forward,
     gossip,
@@ -46,6 +48,7 @@ class Suite:
     about: str
     measure: Callable[[Session], None]
     default_rounds: int = 5
+    default_seconds: float = 10
     # The parts that `--row` can select.
     rows: Collection[str] = ()
 
@@ -53,6 +56,19 @@ class Suite:
 SUITES = {
     "bars": Suite("every promise of one node; exit code 1 if one is missed", bars.suite),
     "readme": Suite("the README's comparisons and picture", readme.suite, rows=readme.ROWS),
+    "chat": Suite(
+        "3,000 users in 50 rooms each, beside Socket.IO with Redis streams; a crash",
+        chat.suite,
+        default_rounds=1,
+        default_seconds=60,
+        rows=chat.ROWS,
+    ),
+    "growth": Suite(
+        "each operation at its limit and at a tenth of it",
+        growth.suite,
+        default_rounds=1,
+        rows=growth.ROWS,
+    ),
     "instructions": Suite(
         "instructions and allocations per operation, by callgrind",
         instructions.suite,
@@ -75,7 +91,7 @@ SUITES = {
         "memory under bursts, churn and overload", memory.suite, default_rounds=1, rows=memory.ROWS
     ),
     "compression": Suite("bytes, CPU and memory with permessage-deflate", compression.suite),
-    "growth": Suite("cost as clients, rooms, subscriptions and shards grow", growth.suite),
+    "delivery": Suite("CPU per delivery by clients, rooms and shards", delivery.suite),
     "cluster": Suite("several nodes beside Socket.IO with Redis; more nodes, rooms", cluster.suite),
     "scale": Suite("CPU per operation on 1, 2, 3 and 12 nodes", scale.suite, rows=scale.ROWS),
     "kept": Suite("events kept across nodes, beside Socket.IO with Redis streams", kept.suite),

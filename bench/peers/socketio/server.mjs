@@ -3,12 +3,14 @@
 // Prints {"port", "version"} once it serves.
 //
 // SESSIONS_FILE        lines of {"sessionID", "userId"}; whoever has none of them is refused
-// MONGODB_URL          where express-session and connect-mongo keep them instead
+// JWT_SECRET           the key of the HS256 tokens with which clients log in instead
+// MONGODB_URL          where express-session and connect-mongo keep the sessions instead
 // REDIS_URL            where the Redis is that makes this server one of several
 // TIDINGS_PACKAGE      @tidings/socket.io, if its clients are to be in Tidings; TIDINGS_URL says where
 // TIDINGS_ADAPTER      @tidings/socket.io, if only its adapter is to be used
 // REDIS_STREAMS        if set, by streams: then clients that come back are to get what they missed
 
+import { createHmac, timingSafeEqual } from "node:crypto";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
@@ -18,7 +20,7 @@ const { Server } = await import(process.env.TIDINGS_PACKAGE ?? "socket.io");
 
 const ROOM = "bench";
 const BACKLOG = 4096;
-const { SESSIONS_FILE, MONGODB_URL, REDIS_URL, REDIS_STREAMS, TIDINGS_ADAPTER } = process.env;
+const { SESSIONS_FILE, JWT_SECRET, MONGODB_URL, REDIS_URL, REDIS_STREAMS, TIDINGS_ADAPTER } = process.env;
 const { version } = createRequire(import.meta.url)("socket.io/package.json");
 
 // Until all clients are in, nothing comes by the connections for emits.
@@ -28,7 +30,22 @@ const linked = TIDINGS_ADAPTER && once(io.of("/").adapter, "linked");
 
 if (SESSIONS_FILE) io.use(authenticate(readSessions(SESSIONS_FILE)));
 if (MONGODB_URL) io.use(await authenticateByStore(MONGODB_URL));
-io.on("connection", (socket) => {
+if (JWT_SECRET) io.use(authenticateByToken(JWT_SECRET));
+io.on("connection", JWT_SECRET ? serveChat : serveChannels);
+
+server.listen({ port: 0, host: "127.0.0.1", backlog: BACKLOG }, async () => {
+  await linked;
+  console.log(JSON.stringify({ port: server.address().port, version }));
+});
+
+function serveChat(socket) {
+  socket.join(`user:${socket.data.userId}`);
+  socket.on("subscribe:chat", (...args) => {
+    subscribe(socket, args[0].ids.map((id) => `chat:${id}`), args);
+  });
+}
+
+function serveChannels(socket) {
   const { userId } = socket.handshake.auth;
   if (userId) socket.join(`user:${userId}`);
   socket.on("subscribe:bench", (...args) => subscribe(socket, [ROOM], args));
@@ -38,19 +55,16 @@ io.on("connection", (socket) => {
   socket.on("subscribe:watchlist", (...args) => {
     subscribe(socket, args[0].symbols.map((symbol) => `quote:${symbol}`), args);
   });
-});
-
-server.listen({ port: 0, host: "127.0.0.1", backlog: BACKLOG }, async () => {
-  await linked;
-  console.log(JSON.stringify({ port: server.address().port, version }));
-});
+}
 
 // How this server is one of several, if it is.
 async function together() {
   if (TIDINGS_ADAPTER) return { adapter: (await import(TIDINGS_ADAPTER)).createAdapter() };
   if (!REDIS_URL) return {};
   if (!REDIS_STREAMS) return { adapter: await redisAdapter(REDIS_URL) };
-  return { adapter: await streamsAdapter(REDIS_URL), connectionStateRecovery: {} };
+  // Tidings also checks the token of a client that recovers.
+  const connectionStateRecovery = { skipMiddlewares: !JWT_SECRET };
+  return { adapter: await streamsAdapter(REDIS_URL), connectionStateRecovery };
 }
 
 async function streamsAdapter(url) {
@@ -85,6 +99,18 @@ function authenticate(sessions) {
   };
 }
 
+function authenticateByToken(secret) {
+  return (socket, next) => {
+    const [header, payload, signature = ""] = String(socket.handshake.auth.token).split(".");
+    const expected = createHmac("sha256", secret).update(`${header}.${payload}`).digest();
+    const given = Buffer.from(signature, "base64url");
+    const isSigned = given.length === expected.length && timingSafeEqual(given, expected);
+    const { sub, exp } = isSigned ? JSON.parse(Buffer.from(payload, "base64url")) : {};
+    socket.data.userId = sub;
+    next(exp > Date.now() / 1000 ? undefined : new Error("invalid_token"));
+  };
+}
+
 // What express-session does for a request: it asks the store for the session of its id.
 async function authenticateByStore(mongoUrl) {
   const { default: MongoStore } = await import("connect-mongo");
@@ -110,9 +136,16 @@ function handleEmit(request, response) {
   request.on("data", (chunk) => chunks.push(chunk));
   request.on("end", () => {
     const body = JSON.parse(Buffer.concat(chunks));
-    for (const { room, event, data } of Array.isArray(body) ? body : [body]) io.to(room).emit(event, data);
+    for (const item of Array.isArray(body) ? body : [body]) emit(item);
     answer(response, 202, { id: request.headers["x-request-id"] ?? "" });
   });
+}
+
+function emit({ room, rooms, except, volatile, event, data }) {
+  let target = io.to(rooms ?? room);
+  if (except) target = target.except(except);
+  if (volatile) target = target.volatile;
+  target.emit(event, data);
 }
 
 function answer(response, status, body) {

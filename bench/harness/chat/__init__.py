@@ -1,0 +1,10 @@
+"""The loads of the `chat` suite.
+
+workload  the rooms and the emits, from a seed
+client    a Socket.IO client that takes little CPU time per event
+user      a client that reconnects, and records its events
+traffic   all users and their backend
+audit     compares the deliveries with the emits
+steady    CPU, memory, latency and bytes without failures
+crash     the return of all clients after one node is killed
+"""

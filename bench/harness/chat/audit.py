@@ -1,0 +1,45 @@
+"""Compares the events that a user received with the emits that were addressed to them."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+
+from .workload import Emit
+
+FAULTS = ("lost", "duplicated", "reordered", "unexpected", "duplicated_typing")
+
+
+def count_faults(
+    user: int, received: Sequence[int], addressed: Mapping[int, Emit], subscribed_at: float
+) -> Counter[str]:
+    """Counts each of `FAULTS`.
+
+    A message must arrive if it was sent after the user's latest subscription, and accepted. Other
+    messages and typing events may be missing.
+    """
+    arrivals = Counter(received)
+    expected = [addressed[number] for number in arrivals if number in addressed]
+    owed = (it for it in addressed.values() if _is_stored(it) and it.sent_at > subscribed_at)
+    # A mention arrives through either of its rooms, so it has no order for the mentioned user.
+    ordered = (it for it in expected if _is_stored(it) and it.mentioned != user)
+    return Counter(
+        lost=sum(it.number not in arrivals for it in owed),
+        duplicated=sum(arrivals[it.number] - 1 for it in expected if it.is_message),
+        reordered=_count_overtaken(ordered),
+        unexpected=len(arrivals) - len(expected),
+        duplicated_typing=sum(arrivals[it.number] - 1 for it in expected if not it.is_message),
+    )
+
+
+def _is_stored(emit: Emit) -> bool:
+    return emit.is_message and emit.is_accepted
+
+
+def _count_overtaken(messages: Iterable[Emit]) -> int:
+    """Counts the messages that follow one of their room that was sent after their response."""
+    overtaken = 0
+    latest_sent_at: dict[int, float] = {}
+    for message in messages:
+        latest = latest_sent_at.get(message.room, message.sent_at)
+        overtaken += message.accepted_at < latest
+        latest_sent_at[message.room] = max(latest, message.sent_at)
+    return overtaken

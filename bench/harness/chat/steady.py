@@ -1,0 +1,67 @@
+"""Measures the chat on a healthy cluster."""
+
+import asyncio
+import os
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any
+
+from .. import machine, perf
+from ..servers.cluster import Several
+from ..servers.memory import Deployment
+from ..usage import measure_usage
+from .traffic import Sample, Traffic
+
+# Lets Node.js compile its hot code, and gives every client an offset.
+WARM_UP_S = 10
+
+
+async def measure(
+    cluster: Several, users: int, seconds: float, profile: Path | None = None
+) -> dict[str, Any]:
+    traffic = Traffic(users, cluster.members, cluster.members)
+    async with traffic.running():
+        await asyncio.sleep(min(WARM_UP_S, seconds))
+        with (
+            perf.record(cluster.pids, profile) if profile else nullcontext(),
+            measure_usage([os.getpid(), *cluster.pids], count_syscalls=False) as usage,
+        ):
+            sample = traffic.sample = Sample()
+            await asyncio.sleep(seconds)
+            traffic.sample = Sample()
+        memory = _read_memory(cluster)
+    audit = await traffic.audit()
+    cpu = usage.cpu_seconds_by_pid
+    return {
+        "server_cores": sum(cpu[pid] for pid in cluster.pids) / usage.seconds,
+        "load_cores": cpu[os.getpid()] / usage.seconds,
+        "latency_us": _quantiles_us(sample.latencies_s),
+        "lag_us": _quantiles_us(sample.lags_s),
+        "recovery_us": _quantiles_us([s for it in traffic.users for s in it.recovery_seconds]),
+        "message_bytes": sample.message_bytes / sample.messages if sample.messages else None,
+        "emits": len(sample.lags_s),
+        "seconds": usage.seconds,
+        "deliveries_per_second": sample.deliveries / usage.seconds,
+        "counts": usage.counts,
+        **memory,
+        **audit,
+    }
+
+
+def _read_memory(cluster: Several) -> dict[str, Any]:
+    counted = Counter[str]()
+    if isinstance(cluster, Deployment):
+        for node in cluster.members:
+            counted.update(node.series("tidings_memory_bytes"))
+    fields = {"resident_kib": "VmRSS", "anonymous_kib": "RssAnon", "peak_kib": "VmHWM"}
+    return {"counted_bytes": counted} | {
+        name: sum(machine.memory_kib(pid, field) for pid in cluster.pids)
+        for name, field in fields.items()
+    }
+
+
+def _quantiles_us(seconds: Sequence[float]) -> dict[str, float]:
+    ordered, shares = sorted(seconds), {"p50": 0.5, "p99": 0.99}
+    return {name: ordered[int(it * len(ordered))] * 1e6 for name, it in shares.items() if ordered}
