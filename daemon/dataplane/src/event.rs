@@ -1,8 +1,10 @@
 //! Event types, from an emit request to the encoded frames that shards deliver.
 
+mod excluded_rooms;
 mod extra_args;
 mod options;
 mod room;
+mod sse_frame;
 mod view;
 
 use std::{
@@ -27,10 +29,12 @@ use crate::{
     cursor::slot::LogOffset,
 };
 
+pub(crate) use excluded_rooms::ExcludedRooms;
 pub(crate) use extra_args::ExtraArgs;
 pub use options::Emit;
 pub(crate) use options::EmitOptions;
 pub use room::{InvalidRoomName, MAX_ROOM_NAME_BYTES, RoomName};
+pub(crate) use sse_frame::SseFields;
 pub(crate) use view::EventView;
 
 /// Node-local id of a namespace.
@@ -191,8 +195,9 @@ pub struct EncodedEmit {
     pub(crate) namespace_id: NamespaceId,
     /// Never empty; `BROADCAST_ROOM` for a broadcast.
     pub(crate) rooms: Vec<Arc<str>>,
-    pub(crate) excluded_rooms: Vec<Arc<str>>,
-    pub(crate) encoded_event: EncodedEvent,
+    pub(crate) excluded_rooms: ExcludedRooms,
+    /// Shared by the values and copies of an emit to several rooms.
+    pub(crate) encoded_event: Arc<EncodedEvent>,
     pub(crate) delivery_mode: DeliveryMode,
 }
 
@@ -233,6 +238,8 @@ pub(crate) struct EncodedEvent {
     frames_for_recovery_clients: Option<Vec<Frame>>,
     /// Created for the first recipient that uses permessage-deflate.
     compressed: OnceLock<Box<CompressedEvent>>,
+    /// A binary event with its attachments as base64. Created for the first event stream.
+    inlined: OnceLock<Box<EventTemplate>>,
     is_uncompressed: bool,
     /// Present if `tidings tail` was running when the event was emitted.
     pub(crate) trace: OnceLock<Box<EmitTrace>>,
@@ -286,15 +293,15 @@ impl EncodedEvent {
             frame_template,
             frames_for_recovery_clients: None,
             compressed: OnceLock::new(),
+            inlined: OnceLock::new(),
             trace: OnceLock::new(),
             is_uncompressed: options.is_uncompressed,
         }
     }
 
-    /// Returns whether these frames encode `event`.
-    pub(crate) fn is_encoding_of(&self, event: &Event) -> bool {
-        self.to_event()
-            .is_some_and(|it| it.to_bytes() == event.to_bytes())
+    /// Returns whether both encode equal events for one namespace.
+    pub(crate) fn has_frames_of(&self, other: &Self) -> bool {
+        self.frame_template.frames() == other.frame_template.frames()
     }
 
     /// Reconstructs the event. Returns `None` if its JSON is corrupt.
@@ -436,8 +443,8 @@ impl EncodedEmit {
         Self {
             namespace_id: 0,
             rooms: vec![room.into()],
-            excluded_rooms: Vec::new(),
-            encoded_event: EncodedEvent::new("/", event),
+            excluded_rooms: ExcludedRooms::default(),
+            encoded_event: EncodedEvent::new("/", event).into(),
             delivery_mode,
         }
     }

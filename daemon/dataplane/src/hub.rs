@@ -33,8 +33,8 @@ use tidings_common::histogram::Histogram;
 use crate::{
     cursor::slot::{LogOffset, SlotNo},
     event::{
-        ClientAck, DeliveryMode, Emit, EmitRequest, EncodedEmit, EncodedEvent, InvalidRoomName,
-        NamespaceId, RoomName, unique_rooms_or_broadcast,
+        ClientAck, DeliveryMode, Emit, EmitRequest, EncodedEmit, InvalidRoomName, NamespaceId,
+        RoomName, unique_rooms_or_broadcast,
     },
     room_index::{RoomIndex, UNKNOWN_NAMESPACE_ID},
     shard::{command::ShardHandle, context::DataPlane},
@@ -259,30 +259,6 @@ impl Hub {
             shard_count += usize::from(shard.send_emit(emit.clone()).await);
         }
         shard_count
-    }
-}
-
-/// One target room of an emit, with its exclusions.
-#[derive(Clone, Debug)]
-pub(crate) struct RoomTarget {
-    pub(crate) namespace_id: NamespaceId,
-    pub(crate) room: Arc<str>,
-    pub(crate) excluded_rooms: Vec<Arc<str>>,
-}
-
-impl RoomTarget {
-    fn into_encoded_emit(
-        self,
-        encoded_event: EncodedEvent,
-        delivery_mode: DeliveryMode,
-    ) -> EncodedEmit {
-        EncodedEmit {
-            namespace_id: self.namespace_id,
-            rooms: vec![self.room],
-            excluded_rooms: self.excluded_rooms,
-            encoded_event,
-            delivery_mode,
-        }
     }
 }
 

@@ -124,6 +124,11 @@ pub(crate) fn is_device_logout_key(user: &str) -> bool {
     user.contains('\u{1}')
 }
 
+/// Returns the user of a [`device_logout_key`], or `key` itself if it is a user.
+pub(crate) fn user_of_logout_key(key: &str) -> &str {
+    key.split_once('\u{1}').map_or(key, |(user, _)| user)
+}
+
 impl fmt::Debug for Recheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Recheck")

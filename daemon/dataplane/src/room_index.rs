@@ -5,6 +5,7 @@ mod latest_values;
 pub(crate) mod namespaces;
 mod presence;
 mod registry;
+mod value_contents;
 
 pub(crate) use latest_values::{LatestValue, LatestValues};
 pub(crate) use namespaces::{Namespaces, UNKNOWN_NAMESPACE_ID};
@@ -12,6 +13,7 @@ pub(crate) use presence::{
     PeerSyncProgress, Presence, PresenceChangePage, PresenceEvent, UserInRoom,
 };
 pub(crate) use registry::RoomRegistry;
+pub(crate) use value_contents::ValueContent;
 
 use crate::event::EncodedEmit;
 

@@ -195,6 +195,19 @@ impl OutgoingFrame {
         [self.shared, suffix]
     }
 
+    /// Borrows the parts that `into_payload` returns.
+    pub fn payload_parts(&self) -> [&[u8]; 2] {
+        match self.websocket_parts() {
+            [[], frame, _] => [&frame[header_len(frame)..], &[]],
+            [_, shared, suffix] => [shared, suffix],
+        }
+    }
+
+    /// Copies the parts into one buffer.
+    pub fn to_frame(&self) -> Frame {
+        Frame(MemoryUse::ClientQueues.charge_buffer(self.websocket_parts().concat()))
+    }
+
     fn first_part(&self) -> &[u8] {
         if self.own.is_empty() {
             &self.shared

@@ -2,55 +2,97 @@
 
 use std::{hash::BuildHasher, sync::Arc};
 
-use super::{Hub, RoomTarget, subscribers::EmitPart};
+use super::{Hub, plan::ConflatedPart, subscribers::EmitPart, tail};
 use crate::{
-    event::{Conflation, DeliveryMode, EncodedEmit, EncodedEvent, Event, NamespaceId},
+    event::{Conflation, DeliveryMode, Emit, EncodedEmit, EncodedEvent, NamespaceId},
+    room_index::ValueContent,
     shard::context::DataPlane,
 };
 
-/// A value of a conflated room, before encoding.
+/// A value of a conflated room.
 pub(crate) struct ConflatedValue<'a> {
-    pub(crate) namespace: &'a str,
-    pub(crate) target: RoomTarget,
-    pub(crate) event: &'a Event,
+    pub(crate) namespace_id: NamespaceId,
+    pub(crate) room: Arc<str>,
+    pub(crate) event_name: &'a str,
+    pub(crate) content: &'a Arc<ValueContent>,
+    /// Number of the content's exclusions that apply in this room.
+    pub(crate) exclusion_count: usize,
     pub(crate) conflation: Conflation,
     pub(crate) version: u64,
 }
 
+/// The part of an emit that goes to conflated rooms.
+pub(super) struct ConflatedEmit<'a> {
+    pub(super) emit: &'a Emit,
+    pub(super) id: &'a str,
+    pub(super) namespace_id: NamespaceId,
+    /// Never empty.
+    pub(super) parts: &'a [ConflatedPart],
+    pub(super) version: u64,
+}
+
 impl Hub {
-    /// Stores and delivers an emitted value, unless the room has a newer one.
-    pub(super) async fn emit_conflated(
+    /// Stores and delivers an emit's values, except in the rooms that have a newer one.
+    pub(super) async fn emit_conflated(&self, plane: &DataPlane, conflated: ConflatedEmit<'_>) {
+        let values = self.store_emitted_values(plane, &conflated);
+        let Some(newest) = values.last() else {
+            return;
+        };
+        // A server selects the recipients itself, so one message serves all rooms.
+        let rooms: Vec<_> = values.iter().map(|it| it.rooms[0].clone()).collect();
+        let excluded_rooms = &conflated.parts[0].excluded_rooms;
+        EmitPart::of(conflated.emit, conflated.id, &rooms, excluded_rooms)
+            .send_to_subscribers(plane);
+        self.room_index.enforce_last_value_limit(newest);
+        for value in values {
+            self.send_value_to_shards(value).await;
+        }
+    }
+
+    /// Returns the values that have become the latest of their rooms.
+    fn store_emitted_values(
         &self,
         plane: &DataPlane,
-        value: ConflatedValue<'_>,
-        for_servers: EmitPart<'_>,
-    ) {
-        let (version, emit) = (value.version, self.encode_value(value));
-        if !self.room_index.is_value_deleted(&emit)
-            && self.room_index.latest_values.put(&emit, version)
-        {
-            super::tail::trace(
-                plane,
-                &emit.encoded_event,
-                for_servers.namespace,
-                &for_servers.event.name,
-                for_servers.emit_id,
-            );
-            for_servers.send_to_subscribers(plane);
-            self.room_index.enforce_last_value_limit(&emit);
-            self.send_value_to_shards(emit).await;
-        }
+        conflated: &ConflatedEmit<'_>,
+    ) -> Vec<Arc<EncodedEmit>> {
+        let &ConflatedEmit {
+            emit,
+            id,
+            namespace_id,
+            parts,
+            version,
+        } = conflated;
+        let (namespace, event) = (&emit.request.namespace, &emit.request.event);
+        let encoded = EncodedEvent::new(namespace, event);
+        tail::trace(plane, &encoded, namespace, &event.name, id);
+        let latest = &self.room_index.latest_values;
+        let all_exclusions = parts[parts.len() - 1].excluded_rooms.clone();
+        let content = latest.contents.create(encoded.into(), all_exclusions);
+        let values = parts.iter().map(|part| {
+            self.encode_value(ConflatedValue {
+                namespace_id,
+                room: part.room.clone(),
+                event_name: &event.name,
+                content: &content,
+                exclusion_count: part.excluded_rooms.len(),
+                conflation: part.conflation,
+                version,
+            })
+        });
+        values
+            .filter(|it| !self.room_index.is_value_deleted(it) && latest.put(it, &content, version))
+            .collect()
     }
 
     /// Stores a value from a peer's cache, if it is newer. Clients get it at `release_latest_value`.
     pub(crate) fn store_peer_value(&self, value: ConflatedValue<'_>) {
-        let (version, event, emit) = (value.version, value.event, self.encode_value(value));
+        let (version, content, emit) = (value.version, value.content, self.encode_value(value));
         if self.room_index.is_value_deleted(&emit) {
             return;
         }
         self.room_index
             .latest_values
-            .put_withheld(&emit, version, event);
+            .put_withheld(&emit, content, version);
         self.room_index.enforce_last_value_limit(&emit);
     }
 
@@ -67,21 +109,22 @@ impl Hub {
     }
 
     fn encode_value(&self, value: ConflatedValue<'_>) -> Arc<EncodedEmit> {
-        let ConflatedValue {
-            namespace,
-            target,
-            event,
-            conflation,
-            version,
-        } = value;
-        let key = (target.namespace_id, &*target.room, &event.name);
-        let conflation_key = self.conflation_key_hasher.hash_one(key);
-        let delivery = DeliveryMode::Conflated {
-            version,
-            interval: conflation.interval,
-            conflation_key,
-            series: conflation.is_per_event.then(|| event.name.as_str().into()),
+        let key = (value.namespace_id, &*value.room, value.event_name);
+        let delivery_mode = DeliveryMode::Conflated {
+            version: value.version,
+            interval: value.conflation.interval,
+            conflation_key: self.conflation_key_hasher.hash_one(key),
+            series: value
+                .conflation
+                .is_per_event
+                .then(|| value.event_name.into()),
         };
-        Arc::new(target.into_encoded_emit(EncodedEvent::new(namespace, event), delivery))
+        Arc::new(EncodedEmit {
+            namespace_id: value.namespace_id,
+            rooms: vec![value.room],
+            excluded_rooms: value.content.excluded_rooms.prefix(value.exclusion_count),
+            encoded_event: value.content.event.clone(),
+            delivery_mode,
+        })
     }
 }

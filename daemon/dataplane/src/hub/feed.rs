@@ -1,5 +1,7 @@
 //! Dispatches events from the recovery log to the shards and to subscribed servers.
 
+mod decoder;
+
 use std::{slice, sync::Arc};
 
 use tidings_history::{
@@ -8,8 +10,9 @@ use tidings_history::{
 };
 use tokio::{sync::mpsc, task::coop::unconstrained};
 
+use self::decoder::EntryDecoder;
 use super::{
-    LocalNode, RoomTarget,
+    LocalNode,
     subscribers::{DeliveredCopies, EmitPart, start_room_feed},
     tail,
 };
@@ -18,7 +21,7 @@ use crate::{
         room,
         slot::{LogOffset, SlotNo},
     },
-    event::{DeliveryMode, EmitOptions, EncodedEvent},
+    event::{DeliveryMode, EncodedEmit},
     recovery::event::{EventDecodeError, LoggedEvent},
 };
 
@@ -81,8 +84,10 @@ async fn deliver_batch(
     entries: Vec<(SlotNo, Arc<Entry>)>,
     delivered_copies: &mut DeliveredCopies,
 ) {
+    let mut decoder = EntryDecoder::default();
     for (slot, entry) in entries {
-        if let Err(error) = deliver_log_entry(node, slot, &entry, delivered_copies).await
+        if let Err(error) =
+            deliver_log_entry(node, slot, &entry, &mut decoder, delivered_copies).await
             && let HistoryEntryBody::Event { room, .. } = &entry.body
         {
             tracing::error!(%error, "failed to decode a recoverable event; disconnecting its room's clients");
@@ -97,6 +102,7 @@ async fn deliver_log_entry(
     node: &LocalNode,
     slot: SlotNo,
     entry: &Entry,
+    decoder: &mut EntryDecoder,
     delivered_copies: &mut DeliveredCopies,
 ) -> Result<(), EventDecodeError> {
     let HistoryEntryBody::Event {
@@ -124,49 +130,46 @@ async fn deliver_log_entry(
     if shards == 0 && !has_subscribers {
         return Ok(());
     }
-    let (mut excluded_rooms, event) = LoggedEvent::view(payload)?;
-    let options = EmitOptions::take_from(&mut excluded_rooms);
-    let part = RoomTarget {
-        namespace_id: number,
-        room,
-        excluded_rooms: excluded_rooms
-            .iter()
-            .map(|name| name.as_str().into())
-            .collect(),
-    };
     let offset = LogOffset {
         slot,
         position: entry.position,
     };
     let emit_id = tidings_history::slots::visible_emit_id(emit_id);
     let multi_room_emit_id = entry.as_multi_room_event().map(|(_, id)| id.clone());
+    let decoded = decoder.decode(namespace, multi_room_emit_id.as_ref(), payload)?;
     if has_subscribers {
-        let mut excluded_rooms = part.excluded_rooms.clone();
+        let mut excluded_rooms = decoded.excluded_rooms.to_vec();
         if let Some(id) = &multi_room_emit_id {
-            excluded_rooms.extend(delivered_copies.record(id, &part.room));
+            excluded_rooms.extend(delivered_copies.record(id, &room));
         }
         let for_servers = EmitPart {
             namespace,
-            rooms: slice::from_ref(&part.room),
+            rooms: slice::from_ref(&room),
             excluded_rooms: &excluded_rooms,
-            event: &event.to_event().ok_or(EventDecodeError)?,
+            event: &LoggedEvent::decode(payload)?.event,
             volatile: false,
-            options: &options,
+            options: &decoded.options,
             emit_id: &String::from_utf8_lossy(emit_id),
         };
         for_servers.send_to_subscribers(node);
     }
-    let body = EncodedEvent::recoverable(namespace, &event);
     if tidings_common::tail::is_watched() {
         let emit_id = tail::emit_id_of_entry(emit_id, name);
-        tail::trace(node, &body, namespace, event.name, emit_id);
+        let (_, event) = LoggedEvent::view(payload)?;
+        tail::trace(node, &decoded.encoded_event, namespace, event.name, emit_id);
     }
-    let delivery = DeliveryMode::Recoverable {
+    let delivery_mode = DeliveryMode::Recoverable {
         offset,
         multi_room_emit_id,
         is_skipped: false,
     };
-    let emit = Arc::new(part.into_encoded_emit(body, delivery));
+    let emit = Arc::new(EncodedEmit {
+        namespace_id: number,
+        rooms: vec![room],
+        excluded_rooms: decoded.excluded_rooms,
+        encoded_event: decoded.encoded_event,
+        delivery_mode,
+    });
     node.hub.send_to_shards(shards, emit).await;
     Ok(())
 }

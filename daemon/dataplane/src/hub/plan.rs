@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use super::unique_room_names;
 use crate::event::{
-    Conflation, DeliveryMode, Emit, RoomClass, exclude_served_room, unique_rooms_or_broadcast,
+    Conflation, DeliveryMode, Emit, ExcludedRooms, OTHER_ROOMS_MARKER, RoomClass,
+    unique_rooms_or_broadcast,
 };
 
 /// The parts of an emit.
@@ -27,7 +28,7 @@ pub(crate) struct EmitPlan {
 #[derive(Debug)]
 pub(super) struct ConflatedPart {
     pub(super) room: Arc<str>,
-    pub(super) excluded_rooms: Vec<Arc<str>>,
+    pub(super) excluded_rooms: ExcludedRooms,
     pub(super) conflation: Conflation,
 }
 
@@ -74,16 +75,27 @@ impl EmitPlan {
         }
 
         let mut excluded_rooms = unique_room_names(&request.excluded_rooms);
-        for room in plan.recoverable_rooms() {
-            exclude_served_room(&mut excluded_rooms, room.clone());
+        let except_count = excluded_rooms.len();
+        // The rooms that another part follows.
+        let served_count = plan.recoverable_count + conflated.len() - usize::from(live.is_empty());
+        if served_count > 0 {
+            let rooms = plan
+                .recoverable_rooms()
+                .iter()
+                .chain(conflated.iter().map(|(room, _)| room));
+            excluded_rooms.push(OTHER_ROOMS_MARKER.into());
+            excluded_rooms.extend(rooms.take(served_count).cloned());
         }
-        for (room, conflation) in conflated {
-            plan.conflated.push(ConflatedPart {
-                room: room.clone(),
-                excluded_rooms: excluded_rooms.clone(),
-                conflation,
-            });
-            exclude_served_room(&mut excluded_rooms, room);
+        if !conflated.is_empty() {
+            let list = ExcludedRooms::from(excluded_rooms.clone());
+            for (earlier_count, (room, conflation)) in (plan.recoverable_count..).zip(conflated) {
+                let marker_count = usize::from(earlier_count > 0);
+                plan.conflated.push(ConflatedPart {
+                    room,
+                    excluded_rooms: list.prefix(except_count + marker_count + earlier_count),
+                    conflation,
+                });
+            }
         }
         let mode = match (request.volatile, emit.options.is_best_effort) {
             (false, _) => DeliveryMode::Live,
@@ -149,7 +161,8 @@ mod tests {
             _ => RoomClass::Live,
         };
         let plan = EmitPlan::new(&emit.into(), class_of, |room, _| room.ends_with('?'));
-        let except = |rooms| <[_; 2]>::from(split_exclusions(rooms)).concat().join(" ");
+        let except =
+            |rooms: &[Arc<str>]| <[_; 2]>::from(split_exclusions(rooms)).concat().join(" ");
         let logged = plan.logged_rooms.iter().map(|room| format!("log {room}"));
         let conflated = plan
             .conflated
@@ -182,6 +195,12 @@ mod tests {
                 false,
                 "log r; value c - x r; Live l - x r c; mixed",
             ),
+            (
+                "c1 r c2",
+                false,
+                "log r; value c1 - x r; value c2 - x r c1; mixed",
+            ),
+            ("l r", false, "log r; Live l - x r; mixed"),
             ("r?", false, "log r?; mixed; offset"),
             ("l? r", false, "log r; log l?; Live l? - x r; mixed"),
             ("l?", true, "Volatile l? - x"),

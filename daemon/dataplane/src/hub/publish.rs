@@ -8,14 +8,13 @@ mod commit;
 mod compat;
 
 use std::{
-    slice,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Instant,
 };
 
 use super::{
-    EmitError, Hub, RoomTarget,
-    conflated::ConflatedValue,
+    EmitError, Hub,
+    conflated::ConflatedEmit,
     dedup::{self, EmitOrigin},
     disputed_rooms::{exclude_logged_rooms, exclude_rooms},
     linked_servers::{add_numeric_aliases_to_emit, is_namespace_wide, skips_own_clients},
@@ -263,29 +262,27 @@ impl Hub {
     }
 
     async fn deliver_conflated(&self, plane: &DataPlane, planned: &mut PlannedEmit) {
-        let (request, namespace_id) = (&planned.emit.request, planned.namespace_id);
-        for part in &planned.plan.conflated {
-            let version = *planned
-                .value_version
-                .get_or_insert_with(|| plane.peers.clock.now_ns());
-            let value = ConflatedValue {
-                namespace: &request.namespace,
-                target: RoomTarget {
-                    namespace_id,
-                    room: part.room.clone(),
-                    excluded_rooms: part.excluded_rooms.clone(),
-                },
-                event: &request.event,
-                conflation: part.conflation,
-                version,
-            };
-            let rooms = slice::from_ref(&part.room);
-            let for_servers = EmitPart::of(&planned.emit, &planned.id, rooms, &part.excluded_rooms);
-            self.emit_conflated(plane, value, for_servers).await;
-            if !request.local_only && plane.peers.cluster().is_some() {
-                let series = part.conflation.is_per_event.then_some(&*request.event.name);
-                plane
-                    .peers
+        let (parts, peers) = (&planned.plan.conflated, &plane.peers);
+        if parts.is_empty() {
+            return;
+        }
+        let (emit, id, namespace_id) = (&planned.emit, &planned.id, planned.namespace_id);
+        let version = *planned
+            .value_version
+            .get_or_insert_with(|| peers.clock.now_ns());
+        let conflated = ConflatedEmit {
+            emit,
+            id,
+            namespace_id,
+            parts,
+            version,
+        };
+        self.emit_conflated(plane, conflated).await;
+        if !emit.request.local_only && peers.cluster().is_some() {
+            let name = emit.request.event.name.as_str();
+            for part in parts {
+                let series = part.conflation.is_per_event.then_some(name);
+                peers
                     .changed_values
                     .record(namespace_id, &part.room, series, version);
             }
@@ -311,8 +308,8 @@ impl Hub {
         let encoded = EncodedEmit {
             namespace_id: planned.namespace_id,
             rooms: part.rooms,
-            excluded_rooms: part.excluded_rooms,
-            encoded_event,
+            excluded_rooms: part.excluded_rooms.into(),
+            encoded_event: encoded_event.into(),
             delivery_mode: part.mode,
         };
         self.send_to_shards(shards, Arc::new(encoded)).await;

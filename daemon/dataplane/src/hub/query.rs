@@ -11,7 +11,11 @@ use tidings_storage::{Revocation, Session};
 use tokio::sync::oneshot;
 
 use super::Hub;
-use crate::shard::{command::Command, state::ShardState, target::NewUserByEndedSession};
+use crate::shard::{
+    command::Command,
+    state::ShardState,
+    target::{NewUserByEndedSession, UserPage, UserPageQuery},
+};
 
 pub use crate::shard::target::{SocketAction, SocketInfo, SocketSelector};
 
@@ -50,6 +54,13 @@ impl Hub {
         (count, sockets)
     }
 
+    /// Returns the users of the matching sockets, and the sockets of one page of them.
+    pub(crate) async fn list_users_page(&self, query: &UserPageQuery) -> UserPage {
+        let shared = Arc::new(query.clone());
+        let pages = self.query_shards(move |state| state.list_users_page(&shared));
+        query.merge(pages.await)
+    }
+
     /// Returns the member count of each room in a namespace.
     pub async fn room_member_counts(&self, namespace: &str) -> BTreeMap<Arc<str>, usize> {
         let Some(namespace) = self.room_index.namespaces.id_of(namespace) else {
@@ -83,8 +94,7 @@ impl Hub {
             .await;
     }
 
-    /// Disconnects the sockets of `ended` sessions and applies `new_expiries`, in one pass over
-    /// each shard's sockets.
+    /// Disconnects the sockets of `ended` sessions and applies `new_expiries`.
     pub async fn apply_session_changes(
         &self,
         ended: NewUserByEndedSession,

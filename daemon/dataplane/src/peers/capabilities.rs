@@ -20,6 +20,10 @@ pub(crate) enum Capability {
     HistoryDeletion,
     /// Copies every emit to several recoverable rooms, and recognizes both forms of its id.
     CopyIds,
+    /// Takes pages of last values in which the values of one emit share their content.
+    SharedValues,
+    /// Lists the users of a room page by page.
+    UserPages,
     /// Any capability of a later release.
     #[serde(other)]
     Unknown,
@@ -27,7 +31,7 @@ pub(crate) enum Capability {
 
 impl Capability {
     /// The capabilities of this release.
-    pub(crate) const OWN: [Self; 7] = [
+    pub(crate) const OWN: [Self; 9] = [
         Self::Replication,
         Self::Summaries,
         Self::ServerLists,
@@ -35,6 +39,8 @@ impl Capability {
         Self::OrderedActions,
         Self::HistoryDeletion,
         Self::CopyIds,
+        Self::SharedValues,
+        Self::UserPages,
     ];
 }
 

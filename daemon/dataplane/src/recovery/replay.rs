@@ -82,6 +82,8 @@ pub(crate) struct ReplayFormat {
     pub(crate) has_seq: bool,
     /// The numbered request that the events answer.
     pub(crate) request: Option<u32>,
+    /// Whether the client reads an event stream.
+    pub(crate) is_sse: bool,
 }
 
 impl ReplayFormat {
@@ -256,7 +258,10 @@ impl Replay {
             self.remaining_bytes -= event.frame_bytes();
             self.format
                 .advance(&event, self.remaining_bytes == 0, &mut extra);
-            let (text, attachments) = event.encoded.frames_with_extra_args(&extra, self.deflate);
+            let (text, attachments) = match self.format.is_sse {
+                true => (event.encoded.sse_frame(&extra), Vec::new()),
+                false => event.encoded.frames_with_extra_args(&extra, self.deflate),
+            };
             frames.push(text);
             frames.extend(attachments.into_iter().map(OutgoingFrame::from));
             taken.push(event);

@@ -20,16 +20,19 @@ use tidings_common::{
     clock::now_ms,
     locks::StripedLocks,
     log_throttle::LogThrottle,
-    memory::{MemoryCharge, MemoryTransfer, MemoryUse},
+    memory::{MemoryCharge, MemoryUse},
 };
 
-use super::RoomRegistry;
-use crate::event::{DeliveryMode, EncodedEmit, Event, MAX_VALUES_PER_ROOM, NamespaceId};
+use super::{
+    RoomRegistry,
+    value_contents::{ValueContent, ValueContents, name_bytes},
+};
+use crate::event::{DeliveryMode, EncodedEmit, MAX_VALUES_PER_ROOM, NamespaceId};
 
 const STRIPE_COUNT: usize = 64;
 
-/// Memory of a value apart from its frames and its room's name.
-const VALUE_OVERHEAD_BYTES: usize = 640;
+/// Memory of a value apart from its content and its room's name.
+const VALUE_OVERHEAD_BYTES: usize = 416;
 
 #[derive(Debug, Default)]
 struct LatestValueStripe {
@@ -38,8 +41,8 @@ struct LatestValueStripe {
 
 #[derive(Debug)]
 struct StoredValue {
-    /// Counts the frames as a last value. Declared first, so that it is dropped before them.
-    frames: MemoryTransfer,
+    /// Keeps the frames and exclusions counted.
+    _content: Arc<ValueContent>,
     overhead: MemoryCharge,
     value: LatestValue,
 }
@@ -59,7 +62,9 @@ pub(crate) struct LatestValue {
 pub(crate) struct LatestValues {
     stripes: StripedLocks<Mutex<LatestValueStripe>, STRIPE_COUNT>,
     max_bytes: usize,
-    total_bytes: AtomicUsize,
+    /// Memory of the values apart from `contents`.
+    overhead_bytes: AtomicUsize,
+    pub(crate) contents: ValueContents,
     /// Counts visits to stripes, so that they take turns at eviction.
     eviction_turn: AtomicUsize,
     evicted_count: AtomicU64,
@@ -92,12 +97,6 @@ impl LatestValue {
     }
 }
 
-impl StoredValue {
-    fn memory_bytes(&self) -> usize {
-        self.frames.bytes() + self.overhead.bytes()
-    }
-}
-
 impl LatestValues {
     pub(super) fn new(max_bytes: usize) -> Self {
         Self {
@@ -107,12 +106,17 @@ impl LatestValues {
     }
 
     /// Stores an emitted value. Returns `false` if the room already has a later one.
-    pub(crate) fn put(&self, emit: &Arc<EncodedEmit>, version: u64) -> bool {
+    pub(crate) fn put(
+        &self,
+        emit: &Arc<EncodedEmit>,
+        content: &Arc<ValueContent>,
+        version: u64,
+    ) -> bool {
         let mut stripe = self.lock_stripe(&emit.rooms[0]);
         let known = stripe.value_mut(emit);
         let is_latest = known.is_none_or(|known| known.version <= version);
         if is_latest {
-            self.store(stripe, emit, version, false);
+            self.store(stripe, emit, content, version, false);
         }
         is_latest
     }
@@ -121,17 +125,25 @@ impl LatestValues {
     ///
     /// One value can have several versions: each node assigns its own if it gets the value from a
     /// linked server or from a node of an earlier release.
-    pub(crate) fn put_withheld(&self, emit: &Arc<EncodedEmit>, version: u64, event: &Event) {
+    pub(crate) fn put_withheld(
+        &self,
+        emit: &Arc<EncodedEmit>,
+        content: &Arc<ValueContent>,
+        version: u64,
+    ) {
         let mut stripe = self.lock_stripe(&emit.rooms[0]);
         match stripe.value_mut(emit) {
             Some(known) if known.version >= version => {}
             Some(known)
-                if known.encoded_emit.excluded_rooms == emit.excluded_rooms
-                    && known.encoded_emit.encoded_event.is_encoding_of(event) =>
+                if *known.encoded_emit.excluded_rooms == *emit.excluded_rooms
+                    && known
+                        .encoded_emit
+                        .encoded_event
+                        .has_frames_of(&emit.encoded_event) =>
             {
                 known.version = version
             }
-            _ => self.store(stripe, emit, version, true),
+            _ => self.store(stripe, emit, content, version, true),
         }
     }
 
@@ -173,7 +185,7 @@ impl LatestValues {
                     .is_none_or(|(own, named)| own == named)
         };
         for old in values.extract_if(.., |it| is_outdated(&it.value)) {
-            self.total_bytes.fetch_sub(old.memory_bytes(), Relaxed);
+            self.overhead_bytes.fetch_sub(old.overhead.bytes(), Relaxed);
         }
         if values.is_empty() {
             stripe.values_by_room.remove(&key);
@@ -203,6 +215,10 @@ impl LatestValues {
             .collect()
     }
 
+    fn total_bytes(&self) -> usize {
+        self.overhead_bytes.load(Relaxed) + self.contents.total_bytes()
+    }
+
     fn lock_stripe(&self, room: &str) -> MutexGuard<'_, LatestValueStripe> {
         self.stripes.stripe_for_key(room).lock()
     }
@@ -211,6 +227,7 @@ impl LatestValues {
         &self,
         mut stripe: MutexGuard<'_, LatestValueStripe>,
         emit: &Arc<EncodedEmit>,
+        content: &Arc<ValueContent>,
         version: u64,
         is_withheld: bool,
     ) {
@@ -219,19 +236,16 @@ impl LatestValues {
             is_withheld,
             encoded_emit: emit.clone(),
         };
-        let names = emit.rooms.iter().chain(&emit.excluded_rooms);
-        let name_bytes: usize = names.map(|name| name.len() + 3 * size_of_val(name)).sum();
         let series = series_of(emit);
         let stored = StoredValue {
-            frames: MemoryUse::ClientQueues.transfer_to(
-                MemoryUse::LastValues,
-                emit.encoded_event.frame_memory_bytes(),
+            _content: content.clone(),
+            overhead: MemoryUse::LastValues.charge(
+                VALUE_OVERHEAD_BYTES + name_bytes(&emit.rooms[0]) + series.map_or(0, str::len),
             ),
-            overhead: MemoryUse::LastValues
-                .charge(VALUE_OVERHEAD_BYTES + name_bytes + series.map_or(0, str::len)),
             value,
         };
-        self.total_bytes.fetch_add(stored.memory_bytes(), Relaxed);
+        self.overhead_bytes
+            .fetch_add(stored.overhead.bytes(), Relaxed);
         let values = stripe
             .values_by_room
             .entry((emit.namespace_id, emit.rooms[0].clone()))
@@ -247,7 +261,7 @@ impl LatestValues {
         );
         drop(stripe);
         if let Some(old) = replaced {
-            self.total_bytes.fetch_sub(old.memory_bytes(), Relaxed);
+            self.overhead_bytes.fetch_sub(old.overhead.bytes(), Relaxed);
             self.warn_if_names_differ(&old.value.encoded_emit, emit);
         }
     }
@@ -293,7 +307,7 @@ impl LatestValues {
 
     /// Evicts values other than `newest` if the limit is exceeded.
     pub(super) fn enforce_limit(&self, newest: &EncodedEmit, rooms: &RoomRegistry) {
-        if self.total_bytes.load(Relaxed) <= self.max_bytes {
+        if self.total_bytes() <= self.max_bytes {
             return;
         }
         // Free a little more, which amortizes the scans over many insertions.
@@ -328,7 +342,7 @@ impl LatestValues {
     /// Evicts the oldest eighth of the candidates in one stripe after another.
     fn evict_down_to(&self, target_bytes: usize, is_candidate: impl Fn(&EncodedEmit) -> bool) {
         let mut fruitless_visits = 0;
-        while self.total_bytes.load(Relaxed) > target_bytes && fruitless_visits < STRIPE_COUNT {
+        while self.total_bytes() > target_bytes && fruitless_visits < STRIPE_COUNT {
             let turn = self.eviction_turn.fetch_add(1, Relaxed);
             let mut stripe = self.stripes.stripes[turn % STRIPE_COUNT].lock();
             let values = stripe
@@ -362,7 +376,8 @@ impl LatestValues {
         let rooms = &mut stripe.values_by_room;
         rooms.retain(|_, values| {
             for stored in values.extract_if(.., |it| is_evicted(&it.value)) {
-                self.total_bytes.fetch_sub(stored.memory_bytes(), Relaxed);
+                self.overhead_bytes
+                    .fetch_sub(stored.overhead.bytes(), Relaxed);
                 self.evicted_count.fetch_add(1, Relaxed);
             }
             values.shrink_to_fit();
@@ -387,13 +402,22 @@ fn is_unused(emit: &EncodedEmit, rooms: &RoomRegistry) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::event::Event;
 
-    fn price(value: &str) -> (Arc<EncodedEmit>, Event) {
+    fn price(value: &str) -> Arc<EncodedEmit> {
         let event = Event::for_test("price", &[value]);
-        (
-            Arc::new(EncodedEmit::for_test(&event, "x", DeliveryMode::Live)),
-            event,
-        )
+        Arc::new(EncodedEmit::for_test(&event, "x", DeliveryMode::Live))
+    }
+
+    fn content_of(latest: &LatestValues, emit: &EncodedEmit) -> Arc<ValueContent> {
+        latest
+            .contents
+            .create(emit.encoded_event.clone(), emit.excluded_rooms.clone())
+    }
+
+    fn put_price(latest: &LatestValues, value: &str, version: u64) -> bool {
+        let emit = price(value);
+        latest.put(&emit, &content_of(latest, &emit), version)
     }
 
     #[test]
@@ -408,9 +432,9 @@ mod tests {
                 rooms.add_shard_to_room(0, &room, 0, || 0);
             }
             let emit = Arc::new(EncodedEmit::for_test(&event, &room, DeliveryMode::Live));
-            latest.put(&emit, number as u64);
+            latest.put(&emit, &content_of(&latest, &emit), number as u64);
             latest.enforce_limit(&emit, &rooms);
-            assert!(latest.total_bytes.load(Relaxed) <= 1 << 20 && has_value(number));
+            assert!(latest.total_bytes() <= 1 << 20 && has_value(number));
         };
         (0..5000).for_each(|number| put(number, number < 100));
         assert!((0..100).all(has_value) && !(100..200).any(has_value));
@@ -424,11 +448,11 @@ mod tests {
     fn peer_value_is_accepted_only_if_newer_and_different() {
         let latest = LatestValues::default();
         let late = |value, version| {
-            let (emit, event) = price(value);
-            latest.put_withheld(&emit, version, &event);
+            let emit = price(value);
+            latest.put_withheld(&emit, &content_of(&latest, &emit), version);
             !latest.release(0, &"x".into()).is_empty()
         };
-        latest.put(&price("1").0, 0);
+        put_price(&latest, "1", 0);
         assert!(!late("1", 2), "the same value, with a peer's version");
         assert!(!late("2", 1), "an older value");
         assert!(late("2", 3));
@@ -438,11 +462,11 @@ mod tests {
     #[test]
     fn only_a_later_version_replaces_or_invalidates_a_value() {
         let (latest, room) = (LatestValues::default(), Arc::from("x"));
-        assert!(latest.put(&price("90").0, 2));
-        assert!(!latest.put(&price("100").0, 1));
+        assert!(put_price(&latest, "90", 2));
+        assert!(!put_price(&latest, "100", 1));
         latest.remove_if_older(0, &room, None, 2);
         assert_eq!(latest.find(0, &room)[0].version, 2);
         latest.remove_if_older(0, &room, None, 3);
-        assert!(latest.list().is_empty() && latest.total_bytes.load(Relaxed) == 0);
+        assert!(latest.list().is_empty() && latest.total_bytes() == 0);
     }
 }

@@ -9,9 +9,11 @@ mod linked_server;
 mod linked_socket;
 mod login;
 mod membership;
+mod name_index;
 mod overload;
 mod packets;
 mod removal_buffer;
+mod select;
 mod sessions;
 mod snapshot_buffer;
 mod socket;
@@ -26,6 +28,7 @@ use std::{
 use slab::Slab;
 use tokio::sync::oneshot;
 
+use self::name_index::NameIndex;
 use crate::{
     event::{AckRequest, NamespaceId},
     recovery::socket_state::RecoveryState,
@@ -54,6 +57,11 @@ pub(super) use self::{
 pub(crate) struct SocketTable {
     slab: Slab<Socket>,
     index_by_id: HashMap<Arc<str>, SocketIndex>,
+    /// The sockets whose entry in `index_by_id` a newer one has taken.
+    predecessors_by_id: NameIndex,
+    /// Sockets by user. A socket's user and session never change.
+    by_user: NameIndex,
+    by_session: NameIndex,
     /// The last generation assigned to a socket or, as its id, to a snapshot.
     last_generation: u32,
     /// Recently ended sessions, each with its end time and new user, if any. A client whose
@@ -63,6 +71,9 @@ pub(crate) struct SocketTable {
     login_deadlines: BTreeSet<(u64, SocketIndex)>,
     /// Includes every socket that has `pending_acks`.
     awaiting_acks: BTreeSet<SocketIndex>,
+    /// Number of iterations over all sockets.
+    #[cfg(test)]
+    scan_count: std::cell::Cell<usize>,
 }
 
 impl Default for SocketTable {
@@ -70,10 +81,15 @@ impl Default for SocketTable {
         Self {
             slab: Slab::with_capacity(INITIAL_TABLE_CAPACITY),
             index_by_id: HashMap::new(),
+            predecessors_by_id: NameIndex::default(),
+            by_user: NameIndex::default(),
+            by_session: NameIndex::default(),
             last_generation: 0,
             ended_sessions: HashMap::new(),
             login_deadlines: BTreeSet::new(),
             awaiting_acks: BTreeSet::new(),
+            #[cfg(test)]
+            scan_count: Default::default(),
         }
     }
 }
@@ -82,9 +98,11 @@ impl SocketTable {
     /// Adds a socket and returns its index.
     pub(super) fn insert(&mut self, mut socket: Socket) -> SocketIndex {
         socket.generation = self.next_generation();
-        let id = socket.id.clone();
-        let index = self.slab.insert(socket) as SocketIndex;
-        self.index_by_id.insert(id, index);
+        let index = self.slab.vacant_key() as SocketIndex;
+        self.by_user.insert(socket.user.as_deref(), index);
+        self.by_session.insert(socket.session.as_deref(), index);
+        self.add_to_id_index(&socket.id, index);
+        self.slab.insert(socket);
         self.move_login_deadline(index, None, self[index].login_deadline_ms());
         index
     }
@@ -93,6 +111,8 @@ impl SocketTable {
     pub(super) fn remove(&mut self, index: SocketIndex) -> Socket {
         let socket = self.slab.remove(index as usize);
         self.remove_from_id_index(&socket.id, index);
+        self.by_user.remove(socket.user.as_deref(), index);
+        self.by_session.remove(socket.session.as_deref(), index);
         self.move_login_deadline(index, socket.login_deadline_ms(), None);
         self.awaiting_acks.remove(&index);
         socket
@@ -102,7 +122,7 @@ impl SocketTable {
     pub(super) fn change_socket_id(&mut self, index: SocketIndex, id: Arc<str>) {
         let old = std::mem::replace(&mut self[index].id, id.clone());
         self.remove_from_id_index(&old, index);
-        self.index_by_id.insert(id, index);
+        self.add_to_id_index(&id, index);
     }
 
     /// Returns the socket for `key`, unless it has been removed.
@@ -173,7 +193,7 @@ impl SocketTable {
         SocketKey { index, generation }
     }
 
-    /// Returns the keys of the sockets that match `predicate`.
+    /// Scans all sockets, and returns the keys of those that match `predicate`.
     pub(super) fn keys_matching(
         &self,
         predicate: impl Fn(SocketIndex, &Socket) -> bool,
@@ -183,6 +203,8 @@ impl SocketTable {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (SocketIndex, &Socket)> {
+        #[cfg(test)]
+        self.scan_count.set(self.scan_count.get() + 1);
         let sockets = self.slab.iter();
         sockets.map(|(index, socket)| (index as SocketIndex, socket))
     }
@@ -250,9 +272,17 @@ impl SocketTable {
         });
     }
 
+    fn add_to_id_index(&mut self, id: &Arc<str>, index: SocketIndex) {
+        if let Some(predecessor) = self.index_by_id.insert(id.clone(), index) {
+            self.predecessors_by_id.insert(Some(id), predecessor);
+        }
+    }
+
     fn remove_from_id_index(&mut self, id: &str, index: SocketIndex) {
         if self.index_by_id.get(id) == Some(&index) {
             self.index_by_id.remove(id);
+        } else {
+            self.predecessors_by_id.remove(Some(id), index);
         }
     }
 

@@ -1,5 +1,7 @@
 //! Types for operators' queries: socket details, selectors and actions.
 
+mod user_page;
+
 use std::{collections::HashMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
@@ -9,6 +11,8 @@ use crate::{
     handler::Handshake,
     linked_servers::{application::ApplicationName, message::ClientNumber},
 };
+
+pub use user_page::{UserPage, UserPageQuery};
 
 /// Ended session ids, each with its new user, if any. An application can reassign a session to
 /// another user.
@@ -199,5 +203,6 @@ mod golden {
         GoldenSamples::load("cluster", "socket")
             .assert_round_trip::<SocketInfo>()
             .assert_covers_fields_and_variants::<Handshake>();
+        GoldenSamples::load("cluster", "user-page").assert_round_trip::<UserPage>();
     }
 }

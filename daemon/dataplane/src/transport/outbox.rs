@@ -274,17 +274,20 @@ impl Outbox {
         frames
     }
 
-    /// Takes the next packet, for a transport that rewrites it and calls `add_sent_bytes`.
-    pub(super) fn take_packet(&mut self) -> Option<OutgoingFrame> {
-        let item = self.pop()?;
-        self.reset_if_empty();
-        match item {
-            OutboxItem::Packet(frame) => Some(frame),
-            OutboxItem::WebSocketBytes(_) | OutboxItem::Replay(_) => None,
+    /// Passes the front packet to a transport that rewrites it and calls `add_sent_bytes`. Until
+    /// `rewrite` returns `true`, the packet stays queued like one that is partly written.
+    pub(super) fn rewrite_front(&mut self, rewrite: impl FnOnce(&OutgoingFrame) -> bool) {
+        if let Some(OutboxItem::Packet(frame)) = self.entries.front().map(|it| &it.item)
+            && !rewrite(frame)
+        {
+            self.front_bytes_written = 1;
+            return;
         }
+        self.pop();
+        self.reset_if_empty();
     }
 
-    /// Counts bytes that were written for packets from `take_packet`.
+    /// Counts bytes that were written for packets from `rewrite_front`.
     pub(super) fn add_sent_bytes(&mut self, bytes: usize) {
         self.sent_bytes += bytes;
     }

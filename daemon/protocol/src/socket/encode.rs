@@ -3,7 +3,7 @@
 //! Arguments and data are raw JSON. The caller must ensure that each is one valid value, and that
 //! its placeholders match the attachments.
 
-use std::{borrow::Cow, fmt::Write};
+use std::{borrow::Cow, fmt::Write, ops::Range};
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
@@ -108,6 +108,8 @@ pub struct EventTemplate {
     frames: Vec<Frame>,
     /// Byte offset in the text at which the JSON array starts.
     json_array_offset: usize,
+    /// Length of the name as JSON.
+    name_len: usize,
     last_arg_is_string: bool,
 }
 
@@ -153,6 +155,7 @@ impl EventTemplate {
         Self {
             frames,
             json_array_offset: header.len(),
+            name_len: name.len(),
             last_arg_is_string: args
                 .last()
                 .map_or(name, |arg| json::trim(arg))
@@ -170,7 +173,14 @@ impl EventTemplate {
         self.frames[0].payload().len() - "]".len()
     }
 
-    fn text(&self) -> &str {
+    /// Returns the position of the name's JSON in the text. Each argument follows after a comma.
+    pub fn name_range(&self) -> Range<usize> {
+        let start = self.json_array_offset + "[".len();
+        start..start + self.name_len
+    }
+
+    /// Returns the text frame's packet.
+    pub fn text(&self) -> &str {
         str::from_utf8(self.frames[0].payload()).expect("the frame was built from strings")
     }
 

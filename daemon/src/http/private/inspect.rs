@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use serde::Serialize;
-use tidings_dataplane::shard::target::{SocketInfo, SocketSelector};
+use tidings_dataplane::shard::target::{SocketInfo, SocketSelector, UserPageQuery};
 use tidings_protocol::reason::Transport;
 
 use super::{
@@ -128,15 +128,20 @@ pub(super) async fn list_room_sockets(api: &PrivateApi, room: &str, query: &Quer
 /// Lists the users in a room, each with their connections.
 pub(super) async fn list_room_users(api: &PrivateApi, room: &str, query: &Query) -> ApiResult {
     let (page, namespace) = (query.parse_pagination()?, namespace_or_default(query));
-    let target = socket_selector_for_room(room, &namespace);
+    let request = UserPageQuery {
+        target: socket_selector_for_room(room, &namespace),
+        after: page.after_cursor.clone(),
+        // One extra user shows whether there is another page.
+        limit: page.limit + 1,
+    };
     let found = api
         .node
         .relay()
         .queries
-        .list_sockets(&api.node, target)
+        .list_users_page(&api.node, &request)
         .await;
     let mut users: BTreeMap<Arc<str>, Vec<ConnectionBody>> = BTreeMap::new();
-    for socket in found.merged_value {
+    for socket in found.merged_value.sockets {
         let transport = socket.transport();
         if let Some(user) = socket.user {
             users.entry(user).or_default().push(ConnectionBody {
@@ -147,7 +152,7 @@ pub(super) async fn list_room_users(api: &PrivateApi, room: &str, query: &Query)
             });
         }
     }
-    let count = users.len();
+    let count = found.merged_value.users.len();
     let users = users
         .into_iter()
         .map(|(user_id, connections)| PresentUserBody {

@@ -58,13 +58,14 @@ impl Hub {
         let emit = EncodedEmit {
             namespace_id,
             rooms,
-            excluded_rooms,
+            excluded_rooms: excluded_rooms.into(),
             encoded_event: EncodedEvent::with_ack_request(
                 &request.namespace,
                 &request.event,
                 packet_id,
                 emit.options.encoding,
-            ),
+            )
+            .into(),
             delivery_mode: DeliveryMode::AckRequested(Arc::new(AckRequest {
                 packet_id,
                 report_tx: sender,

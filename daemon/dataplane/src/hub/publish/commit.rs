@@ -52,7 +52,9 @@ impl PendingEmit {
 impl PlannedEmit {
     /// Returns the approximate size of the emit's log entries.
     pub(crate) fn logged_bytes(&self) -> usize {
-        self.plan.logged_rooms.len() * self.emit.request.event.serialized_len()
+        let request = &self.emit.request;
+        let except_bytes: usize = request.excluded_rooms.iter().map(String::len).sum();
+        self.plan.logged_rooms.len() * (request.event.serialized_len() + except_bytes)
     }
 
     /// Fails the appends, unless they have started. If the sender cannot retry, its rooms get a gap.

@@ -10,10 +10,12 @@
 //! |---|---|
 //! | `actions` | `Capability::OrderedActions` |
 //! | `replication` | `Capability::Replication` |
+//! | `user_pages` | `Capability::UserPages` |
 //! | `hub/publish/compat.rs`, a layer below | `Capability::CopyIds` |
 
 pub(super) mod actions;
 mod replication;
+pub(super) mod user_pages;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 

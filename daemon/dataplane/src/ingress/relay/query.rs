@@ -10,12 +10,13 @@ use serde_json::value::RawValue;
 
 use super::{
     LocalNodeHandle,
+    compat::user_pages::request_user_pages,
     rpc::{PeerRequest, add_room_counts, request_all_peers, request_peer},
 };
 use crate::{
     hub::{LocalNode, audience::Audience},
     peers::Peers,
-    shard::target::{Recipient, SocketInfo, SocketSelector},
+    shard::target::{Recipient, SocketInfo, SocketSelector, UserPage, UserPageQuery},
 };
 
 /// The merged result of a cluster-wide query.
@@ -82,6 +83,22 @@ impl ClusterQueries {
         sockets.sort_by(|a, b| a.id.cmp(&b.id));
         ClusterQueryResult {
             merged_value: (count, sockets),
+            unresponsive_peers,
+        }
+    }
+
+    /// Returns the users of the matching sockets, and the sockets of one page of them.
+    pub async fn list_users_page(
+        &self,
+        local: &LocalNode,
+        query: &UserPageQuery,
+    ) -> ClusterQueryResult<UserPage> {
+        let (own, (theirs, unresponsive_peers)) = tokio::join!(
+            local.hub.list_users_page(query),
+            request_user_pages(&self.peers, query)
+        );
+        ClusterQueryResult {
+            merged_value: query.merge(theirs.into_iter().chain([own])),
             unresponsive_peers,
         }
     }

@@ -16,10 +16,10 @@ use super::{
     actions::PeerAction,
     compat::actions::respond_to_action,
     latest_values::{
-        PeerLatestValue,
         fetch::find_newer_values,
         handover::adopt_values,
         invalidate::{EventInvalidation, Invalidation, apply_invalidation},
+        page::PeerLatestValue,
     },
     node_summary::{NodeSummary, apply_summary, build_summary},
     rebalance::RebalanceRequest,
@@ -30,7 +30,7 @@ use crate::{
     ingress::pubsub::SubscriptionKind,
     peers::{NamespacedRoom, server_directory::ServerList},
     room_index::PresenceChangePage,
-    shard::target::{Recipient, SocketAction, SocketSelector},
+    shard::target::{Recipient, SocketAction, SocketSelector, UserPageQuery},
 };
 
 /// Timeout for all requests except transfers and acknowledgement collection.
@@ -49,6 +49,8 @@ pub(super) enum PeerRequest {
         after: Option<String>,
         limit: usize,
     },
+    /// Names the users of the matching sockets, and returns the sockets of one page of them.
+    ListUsersPage(UserPageQuery),
     /// Lists the rooms of a namespace with their member counts.
     #[serde(rename = "Rooms")]
     ListRooms { namespace: String },
@@ -87,6 +89,9 @@ pub(super) enum PeerRequest {
         /// For each room, the version up to which values are of no use to the requester.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         known_versions: Vec<u64>,
+        /// Whether the requester has `Capability::SharedValues`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        shares_contents: bool,
     },
     /// Drops outdated values of conflated rooms.
     InvalidateLatestValues(Vec<Invalidation>),
@@ -201,6 +206,7 @@ impl ClusterRelay {
                 after,
                 limit,
             } => encode_json(&hub.list_sockets_page(target, after, limit).await),
+            PeerRequest::ListUsersPage(query) => encode_json(&hub.list_users_page(&query).await),
             PeerRequest::ListRooms { namespace } => {
                 encode_json(&hub.room_member_counts(&namespace).await)
             }
@@ -238,7 +244,13 @@ impl ClusterRelay {
             PeerRequest::GetLatestValues {
                 rooms,
                 known_versions,
-            } => encode_json(&find_newer_values(&local, &rooms, known_versions)),
+                shares_contents,
+            } => encode_json(&find_newer_values(
+                &local,
+                &rooms,
+                known_versions,
+                shares_contents,
+            )),
             PeerRequest::InvalidateLatestValues(invalidations) => {
                 for invalidation in invalidations {
                     apply_invalidation(&local, invalidation, None);

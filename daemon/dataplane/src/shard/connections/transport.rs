@@ -102,6 +102,15 @@ impl ClientTransport {
         matches!(self.0, TransportState::Stream(_))
     }
 
+    /// Returns whether this is an event stream, whose response may not have started yet.
+    #[inline]
+    pub(super) fn is_sse(&self) -> bool {
+        matches!(
+            self.0,
+            TransportState::OpeningSse(_) | TransportState::Sse(_)
+        )
+    }
+
     /// Returns whether a close frame was queued, after which nothing may be sent.
     #[inline]
     pub(super) fn is_closing(&self) -> bool {

@@ -202,7 +202,7 @@ mod tests {
         assert!(!batch.try_add(&make_live_emit("b", "3")));
         assert!(!batch.try_add(&make_emit("a", "3", DeliveryMode::Volatile)));
         let mut except = make_live_emit("a", "3");
-        Arc::get_mut(&mut except).unwrap().excluded_rooms = vec!["b".into()];
+        Arc::get_mut(&mut except).unwrap().excluded_rooms = vec![Arc::from("b")].into();
         assert!(!batch.try_add(&except));
         let mut elsewhere = make_live_emit("a", "3");
         Arc::get_mut(&mut elsewhere).unwrap().namespace_id = 1;

@@ -182,6 +182,18 @@ impl Rooms {
         }
     }
 
+    /// Iterates over the members of the rooms with this name, in one namespace or in all.
+    pub(crate) fn members_in(
+        &self,
+        namespace: Option<NamespaceId>,
+        name: &str,
+    ) -> impl Iterator<Item = SocketIndex> {
+        self.room_index_by_name
+            .range(namespace.map_or(0..=NamespaceId::MAX, |it| it..=it))
+            .filter_map(move |(_, names)| names.get(name))
+            .flat_map(|index| self.rooms[*index as usize].members.iter().copied())
+    }
+
     /// Returns whether a socket is in a room.
     pub(crate) fn has_member(
         &self,

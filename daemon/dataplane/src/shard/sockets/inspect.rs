@@ -1,13 +1,10 @@
-//! Selects sockets, and describes them to handlers, operators, the Admin UI and linked servers.
-
-use std::sync::Arc;
+//! Describes sockets to handlers, operators, the Admin UI and linked servers.
 
 use tidings_common::clock::now_ms;
 
 use super::{SocketTable, socket::Socket};
 use crate::{
     admin_events::AdminSocketView,
-    event::BROADCAST_ROOM,
     handler::SocketView,
     ids::ANONYMOUS_USER_NAME,
     linked_servers::message::LinkedSocketInfo,
@@ -15,56 +12,11 @@ use crate::{
         connections::{Connection, ConnectionTable},
         keys::{SocketIndex, SocketKey},
         rooms::Rooms,
-        target::{SocketInfo, SocketSelector},
+        target::SocketInfo,
     },
 };
 
 impl SocketTable {
-    /// Returns the sockets that match `target`.
-    pub(crate) fn find_matching(&self, target: &SocketSelector, rooms: &Rooms) -> Vec<SocketKey> {
-        let namespace = target.namespace.as_deref();
-        self.keys_matching(|index, socket| {
-            let in_any = |names: &[String]| {
-                // Callers cannot target the broadcast room by name.
-                let mut named = names.iter().filter(|room| **room != *BROADCAST_ROOM);
-                named.any(|room| {
-                    *socket.id == **room || rooms.has_member(socket.namespace, room, index)
-                })
-            };
-            let is_targeted = |user: &Arc<str>| target.users.iter().any(|other| **other == **user);
-            namespace.is_none_or(|name| name == &*socket.namespace_name)
-                && (target.everybody
-                    || socket.user.as_ref().is_some_and(is_targeted)
-                    || in_any(&target.rooms))
-                && !self.is_excluded_by(target, index, rooms)
-        })
-    }
-
-    /// Returns whether a socket is in one of the rooms that `target` excludes.
-    pub(crate) fn is_excluded_by(
-        &self,
-        target: &SocketSelector,
-        index: SocketIndex,
-        rooms: &Rooms,
-    ) -> bool {
-        let socket = &self[index];
-        let is_in =
-            |room: &String| *socket.id == **room || rooms.has_member(socket.namespace, room, index);
-        target.except.iter().any(is_in)
-    }
-
-    /// Returns the matching sockets whose CONNECT was answered. The others are not yet visible to
-    /// operators.
-    pub(crate) fn find_matching_connected(
-        &self,
-        target: &SocketSelector,
-        rooms: &Rooms,
-    ) -> Vec<SocketKey> {
-        let mut found = self.find_matching(target, rooms);
-        found.retain(|key| self[key.index].is_connected());
-        found
-    }
-
     /// Returns the handler's view of a socket.
     pub(crate) fn socket_view_for_handler<'a>(
         &'a self,

@@ -7,7 +7,7 @@ use tidings_protocol::{frame::Frame, socket};
 
 use super::Socket;
 use crate::{
-    event::{EncodedEvent, Event},
+    event::{EncodedEvent, Event, ExtraArgs},
     ids::is_anonymous,
     login::LossReason,
 };
@@ -19,12 +19,37 @@ const BACKLOG_ERROR_MESSAGE: &str = "the server sent more than limits.backlog al
 const BACKLOG_ERROR_CODE: &str = "backlog_exceeded";
 
 impl Socket {
-    /// Returns the variant of an event's frames that the socket's client needs.
+    /// Returns the variant of an event's frames that a Socket.IO client needs.
     #[inline]
     pub(crate) fn frames_of<'a>(&self, event: &'a EncodedEvent) -> &'a [Frame] {
-        match self.has_recovery_record() && !self.is_sse {
+        match self.has_recovery_record() {
             true => event.frames_for_recovery_clients(),
             false => event.frames_without_recovery(),
+        }
+    }
+
+    /// Returns the frames of a live event for this socket alone.
+    pub(crate) fn encode_direct_event(&self, event: &EncodedEvent) -> Vec<Frame> {
+        match self.is_sse {
+            true => self.encode_unpadded_event(event),
+            false => self.frames_of(event).to_vec(),
+        }
+    }
+
+    /// Encodes an event without arguments, whose name the client takes for its offset.
+    pub(crate) fn encode_offset_reset(&self, name: String) -> Vec<Frame> {
+        let event = Event {
+            name,
+            args: Vec::new(),
+            attachments: Vec::new(),
+        };
+        self.encode_unpadded_event(&EncodedEvent::new(&self.namespace_name, &event))
+    }
+
+    fn encode_unpadded_event(&self, event: &EncodedEvent) -> Vec<Frame> {
+        match self.is_sse {
+            true => vec![event.sse_frame(&ExtraArgs::default()).to_frame()],
+            false => event.frames_without_recovery().to_vec(),
         }
     }
 
@@ -60,7 +85,7 @@ impl Socket {
         )];
         let emits = self.held.for_connect.iter().flat_map(|it| it.emits());
         for emit in emits.filter(|it| it.rooms.contains(&self.id)) {
-            frames.extend_from_slice(emit.encoded_event.frames_without_recovery());
+            frames.extend(self.encode_unpadded_event(&emit.encoded_event));
         }
         frames.push(socket::encode_disconnect(&self.namespace_name));
         frames
@@ -82,7 +107,7 @@ impl Socket {
             attachments: Vec::new(),
         };
         let encoded = EncodedEvent::new(&self.namespace_name, &event);
-        Some(self.frames_of(&encoded).to_vec())
+        Some(self.encode_direct_event(&encoded))
     }
 
     /// Encodes a CONNECT_ERROR, or for a connected socket the event `error` and a DISCONNECT.

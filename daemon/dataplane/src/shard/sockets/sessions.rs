@@ -6,7 +6,7 @@ use std::{
     time::Instant,
 };
 
-use super::{Socket, SocketTable};
+use super::SocketTable;
 use crate::handler::AdmittedClient;
 
 /// How long an ended session is remembered; longer than any admission takes after its session
@@ -22,9 +22,8 @@ impl SocketTable {
 
     /// Updates the expiry of a user's sockets in a session, which no longer counts as ended.
     pub(crate) fn renew_session(&mut self, user: &str, session: &str, expires_ms: u64) {
-        let renewed = self.keys_matching(|_, it| {
-            it.user.as_deref() == Some(user) && it.session.as_deref() == Some(session)
-        });
+        let mut renewed = Vec::from_iter(self.keys_of_session(session));
+        renewed.retain(|key| self[key.index].user.as_deref() == Some(user));
         for key in renewed {
             self.update_login(key.index, |it| it.session_expires_at_ms = Some(expires_ms));
         }
@@ -34,12 +33,12 @@ impl SocketTable {
     /// Updates the expiry of all sockets in the given sessions, regardless of their user. These
     /// sessions no longer count as ended.
     pub(crate) fn renew_sessions(&mut self, new_expiries: &HashMap<String, u64>) {
-        let new_expiry = |socket: &Socket| new_expiries.get(socket.session.as_deref()?).copied();
-        for key in self.keys_matching(|_, it| new_expiry(it).is_some()) {
-            self.update_login(key.index, |it| it.session_expires_at_ms = new_expiry(it));
+        for (session, expires_ms) in new_expiries {
+            for key in Vec::from_iter(self.keys_of_session(session)) {
+                self.update_login(key.index, |it| it.session_expires_at_ms = Some(*expires_ms));
+            }
+            self.ended_sessions.remove(session);
         }
-        self.ended_sessions
-            .retain(|session, _| !new_expiries.contains_key(session));
     }
 
     /// Remembers that sessions have ended, each with its new user, if any.

@@ -72,6 +72,7 @@ impl Socket {
             names_rooms: self.wants_room_names,
             has_seq: self.sends_requests,
             request: None,
+            is_sse: self.is_sse,
         }
     }
 

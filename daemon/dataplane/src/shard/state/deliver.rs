@@ -208,7 +208,7 @@ impl ShardState {
         let Some(client) = self.connections.get_mut(connection) else {
             return;
         };
-        let queued = if extra.is_empty() {
+        let queued = if extra.is_empty() && !socket.is_sse {
             // The event's recipients share the work of compressing.
             let compress = |frame: &Frame| event.compress_frame(frame);
             client.queue_frames(socket.frames_of(event), compress, policy, limits, counters)

@@ -254,8 +254,8 @@ impl ShardState {
         let connection = socket.connection_key;
         let body = EncodedEvent::new(&socket.namespace_name, event);
         self.admin_reporter.report_handler_emit(socket, event);
-        let frames = socket.frames_of(&body);
-        self.send_frames(connection, frames, DropPolicy::Never);
+        let frames = socket.encode_direct_event(&body);
+        self.send_frames(connection, &frames, DropPolicy::Never);
     }
 }
 

@@ -1,17 +1,25 @@
 //! Expires, rechecks, renews and revokes the logins of a shard's sockets.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use tidings_common::claims::Claims;
 use tidings_protocol::reason::Reason;
 
 use super::ShardState;
-use crate::{login::Login, shard::keys::SocketKey};
+use crate::{
+    login::{Login, user_of_logout_key},
+    shard::keys::SocketKey,
+};
 
 impl ShardState {
     /// Disconnects the sockets whose external login precedes a logout of their user or device.
     pub(crate) fn disconnect_revoked_logins(&mut self, logout_ms_by_user: &HashMap<String, u64>) {
-        let revoked = self.sockets.keys_matching(|_, socket| {
+        let mut revoked: HashSet<_> = logout_ms_by_user
+            .keys()
+            .flat_map(|key| self.sockets.keys_of_user(user_of_logout_key(key)))
+            .collect();
+        revoked.retain(|key| {
+            let socket = &self.sockets[key.index];
             let (login, user) = (socket.login.as_deref(), socket.user.as_deref());
             login.is_some_and(|it| it.is_revoked(user, |key| logout_ms_by_user.get(key).copied()))
         });
@@ -23,9 +31,11 @@ impl ShardState {
     /// Gives the sockets of these sessions their new claims.
     pub(crate) fn replace_session_claims(&mut self, claims_by_session: &HashMap<String, Claims>) {
         let handler = self.data_plane.client_handler.clone();
-        let is_listed = |session: &str| claims_by_session.contains_key(session);
-        let sockets = &self.sockets;
-        for key in sockets.keys_matching(|_, it| it.session.as_deref().is_some_and(is_listed)) {
+        let changed: Vec<_> = claims_by_session
+            .keys()
+            .flat_map(|session| self.sockets.keys_of_session(session))
+            .collect();
+        for key in changed {
             if let Some(socket) = self.sockets.get_mut(key)
                 && let Some(claims) = socket.session.as_deref().map(|it| &claims_by_session[it])
                 && self

@@ -2,23 +2,21 @@
 
 mod admin_ui;
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    sync::Arc,
-};
+use std::sync::Arc;
 
 use tidings_protocol::reason::Reason;
 use tokio::sync::oneshot;
 
 use super::ShardState;
 use crate::{
-    event::BROADCAST_ROOM,
     handler::Effect,
     login::LossReason,
     shard::{
         keys::{ConnectionKey, SocketIndex, SocketKey},
+        sockets::Socket,
         target::{
             ActionCommand, ActionSource, Recipient, SocketAction, SocketInfo, SocketSelector,
+            UserPage, UserPageQuery,
         },
     },
 };
@@ -26,7 +24,7 @@ use crate::{
 impl ShardState {
     /// Returns the connected sockets that match `target`.
     pub(crate) fn list_sockets(&mut self, target: &SocketSelector) -> Vec<SocketInfo> {
-        let found = self.sockets.find_matching_connected(target, &self.rooms);
+        let found = self.find_connected_sockets(target);
         let node = self.data_plane.node_name();
         self.sockets
             .describe_for_operator(&found, &self.connections, &self.rooms, node)
@@ -39,7 +37,7 @@ impl ShardState {
         after: Option<&str>,
         limit: usize,
     ) -> (usize, Vec<SocketInfo>) {
-        let mut found = self.sockets.find_matching_connected(target, &self.rooms);
+        let mut found = self.find_connected_sockets(target);
         let (total, node) = (found.len(), self.data_plane.node_name());
         self.sockets.retain_page(&mut found, after, limit);
         let page = self
@@ -48,34 +46,36 @@ impl ShardState {
         (total, page)
     }
 
+    /// Returns the users of the matching sockets, and the sockets of one page of them.
+    pub(crate) fn list_users_page(&self, query: &UserPageQuery) -> UserPage {
+        let mut found = self.find_connected_sockets(&query.target);
+        let user_of = |key: &SocketKey| self.sockets[key.index].user.as_ref();
+        let users = found.iter().filter_map(user_of).cloned().collect();
+        let page = query.select(&users);
+        found.retain(|key| user_of(key).is_some_and(|user| page.contains(&**user)));
+        let node = self.data_plane.node_name();
+        let sockets =
+            self.sockets
+                .describe_for_operator(&found, &self.connections, &self.rooms, node);
+        UserPage { users, sockets }
+    }
+
     /// Applies an action to the matching sockets. Returns their number, and one receiver for each
     /// socket whose join takes effect only with its record's commit.
     pub(crate) fn apply_socket_action(
         &mut self,
         command: &ActionCommand,
     ) -> (usize, Vec<oneshot::Receiver<()>>) {
-        let mut found = self.find_action_targets(&command.target);
+        // A subscriber that may still be refused must not get what the room's members get.
+        let mut found = self.find_sockets(&command.target, |socket, room| {
+            !command.action.is_join() || !socket.join_log.is_pending(room)
+        });
         if command.source != ActionSource::Backend {
             // A returning socket has its rooms already, and has been checked against the stored commands.
             let changes_rooms = !command.action.rooms().is_empty();
             found.retain(|key| {
                 let socket = &self.sockets[key.index];
                 socket.connect_phase.is_admitted() || changes_rooms && socket.is_returning()
-            });
-        }
-        if command.action.is_join() {
-            // A subscriber that may still be refused must not get what the room's members get.
-            let SocketSelector {
-                everybody,
-                users,
-                rooms,
-                ..
-            } = &command.target;
-            found.retain(|key| {
-                let user = self.sockets[key.index].user.as_deref();
-                *everybody
-                    || users.iter().any(|it| Some(&**it) == user)
-                    || rooms.iter().any(|it| self.member(*key).is_granted(it))
             });
         }
         if let SocketAction::Leave(rooms) = &command.action {
@@ -88,24 +88,29 @@ impl ShardState {
         (found.len(), commits.collect())
     }
 
-    /// Scans all sockets only if the rooms' members do not suffice, because servers send many actions.
-    fn find_action_targets(&self, target: &SocketSelector) -> Vec<SocketKey> {
-        let is_by_room = target.users.is_empty() && !target.everybody;
-        let Some(namespace) = target.namespace.as_ref().filter(|_| is_by_room) else {
-            return self.sockets.find_matching(target, &self.rooms);
-        };
-        // Callers cannot target the broadcast room by name.
-        let rooms = target.rooms.iter().filter(|room| **room != *BROADCAST_ROOM);
-        let members: BTreeSet<_> = rooms
-            .flat_map(|room| self.members_of(namespace, room))
-            .collect();
-        let is_selected =
-            |index: &SocketIndex| !self.sockets.is_excluded_by(target, *index, &self.rooms);
-        members
-            .into_iter()
-            .filter(is_selected)
-            .map(|it| self.sockets.key_of(it))
-            .collect()
+    /// Returns the matching sockets whose CONNECT was answered. The others are not yet visible to
+    /// operators.
+    fn find_connected_sockets(&self, target: &SocketSelector) -> Vec<SocketKey> {
+        let mut found = self.find_sockets(target, |_, _| true);
+        found.retain(|key| self.sockets[key.index].is_connected());
+        found
+    }
+
+    fn find_sockets(
+        &self,
+        target: &SocketSelector,
+        accepts_member: impl Fn(&Socket, &str) -> bool,
+    ) -> Vec<SocketKey> {
+        let namespaces = &self.data_plane.room_index.namespaces;
+        let namespace = target
+            .namespace
+            .as_ref()
+            .and_then(|it| namespaces.id_of(it));
+        if target.namespace.is_some() && namespace.is_none() {
+            return Vec::new();
+        }
+        self.sockets
+            .find_matching(target, namespace, &self.rooms, accepts_member)
     }
 
     /// Returns the members of a room, and the socket with that id.
@@ -123,19 +128,6 @@ impl ShardState {
         recipients: &[Recipient],
         limit: usize,
     ) -> Vec<Vec<ConnectionKey>> {
-        let mut by_user: HashMap<&str, Vec<ConnectionKey>> = HashMap::new();
-        for recipient in recipients {
-            if let Recipient::User(user) = recipient {
-                by_user.insert(user, Vec::new());
-            }
-        }
-        if !by_user.is_empty() {
-            for (_, socket) in self.sockets.iter() {
-                if let Some(found) = socket.user.as_deref().and_then(|it| by_user.get_mut(it)) {
-                    found.push(socket.connection_key);
-                }
-            }
-        }
         let find = |recipient: &Recipient| match recipient {
             Recipient::Room(namespace, room) => {
                 let members = self.members_of(namespace, room).take(limit);
@@ -143,7 +135,11 @@ impl ShardState {
                     .map(|index| self.sockets[index].connection_key)
                     .collect()
             }
-            Recipient::User(user) => by_user[&**user].iter().copied().take(limit).collect(),
+            Recipient::User(user) => {
+                let keys = self.sockets.keys_of_user(user).take(limit);
+                keys.map(|key| self.sockets[key.index].connection_key)
+                    .collect()
+            }
             Recipient::Client(client) => self
                 .linked_clients
                 .find_connection(*client)

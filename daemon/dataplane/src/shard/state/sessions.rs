@@ -1,17 +1,18 @@
 //! Applies the end or renewal of sessions to a shard's sockets.
 
-use std::{collections::HashMap, sync::Arc};
+use std::collections::{HashMap, HashSet};
 
 use super::ShardState;
-use crate::shard::{sockets::Socket, target::NewUserByEndedSession};
+use crate::shard::target::NewUserByEndedSession;
 
 impl ShardState {
     /// Disconnects a user's sockets in the given sessions, and returns their number.
     pub(crate) fn disconnect_session_sockets(&mut self, user: &str, sessions: &[String]) -> usize {
-        let has_ended = |session: &Arc<str>| sessions.iter().any(|ended| **ended == **session);
-        let ended = self.sockets.keys_matching(|_, socket| {
-            socket.user.as_deref() == Some(user) && socket.session.as_ref().is_some_and(has_ended)
-        });
+        let ended: HashSet<_> = sessions
+            .iter()
+            .flat_map(|session| self.sockets.keys_of_session(session))
+            .filter(|key| self.sockets[key.index].user.as_deref() == Some(user))
+            .collect();
         for key in &ended {
             self.disconnect_logged_out_socket(*key);
         }
@@ -28,13 +29,14 @@ impl ShardState {
         new_expiries: &HashMap<String, u64>,
     ) {
         self.sockets.renew_sessions(new_expiries);
-        let is_gone = |_, socket: &Socket| {
-            let session = socket.session.as_deref();
-            let owner = session.and_then(|session| ended.get(session));
-            owner.is_some_and(|user| user.is_none() || user.as_deref() != socket.user.as_deref())
-        };
-        for key in self.sockets.keys_matching(is_gone) {
-            self.disconnect_logged_out_socket(key);
+        for (session, user) in ended {
+            let mut gone = Vec::from_iter(self.sockets.keys_of_session(session));
+            gone.retain(|key| {
+                user.is_none() || user.as_deref() != self.sockets[key.index].user.as_deref()
+            });
+            for key in gone {
+                self.disconnect_logged_out_socket(key);
+            }
         }
         let ended = ended
             .iter()

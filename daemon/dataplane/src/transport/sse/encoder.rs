@@ -1,17 +1,14 @@
 //! PURE: rewrites a connection's packets as Server-Sent Events (WHATWG HTML, section 9.2).
 //!
-//! The packets are this node's own, so their JSON is cut at known places and not parsed. Events
-//! are unnamed: their names could otherwise break a line, or run a page's `onerror`.
+//! Events are unnamed: their names could otherwise break a line, or run a page's `onerror`.
 
 use std::{io::Write, time::Duration};
 
-use bytes::{Buf, Bytes};
-use serde_json::{Value, json, value::RawValue};
-use tidings_common::memory::MemoryUse;
+use serde_json::{Value, json};
 use tidings_protocol::{frame::OutgoingFrame, reason::Reason};
 
 use super::EventId;
-use crate::{event::inline_attachments, transport::outbox::Outbox};
+use crate::{event::SseFields, transport::outbox::Outbox};
 
 /// Output that is encoded at a time. It bounds the copy that a blocked client holds.
 const STEP_BYTES: usize = 16 << 10;
@@ -26,27 +23,12 @@ pub struct SseEncoder {
     final_event_names: Box<[String]>,
     /// Time for which the client waits before it reconnects.
     retry: Duration,
-    /// An event that is larger than a step.
-    large_event: Option<Box<LargeEvent>>,
-    /// An event that waits for its attachments.
-    binary_event: Option<Box<BinaryEvent>>,
+    /// Length of the encoded part of the front event's arguments; 0 between events.
+    encoded_args_len: usize,
     /// The reason to report once the outbox is empty.
     close_reason: Option<Reason>,
     /// Whether `disconnect` was encoded, after which packets are ignored.
     is_disconnected: bool,
-}
-
-struct LargeEvent {
-    /// The arguments that are still to be encoded, shared with other recipients.
-    args: Bytes,
-    /// The encoded text that follows them.
-    tail: Vec<u8>,
-}
-
-struct BinaryEvent {
-    packet: [Bytes; 2],
-    attachment_count: usize,
-    attachments: Vec<Bytes>,
 }
 
 impl SseEncoder {
@@ -57,8 +39,7 @@ impl SseEncoder {
             id,
             final_event_names: until.iter().map(to_json).collect(),
             retry,
-            large_event: None,
-            binary_event: None,
+            encoded_args_len: 0,
             close_reason: None,
             is_disconnected: false,
         }
@@ -77,22 +58,22 @@ impl SseEncoder {
 
     /// Returns whether the last event has been encoded.
     pub(super) fn is_finished(&self) -> bool {
-        self.is_disconnected && self.large_event.is_none()
+        self.is_disconnected
     }
 
     /// Returns whether `encode_step` has anything to do.
     pub(super) fn has_work(&self, outbox: &Outbox) -> bool {
-        !self.is_finished()
-            && (!outbox.is_empty() || self.large_event.is_some() || self.close_reason.is_some())
+        !self.is_finished() && (!outbox.is_empty() || self.close_reason.is_some())
     }
 
     /// Takes packets from `outbox` until `out` has enough for one write.
     pub(super) fn encode_step(&mut self, outbox: &mut Outbox, out: &mut Vec<u8>) {
         while out.len() < STEP_BYTES && self.has_work(outbox) {
-            if let Some(event) = self.large_event.take() {
-                self.continue_large_event(event, out);
-            } else if let Some(frame) = outbox.take_packet() {
-                self.encode_packet(frame, out);
+            if !outbox.is_empty() {
+                outbox.rewrite_front(|frame| {
+                    self.encode_packet(frame, out);
+                    self.encoded_args_len == 0
+                });
             } else if let Some(reason) = self.close_reason {
                 if reason == Reason::Replaced {
                     // Two streams with one id would otherwise evict each other forever.
@@ -103,11 +84,9 @@ impl SseEncoder {
         }
     }
 
-    fn encode_packet(&mut self, frame: OutgoingFrame, out: &mut Vec<u8>) {
-        let is_attachment = frame.is_binary();
-        let [payload, suffix] = frame.into_payload();
-        match &payload[..] {
-            _ if is_attachment => self.add_attachment(payload, out),
+    fn encode_packet(&mut self, frame: &OutgoingFrame, out: &mut Vec<u8>) {
+        match frame.payload_parts()[0] {
+            _ if frame.is_binary() => {}
             b"2" => {
                 out.extend_from_slice(b"event: ping\n");
                 write_status(Some(&self.id), "ping", "", out);
@@ -116,84 +95,47 @@ impl SseEncoder {
                 self.id.finish();
                 self.disconnect(SERVER_DISCONNECT_REASON, out);
             }
-            [b'4', b'2', ..] => self.encode_event([payload, suffix], &[], out),
-            [b'4', b'5', rest @ ..] => {
-                let digits = rest.iter().take_while(|it| it.is_ascii_digit());
-                self.binary_event = Some(Box::new(BinaryEvent {
-                    attachment_count: digits.fold(0, |n, it| n * 10 + usize::from(it - b'0')),
-                    packet: [payload, suffix],
-                    attachments: Vec::new(),
-                }));
-            }
+            [b'4', b'2' | b'5', ..] => match SseFields::read(frame) {
+                Some(event) => self.encode_event(&event, out),
+                None => debug_assert!(false, "a stream's events come from `sse_frame`"),
+            },
             // The first event stands for the handshake and the CONNECT reply.
             _ => {}
         }
     }
 
-    fn add_attachment(&mut self, attachment: Bytes, out: &mut Vec<u8>) {
-        let is_completed = |event: &mut Box<BinaryEvent>| {
-            event.attachments.push(attachment);
-            event.attachments.len() >= event.attachment_count
-        };
-        if let Some(event) = self.binary_event.take_if(is_completed) {
-            self.encode_event(event.packet, &event.attachments, out);
-        }
-    }
-
-    fn encode_event(&mut self, packet: [Bytes; 2], attachments: &[Bytes], out: &mut Vec<u8>) {
-        let [mut items, suffix] = packet;
-        if suffix.is_empty() {
-            // The closing bracket.
-            items.truncate(items.len() - 1);
-        }
-        items.advance(envelope_len(&items));
-        if !attachments.is_empty() {
-            items = with_inlined_attachments(&items, attachments);
-        }
-        let (name, args) = items.split_at(name_len(&items));
-        let args = args.strip_prefix(b",").unwrap_or(args);
+    /// Encodes the next step of an event.
+    fn encode_event(&mut self, event: &SseFields<'_>, out: &mut Vec<u8>) {
         // Rule *void*. The connection closes next, and its last event carries the id.
-        if let Some([pid @ .., b'"']) = name.strip_prefix(b"\"void ")
+        if let Some([pid @ .., b'"']) = event.name.strip_prefix(b"\"void ")
             && self.id.pid().is_some_and(|own| own.as_bytes() == pid)
         {
             return self.id.restart(None);
         }
-        let (rooms, offset) = split_extra_args(&suffix);
-        if self
-            .final_event_names
-            .iter()
-            .any(|it| it.as_bytes() == name)
-        {
+        let (args, start) = (event.args, self.encoded_args_len);
+        if start == 0 {
+            self.start_event(event, out);
+        }
+        let starts_character = |at: &usize| args[*at] & 0xc0 != 0x80;
+        let end = (start + STEP_BYTES..args.len()).find(starts_character);
+        write_on_one_line(&args[start..end.unwrap_or(args.len())], out);
+        self.encoded_args_len = end.unwrap_or(0);
+        if end.is_none() {
+            write_event_end(event.rooms, out);
+            if self.id.is_final() {
+                self.disconnect("until", out);
+            }
+        }
+    }
+
+    fn start_event(&mut self, event: &SseFields<'_>, out: &mut Vec<u8>) {
+        let mut final_names = self.final_event_names.iter();
+        if final_names.any(|it| it.as_bytes() == event.name) {
             self.id.finish();
-        } else if let Some(offset) = offset {
+        } else if let Some(offset) = event.offset {
             self.id.set_offset(offset);
         }
-        write_event_start(Some(&self.id), name, out);
-        if args.len() <= STEP_BYTES {
-            write_on_one_line(args, out);
-            return self.end_event(rooms, out);
-        }
-        let (args, mut tail) = (items.slice_ref(args), Vec::new());
-        self.end_event(rooms, &mut tail);
-        self.large_event = Some(Box::new(LargeEvent { args, tail }));
-    }
-
-    fn continue_large_event(&mut self, mut event: Box<LargeEvent>, out: &mut Vec<u8>) {
-        let args = &mut event.args;
-        let starts_character = |at: &usize| args[*at] & 0xc0 != 0x80;
-        let end = (STEP_BYTES..args.len()).find(starts_character);
-        write_on_one_line(&args.split_to(end.unwrap_or(args.len())), out);
-        match end {
-            Some(_) => self.large_event = Some(event),
-            None => out.append(&mut event.tail),
-        }
-    }
-
-    fn end_event(&mut self, rooms: &[u8], out: &mut Vec<u8>) {
-        write_event_end(rooms, out);
-        if self.id.is_final() {
-            self.disconnect("until", out);
-        }
+        write_event_start(Some(&self.id), event.name, out);
     }
 
     fn disconnect(&mut self, reason: &str, out: &mut Vec<u8>) {
@@ -273,48 +215,41 @@ fn write_on_one_line(mut json: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(json);
 }
 
-/// Returns the length of an event's packet up to its name. A namespace may contain a bracket.
-fn envelope_len(packet: &[u8]) -> usize {
-    let mut is_in_namespace = false;
-    let bracket = packet.iter().position(|byte| {
-        is_in_namespace = *byte == b'/' || is_in_namespace && *byte != b',';
-        *byte == b'[' && !is_in_namespace
-    });
-    bracket.map_or(packet.len(), |at| at + 1)
-}
+#[cfg(test)]
+mod tests {
+    use tidings_protocol::engine::ping_frame;
 
-/// Returns the length of the string or number with which `items` start.
-fn name_len(items: &[u8]) -> usize {
-    let (mut is_in_string, mut is_escaped) = (false, false);
-    let comma = items.iter().position(|byte| {
-        is_in_string ^= *byte == b'"' && !is_escaped;
-        is_escaped = *byte == b'\\' && !is_escaped;
-        *byte == b',' && !is_in_string
-    });
-    comma.unwrap_or(items.len())
-}
-
-/// Splits the suffix that `ExtraArgs` gave a packet into the list of rooms and the offset.
-fn split_extra_args(suffix: &[u8]) -> (&[u8], Option<&str>) {
-    let mut rest = suffix.strip_suffix(b"]").unwrap_or_default();
-    let mut offset = None;
-    if let [text @ .., b'"'] = rest
-        && let Some(comma) = text.iter().rposition(|byte| *byte == b',')
-    {
-        offset = std::str::from_utf8(&text[comma + 2..]).ok();
-        rest = &text[..comma];
-    }
-    match rest.strip_prefix(br#",{"$rooms":"#) {
-        Some([rooms @ .., b'}']) => (rooms, offset),
-        _ => (b"[]", offset),
-    }
-}
-
-fn with_inlined_attachments(items: &Bytes, attachments: &[Bytes]) -> Bytes {
-    let array = RawValue::from_string(format!("[{}]", String::from_utf8_lossy(items)));
-    let Some(array) = inline_attachments(array, attachments).pop() else {
-        return items.clone();
+    use super::*;
+    use crate::{
+        event::{EncodedEvent, Event, ExtraArgs},
+        transport::outbox::DropPolicy,
     };
-    let array = MemoryUse::ClientQueues.charge_buffer(array.get().into());
-    array.slice(1..array.len() - 1)
+
+    #[test]
+    fn large_event_stays_queued_and_whole_until_its_last_step() {
+        let frame = |arg: &str| {
+            EncodedEvent::new("/", &Event::for_test("e", &[arg])).sse_frame(&ExtraArgs::default())
+        };
+        let arg = json!("é".repeat(2 * STEP_BYTES)).to_string();
+        for policy in [DropPolicy::WhenFull, DropPolicy::ReplaceByKey(1)] {
+            let mut encoder = SseEncoder::new(EventId::for_stream(""), &[], Duration::ZERO);
+            let (mut outbox, mut text) = (Outbox::default(), Vec::new());
+            outbox.push(frame(&arg), policy, 0);
+            while encoder.has_work(&outbox) {
+                assert!(outbox.queued_bytes() > arg.len());
+                let mut step = Vec::new();
+                encoder.encode_step(&mut outbox, &mut step);
+                assert!(step.len() < 2 * STEP_BYTES);
+                text.append(&mut step);
+                outbox.push(frame("0"), DropPolicy::Never, outbox.queued_bytes());
+                outbox.push_front(ping_frame());
+                for key in (1..9).rev() {
+                    outbox.push(frame("0"), DropPolicy::ReplaceByKey(key), 0);
+                }
+                outbox.discard_unstarted_entries();
+            }
+            let data = format!(r#"data: {{"event":"e","args":[{arg}],"rooms":[]}}"#);
+            assert_eq!(str::from_utf8(&text).unwrap().lines().nth(1), Some(&*data));
+        }
+    }
 }

@@ -6,7 +6,10 @@ use futures_util::future::join_all;
 use tidings_cluster::{Cluster, extension::Priority};
 use tidings_common::backoff::Backoff;
 
-use super::{MAX_ROOMS_PER_REQUEST, PeerLatestValue};
+use super::{
+    MAX_ROOMS_PER_REQUEST,
+    page::{PageEncoder, PeerLatestValue, store_page},
+};
 use crate::{
     event::RoomClass,
     hub::LocalNode,
@@ -102,6 +105,7 @@ async fn fetch_values(
     let request = PeerRequest::GetLatestValues {
         rooms: rooms.to_vec(),
         known_versions: rooms.iter().map(version).collect(),
+        shares_contents: true,
     };
     let requested_at_ns = peers.clock.now_ns();
     let names = cluster.live_peer_names();
@@ -110,8 +114,8 @@ async fn fetch_values(
         .map(|peer| request_transfer(cluster, peer, &request, priority));
     let responses: Vec<Option<Vec<PeerLatestValue>>> = join_all(requests).await;
     let is_complete = is_announced && responses.iter().all(Option::is_some);
-    for value in responses.into_iter().flatten().flatten() {
-        value.store(local, requested_at_ns);
+    for page in responses.into_iter().flatten() {
+        store_page(local, &page, requested_at_ns);
     }
     for (namespace, room) in rooms {
         if let Some(namespace) = local.room_index.namespaces.id_of(namespace) {
@@ -129,18 +133,20 @@ pub(in crate::ingress::relay) fn find_newer_values(
     local: &LocalNode,
     rooms: &[NamespacedRoom],
     known_versions: Vec<u64>,
+    shares_contents: bool,
 ) -> Vec<PeerLatestValue> {
     let rooms = rooms
         .iter()
         .zip(known_versions.into_iter().chain(iter::repeat(0)));
-    rooms
-        .flat_map(|(room, known)| {
-            find_values(local, room)
-                .into_iter()
-                .filter(move |it| it.version > known)
-        })
-        .filter_map(|value| PeerLatestValue::encode(local, &value))
-        .collect()
+    let mut page = PageEncoder::new(shares_contents);
+    for (room, known) in rooms {
+        for value in find_values(local, room) {
+            if value.version > known {
+                page.push(local, &value);
+            }
+        }
+    }
+    page.values
 }
 
 fn find_values(local: &LocalNode, (namespace, room): &NamespacedRoom) -> Vec<LatestValue> {

@@ -5,17 +5,22 @@ use std::{collections::VecDeque, sync::Arc};
 use tidings_cluster::{Cluster, extension::Priority};
 use tokio::time::{Instant, timeout_at};
 
-use super::{MAX_ROOMS_PER_REQUEST, PeerLatestValue, invalidate::send_invalidations};
+use super::{
+    MAX_ROOMS_PER_REQUEST,
+    invalidate::send_invalidations,
+    page::{PageEncoder, PeerLatestValue, store_page},
+};
 use crate::{
     hub::LocalNode,
     ingress::relay::{
         ClusterRelay,
         rpc::{PeerRequest, request_transfer},
     },
+    peers::capabilities::{Capability, Support},
     room_index::LatestValue,
 };
 
-/// Size of the events at which a request is full.
+/// Size of the events and exclusions at which a request is full.
 const MAX_PAGE_BYTES: usize = 256 << 10;
 
 impl ClusterRelay {
@@ -33,8 +38,8 @@ impl ClusterRelay {
         let mut remaining_count = values.len();
         let hand_over = async {
             while !values.is_empty() && !peers.is_empty() {
-                remaining_count -=
-                    offer_page(cluster, &mut peers, take_page(&local, &mut values)).await;
+                let page = take_page(&local, &peers, &mut values);
+                remaining_count -= offer_page(cluster, &mut peers, page).await;
             }
         };
         let invalidate = send_invalidations(&local, cluster, self.peers.changed_values.take());
@@ -49,16 +54,21 @@ impl ClusterRelay {
     }
 }
 
-fn take_page(local: &LocalNode, values: &mut Vec<LatestValue>) -> Vec<PeerLatestValue> {
-    let (mut page, mut bytes) = (Vec::new(), 0);
-    while page.len() < MAX_ROOMS_PER_REQUEST
-        && bytes < MAX_PAGE_BYTES
-        && let Some(value) = values.pop()
+/// Takes the last of `values`, in a form that all of `peers` understand.
+fn take_page(
+    local: &LocalNode,
+    peers: &VecDeque<Arc<str>>,
+    values: &mut Vec<LatestValue>,
+) -> Vec<PeerLatestValue> {
+    let support = |peer: &str| local.peers.table().support(peer, Capability::SharedValues);
+    let mut page = PageEncoder::new(peers.iter().all(|it| support(it) == Support::Yes));
+    while page.values.len() < MAX_ROOMS_PER_REQUEST
+        && let Some(value) =
+            values.pop_if(|it| page.content_bytes < MAX_PAGE_BYTES || page.has_content_of(it))
     {
-        bytes += value.encoded_emit.encoded_event.frame_memory_bytes();
-        page.extend(PeerLatestValue::encode(local, &value));
+        page.push(local, &value);
     }
-    page
+    page.values
 }
 
 /// Offers values to one peer after another until one takes them all, and removes the peers that
@@ -89,17 +99,14 @@ pub(in crate::ingress::relay) fn adopt_values(
     local: &LocalNode,
     values: Vec<PeerLatestValue>,
 ) -> Option<usize> {
-    let (mut count, now_ns) = (0, local.peers.clock.now_ns());
-    for value in values {
-        let (name, room) = (Arc::from(value.namespace.as_str()), value.room.clone());
-        let Some(namespace) = value.store(local, now_ns) else {
-            continue;
-        };
-        count += 1;
-        if local.room_index.shards_by_room.shard_mask(namespace, &room) != 0 {
-            local.peers.latest_value_fetch_queue.push(&name, &room);
+    let rooms = store_page(local, &values, local.peers.clock.now_ns());
+    for (name, room) in &rooms {
+        if let Some(namespace) = local.room_index.namespaces.id_of(name)
+            && local.room_index.shards_by_room.shard_mask(namespace, room) != 0
+        {
+            local.peers.latest_value_fetch_queue.push(name, room);
         }
     }
     // Checked last, so that adopted values are part of this node's own hand-over.
-    (!local.is_draining()).then_some(count)
+    (!local.is_draining()).then_some(rooms.len())
 }

@@ -88,7 +88,10 @@ impl Connection {
         limits: OutboxLimits,
         counters: &mut LocalCounters,
     ) -> Result<(), QueueError> {
-        let (text, attachments) = event.frames_with_extra_args(extra, self.per_message_deflate());
+        let (text, attachments) = match self.transport.is_sse() {
+            true => (event.sse_frame(extra), Vec::new()),
+            false => event.frames_with_extra_args(extra, self.per_message_deflate()),
+        };
         counters.packets_out += 1 + attachments.len() as u64;
         let before = self.outbox.queued_bytes();
         // The frames of a binary event must stay together, as in `queue_frames`.

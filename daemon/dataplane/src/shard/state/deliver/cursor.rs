@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    event::{DeliveryMode, EncodedEmit, EncodedEvent, Event},
+    event::{DeliveryMode, EncodedEmit, EncodedEvent, Event, ExcludedRooms},
     shard::{
         keys::{SocketIndex, SocketKey},
         state::ShardState,
@@ -86,8 +86,8 @@ impl ShardState {
         let placeholder = Arc::new(EncodedEmit {
             namespace_id: emit.namespace_id,
             rooms: emit.rooms.clone(),
-            excluded_rooms: Vec::new(),
-            encoded_event: EncodedEvent::recoverable("/", &(&nothing).into()),
+            excluded_rooms: ExcludedRooms::default(),
+            encoded_event: EncodedEvent::recoverable("/", &(&nothing).into()).into(),
             delivery_mode: DeliveryMode::Recoverable {
                 offset: *offset,
                 multi_room_emit_id: None,

@@ -72,9 +72,9 @@ impl ShardState {
             extra.push_offset(&cursor, progress);
         }
         let (event, policy) = (&emit.encoded_event, drop_policy(&emit.delivery_mode));
-        let frames = socket.frames_of(event);
+        let (frames, is_sse) = (socket.frames_of(event), socket.is_sse);
         self.queue_output(connection, |client, limits, counters| {
-            match extra.is_empty() {
+            match extra.is_empty() && !is_sse {
                 true => client.queue_frames(
                     frames,
                     |it| event.compress_frame(it),

@@ -1,7 +1,7 @@
 //! Reacts when a socket's record is taken over or lost, a room is reset, or a slot changes owner.
 
 use tidings_history::slots::RecoveryRecordOwner;
-use tidings_protocol::{reason::Reason, socket::EventTemplate};
+use tidings_protocol::reason::Reason;
 
 use crate::{
     cursor::slot::SlotNo,
@@ -89,9 +89,9 @@ impl ShardState {
         // A client that awaits its CONNECT reply ignores events, and retries with its previous
         // offset.
         if socket.is_connected() {
-            let void = EventTemplate::new(&socket.namespace_name, &event_name, &[], &[]);
+            let void = socket.encode_offset_reset(event_name);
             let connection = socket.connection_key;
-            self.send_frames(connection, &void.build_frames(None), DropPolicy::Never);
+            self.send_frames(connection, &void, DropPolicy::Never);
         }
         true
     }

@@ -1,0 +1,184 @@
+//! Encodes and stores the pages in which nodes send each other values.
+
+use std::{collections::HashMap, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    event::{EncodedEvent, Event, RoomClass},
+    hub::{LocalNode, conflated::ConflatedValue},
+    peers::NamespacedRoom,
+    room_index::{LatestValue, ValueContent},
+};
+
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// Wire format of a room's latest value.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::ingress::relay) struct PeerLatestValue {
+    namespace: String,
+    room: Arc<str>,
+    /// Time since a node accepted the value. Earlier releases have this instead of a version.
+    age_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    version: Option<u64>,
+    #[serde(default, rename = "except", skip_serializing_if = "Vec::is_empty")]
+    excluded_rooms: Vec<Arc<str>>,
+    #[serde(rename = "event")]
+    encoded_event: Vec<u8>,
+    /// Number of `excluded_rooms` that apply, if the others are for the emit's later rooms.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    exclusion_count: Option<usize>,
+    /// Index of an earlier value in the page, whose event and exclusions this one omits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    content_index: Option<usize>,
+}
+
+/// A page that is being filled.
+#[derive(Default)]
+pub(super) struct PageEncoder {
+    pub(super) values: Vec<PeerLatestValue>,
+    /// Size of the events and exclusions in `values`.
+    pub(super) content_bytes: usize,
+    /// Whether the recipient has `Capability::SharedValues`, and so gets each content once.
+    shares_contents: bool,
+    /// The first value of each event, by the event's address, which the reference keeps unique.
+    index_by_event: HashMap<usize, (usize, Arc<EncodedEvent>)>,
+}
+
+impl PageEncoder {
+    pub(super) fn new(shares_contents: bool) -> Self {
+        Self {
+            shares_contents,
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether `value` would refer to a content that is in the page.
+    pub(super) fn has_content_of(&self, value: &LatestValue) -> bool {
+        self.index_by_event.contains_key(&event_address(value))
+    }
+
+    /// Adds a value. Returns `None` if its namespace is gone or its event is corrupt.
+    pub(super) fn push(&mut self, local: &LocalNode, value: &LatestValue) -> Option<()> {
+        let emit = &value.encoded_emit;
+        let namespace = local.room_index.namespaces.name_of(emit.namespace_id)?;
+        let exclusions = match self.shares_contents {
+            true => emit.excluded_rooms.whole_list(),
+            false => &emit.excluded_rooms[..],
+        };
+        let address = event_address(value);
+        let mut encoded = PeerLatestValue {
+            namespace: namespace.to_string(),
+            room: emit.rooms[0].clone(),
+            age_ms: local.peers.clock.now_ns().saturating_sub(value.version) / NANOS_PER_MILLI,
+            version: Some(value.version),
+            excluded_rooms: Vec::new(),
+            encoded_event: Vec::new(),
+            exclusion_count: Some(emit.excluded_rooms.len()).filter(|it| *it < exclusions.len()),
+            content_index: self.index_by_event.get(&address).map(|(index, _)| *index),
+        };
+        if encoded.content_index.is_none() {
+            encoded.encoded_event = emit.encoded_event.to_event()?.to_bytes().into();
+            encoded.excluded_rooms = exclusions.to_vec();
+            self.content_bytes += emit.encoded_event.frame_memory_bytes();
+            self.content_bytes += exclusions.iter().map(|it| it.len()).sum::<usize>();
+            if self.shares_contents {
+                let first = (self.values.len(), emit.encoded_event.clone());
+                self.index_by_event.insert(address, first);
+            }
+        }
+        self.values.push(encoded);
+        Some(())
+    }
+}
+
+impl PeerLatestValue {
+    /// Returns the version, or else derives one from the age at `requested_at_ns`.
+    fn resolve_version(&self, requested_at_ns: u64) -> u64 {
+        // Round the age up, so that the value cannot displace its successor.
+        let age_ns = self
+            .age_ms
+            .saturating_add(1)
+            .saturating_mul(NANOS_PER_MILLI);
+        self.version
+            .unwrap_or(requested_at_ns.saturating_sub(age_ns))
+    }
+
+    /// Returns the event's name and the content, unless the event is corrupt.
+    fn decode_content(
+        &self,
+        local: &LocalNode,
+        version: u64,
+    ) -> Option<(String, Arc<ValueContent>)> {
+        let event = Event::from_bytes(&self.encoded_event.clone().into())?;
+        let content = local.room_index.latest_values.contents.find_or_create(
+            version,
+            EncodedEvent::new(&self.namespace, &event),
+            self.excluded_rooms.clone().into(),
+        );
+        Some((event.name, content))
+    }
+}
+
+/// Stores a page's values if they are newer, counting their age from `requested_at_ns`. Returns the
+/// room of each value that is intact, if that room is conflated here.
+pub(super) fn store_page(
+    local: &LocalNode,
+    page: &[PeerLatestValue],
+    requested_at_ns: u64,
+) -> Vec<NamespacedRoom> {
+    // One content at a time, because eviction cannot free those that are held here.
+    let mut by_content: Vec<_> = page
+        .iter()
+        .enumerate()
+        .map(|(index, it)| (it.content_index.unwrap_or(index), it))
+        .collect();
+    by_content.sort_by_key(|(index, _)| *index);
+    let mut rooms = Vec::new();
+    for values in by_content.chunk_by(|a, b| a.0 == b.0) {
+        let (_, first) = values[0];
+        let Some((event_name, content)) =
+            first.decode_content(local, first.resolve_version(requested_at_ns))
+        else {
+            continue;
+        };
+        let namespace = first.namespace.as_str();
+        for (_, value) in values {
+            if let RoomClass::Conflated(conflation) =
+                local.client_handler.room_class(namespace, &value.room)
+                && let Some(namespace_id) = local.room_index.namespaces.get_or_create_id(namespace)
+            {
+                let version = value.resolve_version(requested_at_ns);
+                local.peers.clock.observe(version);
+                local.hub.store_peer_value(ConflatedValue {
+                    namespace_id,
+                    room: value.room.clone(),
+                    event_name: &event_name,
+                    content: &content,
+                    exclusion_count: value.exclusion_count.unwrap_or(first.excluded_rooms.len()),
+                    conflation,
+                    version,
+                });
+                rooms.push((namespace.into(), value.room.clone()));
+            }
+        }
+    }
+    rooms
+}
+
+fn event_address(value: &LatestValue) -> usize {
+    Arc::as_ptr(&value.encoded_emit.encoded_event).addr()
+}
+
+#[cfg(test)]
+mod golden {
+    use tidings_test_support::golden::GoldenSamples;
+
+    use super::*;
+
+    #[test]
+    fn wire_format_is_unchanged() {
+        GoldenSamples::load("cluster", "latest-value").assert_round_trip::<PeerLatestValue>();
+    }
+}
