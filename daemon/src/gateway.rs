@@ -340,6 +340,8 @@ where
         ),
         peers: services.peers,
         control_plane_job_tx,
+        job_limits: Default::default(),
+        job_finished: Arc::default(),
         handler_emit_tx,
         id_generator: IdGenerator::new(&config.node.name, boot),
         status: NodeStatus::default(),
@@ -392,6 +394,7 @@ where
     let shutdown_token = CancellationToken::new();
     tasks.spawn(box_future(tasks::run_shard_jobs(
         job_queue,
+        node.job_finished.clone(),
         shutdown_token.clone(),
     )));
     tasks.spawn(box_future(tasks::publish_emits_from_handlers(
@@ -412,7 +415,7 @@ where
     ));
     tasks.spawn(run_until_cancelled(
         shutdown_token.clone(),
-        memory::enforce_budget(node.clone(), config.recovery.memory),
+        memory::enforce_budget(node.clone(), config.recovery.clone()),
     ));
     let monitor = crate::http::health::monitor(node.clone(), cluster.clone());
     tasks.spawn(run_until_cancelled(shutdown_token.clone(), monitor));

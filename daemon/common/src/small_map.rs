@@ -6,8 +6,9 @@ use std::{borrow::Borrow, collections::BTreeMap};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Number of entries beyond which a map becomes a tree, so that inserting stays cheap.
-const MAX_LIST_LEN: usize = 8;
+/// Number of entries beyond which a map becomes a tree, so that inserting stays cheap. A tree takes
+/// up to twice the memory.
+const MAX_LIST_LEN: usize = if cfg!(test) { 8 } else { 128 };
 
 /// An ordered map that has no spare capacity while it is small. Serializes like a `BTreeMap`.
 #[derive(Clone, Debug)]
@@ -118,10 +119,23 @@ impl<K, V> Default for SmallMap<K, V> {
 impl<K: Ord, V> FromIterator<(K, V)> for SmallMap<K, V> {
     fn from_iter<T: IntoIterator<Item = (K, V)>>(entries: T) -> Self {
         let mut map = Self::default();
-        for (key, value) in entries {
-            map.insert(key, value);
-        }
+        map.extend(entries);
         map
+    }
+}
+
+impl<K: Ord, V> Extend<(K, V)> for SmallMap<K, V> {
+    fn extend<T: IntoIterator<Item = (K, V)>>(&mut self, entries: T) {
+        let entries = entries.into_iter();
+        if let Entries::List(list) = &mut self.0 {
+            list.reserve_exact(entries.size_hint().1.unwrap_or(0).min(MAX_LIST_LEN));
+        }
+        for (key, value) in entries {
+            self.insert(key, value);
+        }
+        if let Entries::List(list) = &mut self.0 {
+            list.shrink_to_fit();
+        }
     }
 }
 

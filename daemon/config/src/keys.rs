@@ -443,8 +443,8 @@ settings! {
         /// it was not recovered.
         entries_per_room: usize = 1_000, POSITIVE_INTEGER_TYPE;
         /// Memory limit for the history of all rooms, including the state of disconnected clients.
-        /// The largest rooms lose their oldest events first.
-        memory: usize = 64 * MIB, BYTE_SIZE_TYPE;
+        /// "auto" means 64 MiB, and lets that state also use the free part of limits.memory.
+        memory: Option<usize> = None, BYTE_SIZE_OR_AUTO_TYPE;
     }
 
     /// Graceful shutdown on SIGTERM.

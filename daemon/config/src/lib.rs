@@ -237,6 +237,14 @@ impl LimitSettings {
     }
 }
 
+impl RecoverySettings {
+    /// Returns the memory limit of the history, with `auto` resolved.
+    pub fn effective_memory(&self) -> usize {
+        const AUTO_HISTORY_BYTES: usize = 64 << 20;
+        self.memory.unwrap_or(AUTO_HISTORY_BYTES)
+    }
+}
+
 /// Enabled Engine.IO transports. At least one is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EnabledTransports {

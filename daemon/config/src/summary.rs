@@ -439,7 +439,7 @@ fn describe_recovery(config: &Config) -> String {
         "clients can recover within {}; {} events per room, {} in total",
         format_duration(recovery.window),
         recovery.entries_per_room,
-        format_bytes(recovery.memory)
+        format_bytes(recovery.effective_memory())
     )
 }
 

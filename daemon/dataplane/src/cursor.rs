@@ -18,6 +18,7 @@
 //! The position after `!` is the last write of the socket's record, in its user's slot. It is
 //! omitted if that slot's entry implies it, as for a user's own rooms.
 
+pub(crate) mod chain;
 pub mod progress;
 pub mod range;
 pub mod room;
@@ -47,7 +48,7 @@ pub const MAX_ENCODED_LEN: usize = 1 + (SLOT_COUNT + 1) * MAX_ENTRY_LEN;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Cursor {
-    /// Sorted by slot, at most one per slot. A socket has only a few.
+    /// Sorted by slot, at most one per slot.
     slot_positions: Vec<(SlotNo, Position)>,
     /// Log position of the last write of the socket's recovery record. `None` if there is none, or
     /// if the position of the record's slot already implies it.
@@ -190,8 +191,12 @@ impl FromIterator<(SlotNo, Position)> for Cursor {
     fn from_iter<T: IntoIterator<Item = (SlotNo, Position)>>(entries: T) -> Self {
         let mut cursor = Self::new();
         for (slot, position) in entries {
-            cursor.set_slot_position(slot, position);
+            match cursor.slot_positions.last() {
+                Some((last, _)) if *last >= slot => cursor.set_slot_position(slot, position),
+                _ => cursor.slot_positions.push((slot, position)),
+            }
         }
+        cursor.slot_positions.shrink_to_fit();
         cursor
     }
 }

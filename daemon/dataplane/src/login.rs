@@ -8,6 +8,7 @@ mod removal_log;
 use std::{fmt, sync::Arc};
 
 pub use grants::Grantor;
+pub(crate) use join_log::JoinRow;
 pub use join_log::{JoinLog, LossReason};
 pub(crate) use past_rooms::ReceivedRange;
 pub(crate) use removal_log::RemovalLog;

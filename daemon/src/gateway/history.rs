@@ -64,7 +64,7 @@ pub(super) async fn start(
         log_limits: LogLimits {
             emit_id_ttl_ms: tidings_dataplane::event::IDEMPOTENCY_WINDOW.as_millis() as u64,
             max_trim_watermarks: MAX_TRIMMED_ROOMS_PER_SLOT,
-            max_memory_bytes: config.recovery.memory as u64,
+            max_memory_bytes: config.recovery.effective_memory() as u64,
         },
         room_limits: build_room_limits_lookup(config, channels),
         stored_slots: slots,
@@ -150,7 +150,7 @@ fn build_room_limits_lookup(
     let recovery = config.recovery.clone();
     let limits_for = move |retention: RetentionLimits| RoomLimits {
         max_entries: retention.max_entries.unwrap_or(recovery.entries_per_room),
-        max_bytes: retention.max_bytes.unwrap_or(recovery.memory) as u64,
+        max_bytes: retention.max_bytes.unwrap_or(recovery.effective_memory()) as u64,
         retention_ms: (retention.window.unwrap_or(recovery.window) + detection_delay).as_millis()
             as u64,
     };

@@ -10,7 +10,7 @@ use tidings_common::{
     expiring_map,
     memory::{MemoryCharge, MemoryUse},
 };
-use tidings_config::Config;
+use tidings_config::{Config, RecoverySettings};
 use tidings_dataplane::memory_budget::{MemoryBudget, ShedAction};
 use tidings_protocol::reason::Transport;
 use tidings_util::os;
@@ -61,7 +61,7 @@ pub(super) fn create_budget(config: &Config) -> MemoryBudget {
         tracing::warn!("limits.memory exceeds the available memory, so it cannot protect the node");
     }
     let history_bytes = history_share(limit_bytes, 0);
-    if config.recovery.memory > history_bytes {
+    if config.recovery.effective_memory() > history_bytes {
         tracing::warn!(
             history_bytes,
             "recovery.memory does not fit in limits.memory; the history gets less"
@@ -70,8 +70,8 @@ pub(super) fn create_budget(config: &Config) -> MemoryBudget {
     MemoryBudget::new(limit_bytes)
 }
 
-/// Enforces the budget forever. `max_history_bytes` is the setting `recovery.memory`.
-pub(super) async fn enforce_budget(node: Arc<Node>, max_history_bytes: usize) {
+/// Enforces the budget forever.
+pub(super) async fn enforce_budget(node: Arc<Node>, recovery: RecoverySettings) {
     let budget = &node.memory_budget;
     let mut charges = MemoryUse::ALL.map(|purpose| purpose.charge(0));
     let mut feeds = FeedEstimator::default();
@@ -81,7 +81,13 @@ pub(super) async fn enforce_budget(node: Arc<Node>, max_history_bytes: usize) {
         budget.settle_reservations(|| sample(&node, &mut charges, &mut feeds));
         let history_bytes = history_share(budget.limit_bytes(), long_lived_bytes());
         let history = node.recovery_service.event_log();
-        history.set_memory_limit_bytes(history_bytes.min(max_history_bytes) as u64);
+        let limit_bytes = history_bytes.min(recovery.effective_memory());
+        history.set_memory_limit_bytes(limit_bytes as u64);
+        // A restart disconnects all clients at once, however many the budget has admitted.
+        history.set_record_allowance_bytes(match recovery.memory {
+            Some(_) => 0,
+            None => (history_bytes - limit_bytes) as u64,
+        });
         if caches_cleared_at.is_none_or(|at| at.elapsed() >= CACHE_CLEAR_INTERVAL)
             && (budget.requires(ShedAction::ClearCaches)
                 || budget.are_last_values_blocking_clients())

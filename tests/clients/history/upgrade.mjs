@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";
+import { startTap } from "../adapter/support.mjs";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { formCluster, Node } from "../lib/node.mjs";
 import { CHAT, Member, range } from "./member.mjs";
@@ -46,6 +47,23 @@ check("removals of any size hold at an old node that was down", async (defer) =>
   await (await old.start()).waitUntilReady();
   const outcomes = await Promise.all(members.map(async (it) => [await it.connect(), ...(await it.notes())]));
   assert.deepEqual(outcomes, [[true], [false]]);
+});
+
+check("a client in many rooms recovers at old and new nodes, also at one that was down", async (defer) => {
+  const [node, old, other] = await startMixedCluster(defer);
+  await Object.assign(other, { program: undefined }).restart();
+  await other.waitUntilReady();
+  await old.stop();
+  const ann = await Member.start(defer, node, ...range(12));
+  await (await old.start()).waitUntilReady();
+  for (const [nth, next] of [old, node, old].entries()) {
+    await ann.drop();
+    await node.emit(`chat:${nth}`, nth, "note");
+    Object.assign(ann, { node: next, tap: await startTap(defer, next.url) });
+    assert.equal(await ann.connect(), true);
+    await ann.request("subscribe", `more-${nth}`);
+  }
+  assert.deepEqual(await ann.notes(), range(3));
 });
 
 await runChecks();

@@ -28,6 +28,7 @@ mod order;
 mod packet_loss;
 mod presence;
 mod rebalance;
+mod records;
 mod recovery_soak;
 mod redis_replacement;
 mod relayed;

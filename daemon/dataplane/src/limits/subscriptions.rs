@@ -5,6 +5,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    hash::{BuildHasher, RandomState},
     sync::Arc,
 };
 
@@ -24,7 +25,7 @@ const REMOTE_COUNT_TTL_MS: u32 = 30_000;
 /// Estimated memory of a typical user, besides the rooms.
 const USER_BYTES: usize = 256;
 /// Estimated memory of one room of one user.
-const SUBSCRIPTION_BYTES: usize = 80;
+const SUBSCRIPTION_BYTES: usize = 32;
 
 /// The user has reached the subscription limit. The attempt was not counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,6 +41,8 @@ pub(super) struct SubscriptionCounts {
     lock_stripes: StripedLocks<Mutex<SubscriptionStripe>, LOCK_STRIPE_COUNT>,
     /// Notified when a user's number of rooms has changed.
     sync_needed: Arc<Notify>,
+    /// Rooms are kept as keyed hashes of their names.
+    room_hasher: RandomState,
 }
 
 #[derive(Debug, Default)]
@@ -56,7 +59,7 @@ struct SubscriptionStripe {
 #[derive(Debug, Default)]
 struct UserSubscriptions {
     /// Number of the user's sockets in each room; never 0.
-    socket_count_by_room: HashMap<Box<str>, u32>,
+    socket_count_by_room: HashMap<u64, u32>,
     /// Counts received from peers.
     peer_counts: Box<[RemoteHits]>,
     /// Whether peers have been sent a non-zero count.
@@ -68,6 +71,7 @@ impl SubscriptionCounts {
         Self {
             lock_stripes: StripedLocks::default(),
             sync_needed: unsynced.clone(),
+            room_hasher: RandomState::new(),
         }
     }
 
@@ -80,11 +84,12 @@ impl SubscriptionCounts {
         limit: u32,
         now_ms: u64,
     ) -> Result<bool, SubscriptionLimitError> {
+        let room = self.room_hasher.hash_one(room);
         let mut guard = self.lock_stripe(user);
         let stripe = &mut *guard;
         match stripe.users.get_mut(user) {
             Some(entry) => {
-                if let Some(sockets) = entry.socket_count_by_room.get_mut(room) {
+                if let Some(sockets) = entry.socket_count_by_room.get_mut(&room) {
                     *sockets += 1;
                     return Ok(false);
                 }
@@ -92,10 +97,10 @@ impl SubscriptionCounts {
                 if limit > 0 && entry.socket_count_by_room.len() + remote >= limit as usize {
                     return Err(SubscriptionLimitError { limit });
                 }
-                entry.socket_count_by_room.insert(room.into(), 1);
+                entry.socket_count_by_room.insert(room, 1);
             }
             None => {
-                let socket_count_by_room = HashMap::from([(room.into(), 1)]);
+                let socket_count_by_room = HashMap::from([(room, 1)]);
                 let fresh = UserSubscriptions {
                     socket_count_by_room,
                     ..UserSubscriptions::default()
@@ -110,19 +115,20 @@ impl SubscriptionCounts {
     }
 
     pub(super) fn remove(&self, user: &str, room: &str) {
+        let room = self.room_hasher.hash_one(room);
         let mut guard = self.lock_stripe(user);
         let stripe = &mut *guard;
         let Some(entry) = stripe.users.get_mut(user) else {
             return;
         };
-        let Some(sockets) = entry.socket_count_by_room.get_mut(room) else {
+        let Some(sockets) = entry.socket_count_by_room.get_mut(&room) else {
             return;
         };
         *sockets -= 1;
         if *sockets > 0 {
             return;
         }
-        entry.socket_count_by_room.remove(room);
+        entry.socket_count_by_room.remove(&room);
         stripe.subscription_count -= 1;
         // In a cluster, keep the entry until the next sync, so that the peers' counts are not lost.
         if entry.socket_count_by_room.is_empty() && stripe.unsynced_users.is_none() {

@@ -67,6 +67,10 @@ struct Join {
     channels: Option<ChannelSetId>,
 }
 
+/// A join in a compact record: its room, its time since the connect, whether it is assigned, and
+/// its set of channels or 0.
+pub(crate) type JoinRow<R> = (R, i64, u8, u32);
+
 impl JoinLog {
     pub(crate) fn new(connected_ms: u64) -> Self {
         Self {
@@ -81,6 +85,55 @@ impl JoinLog {
             keeps_removals: true,
             ..Self::new(connected_ms)
         }
+    }
+
+    /// Returns the log without its joins, and the joins as rows.
+    pub(crate) fn split_joins<R>(&self, to_ref: impl Fn(&str) -> R) -> (Self, Vec<JoinRow<R>>) {
+        let rest = Self {
+            joins: SmallMap::default(),
+            channel_sets: self.channel_sets.clone(),
+            losses: self.losses.clone(),
+            past: self.past.clone(),
+            ..*self
+        };
+        let rows = self.joins.iter().map(|(room, join)| {
+            (
+                to_ref(room),
+                join.at_ms.wrapping_sub(self.connected_ms) as i64,
+                join.is_assigned.into(),
+                join.channels.map_or(0, u32::from),
+            )
+        });
+        (rest, rows.collect())
+    }
+
+    /// Reverses `split_joins`. Fails if a room has no name.
+    pub(crate) fn restore_joins<R>(
+        &mut self,
+        rows: Vec<JoinRow<R>>,
+        to_name: impl Fn(R) -> Option<Arc<str>>,
+    ) -> Option<()> {
+        let joins = rows
+            .into_iter()
+            .map(|(room, delay_ms, is_assigned, channels)| {
+                let join = Join {
+                    at_ms: self.connected_ms.wrapping_add_signed(delay_ms),
+                    is_assigned: is_assigned != 0,
+                    channels: ChannelSetId::new(channels),
+                };
+                Some((to_name(room)?, join))
+            });
+        self.joins = joins.collect::<Option<_>>()?;
+        Some(())
+    }
+
+    /// Replaces the rooms' names with equal ones that other tables share.
+    pub(crate) fn share_names(&mut self, shared_name: impl Fn(&str) -> Arc<str>) {
+        self.joins = self
+            .joins
+            .iter()
+            .map(|(room, join)| (shared_name(room), join.clone()))
+            .collect();
     }
 
     pub(crate) fn connected_ms(&self) -> u64 {

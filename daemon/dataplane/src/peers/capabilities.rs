@@ -20,6 +20,8 @@ pub(crate) enum Capability {
     HistoryDeletion,
     /// Copies every emit to several recoverable rooms, and recognizes both forms of its id.
     CopyIds,
+    /// Reads the compact form of recovery records.
+    CompactRecords,
     /// Takes pages of last values in which the values of one emit share their content.
     SharedValues,
     /// Lists the users of a room page by page.
@@ -31,7 +33,7 @@ pub(crate) enum Capability {
 
 impl Capability {
     /// The capabilities of this release.
-    pub(crate) const OWN: [Self; 9] = [
+    pub(crate) const OWN: [Self; 10] = [
         Self::Replication,
         Self::Summaries,
         Self::ServerLists,
@@ -39,6 +41,7 @@ impl Capability {
         Self::OrderedActions,
         Self::HistoryDeletion,
         Self::CopyIds,
+        Self::CompactRecords,
         Self::SharedValues,
         Self::UserPages,
     ];

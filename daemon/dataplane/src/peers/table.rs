@@ -114,6 +114,14 @@ impl PeerTable {
             .unwrap_or_default()
     }
 
+    /// Returns the number of peers, if all are known to have a capability.
+    pub(crate) fn count_if_all_support(&self, capability: Capability) -> Option<usize> {
+        let mut names = self.by_name.keys();
+        names
+            .all(|name| self.support(name, capability) == Support::Yes)
+            .then_some(self.by_name.len())
+    }
+
     /// Returns the peers that are known to lack a capability.
     pub(crate) fn peers_lacking(&self, capability: Capability) -> Vec<Arc<str>> {
         self.names_where(|name| self.support(name, capability) == Support::No)

@@ -16,9 +16,9 @@ use crate::cursor::{
 /// The catch-ups of one socket, at most one for each room that it is in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatchUpLog {
-    last_number: u64,
+    pub(super) last_number: u64,
     /// In the order of their numbers.
-    entries: Vec<CatchUp>,
+    pub(super) entries: Vec<CatchUp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -21,7 +21,7 @@ use tidings_common::{
 use crate::{cursor::slot::Position, event::IDEMPOTENCY_WINDOW};
 
 /// How long after the first copy others may arrive: the idempotency window plus time in transit.
-const DUPLICATE_DETECTION_WINDOW: Duration =
+pub(super) const DUPLICATE_DETECTION_WINDOW: Duration =
     IDEMPOTENCY_WINDOW.saturating_add(Duration::from_secs(5));
 
 /// Maximum number of copies tracked; the oldest are evicted first.

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cursor::{Cursor, slot::LogOffset};
+use crate::cursor::{Cursor, chain::CursorChain, slot::LogOffset};
 
 /// Number of notes in a record. The older ones serve a client whose last events were lost in transit.
 const MAX_NOTES: usize = 4;
@@ -27,7 +27,7 @@ pub struct SavedCursor {
 /// The skips of a connected socket.
 #[derive(Debug, Default)]
 pub(crate) struct SkipLog {
-    notes: Vec<(u64, Cursor)>,
+    notes: CursorChain,
     /// The fingerprint of the cursor in the client's last event, if the socket's has moved since.
     last_sent: Option<u64>,
     unsaved_count: u32,
@@ -38,6 +38,19 @@ pub(crate) struct SkipLog {
 }
 
 impl SavedCursor {
+    /// Returns the notes, followed by the cursor at the write.
+    pub(super) fn into_chain(mut self) -> CursorChain {
+        self.notes.push((0, self.at_write));
+        CursorChain::new(&self.notes)
+    }
+
+    /// Reverses `into_chain`. Returns `None` if the chain is empty or too long.
+    pub(super) fn from_chain(chain: &CursorChain) -> Option<Self> {
+        let mut notes: Vec<_> = chain.iter().take(MAX_NOTES + 2).collect();
+        let (_, at_write) = notes.pop()?;
+        (notes.len() <= MAX_NOTES).then_some(Self { at_write, notes })
+    }
+
     /// Returns the cursor up to which a client that presents `presented` has all its events.
     pub(super) fn resolve(&self, presented: Cursor) -> Cursor {
         let fingerprint = presented.fingerprint();
@@ -56,7 +69,7 @@ impl SavedCursor {
 impl SkipLog {
     pub(crate) fn restore(saved: &SavedCursor) -> Self {
         Self {
-            notes: saved.notes.clone(),
+            notes: CursorChain::new(&saved.notes),
             ..Self::default()
         }
     }
@@ -94,17 +107,15 @@ impl SkipLog {
     /// Returns the state to write, given the socket's cursor.
     pub(super) fn save(&mut self, cursor: &Cursor) -> SavedCursor {
         let at_write: Cursor = cursor.iter().collect();
+        let mut notes: Vec<_> = self.notes.iter().collect();
         if let Some(sent) = self.last_sent.filter(|it| *it != cursor.fingerprint()) {
-            self.notes.retain(|note| note.0 != sent);
-            self.notes
-                .drain(..self.notes.len().saturating_sub(MAX_NOTES - 1));
-            self.notes.push((sent, at_write.clone()));
+            notes.retain(|note| note.0 != sent);
+            notes.drain(..notes.len().saturating_sub(MAX_NOTES - 1));
+            notes.push((sent, at_write.clone()));
+            self.notes = CursorChain::new(&notes);
         }
         (self.unsaved_count, self.was_swept) = (0, false);
-        SavedCursor {
-            at_write,
-            notes: self.notes.clone(),
-        }
+        SavedCursor { at_write, notes }
     }
 }
 

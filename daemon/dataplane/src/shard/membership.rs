@@ -70,7 +70,7 @@ impl Memberships<'_> {
         };
         let (socket, plane) = (&mut self.sockets[index], self.data_plane);
         if !socket.log_join(
-            room,
+            &self.rooms.shared_name(socket.namespace, room),
             grantor,
             change != JoinChange::Granted,
             &*plane.client_handler,

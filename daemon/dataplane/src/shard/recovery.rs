@@ -10,6 +10,7 @@ use tidings_protocol::reason::Reason;
 use crate::{
     cursor::slot::Position,
     handler::AdmittedClient,
+    peers::capabilities::Capability,
     recovery::{
         copies::MultiRoomEmitTracker,
         replay::MissedEvent,
@@ -39,6 +40,8 @@ pub(crate) struct RecoveryTracker {
     pub(super) multi_room_emit_tracker: MultiRoomEmitTracker,
     /// Sockets whose records may lack skips, oldest first.
     pub(super) sockets_with_skips: Vec<SocketKey>,
+    /// The last result of `may_compact_records`.
+    compacts_records: bool,
 }
 
 impl RecoveryTracker {
@@ -52,7 +55,24 @@ impl RecoveryTracker {
             pending_record_releases: Vec::new(),
             multi_room_emit_tracker: MultiRoomEmitTracker::new(max_bytes),
             sockets_with_skips: Vec::new(),
+            compacts_records: false,
         }
+    }
+
+    /// Returns whether all nodes read compact records. A node that is down counts only if it was
+    /// known to before, because it may return with an earlier release.
+    pub(super) fn may_compact_records(&mut self) -> bool {
+        let plane = &self.data_plane;
+        let peer_count = plane
+            .peers
+            .table()
+            .count_if_all_support(Capability::CompactRecords);
+        let cluster_size = || plane.recovery_service.event_log().stats().cluster_size as usize;
+        self.compacts_records = plane.peers.cluster().is_none()
+            || peer_count.is_some_and(|count| {
+                self.compacts_records || (1..=count + 1).contains(&cluster_size())
+            });
+        self.compacts_records
     }
 
     /// Registers a socket as the owner of a record.
@@ -151,12 +171,11 @@ impl RecoveryTracker {
         room: &Arc<str>,
         position: Position,
     ) -> bool {
-        let number = self.multi_room_emit_tracker.get_or_assign_emit_number(
-            id,
-            room,
-            position,
-            Instant::now(),
-        );
+        let now = Instant::now();
+        socket.unused_slots.record_copy(room, now);
+        let number = self
+            .multi_room_emit_tracker
+            .get_or_assign_emit_number(id, room, position, now);
         socket
             .received_multi_room_emits
             .insert(number, self.multi_room_emit_tracker.oldest_emit_number)

@@ -14,7 +14,29 @@ pub(super) fn check_history_memory(context: &CheckContext) -> Vec<Finding> {
         // The node still runs an earlier version that does not report this.
         return Vec::new();
     };
-    vec![assess_history_memory_usage(bytes, limit)]
+    let mut findings = vec![assess_history_memory_usage(bytes, limit)];
+    if let Some((record_bytes, limit)) = report
+        .recovery
+        .record_bytes
+        .zip(context.config.recovery.memory)
+    {
+        findings.extend(assess_space_for_records(record_bytes, limit as u64));
+    }
+    findings
+}
+
+/// Warns if a restart could evict records, which get only half of a full history.
+fn assess_space_for_records(record_bytes: u64, limit: u64) -> Option<Finding> {
+    (record_bytes > limit / 2).then(|| {
+        let message = format!(
+            "the clients' recovery records take {} KiB, over half of recovery.memory: some \
+             clients may not recover after a restart",
+            record_bytes >> 10
+        );
+        let needed_mib = (2 * record_bytes).div_ceil(1 << 20);
+        let advice = format!("set recovery.memory to \"auto\", or to at least {needed_mib}MiB");
+        Finding::warning(CHECK_LABEL, message).with_advice(advice)
+    })
 }
 
 /// Warns if the recovery history uses more than 90% of its memory limit, like the

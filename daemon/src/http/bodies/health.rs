@@ -85,6 +85,9 @@ pub(crate) struct RecoveryBody {
     pub(crate) entries: Option<usize>,
     pub(crate) bytes: Option<u64>,
     pub(crate) limit: Option<u64>,
+    /// Memory of the records of connected and disconnected clients.
+    #[serde(rename = "recordBytes")]
+    pub(crate) record_bytes: Option<u64>,
 }
 
 /// The memory budget.

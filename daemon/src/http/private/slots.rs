@@ -195,7 +195,9 @@ pub(super) async fn history_event_count_and_bytes(node: &Node) -> (usize, u64) {
     let slots = node.recovery_service.event_log().slot_statuses().await;
     let owned = slots.iter().filter_map(|slot| slot.owner_status.as_ref());
     let entries = owned.map(|owned| owned.readable_entry_count).sum();
-    (entries, slots.iter().map(|slot| slot.memory_bytes).sum())
+    let bytes: u64 = slots.iter().map(|slot| slot.memory_bytes).sum();
+    let stats = node.recovery_service.event_log().stats();
+    (entries, bytes.saturating_sub(stats.exempt_record_bytes))
 }
 
 #[cfg(test)]

@@ -143,6 +143,7 @@ pub(in crate::http) async fn detailed_health_body(
         .map(|shard| shard_metrics_json(&shard.metrics))
         .collect();
     let (entries, bytes) = super::slots::history_event_count_and_bytes(node).await;
+    let history = node.recovery_service.event_log().stats();
     let body = DetailedHealthBody {
         status,
         reasons,
@@ -161,6 +162,7 @@ pub(in crate::http) async fn detailed_health_body(
             is_enabled: node.recovery_service.is_enabled(),
             entries: Some(entries),
             bytes: Some(bytes),
+            record_bytes: Some(history.connected_record_bytes + history.disconnected_record_bytes),
             limit: Some(node.recovery_service.history_memory_limit_bytes() as u64),
         },
         memory: super::memory::status(node),

@@ -7,7 +7,7 @@ use tidings_protocol::reason::Reason;
 
 use super::{RecoveryService, private_session_id_to_bytes};
 use crate::{
-    cursor::progress::ClientOffset,
+    cursor::{self, progress::ClientOffset, room::split_room_log_key},
     handler::{AdmittedClient, ConnectError},
     ids,
     recovery::{
@@ -20,7 +20,7 @@ use crate::{
 
 /// Maximum length of an offset from an earlier `pid` that is remembered. Offsets issued here are
 /// shorter.
-const MAX_STALE_OFFSET_BYTES: usize = 256;
+const MAX_STALE_OFFSET_BYTES: usize = cursor::MAX_ENCODED_LEN + 64;
 
 impl RecoveryService {
     /// Takes over the record of the `pid` that a client presents, or else starts a new record.
@@ -123,7 +123,9 @@ impl RecoveryService {
                 return Ok(None);
             }
         };
-        let saved = SavedSocket::decode(&taken.recovery_record.opaque_session_data).ok();
+        let keys = taken.recovery_record.room_positions.keys();
+        let listed = keys.filter_map(|key| Some(split_room_log_key(key)?.1));
+        let saved = SavedSocket::decode(&taken.recovery_record.opaque_session_data, listed).ok();
         let is_theirs = |saved: &SavedSocket<'_>| {
             saved.namespace == namespace && saved.user == user.unwrap_or_default()
         };

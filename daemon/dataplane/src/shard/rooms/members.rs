@@ -182,6 +182,12 @@ impl Rooms {
         }
     }
 
+    /// Returns a room's name, which its members' tables share instead of copying it.
+    pub(crate) fn shared_name(&self, namespace: NamespaceId, name: &str) -> Arc<str> {
+        let index = self.find_room_index(namespace, name);
+        index.map_or_else(|| name.into(), |it| self.rooms[it as usize].name.clone())
+    }
+
     /// Iterates over the members of the rooms with this name, in one namespace or in all.
     pub(crate) fn members_in(
         &self,

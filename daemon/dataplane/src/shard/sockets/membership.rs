@@ -1,12 +1,13 @@
 //! A socket's side of joining rooms: presence, snapshots, and replies that wait for its record.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use tidings_common::{claims::Claims, clock::now_ms};
 use tidings_protocol::frame::Frame;
 
 use super::{HeldOutput, Socket, SocketTable};
 use crate::{
+    cursor::slot::LogOffset,
     event::RoomClass,
     handler::ApplicationHandler,
     login::Grantor,
@@ -69,6 +70,26 @@ impl Socket {
         }
         if let Some(recovery) = &mut self.recovery_state {
             recovery.forget_room(room);
+        }
+    }
+
+    /// Moves the cursor to an event that will carry it to the client.
+    #[inline]
+    pub(crate) fn advance_cursor(&mut self, room: &str, offset: LogOffset) {
+        self.prune_cursor();
+        if let Some(recovery) = &mut self.recovery_state {
+            recovery.advance_cursor(room, offset);
+        }
+    }
+
+    /// Shortens the cursor by the rooms whose leave or removal is committed.
+    #[inline]
+    pub(crate) fn prune_cursor(&mut self) {
+        if let Some(recovery) = &mut self.recovery_state
+            && recovery.may_have_unused_slots()
+            && self.held.for_removals.is_none()
+        {
+            recovery.drop_unused_slots(&self.join_log, Instant::now());
         }
     }
 

@@ -16,7 +16,7 @@ use crate::{
     event::BROADCAST_ROOM,
     handler::AdmittedClient,
     recovery::{
-        record::SavedSocket,
+        record::{MIN_ROOMS_TO_COMPACT, SavedSocket},
         returning::ReturningClient,
         socket_state::{
             MissedEventsOutcome, MissedEventsReplay, RecordWriteOutcome, RecoveryRecordKey,
@@ -72,6 +72,9 @@ impl ShardState {
         if recovery.has_nothing_to_commit() || !recovery.try_begin_record_write() {
             return true;
         }
+        if !is_connecting {
+            recovery.restore_rejoined_slots(&socket.join_log);
+        }
         let cursor = recovery.save_cursor();
         let draft = recovery.recovery_record.as_ref().map(|_| {
             let mut join_log = Cow::Borrowed(&socket.join_log);
@@ -104,7 +107,15 @@ impl ShardState {
                 catch_ups: recovery.catch_ups.as_ref().map(|it| Cow::Borrowed(&it.log)),
             }
         });
-        let draft = draft.and_then(|saved| recovery.build_record_draft(saved.encode()));
+        let draft = draft.and_then(|saved| {
+            let listed = recovery.recorded_rooms();
+            let is_compact =
+                listed.len() >= MIN_ROOMS_TO_COMPACT && self.recovery_tracker.may_compact_records();
+            recovery.build_record_draft(match is_compact {
+                true => saved.encode_compact(&listed),
+                false => saved.encode(),
+            })
+        });
         let record = draft.as_ref().map(|draft| draft.record.key());
         let listen = |(room, joining): (Arc<str>, Option<PendingSubscription>)| {
             let joining =
@@ -248,7 +259,12 @@ impl ShardState {
             (socket.connection_key, socket.namespace, socket.id.clone());
         let is_in = |room: &String| **room == *id || rooms.has_member(namespace, room, key.index);
         if let Some(recovery) = &mut socket.recovery_state {
-            recovery.add_room_subscriptions(feeds.into_iter().filter(|(room, _)| is_in(room)));
+            let feeds = feeds.into_iter().filter(|(room, _)| is_in(room));
+            recovery.add_room_subscriptions(
+                feeds
+                    .map(|(room, feed)| (rooms.shared_name(namespace, &room), feed))
+                    .collect(),
+            );
         }
         if was_reset {
             self.close_after_room_reset(connection);
@@ -294,6 +310,9 @@ impl ShardStateCell {
         match read {
             MissedEventsOutcome::Recovered(mut missed) => {
                 socket.is_recovered = true;
+                socket
+                    .join_log
+                    .share_names(|room| state.rooms.shared_name(socket.namespace, room));
                 // Unblock writes: the application may join the socket to rooms before approving it.
                 let (needs_rewrite, _) = socket.recovery_state.as_mut()?.end_record_write();
                 state.register_room_feeds(key, std::mem::take(&mut missed.room_subscriptions));

@@ -60,7 +60,7 @@ impl ShardState {
                 )
             });
         match (update, is_sent) {
-            (CursorUpdate::Advance, true) => recovery.advance_cursor(room, *offset),
+            (CursorUpdate::Advance, true) => socket.advance_cursor(room, *offset),
             (CursorUpdate::Advance, false) => {
                 recovery.skip_entry(*offset);
                 self.schedule_write_of_skips(self.sockets.key_of(index));
