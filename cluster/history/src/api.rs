@@ -151,6 +151,7 @@ impl History {
         let _ = self.send_to_driver(DriverInput::SlotOwnerRequest {
             slot,
             request,
+            max_read_bytes: None,
             responder: to_responder(tx),
             permit,
         });
@@ -191,7 +192,6 @@ impl History {
         self.send_to_driver(DriverInput::QueryFeedPosition {
             slot,
             room,
-            feed: None,
             position_tx,
         })
         .ok()?;
@@ -484,6 +484,12 @@ impl History {
         self.shared_state.memory_limit_bytes.store(bytes, Relaxed);
     }
 
+    /// Sets the memory that the records of disconnected clients may take besides that limit.
+    pub fn set_record_allowance_bytes(&self, bytes: u64) {
+        let allowance = &self.shared_state.record_allowance_bytes;
+        allowance.store(bytes, Relaxed);
+    }
+
     /// Waits until the writes made at startup are on disk. After an unclean shutdown, these writes
     /// discard the logs.
     pub async fn wait_for_startup_flush(&self) {
@@ -508,11 +514,21 @@ impl History {
         slot: SlotNo,
         request: SlotRequest,
     ) -> Result<SlotResponse, HistoryError> {
+        self.request_with_read_limit(slot, request, None).await
+    }
+
+    pub(super) async fn request_with_read_limit(
+        &self,
+        slot: SlotNo,
+        request: SlotRequest,
+        max_read_bytes: Option<u32>,
+    ) -> Result<SlotResponse, HistoryError> {
         let permit = self.shared_state.admission.admit(&request, None).await?;
         let (tx, rx) = oneshot::channel();
         self.send_to_driver(DriverInput::SlotOwnerRequest {
             slot,
             request,
+            max_read_bytes,
             responder: ResponseSender::SlotResponse(tx),
             permit,
         })?;

@@ -18,6 +18,8 @@ pub(crate) enum Capability {
     /// `SlotMessage::Ping`, `SlotMessage::OrderedRequest` and reports of packet loss. A node without
     /// it gets timed resends.
     Ping,
+    /// `SlotMessage::LimitedRead`. A node without it gets one of a client's reads at a time.
+    LimitedRead,
 }
 
 /// The capabilities of one node.
@@ -30,10 +32,11 @@ pub(crate) const ROSTER_ID_KEY: &str = "roster";
 pub(crate) const HANDOVER_IDLE_TIMEOUT_MS: u64 = 1000;
 
 /// Each capability with the gossip key whose presence announces it.
-const GOSSIP_KEYS: [(Capability, &str); 3] = [
+const GOSSIP_KEYS: [(Capability, &str); 4] = [
     (Capability::AgreedRosters, ROSTER_ID_KEY),
     (Capability::EarlyNotify, "ahead"),
     (Capability::Ping, "ping"),
+    (Capability::LimitedRead, "reads"),
 ];
 
 /// Returns the capabilities of this release.

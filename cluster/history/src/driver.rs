@@ -41,7 +41,7 @@ const MAX_INPUTS_PER_ITERATION: usize = 1024;
 const SLOT_COUNT: u16 = 256;
 /// Maximum number of entries, and of bytes, in one message between nodes.
 const MAX_CHUNK_ENTRIES: usize = 1024;
-const MAX_CHUNK_BYTES: usize = 1 << 20;
+pub(super) const MAX_CHUNK_BYTES: usize = 1 << 20;
 /// Interval at which the peers' state is re-read even if gossip reports no change.
 const PEER_POLL_INTERVAL_MS: u64 = 1000;
 
@@ -263,6 +263,8 @@ impl Driver {
         }
         let memory_limit = self.shared_state.memory_limit_bytes.load(Relaxed);
         self.slot_protocol.set_memory_limit(memory_limit);
+        self.slot_protocol
+            .set_record_allowance(self.shared_state.record_allowance_bytes.load(Relaxed));
         self.slot_protocol.hold_emits(self.is_disk_unwritable());
         // Read the clock again, as `poll_peers` may have given the core a later time.
         self.slot_protocol.tick(self.now());
@@ -276,6 +278,8 @@ impl Driver {
         let mut metrics = self.shared_state.metrics.lock();
         metrics.history_bytes = status.memory.history_bytes;
         metrics.connected_record_bytes = status.memory.connected_bytes;
+        metrics.disconnected_record_bytes = status.memory.disconnected_bytes;
+        metrics.exempt_record_bytes = status.exempt_record_bytes();
         metrics.evictions = status.evictions;
         metrics.retries = self.slot_protocol.retry_status();
         metrics.backfilling_slots = self.slot_protocol.backfilling_slot_count() as u64;

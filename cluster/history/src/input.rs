@@ -19,6 +19,8 @@ pub(super) enum DriverInput {
     SlotOwnerRequest {
         slot: SlotNo,
         request: SlotRequest,
+        /// Limit on the response to a read, if it is less than a full chunk.
+        max_read_bytes: Option<u32>,
         responder: ResponseSender,
         permit: AdmissionPermit,
     },
@@ -38,12 +40,10 @@ pub(super) enum DriverInput {
         room: Room,
         feed: FeedHandle,
     },
-    /// Queries the position up to which a room has been delivered. The reply is `None` if `feed` is
-    /// no longer the room's current feed.
+    /// Queries the position up to which a room has been delivered.
     QueryFeedPosition {
         slot: SlotNo,
         room: Room,
-        feed: Option<FeedHandle>,
         position_tx: oneshot::Sender<Option<Position>>,
     },
     /// Deletes events from this node's copy of a log.

@@ -21,6 +21,7 @@
 //! | `rooms` | this node's room subscriptions |
 //! | `events` | event queue for the daemon, with backpressure |
 //! | `api` | the API that the daemon calls |
+//! | `reader` | limits the memory of concurrent reads |
 //! | `range` | reads a range of one room's events |
 //! | `recover` | recovery of a client |
 //! | `peers` | exchanges gossip with the other nodes, and sends to them |
@@ -66,6 +67,7 @@ mod packet_loss;
 mod peer_table;
 mod peers;
 mod range;
+mod reader;
 mod recover;
 mod retry_log;
 mod rooms;
@@ -105,6 +107,7 @@ pub use metrics::{HistoryStats, OwnedSlotStatus, RosterMember, RosterStatus, Slo
 pub use ownership_monitor::UnsettledSlots;
 use peers::Peers;
 pub use range::RoomEvents;
+pub use reader::LogReader;
 pub use recover::{RecoveredState, RecoveryOutcome, ShareEntryFn};
 pub use rooms::RoomSubscription;
 use rooms::Subscriptions;
@@ -160,11 +163,13 @@ struct SharedHistoryState {
     disk_health: Arc<DiskHealth>,
     metrics: SharedStats,
     admission: admission::Admission,
-    /// Limits the reads of missed entries that are in flight.
-    recovery_read_permits: Semaphore,
+    /// Limits the total size of the reads in flight.
+    read_bytes: Semaphore,
     range_reads: range::RangeReads,
     /// Current memory limit of the history.
     memory_limit_bytes: AtomicU64,
+    /// Unlimited until it is set, so that no loaded record is evicted before that.
+    record_allowance_bytes: AtomicU64,
     startup_flushed_tx: watch::Sender<bool>,
     /// This node's id, which changes on an identity reset.
     node_id: AtomicU64,
@@ -209,9 +214,10 @@ impl History {
             disk_health: Arc::default(),
             metrics: SharedStats::default(),
             admission: admission::Admission::new(cluster.is_some()),
-            recovery_read_permits: Semaphore::new(recover::MAX_CONCURRENT_READS),
+            read_bytes: Semaphore::new(reader::MAX_NODE_READ_BYTES),
             range_reads: range::RangeReads::default(),
             memory_limit_bytes: AtomicU64::new(config.log_limits.max_memory_bytes),
+            record_allowance_bytes: AtomicU64::new(u64::MAX),
             startup_flushed_tx: watch::Sender::new(false),
             node_id: AtomicU64::new(config.node_id.0),
             became_voter_tx: watch::Sender::new(false),

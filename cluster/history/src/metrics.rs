@@ -100,6 +100,12 @@ pub struct HistoryStats {
     pub history_bytes: u64,
     /// Memory of the records of connected clients, which does not.
     pub connected_record_bytes: u64,
+    /// The part of `history_bytes` for the records of disconnected clients.
+    pub disconnected_record_bytes: u64,
+    /// The part of those records that their allowance exempts from the limit.
+    pub exempt_record_bytes: u64,
+    /// The number of voters, or the configured size if that is larger. 0 before the first tick.
+    pub cluster_size: u64,
     /// Size of the changes that wait for the disk.
     pub unwritten_bytes: u64,
     /// Items that were evicted because the history was full.
@@ -185,6 +191,7 @@ impl OwnershipTracker {
         let owned = self.owned_slots.values();
         let under =
             owned.filter(|(copies, quorum_committed)| !quorum_committed || *copies < target);
+        metrics.cluster_size = size;
         metrics.owned_slots = self.owned_slots.len() as u64;
         metrics.under_replicated_slots = under.count() as u64;
         metrics.opening_slots = self.active_open_attempt_count() as u64;

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 use tidings_util::singleflight::{Role, Singleflight};
 
 use super::recover::response_to_error;
-use super::{History, HistoryError, HistoryPage};
+use super::{History, HistoryError, HistoryPage, LogReader};
 use crate::slots::{Entry, Position, Room, SlotRequest, SlotResponse};
 
 /// Factor by which a search for the newest events widens, since other rooms share the slot.
@@ -26,16 +26,7 @@ pub struct RoomEvents<T> {
 impl History {
     /// Returns the committed end of the log that holds a room.
     pub async fn end_position(&self, room: &Room) -> Result<Position, HistoryError> {
-        let request = SlotRequest::ReadMissedEntries {
-            room_start_positions: Vec::new(),
-            required_positions: Vec::new(),
-            up_to: None,
-        };
-        Ok(self
-            .read_chunk(room, request)
-            .await?
-            .ok_or(HistoryError::SlotUnavailable)?
-            .read_up_to)
+        self.reader().end_position(room).await
     }
 
     /// Returns whether a room may have lost its oldest events. `known` is any position in its log.
@@ -54,31 +45,33 @@ impl History {
         room: &Room,
         (after, up_to): (Position, Position),
     ) -> Result<bool, HistoryError> {
-        Ok(self.read_proven_chunk(room, after, up_to).await?.is_some())
+        Ok(self
+            .reader()
+            .read_proven_chunk(room, after, up_to)
+            .await?
+            .is_some())
     }
+}
 
+impl LogReader<'_> {
     /// Returns the latest copies of multi-room emits in `(after, up_to]`, without their payloads. A range
     /// on a dropped branch has none.
     pub async fn read_copies(
-        &self,
+        &mut self,
         room: Room,
         (after, up_to): (Position, Position),
     ) -> Result<Vec<Arc<Entry>>, HistoryError> {
-        let read_from = |position| {
-            self.read_chunk(
-                &room,
-                SlotRequest::ReadMissedEntries {
-                    room_start_positions: vec![(room.clone(), position)],
-                    required_positions: vec![after, up_to],
-                    up_to: Some(position),
-                },
-            )
+        let read_from = |position| SlotRequest::ReadMissedEntries {
+            room_start_positions: vec![(room.clone(), position)],
+            required_positions: vec![after, up_to],
+            up_to: Some(position),
         };
-        let page = match read_from(up_to).await? {
+        let mut page = self.read_chunk(&room, read_from(up_to)).await?;
+        if page.is_none() {
             // The ids outlast the events, but no read can start at a trimmed position.
-            None => read_from(self.end_position(&room).await?).await?,
-            page => page,
-        };
+            let end = self.end_position(&room).await?;
+            page = self.read_chunk(&room, read_from(end)).await?;
+        }
         let entries = page.into_iter().flat_map(|it| it.entries);
         Ok(entries
             .filter(|it| after.seq < it.position.seq && it.position.seq <= up_to.seq)
@@ -87,7 +80,7 @@ impl History {
 
     /// Reads the events in `(after, up_to]` that still exist and that `keep` accepts.
     pub async fn read_room_range<T, E: From<HistoryError>>(
-        &self,
+        &mut self,
         room: &Room,
         (after, up_to): (Position, Position),
         mut keep: impl FnMut(Arc<Entry>) -> Result<Option<T>, E>,
@@ -127,7 +120,7 @@ impl History {
     /// Reads the last `count` events up to `up_to` that `keep` accepts. Beyond the newest, they are
     /// limited to `max_bytes`.
     pub async fn read_room_tail<T, E: From<HistoryError>>(
-        &self,
+        &mut self,
         room: &Room,
         up_to: Position,
         (count, max_bytes): (usize, usize),
@@ -183,15 +176,29 @@ impl History {
         })
     }
 
+    async fn end_position(&mut self, room: &Room) -> Result<Position, HistoryError> {
+        let request = SlotRequest::ReadMissedEntries {
+            room_start_positions: Vec::new(),
+            required_positions: Vec::new(),
+            up_to: None,
+        };
+        Ok(self
+            .read_chunk(room, request)
+            .await?
+            .ok_or(HistoryError::SlotUnavailable)?
+            .read_up_to)
+    }
+
     /// Like `read_proven_chunk`, but concurrent readers of a range share one read. A committed range
     /// never gains events, so a read that began earlier misses none.
     async fn read_shared_chunk(
-        &self,
+        &mut self,
         room: &Room,
         after: Position,
         up_to: Position,
     ) -> Result<Option<HistoryPage>, HistoryError> {
         let leader = match self
+            .history
             .shared_state
             .range_reads
             .join((room.clone(), after, up_to))
@@ -212,7 +219,7 @@ impl History {
 
     /// Reads as a recovery does. Returns `None` unless all of `(after, up_to]` exists.
     async fn read_proven_chunk(
-        &self,
+        &mut self,
         room: &Room,
         after: Position,
         up_to: Position,
@@ -227,7 +234,7 @@ impl History {
 
     /// Reads past gaps, and from the oldest event if `after` has been trimmed.
     async fn read_remaining_chunk(
-        &self,
+        &mut self,
         room: &Room,
         after: Position,
     ) -> Result<HistoryPage, HistoryError> {
@@ -245,15 +252,11 @@ impl History {
     }
 
     async fn read_chunk(
-        &self,
+        &mut self,
         room: &Room,
         request: SlotRequest,
     ) -> Result<Option<HistoryPage>, HistoryError> {
-        let permit = self.shared_state.recovery_read_permits.acquire().await;
-        match self
-            .read_with_permit(self.slot_of_room(room), request, permit)
-            .await?
-        {
+        match self.read(self.history.slot_of_room(room), request).await? {
             SlotResponse::Entries {
                 entries,
                 read_up_to,

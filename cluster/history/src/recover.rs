@@ -1,16 +1,13 @@
 //! Runs a client's recovery: subscribes to all rooms of its record, then reads the missed entries
-//! of each slot.
+//! of all slots at once.
 
-use std::collections::{BTreeMap, HashMap};
-use std::pin::pin;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::sync::oneshot;
+use futures_util::{StreamExt, stream::FuturesUnordered};
 
-use super::input::DriverInput;
 use super::rooms::RoomSubscription;
-use super::{History, HistoryError};
+use super::{History, HistoryError, LogReader};
 use crate::slots::{
     ClientRecovery, DeliveryCursor, EnabledRules, Entry, Position, ReconnectOffset, RecoveryRecord,
     RecoveryStep, Room, SlotNo, SlotRequest, SlotResponse,
@@ -18,13 +15,6 @@ use crate::slots::{
 
 /// Maximum number of attempts. Recovery restarts if a feed is interrupted while it runs.
 const MAX_RECOVERY_ATTEMPTS: usize = 3;
-
-/// Maximum number of reads in flight. Each response is a private copy of up to 1 MiB of entries.
-pub(super) const MAX_CONCURRENT_READS: usize = 32;
-
-/// Time after which a read gives up its permit, so that an unavailable owner does not hold up
-/// recoveries in other slots.
-const READ_PERMIT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Takes each missed event as it is read. Returns the entry to keep in its place, which lets
 /// clients share one copy, or the outcome with which the recovery ends.
@@ -98,39 +88,38 @@ impl History {
         mut recovery: ClientRecovery,
         share: &mut ShareEntryFn<'_>,
     ) -> Result<Option<RecoveryOutcome>, HistoryError> {
-        let mut pending = Vec::new();
-        for (slot, room) in recovery.rooms_to_join() {
-            pending.push((slot, room.clone(), self.subscribe(room)));
+        let rooms = recovery.rooms_to_join().into_iter();
+        let pending: Vec<_> = rooms.map(|(_, room)| self.subscribe(room)).collect();
+        let mut subscriptions = Vec::with_capacity(pending.len());
+        for joining in pending {
+            subscriptions.push(joining.wait().await?);
         }
-        let (mut subscriptions, mut index_by_slot) = (Vec::new(), HashMap::<SlotNo, usize>::new());
-        let mut step = recovery.try_finish();
-        for (slot, room, joined) in pending {
-            let subscription = joined.wait().await?;
-            index_by_slot.insert(slot, subscriptions.len());
-            subscriptions.push(subscription);
-            step = recovery.on_room_joined(slot, &room);
-            while let RecoveryStep::ReadMissedEntries(slot) = step {
-                let permit = self.shared_state.recovery_read_permits.acquire().await;
-                let Some(up_to) = self
-                    .room_feed_position(&subscriptions[index_by_slot[&slot]])
-                    .await?
-                else {
-                    return Ok(None);
-                };
-                let request = recovery.build_read_request(slot, up_to);
-                let mut response = self.read_with_permit(slot, request, permit).await?;
-                if let SlotResponse::Entries { entries, .. } = &mut response {
-                    for entry in entries.iter_mut().filter(|it| !it.is_payload_trimmed()) {
-                        match share(slot, entry) {
-                            Ok(shared) => *entry = shared,
-                            Err(outcome) => return Ok(Some(outcome)),
-                        }
-                    }
-                }
-                step = recovery.on_read_response(slot, response);
+        let feed_positions = feed_positions(&subscriptions);
+        let (mut readers, mut reads) =
+            (self.readers(feed_positions.len()), FuturesUnordered::new());
+        for joined in &subscriptions {
+            if let RecoveryStep::ReadMissedEntries(slot) =
+                recovery.on_room_joined(joined.slot(), joined.room())
+            {
+                let request = recovery.build_read_request(slot, feed_positions[&slot]);
+                let reader = readers.next().expect("each slot has a reader");
+                reads.push(read_slot(reader, slot, request));
             }
-            if matches!(step, RecoveryStep::Unrecoverable | RecoveryStep::RetryLater) {
-                break;
+        }
+        let mut step = recovery.try_finish();
+        while matches!(
+            step,
+            RecoveryStep::Wait | RecoveryStep::ReadMissedEntries(_)
+        ) && let Some(read) = reads.next().await
+        {
+            let (reader, slot, mut response) = read?;
+            if let Err(outcome) = share_entries(slot, &mut response, share) {
+                return Ok(Some(outcome));
+            }
+            step = recovery.on_read_response(slot, response);
+            if let RecoveryStep::ReadMissedEntries(slot) = step {
+                let request = recovery.build_read_request(slot, feed_positions[&slot]);
+                reads.push(read_slot(reader, slot, request));
             }
         }
         if subscriptions.iter().any(RoomSubscription::is_interrupted) {
@@ -157,37 +146,41 @@ impl History {
             _ => RecoveryOutcome::RetryLater,
         }))
     }
+}
 
-    /// Sends a read to a slot's owner, and gives up `permit` if the response is slow.
-    pub(super) async fn read_with_permit(
-        &self,
-        slot: SlotNo,
-        request: SlotRequest,
-        permit: impl Sized,
-    ) -> Result<SlotResponse, HistoryError> {
-        let mut reading = pin!(self.request_from_slot_owner(slot, request));
-        if let Ok(response) = tokio::time::timeout(READ_PERMIT_TIMEOUT, &mut reading).await {
-            return response;
+/// Returns the position that each slot's feed had reached when the last of its rooms started.
+fn feed_positions(subscriptions: &[RoomSubscription]) -> BTreeMap<SlotNo, Position> {
+    let mut positions = BTreeMap::new();
+    for subscription in subscriptions {
+        let start = subscription.start_position();
+        let latest = positions.entry(subscription.slot()).or_insert(start);
+        *latest = std::cmp::max_by_key(*latest, start, |it| (it.seq, it.epoch));
+    }
+    positions
+}
+
+/// Reads one chunk, and returns the reader for the next.
+async fn read_slot(
+    mut reader: LogReader<'_>,
+    slot: SlotNo,
+    request: SlotRequest,
+) -> Result<(LogReader<'_>, SlotNo, SlotResponse), HistoryError> {
+    let response = reader.read(slot, request).await?;
+    Ok((reader, slot, response))
+}
+
+/// Replaces the events of a response with their shared copies.
+fn share_entries(
+    slot: SlotNo,
+    response: &mut SlotResponse,
+    share: &mut ShareEntryFn<'_>,
+) -> Result<(), RecoveryOutcome> {
+    if let SlotResponse::Entries { entries, .. } = response {
+        for entry in entries.iter_mut().filter(|it| !it.is_payload_trimmed()) {
+            *entry = share(slot, entry)?;
         }
-        drop(permit);
-        reading.await
     }
-
-    /// Returns the position up to which a room has been delivered, or `None` if its feed was
-    /// interrupted.
-    async fn room_feed_position(
-        &self,
-        subscription: &RoomSubscription,
-    ) -> Result<Option<Position>, HistoryError> {
-        let (position_tx, rx) = oneshot::channel();
-        self.send_to_driver(DriverInput::QueryFeedPosition {
-            slot: subscription.slot(),
-            room: subscription.room().clone(),
-            feed: Some(subscription.feed_handle()),
-            position_tx,
-        })?;
-        rx.await.map_err(|_| HistoryError::ShuttingDown)
-    }
+    Ok(())
 }
 
 /// Converts an unsuccessful or unexpected response into an error.

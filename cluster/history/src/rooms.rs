@@ -51,7 +51,7 @@ impl RoomSubscription {
     }
 
     /// Returns the feed that this subscription belongs to.
-    pub(super) fn feed_handle(&self) -> FeedHandle {
+    fn feed_handle(&self) -> FeedHandle {
         FeedHandle(self.is_interrupted.clone())
     }
 }
@@ -134,7 +134,10 @@ impl Subscriptions {
         let Some(driver_tx) = self.driver_tx.upgrade() else {
             return false;
         };
-        let room_feed = self.feeds.entry((slot, room.clone())).or_default();
+        let entry = self.feeds.entry((slot, room));
+        // All subscriptions to a room share one allocation of its key.
+        let room = entry.key().1.clone();
+        let room_feed = entry.or_default();
         room_feed.subscriber_count += 1;
         let subscription = RoomSubscription {
             slot,
@@ -184,12 +187,6 @@ impl Subscriptions {
             self.unused_feed_deadlines
                 .push_back((room_feed.linger_until_ms, slot, key.1));
         }
-    }
-
-    /// Returns whether `feed` is still the room's current feed.
-    pub(super) fn is_current_feed(&self, slot: SlotNo, room: &Room, feed: &FeedHandle) -> bool {
-        let room_feed = self.feeds.get(&(slot, room.clone()));
-        room_feed.is_some_and(|room_feed| feed.is_same_feed(&room_feed.is_interrupted))
     }
 
     /// Marks a room's feed as interrupted and fails its pending subscriptions. Returns whether the

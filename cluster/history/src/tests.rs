@@ -3,6 +3,7 @@
 mod bench;
 mod faults;
 mod harness;
+mod many_rooms;
 mod multi_node;
 mod relay;
 mod single_node;

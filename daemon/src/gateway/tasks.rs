@@ -13,16 +13,13 @@ use tidings_dataplane::{
     ingress::sender::OrderedSender,
     limits::{RateLimiter, SYNC_INTERVAL},
     recovery::reconnect_allowance::ReconnectLimitExemptions,
-    shard::jobs::Job,
+    shard::jobs::{Job, MAX_CONCURRENT_JOBS},
 };
 use tidings_storage::{Store, StoreError};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::node::Node;
-
-/// Maximum number of shard jobs that run concurrently.
-const MAX_CONCURRENT_JOBS: usize = 1024;
 
 /// Interval at which changed rate limit counters are persisted.
 const RATE_COUNTER_SAVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,7 +45,11 @@ const MAX_SWEEP_DURATION: Duration = Duration::from_secs(1);
 const MAX_ROWS_PER_SWEEP_BATCH: usize = 500;
 
 /// Runs the jobs that shards send to the control plane.
-pub(super) async fn run_shard_jobs(mut queue: mpsc::Receiver<Job>, stop: CancellationToken) {
+pub(super) async fn run_shard_jobs(
+    mut queue: mpsc::Receiver<Job>,
+    job_finished: Arc<Notify>,
+    stop: CancellationToken,
+) {
     let jobs = TaskTracker::new();
     let permits = Arc::new(tokio::sync::Semaphore::new(MAX_CONCURRENT_JOBS));
     loop {
@@ -62,9 +63,11 @@ pub(super) async fn run_shard_jobs(mut queue: mpsc::Receiver<Job>, stop: Cancell
             () = stop.cancelled() => None,
         };
         let Some(job) = job else { break };
+        let job_finished = job_finished.clone();
         jobs.spawn(async move {
             job.await;
             drop(permit);
+            job_finished.notify_waiters();
         });
     }
     jobs.close();

@@ -7,8 +7,11 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use sd_notify::NotifyState;
-use tidings_dataplane::shard::command::Command;
-use tokio::{sync::oneshot, time::timeout};
+use tidings_dataplane::shard::{command::Command, jobs::Job};
+use tokio::{
+    sync::{Notify, mpsc, oneshot},
+    time::timeout,
+};
 
 use super::notify_systemd;
 use crate::node::Node;
@@ -53,7 +56,8 @@ async fn find_unresponsive_threads(node: &Arc<Node>, probe_timeout: Duration) ->
         (!reply.unwrap_or(false)).then(|| format!("shard-{index}"))
     });
     let control = async {
-        let reply = timeout(probe_timeout, probe_control_plane(node)).await;
+        let probe = probe_control_plane(&node.control_plane_job_tx, &node.job_finished);
+        let reply = timeout(probe_timeout, probe).await;
         (!reply.unwrap_or(false)).then(|| "control".to_owned())
     };
     let (shards, control) = tokio::join!(join_all(shards), control);
@@ -70,11 +74,40 @@ async fn probe_shard(node: &Node, index: usize) -> bool {
     sent.is_ok() && rx.await.is_ok()
 }
 
-/// Probes the control plane through the job queue that the shards use.
-async fn probe_control_plane(node: &Node) -> bool {
-    let (tx, rx) = oneshot::channel();
-    let job = async move {
-        let _ = tx.send(());
-    };
-    node.control_plane_job_tx.send(Box::pin(job)).await.is_ok() && rx.await.is_ok()
+/// Waits until the control plane finishes any job, so that a long queue does not count as a hang.
+async fn probe_control_plane(queue: &mpsc::Sender<Job>, job_finished: &Notify) -> bool {
+    let finished = job_finished.notified();
+    // An idle control plane needs a job to finish. A full queue has enough of them.
+    if let Err(mpsc::error::TrySendError::Closed(_)) = queue.try_send(Box::pin(async {})) {
+        return false;
+    }
+    finished.await;
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn control_plane_is_alive_only_while_it_finishes_jobs() {
+        let ((queue, jobs), job_finished) = (mpsc::channel(1), Notify::new());
+        // The second probe finds the queue full.
+        for _ in 0..2 {
+            let mut probe = pin!(probe_control_plane(&queue, &job_finished));
+            assert_eq!(probe.as_mut().now_or_never(), None);
+            assert_eq!(jobs.len(), 1);
+            job_finished.notify_waiters();
+            assert_eq!(probe.now_or_never(), Some(true));
+        }
+        drop(jobs);
+        assert_eq!(
+            probe_control_plane(&queue, &job_finished).now_or_never(),
+            Some(false)
+        );
+    }
 }

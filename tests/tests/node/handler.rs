@@ -32,6 +32,9 @@ const FLOOD_JOB_COUNT: usize = 6000;
 /// Room whose emits are buffered while deferred work is pending.
 const BUFFERED_ROOM: &str = "settled";
 
+/// A `pid` whose admission is held back like a deferred ack.
+const HELD_PID: &str = "held-pid";
+
 /// Room that the event `join` adds.
 const RECOVERABLE_ROOM: &str = "log";
 
@@ -75,11 +78,14 @@ impl ApplicationHandler for ScriptedHandler {
         request: ConnectRequest,
     ) -> BoxFuture<Result<AdmittedClient, ConnectError>> {
         let auth = request.auth_payload.map(|auth| auth.get().to_owned());
+        let is_held = auth.as_ref().is_some_and(|it| it.contains(HELD_PID));
+        let mut gate = self.deferred_acks_released.subscribe();
         let mut connect_payloads = self.connect_payloads.lock().expect("mutex not poisoned");
         connect_payloads.push(auth.unwrap_or_default());
         let delay = self.connect_delay;
         Box::pin(async move {
             tokio::time::sleep(delay).await;
+            let _ = gate.wait_for(|is_open| *is_open || !is_held).await;
             Ok(AdmittedClient::default())
         })
     }
@@ -472,4 +478,29 @@ async fn undecodable_entry_counts_as_a_gap() {
         .with_recovery_token(&client.recovery_token());
     assert!(!returning.connect().await.expect("connect").is_recovered());
     embedded.shut_down().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_client_passes_waiting_recoveries() {
+    /// More than the control plane runs at a time.
+    const RECOVERY_COUNT: usize = 1100;
+    let handler = ScriptedHandler {
+        has_recoverable_rooms: true,
+        ..ScriptedHandler::default()
+    };
+    let node = EmbeddedNode::start(handler, |_| {}).await;
+    let mut last_client = None;
+    for _ in 0..RECOVERY_COUNT {
+        // An admission outlasts its connection, which saves file descriptors.
+        let client = last_client.insert(node.open_engine_connection().await.0);
+        client.send(format!("40{}", json!({"pid": HELD_PID}))).await;
+    }
+    assert!(node.connect_client().await.recovery_id().is_some());
+    let started_count = node.handler.connect_payloads().len();
+    assert!(started_count <= 512 + 1, "{started_count}");
+
+    node.set_deferred_acks_released(true);
+    let reply = last_client.unwrap().recv_text_skipping_pings().await;
+    assert!(reply.starts_with("40{"), "{reply}");
+    node.shut_down().await;
 }

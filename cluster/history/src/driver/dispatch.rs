@@ -48,9 +48,10 @@ impl Driver {
             DriverInput::SlotOwnerRequest {
                 slot,
                 request,
+                max_read_bytes,
                 responder: response,
                 permit,
-            } => self.on_request(slot, request, response, permit, now),
+            } => self.on_request(slot, request, max_read_bytes, response, permit, now),
             // Like every call, it has already flushed them.
             DriverInput::FlushAppends => {}
             DriverInput::AbandonEvent { slot, room } => {
@@ -80,20 +81,11 @@ impl Driver {
             DriverInput::QueryFeedPosition {
                 slot,
                 room,
-                feed,
-                position_tx: response,
+                position_tx,
             } => {
-                if feed.is_none() {
-                    // The caller next waits for the entries up to the position.
-                    self.run_actions();
-                }
-                let is_fed =
-                    feed.is_none_or(|feed| self.subscriptions.is_current_feed(slot, &room, &feed));
-                let up_to = self
-                    .slot_protocol
-                    .room_feed_position(slot, &room)
-                    .filter(|_| is_fed);
-                let _ = response.send(up_to);
+                // The caller next waits for the entries up to the position.
+                self.run_actions();
+                let _ = position_tx.send(self.slot_protocol.room_feed_position(slot, &room));
             }
             DriverInput::PeerMessages(batch) => {
                 for message in batch.messages {
@@ -187,6 +179,7 @@ impl Driver {
         &mut self,
         slot: SlotNo,
         request: SlotRequest,
+        max_read_bytes: Option<u32>,
         responder: ResponseSender,
         permit: AdmissionPermit,
         now: ClockReading,
@@ -208,8 +201,14 @@ impl Driver {
             self.backlog_permits.add(class, backlog);
         }
         let timeout_ms = REQUEST_TIMEOUT_MS - permit.waited.as_millis() as u64;
-        self.slot_protocol
-            .submit_request_within(timeout_ms, request_id, slot, request, now);
+        self.slot_protocol.submit_request_within(
+            timeout_ms,
+            max_read_bytes,
+            request_id,
+            slot,
+            request,
+            now,
+        );
     }
 
     /// Returns whether this node's disk is behind or failing, and no peer stands in for it.

@@ -1,5 +1,6 @@
 //! Routes incoming messages to their handlers.
 
+use super::commit_waiters::Requester;
 use super::fetch::FetchedChunk;
 use super::{Action, NodeId, SlotMessage, SlotNo, SlotProtocol, SlotResponse};
 
@@ -121,6 +122,17 @@ impl SlotProtocol {
                 request,
                 context,
             ),
+            SlotMessage::LimitedRead {
+                request_id,
+                max_bytes,
+                request,
+            } => {
+                let requester = Requester {
+                    node: from,
+                    request_id,
+                };
+                replica.on_read(requester, request, Some(max_bytes), context)
+            }
             SlotMessage::Ping { ping } => context.on_ping(from, ping),
             SlotMessage::Pong {
                 ping,

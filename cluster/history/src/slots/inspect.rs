@@ -35,7 +35,17 @@ impl ClusterView {
             ready_nodes: all.clone(),
             capabilities_by_node: all
                 .iter()
-                .map(|id| (*id, [Capability::EarlyNotify, Capability::Ping].into()))
+                .map(|id| {
+                    (
+                        *id,
+                        [
+                            Capability::EarlyNotify,
+                            Capability::Ping,
+                            Capability::LimitedRead,
+                        ]
+                        .into(),
+                    )
+                })
                 .collect(),
             live_nodes: all,
             ..Self::default()

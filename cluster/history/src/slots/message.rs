@@ -324,6 +324,12 @@ pub(crate) enum SlotMessage {
         previous_request_id: u64,
         request: SlotRequest,
     },
+    /// A `Request` with a read, whose entries are returned only if they fit in `max_bytes`.
+    LimitedRead {
+        request_id: u64,
+        max_bytes: u32,
+        request: SlotRequest,
+    },
 }
 
 impl SlotMessage {
@@ -437,4 +443,16 @@ pub(crate) enum SlotResponse {
     Unavailable,
     /// The result of `PlanDeletion`. Nothing is deleted yet.
     DeletionPlanned { deletion: super::Deletion },
+    /// The entries of a `LimitedRead` need a limit of `bytes`.
+    ReadTooLarge { bytes: u32 },
+}
+
+impl SlotResponse {
+    /// Returns the size of the entries, if this is the result of a read.
+    pub(crate) fn read_bytes(&self) -> Option<usize> {
+        match self {
+            Self::Entries { entries, .. } => Some(entries.iter().map(|it| it.encoded_len()).sum()),
+            _ => None,
+        }
+    }
 }

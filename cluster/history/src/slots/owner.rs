@@ -192,26 +192,8 @@ impl SlotReplica {
                 *last_emit_request = request_id.max(*last_emit_request);
                 self.append_event(requester, room, emit_id, payload, context)
             }
-            SlotRequest::ReadMissedEntries {
-                room_start_positions,
-                required_positions,
-                up_to,
-            } => {
-                let response = self.read_missed_entries(
-                    &room_start_positions,
-                    &required_positions,
-                    up_to,
-                    context,
-                );
-                self.respond_to_read(requester, response, context);
-            }
-            SlotRequest::ReadRoomHistory {
-                room,
-                after_position,
-                limit,
-            } => {
-                let response = self.read_room(&room, after_position, limit, context);
-                self.respond_to_read(requester, response, context);
+            SlotRequest::ReadMissedEntries { .. } | SlotRequest::ReadRoomHistory { .. } => {
+                self.on_read(requester, request, None, context)
             }
             SlotRequest::PlanDeletion { .. } if !has_quorum => {
                 context.send_response(from, self.slot, request_id, SlotResponse::NotOwner);
@@ -227,26 +209,6 @@ impl SlotReplica {
                 }
             }
         }
-    }
-
-    fn respond_to_read(
-        &mut self,
-        requester: Requester,
-        response: SlotResponse,
-        context: &mut NodeContext,
-    ) {
-        if matches!(response, SlotResponse::InvalidRequest) {
-            return self.reject_after_barrier_commit(
-                requester,
-                ResponseAfterCommit::HistoryUnavailable,
-                context,
-            );
-        }
-        if let (SlotResponse::NotOwner, Some(backfill)) = (&response, &mut self.backfill) {
-            backfill.is_awaited = true;
-        }
-        let Requester { node, request_id } = requester;
-        context.send_response(node, self.slot, request_id, response);
     }
 
     /// Sends a negative response, but only after a no-op entry has committed.

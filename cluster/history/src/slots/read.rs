@@ -3,13 +3,53 @@
 use std::sync::Arc;
 
 use super::chunk::ChunkBudget;
+use super::commit_waiters::{Requester, ResponseAfterCommit};
 use super::context::NodeContext;
 use super::log::PositionError;
 use super::replica::{ReplicaRole, SlotReplica};
 use super::rules::Rule;
-use super::{Entry, Position, Room, SlotResponse};
+use super::{Entry, Position, Room, SlotRequest, SlotResponse};
 
 impl SlotReplica {
+    /// Responds to a read with its entries, or with their size if that exceeds `max_bytes`.
+    pub(super) fn on_read(
+        &mut self,
+        requester: Requester,
+        request: SlotRequest,
+        max_bytes: Option<u32>,
+        context: &mut NodeContext,
+    ) {
+        let mut response = match request {
+            SlotRequest::ReadMissedEntries {
+                room_start_positions,
+                required_positions,
+                up_to,
+            } => {
+                self.read_missed_entries(&room_start_positions, &required_positions, up_to, context)
+            }
+            SlotRequest::ReadRoomHistory {
+                room,
+                after_position,
+                limit,
+            } => self.read_room(&room, after_position, limit, context),
+            _ => SlotResponse::InvalidRequest,
+        };
+        if response == SlotResponse::InvalidRequest {
+            let outcome = ResponseAfterCommit::HistoryUnavailable;
+            return self.reject_after_barrier_commit(requester, outcome, context);
+        }
+        if let (SlotResponse::NotOwner, ReplicaRole::Owner(_), Some(backfill)) =
+            (&response, &self.role, &mut self.backfill)
+        {
+            backfill.is_awaited = true;
+        }
+        let bytes = response.read_bytes().unwrap_or(0) as u32;
+        if max_bytes.is_some_and(|max| bytes > max) {
+            response = SlotResponse::ReadTooLarge { bytes };
+        }
+        context.send_response(requester.node, self.slot, requester.request_id, response);
+    }
+
     /// Reads the committed entries of several rooms, each after its own position and all up to
     /// `up_to`. Also returns stubs of earlier multi-room copies; see `log/multi_room.rs`.
     pub(super) fn read_missed_entries(

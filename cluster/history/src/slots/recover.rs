@@ -55,6 +55,10 @@ pub(crate) struct ClientRecovery {
     join_positions: BTreeMap<Room, Position>,
     /// Copies of multi-room emits that the client has already received.
     received_multi_room_events: Vec<Arc<Entry>>,
+    /// The rooms of `missed_entries`.
+    rooms_with_missed_entries: BTreeSet<Room>,
+    /// The rooms of `received_multi_room_events`.
+    rooms_with_received_copies: BTreeSet<Room>,
     /// Whether the client wants every copy of a multi-room emit.
     pub(crate) keeps_copies: bool,
     /// For each room, the position up to which the client has everything after the replay.
@@ -167,6 +171,8 @@ impl ClientRecovery {
             missed_entries: Vec::new(),
             join_positions: join_positions.collect(),
             received_multi_room_events: Vec::new(),
+            rooms_with_missed_entries: BTreeSet::new(),
+            rooms_with_received_copies: BTreeSet::new(),
             keeps_copies: false,
             replayed_up_to: BTreeMap::new(),
             resume_positions,
@@ -184,7 +190,8 @@ impl ClientRecovery {
     /// Records that a room's feed has started, and returns the next step.
     pub(crate) fn on_room_joined(&mut self, slot: SlotNo, room: &Room) -> RecoveryStep {
         self.pending_joins.remove(&(slot, room.clone()));
-        if self.pending_joins.iter().any(|(other, _)| *other == slot) {
+        let next = self.pending_joins.range((slot, Room::new())..).next();
+        if next.is_some_and(|(other, _)| *other == slot) {
             return RecoveryStep::Wait;
         }
         RecoveryStep::ReadMissedEntries(slot)
@@ -213,8 +220,7 @@ impl ClientRecovery {
         }
     }
 
-    /// Handles the owner's response. If it is partial, the slot must be read again, up to the
-    /// feed's position at that time.
+    /// Handles the owner's response. If it is partial, the slot must be read again.
     pub(crate) fn on_read_response(
         &mut self,
         slot: SlotNo,
@@ -225,11 +231,12 @@ impl ClientRecovery {
                 entries,
                 read_up_to,
             } => {
-                let (received_copies, missed) = entries
+                let (received_copies, missed): (Vec<_>, Vec<_>) = entries
                     .into_iter()
                     .partition(|entry| entry.is_payload_trimmed());
                 self.track_received_multi_room_events(received_copies);
-                self.missed_entries.extend::<Vec<_>>(missed);
+                self.rooms_with_missed_entries.extend(rooms_of(&missed));
+                self.missed_entries.extend(missed);
                 if self
                     .pending_reads
                     .get(&slot)
@@ -255,14 +262,8 @@ impl ClientRecovery {
                     .flat_map(BTreeMap::keys)
                 {
                     self.replayed_up_to.insert(room.clone(), read_up_to);
-                    let missed = self
-                        .missed_entries
-                        .iter()
-                        .any(|entry| entry.is_in_room(room));
-                    let received_copies = self
-                        .received_multi_room_events
-                        .iter()
-                        .any(|entry| entry.is_in_room(room));
+                    let missed = self.rooms_with_missed_entries.contains(room);
+                    let received_copies = self.rooms_with_received_copies.contains(room);
                     if let Some((_, position)) = self.resume_positions.get_mut(room) {
                         // The read succeeded, so all of these positions are on this branch.
                         let seq = match self.join_positions.get(room) {
@@ -286,8 +287,8 @@ impl ClientRecovery {
 
     /// Records the copies that the client has received: those between its join and its resume
     /// position. The others are being replayed or predate the join.
-    fn track_received_multi_room_events(&mut self, copies: Vec<Arc<Entry>>) {
-        let received_copies = copies.into_iter().filter(|entry| {
+    fn track_received_multi_room_events(&mut self, mut copies: Vec<Arc<Entry>>) {
+        copies.retain(|entry| {
             let seq = entry.position.seq;
             let room = entry.as_multi_room_event().map(|(room, _)| room);
             let start = room.and_then(|room| self.join_positions.get(room));
@@ -295,7 +296,8 @@ impl ClientRecovery {
             start.is_some_and(|start| start.seq < seq)
                 && up_to.is_some_and(|(_, up_to)| seq <= up_to.seq)
         });
-        self.received_multi_room_events.extend(received_copies);
+        self.rooms_with_received_copies.extend(rooms_of(&copies));
+        self.received_multi_room_events.extend(copies);
     }
 
     /// Merges the slots' entries by timestamp. Order within a slot is preserved, even if a change of
@@ -310,9 +312,10 @@ impl ClientRecovery {
             };
             let latest_ms = latest_by_slot.entry(slot).or_insert(0);
             *latest_ms = entry.appended_at_ms.max(*latest_ms);
-            timed.push((*latest_ms, entry));
+            timed.push(((*latest_ms, slot), entry));
         }
-        timed.sort_by_key(|(at_ms, _)| *at_ms);
+        // The slot breaks ties, so that the order of the responses does not matter.
+        timed.sort_by_key(|(key, _)| *key);
         self.missed_entries
             .extend(timed.into_iter().map(|(_, entry)| entry));
     }
@@ -353,6 +356,13 @@ impl ClientRecovery {
             room_positions: std::mem::take(&mut self.resume_positions),
         }
     }
+}
+
+fn rooms_of(entries: &[Arc<Entry>]) -> impl Iterator<Item = Room> {
+    entries.iter().filter_map(|entry| match &entry.body {
+        EntryBody::Event { room, .. } => Some(room.clone()),
+        EntryBody::RecoveryRecordChange { .. } => None,
+    })
 }
 
 #[cfg(test)]

@@ -43,17 +43,18 @@ impl SlotProtocol {
         request: SlotRequest,
         now: ClockReading,
     ) {
-        self.submit_request_within(REQUEST_TIMEOUT_MS, request_id, slot, request, now);
+        self.submit_request_within(REQUEST_TIMEOUT_MS, None, request_id, slot, request, now);
     }
 
     /// Sends a request to a slot's owner, with retries. [`Action::CompleteRequest`] follows within
-    /// `timeout_ms`.
+    /// `timeout_ms`. A read of more than `max_read_bytes` yields [`SlotResponse::ReadTooLarge`].
     ///
     /// Room positions in a written record may be very old. They are first replaced with equivalent
     /// positions in the current epoch, so that they stay verifiable after many more epochs.
     pub(crate) fn submit_request_within(
         &mut self,
         timeout_ms: u64,
+        max_read_bytes: Option<u32>,
         request_id: u64,
         slot: SlotNo,
         mut request: SlotRequest,
@@ -82,6 +83,7 @@ impl SlotProtocol {
         let pending = PendingRequest {
             slot,
             request,
+            max_read_bytes,
             waiter: Waiter::Caller(request_id),
             deadline_ms: now.monotonic_ms + timeout_ms,
             stage: Stage::Queued,
@@ -106,16 +108,10 @@ impl SlotProtocol {
             return;
         };
         if let Stage::InFlight { route, .. } = pending.stage {
-            let read_bytes = match &response {
-                SlotResponse::Entries { entries, .. } => {
-                    Some(entries.iter().map(|it| it.encoded_len()).sum())
-                }
-                _ => None,
-            };
             let window = self.requests.windows.entry(route).or_default();
             window.on_answered(
                 pending.request.estimated_bytes(),
-                read_bytes,
+                response.read_bytes(),
                 self.node_context.now.monotonic_ms,
             );
         }

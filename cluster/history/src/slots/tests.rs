@@ -8,6 +8,7 @@ mod deletion;
 mod early_notify;
 mod epochs;
 mod failover;
+mod limited_read;
 mod memory;
 mod multi_room;
 mod outage;

@@ -60,6 +60,7 @@ kinds! {
         36 => Ping { ping },
         37 => Pong { ping, received_count, sent_count },
         38 => OrderedRequest { request_id, previous_request_id, request },
+        39 => LimitedRead { request_id, max_bytes, request },
     }
     SlotRequest {
         1 => Emit { room, emit_id, payload },
@@ -80,6 +81,7 @@ kinds! {
         6 => NotOwner {},
         7 => Unavailable {},
         8 => DeletionPlanned { deletion },
+        9 => ReadTooLarge { bytes },
     }
 }
 

@@ -48,11 +48,13 @@ async fn concurrent_reads_of_a_range_are_shared() {
         node.emit("trades:u1", "a").await.position,
     );
     let start_read = || {
-        let keep = |entry| Ok::<_, HistoryError>(Some(entry));
-        let mut read = Box::pin(
+        let mut read = Box::pin(async {
+            let keep = |entry| Ok::<_, HistoryError>(Some(entry));
             node.history
-                .read_room_range(subscription.room(), range, keep),
-        );
+                .reader()
+                .read_room_range(subscription.room(), range, keep)
+                .await
+        });
         assert!(
             read.as_mut()
                 .poll(&mut Context::from_waker(Waker::noop()))

@@ -1,8 +1,17 @@
 //! Reads events for a replay, within the memory budget.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{
+    collections::HashSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+};
 
-use tidings_history::{History, HistoryError, RecoveryOutcome, RoomEvents, slots::Entry};
+use futures_util::future::try_join_all;
+use tidings_history::{
+    History, HistoryError, LogReader, RecoveryOutcome, RoomEvents, slots::Entry,
+};
 
 use super::{
     catch_up::{CatchUp, CatchUpLog},
@@ -24,10 +33,20 @@ pub(crate) struct ReplayReader<'a> {
     budget: &'a MemoryBudget,
     namespace: &'a str,
     /// Memory of the events that no other client was replaying.
-    added_bytes: usize,
-    pub(super) is_memory_short: bool,
-    /// Hashes of the multi-room emits of which a catch-up has read a copy.
-    pub(crate) copy_hashes: HashSet<u64>,
+    added_bytes: AtomicUsize,
+    is_memory_short: AtomicBool,
+}
+
+/// The events of one catch-up.
+pub(crate) type CatchUpRead = RoomEvents<Arc<MissedEvent>>;
+
+/// The state of a socket that decides which earlier events exclude it.
+#[derive(Clone, Copy)]
+pub(crate) struct CatchUpRecipient<'a> {
+    /// Tells whether a name in an `except` selects the socket.
+    pub(crate) is_member: &'a (dyn Fn(&str) -> bool + Sync),
+    /// The socket's catch-ups, if it gets an emit to several of their rooms only once.
+    pub(crate) catch_ups: Option<&'a CatchUpLog>,
 }
 
 /// The reason why there is no replay.
@@ -65,15 +84,19 @@ impl<'a> ReplayReader<'a> {
             cache,
             budget,
             namespace,
-            added_bytes: 0,
-            is_memory_short: false,
-            copy_hashes: HashSet::new(),
+            added_bytes: AtomicUsize::new(0),
+            is_memory_short: AtomicBool::new(false),
         }
+    }
+
+    /// Returns whether a read has failed for lack of memory.
+    pub(super) fn is_memory_short(&self) -> bool {
+        self.is_memory_short.load(Relaxed)
     }
 
     /// Returns the copy of an entry that all its readers share.
     pub(super) fn share(
-        &mut self,
+        &self,
         slot: SlotNo,
         entry: &Entry,
     ) -> Result<Arc<MissedEvent>, ReplayError> {
@@ -86,11 +109,14 @@ impl<'a> ReplayReader<'a> {
             })?;
         // An event that another client is replaying costs nothing more.
         let is_new = Arc::strong_count(&event) == 1;
-        self.added_bytes += if is_new { event.memory_bytes() } else { 0 };
+        if is_new {
+            self.added_bytes.fetch_add(event.memory_bytes(), Relaxed);
+        }
         if is_new && self.budget.shed_if_required(ShedAction::RejectClient) {
-            self.is_memory_short = true;
+            self.is_memory_short.store(true, Relaxed);
             // A replay that causes the shortage by itself would do so at every attempt.
-            return Err(match self.added_bytes > self.budget.limit_bytes() / 8 {
+            let is_too_large = self.added_bytes.load(Relaxed) > self.budget.limit_bytes() / 8;
+            return Err(match is_too_large {
                 true => ReplayError::Impossible,
                 false => ReplayError::RetryLater,
             });
@@ -98,53 +124,69 @@ impl<'a> ReplayReader<'a> {
         Ok(event)
     }
 
-    /// Reads a catch-up up to its room's `start`. `is_member` tells whether an `except` names the socket.
-    /// With `others`, the socket's catch-ups, an emit to several of their rooms is read only once.
-    pub(crate) async fn read_catch_up(
-        &mut self,
+    /// Reads catch-ups concurrently, each up to its room's start. `finish` takes each result
+    /// as it arrives, and ends all reads by failing. Its values keep the order of `catch_ups`.
+    pub(crate) async fn read_catch_ups<T>(
+        &self,
+        catch_ups: &[(Position, CatchUp)],
+        recipient: CatchUpRecipient<'_>,
+        finish: fn(&CatchUp, Result<CatchUpRead, ReplayError>) -> Result<T, ReplayError>,
+    ) -> Result<Vec<T>, ReplayError> {
+        let mut reads = Vec::with_capacity(catch_ups.len());
+        for (log, (start, catch_up)) in self.log.readers(catch_ups.len()).zip(catch_ups) {
+            reads.push(async move {
+                let read = self.read_catch_up(log, catch_up, *start, recipient).await;
+                finish(catch_up, read)
+            });
+        }
+        try_join_all(reads).await
+    }
+
+    async fn read_catch_up(
+        &self,
+        mut log: LogReader<'_>,
         catch_up: &CatchUp,
         start: Position,
-        is_member: &(dyn Fn(&str) -> bool + Sync),
-        others: Option<&CatchUpLog>,
-    ) -> Result<RoomEvents<Arc<MissedEvent>>, ReplayError> {
-        let (log, slot) = (self.log, slot_of_room(&catch_up.room));
+        recipient: CatchUpRecipient<'_>,
+    ) -> Result<CatchUpRead, ReplayError> {
+        let slot = slot_of_room(&catch_up.room);
         let room = room_log_key(self.namespace, &catch_up.room);
         let keep = |entry: Arc<Entry>| {
             let event = self.share(slot, &entry)?;
             Ok::<_, ReplayError>(
                 event
                     .exclusions()
-                    .allow(is_member, |room| {
-                        others.is_some_and(|it| it.get(room).is_some())
+                    .allow(recipient.is_member, |room| {
+                        recipient.catch_ups.is_some_and(|it| it.get(room).is_some())
                     })
                     .then_some(event),
             )
         };
-        let mut read = match (&catch_up.range, catch_up.after_position()) {
+        match (&catch_up.range, catch_up.after_position()) {
             (HistoryRange::Last(count), _) => {
                 log.read_room_tail(&room, start, (*count as usize, usize::MAX), keep)
-                    .await?
+                    .await
             }
-            (HistoryRange::After(_), None) => RoomEvents {
+            (HistoryRange::After(_), None) => Ok(RoomEvents {
                 events: Vec::new(),
                 is_complete: false,
-            },
+            }),
             (_, after) => {
                 log.read_room_range(
                     &room,
                     (after.unwrap_or(Position { seq: 0, ..start }), start),
                     keep,
                 )
-                .await?
+                .await
             }
-        };
-        if others.is_some() {
-            read.events.retain(|event| {
-                event
-                    .copy_hash()
-                    .is_none_or(|it| self.copy_hashes.insert(it))
-            });
         }
-        Ok(read)
     }
+}
+
+/// Drops the copies of the multi-room emits in `copy_hashes`, and adds the hashes of the others.
+pub(crate) fn drop_repeated_copies(
+    events: &mut Vec<Arc<MissedEvent>>,
+    copy_hashes: &mut HashSet<u64>,
+) {
+    events.retain(|event| event.copy_hash().is_none_or(|it| copy_hashes.insert(it)));
 }

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -22,7 +22,10 @@ use crate::{
     peers::Peers,
     recovery::service::RecoveryService,
     room_index::RoomIndex,
-    shard::{command::ShardHandle, jobs::Job},
+    shard::{
+        command::ShardHandle,
+        jobs::{Job, JobLimits},
+    },
 };
 
 /// The part of the configuration that shards use.
@@ -75,6 +78,10 @@ pub struct DataPlane {
     pub peers: Arc<Peers>,
     /// Bounded queue of jobs for the control plane. Overflow waits in each shard's backlog.
     pub control_plane_job_tx: mpsc::Sender<Job>,
+    /// Limits the jobs that read the history.
+    pub job_limits: JobLimits,
+    /// Notified whenever the control plane finishes a job, which shows that it is not stuck.
+    pub job_finished: Arc<Notify>,
     /// Bounded queue of emits from handlers, in order. Overflow is dropped.
     pub handler_emit_tx: mpsc::Sender<EmitRequest>,
     /// Generates connection and socket ids.

@@ -1,13 +1,20 @@
 //! Jobs that a shard runs on the control plane, and the backlog of those that do not fit its queue.
 
+mod limiter;
+
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use tokio::sync::{Notify, mpsc};
 
+pub(crate) use self::limiter::JobLimiter;
+pub use self::limiter::JobLimits;
 use crate::{
     handler::BoxFuture,
     shard::{connections::ConnectionTable, keys::ConnectionKey},
 };
+
+/// Maximum number of jobs that run concurrently.
+pub const MAX_CONCURRENT_JOBS: usize = 1024;
 
 /// Capacity of the control plane's job queue. When it is full, jobs wait in their shard's backlog.
 pub const JOB_QUEUE_CAPACITY: usize = 4096;

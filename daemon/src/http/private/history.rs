@@ -204,6 +204,7 @@ async fn read_newest_first(
     }
     let keep = |entry| Ok::<_, HistoryError>(Some(entry));
     let mut entries = log
+        .reader()
         .read_room_tail(room, read_up_to, (limit, MAX_REVERSE_PAGE_BYTES), keep)
         .await?
         .events;

@@ -210,6 +210,7 @@ impl World {
                     admitted_bytes += call.request.estimated_bytes();
                     core.submit_request_within(
                         REQUEST_TIMEOUT_MS - waited_ms,
+                        None,
                         index as u64,
                         call.slot,
                         call.request.clone(),

@@ -6,7 +6,7 @@ use std::collections::BinaryHeap;
 use super::table::{PendingRequest, RequestClass, Stage};
 use super::window::Route;
 use crate::compat::Capability;
-use crate::slots::{Room, Rule, SlotMessage, SlotNo, SlotProtocol, SlotRequest};
+use crate::slots::{Room, Rule, SlotMessage, SlotNo, SlotProtocol, SlotRequest, SlotResponse};
 
 const CLASSES: [RequestClass; 3] = [
     RequestClass::Emit,
@@ -145,25 +145,40 @@ impl SlotProtocol {
         let window = self.requests.windows.entry(route).or_default();
         let mut charged_bytes = request.estimated_bytes();
         if request.class() == RequestClass::Read {
-            charged_bytes += window.expected_read_bytes();
+            charged_bytes += window.expected_read_bytes(pending.max_read_bytes);
         }
         window.charge(charged_bytes, context.now.monotonic_ms);
         let queue = &self.requests.queues[usize::from(pending.slot)];
+        let supports = |it| route.owner == context.node_id || context.supports(route.owner, it);
         let is_ordered = request.class() == RequestClass::Emit
             && queue.in_flight_emit_count > 0
-            && (route.owner == context.node_id || context.supports(route.owner, Capability::Ping));
-        let message = match is_ordered {
-            true => SlotMessage::OrderedRequest {
+            && supports(Capability::Ping);
+        let mut recipient = route.owner;
+        let message = match pending.max_read_bytes {
+            Some(max_bytes) if supports(Capability::LimitedRead) => SlotMessage::LimitedRead {
+                request_id,
+                max_bytes,
+                request,
+            },
+            Some(_) => {
+                // This owner may return a full chunk, so the caller must reserve one.
+                recipient = context.node_id;
+                SlotMessage::Response {
+                    request_id,
+                    response: SlotResponse::ReadTooLarge { bytes: u32::MAX },
+                }
+            }
+            None if is_ordered => SlotMessage::OrderedRequest {
                 request_id,
                 previous_request_id: queue.last_sent_emit_id,
                 request,
             },
-            false => SlotMessage::Request {
+            None => SlotMessage::Request {
                 request_id,
                 request,
             },
         };
-        context.send_message(route.owner, pending.slot, message);
+        context.send_message(recipient, pending.slot, message);
         pending.resend_timer.restart(context);
         pending.stage = Stage::InFlight {
             route,

@@ -68,6 +68,8 @@ impl SlotRequest {
 pub(super) struct PendingRequest {
     pub(super) slot: SlotNo,
     pub(super) request: SlotRequest,
+    /// Limit on the response to a read, if it is less than a full chunk.
+    pub(super) max_read_bytes: Option<u32>,
     pub(super) waiter: Waiter,
     /// Time at which the waiter gives up.
     pub(super) deadline_ms: u64,

@@ -9,6 +9,10 @@ use crate::slots::NodeId;
 const TARGET_LATENCY_MS: u64 = 400;
 /// Size of the window after a quiet period.
 const MIN_WINDOW_BYTES: usize = 16 << 10;
+
+/// Ratio of a read's limit to its estimate on a route without responses yet. Limited reads then
+/// risk as many bytes as the four full chunks that such a route allows.
+const INITIAL_READ_DIVISOR: usize = 256;
 /// Time without a response from which a route is taken to have failed, rather than to be busy.
 const STALL_THRESHOLD_MS: u64 = 700;
 
@@ -45,8 +49,14 @@ impl SendWindow {
         self.in_flight_bytes == 0 && self.recent_bytes == 0
     }
 
-    pub(super) fn expected_read_bytes(&self) -> usize {
-        self.read_bytes.unwrap_or(MIN_WINDOW_BYTES / 4)
+    /// Estimates the response to a read that is limited to `max_bytes`, or else to a full chunk.
+    pub(super) fn expected_read_bytes(&self, max_bytes: Option<u32>) -> usize {
+        match (self.read_bytes, max_bytes) {
+            (Some(mean), Some(max)) => mean.min(max as usize),
+            (Some(mean), None) => mean,
+            (None, Some(max)) => max as usize / INITIAL_READ_DIVISOR,
+            (None, None) => MIN_WINDOW_BYTES / 4,
+        }
     }
 
     pub(super) fn charge(&mut self, bytes: usize, now_ms: u64) {

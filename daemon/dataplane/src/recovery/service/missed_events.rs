@@ -1,10 +1,13 @@
 //! Reads the events that a returning client missed, and builds their replay.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use tidings_history::{
-    RecoveredState, RecoveryOutcome, RoomEvents,
-    slots::{DeliveryCursor as SlotPositions, Entry, EntryBody, ReconnectOffset},
+    RecoveredState, RecoveryOutcome,
+    slots::{DeliveryCursor as SlotPositions, Entry, EntryBody, Position, ReconnectOffset},
 };
 use tidings_protocol::reason::Reason;
 
@@ -16,7 +19,7 @@ use crate::{
     recovery::{
         catch_up::CatchUp,
         metrics::AttemptResult,
-        reader::{ReplayError, ReplayReader},
+        reader::{CatchUpRecipient, ReplayError, ReplayReader, drop_repeated_copies},
         replay::{MissedEvent, ReplayCache},
         returning::ReturningClient,
         socket_state::{
@@ -69,7 +72,7 @@ impl RecoveryService {
         let cursor = returning.resume_cursor();
         let positions: SlotPositions = cursor.iter().collect();
         let text = cursor.encode().into();
-        let mut reader = self.replay_reader(&returning.namespace, budget);
+        let reader = self.replay_reader(&returning.namespace, budget);
         // Keeps the events in the cache until the replay has them.
         let mut events = Vec::new();
         let mut share = |slot, entry: &Entry| {
@@ -94,7 +97,7 @@ impl RecoveryService {
         self.drop_copies_of_past_rooms(returning, &mut recovered)
             .await
             .or(Err(AttemptResult::Unavailable))?;
-        let catch_ups = read_remaining_catch_ups(&mut reader, returning, offset.progress)
+        let catch_ups = read_remaining_catch_ups(&reader, returning, offset.progress)
             .await
             .map_err(|error| to_result(&reader, error))?;
 
@@ -149,7 +152,7 @@ impl RecoveryService {
 }
 
 fn to_result(reader: &ReplayReader<'_>, error: ReplayError) -> AttemptResult {
-    match (error, reader.is_memory_short) {
+    match (error, reader.is_memory_short()) {
         (ReplayError::Impossible, true) => AttemptResult::ReplayTooLarge,
         (ReplayError::Impossible, false) => AttemptResult::HistoryIncomplete,
         (ReplayError::RetryLater, true) => AttemptResult::MemoryShort,
@@ -159,57 +162,61 @@ fn to_result(reader: &ReplayReader<'_>, error: ReplayError) -> AttemptResult {
 
 /// Reads the earlier events that a returning client had asked for and not yet received.
 async fn read_remaining_catch_ups(
-    reader: &mut ReplayReader<'_>,
+    reader: &ReplayReader<'_>,
     returning: &ReturningClient,
     progress: CatchUpProgress,
 ) -> Result<Vec<CatchUpEvents>, ReplayError> {
     let Some(log) = &returning.catch_ups else {
         return Ok(Vec::new());
     };
-    let mut replays = Vec::new();
-    for catch_up in log.remaining_after(progress) {
-        let read = read_catch_up(reader, returning, &catch_up).await?;
-        if !read.is_complete && !catch_up.is_incomplete {
-            return Err(ReplayError::Impossible);
+    let recipient = CatchUpRecipient {
+        is_member: &|room| returning.is_in(room),
+        catch_ups: (!returning.wants_room_names).then_some(log),
+    };
+    let remaining = with_start_positions(returning, log.remaining_after(progress));
+    let reading = reader.read_catch_ups(&remaining, recipient, |catch_up, read| match read? {
+        read if read.is_complete || catch_up.is_incomplete => Ok((catch_up.number, read.events)),
+        _ => Err(ReplayError::Impossible),
+    });
+    let (mut replays, mut copy_hashes) = (reading.await?, HashSet::new());
+    if !returning.wants_room_names {
+        for (_, events) in &mut replays {
+            drop_repeated_copies(events, &mut copy_hashes);
         }
-        replays.push((catch_up.number, read.events));
     }
-    if std::mem::take(&mut reader.copy_hashes).is_empty() {
+    if copy_hashes.is_empty() {
         return Ok(replays);
     }
     // The earlier catch-ups may have had copies of the same emits.
-    for earlier in log.begun(progress) {
-        let read = read_catch_up(reader, returning, earlier).await?;
-        let sent: HashSet<_> = read.events.iter().filter_map(|it| it.copy_id()).collect();
-        for (_, events) in replays
-            .iter_mut()
-            .filter(|(number, _)| *number > earlier.number)
-        {
-            events.retain(|it| it.copy_id().is_none_or(|id| !sent.contains(id)));
-        }
+    let begun = with_start_positions(returning, log.begun(progress).cloned());
+    let reading = reader.read_catch_ups(&begun, recipient, |catch_up, read| {
+        let ids = read?
+            .events
+            .into_iter()
+            .filter_map(|it| it.copy_id().cloned());
+        Ok(ids.map(|id| (id, catch_up.number)).collect::<Vec<_>>())
+    });
+    let first_numbers: HashMap<_, _> = reading.await?.into_iter().rev().flatten().collect();
+    for (number, events) in &mut replays {
+        events.retain(|event| {
+            let first = event.copy_id().and_then(|id| first_numbers.get(id));
+            first.is_none_or(|first| *first >= *number)
+        });
     }
     Ok(replays)
 }
 
-async fn read_catch_up(
-    reader: &mut ReplayReader<'_>,
+/// Pairs catch-ups with their rooms' start positions, and skips those whose room has none.
+fn with_start_positions(
     returning: &ReturningClient,
-    catch_up: &CatchUp,
-) -> Result<RoomEvents<Arc<MissedEvent>>, ReplayError> {
-    let key = room::room_log_key(&returning.namespace, &catch_up.room);
-    let Some((_, start)) = returning.recovery_record.room_positions.get(&key) else {
-        return Ok(RoomEvents {
-            events: Vec::new(),
-            is_complete: true,
-        });
+    catch_ups: impl IntoIterator<Item = CatchUp>,
+) -> Vec<(Position, CatchUp)> {
+    let with_start = |catch_up: CatchUp| {
+        let key = room::room_log_key(&returning.namespace, &catch_up.room);
+        let (_, start) = returning.recovery_record.room_positions.get(&key)?;
+        Some((*start, catch_up))
     };
-    let others = returning
-        .catch_ups
-        .as_ref()
-        .filter(|_| !returning.wants_room_names);
-    reader
-        .read_catch_up(catch_up, *start, &|room| returning.is_in(room), others)
-        .await
+    catch_ups.into_iter().filter_map(with_start).collect()
 }
 
 /// Builds the replay for a recovered socket.

@@ -31,13 +31,11 @@ impl RecoveryService {
         let ranges = returning
             .join_log
             .received_ranges_since(oldest_ms.saturating_sub(IDEMPOTENCY_WINDOW.as_millis() as u64));
-        let reads: Vec<_> = ranges
-            .into_iter()
-            .map(|(room, range)| {
-                self.event_log
-                    .read_copies(room_log_key(&returning.namespace, room), range.bounds())
-            })
-            .collect();
+        let mut reads = Vec::new();
+        for (mut reader, (room, range)) in self.event_log.readers(ranges.len()).zip(ranges) {
+            let (room, bounds) = (room_log_key(&returning.namespace, room), range.bounds());
+            reads.push(async move { reader.read_copies(room, bounds).await });
+        }
         let received = try_join_all(reads).await?.concat();
         let ids: HashSet<_> = received.iter().filter_map(id_of).collect();
         recovered

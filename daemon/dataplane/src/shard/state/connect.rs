@@ -63,6 +63,16 @@ async fn run_namespace_connect(
         .keeps_auth_payload();
     let auth = request.auth_payload.clone().filter(|_| keeps_auth);
     let (extensions, recovery) = admit::parse_connect_options(&state.borrow().data_plane, &request);
+    let mut recovery_permit = None;
+    if recovery.has_recovery_id() {
+        state
+            .borrow_mut()
+            .connections
+            .get_mut(connection)?
+            .on_admission_started();
+        let acquiring = state.acquire_job_permit(connection, |it| &it.recoveries);
+        recovery_permit = Some(acquiring.await?);
+    }
     let mut outcome = decide_admission(&state, connection, request, recovery).await?;
     loop {
         let (admission, start) = state
@@ -97,6 +107,7 @@ async fn run_namespace_connect(
                 }
             }
         };
+        drop(recovery_permit);
         let decision = state.borrow_mut().request_connect_approval(socket);
         if let Some(decision) = decision {
             decision.await.ok()?;

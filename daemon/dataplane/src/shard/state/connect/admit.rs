@@ -86,6 +86,19 @@ pub(super) enum RecoveryRequest {
     },
 }
 
+impl RecoveryRequest {
+    /// Returns whether the client asks to resume from a record.
+    pub(super) fn has_recovery_id(&self) -> bool {
+        matches!(
+            self,
+            Self::Enabled {
+                recovery_id: Some(_),
+                ..
+            }
+        )
+    }
+}
+
 /// Reads the node's own members of a CONNECT's `auth`. The rest belongs to the handler.
 pub(super) fn parse_connect_options(
     plane: &DataPlane,

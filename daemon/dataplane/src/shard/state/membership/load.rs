@@ -108,15 +108,16 @@ async fn read_history(state: &ShardStateCell, load: &Load) -> Option<Vec<RoomRea
     if load.catch_ups.is_empty() {
         return Some(Vec::new());
     }
-    let (connection, reading) = {
+    let connection = state.borrow().sockets.get(load.key)?.connection_key;
+    let _permit = state
+        .acquire_job_permit(connection, |it| &it.catch_ups)
+        .await?;
+    let reading = {
         let state = state.borrow();
         let socket = state.sockets.get(load.key)?;
         let query = HistoryQuery::new(socket, state.rooms.rooms_of_socket(load.key.index), load);
         // Boxed, so that this task stays small.
-        (
-            socket.connection_key,
-            Box::pin(query.read(state.data_plane.clone())),
-        )
+        Box::pin(query.read(state.data_plane.clone()))
     };
     let reads = state.run_on_control_plane(connection, reading).await?;
     if reads.is_none() {

@@ -9,8 +9,7 @@ use crate::{
     cursor::{range::HistoryRange, slot::Position},
     recovery::{
         catch_up::{CatchUp, CatchUpLog},
-        reader::ReplayError,
-        replay::MissedEvent,
+        reader::{CatchUpRead, CatchUpRecipient, ReplayError, drop_repeated_copies},
     },
     shard::{context::DataPlane, sockets::Socket},
 };
@@ -19,7 +18,7 @@ use crate::{
 pub(super) struct RoomRead {
     pub(super) catch_up: CatchUp,
     pub(super) start: Position,
-    pub(super) found: RoomEvents<Arc<MissedEvent>>,
+    pub(super) found: CatchUpRead,
 }
 
 /// The ranges to read, with a copy of the socket's state that the control plane needs.
@@ -94,25 +93,26 @@ impl HistoryQuery {
     }
 
     /// Reads the events, in the order of the rooms. Returns `None` after a transient failure.
-    pub(super) async fn read(self, plane: Arc<DataPlane>) -> Option<Vec<RoomRead>> {
-        let mut reader = plane
+    pub(super) async fn read(mut self, plane: Arc<DataPlane>) -> Option<Vec<RoomRead>> {
+        let reader = plane
             .recovery_service
             .replay_reader(&self.namespace, &plane.memory_budget);
-        reader.copy_hashes = self.copy_hashes;
-        let is_member = |room: &str| self.rooms.contains(room);
-        let mut reads = Vec::new();
-        for (start, catch_up) in self.starts {
-            let found = match reader
-                .read_catch_up(&catch_up, start, &is_member, self.log.as_ref())
-                .await
-            {
-                Ok(found) => found,
-                Err(ReplayError::Impossible) => RoomEvents {
-                    events: Vec::new(),
-                    is_complete: false,
-                },
-                Err(ReplayError::RetryLater) => return None,
-            };
+        let recipient = CatchUpRecipient {
+            is_member: &|room| self.rooms.contains(room),
+            catch_ups: self.log.as_ref(),
+        };
+        let reading = reader.read_catch_ups(&self.starts, recipient, |_, read| match read {
+            Err(ReplayError::Impossible) => Ok(RoomEvents {
+                events: Vec::new(),
+                is_complete: false,
+            }),
+            read => read,
+        });
+        let (results, mut reads) = (reading.await.ok()?, Vec::new());
+        for ((start, catch_up), mut found) in self.starts.into_iter().zip(results) {
+            if self.log.is_some() {
+                drop_repeated_copies(&mut found.events, &mut self.copy_hashes);
+            }
             reads.push(RoomRead {
                 catch_up,
                 start,

@@ -1,0 +1,90 @@
+//! Limits the memory of concurrent reads (rule *read*). Each response is a private copy of entries.
+//!
+//! A client reads all its rooms at once, and the reads divide the size of one chunk among them. A
+//! read that needs more than its share learns its size, and is repeated once that much is free.
+
+use std::{iter::repeat_n, pin::pin, sync::Arc, time::Duration};
+
+use tokio::sync::Semaphore;
+
+use crate::{
+    History, HistoryError,
+    driver::MAX_CHUNK_BYTES,
+    slots::{SlotNo, SlotRequest, SlotResponse},
+};
+
+/// Maximum total size of a node's reads in flight.
+pub(super) const MAX_NODE_READ_BYTES: usize = 32 * MAX_CHUNK_BYTES;
+
+/// Smallest share of a read, which limits the number of a client's reads in flight.
+const MIN_READ_BYTES: usize = 1 << 10;
+
+/// Time after which a read gives up its part of the node's limit, so that an unavailable owner does
+/// not hold up the clients of other slots.
+const READ_PERMIT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Reads one room or slot, a chunk at a time.
+#[derive(Clone)]
+pub struct LogReader<'a> {
+    pub(super) history: &'a History,
+    /// Limits the total size of one client's reads in flight.
+    client_bytes: Arc<Semaphore>,
+    /// Size that the next read reserves.
+    reserved_bytes: usize,
+}
+
+impl History {
+    /// Returns a reader for a caller that makes one read at a time.
+    pub fn reader(&self) -> LogReader<'_> {
+        LogReader {
+            history: self,
+            client_bytes: Arc::new(Semaphore::new(MAX_CHUNK_BYTES)),
+            reserved_bytes: MAX_CHUNK_BYTES,
+        }
+    }
+
+    /// Returns `count` readers for concurrent use, which together take the memory of one.
+    pub fn readers(&self, count: usize) -> impl Iterator<Item = LogReader<'_>> {
+        let mut reader = self.reader();
+        reader.reserved_bytes = (MAX_CHUNK_BYTES / count.max(1)).max(MIN_READ_BYTES);
+        repeat_n(reader, count)
+    }
+}
+
+impl LogReader<'_> {
+    /// Sends a read to a slot's owner, and repeats it until the response fits.
+    pub(super) async fn read(
+        &mut self,
+        slot: SlotNo,
+        request: SlotRequest,
+    ) -> Result<SlotResponse, HistoryError> {
+        loop {
+            let needed_bytes = match self.read_once(slot, request.clone()).await? {
+                SlotResponse::ReadTooLarge { bytes } => bytes as usize,
+                response => return Ok(response),
+            };
+            // The margin is for a room that has grown meanwhile, and for the following chunks.
+            self.reserved_bytes = needed_bytes
+                .saturating_add(needed_bytes / 8)
+                .min(MAX_CHUNK_BYTES);
+        }
+    }
+
+    async fn read_once(
+        &self,
+        slot: SlotNo,
+        request: SlotRequest,
+    ) -> Result<SlotResponse, HistoryError> {
+        let (history, bytes) = (self.history, self.reserved_bytes as u32);
+        let _client_permit = self.client_bytes.acquire_many(bytes).await;
+        let node_permit = history.shared_state.read_bytes.acquire_many(bytes).await;
+        // A full chunk has no strict limit, since a single event may exceed it.
+        let limit = (self.reserved_bytes < MAX_CHUNK_BYTES).then_some(bytes);
+        let mut reading = pin!(history.request_with_read_limit(slot, request, limit));
+        if let Ok(response) = tokio::time::timeout(READ_PERMIT_TIMEOUT, &mut reading).await {
+            return response;
+        }
+        drop(node_permit);
+        reading.await
+    }
+}

@@ -1,0 +1,65 @@
+//! Tests of reads whose responses have a size limit.
+
+use bytes::Bytes;
+
+use super::cluster::{TestCluster, test_slot_settings};
+use crate::{compat::Capability, slots::*};
+
+/// Returns a cluster with one event, and the node that does not own its slot.
+fn start() -> (TestCluster, NodeId) {
+    let mut cluster = TestCluster::new(2, &test_slot_settings());
+    let owner = cluster.slot_owner(0).unwrap();
+    cluster.emit_event(owner, "a:0", 0, vec![0; 1000].into());
+    (cluster, NodeId(3 - owner.0))
+}
+
+fn read(cluster: &mut TestCluster, at: NodeId, max_bytes: u32) -> Option<SlotResponse> {
+    let request = SlotRequest::ReadRoomHistory {
+        room: Bytes::from_static(b"a:0"),
+        after_position: None,
+        limit: 9,
+    };
+    let now = cluster.now();
+    cluster
+        .node(at)
+        .submit_request_within(REQUEST_TIMEOUT_MS, Some(max_bytes), 0, 0, request, now);
+    cluster.run_actions();
+    match cluster.unhandled_actions.remove(&at)?.pop()? {
+        Action::CompleteRequest { response, .. } => Some(response),
+        _ => None,
+    }
+}
+
+#[test]
+fn read_above_its_limit_returns_its_size() {
+    let (mut cluster, at) = start();
+    let Some(SlotResponse::ReadTooLarge { bytes }) = read(&mut cluster, at, 1000) else {
+        panic!("the limit was ignored")
+    };
+    let response = read(&mut cluster, at, bytes).unwrap();
+    assert_eq!(response.read_bytes(), Some(bytes as usize));
+}
+
+#[test]
+fn owner_of_an_earlier_release_gets_no_limited_read() {
+    let (mut cluster, at) = start();
+    let mut view = ClusterView::with_all_nodes_ready([NodeId(1), NodeId(2)]);
+    view.remove_capability(Capability::LimitedRead);
+    let now = cluster.now();
+    cluster.node(at).update_cluster_view(view, now);
+    let response = read(&mut cluster, at, 10_000);
+    assert_eq!(
+        response,
+        Some(SlotResponse::ReadTooLarge { bytes: u32::MAX })
+    );
+}
+
+#[test]
+fn reads_of_one_client_fit_the_window_of_a_quiet_route() {
+    let (mut cluster, at) = start();
+    cluster.should_hold_message = |it| matches!(it, SlotMessage::LimitedRead { .. });
+    for _ in 0..50 {
+        read(&mut cluster, at, (1 << 20) / 50);
+    }
+    assert_eq!(cluster.held_messages.len(), 50);
+}
