@@ -8,8 +8,9 @@
 //! | `scrub` | verifies the segments of an open journal |
 //! | `load` | replay and crash recovery on open |
 //! | `compact` | compaction: moves live rows forward, then deletes the oldest segment |
-//! | `erase` | compacts all segments on request, so that deleted rows leave the disk |
-//! | `syncer` | background fsync |
+//! | `erase` | finds the segments that hold deleted events |
+//! | `rewrite` | replaces such a segment with a copy that lacks them |
+//! | `syncer` | background fsync, removals and rewrites |
 //! | `index` | the history tables' index of value positions |
 //!
 //! Changes are appended and nothing is overwritten. A flush therefore costs two system calls for all
@@ -26,6 +27,7 @@ mod extent;
 pub(crate) mod index;
 mod load;
 mod record;
+mod rewrite;
 mod scan;
 pub(crate) mod scrub;
 pub(crate) mod syncer;
@@ -95,6 +97,8 @@ pub(crate) struct Journal<R> {
     dir: PathBuf,
     /// The complete segments, oldest first.
     sealed_segments: VecDeque<Segment>,
+    /// Total size of `sealed_segments`.
+    sealed_bytes: u64,
     /// The segment being appended to. Its length excludes `write_buffer`.
     active_segment: Segment,
     active_file: Arc<SyncedFile>,
@@ -156,6 +160,7 @@ impl<R: JournalIndex> Journal<R> {
         Self {
             index,
             dir: dir.to_owned(),
+            sealed_bytes: sealed_segments.iter().map(|it| it.size_bytes).sum(),
             sealed_segments,
             active_segment,
             active_file,
@@ -209,6 +214,7 @@ impl<R: JournalIndex> Journal<R> {
         let (next, file) =
             create_segment(&self.dir, self.active_segment.number + 1, &self.file_syncer)?;
         self.sealed_segments.push_back(self.active_segment);
+        self.sealed_bytes += self.active_segment.size_bytes;
         (self.active_segment, self.active_file) = (next, file);
         self.record_extent()
     }
@@ -262,12 +268,7 @@ impl<R: JournalIndex> Journal<R> {
 
     /// Returns the total size of all segments.
     fn total_bytes(&self) -> u64 {
-        let sealed: u64 = self
-            .sealed_segments
-            .iter()
-            .map(|segment| segment.size_bytes)
-            .sum();
-        sealed + self.active_segment.size_bytes + self.write_buffer.len() as u64
+        self.sealed_bytes + self.active_segment.size_bytes + self.write_buffer.len() as u64
     }
 
     fn segment_path(&self, number: u32) -> PathBuf {

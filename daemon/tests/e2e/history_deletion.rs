@@ -1,6 +1,6 @@
 //! Tests of `DELETE /api/v1/rooms/{room}/history`.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use serde_json::{Value, json};
 use tidings_dataplane::cursor::slot::LogOffset;
@@ -155,6 +155,26 @@ async fn deletion_erases_events_that_were_trimmed_before() {
     assert!(has_secret(&node.data_dir()));
     delete(&node, "brief:x", &format!("upTo={offset}")).await;
     wait_until_erased(&node).await;
+}
+
+#[tokio::test]
+async fn deletion_leaves_the_files_of_other_rooms_alone() {
+    let mut node = start_node().await;
+    say(&node, "chat:x", SECRET).await;
+    for n in 0..100 {
+        say(&node, &format!("chat:{n}"), &"x".repeat(90_000)).await;
+    }
+    say(&node, "chat:x", &SECRET.repeat(2)).await;
+    let middle =
+        fs::File::open(node.data_dir().join("store/history/0000000002")).expect("a segment");
+    delete(&node, "chat:x", "").await;
+    wait_until_erased(&node).await;
+    node.force_kill();
+    node.start_again().await;
+    for room in ["chat:0", "chat:50", "chat:99"] {
+        assert_eq!(read(&node, room, "").await.len(), 1);
+    }
+    assert_eq!(middle.metadata().expect("metadata").nlink(), 1);
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! The history log: entries of recoverable rooms by slot and sequence number, plus the log's state.
 
+use bytes::Bytes;
 use triomphe::Arc;
 
 use super::trees::StoreTables;
@@ -80,6 +81,21 @@ pub(crate) fn commit_batch(
         &entries.chain(state).collect::<Vec<_>>(),
         &[ROW_FORMAT_VERSION],
     )
+}
+
+/// Has the replaced and removed entries of `rooms` erased from the journal's files.
+pub(crate) fn request_erasure(
+    trees: &mut StoreTables,
+    rooms: Vec<Bytes>,
+    room_of: fn(&[u8]) -> Option<&[u8]>,
+) {
+    trees.history_journal.request_erasure(
+        rooms,
+        Box::new(move |write| {
+            let value = write.value.filter(|_| write.table_id == ENTRIES_TABLE_ID)?;
+            room_of(value.strip_prefix(&[ROW_FORMAT_VERSION])?)
+        }),
+    );
 }
 
 /// Reads the whole log, in order.

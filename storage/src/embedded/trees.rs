@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use sled::Db;
 
@@ -90,8 +90,8 @@ impl StoreTables {
         Ok(self.history_journal.flush()?)
     }
 
-    /// Runs one step of write-behind and compaction. Returns the delay until the next step, or
-    /// `None` if no work remains.
+    /// Runs one step of write-behind, erasure and compaction. Returns the delay until the next
+    /// step, or `None` if no work remains.
     ///
     /// sled does not survive a full disk, so write-behind is skipped without disk space.
     pub(crate) fn run_maintenance(
@@ -99,12 +99,16 @@ impl StoreTables {
         has_disk_space: bool,
     ) -> Result<Option<Duration>, StoreError> {
         let has_more = has_disk_space && self.persisted_tables.run_write_behind_step();
-        if has_disk_space {
-            self.history_journal.start_erasure_if_due()?;
-        }
+        let erasure_delay = match has_disk_space && self.history_journal.has_pending_erasure() {
+            true => self.history_journal.erase_step(Instant::now())?,
+            false => None,
+        };
         Ok(match self.history_journal.compact_step_if_needed()? {
             true => Some(Duration::ZERO),
-            false => has_more.then_some(WRITE_BEHIND_INTERVAL),
+            false if has_more => {
+                Some(WRITE_BEHIND_INTERVAL.min(erasure_delay.unwrap_or(Duration::MAX)))
+            }
+            false => erasure_delay,
         })
     }
 

@@ -4,7 +4,7 @@
 use std::io;
 
 use super::record;
-use super::scan::{ScanResult, SegmentScanner};
+use super::scan::{ScanResult, SegmentScanner, damaged_segment_error};
 use super::{Journal, JournalIndex, MAX_SEGMENT_BYTES};
 
 /// Minimum bytes that one compaction step reads, which takes about a millisecond.
@@ -12,6 +12,9 @@ const MIN_COMPACTION_STEP_BYTES: u64 = MAX_SEGMENT_BYTES / 32;
 
 /// Bytes by which the journal may exceed twice the size of its live rows before compaction starts.
 const COMPACTION_MARGIN_BYTES: u64 = 2 * MAX_SEGMENT_BYTES;
+
+/// Dead bytes that each segment counts as. Bounds the number of small ones that erasure seals.
+const SEGMENT_OVERHEAD_BYTES: u64 = MAX_SEGMENT_BYTES / 64;
 
 /// Progress of compacting the oldest segment.
 pub(super) struct Compaction {
@@ -39,10 +42,10 @@ impl<R: JournalIndex> Journal<R> {
     }
 
     fn needs_compaction(&self) -> bool {
-        self.sealed_segments.front().is_some_and(|oldest| {
-            oldest.number < self.erasure.first_clean_segment
-                || self.total_bytes() > 2 * self.index.live_bytes + COMPACTION_MARGIN_BYTES
-        })
+        let overhead_bytes = self.sealed_segments.len() as u64 * SEGMENT_OVERHEAD_BYTES;
+        !self.sealed_segments.is_empty()
+            && self.total_bytes() + overhead_bytes
+                > 2 * self.index.live_bytes + COMPACTION_MARGIN_BYTES
     }
 
     /// Compacts all sealed segments, skipping corrupt records.
@@ -112,6 +115,8 @@ impl<R: JournalIndex> Journal<R> {
     fn delete_oldest_segment(&mut self) -> io::Result<()> {
         self.flush()?;
         if let Some(oldest) = self.sealed_segments.pop_front() {
+            self.sealed_bytes -= oldest.size_bytes;
+            self.erasure.forget_segment(oldest.number);
             self.record_extent()?;
             self.file_syncer
                 .queue_file_removal(self.segment_path(oldest.number));
@@ -119,15 +124,12 @@ impl<R: JournalIndex> Journal<R> {
         Ok(())
     }
 
-    /// Returns the error for a segment that became corrupt after it was written or loaded.
+    /// Returns the error for damage to the oldest segment.
     fn corruption_error(&self) -> io::Error {
         let oldest = self
             .sealed_segments
             .front()
             .map(|oldest| self.segment_path(oldest.number));
-        io::Error::other(format!(
-            "{} is damaged",
-            oldest.unwrap_or_default().display()
-        ))
+        damaged_segment_error(&oldest.unwrap_or_default())
     }
 }

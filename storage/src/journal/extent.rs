@@ -142,7 +142,7 @@ impl<R> Journal<R> {
         Extent {
             first_segment: sealed.front().unwrap_or(active).number,
             active_segment: active.number,
-            sealed_bytes: sealed.iter().map(|segment| segment.size_bytes).sum(),
+            sealed_bytes: self.sealed_bytes,
             active_bytes: active.size_bytes,
         }
     }

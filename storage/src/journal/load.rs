@@ -20,7 +20,8 @@ use super::{
     Journal, JournalIndex, Segment, SizeTrackingIndex, create_segment,
     extent::Extent,
     record::MAGIC,
-    scan::{ScanResult, SegmentScanner},
+    rewrite::remove_unfinished_copy,
+    scan::{ScanResult, SegmentScanner, damaged_segment_error},
     segment_path,
     syncer::{FileSyncer, SyncedFile},
 };
@@ -106,6 +107,7 @@ impl<R: JournalIndex> Journal<R> {
             mut segments,
             ..
         } = replay;
+        remove_unfinished_copy(dir)?;
         let next = numbers.last().map_or(1, |last| last + 1);
         // Skipped records and gaps would stay, so all live rows are rewritten into a new segment.
         let last = match has_corruption {
@@ -138,7 +140,7 @@ impl<R: JournalIndex> Journal<R> {
         self.flush()?;
         for segment in self.sealed_segments.iter().chain([&self.active_segment]) {
             let path = self.segment_path(segment.number);
-            let corrupt = || io::Error::other(format!("{} is damaged", path.display()));
+            let corrupt = || damaged_segment_error(&path);
             let mut scan = SegmentScanner::open(&path)?.ok_or_else(corrupt)?;
             loop {
                 match scan.next_record()? {

@@ -74,6 +74,26 @@ pub(crate) fn append_row_write(
     at
 }
 
+/// Appends padding of the same size as `write`: deletions of keys that are longer than its own.
+/// They have no effect on a table whose keys all have one length.
+pub(crate) fn append_padding(to: &mut Vec<u8>, write: RowWrite<'_>) {
+    let mut remaining = ROW_WRITE_HEADER_LEN + write.key.len() + write.value.map_or(0, <[u8]>::len);
+    while remaining > 0 {
+        let key_len = match remaining - ROW_WRITE_HEADER_LEN {
+            len @ ..=MAX_KEY_BYTES => len,
+            // Half, so that the last key is long too.
+            _ => MAX_KEY_BYTES / 2,
+        };
+        let padding = RowWrite {
+            key: &vec![0; key_len],
+            value: None,
+            ..write
+        };
+        append_row_write(to, padding, &[]);
+        remaining -= ROW_WRITE_HEADER_LEN + key_len;
+    }
+}
+
 /// Completes the record that starts at `start`. An empty record is removed.
 pub(crate) fn finish_record(to: &mut Vec<u8>, start: usize) {
     if to.len() == start + RECORD_HEADER_LEN {

@@ -109,3 +109,8 @@ impl SegmentScanner {
         self.record_start
     }
 }
+
+/// Returns the error for a segment that became corrupt after it was written or loaded.
+pub(super) fn damaged_segment_error(path: &Path) -> io::Error {
+    io::Error::other(format!("{} is damaged", path.display()))
+}

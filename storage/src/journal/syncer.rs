@@ -18,6 +18,7 @@ use std::{
 
 use tidings_util::files::sync_parent_dir;
 
+use super::rewrite::SegmentRewrite;
 use crate::health::StorageHealth;
 
 /// Interval between syncs, which bounds the data lost in a power loss.
@@ -35,6 +36,7 @@ enum SyncTask {
     /// Syncs the directory that contains this path.
     SyncParentDir(PathBuf),
     RemoveFile(PathBuf),
+    RewriteSegment(SegmentRewrite),
 }
 
 /// Handle to the syncer thread; clones share it. Tasks run in the order submitted.
@@ -91,6 +93,11 @@ impl FileSyncer {
         self.submit(SyncTask::RemoveFile(path));
     }
 
+    /// Requests the rewrite of a segment after all earlier syncs.
+    pub(super) fn queue_rewrite(&self, rewrite: SegmentRewrite) {
+        self.submit(SyncTask::RewriteSegment(rewrite));
+    }
+
     /// Queues a task. The thread exits early only on a failure, which has already failed the store.
     fn submit(&self, task: SyncTask) {
         let _ = self.0.send(task);
@@ -127,6 +134,7 @@ fn execute_task(task: SyncTask) -> io::Result<()> {
             file.file.sync_data()
         }
         SyncTask::SyncParentDir(path) => sync_parent_dir(&path),
+        SyncTask::RewriteSegment(rewrite) => rewrite.run(),
         SyncTask::RemoveFile(path) => {
             fs::remove_file(&path)?;
             // Sync before the next removal: a tombstone must not disappear before its row.

@@ -1,6 +1,7 @@
 //! Model-based tests of the journal, and tests of recovery from crashes, power loss and corruption.
 
 mod damage;
+mod erasure;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -3,6 +3,8 @@
 //! *Durable* means that a write survives `kill -9` once the call has returned. A power loss within
 //! the next 250 ms can still lose it, as files are synced only that often.
 
+use bytes::Bytes;
+
 use super::{Store, StoreFuture, thread::StorageCallKind};
 use crate::{
     codec::{RowWriter, check_key_length, check_value_length},
@@ -311,11 +313,17 @@ impl Store {
         })
     }
 
-    /// Has the history's files rewritten in the background, without their replaced and removed rows.
-    /// The request does not survive a restart.
-    pub fn erase_dead_history_rows(&self) -> StoreFuture<'_, ()> {
-        self.run_read_call(|ctx| {
-            ctx.tables.history_journal.request_erasure();
+    /// Has the replaced and removed entries of `rooms` erased from the history's files, in the
+    /// background. The request does not survive a restart.
+    ///
+    /// `room_of` returns the room whose data an entry holds, and must be the same in all calls.
+    pub fn erase_dead_history_entries(
+        &self,
+        rooms: Vec<Bytes>,
+        room_of: fn(&[u8]) -> Option<&[u8]>,
+    ) -> StoreFuture<'_, ()> {
+        self.run_read_call(move |ctx| {
+            log::request_erasure(ctx.tables, rooms, room_of);
             Ok(())
         })
     }

@@ -106,10 +106,10 @@ impl SlotProtocol {
         known.retain(|it| !deletion.includes(it));
         known.reserve_exact(1);
         known.push(deletion);
-        replica.deletions.unchecked_rooms.insert(room);
         // Events that were trimmed earlier may still be in the files.
         let mut writes = Vec::new();
-        replica.log.erase_trimmed_payloads(&mut writes);
+        replica.log.erase_trimmed_payloads(&room, &mut writes);
+        replica.deletions.unchecked_rooms.insert(room);
         replica.trim_deleted_events(&mut writes);
         self.node_context.store_log_writes(slot, writes, None);
     }
@@ -177,7 +177,7 @@ impl SlotReplica {
             let event_count = self.log.readable_event_count();
             self.log.trim_room(room, seq.min(max_seq), writes);
             if self.log.readable_event_count() < event_count {
-                self.log.erase_trimmed_payloads(writes);
+                self.log.erase_trimmed_payloads(room, writes);
             }
             seq > max_seq
         });

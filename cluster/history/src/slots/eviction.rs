@@ -1,13 +1,14 @@
 //! Rule *evict*: keeps the logs of all slots within the node's memory limit.
 //!
 //! Ids of trimmed events go first if they take more than an eighth of the limit, and records of
-//! disconnected clients if they take more than half. Then the largest rooms lose their oldest
-//! events, in runs. Among small rooms and records, the oldest goes first.
+//! disconnected clients if they take more than half. Then rooms lose their oldest events, in runs,
+//! the largest room first: rooms above a quarter of the limit, then rooms with events from before
+//! the recovery window, then all rooms. Among small rooms and records, the oldest goes first.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::log::{Evictable, LogMemory};
+use super::log::{Evictable, EvictionThresholds, LogMemory, Victim};
 use super::replica::SlotReplica;
 use super::requests::REQUEST_TIMEOUT_MS;
 use super::{Room, SlotProtocol};
@@ -33,25 +34,47 @@ pub(crate) struct MemoryStatus {
     pub evictions: Evictions,
     /// The room that lost an event first in the latest round of evictions.
     pub largest_room: Option<Room>,
+    /// Memory that the records of disconnected clients may take besides the limit.
+    pub record_allowance_bytes: u64,
+}
+
+impl MemoryStatus {
+    /// Returns the memory of the records that the allowance covers.
+    pub(crate) fn exempt_record_bytes(&self) -> u64 {
+        self.memory
+            .disconnected_bytes
+            .min(self.record_allowance_bytes)
+    }
+
+    /// Returns the memory without the exempt records.
+    fn counted_memory(&self) -> LogMemory {
+        let exempt_bytes = self.exempt_record_bytes();
+        LogMemory {
+            history_bytes: self.memory.history_bytes.saturating_sub(exempt_bytes),
+            disconnected_bytes: self.memory.disconnected_bytes - exempt_bytes,
+            ..self.memory
+        }
+    }
 }
 
 /// A slot's next item of one kind. The lowest candidate is evicted first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
-    size_class: Reverse<u32>,
-    at_ms: u64,
+    victim: Victim,
     slot: usize,
     /// Sequence number up to which the slot may be trimmed.
     up_to: u64,
 }
 
 impl Candidate {
-    fn find(replica: &SlotReplica, kind: Evictable) -> Option<Self> {
+    fn find(
+        replica: &SlotReplica,
+        kind: Evictable,
+        thresholds: EvictionThresholds,
+    ) -> Option<Self> {
         let up_to = replica.max_trimmable_seq()?;
-        let (size_class, at_ms) = replica.log.next_eviction(kind, up_to)?;
         Some(Self {
-            size_class: Reverse(size_class),
-            at_ms,
+            victim: replica.log.next_eviction(kind, up_to, thresholds)?,
             slot: replica.slot.into(),
             up_to,
         })
@@ -61,20 +84,22 @@ impl Candidate {
 /// The candidates of one kind, lowest first.
 struct CandidateQueue {
     kind: Evictable,
+    thresholds: EvictionThresholds,
     by_slot: Vec<Option<Candidate>>,
     /// May also hold outdated candidates, but never at the top.
     heap: BinaryHeap<Reverse<Candidate>>,
 }
 
 impl CandidateQueue {
-    fn new(replicas: &[SlotReplica], kind: Evictable) -> Self {
+    fn new(replicas: &[SlotReplica], kind: Evictable, thresholds: EvictionThresholds) -> Self {
         let by_slot: Vec<_> = replicas
             .iter()
-            .map(|it| Candidate::find(it, kind))
+            .map(|it| Candidate::find(it, kind, thresholds))
             .collect();
         let heap = by_slot.iter().flatten().copied().map(Reverse).collect();
         Self {
             kind,
+            thresholds,
             by_slot,
             heap,
         }
@@ -86,7 +111,7 @@ impl CandidateQueue {
 
     /// Looks up the candidate of a slot whose log has changed.
     fn refresh(&mut self, replica: &SlotReplica) {
-        let candidate = Candidate::find(replica, self.kind);
+        let candidate = Candidate::find(replica, self.kind, self.thresholds);
         if std::mem::replace(&mut self.by_slot[usize::from(replica.slot)], candidate) != candidate {
             self.heap.extend(candidate.map(Reverse));
         }
@@ -120,6 +145,15 @@ fn excess_bytes(memory: LogMemory, limit: u64) -> u64 {
 }
 
 impl Candidates {
+    fn new(replicas: &[SlotReplica], thresholds: EvictionThresholds) -> Self {
+        let queue = |kind| CandidateQueue::new(replicas, kind, thresholds);
+        Self {
+            emit_ids: queue(Evictable::EmitId),
+            events: queue(Evictable::Event),
+            records: queue(Evictable::Record),
+        }
+    }
+
     /// Chooses the next item. If `has_peers`, recent ids stay and do not count, because a request
     /// between nodes is resent if its response is late.
     fn choose(
@@ -129,8 +163,8 @@ impl Candidates {
         now_ms: u64,
         has_peers: bool,
     ) -> Option<(Evictable, Candidate)> {
-        let (id, record) = (self.emit_ids.first(), self.records.first());
-        let is_old = |id: &Candidate| now_ms.saturating_sub(id.at_ms) > RECENT_EMIT_ID_MS;
+        let id = self.emit_ids.first();
+        let is_old = |id: &Candidate| now_ms.saturating_sub(id.victim.at_ms) > RECENT_EMIT_ID_MS;
         if excess_id_bytes(memory, limit) > 0 && id.is_some_and(|(_, id)| is_old(&id) || !has_peers)
         {
             return id;
@@ -138,6 +172,10 @@ impl Candidates {
         if excess_bytes(memory, limit) == 0 {
             return None;
         }
+        let record = self
+            .records
+            .first()
+            .filter(|_| memory.disconnected_bytes > 0);
         let events_and_records = self.events.first().into_iter().chain(record);
         record
             .filter(|_| memory.disconnected_bytes > limit / 2)
@@ -154,6 +192,11 @@ impl SlotProtocol {
     /// Changes the memory limit. The next tick enforces it.
     pub(crate) fn set_memory_limit(&mut self, bytes: u64) {
         self.node_context.settings.log_limits.max_memory_bytes = bytes;
+    }
+
+    /// Changes the allowance for records. The next tick enforces it.
+    pub(crate) fn set_record_allowance(&mut self, bytes: u64) {
+        self.memory_status.record_allowance_bytes = bytes;
     }
 
     /// Keeps the stale payloads in the store within a quarter of the limit, so that a restarted node
@@ -181,7 +224,7 @@ impl SlotProtocol {
         let limit = self.node_context.settings.log_limits.max_memory_bytes;
         let status = &mut self.memory_status;
         status.memory = memory;
-        if memory.history_bytes <= limit {
+        if status.counted_memory().history_bytes <= limit {
             return;
         }
         // A burst that cannot be trimmed yet must not displace the history of other rooms.
@@ -192,18 +235,19 @@ impl SlotProtocol {
                 None => replica.log.memory().history_bytes,
             };
         }
-        let mut candidates = Candidates {
-            emit_ids: CandidateQueue::new(&self.replicas, Evictable::EmitId),
-            events: CandidateQueue::new(&self.replicas, Evictable::Event),
-            records: CandidateQueue::new(&self.replicas, Evictable::Record),
+        let now_ms = self.node_context.now.wall_clock_ms;
+        let thresholds = EvictionThresholds {
+            max_room_bytes: limit / 4,
+            window_start_ms: now_ms.saturating_sub(self.node_context.settings.recovery_window_ms),
         };
+        let mut candidates = Candidates::new(&self.replicas, thresholds);
         let mut writes_by_slot = vec![Vec::new(); self.replicas.len()];
-        let (now_ms, events_before) =
-            (self.node_context.now.wall_clock_ms, status.evictions.events);
+        let events_before = status.evictions.events;
         let has_peers = self.node_context.cluster_size() > 1;
         status.memory.history_bytes -= pinned_bytes;
-        while status.memory.history_bytes > limit
-            && let Some((kind, next)) = candidates.choose(status.memory, limit, now_ms, has_peers)
+        while status.counted_memory().history_bytes > limit
+            && let Some((kind, next)) =
+                candidates.choose(status.counted_memory(), limit, now_ms, has_peers)
         {
             let replica = &mut self.replicas[next.slot];
             let (before, writes) = (replica.log.memory(), &mut writes_by_slot[next.slot]);
@@ -214,10 +258,14 @@ impl SlotProtocol {
                     candidates.emit_ids.refresh(replica);
                 }
                 Evictable::Event => {
-                    let wanted_bytes = excess_bytes(status.memory, limit);
-                    let Some((room, count)) =
-                        replica.log.evict_events(next.up_to, wanted_bytes, writes)
-                    else {
+                    let wanted_bytes = excess_bytes(status.counted_memory(), limit);
+                    let Some((room, count)) = replica.log.evict_events(
+                        next.victim,
+                        next.up_to,
+                        thresholds,
+                        wanted_bytes,
+                        writes,
+                    ) else {
                         break;
                     };
                     if status.evictions.events == events_before {

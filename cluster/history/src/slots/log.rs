@@ -11,6 +11,7 @@ mod catch_up;
 mod checkpoint;
 mod entries;
 mod evict;
+mod eviction_order;
 mod multi_room;
 mod records;
 mod rooms;
@@ -23,7 +24,8 @@ use std::sync::Arc;
 
 pub(crate) use catch_up::{LogSnapshot, SnapshotCursor, SnapshotItemKey};
 pub(super) use checkpoint::CheckpointRequest;
-pub(super) use evict::{Evictable, LogMemory};
+pub(super) use evict::LogMemory;
+pub(super) use eviction_order::{Evictable, EvictionThresholds, Victim};
 pub use rooms::{RoomLimits, RoomLimitsFn};
 pub(crate) use stored::{LogWrite, StoredLog};
 pub use trim::LogLimits;

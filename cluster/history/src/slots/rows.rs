@@ -20,8 +20,9 @@ use triomphe::Arc;
 
 use super::ids::MAX_SEQ;
 use super::wire::WireField;
-use super::{EpochId, LogWrite, Membership, ReplicaAssignment, SlotNo, StoredSlot};
+use super::{EpochId, LogWrite, Membership, ReplicaAssignment, Room, SlotNo, StoredSlot};
 pub(crate) use entry_row::NumberedRow;
+pub use entry_row::room_of_payload;
 pub(super) use entry_row::{EntryRow, EventView};
 pub(super) use record_row::{RecordClient, RecordRow};
 
@@ -47,8 +48,8 @@ pub struct RowChanges {
     pub entry_rows: BTreeMap<(SlotNo, u64), Option<Arc<[u8]>>>,
     /// State rows by key. `None` removes the row.
     pub state_rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// Whether the store must then erase all replaced and removed rows from its files.
-    pub erases_dead_rows: bool,
+    /// Rooms whose replaced and removed events the store must then erase from its files.
+    pub rooms_to_erase: Vec<Room>,
 }
 
 impl RowChanges {
@@ -67,7 +68,7 @@ impl RowChanges {
                     }
                     self.set_state_row(END_SEQ_KEY_PREFIX, slot, &[], Some(encode_row_value(seq)));
                 }
-                LogWrite::EraseDeadRows => self.erases_dead_rows = true,
+                LogWrite::EraseDeadEvents(room) => self.rooms_to_erase.push(room.clone()),
                 LogWrite::RemoveEntry(seq) => drop(self.entry_rows.insert((slot, *seq), None)),
                 LogWrite::SetEpochChain(chain) => self.set_state_row(
                     EPOCH_CHAIN_KEY_PREFIX,
@@ -128,7 +129,7 @@ impl RowChanges {
 
     /// Whether there is nothing to store.
     pub fn is_empty(&self) -> bool {
-        self.entry_rows.is_empty() && self.state_rows.is_empty() && !self.erases_dead_rows
+        self.entry_rows.is_empty() && self.state_rows.is_empty() && self.rooms_to_erase.is_empty()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::Action;
 use super::context::NodeContext;
-use super::log::{CheckpointRequest, Evictable};
+use super::log::CheckpointRequest;
 use super::replica::{ReplicaRole, SlotReplica};
 use super::rules::Rule;
 
@@ -57,7 +57,7 @@ impl SlotReplica {
         self.log
             .trim(&settings.log_limits, wall_clock_ms, up_to, &mut writes);
         // The owner deletes expired records, but not on a former replica, nor those that it evicted.
-        while let Some((_, at_ms)) = self.log.next_eviction(Evictable::Record, up_to)
+        while let Some(at_ms) = self.log.earliest_disconnect_ms(up_to)
             && wall_clock_ms.saturating_sub(at_ms)
                 > settings
                     .recovery_window_ms

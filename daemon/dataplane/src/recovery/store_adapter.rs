@@ -180,11 +180,14 @@ impl HistoryStore for HistoryStoreAdapter {
         }
         let state = changes.state_rows.iter();
         batch.state_changes = state.map(|(key, row)| (key.clone(), row.clone())).collect();
-        let erases_dead_rows = changes.erases_dead_rows;
+        let rooms = changes.rooms_to_erase.clone();
         Box::pin(async move {
             to_history_result(self.store.commit_history_batch(batch).await)?;
-            if erases_dead_rows {
-                to_history_result(self.store.erase_dead_history_rows().await)?;
+            if !rooms.is_empty() {
+                let request = self
+                    .store
+                    .erase_dead_history_entries(rooms, rows::room_of_payload);
+                to_history_result(request.await)?;
             }
             Ok(())
         })

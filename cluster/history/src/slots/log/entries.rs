@@ -59,6 +59,10 @@ impl EntryTable {
         self.rows.get(&seq)
     }
 
+    pub(super) fn oldest(&self) -> Option<&EntryRow> {
+        self.rows.first_key_value().map(|(_, row)| row)
+    }
+
     /// Returns the entries in `(after, up_to]` with their sequence numbers.
     pub(in super::super) fn range(
         &self,

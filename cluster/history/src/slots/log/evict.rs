@@ -2,9 +2,9 @@
 
 use std::ops::AddAssign;
 
-use super::super::requests::RETRY_TIMEOUT_MS;
-use super::super::{PrivateSessionId, RETRIED_ID_PREFIX, Room};
+use super::super::{PrivateSessionId, Room};
 use super::entries::event_memory_bytes;
+use super::eviction_order::{EvictionThresholds, Tier, Victim};
 use super::{LogWrite, SlotLog};
 
 /// Estimated memory of one or more logs.
@@ -21,17 +21,6 @@ pub(crate) struct LogMemory {
     pub connected_bytes: u64,
     /// Data of trimmed events that is still in the store. It takes memory only at startup.
     pub stale_payload_bytes: u64,
-}
-
-/// A kind of item that can be evicted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Evictable {
-    /// The oldest id of a trimmed event.
-    EmitId,
-    /// The oldest events of the largest room.
-    Event,
-    /// The record of the client that disconnected first.
-    Record,
 }
 
 impl AddAssign for LogMemory {
@@ -73,37 +62,11 @@ impl SlotLog {
 
     /// Returns the memory of the events above a sequence number.
     pub(in super::super) fn event_bytes_above(&self, seq: u64) -> u64 {
+        if seq >= self.end_seq {
+            return 0;
+        }
         let rows = self.entries.range(seq, u64::MAX);
         rows.map(|(_, row)| event_memory_bytes(row)).sum()
-    }
-
-    /// Returns the size class and the time of the next item of a kind to evict.
-    pub(in super::super) fn next_eviction(
-        &self,
-        kind: Evictable,
-        up_to: u64,
-    ) -> Option<(u32, u64)> {
-        let (size_class, seq) = match kind {
-            Evictable::EmitId => (
-                0,
-                self.entries
-                    .stubs
-                    .oldest_seq()
-                    .filter(|seq| *seq <= up_to)?,
-            ),
-            Evictable::Event => self.largest_room_event(up_to)?,
-            Evictable::Record => {
-                return Some((0, self.recovery_records.earliest_disconnect(up_to)?.0));
-            }
-        };
-        let row = self.entries.get(seq)?;
-        let is_retried_id = kind == Evictable::EmitId
-            && row
-                .event()
-                .is_some_and(|it| it.emit_id.starts_with(RETRIED_ID_PREFIX.as_bytes()));
-        // Such an id ages from its last possible retry.
-        let retry_ms = if is_retried_id { RETRY_TIMEOUT_MS } else { 0 };
-        Some((size_class, row.appended_at_ms() + retry_ms))
     }
 
     /// Drops the id that `next_eviction` has found.
@@ -113,25 +76,31 @@ impl SlotLog {
         }
     }
 
-    /// Trims a run of events, from the one that `next_eviction` has found, with one watermark. The
-    /// run ends early once its events take `wanted_bytes`. Returns the room and the run's length.
+    /// Trims a run of events from `first` on, with one watermark. The run ends early once its
+    /// events take `wanted_bytes`, or with its tier. Returns the room and the run's length.
     pub(in super::super) fn evict_events(
         &mut self,
+        first: Victim,
         up_to: u64,
+        thresholds: EvictionThresholds,
         wanted_bytes: u64,
         writes: &mut Vec<LogWrite>,
     ) -> Option<(Room, u64)> {
-        let room = self.room_of_event(self.largest_room_event(up_to)?.1)?;
+        let room = self.room_of_event(first.seq)?;
+        let events = self.entries.rooms.get(&room)?;
         let (mut count, mut bytes, mut last_seq) = (0, 0, 0);
-        for seq in self
-            .entries
-            .rooms
-            .get(&room)?
-            .eviction_run()
-            .take_while(|seq| *seq <= up_to)
-        {
+        for seq in events.eviction_run().take_while(|seq| *seq <= up_to) {
+            let row = self.entries.get(seq)?;
+            let is_in_tier = match first.tier {
+                Tier::OversizedRoom => events.memory_bytes - bytes > thresholds.max_room_bytes,
+                Tier::OldEvent => thresholds.is_old(row),
+                Tier::Other => true,
+            };
+            if !is_in_tier {
+                break;
+            }
             (count, last_seq) = (count + 1, seq);
-            bytes += event_memory_bytes(self.entries.get(seq)?);
+            bytes += event_memory_bytes(row);
             if bytes >= wanted_bytes {
                 break;
             }
@@ -150,13 +119,5 @@ impl SlotLog {
             self.recovery_records.set(&pid, None);
             writes.push(LogWrite::SetRecoveryRecord(pid, None));
         }
-    }
-
-    /// Returns the size class and the oldest event of the largest room that has one up to `up_to`.
-    fn largest_room_event(&self, up_to: u64) -> Option<(u32, u64)> {
-        self.entries
-            .rooms
-            .largest_first()
-            .find(|(_, seq)| *seq <= up_to)
     }
 }

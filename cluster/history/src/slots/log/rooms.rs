@@ -84,7 +84,7 @@ pub(super) struct RoomEvents {
     /// Sequence numbers in ascending order.
     pub(super) seqs: VecDeque<u64>,
     pub(super) payload_bytes: u64,
-    memory_bytes: u64,
+    pub(super) memory_bytes: u64,
     /// Number of the events that are gap markers.
     pub(super) gap_count: usize,
     pub(super) limits: RoomLimits,
@@ -120,10 +120,9 @@ impl RoomEvents {
         self.seqs.iter().copied().take(len)
     }
 
-    /// Returns the room's size class, which rises with each doubling, and its oldest event.
+    /// Returns the room's size class and its oldest event.
     fn rank(&self) -> Option<(Reverse<u32>, u64)> {
-        let size_class = u64::BITS - (self.memory_bytes / SMALL_ROOM_BYTES).leading_zeros();
-        Some((Reverse(size_class), *self.seqs.front()?))
+        Some((Reverse(size_class(self.memory_bytes)), *self.seqs.front()?))
     }
 }
 
@@ -181,6 +180,17 @@ impl RoomTable {
     pub(super) fn largest_first(&self) -> impl Iterator<Item = (u32, u64)> {
         let ranks = self.order.by_size_class.iter();
         ranks.map(|(Reverse(size_class), seq)| (*size_class, *seq))
+    }
+
+    /// Returns each size class with its oldest event, the largest class first.
+    pub(super) fn oldest_by_size_class(&self) -> impl Iterator<Item = (u32, u64)> {
+        let ranks = &self.order.by_size_class;
+        let oldest = std::iter::successors(ranks.first(), move |(Reverse(size_class), _)| {
+            ranks
+                .range((Reverse(size_class.checked_sub(1)?), 0)..)
+                .next()
+        });
+        oldest.map(|(Reverse(size_class), seq)| (*size_class, *seq))
     }
 
     /// Replaces each room's cached limits.
@@ -258,4 +268,9 @@ impl RoomTable {
         }
         oldest_seq
     }
+}
+
+/// Returns the size class of a room, which rises with each doubling of its memory.
+pub(super) fn size_class(memory_bytes: u64) -> u32 {
+    u64::BITS - (memory_bytes / SMALL_ROOM_BYTES).leading_zeros()
 }

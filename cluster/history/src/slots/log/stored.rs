@@ -33,8 +33,8 @@ pub(crate) enum LogWrite {
     SetMayHaveLostEntries(bool),
     /// Set or clear the sequence number of a room's latest unconfirmed event in an epoch.
     SetUnconfirmedEvent(Room, EpochId, Option<u64>),
-    /// Erase the replaced and removed rows from the store's files, after this action's writes.
-    EraseDeadRows,
+    /// Erase a room's replaced and removed events from the files, after this action's writes.
+    EraseDeadEvents(Room),
 }
 
 /// A slot's log as loaded from the store: the result of its [`LogWrite`]s.

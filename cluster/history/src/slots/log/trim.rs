@@ -122,10 +122,14 @@ impl SlotLog {
         }
     }
 
-    /// Has the payloads of all trimmed events erased from the store's files.
-    pub(in super::super) fn erase_trimmed_payloads(&mut self, writes: &mut Vec<LogWrite>) {
+    /// Has the payloads of a room's trimmed events erased from the store's files.
+    pub(in super::super) fn erase_trimmed_payloads(
+        &mut self,
+        room: &Room,
+        writes: &mut Vec<LogWrite>,
+    ) {
         self.store_stubs_up_to(u64::MAX, writes);
-        writes.push(LogWrite::EraseDeadRows);
+        writes.push(LogWrite::EraseDeadEvents(room.clone()));
     }
 
     pub(super) fn store_stubs_up_to(&mut self, seq: u64, writes: &mut Vec<LogWrite>) {

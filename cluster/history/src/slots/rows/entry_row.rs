@@ -202,6 +202,12 @@ impl EntryRow {
     }
 }
 
+/// Returns the room of a stored entry, if it is an event with its payload.
+pub fn room_of_payload(row: &[u8]) -> Option<&[u8]> {
+    let event = EventView::take_from(&mut row.get(KIND_OFFSET..)?)?;
+    event.payload.and(Some(event.room))
+}
+
 fn encode_header(epoch: EpochId, appended_at_ms: u64) -> [u8; KIND_OFFSET] {
     let mut header = [FORMAT_VERSION; KIND_OFFSET];
     let mut fields = &mut header[EPOCH_OFFSET..];

@@ -56,7 +56,7 @@ fn apply_write_to_model(stored: &mut StoredLog, write: &LogWrite) {
                 .insert(pid, RecordRow::encode(&stored_record)),
         ),
         LogWrite::SetRecoveryRecord(pid, None) => drop(stored.recovery_records.remove(&pid)),
-        LogWrite::EraseDeadRows => {}
+        LogWrite::EraseDeadEvents(_) => {}
         LogWrite::SetMayHaveLostEntries(suspect) => stored.may_have_lost_entries = suspect,
         LogWrite::SetUnconfirmedEvent(room, epoch, Some(seq)) => {
             stored.unconfirmed_event_seqs.insert((room, epoch), seq);

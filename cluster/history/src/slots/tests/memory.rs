@@ -83,6 +83,49 @@ fn put_record(
     expect_committed_position(cluster.request_and_wait(NODE, 0, request));
 }
 
+/// Checks that the owner and the follower both have `count` events of a room.
+#[track_caller]
+fn assert_retained(cluster: &TestCluster, room: &str, count: usize) {
+    for node in cluster.nodes.values() {
+        assert!(node.memory_status().evictions.events > 0);
+        assert_eq!(
+            node.servable_events(0, &room.to_owned().into()).len(),
+            count,
+            "{room}"
+        );
+    }
+}
+
+#[test]
+fn finished_answers_are_evicted_before_a_larger_running_one() {
+    for node_count in [1, 2] {
+        let mut cluster = start(node_count);
+        emit(&mut cluster, "quiet:0", 0);
+        emit_many(&mut cluster, 190, |id| format!("finished:{}", id / 24));
+        cluster.run_for(121_000);
+        emit_many(&mut cluster, 50, |_| "running:0".to_owned());
+        assert_retained(&cluster, "running:0", 50);
+        assert_retained(&cluster, "quiet:0", 1);
+    }
+}
+
+#[test]
+fn flood_is_evicted_before_hour_old_quiet_rooms() {
+    for node_count in [1, 2] {
+        let mut cluster = start(node_count);
+        emit_many(&mut cluster, 100, |id| format!("quiet:{}", id % 20));
+        cluster.run_for(3_600_000);
+        for id in 0..2000 {
+            emit(&mut cluster, "flood:0", id);
+            if id % 100 == 0 {
+                cluster.run_for(100);
+            }
+        }
+        cluster.run_for(5000);
+        (0..20).for_each(|n| assert_retained(&cluster, &format!("quiet:{n}"), 5));
+    }
+}
+
 #[test]
 fn busy_room_is_evicted_before_older_quiet_rooms() {
     for (busy_room, evicts_events) in [("import:0", true), ("capped:0", false)] {
@@ -163,6 +206,33 @@ fn oldest_records_of_disconnected_clients_are_evicted_on_both_replicas() {
         assert!((0..200).all(has) && !(200..400).any(has) && (450..500).all(has));
     }
     assert_eq!(count_after(&mut cluster, "quiet:0", before), Some(1));
+}
+
+#[test]
+fn records_within_their_allowance_neither_go_nor_displace_events() {
+    let mut cluster = start(1);
+    let set_allowance = |cluster: &mut TestCluster, bytes| {
+        cluster
+            .nodes
+            .values_mut()
+            .for_each(|it| it.set_record_allowance(bytes))
+    };
+    set_allowance(&mut cluster, 4 * LIMIT_BYTES);
+    for id in 0..200 {
+        put_record(&mut cluster, id, false, None);
+    }
+    for id in 0..300 {
+        emit(&mut cluster, &format!("room-{id}:0"), id);
+    }
+    cluster.run_for(500);
+    let evictions = cluster.node(NODE).memory_status().evictions;
+    assert!(
+        evictions.records == 0 && (1..280).contains(&evictions.events),
+        "{evictions:?}"
+    );
+    set_allowance(&mut cluster, 0);
+    cluster.run_for(500);
+    assert!(cluster.node(NODE).recovery_records(0).len() < 50);
 }
 
 #[test]

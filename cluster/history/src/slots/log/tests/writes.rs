@@ -43,12 +43,56 @@ fn evicted_run_writes_one_watermark_and_keeps_its_ids() {
     for (up_to, wanted_bytes, expected) in [(100, u64::MAX, 16), (5, u64::MAX, 5), (100, 1, 1)] {
         let mut fixture = log_with_events(RoomLimits::UNLIMITED, 100);
         let mut writes = Vec::new();
-        let evicted = fixture.log.evict_events(up_to, wanted_bytes, &mut writes);
+        let thresholds = EvictionThresholds {
+            max_room_bytes: u64::MAX,
+            window_start_ms: 0,
+        };
+        let first = fixture
+            .log
+            .next_eviction(Evictable::Event, up_to, thresholds)
+            .unwrap();
+        let evicted = fixture
+            .log
+            .evict_events(first, up_to, thresholds, wanted_bytes, &mut writes);
         assert_eq!(evicted, Some(("a".into(), expected)));
         assert_eq!(writes, [LogWrite::SetTrimWatermark("a".into(), expected)]);
         fixture.writes.append(&mut writes);
         fixture.assert_reload_matches();
         assert_eq!(known_id_count(&fixture.reload()), 100);
+    }
+}
+
+#[test]
+fn events_are_evicted_by_tier_and_then_by_room_size() {
+    let mut fixture = TestLog::new(RoomLimits::UNLIMITED);
+    fixture.open_epoch(1);
+    for (room, at_ms, count) in [
+        ("quiet", 0, 2),
+        ("mixed", 1, 3),
+        ("mixed", 9, 40),
+        ("large", 9, 100),
+        ("flood", 9, 105),
+    ] {
+        (0..count).for_each(|_| drop(fixture.append(room, at_ms, "x")));
+    }
+    let log = &mut fixture.log;
+    let flood_bytes = log.entries.rooms.get(b"flood").unwrap().memory_bytes;
+    let thresholds = EvictionThresholds {
+        max_room_bytes: flood_bytes / 105 * 101,
+        window_start_ms: 9,
+    };
+    for (room, count) in [
+        ("flood", 4),
+        ("mixed", 3),
+        ("quiet", 1),
+        ("quiet", 1),
+        ("large", 16),
+    ] {
+        let first = log
+            .next_eviction(Evictable::Event, u64::MAX, thresholds)
+            .unwrap();
+        let evicted = log.evict_events(first, u64::MAX, thresholds, u64::MAX, &mut Vec::new());
+        assert_eq!(evicted, Some((room.into(), count)));
     }
 }
 
@@ -60,7 +104,9 @@ fn stale_payloads_are_limited_and_can_be_erased_after_a_restart() {
     let half = fixture.log.entries.stubs.stale_payload_bytes / 2;
     fixture.log.limit_stale_payloads(half, &mut fixture.writes);
     assert_eq!(seqs_with_stored_payload(&fixture), [3, 4, 5]);
-    fixture.log.erase_trimmed_payloads(&mut fixture.writes);
+    fixture
+        .log
+        .erase_trimmed_payloads(&"a".into(), &mut fixture.writes);
     assert_eq!(seqs_with_stored_payload(&fixture), [5]);
     fixture.assert_reload_matches();
 }
