@@ -20,8 +20,8 @@ fn simulate_membership_changes(seed: u64) -> Result<ElasticStats, String> {
 
 #[test]
 fn invariants_hold_under_membership_changes() {
-    let seeds = seed_range(250);
-    let is_full_run = seeds.clone().count() >= 250;
+    let seeds = seed_range(350);
+    let is_full_run = seeds.clone().count() >= 350;
     let stats = run_seeds_in_parallel(seeds, simulate_membership_changes, ElasticStats::add);
     println!("{stats:?}");
     if is_full_run {
