@@ -1,7 +1,7 @@
 //! PURE: finds channels whose rooms are not protected as their settings suggest, by deciding on
 //! sample subscriptions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{super::hooks::unreachable_event_warnings, AccessRules, Applicant, Approval, Reading};
 use crate::{Channel, Config, ParamRule, RoomTemplate};
@@ -11,6 +11,9 @@ const MAX_SAMPLES: usize = 256;
 
 /// Length of a long sample value, as of a UUID. Lengths can decide who owns a room.
 const LONG_VALUE_CHARS: usize = 36;
+
+/// Another template, and the problem with it.
+type Conflict = (String, String);
 
 /// One template of a channel, which is checked against the other patterns of its namespace.
 struct TemplateCheck<'a> {
@@ -58,17 +61,30 @@ impl<'a> TemplateCheck<'a> {
     fn problems(&self) -> impl Iterator<Item = String> + use<> {
         let samples = self.samples();
         let first = &samples[0];
-        let access = samples
-            .iter()
-            .find_map(|it| self.find_lockout(it))
-            .or_else(|| self.find_shadowed_user(first))
-            .or_else(|| self.find_bypass(first))
-            .or_else(|| self.find_mistaken_user_variable())
-            .or_else(|| self.find_other_user(first))
-            .or_else(|| samples.iter().find_map(|it| self.find_intrusion(it)));
-        access
-            .into_iter()
-            .chain(self.find_shared_presence(&samples))
+        let mut conflicts = BTreeMap::new();
+        for sample in &samples {
+            for (other, problem) in self
+                .find_lockout(sample)
+                .into_iter()
+                .chain(self.find_intrusions(sample))
+            {
+                conflicts.entry(other).or_insert(problem);
+            }
+        }
+        let other_user = || {
+            self.find_shadowed_user(first)
+                .or_else(|| self.find_other_user(first))
+        };
+        let others = [
+            self.refusing_template(first)
+                .is_none()
+                .then(other_user)
+                .flatten(),
+            self.find_bypass(first),
+            self.find_mistaken_user_variable(),
+            self.find_shared_presence(&samples),
+        ];
+        conflicts.into_values().chain(others.into_iter().flatten())
     }
 
     /// Returns combinations of short values, long values, and the fixed words of other patterns.
@@ -146,7 +162,7 @@ impl<'a> TemplateCheck<'a> {
         })
     }
 
-    fn find_lockout(&self, sample: &Sample<'_>) -> Option<String> {
+    fn find_lockout(&self, sample: &Sample<'_>) -> Option<Conflict> {
         let (template, room) = (self.template, &sample.room);
         let other = self.refusing_template(sample)?;
         // A narrower pattern is a deliberate exception.
@@ -158,9 +174,12 @@ impl<'a> TemplateCheck<'a> {
             false if !room.contains(':') => ", or separate their parts with colons",
             false => "",
         };
-        Some(format!(
-            "nobody can subscribe to \"{template}\" for a room such as {room:?} without access to \
+        Some((
+            other.to_string(),
+            format!(
+                "nobody can subscribe to \"{template}\" for a room such as {room:?} without access to \
              \"{other}\", which it also fits; give one of them another prefix{alternative}"
+            ),
         ))
     }
 
@@ -251,12 +270,14 @@ impl<'a> TemplateCheck<'a> {
         })
     }
 
-    /// Finds a pattern that would refuse a room which a client can choose through this one.
-    fn find_intrusion(&self, sample: &Sample<'_>) -> Option<String> {
+    /// Finds the patterns that would refuse a room which a client can choose through this one.
+    fn find_intrusions(&self, sample: &Sample<'_>) -> Vec<Conflict> {
         let (rules, template, room) = (self.rules, self.template, &*sample.room);
-        free_variables(self.channel, template)
-            .next()
-            .filter(|_| self.refusing_template(sample).is_none())?;
+        if free_variables(self.channel, template).next().is_none()
+            || self.refusing_template(sample).is_some()
+        {
+            return Vec::new();
+        }
         // A hook is told the room, whichever channel names it.
         let approval = if rules.is_guarded(self.name) {
             Approval::All
@@ -267,7 +288,7 @@ impl<'a> TemplateCheck<'a> {
             .patterns()
             .filter_map(|it| rules.read(it, room).ok()?)
             .collect();
-        readings.iter().find_map(|reading| {
+        let conflicts = readings.iter().filter_map(|reading| {
             let (other, (name, channel)) = (reading.pattern.template, reading.pattern.channel?);
             let mut alike = readings
                 .iter()
@@ -282,12 +303,16 @@ impl<'a> TemplateCheck<'a> {
                 return None;
             }
             let variable = free_variables(channel, other).last()?;
-            Some(format!(
-                "\"{template}\" admits clients to {room:?}, which also fits the restricted \
+            Some((
+                other.to_string(),
+                format!(
+                    "\"{template}\" admits clients to {room:?}, which also fits the restricted \
                  \"{other}\"; give one of them another prefix, or exclude the separator from \
                  channels.{name}.params.{variable}.chars"
+                ),
             ))
-        })
+        });
+        conflicts.collect()
     }
 
     /// Finds a channel whose presence the members of this one get, though it does not say so.
