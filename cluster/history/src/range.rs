@@ -11,8 +11,8 @@ use crate::slots::{Entry, Position, Room, SlotRequest, SlotResponse};
 /// Factor by which a search for the newest events widens, since other rooms share the slot.
 const SEARCH_GROWTH_FACTOR: u64 = 4;
 
-/// The chunks that are being read, by room and range.
-pub(super) type RangeReads = Singleflight<(Room, Position, Position), Option<HistoryPage>>;
+/// The chunks that are being read, by room, range and `LogReader::group_size`.
+pub(super) type RangeReads = Singleflight<(Room, Position, Position, usize), Option<HistoryPage>>;
 
 /// The events that a read has found, oldest first.
 #[derive(Debug)]
@@ -197,12 +197,8 @@ impl LogReader<'_> {
         after: Position,
         up_to: Position,
     ) -> Result<Option<HistoryPage>, HistoryError> {
-        let leader = match self
-            .history
-            .shared_state
-            .range_reads
-            .join((room.clone(), after, up_to))
-        {
+        let key = (room.clone(), after, up_to, self.group_size);
+        let leader = match self.history.shared_state.range_reads.join(key) {
             Role::Leader(leader) => Some(leader),
             Role::Waiter(waiter) => match waiter.wait().await {
                 Some(page) => return Ok(page),

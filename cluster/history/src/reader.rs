@@ -31,6 +31,9 @@ pub struct LogReader<'a> {
     client_bytes: Arc<Semaphore>,
     /// Size that the next read reserves.
     reserved_bytes: usize,
+    /// Number of the client's readers, rounded up to a power of two. Only equal groups share
+    /// reads, because a read may wait behind all others of its client.
+    pub(super) group_size: usize,
 }
 
 impl History {
@@ -40,6 +43,7 @@ impl History {
             history: self,
             client_bytes: Arc::new(Semaphore::new(MAX_CHUNK_BYTES)),
             reserved_bytes: MAX_CHUNK_BYTES,
+            group_size: 1,
         }
     }
 
@@ -47,6 +51,7 @@ impl History {
     pub fn readers(&self, count: usize) -> impl Iterator<Item = LogReader<'_>> {
         let mut reader = self.reader();
         reader.reserved_bytes = (MAX_CHUNK_BYTES / count.max(1)).max(MIN_READ_BYTES);
+        reader.group_size = count.next_power_of_two();
         repeat_n(reader, count)
     }
 }

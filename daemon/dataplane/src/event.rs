@@ -9,7 +9,7 @@ mod view;
 
 use std::{
     collections::HashSet,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicUsize},
     time::{Duration, Instant},
 };
 
@@ -239,7 +239,9 @@ pub(crate) struct EncodedEvent {
     /// Created for the first recipient that uses permessage-deflate.
     compressed: OnceLock<Box<CompressedEvent>>,
     /// A binary event with its attachments as base64. Created for the first event stream.
-    inlined: OnceLock<Box<EventTemplate>>,
+    inlined: OnceLock<Box<sse_frame::InlinedEvent>>,
+    /// The size of all last values, if this event is one. `inlined` adds to it.
+    pub(crate) last_value_bytes: OnceLock<Arc<AtomicUsize>>,
     is_uncompressed: bool,
     /// Present if `tidings tail` was running when the event was emitted.
     pub(crate) trace: OnceLock<Box<EmitTrace>>,
@@ -294,6 +296,7 @@ impl EncodedEvent {
             frames_for_recovery_clients: None,
             compressed: OnceLock::new(),
             inlined: OnceLock::new(),
+            last_value_bytes: OnceLock::new(),
             trace: OnceLock::new(),
             is_uncompressed: options.is_uncompressed,
         }

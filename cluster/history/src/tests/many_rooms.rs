@@ -2,7 +2,7 @@
 
 use std::{pin::pin, time::Duration};
 
-use futures_util::future::try_join_all;
+use futures_util::{FutureExt, future::try_join_all};
 use tokio::{sync::mpsc, time::timeout};
 
 use super::harness::{Host, Node, bytes_from_str};
@@ -114,4 +114,19 @@ async fn ranges_of_many_rooms_take_one_round_trip() {
         }
     };
     assert_eq!(count_round_trips(&node, read_all).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_of_one_room_does_not_wait_for_a_reader_of_many() {
+    let (node, record) = miss_events(&[vec![100]]).await;
+    let (room, &(_, start)) = record.room_positions.iter().next().unwrap();
+    let range = (start, node.history.end_position(room).await.unwrap());
+    let keep = |entry| Ok::<_, HistoryError>(Some(entry));
+    let mut busy = node.history.readers(50).next().unwrap();
+    let mut stalled = pin!(busy.read_room_range(room, range, keep));
+    assert!(stalled.as_mut().now_or_never().is_none());
+    let mut single = node.history.reader();
+    let reading = single.read_room_range(room, range, keep);
+    let read = timeout(Duration::from_secs(1), reading).await.unwrap();
+    assert_eq!(read.unwrap().events.len(), 1);
 }

@@ -7,6 +7,12 @@
 //! All recipients share the packet, which has neither attachments nor its closing bracket. The four
 //! numbers have 32 bits each. They give the boundaries of the fields, so no JSON is searched.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
+use tidings_common::memory::{MemoryTransfer, MemoryUse, shared_buffer_bytes};
 use tidings_protocol::{frame::OutgoingFrame, socket::EventTemplate};
 
 use super::{EncodedEvent, ExtraArgs, inline_attachments};
@@ -25,12 +31,43 @@ pub(crate) struct SseFields<'a> {
     pub(crate) offset: Option<&'a str>,
 }
 
+/// A binary event with its attachments as base64.
+#[derive(Debug)]
+pub(super) struct InlinedEvent {
+    /// Counts the frame as a last value, since it then outlasts all queues. Declared first, so that
+    /// it is dropped before the frame.
+    charge: Option<(MemoryTransfer, Arc<AtomicUsize>)>,
+    template: EventTemplate,
+}
+
+impl InlinedEvent {
+    fn new(event: &EncodedEvent) -> Self {
+        let template = event.inline();
+        let bytes = shared_buffer_bytes(template.frames()[0].websocket_len());
+        let charge = event.last_value_bytes.get().map(|total_bytes| {
+            total_bytes.fetch_add(bytes, Relaxed);
+            let transfer = MemoryUse::ClientQueues.transfer_to(MemoryUse::LastValues, bytes);
+            (transfer, total_bytes.clone())
+        });
+        Self { charge, template }
+    }
+}
+
+impl Drop for InlinedEvent {
+    fn drop(&mut self) {
+        if let Some((transfer, total_bytes)) = &self.charge {
+            total_bytes.fetch_sub(transfer.bytes(), Relaxed);
+        }
+    }
+}
+
 impl EncodedEvent {
     /// Returns the event's only frame for an event stream.
     pub(crate) fn sse_frame(&self, extra: &ExtraArgs) -> OutgoingFrame {
-        let template: &EventTemplate = match self.frame_template.frames() {
+        let inline = || Box::new(InlinedEvent::new(self));
+        let template = match self.frame_template.frames() {
             [_] => &self.frame_template,
-            _ => self.inlined.get_or_init(|| self.inline().into()),
+            _ => &self.inlined.get_or_init(inline).template,
         };
         let (name, [rooms, offset]) = (template.name_range(), extra.rooms_and_offset());
         let boundaries = [name.start, name.end, rooms.len(), offset.len()];

@@ -42,6 +42,7 @@ impl ValueContents {
         event: Arc<EncodedEvent>,
         excluded_rooms: ExcludedRooms,
     ) -> Arc<ValueContent> {
+        let _ = event.last_value_bytes.set(self.total_bytes.clone());
         let list_bytes: usize = excluded_rooms.iter().map(|it| name_bytes(it)).sum();
         let content = ValueContent {
             frames: MemoryUse::ClientQueues
@@ -110,7 +111,21 @@ pub(super) fn name_bytes(name: &str) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event::Event;
+    use crate::event::{Event, ExtraArgs};
+
+    #[test]
+    fn conversion_for_streams_counts_while_the_value_exists() {
+        let contents = ValueContents::default();
+        let mut event = Event::for_test("e", &[r#"{"_placeholder":true,"num":0}"#]);
+        event.attachments.push(vec![0_u8; 3000].into());
+        let event = EncodedEvent::new("/", &event);
+        let content = contents.create(event.into(), ExcludedRooms::default());
+        let bytes_before = contents.total_bytes();
+        drop(content.event.sse_frame(&ExtraArgs::default()));
+        assert!(contents.total_bytes() > bytes_before + 4000);
+        drop(content);
+        assert_eq!(contents.total_bytes(), 0);
+    }
 
     #[test]
     fn equal_contents_from_peers_are_shared_while_in_use() {
