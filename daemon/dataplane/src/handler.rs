@@ -391,6 +391,8 @@ pub enum Effect {
     CloseForRetry,
     /// Closes the transport, so that the client returns with its current credentials.
     ExpireLogin,
+    /// Disconnects the socket as a logout does.
+    EndLogin,
     /// Calls the function with an `EffectSender` for this socket.
     ProvideEffectSender(Box<dyn FnOnce(EffectSender) + Send>),
     /// Emits to rooms through the hub.

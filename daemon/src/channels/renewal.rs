@@ -92,9 +92,7 @@ impl ChannelHandler {
                 }
                 context.requested_effects.extend(match outcome {
                     RecheckOutcome::Confirmed(login) => this.renewal_effects(login, None),
-                    RecheckOutcome::Ended => vec![Effect::Disconnect {
-                        close_connection: false,
-                    }],
+                    RecheckOutcome::Ended => vec![Effect::EndLogin],
                     RecheckOutcome::Doubtful => vec![Effect::ExpireLogin],
                     RecheckOutcome::Unknown => Vec::new(),
                 });

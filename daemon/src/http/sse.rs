@@ -59,6 +59,8 @@ struct StreamRequest {
     id: EventId,
     /// Whether the client has presented an id, even if it was another stream's.
     has_id: bool,
+    /// Whether the id is from a logout, which ends the stream unless the client has a new login.
+    follows_logout: bool,
 }
 
 /// The argument of a stream's first event.
@@ -111,6 +113,10 @@ pub(super) async fn handle_request(
     let opened = tokio::time::timeout(OPEN_TIMEOUT, wanted.open(ctx, client, &request)).await;
     match opened.unwrap_or_else(|_| Err(Reason::Unavailable.into())) {
         Ok(stream) => (head, Some(Box::new(stream))),
+        Err(refusal) if wanted.follows_logout && refusal.is_unauthorized() => {
+            *head.status_mut() = StatusCode::NO_CONTENT;
+            (head, None)
+        }
         Err(refusal) => (refusal.into_response(wanted.id, wanted.has_id), None),
     }
 }
@@ -131,11 +137,13 @@ impl StreamRequest {
             return Err(format!("there is no namespace {namespace:?}"));
         }
         let (presented, initial) = (presented_id(request.headers(), &query)?, query.initial_id());
+        let has_id = presented.is_some();
+        let own_id = presented.filter(|it| it.has_scope_of(&initial));
+        let follows_logout = own_id.as_ref().is_some_and(EventId::is_logged_out);
         Ok(Self {
-            has_id: presented.is_some(),
-            id: presented
-                .filter(|it| it.has_scope_of(&initial))
-                .unwrap_or(initial),
+            id: own_id.filter(|_| !follows_logout).unwrap_or(initial),
+            has_id,
+            follows_logout,
             query,
         })
     }
@@ -149,15 +157,16 @@ impl StreamRequest {
         if ctx.listener_state.node.phase() == NodePhase::Starting {
             return Err(Reason::Unavailable.into());
         }
-        let limit_status = engine::check_connection_limits(ctx, info).await?;
+        let limit_status = engine::check_connection_limits(ctx, info)?;
         let handshake = engine::build_sse_handshake(ctx, info, request);
         let namespace = self.query.namespace.clone();
         let mut client = SseClient::open(ctx.shard.clone(), namespace, handshake, limit_status);
         let auth = credentials::auth_payload(request.headers(), &self.query, &self.id);
         let reply = client.connect(&auth).await.map_err(Refusal::from);
-        let has_expired =
-            matches!(&reply, Err(Refusal::Permanent { code, .. }) if code == "expired_token");
-        if has_expired && self.has_id && limit_status == HandshakeLimitStatus::Counted {
+        let is_stale_retry = reply.as_ref().is_err_and(|it| {
+            self.has_id && it.is_login_expired() || self.follows_logout && it.is_unauthorized()
+        });
+        if is_stale_retry && limit_status == HandshakeLimitStatus::Counted {
             refund_stale_retry(ctx, info);
         }
         let ConnectReply { sid, pid } = parse_reply(&reply?)?;
@@ -237,7 +246,7 @@ impl AcceptedStream {
     }
 }
 
-/// Takes a retry with an expired token off its address's limit, once per lost connection.
+/// Takes a retry with an ended login off its address's limit, once per lost connection.
 /// `EventSource` repeats its URL by itself, which must not lock out the address's other users.
 fn refund_stale_retry(ctx: &PublicConnectionContext, client: &ClientInfo) {
     let node = &ctx.listener_state.node;
@@ -252,7 +261,8 @@ fn presented_id(headers: &HeaderMap, query: &StreamQuery) -> Result<Option<Event
     let header = headers.get("last-event-id").filter(|it| !it.is_empty());
     let header = header.map(|it| it.to_str().unwrap_or_default());
     let malformed = || {
-        format!("Last-Event-ID and resume must be an event's id, of at most {MAX_ID_BYTES} bytes")
+        let names = "Last-Event-ID, lastEventId and resume";
+        format!("{names} must be an event's id, of at most {MAX_ID_BYTES} bytes")
     };
     let text = header.or(query.resume.as_deref());
     text.map(|it| EventId::parse(it).ok_or_else(malformed))

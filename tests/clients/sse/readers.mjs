@@ -3,6 +3,8 @@ import { once } from "node:events";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
+import { fileURLToPath } from "node:url";
+import { buildSync } from "esbuild";
 import { openBrowser } from "../../browser/chromium.mjs";
 import { openInFirefox } from "../../browser/firefox.mjs";
 import { serveJson } from "../lib/json-server.mjs";
@@ -35,13 +37,20 @@ def reload(): show("reload")
 def show(*args): print(json.dumps(args), flush=True)
 `;
 
+/** Returns a browser example together with the packages that it imports. */
+function bundleExample(name) {
+  const stdin = { contents: docExample("sse.md", name), resolveDir: fileURLToPath(new URL(".", import.meta.url)) };
+  return buildSync({ stdin, bundle: true, format: "esm", external: ["./app.js"], write: false }).outputFiles[0].text;
+}
+
 export class Reader {
   /** The arguments of each call of `show`, and `["reload"]` for each call of `reload`. */
   calls = [];
   tokenCount = 0;
 
-  constructor(defer, name) {
-    Object.assign(this, { defer, name });
+  /** Without `token`, the reader gets tokens that expire soon. */
+  constructor(defer, name, token) {
+    Object.assign(this, { defer, name, token });
   }
 
   /** Starts the application's server, whose `url` is the page's origin. */
@@ -60,11 +69,12 @@ export class Reader {
       case "/":
         return [200, '<!doctype html><script type="module" src="main.js"></script>', { "content-type": "text/html" }];
       case "/main.js":
-        return [200, docExample("sse.md", "sse-browser"), JAVASCRIPT];
+        return [200, bundleExample(this.name === "fetch-in-chromium" ? "sse-fetch" : "sse-browser"), JAVASCRIPT];
       case "/app.js":
         return [200, renderJavaScriptApp(this), JAVASCRIPT];
       case "/token":
         this.tokenCount += 1;
+        if (this.token) return [200, this.token];
         // The second token has expired. Its 401 closes an `EventSource` for good.
         return [200, hs256({ sub: this.name }, { expiresIn: this.tokenCount === 2 ? -1 : TOKEN_LIFETIME_S }).token];
       case "/calls":
@@ -76,26 +86,23 @@ export class Reader {
   }
 }
 
+async function openInChromium({ defer, url }) {
+  const { context, closeBrowser } = await openBrowser();
+  defer(closeBrowser);
+  await (await context.newPage()).goto(url);
+}
+
 export const LAUNCHERS = {
-  async chromium({ defer, url }) {
-    const { context, closeBrowser } = await openBrowser();
-    defer(closeBrowser);
-    await (await context.newPage()).goto(url);
-  },
+  chromium: openInChromium,
+  "fetch-in-chromium": openInChromium,
 
   firefox({ defer, url }) {
     const child = openInFirefox(url);
     defer(() => child.kill("SIGKILL") && once(child, "exit"));
   },
 
-  eventsource(reader) {
-    const polyfill = `import { EventSource } from "${import.meta.resolve("eventsource")}";\n`;
-    runProgram(process.execPath, "main.js", {
-      "package.json": '{ "type": "module" }',
-      "main.js": polyfill + docExample("sse.md", "sse-browser"),
-      "app.js": renderJavaScriptApp(reader),
-    });
-  },
+  eventsource: runInNode,
+  "fetch-in-node": runInNode,
 
   httpx(reader) {
     const files = { "main.py": docExample("sse.md", "sse-python"), "app.py": renderPythonApp(reader) };
@@ -103,6 +110,16 @@ export const LAUNCHERS = {
     createInterface(stdout).on("line", (line) => reader.calls.push(JSON.parse(line)));
   },
 };
+
+/** Runs a browser example in Node.js, with `eventsource` or `fetch-event-source`. */
+function runInNode(reader) {
+  const main = reader.name === "eventsource"
+    ? `import { EventSource } from "${import.meta.resolve("eventsource")}";\n${bundleExample("sse-browser")}`
+    : `const window = globalThis, document = new EventTarget();\n${bundleExample("sse-fetch")}`;
+  const files = { "package.json": '{ "type": "module" }', "main.js": main, "app.js": renderJavaScriptApp(reader) };
+  const child = runProgram(process.execPath, "main.js", files);
+  reader.defer(() => child.kill());
+}
 
 function runProgram(interpreter, main, files) {
   const cwd = createTempDir("reader-");

@@ -1,4 +1,4 @@
-// Four SSE clients read from three nodes behind nginx, through a kill and a rolling restart.
+// Six SSE clients read from three nodes behind nginx, through a kill and a rolling restart.
 import assert from "node:assert/strict";
 import { sleep, until } from "../lib/check.mjs";
 import { docExample } from "../lib/manual.mjs";

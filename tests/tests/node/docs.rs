@@ -25,7 +25,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 46] = [
+const TESTED_EXAMPLE_NAMES: [&str; 47] = [
     "auth-auth0",
     "auth-clerk",
     "auth-client",
@@ -68,6 +68,7 @@ const TESTED_EXAMPLE_NAMES: [&str; 46] = [
     "react",
     "recovery",
     "sse-browser",
+    "sse-fetch",
     "sse-python",
     "sse-settings",
     "subscribe",

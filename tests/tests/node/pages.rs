@@ -229,6 +229,7 @@ END
         serves
         @login
         @message
+        @done
         "#;
     trading_page_commands: "docs/trading.md",
         r#"

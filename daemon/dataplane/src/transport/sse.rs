@@ -8,6 +8,7 @@ use std::{io, time::Duration};
 use bytes::Bytes;
 use tidings_protocol::reason::Reason;
 
+pub(crate) use self::encoder::LOGOUT_PACKET;
 pub use self::{
     encoder::{SERVER_DISCONNECT_REASON, SseEncoder, close_reason_name, encode_disconnect},
     id::{EventId, MAX_ID_BYTES},

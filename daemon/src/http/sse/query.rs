@@ -6,7 +6,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 use tidings_dataplane::transport::sse::EventId;
 
-/// Maximum size of a query, apart from `token` and `resume`.
+/// Maximum size of a query, apart from the token and event ids.
 const MAX_QUERY_BYTES: usize = 4 << 10;
 
 /// Maximum number of values of `subscribe`, and of `until`.
@@ -36,7 +36,10 @@ impl StreamQuery {
             namespace: fields.take_one("namespace")?.unwrap_or_else(|| "/".into()),
             subscriptions: channels.map(|name| (name, Default::default())).collect(),
             until: fields.take_set("until")?,
-            resume: fields.take_one("resume")?,
+            // Polyfills append their newest id to the first URL.
+            resume: fields
+                .take_one("lastEventId")?
+                .or(fields.take_one("resume")?),
             token: fields.take_one("token")?,
             user_id: fields.take_one("userId")?,
         };
@@ -91,7 +94,7 @@ impl Fields {
         let (mut fields, mut size) = (BTreeMap::<_, Vec<_>>::new(), 0);
         for pair in query.split('&').filter(|it| !it.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            if !matches!(name, "token" | "resume") {
+            if !matches!(name, "token" | "resume" | "lastEventId") {
                 size += usize::from(size > 0) + pair.len();
             }
             if size > MAX_QUERY_BYTES {

@@ -33,7 +33,7 @@ pub(super) enum Refusal {
     Permanent { code: String, message: String },
     /// The client is to retry after `wait` and the usual delay.
     Transient { reason: String, wait: Duration },
-    /// A backend or a logout has ended the stream before it started.
+    /// A backend has ended the stream before it started.
     Disconnected,
 }
 
@@ -60,6 +60,17 @@ impl Refusal {
             _ => format!("{channel}: {cause}"),
         };
         Self::Permanent { code, message }
+    }
+
+    /// Returns whether the request has no valid login.
+    pub(super) fn is_unauthorized(&self) -> bool {
+        matches!(self, Self::Permanent { code, .. } if error_status(code) == StatusCode::UNAUTHORIZED)
+    }
+
+    /// Returns whether the request's token or session has expired.
+    pub(super) fn is_login_expired(&self) -> bool {
+        let codes = ["expired_token", "expired_session"];
+        matches!(self, Self::Permanent { code, .. } if codes.contains(&code.as_str()))
     }
 
     /// Builds the response. `id` is where the stream was to start, and `has_id` says whether the
@@ -140,7 +151,18 @@ impl From<SseOpenError> for Refusal {
 
 /// Builds a 4xx response with the status that fits `code`.
 pub(super) fn permanent_error_response(code: &str, message: &str) -> Response<Full<Bytes>> {
-    let status = match code {
+    let status = error_status(code);
+    let mut response = error_response(status, code, message);
+    if status == StatusCode::UNAUTHORIZED {
+        response
+            .headers_mut()
+            .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    }
+    response
+}
+
+fn error_status(code: &str) -> StatusCode {
+    match code {
         "bad_request" | "invalid_params" | "unknown_event" | "too_large" => StatusCode::BAD_REQUEST,
         "missing_credentials"
         | "invalid_session"
@@ -152,14 +174,7 @@ pub(super) fn permanent_error_response(code: &str, message: &str) -> Response<Fu
         | "unauthorized"
         | "invalid_user" => StatusCode::UNAUTHORIZED,
         _ => StatusCode::FORBIDDEN,
-    };
-    let mut response = error_response(status, code, message);
-    if status == StatusCode::UNAUTHORIZED {
-        response
-            .headers_mut()
-            .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }
-    response
 }
 
 /// Builds a 200 response that proxies pass on at once.

@@ -103,7 +103,8 @@ impl Stream {
             let line = self.read_line().await;
             assert!(!line.contains(LINE_BREAKS), "{line:?}");
             match line.split_once(": ") {
-                Some(("id", id)) => self.id = id.into(),
+                // Some clients adopt an id before its event is complete.
+                Some(("id", id)) if data.is_some() => self.id = id.into(),
                 Some(("retry", ms)) => self.retry_ms = ms.parse().expect("a number"),
                 Some(("event", name)) => kind = Some(name.into()),
                 Some(("data", text)) if data.is_none() => {

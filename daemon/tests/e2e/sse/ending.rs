@@ -53,6 +53,22 @@ async fn logout_and_disconnect_are_final() {
 }
 
 #[tokio::test]
+async fn retry_after_a_logout_does_not_count_against_the_address() {
+    let node = NodeBuilder::new()
+        .with_setting("limits.connections_per_minute_per_ip", 2)
+        .start()
+        .await;
+    for _ in 0..2 {
+        let session = node.create_session("bob").await;
+        let query = format!("token={}", session.session_id);
+        let mut bob = Stream::open(&node, &query).await;
+        node.delete_session(&session).await;
+        bob.expect_end("server_disconnect", false).await;
+        assert_finished(&node, &query, &bob.id).await;
+    }
+}
+
+#[tokio::test]
 async fn disconnect_from_connect_hook_is_final() {
     let hook = ManualHook::bind().await;
     let node = open_node().toml_tables(&hook.toml("connect")).start().await;

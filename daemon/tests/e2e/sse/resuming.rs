@@ -1,9 +1,9 @@
 //! A stream resumes from any of its ids, or says that it has not.
 
 use serde_json::json;
-use tidings_harness::ClusterBuilder;
+use tidings_harness::{ClusterBuilder, NodeBuilder};
 
-use super::{BOB, client::Stream, open_node};
+use super::{BOB, CHANNELS_TOML, client::Stream, open_node};
 
 #[tokio::test]
 async fn cut_after_any_event_loses_and_repeats_nothing() {
@@ -96,4 +96,47 @@ async fn resuming_does_not_undo_a_removal() {
     node.emit_to_room("chat:tea", "members only", 0).await;
     node.emit_to_room("news", "marker", 0).await;
     bob.expect("marker").await;
+}
+
+#[tokio::test]
+async fn last_event_id_parameter_ranks_between_the_header_and_resume() {
+    let node = open_node().start().await;
+    let id = Stream::open(&node, BOB).await.id;
+    // Longer than the rest of a query may be.
+    let other = format!("12345678..{}", "x".repeat(5000));
+    for (ids, header) in [
+        (format!("lastEventId={id}"), ""),
+        (format!("resume={other}&lastEventId={id}"), ""),
+        (format!("resume={id}&lastEventId="), ""),
+        (format!("lastEventId={other}"), &id),
+    ] {
+        Stream::resume(&node, &format!("{BOB}&{ids}"), header, true).await;
+    }
+}
+
+#[tokio::test]
+async fn stream_resumes_with_a_new_session_after_an_expiry() {
+    let node = NodeBuilder::new()
+        .with_setting("limits.connections_per_minute_per_ip", 2)
+        .toml_tables(CHANNELS_TOML)
+        .start()
+        .await;
+    let log_in = async |ttl: u32| {
+        let session = node
+            .create_session_from_body(json!({"userId": "bob", "ttl": ttl}))
+            .await;
+        format!("subscribe=news&token={}", session.session_id)
+    };
+    let first = log_in(5).await;
+    let mut bob = Stream::open(&node, &first).await;
+    bob.expect_end("login_expired", true).await;
+    node.emit_to_room("news", "missed", 0).await;
+    Stream::get(&node, &first, &[("last-event-id", &bob.id)])
+        .await
+        .expect_error(401, "expired_session")
+        .await;
+    Stream::resume(&node, &log_in(600).await, &bob.id, true)
+        .await
+        .expect("missed")
+        .await;
 }

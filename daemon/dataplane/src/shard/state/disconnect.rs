@@ -29,15 +29,6 @@ impl ShardState {
         }
     }
 
-    /// Disconnects a socket whose login has ended. A client that is still connecting retries
-    /// instead, and so learns why it is refused.
-    pub(super) fn disconnect_logged_out_socket(&mut self, key: SocketKey) {
-        match self.sockets.get(key).filter(|it| !it.is_connected()) {
-            Some(socket) => self.close_connection(socket.connection_key, Reason::Unavailable),
-            None => self.disconnect_socket(key, false),
-        }
-    }
-
     /// Sends a socket its held events and the DISCONNECT `packet`, and removes it.
     pub(super) fn send_disconnect(&mut self, key: SocketKey, packet: Frame) {
         self.flush_before_end(key, Reason::ServerDisconnect);

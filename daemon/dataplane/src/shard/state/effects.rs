@@ -179,6 +179,7 @@ impl ShardState {
                 }
                 Effect::CloseForRetry => self.close_for_connect_retry(key),
                 Effect::ExpireLogin => self.expire_login(key),
+                Effect::EndLogin => self.disconnect_logged_out_socket(key),
                 Effect::ProvideEffectSender(take) => take(
                     self.data_plane.shards[self.index]
                         .effect_sender(key, self.removal_log.ticket()),

@@ -2,13 +2,14 @@
 
 use std::collections::{HashMap, HashSet};
 
-use tidings_common::claims::Claims;
-use tidings_protocol::reason::Reason;
+use tidings_common::{claims::Claims, clock::now_ms};
+use tidings_protocol::{frame::Frame, reason::Reason};
 
 use super::ShardState;
 use crate::{
     login::{Login, user_of_logout_key},
     shard::keys::SocketKey,
+    transport::sse::LOGOUT_PACKET,
 };
 
 impl ShardState {
@@ -83,6 +84,37 @@ impl ShardState {
         {
             self.write_recovery_record(key);
         }
+    }
+
+    /// Disconnects a socket whose login has ended. A client that is still connecting retries
+    /// instead, and so learns why it is refused. A stream whose session has expired may resume.
+    pub(super) fn disconnect_logged_out_socket(&mut self, key: SocketKey) {
+        let Some(socket) = self.sockets.get(key) else {
+            return;
+        };
+        if !socket.is_connected() {
+            self.close_connection(socket.connection_key, Reason::Unavailable);
+        } else if !socket.is_sse {
+            self.disconnect_socket(key, false);
+        } else if socket
+            .session_expires_at_ms
+            .is_some_and(|at| at <= now_ms())
+        {
+            self.expire_login(key);
+        } else {
+            self.log_out_stream(key);
+        }
+    }
+
+    /// Ends a stream, and exempts the one retry of its `EventSource` from the address's limit.
+    fn log_out_stream(&mut self, key: SocketKey) {
+        if let Some(connection) = self.connections.get(self.sockets[key.index].connection_key) {
+            let recovery = &self.data_plane.recovery_service;
+            recovery
+                .reconnect_limit_exemptions()
+                .grant_exemption(connection.handshake().ip, recovery.recovery_window());
+        }
+        self.send_disconnect(key, Frame::text(LOGOUT_PACKET));
     }
 
     /// Closes a socket's transport. Unlike after a DISCONNECT, the client reconnects by itself, and

@@ -16,6 +16,9 @@ const STEP_BYTES: usize = 16 << 10;
 /// The reason that a client is given after a logout or a backend's disconnect.
 pub const SERVER_DISCONNECT_REASON: &str = "server_disconnect";
 
+/// A DISCONNECT that names a logout as its cause. Only streams get it, so no client sees it.
+pub(crate) const LOGOUT_PACKET: &str = "41logout";
+
 /// The state of one stream's output.
 pub struct SseEncoder {
     id: EventId,
@@ -91,8 +94,11 @@ impl SseEncoder {
                 out.extend_from_slice(b"event: ping\n");
                 write_status(Some(&self.id), "ping", "", out);
             }
-            [b'4', b'1', ..] => {
-                self.id.finish();
+            packet @ [b'4', b'1', ..] => {
+                match packet == LOGOUT_PACKET.as_bytes() {
+                    true => self.id.mark_logged_out(),
+                    false => self.id.finish(),
+                }
                 self.disconnect(SERVER_DISCONNECT_REASON, out);
             }
             [b'4', b'2' | b'5', ..] => match SseFields::read(frame) {
@@ -121,7 +127,7 @@ impl SseEncoder {
         write_on_one_line(&args[start..end.unwrap_or(args.len())], out);
         self.encoded_args_len = end.unwrap_or(0);
         if end.is_none() {
-            write_event_end(event.rooms, out);
+            write_event_end(Some(&self.id), event.rooms, out);
             if self.id.is_final() {
                 self.disconnect("until", out);
             }
@@ -135,7 +141,7 @@ impl SseEncoder {
         } else if let Some(offset) = event.offset {
             self.id.set_offset(offset);
         }
-        write_event_start(Some(&self.id), event.name, out);
+        write_event_start(event.name, out);
     }
 
     fn disconnect(&mut self, reason: &str, out: &mut Vec<u8>) {
@@ -144,9 +150,10 @@ impl SseEncoder {
     }
 }
 
-/// Encodes a stream's last event. The client is to reconnect unless `id` is final.
+/// Encodes a stream's last event. The client is to reconnect unless `id` marks an end.
 pub fn encode_disconnect(id: Option<&EventId>, reason: &str, retry: Duration) -> Vec<u8> {
-    let details = json!({ "reason": reason, "reconnect": !id.is_some_and(EventId::is_final) });
+    let has_ended = id.is_some_and(|it| it.is_final() || it.is_logged_out());
+    let details = json!({ "reason": reason, "reconnect": !has_ended });
     let mut out = Vec::new();
     write_retry(retry, &mut out);
     write_status(id, "disconnect", &details.to_string(), &mut out);
@@ -166,27 +173,28 @@ fn write_retry(retry: Duration, out: &mut Vec<u8>) {
 }
 
 fn write_status(id: Option<&EventId>, name: &str, args: &str, out: &mut Vec<u8>) {
-    write_event_start(id, format!("\"{name}\"").as_bytes(), out);
+    write_event_start(format!("\"{name}\"").as_bytes(), out);
     write_on_one_line(args.as_bytes(), out);
-    write_event_end(b"[]", out);
+    write_event_end(id, b"[]", out);
 }
 
-/// Repeats an unchanged id too, because some clients do not carry it over to the next event.
-fn write_event_start(id: Option<&EventId>, name: &[u8], out: &mut Vec<u8>) {
-    if let Some(id) = id {
-        out.extend_from_slice(b"id: ");
-        out.extend_from_slice(id.as_str().as_bytes());
-        out.push(b'\n');
-    }
+fn write_event_start(name: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(br#"data: {"event":"#);
     write_on_one_line(name, out);
     out.extend_from_slice(br#","args":["#);
 }
 
-fn write_event_end(rooms: &[u8], out: &mut Vec<u8>) {
+/// Writes the id last, because some clients adopt it before the event is complete. Repeats an
+/// unchanged id too, because some do not carry it over to the next event.
+fn write_event_end(id: Option<&EventId>, rooms: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(br#"],"rooms":"#);
     write_on_one_line(rooms, out);
-    out.extend_from_slice(b"}\n\n");
+    out.push(b'}');
+    if let Some(id) = id {
+        out.extend_from_slice(b"\nid: ");
+        out.extend_from_slice(id.as_str().as_bytes());
+    }
+    out.extend_from_slice(b"\n\n");
 }
 
 /// Copies JSON without the characters at which Python's `str.splitlines` ends a line. CR and LF
@@ -249,7 +257,7 @@ mod tests {
                 outbox.discard_unstarted_entries();
             }
             let data = format!(r#"data: {{"event":"e","args":[{arg}],"rooms":[]}}"#);
-            assert_eq!(str::from_utf8(&text).unwrap().lines().nth(1), Some(&*data));
+            assert_eq!(str::from_utf8(&text).unwrap().lines().next(), Some(&*data));
         }
     }
 }

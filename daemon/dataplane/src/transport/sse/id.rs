@@ -1,7 +1,7 @@
 //! PURE: the id of a stream's events, with which its client resumes.
 //!
 //! ```text
-//! id = scope "." ( "end" / [ pid ] "." [ offset ] )
+//! id = scope "." ( "end" / ".logout" / [ pid ] "." [ offset ] )
 //! ```
 //!
 //! The scope is a hash of what the stream has asked for, so that an id fits no other stream.
@@ -14,6 +14,9 @@ pub const MAX_ID_BYTES: usize = 10 << 10;
 
 const SCOPE_LEN: usize = 8;
 const END_MARKER: &str = "end";
+
+/// Position after a logout. Older nodes read it as an offset without a `pid`, and start afresh.
+const LOGOUT_MARKER: &str = ".logout";
 
 /// A well-formed id. It has only printable ASCII characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +54,11 @@ impl EventId {
         self.position() == END_MARKER
     }
 
+    /// Returns whether the stream has ended with its login, so that only a new login reopens it.
+    pub fn is_logged_out(&self) -> bool {
+        self.position() == LOGOUT_MARKER
+    }
+
     /// Returns the private session id of the socket to recover.
     pub fn pid(&self) -> Option<&str> {
         Some(self.position().split_once('.')?.0).filter(|it| !it.is_empty())
@@ -71,6 +79,11 @@ impl EventId {
     pub fn finish(&mut self) {
         self.0.truncate(SCOPE_LEN + 1);
         self.0.push_str(END_MARKER);
+    }
+
+    pub(super) fn mark_logged_out(&mut self) {
+        self.0.truncate(SCOPE_LEN + 1);
+        self.0.push_str(LOGOUT_MARKER);
     }
 
     pub(super) fn set_offset(&mut self, offset: &str) {

@@ -4,14 +4,14 @@ use tidings_protocol::{frame::Frame, reason::Reason, socket};
 use tokio::sync::mpsc;
 
 use super::{ClientTransport, TransportState};
-use crate::transport::sse::SseStream;
+use crate::transport::sse::{LOGOUT_PACKET, SseStream};
 
 /// The end of a socket whose event stream has not started.
 #[derive(Debug)]
 pub enum SseOpenError {
     /// The client was not admitted. Holds the JSON of the CONNECT_ERROR.
     Rejected(String),
-    /// A backend or a logout has disconnected the socket for good.
+    /// A backend has disconnected the socket for good.
     Disconnected,
     /// The connection was closed, and the client may retry.
     Closed(Reason),
@@ -56,6 +56,10 @@ fn decode_reply(frame: &Frame) -> Option<Result<String, SseOpenError>> {
     };
     match packet.first().filter(|_| !frame.is_binary())? {
         b'0' | b'3' => Some(Ok(json()?)),
+        // The retry shows whether the client has a new login.
+        b'1' if frame.payload() == LOGOUT_PACKET.as_bytes() => {
+            Some(Err(SseOpenError::Closed(Reason::Unavailable)))
+        }
         b'1' => Some(Err(SseOpenError::Disconnected)),
         b'4' => Some(Err(SseOpenError::Rejected(json()?))),
         _ => None,
