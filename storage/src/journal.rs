@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `record` | PURE: the record format |
 //! | `scan` | reads one segment |
+//! | `tails` | stores the common end of several values once per segment |
 //! | `extent` | records where the journal ends, so that missing data is noticed |
 //! | `scrub` | verifies the segments of an open journal |
 //! | `load` | replay and crash recovery on open |
@@ -31,11 +32,12 @@ mod rewrite;
 mod scan;
 pub(crate) mod scrub;
 pub(crate) mod syncer;
+mod tails;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::VecDeque,
+    collections::{HashMap, VecDeque},
     fs::{File, OpenOptions},
     io,
     os::unix::fs::OpenOptionsExt,
@@ -45,8 +47,8 @@ use std::{
 
 use compact::Compaction;
 pub(crate) use load::{LoadError, RecoveryMode};
-use record::MAGIC;
 pub(crate) use record::RowWrite;
+use record::{MAGIC, TAILS_TABLE_ID, TailRef};
 use syncer::{FileSyncer, SyncedFile};
 use tidings_util::files::{create_private_dir, remove_dir_if_exists};
 
@@ -85,7 +87,8 @@ struct Segment {
     size_bytes: u64,
 }
 
-/// A journal's row index, together with the on-disk size of its live rows.
+/// A journal's row index, together with the on-disk size of its live rows. A tail counts for
+/// each of its rows, because compaction may move them to different segments.
 pub(crate) struct SizeTrackingIndex<R> {
     pub(crate) row_index: R,
     live_bytes: u64,
@@ -102,6 +105,7 @@ pub(crate) struct Journal<R> {
     /// The segment being appended to. Its length excludes `write_buffer`.
     active_segment: Segment,
     active_file: Arc<SyncedFile>,
+    active_tails_by_checksum: HashMap<u32, TailRef>,
     /// `None` until [`Journal::start_recording_extent`].
     extent_file: Option<File>,
     /// Records buffered for the end of the active segment.
@@ -122,12 +126,15 @@ impl<R: JournalIndex> SizeTrackingIndex<R> {
     }
 
     fn apply_write(&mut self, write: RowWrite<'_>, position: Position) {
+        if write.table_id == TAILS_TABLE_ID {
+            return;
+        }
         let key = write.key.len();
         if let Some(value) = self.row_index.apply_write(write, position) {
             self.live_bytes -= record::encoded_write_len(key, value);
         }
-        if let Some(value) = write.value {
-            self.live_bytes += record::encoded_write_len(key, value.len());
+        if let Some(value) = write.whole_value_len() {
+            self.live_bytes += record::encoded_write_len(key, value);
         }
     }
 }
@@ -164,6 +171,7 @@ impl<R: JournalIndex> Journal<R> {
             sealed_segments,
             active_segment,
             active_file,
+            active_tails_by_checksum: HashMap::new(),
             extent_file: None,
             write_buffer: Vec::new(),
             compaction: None,
@@ -180,19 +188,25 @@ impl<R: JournalIndex> Journal<R> {
 
     /// Appends `writes` as one atomic record, with `value_prefix` before each value. The record reaches
     /// the operating system at the next [`Journal::flush`].
+    ///
+    /// The values of the first writes continue with `tails`, one each.
     pub(crate) fn commit(
         &mut self,
         writes: &[RowWrite<'_>],
+        tails: &[&[u8]],
         value_prefix: &[u8],
     ) -> io::Result<()> {
         let start = self.begin_record()?;
-        for write in writes {
-            let position = self.add_write_to_record(*write, value_prefix)?;
+        for (index, mut write) in writes.iter().copied().enumerate() {
+            if let Some(bytes) = tails.get(index) {
+                write.tail = Some(self.add_tail_to_record(bytes)?);
+            }
+            let position = self.add_write_to_record(write, value_prefix)?;
             let value = write.value.map(|value| {
                 &self.write_buffer[self.write_buffer.len() - value_prefix.len() - value.len()..]
             });
             self.index
-                .apply_write(RowWrite { value, ..*write }, position);
+                .apply_write(RowWrite { value, ..write }, position);
         }
         record::finish_record(&mut self.write_buffer, start);
         Ok(())
@@ -216,6 +230,7 @@ impl<R: JournalIndex> Journal<R> {
         self.sealed_segments.push_back(self.active_segment);
         self.sealed_bytes += self.active_segment.size_bytes;
         (self.active_segment, self.active_file) = (next, file);
+        self.active_tails_by_checksum.clear();
         self.record_extent()
     }
 
@@ -250,8 +265,8 @@ impl<R: JournalIndex> Journal<R> {
         self.record_extent()
     }
 
-    /// Reads a value.
-    pub(crate) fn read_value(&self, position: Position, length: usize) -> io::Result<Vec<u8>> {
+    /// Reads a value without its tail.
+    fn read_value(&self, position: Position, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];
         let offset = u64::from(position.offset);
         if position.segment_number != self.active_segment.number {

@@ -277,6 +277,7 @@ impl Driver {
             .report(status, memory_limit, now.monotonic_ms);
         let mut metrics = self.shared_state.metrics.lock();
         metrics.history_bytes = status.memory.history_bytes;
+        metrics.allocated_history_bytes = self.slot_protocol.allocated_history_bytes();
         metrics.connected_record_bytes = status.memory.connected_bytes;
         metrics.disconnected_record_bytes = status.memory.disconnected_bytes;
         metrics.exempt_record_bytes = status.exempt_record_bytes();

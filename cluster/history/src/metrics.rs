@@ -96,7 +96,9 @@ pub struct HistoryStats {
     pub undelivered_bytes: u64,
     /// Batches of messages to peers that were dropped because a peer did not keep up.
     pub dropped_batches: u64,
-    /// Memory of the history, which counts against its limit.
+    /// Memory of the history, with each shared payload counted once.
+    pub allocated_history_bytes: u64,
+    /// Size of the history, which counts against its limit.
     pub history_bytes: u64,
     /// Memory of the records of connected clients, which does not.
     pub connected_record_bytes: u64,

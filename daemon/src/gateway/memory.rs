@@ -148,7 +148,8 @@ fn sample(node: &Node, charges: &mut [MemoryCharge], feeds: &mut FeedEstimator) 
     );
     set(
         MemoryUse::History,
-        (history.history_bytes + history.unwritten_bytes + history.undelivered_bytes) as usize
+        (history.allocated_history_bytes + history.unwritten_bytes + history.undelivered_bytes)
+            as usize
             + history.retries.queued_bytes,
     );
     let store = node.recovery_service.store();

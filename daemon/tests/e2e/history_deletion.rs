@@ -1,6 +1,6 @@
 //! Tests of `DELETE /api/v1/rooms/{room}/history`.
 
-use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
+use std::{fs, ops::Range, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use serde_json::{Value, json};
 use tidings_dataplane::cursor::slot::LogOffset;
@@ -93,11 +93,32 @@ async fn read(node: &RunningNode, room: &str, query: &str) -> Vec<Value> {
     events.iter().map(|it| it["args"][0].clone()).collect()
 }
 
-fn has_secret(path: &Path) -> bool {
+fn count_secrets(path: &Path) -> usize {
     match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().any(|it| has_secret(&it.path())),
-        Err(_) => fs::read(path).is_ok_and(|it| String::from_utf8_lossy(&it).contains(SECRET)),
+        Ok(entries) => entries.flatten().map(|it| count_secrets(&it.path())).sum(),
+        Err(_) => {
+            fs::read(path).map_or(0, |it| String::from_utf8_lossy(&it).matches(SECRET).count())
+        }
     }
+}
+
+fn has_secret(path: &Path) -> bool {
+    count_secrets(path) > 0
+}
+
+/// Waits until the memory of a node's history is in this range.
+async fn wait_for_history_memory(node: &RunningNode, bytes: Range<u64>) {
+    eventually_within(TIMEOUT, "the history has the expected memory", async || {
+        let page = node.fetch_metrics_page().await;
+        let mut lines = page
+            .lines()
+            .filter(|it| it.starts_with(r#"tidings_memory_bytes{use="history""#));
+        let value = lines
+            .next()
+            .and_then(|it| it.rsplit(' ').next()?.parse().ok());
+        value.is_some_and(|it| bytes.contains(&it))
+    })
+    .await;
 }
 
 async fn wait_until_erased(node: &RunningNode) {
@@ -155,6 +176,34 @@ async fn deletion_erases_events_that_were_trimmed_before() {
     assert!(has_secret(&node.data_dir()));
     delete(&node, "brief:x", &format!("upTo={offset}")).await;
     wait_until_erased(&node).await;
+}
+
+#[tokio::test]
+async fn emit_to_many_rooms_is_kept_once_until_its_last_room_is_deleted() {
+    let mut cluster = cluster_builder().start().await;
+    cluster.wait_for_slot_owners(&["a", "b", "c"]).await;
+    let rooms: Vec<_> = rooms().collect();
+    let except: Vec<_> = (0..100).map(|n| format!("user:{n:0100}")).collect();
+    let emit =
+        json!({"rooms": rooms, "except": except, "event": "note", "data": SECRET, "id": "1"});
+    call(&cluster["a"], "POST", "/api/v1/emit", emit).await;
+    let one_payload_bytes = 10_000..22_000;
+    for name in ["a", "b", "c"] {
+        wait_for_history_memory(&cluster[name], one_payload_bytes.clone()).await;
+        assert_eq!(count_secrets(&cluster[name].data_dir()), 1);
+    }
+    cluster["b"].force_kill();
+    cluster["b"].start_again().await;
+    cluster.wait_for_slot_owners(&["a", "b", "c"]).await;
+    wait_for_history_memory(&cluster["b"], one_payload_bytes).await;
+    for room in &rooms {
+        assert_eq!(read(&cluster["b"], room, "").await, [SECRET]);
+        delete(&cluster["b"], room, "").await;
+    }
+    for name in ["a", "b", "c"] {
+        wait_until_erased(&cluster[name]).await;
+        wait_for_history_memory(&cluster[name], 0..10_000).await;
+    }
 }
 
 #[tokio::test]

@@ -12,12 +12,13 @@ use tidings_test_support::files::{released_path, unpack};
 const RECOVERY_WINDOW: &str = "87600h";
 
 /// Fixture directories, one per store format.
-const STORE_FORMAT_DIRS: [&str; 5] = [
+const STORE_FORMAT_DIRS: [&str; 6] = [
     "0.1.0",
     "0.1.0-format2",
     "0.1.0-d454573",
     "0.1.0-format4",
     "0.1.0-ee9443e",
+    "0.1.0-format6",
 ];
 
 /// Loads the description of a fixture's contents.

@@ -25,8 +25,10 @@ const LOADED_ENTRY_OVERHEAD_BYTES: usize = 150;
 pub struct HistoryLogBatch {
     /// Entries to store: slot, sequence number, bytes.
     pub entries_to_put: Vec<(u8, u64, Arc<[u8]>)>,
-    /// Entries to remove: slot, sequence number. Removal wins over `entries_to_put` in the same
-    /// batch.
+    /// Further entries to store: slot, sequence number, first bytes, and a tail that other entries
+    /// are likely to have too. A file holds equal tails once. The entries are read back whole.
+    pub split_entries_to_put: Vec<(u8, u64, Arc<[u8]>, Bytes)>,
+    /// Entries to remove: slot, sequence number. Removal wins over storing in the same batch.
     pub entries_to_delete: Vec<(u8, u64)>,
     /// State keys to set, or to remove if the value is `None`.
     pub state_changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
@@ -39,6 +41,10 @@ impl HistoryLogBatch {
     pub(crate) fn check_size_limits(&self) -> Result<(), StoreError> {
         for (_, _, entry) in &self.entries_to_put {
             check_value_length("log entry", entry)?;
+        }
+        for (_, _, head, tail) in &self.split_entries_to_put {
+            check_value_length("log entry", head)?;
+            check_value_length("log entry", tail)?;
         }
         for (key, value) in &self.state_changes {
             check_key_length("log state key", key)?;
@@ -61,24 +67,25 @@ pub(crate) fn commit_batch(
     trees: &mut StoreTables,
     batch: &HistoryLogBatch,
 ) -> Result<(), StoreError> {
+    let split = batch.split_entries_to_put.iter();
+    let tails: Vec<_> = split.clone().map(|(.., tail)| &tail[..]).collect();
+    let heads = split.map(|(slot, seq, head, _)| (entry_key(*slot, *seq), Some(&head[..])));
     let put = batch.entries_to_put.iter();
     let put = put.map(|(slot, seq, entry)| (entry_key(*slot, *seq), Some(&entry[..])));
     let delete = batch.entries_to_delete.iter();
     let delete = delete.map(|(slot, seq)| (entry_key(*slot, *seq), None));
-    let entries: Vec<(EntryKey, Option<&[u8]>)> = put.chain(delete).collect();
+    let entries: Vec<(EntryKey, Option<&[u8]>)> = heads.chain(put).chain(delete).collect();
 
-    let entries = entries.iter().map(|(key, value)| RowWrite {
-        table_id: ENTRIES_TABLE_ID,
-        key,
-        value: *value,
-    });
-    let state = batch.state_changes.iter().map(|(key, value)| RowWrite {
-        table_id: STATE_TABLE_ID,
-        key,
-        value: value.as_deref(),
-    });
+    let entries = entries
+        .iter()
+        .map(|(key, value)| RowWrite::new(ENTRIES_TABLE_ID, key, *value));
+    let state = batch
+        .state_changes
+        .iter()
+        .map(|(key, value)| RowWrite::new(STATE_TABLE_ID, key, value.as_deref()));
     trees.write_history(
         &entries.chain(state).collect::<Vec<_>>(),
+        &tails,
         &[ROW_FORMAT_VERSION],
     )
 }

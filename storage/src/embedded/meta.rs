@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The store format that this program writes, and the newest that it reads.
-pub(crate) const FORMAT_VERSION: u32 = 5;
+pub(crate) const FORMAT_VERSION: u32 = 6;
 
 /// Oldest format that is opened without a migration: later ones only added tables and fields.
 pub(crate) const OLDEST_COMPATIBLE_FORMAT: u64 = 3;

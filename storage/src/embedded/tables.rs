@@ -106,14 +106,9 @@ impl StoreTables {
     ) -> Result<(), StoreError> {
         match name {
             TableName::Persisted(kind) => self.write_row(kind, key, value),
-            TableName::History(table_id) => self.write_history(
-                &[RowWrite {
-                    table_id,
-                    key,
-                    value,
-                }],
-                &[],
-            )?,
+            TableName::History(table_id) => {
+                self.write_history(&[RowWrite::new(table_id, key, value)], &[], &[])?
+            }
             // Every store writes its own format version.
             TableName::FormatVersion => {}
         }

@@ -171,17 +171,18 @@ impl StoreTables {
 
 /// Access to the history.
 impl StoreTables {
-    /// Applies `writes` to the history atomically. Each value is stored behind `value_prefix`.
+    /// Applies `writes` to the history atomically. See [`Journal::commit`].
     pub(crate) fn write_history(
         &mut self,
         writes: &[RowWrite<'_>],
+        tails: &[&[u8]],
         value_prefix: &[u8],
     ) -> Result<(), StoreError> {
         for write in writes {
             self.changed_row_tracker
                 .record_write(TableName::History(write.table_id), write.key);
         }
-        Ok(self.history_journal.commit(writes, value_prefix)?)
+        Ok(self.history_journal.commit(writes, tails, value_prefix)?)
     }
 
     /// Calls `visit` with the table, key and value of every history row, in no particular order.
@@ -208,7 +209,7 @@ impl StoreTables {
     ) -> Result<Option<Vec<u8>>, StoreError> {
         let history_value = self.history_journal.row_index().get_location(table, key);
         history_value
-            .map(|history_value| self.read_history_value_at(history_value))
+            .map(|history_value| self.read_history_value_at(table, key, history_value))
             .transpose()
     }
 
@@ -222,13 +223,21 @@ impl StoreTables {
             .history_journal
             .row_index()
             .first_row_after(table, after)?;
-        let value = self.read_history_value_at(location);
+        let value = self.read_history_value_at(table, &key, location);
         Some(value.map(|value| (key, value)))
     }
 
-    fn read_history_value_at(&self, location: ValueLocation) -> Result<Vec<u8>, StoreError> {
+    fn read_history_value_at(
+        &self,
+        table: u8,
+        key: &[u8],
+        location: ValueLocation,
+    ) -> Result<Vec<u8>, StoreError> {
         self.health.record_thread_heartbeat();
         let ValueLocation { position, length } = location;
-        Ok(self.history_journal.read_value(position, length as usize)?)
+        let tail = self.history_index().tail_of(table, key);
+        Ok(self
+            .history_journal
+            .read_whole_value(position, length as usize, tail)?)
     }
 }

@@ -1,10 +1,12 @@
 //! Compaction: appends the live rows of the oldest segment to the journal, then deletes that
 //! segment.
 
+use std::collections::HashMap;
 use std::io;
 
-use super::record;
+use super::record::{self, TailRef};
 use super::scan::{ScanResult, SegmentScanner, damaged_segment_error};
+use super::tails::ScannedTails;
 use super::{Journal, JournalIndex, MAX_SEGMENT_BYTES};
 
 /// Minimum bytes that one compaction step reads, which takes about a millisecond.
@@ -19,6 +21,7 @@ const SEGMENT_OVERHEAD_BYTES: u64 = MAX_SEGMENT_BYTES / 64;
 /// Progress of compacting the oldest segment.
 pub(super) struct Compaction {
     scanner: SegmentScanner,
+    tails: ScannedTails,
     /// Whether corrupt records are skipped instead of failing.
     skips_corrupt_records: bool,
 }
@@ -70,6 +73,7 @@ impl<R: JournalIndex> Journal<R> {
         let scan = SegmentScanner::open(&self.segment_path(oldest_segment.number))?;
         Ok(scan.map(|scanner| Compaction {
             scanner,
+            tails: ScannedTails::default(),
             skips_corrupt_records,
         }))
     }
@@ -86,12 +90,17 @@ impl<R: JournalIndex> Journal<R> {
         let scan = &mut compaction.scanner;
         let until = scan.record_start() + max_bytes;
         let start = self.begin_record()?;
+        let (tails, mut moved_tails) = (&mut compaction.tails, HashMap::new());
         let mut is_done = false;
         while !is_done && scan.record_start() < until {
             match scan.next_record()? {
                 ScanResult::Record => {
-                    for (write, position) in scan.writes_in_current_record(file) {
+                    for (mut write, position) in scan.writes_in_current_record(file) {
+                        tails.note_write(write, position);
                         if write.value.is_some() && self.index.row_index.is_live(write, position) {
+                            if let Some(tail) = &mut write.tail {
+                                *tail = self.move_tail(*tail, tails, &mut moved_tails)?;
+                            }
                             let position = self.add_write_to_record(write, &[])?;
                             self.index.row_index.relocate_row(write, position);
                         }
@@ -109,6 +118,23 @@ impl<R: JournalIndex> Journal<R> {
         }
         self.delete_oldest_segment()?;
         Ok(None)
+    }
+
+    /// Returns the new location of a tail of the oldest segment. `moved` caches the results for
+    /// the current record.
+    fn move_tail(
+        &mut self,
+        old: TailRef,
+        tails: &ScannedTails,
+        moved: &mut HashMap<TailRef, TailRef>,
+    ) -> io::Result<TailRef> {
+        if let Some(new) = moved.get(&old) {
+            return Ok(*new);
+        }
+        let bytes = tails.get(old).ok_or_else(|| self.corruption_error())?;
+        let new = self.add_tail_to_record(bytes)?;
+        moved.insert(old, new);
+        Ok(new)
     }
 
     /// Deletes the oldest segment once everything written so far is synced.

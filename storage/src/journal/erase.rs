@@ -33,7 +33,7 @@ const MAX_QUEUED_REWRITES: usize = 4;
 const REWRITE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the room whose data a write holds, if any. The write must have a value that is not
-/// empty, and belong to a table whose keys all have one length.
+/// empty, and belong to a table whose keys all have one length. The value lacks its tail.
 pub(crate) type RoomOfWriteFn = Box<dyn Fn(RowWrite<'_>) -> Option<&[u8]> + Send>;
 
 /// The requested and the running erasure.
@@ -68,8 +68,10 @@ struct SegmentSearch {
     segment: Segment,
     scanner: SegmentScanner,
     room_hashes: HashSet<u32>,
-    /// Ascending offsets of the values to erase.
+    /// Offsets of the values to erase, and of their tails.
     value_offsets: Vec<u32>,
+    /// Offsets of the tails that must stay, because live rows end with them.
+    live_tail_offsets: HashSet<u32>,
 }
 
 impl Erasure {
@@ -171,6 +173,7 @@ impl<R: JournalIndex> Journal<R> {
             scanner: SegmentScanner::open(&path)?.ok_or_else(|| damaged_segment_error(&path))?,
             room_hashes: HashSet::new(),
             value_offsets: Vec::new(),
+            live_tail_offsets: HashSet::new(),
         }))
     }
 
@@ -187,11 +190,16 @@ impl<R: JournalIndex> Journal<R> {
                 _ => return Err(damaged_segment_error(&self.segment_path(segment.number))),
             }
             for (write, position) in scan.writes_in_current_record(segment.number) {
+                let tail_offset = write.tail.map(|tail| tail.offset);
+                if tail_offset.is_some() && self.index.row_index.is_live(write, position) {
+                    search.live_tail_offsets.extend(tail_offset);
+                }
                 let Some(room) = (request.room_of)(write) else {
                     continue;
                 };
                 if request.rooms.contains(room) && !self.index.row_index.is_live(write, position) {
                     search.value_offsets.push(position.offset);
+                    search.value_offsets.extend(tail_offset);
                 } else {
                     search.room_hashes.insert(crc32fast::hash(room));
                 }
@@ -209,11 +217,14 @@ impl<R: JournalIndex> Journal<R> {
         if search.value_offsets.is_empty() {
             return Ok(0);
         }
+        let mut value_offsets = search.value_offsets;
+        value_offsets.retain(|it| !search.live_tail_offsets.contains(it));
+        value_offsets.sort_unstable();
         // A row must not disappear before the write that replaced it is synced.
         self.flush()?;
         self.file_syncer.queue_rewrite(SegmentRewrite {
             path: self.segment_path(number),
-            value_offsets: search.value_offsets,
+            value_offsets,
             _token: self.erasure.rewrite_token.clone(),
         });
         Ok(size_bytes)

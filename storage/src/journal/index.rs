@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::{JournalIndex, Position, RowWrite};
+use super::{JournalIndex, Position, RowWrite, TailRef};
 
 /// On-disk id of the table of history entries, whose keys have nine bytes.
 pub(crate) const ENTRIES_TABLE_ID: u8 = 6;
@@ -40,7 +40,7 @@ pub(crate) fn entry_key(slot: u8, seq: u64) -> EntryKey {
     key
 }
 
-/// Position and length of a value.
+/// Position and length of a value. The length includes its tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ValueLocation {
     pub(crate) position: Position,
@@ -51,6 +51,8 @@ pub(crate) struct ValueLocation {
 #[derive(Default)]
 pub(crate) struct HistoryIndex {
     entry_locations: BTreeMap<EntryId, ValueLocation>,
+    /// Kept apart from the locations, because few entries have a tail.
+    entry_tails: BTreeMap<EntryId, TailRef>,
     state_locations: BTreeMap<Box<[u8]>, ValueLocation>,
 }
 
@@ -61,6 +63,12 @@ impl HistoryIndex {
             ENTRIES_TABLE_ID => self.entry_locations.get(&EntryId::parse(key)?).copied(),
             _ => self.state_locations.get(key).copied(),
         }
+    }
+
+    /// Returns the tail of a row's value. Only entries can have one.
+    pub(crate) fn tail_of(&self, table: u8, key: &[u8]) -> Option<TailRef> {
+        let id = EntryId::parse(key).filter(|_| table == ENTRIES_TABLE_ID)?;
+        self.entry_tails.get(&id).copied()
     }
 
     /// Returns the key and length of each entry, in order.
@@ -90,15 +98,15 @@ impl HistoryIndex {
         }
     }
 
-    fn set_location(
-        &mut self,
-        table: u8,
-        key: &[u8],
-        location: Option<ValueLocation>,
-    ) -> Option<ValueLocation> {
-        match (table, location) {
+    fn set_location(&mut self, write: RowWrite<'_>, position: Position) -> Option<ValueLocation> {
+        let key = write.key;
+        match (write.table_id, value_location(write, position)) {
             (ENTRIES_TABLE_ID, location) => {
                 let key = EntryId::parse(key)?;
+                match write.tail {
+                    Some(tail) => self.entry_tails.insert(key, tail),
+                    None => self.entry_tails.remove(&key),
+                };
                 match location {
                     Some(location) => self.entry_locations.insert(key, location),
                     None => self.entry_locations.remove(&key),
@@ -111,13 +119,13 @@ impl HistoryIndex {
 }
 
 fn value_location(write: RowWrite<'_>, position: Position) -> Option<ValueLocation> {
-    let length = write.value?.len() as u32;
+    let length = write.whole_value_len()? as u32;
     Some(ValueLocation { position, length })
 }
 
 impl JournalIndex for HistoryIndex {
     fn apply_write(&mut self, write: RowWrite<'_>, position: Position) -> Option<usize> {
-        let old = self.set_location(write.table_id, write.key, value_location(write, position));
+        let old = self.set_location(write, position);
         old.map(|old| old.length as usize)
     }
 
@@ -127,6 +135,6 @@ impl JournalIndex for HistoryIndex {
     }
 
     fn relocate_row(&mut self, write: RowWrite<'_>, position: Position) {
-        self.set_location(write.table_id, write.key, value_location(write, position));
+        self.set_location(write, position);
     }
 }

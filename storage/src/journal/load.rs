@@ -17,13 +17,14 @@ use std::{
 use tidings_util::files::{create_private_dir, sync_parent_dir};
 
 use super::{
-    Journal, JournalIndex, Segment, SizeTrackingIndex, create_segment,
+    Journal, JournalIndex, RowWrite, Segment, SizeTrackingIndex, create_segment,
     extent::Extent,
     record::MAGIC,
     rewrite::remove_unfinished_copy,
     scan::{ScanResult, SegmentScanner, damaged_segment_error},
     segment_path,
     syncer::{FileSyncer, SyncedFile},
+    tails::ScannedTails,
 };
 use crate::error::StoreError;
 
@@ -142,6 +143,7 @@ impl<R: JournalIndex> Journal<R> {
             let path = self.segment_path(segment.number);
             let corrupt = || damaged_segment_error(&path);
             let mut scan = SegmentScanner::open(&path)?.ok_or_else(corrupt)?;
+            let mut tails = ScannedTails::default();
             loop {
                 match scan.next_record()? {
                     ScanResult::Record => {}
@@ -149,11 +151,17 @@ impl<R: JournalIndex> Journal<R> {
                     _ => return Err(corrupt().into()),
                 }
                 for (write, position) in scan.writes_in_current_record(segment.number) {
+                    tails.note_write(write, position);
                     let value = write
                         .value
                         .filter(|_| self.index.row_index.is_live(write, position));
-                    if let Some(value) = value {
-                        visit(write.table_id, write.key, value)?;
+                    match (value, write.tail) {
+                        (None, _) => {}
+                        (Some(value), None) => visit(write.table_id, write.key, value)?,
+                        (Some(head), Some(tail)) => {
+                            let value = [head, tails.get(tail).ok_or_else(corrupt)?].concat();
+                            visit(write.table_id, write.key, &value)?;
+                        }
                     }
                 }
             }
@@ -210,13 +218,18 @@ impl<R: JournalIndex> JournalReplayer<'_, R> {
             };
             return Ok(Some((problem, 0)));
         };
-        let mut first = None;
+        let (mut first, mut tails) = (None, ScannedTails::default());
         loop {
             match scan.next_record()? {
                 ScanResult::EndOfFile => return Ok(first),
                 ScanResult::Record => {
                     (self.on_progress)();
-                    for (write, position) in scan.writes_in_current_record(number) {
+                    for (mut write, position) in scan.writes_in_current_record(number) {
+                        tails.note_write(write, position);
+                        if write.tail.is_some_and(|tail| tails.get(tail).is_none()) {
+                            // The row is dead, or lost with a corrupt record.
+                            write = RowWrite::new(write.table_id, write.key, None);
+                        }
                         self.index.apply_write(write, position);
                     }
                 }

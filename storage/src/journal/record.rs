@@ -4,7 +4,8 @@
 //! body (4 bytes, big-endian), the CRC-32 of that length and the body (4 bytes), and the body: a
 //! list of writes that are applied atomically. A write consists of its table id (1 byte), the key
 //! length (2 bytes), the value length (4 bytes, [`TOMBSTONE_LENGTH_MARKER`] for a deletion), the
-//! key and the value.
+//! key and the value. If the table id has [`HAS_TAIL_FLAG`], the offset and the length of a
+//! [tail](super::tails) (4 bytes each) precede the key.
 
 use bytes::{Buf, BufMut};
 use tidings_codec::Decode;
@@ -26,6 +27,19 @@ const TOMBSTONE_LENGTH_MARKER: u32 = u32::MAX;
 /// Maximum key length, which must fit in two bytes.
 const MAX_KEY_BYTES: usize = u16::MAX as usize;
 
+/// Table id of the writes whose value is a tail. They have no key, and are not indexed.
+pub(super) const TAILS_TABLE_ID: u8 = 0x7f;
+/// Bit in the table id of a write that has a [`TailRef`].
+const HAS_TAIL_FLAG: u8 = 0x80;
+const TAIL_REF_LEN: usize = 8;
+
+/// Location of a tail in the segment of the write that refers to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct TailRef {
+    pub(super) offset: u32,
+    pub(super) length: u32,
+}
+
 /// A write or deletion of one row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RowWrite<'a> {
@@ -34,6 +48,24 @@ pub(crate) struct RowWrite<'a> {
     pub(crate) key: &'a [u8],
     /// The new value, or `None` to delete the row.
     pub(crate) value: Option<&'a [u8]>,
+    /// The tail with which `value` continues.
+    pub(super) tail: Option<TailRef>,
+}
+
+impl<'a> RowWrite<'a> {
+    pub(crate) fn new(table_id: u8, key: &'a [u8], value: Option<&'a [u8]>) -> Self {
+        Self {
+            table_id,
+            key,
+            value,
+            tail: None,
+        }
+    }
+
+    /// Returns the length of the value with its tail.
+    pub(super) fn whole_value_len(&self) -> Option<usize> {
+        Some(self.value?.len() + self.tail.map_or(0, |tail| tail.length as usize))
+    }
 }
 
 /// Returns the on-disk size of a write with these key and value lengths.
@@ -62,9 +94,13 @@ pub(crate) fn append_row_write(
     let length = write.value.map_or(TOMBSTONE_LENGTH_MARKER, |value| {
         (value_prefix.len() + value.len()) as u32
     });
-    to.push(write.table_id);
+    to.push(write.table_id | write.tail.map_or(0, |_| HAS_TAIL_FLAG));
     to.put_u16(write.key.len() as u16);
     to.put_u32(length);
+    if let Some(tail) = write.tail {
+        to.put_u32(tail.offset);
+        to.put_u32(tail.length);
+    }
     to.extend_from_slice(write.key);
     let at = to.len();
     if let Some(value) = write.value {
@@ -77,7 +113,10 @@ pub(crate) fn append_row_write(
 /// Appends padding of the same size as `write`: deletions of keys that are longer than its own.
 /// They have no effect on a table whose keys all have one length.
 pub(crate) fn append_padding(to: &mut Vec<u8>, write: RowWrite<'_>) {
-    let mut remaining = ROW_WRITE_HEADER_LEN + write.key.len() + write.value.map_or(0, <[u8]>::len);
+    let mut remaining = ROW_WRITE_HEADER_LEN
+        + write.tail.map_or(0, |_| TAIL_REF_LEN)
+        + write.key.len()
+        + write.value.map_or(0, <[u8]>::len);
     while remaining > 0 {
         let key_len = match remaining - ROW_WRITE_HEADER_LEN {
             len @ ..=MAX_KEY_BYTES => len,
@@ -87,6 +126,7 @@ pub(crate) fn append_padding(to: &mut Vec<u8>, write: RowWrite<'_>) {
         let padding = RowWrite {
             key: &vec![0; key_len],
             value: None,
+            tail: None,
             ..write
         };
         append_row_write(to, padding, &[]);
@@ -148,6 +188,13 @@ impl<'a> Iterator for RowWriteIter<'a> {
         let table_id = self.remaining_bytes.try_get_u8().ok()?;
         let key_len = self.remaining_bytes.try_get_u16().ok()?;
         let value_len = self.remaining_bytes.try_get_u32().ok()?;
+        let tail = match table_id & HAS_TAIL_FLAG {
+            0 => None,
+            _ => Some(TailRef {
+                offset: self.remaining_bytes.try_get_u32().ok()?,
+                length: self.remaining_bytes.try_get_u32().ok()?,
+            }),
+        };
         let key = self.remaining_bytes.take_bytes(key_len.into())?;
         let at = self.body_len - self.remaining_bytes.len();
         let value = match value_len {
@@ -156,9 +203,10 @@ impl<'a> Iterator for RowWriteIter<'a> {
         };
         Some((
             RowWrite {
-                table_id,
+                table_id: table_id & !HAS_TAIL_FLAG,
                 key,
                 value,
+                tail,
             },
             at,
         ))
@@ -178,7 +226,7 @@ mod tests {
         #[test]
         fn writes_round_trip_with_their_offsets(
             before: Vec<u8>,
-            rows in vec((any::<u8>(), vec(any::<u8>(), 0..40), any::<Option<Vec<u8>>>()), 1..9),
+            rows in vec((0..HAS_TAIL_FLAG, vec(any::<u8>(), 0..40), any::<Option<Vec<u8>>>()), 1..9),
         ) {
             let mut bytes = before.clone();
             let start = begin_record(&mut bytes);
@@ -187,7 +235,7 @@ mod tests {
             let mut offsets = Vec::new();
             let mut length = 0;
             for (table, key, value) in &rows {
-                offsets.push(append_row_write(&mut bytes, RowWrite { table_id: *table, key, value: value.as_deref() }, &[]));
+                offsets.push(append_row_write(&mut bytes, RowWrite::new(*table, key, value.as_deref()), &[]));
                 length += encoded_write_len(key.len(), value.as_ref().map_or(0, Vec::len));
             }
             finish_record(&mut bytes, start);
@@ -211,7 +259,7 @@ mod tests {
                 let mut bytes = MAGIC.to_vec();
                 for (table_id, key) in rows {
                     let start = begin_record(&mut bytes);
-                    append_row_write(&mut bytes, RowWrite { table_id, key: &key, value: Some(&key) }, &[]);
+                    append_row_write(&mut bytes, RowWrite::new(table_id, &key, Some(&key)), &[]);
                     finish_record(&mut bytes, start);
                 }
                 bytes
@@ -248,11 +296,7 @@ mod tests {
 
     #[test]
     fn encoding_is_stable() {
-        let write = |table_id, key, value| RowWrite {
-            table_id,
-            key,
-            value,
-        };
+        let write = RowWrite::new;
         let mut bytes = Vec::new();
         let start = begin_record(&mut bytes);
         append_row_write(&mut bytes, write(3, b"k", Some(b"w")), b"v");
@@ -264,5 +308,20 @@ mod tests {
             b"\x04\0\x02\xff\xff\xff\xffxy",
         ];
         assert_eq!(bytes, expected.concat());
+    }
+
+    #[test]
+    fn encoding_of_a_tail_reference_is_stable() {
+        let write = RowWrite {
+            tail: Some(TailRef {
+                offset: 4,
+                length: 5,
+            }),
+            ..RowWrite::new(3, b"k", Some(b"v"))
+        };
+        let mut bytes = Vec::new();
+        let at = append_row_write(&mut bytes, write, &[]);
+        assert_eq!(bytes, b"\x83\0\x01\0\0\0\x01\0\0\0\x04\0\0\0\x05kv");
+        assert!(RowWriteIter::new(&bytes).eq([(write, at)]));
     }
 }

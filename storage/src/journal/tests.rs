@@ -2,6 +2,7 @@
 
 mod damage;
 mod erasure;
+mod tails;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -47,12 +48,11 @@ fn commit_to_journal<R: JournalIndex>(journal: &mut Journal<R>, change: &WriteBa
         .map(|(_, number, _)| padded_key(*number))
         .collect();
     let writes = change.iter().zip(&keys);
-    let writes = writes.map(|((table, _, value), key)| RowWrite {
-        table_id: *table,
-        key,
-        value: value.as_deref(),
-    });
-    journal.commit(&writes.collect::<Vec<_>>(), &[]).unwrap();
+    let writes =
+        writes.map(|((table, _, value), key)| RowWrite::new(*table, key, value.as_deref()));
+    journal
+        .commit(&writes.collect::<Vec<_>>(), &[], &[])
+        .unwrap();
 }
 
 fn apply_to_model(map: &mut RowMap, change: &WriteBatch) {

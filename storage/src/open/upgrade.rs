@@ -5,8 +5,8 @@
 //! | `v1` | format 1: all tables in sled, one sled row per row |
 //! | `v2` | format 2: short-lived rows in journals |
 //!
-//! Formats 3 and 4 are opened in place. Format 4 lacks only the claims of sessions, and format 3 also
-//! the tables `cookie_secrets` and `versions`.
+//! Formats 3 to 5 are opened in place. Format 5 lacks only the journal's tails, format 4 also the
+//! claims of sessions, and format 3 also the tables `cookie_secrets` and `versions`.
 //!
 //! The new files are written next to the old ones and synced, and one rename commits the migration.
 //! They then replace the old files; if that is interrupted, the next start completes it. Before the

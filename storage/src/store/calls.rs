@@ -302,8 +302,9 @@ impl Store {
     /// Applies a batch of changes to the room history atomically. Durable if `batch.is_durable` is
     /// set.
     pub fn commit_history_batch(&self, batch: HistoryLogBatch) -> StoreFuture<'_, ()> {
-        let only_removes =
-            batch.entries_to_put.is_empty() && batch.state_changes.iter().all(|(_, v)| v.is_none());
+        let only_removes = batch.entries_to_put.is_empty()
+            && batch.split_entries_to_put.is_empty()
+            && batch.state_changes.iter().all(|(_, v)| v.is_none());
         let effect = StorageCallKind::WriteHistory {
             adds_data: !only_removes,
             is_durable: batch.is_durable,
@@ -317,6 +318,7 @@ impl Store {
     /// background. The request does not survive a restart.
     ///
     /// `room_of` returns the room whose data an entry holds, and must be the same in all calls.
+    /// It gets a split entry without its tail.
     pub fn erase_dead_history_entries(
         &self,
         rooms: Vec<Bytes>,

@@ -346,6 +346,7 @@ async fn history_log_reloads_in_order() {
             (1, 2, b"a"[..].into()),
             (3, 1, b"gone"[..].into()),
         ],
+        split_entries_to_put: vec![(2, 2, b"d"[..].into(), "e".into())],
         entries_to_delete: vec![(3, 1), (9, 9)],
         state_changes: vec![
             (b"y".to_vec(), Some(vec![2])),
@@ -366,6 +367,7 @@ async fn history_log_reloads_in_order() {
         (1, 2, b"a"[..].into()),
         (1, 256, b"b"[..].into()),
         (2, 1, b"c"[..].into()),
+        (2, 2, b"de"[..].into()),
     ];
     assert_eq!(
         (dump.entries, dump.state_rows),

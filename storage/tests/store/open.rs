@@ -156,7 +156,7 @@ async fn newer_format_is_rejected_and_left_untouched() {
     for _ in 0..2 {
         let error = dir.try_open_store().err().unwrap();
         assert!(
-            matches!(&error, OpenError::UnsupportedFormat { found, supported: 5, .. } if found == "7"),
+            matches!(&error, OpenError::UnsupportedFormat { found, supported: 6, .. } if found == "7"),
             "{error}"
         );
     }

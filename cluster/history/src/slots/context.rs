@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::outage::Outage;
 use super::ping::PeerLink;
 use super::replica::SlotReplica;
+use super::rows::PayloadPool;
 use super::rules::{EnabledRules, Rule};
 use super::{
     Action, ClockReading, EpochId, LogWrite, Membership, NodeId, RosterId, SlotMessage, SlotNo,
@@ -71,6 +72,7 @@ pub(super) struct NodeContext {
     pub(super) membership: Membership,
     pub(super) peer_links: BTreeMap<NodeId, PeerLink>,
     pub(super) outage: Outage,
+    pub(super) payload_pool: PayloadPool,
     pub(super) queued_actions: Vec<Action>,
     /// Number of slots for which this node is starting a new epoch, as of the current tick.
     pub(super) opening_slot_count: usize,
@@ -107,6 +109,7 @@ impl NodeContext {
             membership: Membership::default(),
             peer_links: BTreeMap::new(),
             outage: Outage::default(),
+            payload_pool: PayloadPool::default(),
             queued_actions: Vec::new(),
             opening_slot_count: 0,
             newly_opened_slots: Vec::new(),

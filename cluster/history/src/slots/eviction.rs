@@ -189,6 +189,13 @@ impl SlotProtocol {
         &self.memory_status
     }
 
+    /// Returns the memory of the history as of the last tick, with each shared payload counted once.
+    pub(crate) fn allocated_history_bytes(&self) -> u64 {
+        let memory = self.memory_status.memory;
+        memory.history_bytes - memory.shared_payload_bytes
+            + self.node_context.payload_pool.memory_bytes()
+    }
+
     /// Changes the memory limit. The next tick enforces it.
     pub(crate) fn set_memory_limit(&mut self, bytes: u64) {
         self.node_context.settings.log_limits.max_memory_bytes = bytes;

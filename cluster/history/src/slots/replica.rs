@@ -75,7 +75,11 @@ impl SlotReplica {
             stored.log.may_have_lost_entries || (unclean && stored.log != StoredLog::default());
         let unconfirmed_events =
             UnconfirmedEvents::load(std::mem::take(&mut stored.log.unconfirmed_event_seqs));
-        let mut log = SlotLog::load(stored.log, context.settings.room_limits.clone());
+        let mut log = SlotLog::load(
+            stored.log,
+            context.settings.room_limits.clone(),
+            context.payload_pool.clone(),
+        );
         context.store_log_writes(slot, log.remove_stored_record_changes(), None);
         let epochs = log.epoch_chain.0.iter().map(|(epoch, _)| epoch.counter);
         let epochs = epochs.chain(

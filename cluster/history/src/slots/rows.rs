@@ -10,7 +10,9 @@
 //! version here.
 
 mod entry_row;
+mod payload_pool;
 mod record_row;
+mod row_bytes;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,9 +23,10 @@ use triomphe::Arc;
 use super::ids::MAX_SEQ;
 use super::wire::WireField;
 use super::{EpochId, LogWrite, Membership, ReplicaAssignment, Room, SlotNo, StoredSlot};
+pub(super) use entry_row::EventView;
 pub(crate) use entry_row::NumberedRow;
-pub use entry_row::room_of_payload;
-pub(super) use entry_row::{EntryRow, EventView};
+pub use entry_row::{EntryRow, room_of_payload};
+pub(super) use payload_pool::PayloadPool;
 pub(super) use record_row::{RecordClient, RecordRow};
 
 /// First byte of every value. Version 1 predates clustering.
@@ -45,7 +48,7 @@ const SLOT_COUNT: usize = SlotNo::MAX as usize + 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowChanges {
     /// Entry rows by slot and sequence number. `None` removes the row.
-    pub entry_rows: BTreeMap<(SlotNo, u64), Option<Arc<[u8]>>>,
+    pub entry_rows: BTreeMap<(SlotNo, u64), Option<EntryRow>>,
     /// State rows by key. `None` removes the row.
     pub state_rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     /// Rooms whose replaced and removed events the store must then erase from its files.
@@ -59,7 +62,7 @@ impl RowChanges {
         for write in writes {
             match write {
                 LogWrite::PutEvent(NumberedRow { seq, row }) => {
-                    self.entry_rows.insert((slot, *seq), Some(row.to_stored()));
+                    self.entry_rows.insert((slot, *seq), Some(row.clone()));
                 }
                 LogWrite::AppendRecordChange(NumberedRow { seq, row }, record) => {
                     if let Some((pid, _)) = row.record_change() {

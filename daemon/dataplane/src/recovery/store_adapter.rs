@@ -112,6 +112,7 @@ async fn clear_history(store: &Store) -> Result<(), StoreError> {
     let dump = store.load_history().await?;
     let batch = HistoryLogBatch {
         entries_to_put: Vec::new(),
+        split_entries_to_put: Vec::new(),
         entries_to_delete: dump
             .entries
             .into_iter()
@@ -173,8 +174,11 @@ impl HistoryStore for HistoryStoreAdapter {
             ..HistoryLogBatch::default()
         };
         for ((slot, seq), row) in &changes.entry_rows {
-            match row {
-                Some(row) => batch.entries_to_put.push((*slot, *seq, row.clone())),
+            match row.as_ref().map(rows::EntryRow::to_stored) {
+                Some((row, None)) => batch.entries_to_put.push((*slot, *seq, row)),
+                Some((head, Some(tail))) => {
+                    batch.split_entries_to_put.push((*slot, *seq, head, tail))
+                }
                 None => batch.entries_to_delete.push((*slot, *seq)),
             }
         }

@@ -102,22 +102,16 @@ fn write_old_store(files: &StorePaths, format: u8, all: &AllRows) {
             Some((name, table_id)) => {
                 let journal = journals.get_mut(name).unwrap();
                 // Include overwritten and deleted rows.
-                let write = |value| RowWrite {
-                    table_id,
-                    key,
-                    value,
-                };
-                journal.commit(&[write(Some(b"earlier"))], &[]).unwrap();
-                journal.commit(&[write(Some(value))], &[]).unwrap();
+                let write = |value| RowWrite::new(table_id, key, value);
+                journal
+                    .commit(&[write(Some(b"earlier"))], &[], &[])
+                    .unwrap();
+                journal.commit(&[write(Some(value))], &[], &[]).unwrap();
                 if table_id != 6 || name != "history" {
                     let key = &[key, &b"gone"[..]].concat()[..];
-                    let write = |value| RowWrite {
-                        table_id,
-                        key,
-                        value,
-                    };
+                    let write = |value| RowWrite::new(table_id, key, value);
                     journal
-                        .commit(&[write(Some(value)), write(None)], &[])
+                        .commit(&[write(Some(value)), write(None)], &[], &[])
                         .unwrap();
                 }
             }

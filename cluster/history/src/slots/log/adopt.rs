@@ -115,8 +115,9 @@ impl SlotLog {
         if self.is_trimmed(seq, &row) {
             row = row.without_payload();
         }
-        self.entries.insert(seq, row.clone());
-        if row.event().is_some() {
+        self.entries.insert(seq, row);
+        if let Some(row) = self.entries.get(seq).filter(|it| it.event().is_some()) {
+            let row = row.clone();
             writes.push(LogWrite::PutEvent(NumberedRow { seq, row }));
         }
     }

@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use hashbrown::HashTable;
 
 use super::super::Room;
-use super::super::rows::{EntryRow, EventView, NumberedRow};
+use super::super::rows::{EntryRow, EventView, NumberedRow, PayloadPool};
 use super::rooms::{RoomLimitsFn, RoomTable};
 use super::stubs::StubTable;
 
@@ -16,6 +16,9 @@ const ENTRY_OVERHEAD_BYTES: u64 = 160;
 
 /// Memory of a place in `EntryTable::multi_room_copies`, apart from the room's name.
 const MULTI_ROOM_OVERHEAD_BYTES: u64 = 96;
+
+/// Memory of a row's references to a shared payload, here and in the index of the journal.
+const SHARING_OVERHEAD_BYTES: u64 = 64;
 
 /// The entries of one log. Each is listed in one of `rooms`, `stubs` and `record_change_seqs`.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +33,9 @@ pub(in super::super) struct EntryTable {
     hasher: RandomState,
     /// Room and sequence number of each copy of a multi-room emit, including stubs.
     pub(super) multi_room_copies: BTreeSet<(Room, u64)>,
+    payload_pool: PayloadPool,
+    /// Sum of [`EntryRow::shared_len`].
+    pub(super) shared_payload_bytes: u64,
 }
 
 /// An event's place in the idempotency cache. With its hash, the cache can grow without reading
@@ -49,8 +55,11 @@ impl HashedSeq {
 }
 
 impl EntryTable {
-    pub(super) fn new(limits_fn: RoomLimitsFn) -> Self {
-        let mut table = Self::default();
+    pub(super) fn new(limits_fn: RoomLimitsFn, payload_pool: PayloadPool) -> Self {
+        let mut table = Self {
+            payload_pool,
+            ..Self::default()
+        };
         table.rooms.limits_fn = limits_fn;
         table
     }
@@ -110,7 +119,9 @@ impl EntryTable {
     }
 
     /// Inserts an entry, or replaces the one with this sequence number.
-    pub(super) fn insert(&mut self, seq: u64, row: EntryRow) {
+    pub(super) fn insert(&mut self, seq: u64, mut row: EntryRow) {
+        row.share_payload(&self.payload_pool);
+        self.shared_payload_bytes += row.shared_len() as u64;
         if self
             .rows
             .last_key_value()
@@ -149,6 +160,7 @@ impl EntryTable {
             event_memory_bytes(&stub),
             (row.len() - stub.len()) as u32,
         );
+        self.shared_payload_bytes -= row.shared_len() as u64;
         *row = stub;
         next_seq
     }
@@ -157,6 +169,7 @@ impl EntryTable {
         let Some(row) = self.rows.remove(&seq) else {
             return;
         };
+        self.shared_payload_bytes -= row.shared_len() as u64;
         let Some(event) = row.event() else {
             self.record_change_seqs.remove(&seq);
             return;
@@ -183,12 +196,16 @@ impl EntryTable {
 
 /// Returns the memory of an event or a stub. A record change counts as nothing, because it is
 /// dropped as soon as it is committed.
+///
+/// A shared payload counts for each copy, because the limit also bounds the bytes that a handover
+/// sends and that a restart loads.
 pub(super) fn event_memory_bytes(row: &EntryRow) -> u64 {
     row.event().map_or(0, |event| {
         let copy_bytes = match event.is_multi_room_copy() {
             true => MULTI_ROOM_OVERHEAD_BYTES + event.room.len() as u64,
             false => 0,
         };
-        row.len() as u64 + ENTRY_OVERHEAD_BYTES + copy_bytes
+        let sharing_bytes = u64::from(row.shared_len() > 0) * SHARING_OVERHEAD_BYTES;
+        row.len() as u64 + ENTRY_OVERHEAD_BYTES + copy_bytes + sharing_bytes
     })
 }

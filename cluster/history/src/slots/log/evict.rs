@@ -14,6 +14,8 @@ pub(crate) struct LogMemory {
     pub history_bytes: u64,
     /// The part of `history_bytes` for the ids of trimmed events.
     pub emit_id_bytes: u64,
+    /// The part of `history_bytes` for payloads in the node's pool, counted for each copy.
+    pub shared_payload_bytes: u64,
     /// The part of `history_bytes` for the records of disconnected clients.
     pub disconnected_bytes: u64,
     /// Records of connected clients, and checkpoints. They cannot be evicted, and do not count
@@ -27,6 +29,7 @@ impl AddAssign for LogMemory {
     fn add_assign(&mut self, other: Self) {
         self.history_bytes += other.history_bytes;
         self.emit_id_bytes += other.emit_id_bytes;
+        self.shared_payload_bytes += other.shared_payload_bytes;
         self.disconnected_bytes += other.disconnected_bytes;
         self.connected_bytes += other.connected_bytes;
         self.stale_payload_bytes += other.stale_payload_bytes;
@@ -39,6 +42,7 @@ impl LogMemory {
         *self += after;
         self.history_bytes -= before.history_bytes;
         self.emit_id_bytes -= before.emit_id_bytes;
+        self.shared_payload_bytes -= before.shared_payload_bytes;
         self.disconnected_bytes -= before.disconnected_bytes;
         self.connected_bytes -= before.connected_bytes;
         self.stale_payload_bytes -= before.stale_payload_bytes;
@@ -54,6 +58,7 @@ impl SlotLog {
                 + self.trim_watermarks.memory_bytes
                 + records.disconnected_bytes,
             emit_id_bytes: entries.stubs.memory_bytes,
+            shared_payload_bytes: entries.shared_payload_bytes,
             disconnected_bytes: records.disconnected_bytes,
             connected_bytes: records.connected_bytes,
             stale_payload_bytes: entries.stubs.stale_payload_bytes,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::super::rows::{EntryRow, NumberedRow, RecordRow};
+use super::super::rows::{EntryRow, NumberedRow, PayloadPool, RecordRow};
 use super::super::{EpochChain, EpochId, PrivateSessionId, Room, StoredRecoveryRecord};
 use super::{EntryTable, RoomLimitsFn, SlotLog};
 
@@ -54,9 +54,13 @@ pub struct StoredLog {
 
 impl SlotLog {
     /// Rebuilds a log and its indexes from the stored form.
-    pub(in super::super) fn load(stored: StoredLog, room_limits: RoomLimitsFn) -> Self {
+    pub(in super::super) fn load(
+        stored: StoredLog,
+        room_limits: RoomLimitsFn,
+        payload_pool: PayloadPool,
+    ) -> Self {
         let mut log = Self {
-            entries: EntryTable::new(room_limits),
+            entries: EntryTable::new(room_limits, payload_pool),
             epoch_chain: stored.epoch_chain,
             complete_above_seq: stored.complete_above_seq,
             end_seq: stored.end_seq.max(stored.complete_above_seq),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::slots::chunk::ChunkBudget;
-use crate::slots::rows::{EpochPromiseTable, RowChanges, memory::InMemoryRowStore};
+use crate::slots::rows::{EpochPromiseTable, PayloadPool, RowChanges, memory::InMemoryRowStore};
 use crate::slots::{RecoveryRecord, RecoveryRecordOwner};
 
 const LIMITS: LogLimits = LogLimits {
@@ -59,7 +59,7 @@ struct TestLog {
 impl TestLog {
     fn new(limits: RoomLimits) -> Self {
         Self {
-            log: SlotLog::load(StoredLog::default(), limits.into()),
+            log: SlotLog::load(StoredLog::default(), limits.into(), PayloadPool::default()),
             writes: Vec::new(),
             next_id: 0,
         }
@@ -177,7 +177,11 @@ impl TestLog {
     }
 
     fn reload(&self) -> SlotLog {
-        SlotLog::load(self.stored_log(), self.log.entries.rooms.limits_fn.clone())
+        SlotLog::load(
+            self.stored_log(),
+            self.log.entries.rooms.limits_fn.clone(),
+            PayloadPool::default(),
+        )
     }
 
     /// Asserts that reloading the stored writes reproduces the in-memory log. Changes to records are

@@ -1,12 +1,13 @@
 //! A log entry in its stored form. It is encoded once, and the log, the journal's queue, the
-//! replication and the feeds share that one allocation.
+//! replication and the feeds share it.
 
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tidings_codec::Decode;
 
-use super::{CorruptionKind, FORMAT_VERSION, decode_row_value};
+use super::row_bytes::{RowBytes, SplitRow};
+use super::{CorruptionKind, FORMAT_VERSION, PayloadPool, decode_row_value};
 use crate::slots::entry::GAP_MARKER_ID_PREFIX;
 use crate::slots::wire::WireField;
 use crate::slots::{Entry, EntryBody, EpochId, MULTI_ROOM_ID_SUFFIX, Position};
@@ -21,9 +22,12 @@ const EVENT_KIND: u8 = 0;
 /// Wire kind of [`EntryBody::RecoveryRecordChange`].
 const RECORD_CHANGE_KIND: u8 = 1;
 
+/// Size below which a payload is not worth the overhead of sharing it.
+const MIN_SHARED_PAYLOAD_BYTES: usize = 512;
+
 /// A well-formed entry without its sequence number, which is the row's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EntryRow(triomphe::Arc<[u8]>);
+pub struct EntryRow(RowBytes);
 
 /// A row with its sequence number. On the wire, it is an [`Entry`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,24 +100,47 @@ impl EntryRow {
         for part in parts {
             unwritten.put_slice(part);
         }
-        Self(row.shareable())
+        Self(RowBytes::Whole(row.shareable()))
     }
 
     /// Validates a row from the store.
     pub(super) fn from_stored(row: triomphe::Arc<[u8]>) -> Result<Self, CorruptionKind> {
         decode_row_value::<(EpochId, u64, EntryBody)>(row.to_vec())?;
-        Ok(Self(row))
+        Ok(Self(RowBytes::Whole(row)))
     }
 
-    pub(super) fn to_stored(&self) -> triomphe::Arc<[u8]> {
-        self.0.clone()
+    /// Returns the bytes to store, and the shared payload with which they continue, if any.
+    pub fn to_stored(&self) -> (triomphe::Arc<[u8]>, Option<Bytes>) {
+        (
+            self.0.head().clone(),
+            self.0.tail().map(|_| self.0.last_part()),
+        )
+    }
+
+    /// Moves the payload into `pool` if this is a copy of a large multi-room emit.
+    pub(in crate::slots) fn share_payload(&mut self, pool: &PayloadPool) {
+        if self.len() > MIN_SHARED_PAYLOAD_BYTES
+            && let Some(event) = self.event().filter(EventView::is_multi_room_copy)
+            && let Some(payload) = event.payload
+            && payload.len() >= MIN_SHARED_PAYLOAD_BYTES
+        {
+            self.0 = RowBytes::Split(triomphe::Arc::new(SplitRow {
+                head: self.0.head()[..self.len() - payload.len()].into(),
+                tail: pool.intern(event.emit_id, payload),
+            }));
+        }
+    }
+
+    /// Returns the size of the payload if it is in a pool, or else 0.
+    pub(in crate::slots) fn shared_len(&self) -> usize {
+        self.0.tail().map_or(0, <[u8]>::len)
     }
 
     /// Returns the row without an event's payload.
     pub(in crate::slots) fn without_payload(&self) -> Self {
         match self.readable_event() {
             Some(event) => Self::from_event(
-                &self.0[..KIND_OFFSET],
+                &self.0.head()[..KIND_OFFSET],
                 EventView {
                     payload: None,
                     ..event
@@ -125,25 +152,25 @@ impl EntryRow {
 
     /// See [`Entry::encoded_len`].
     pub(crate) fn encoded_len(&self) -> usize {
-        self.0.len() - EPOCH_OFFSET + size_of::<u64>()
+        self.len() - EPOCH_OFFSET + size_of::<u64>()
     }
 
     pub(in crate::slots) fn len(&self) -> usize {
-        self.0.len()
+        self.0.head().len() + self.shared_len()
     }
 
     pub(in crate::slots) fn appended_at_ms(&self) -> u64 {
-        (&self.0[APPEND_TIME_OFFSET..]).get_u64()
+        (&self.0.head()[APPEND_TIME_OFFSET..]).get_u64()
     }
 
     /// Returns the event, or `None` if the entry changes a record.
     pub(in crate::slots) fn event(&self) -> Option<EventView<'_>> {
-        EventView::take_from(&mut &self.0[KIND_OFFSET..])
+        EventView::take_from(&mut &self.0.head()[KIND_OFFSET..], self.0.tail())
     }
 
     /// Returns the id of the changed record, and the encoded record unless it is deleted.
     pub(in crate::slots) fn record_change(&self) -> Option<(&[u8], Option<&[u8]>)> {
-        let mut fields = self.0[KIND_OFFSET..].strip_prefix(&[RECORD_CHANGE_KIND])?;
+        let mut fields = self.0.head()[KIND_OFFSET..].strip_prefix(&[RECORD_CHANGE_KIND])?;
         let private_session_id = fields.take_length_prefixed::<u32>()?;
         Some((private_session_id, fields.take_bool()?.then_some(fields)))
     }
@@ -170,7 +197,7 @@ impl EntryRow {
     }
 
     fn decode(&self, seq: u64, keeps_payload: bool) -> Arc<Entry> {
-        let row = || Bytes::from_owner(self.0.clone());
+        let row = || self.0.last_part();
         let body = match self.event() {
             Some(event) => EntryBody::Event {
                 room: Bytes::copy_from_slice(event.room),
@@ -189,7 +216,7 @@ impl EntryRow {
                 }
             }
         };
-        let mut fields = &self.0[EPOCH_OFFSET..];
+        let mut fields = &self.0.head()[EPOCH_OFFSET..];
         let epoch = EpochId {
             counter: fields.get_u64(),
             random_tiebreaker: fields.get_u64(),
@@ -202,9 +229,10 @@ impl EntryRow {
     }
 }
 
-/// Returns the room of a stored entry, if it is an event with its payload.
+/// Returns the room of a stored entry, if it is an event with its payload. `row` may end
+/// before the payload.
 pub fn room_of_payload(row: &[u8]) -> Option<&[u8]> {
-    let event = EventView::take_from(&mut row.get(KIND_OFFSET..)?)?;
+    let event = EventView::take_from(&mut row.get(KIND_OFFSET..)?, Some(&[]))?;
     event.payload.and(Some(event.room))
 }
 
@@ -231,16 +259,19 @@ impl WireField for NumberedRow {
     const MIN_ENCODED_LEN: usize = Entry::MIN_ENCODED_LEN;
 
     fn write_to(&self, out: &mut BytesMut) {
-        out.put_slice(&self.row.0[EPOCH_OFFSET..APPEND_TIME_OFFSET]);
+        out.put_slice(&self.row.0.head()[EPOCH_OFFSET..APPEND_TIME_OFFSET]);
         self.seq.write_to(out);
-        out.put_slice(&self.row.0[APPEND_TIME_OFFSET..]);
+        out.put_slice(&self.row.0.head()[APPEND_TIME_OFFSET..]);
+        if let Some(tail) = self.row.0.tail() {
+            out.put_slice(tail);
+        }
     }
 
     fn read_from(input: &mut Bytes) -> Option<Self> {
         let (Position { epoch, seq }, appended_at_ms) = WireField::read_from(input)?;
         let body = input.clone();
         let mut rest = &body[..];
-        match EventView::take_from(&mut rest) {
+        match EventView::take_from(&mut rest, None) {
             Some(_) => input.advance(body.len() - rest.len()),
             None => drop(EntryBody::read_from(input)?),
         }
@@ -251,13 +282,14 @@ impl WireField for NumberedRow {
 }
 
 impl<'a> EventView<'a> {
-    /// Reads an entry's body if it is a well-formed event.
-    fn take_from(body: &mut &'a [u8]) -> Option<Self> {
+    /// Reads an entry's body if it is a well-formed event. A `tail` stands for its payload.
+    fn take_from(body: &mut &'a [u8], tail: Option<&'a [u8]>) -> Option<Self> {
         *body = body.strip_prefix(&[EVENT_KIND])?;
         Some(Self {
             room: body.take_length_prefixed::<u32>()?,
             emit_id: body.take_length_prefixed::<u32>()?,
             payload: match body.take_bool()? {
+                true if tail.is_some() => tail,
                 true => Some(body.take_length_prefixed::<u32>()?),
                 false => None,
             },
@@ -284,10 +316,42 @@ mod tests {
     use super::*;
     use crate::slots::samples::ArbitraryValue;
 
+    #[test]
+    fn row_with_a_shared_payload_reads_like_a_whole_one() {
+        let entry = Entry {
+            position: Position {
+                epoch: EpochId::default(),
+                seq: 1,
+            },
+            appended_at_ms: 2,
+            body: EntryBody::Event {
+                room: "room".into(),
+                emit_id: MULTI_ROOM_ID_SUFFIX.into(),
+                payload: Some(vec![3; MIN_SHARED_PAYLOAD_BYTES].into()),
+            },
+        };
+        let whole = NumberedRow::from(entry.clone());
+        let mut split = whole.clone();
+        split.row.share_payload(&PayloadPool::default());
+        assert_eq!(*split.row.to_entry(1), entry);
+        assert_eq!(split.row.without_payload(), whole.row.without_payload());
+        let (head, tail) = split.row.to_stored();
+        assert_eq!(room_of_payload(&head), Some(&b"room"[..]));
+        assert_eq!(
+            [&head[..], &tail.unwrap()].concat(),
+            *whole.row.to_stored().0
+        );
+        let mut sent = BytesMut::new();
+        split.write_to(&mut sent);
+        assert_eq!(split.row.encoded_len(), sent.len());
+        assert_eq!(Entry::read_from(&mut sent.freeze()), Some(entry));
+        assert_eq!(size_of::<EntryRow>(), size_of::<&[u8]>());
+    }
+
     proptest::proptest! {
         #[test]
         fn entry_round_trips(entry in Entry::arbitrary_strategy()) {
-            let row = EntryRow::from_stored(EntryRow::encode(&entry).to_stored()).unwrap();
+            let row = EntryRow::from_stored(EntryRow::encode(&entry).to_stored().0).unwrap();
             assert_eq!(*row.to_entry(entry.position.seq), entry);
         }
 

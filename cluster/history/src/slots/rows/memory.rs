@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{CorruptRowError, RowChanges, load_slots};
+use super::{CorruptRowError, EntryRow, RowChanges, load_slots};
 use crate::slots::{SlotNo, StoredSlot};
 
 #[derive(Clone, Debug, Default)]
@@ -13,7 +13,9 @@ pub(crate) struct InMemoryRowStore {
 
 impl InMemoryRowStore {
     pub(crate) fn store_changes(&mut self, changes: &RowChanges) {
-        apply_row_changes(&mut self.entry_rows, &changes.entry_rows);
+        let entries = changes.entry_rows.iter();
+        let entries = entries.map(|(key, row)| (*key, row.as_ref().map(join_parts)));
+        apply_row_changes(&mut self.entry_rows, &entries.collect());
         apply_row_changes(&mut self.state_rows, &changes.state_rows);
     }
 
@@ -36,5 +38,12 @@ fn apply_row_changes<K: Ord + Clone, V: Clone>(
             Some(row) => rows.insert(key.clone(), row.clone()),
             None => rows.remove(key),
         };
+    }
+}
+
+fn join_parts(row: &EntryRow) -> triomphe::Arc<[u8]> {
+    match row.to_stored() {
+        (whole, None) => whole,
+        (head, Some(tail)) => [&head[..], &tail].concat().into(),
     }
 }
