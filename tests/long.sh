@@ -6,7 +6,7 @@
 long_parts=(
     builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
     balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec chaos differential
-    differential-redis latency ordering access deploy system
+    differential-redis latency ordering access mobile deploy system
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -61,6 +61,7 @@ run_long_part() {
         chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
         ordering) step '2,000 programs against the ordering model' ordering --seeds 1-20 --jobs 2 ;;
         access) step '1,000 seeds against the access model' access --seeds 1-1000 --jobs 2 ;;
+        mobile) step '84 phones on slow links' mobile --seeds 1-84 ;;
         differential)
             DIFFERENTIAL_PROGRAMS=2000 step '2,000 programs against Socket.IO' nodes node 1 differential::random
             ;;
@@ -87,6 +88,8 @@ nodes() { tests --test "$1" -- --test-threads "$2" "${@:3}"; }
 # Usage: soak TARGET FILTER... Soak tests need the whole machine, so they run one at a time.
 soak() { nodes "$1" 1 --ignored "${@:2}"; }
 cluster_soak() { tests/isolate "${cargo_test[@]}" --test cluster -- --test-threads 1 --ignored "$@"; }
+
+mobile() { TIDINGS_PACKAGES=$target/npm tests/isolate tests/mobile/run --logs "$target/mobile" "$@" "$daemon"; }
 
 # Usage: check_with TOOLCHAIN CARGO_OPTION... Checks what `cargo test --workspace` compiles.
 check_with() {

@@ -14,6 +14,7 @@ part_needs() {
         clients) groups=(packages services programs helm) ;;
         node | trading | balancer | differential* | ordering | access) groups=(packages services programs) ;;
         deploy) groups=(packages services programs namespaces root helm kubernetes) ;;
+        mobile) groups=(packages programs namespaces tun) ;;
         system) groups=(packages programs containers) ;;
         *) groups=(packages services programs namespaces) ;;
     esac
@@ -58,7 +59,7 @@ link_first() {
 }
 
 # Servers, as PROGRAM:DEBIAN_PACKAGE. They are only unpacked, because installing one could start it.
-servers=(promtool:prometheus pebble:pebble nginx:nginx)
+servers=(promtool:prometheus pebble:pebble nginx:nginx caddy:caddy)
 has_server() { has "$1" || compgen -G ".tools/$1/usr/*bin/$1" >/dev/null; }
 can_get_server() { has_server "${1%:*}" || { has apt-get && { apt-cache show "${1#*:}" || can_become_root; }; }; }
 
@@ -110,6 +111,7 @@ find_missing() {
             require 'permission to create namespaces: root, or user namespaces with a range in /etc/subuid' '' \
                 tests/isolate true
     fi
+    ! needs tun || [[ $mode == setup ]] || require 'write access to /dev/net/tun' '' test -w /dev/net/tun
     ! needs root || require 'root or sudo' '' can_become_root
     ! needs containers || require 'root, to boot containers' '' is_root
     ! needs containers || require_programs debootstrap:debootstrap systemd-nspawn:systemd-container
