@@ -1,11 +1,12 @@
 //! Inputs of the driver task: API calls from the daemon and messages from peers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 use super::metrics::{RosterStatus, SlotStatus};
-use super::rooms::{FeedHandle, SubscribeResultSender};
+use super::rooms::{SharedFeed, SubscribeResultSender};
 use super::{AppendReceipt, HistoryError};
 use crate::admission::AdmissionPermit;
 use crate::links::InboundBatch;
@@ -35,11 +36,7 @@ pub(super) enum DriverInput {
         result_tx: SubscribeResultSender,
     },
     /// Ends a subscription. Sent once for each `Subscribe`.
-    Unsubscribe {
-        slot: SlotNo,
-        room: Room,
-        feed: FeedHandle,
-    },
+    Unsubscribe(Arc<SharedFeed>),
     /// Queries the position up to which a room has been delivered.
     QueryFeedPosition {
         slot: SlotNo,

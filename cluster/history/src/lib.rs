@@ -109,8 +109,8 @@ use peers::Peers;
 pub use range::RoomEvents;
 pub use reader::LogReader;
 pub use recover::{RecoveredState, RecoveryOutcome, ShareEntryFn};
-pub use rooms::RoomSubscription;
 use rooms::Subscriptions;
+pub use rooms::{FeedGuard, RoomSubscription};
 pub use store::{HistoryStore, HistoryStoreError};
 
 /// Receipt for an event that is committed to the log.

@@ -74,9 +74,8 @@ impl Driver {
                     self.slot_protocol.join_room(request_id, slot, &room, now);
                 }
             }
-            DriverInput::Unsubscribe { slot, room, feed } => {
-                self.subscriptions
-                    .on_unsubscribed(slot, room, &feed, now.monotonic_ms)
+            DriverInput::Unsubscribe(feed) => {
+                self.subscriptions.on_unsubscribed(feed, now.monotonic_ms)
             }
             DriverInput::QueryFeedPosition {
                 slot,

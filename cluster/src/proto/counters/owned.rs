@@ -16,7 +16,7 @@ pub(super) struct OwnedCounters {
     changed_keys: VecDeque<Bytes>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct OwnedCounter {
     key_hash: u64,
     contributions: Vec<NodeContribution>,
@@ -69,7 +69,9 @@ impl OwnedCounters {
             .counters_by_key
             .upsert_with_expiry(key.clone(), expires_at_ms, || OwnedCounter {
                 key_hash,
-                ..OwnedCounter::default()
+                // Most keys are counted on one node.
+                contributions: Vec::with_capacity(1),
+                is_queued_for_sending: false,
             });
         let known = row
             .contributions

@@ -12,7 +12,7 @@ use std::{
 };
 
 use tidings_common::small_map::SmallMap;
-use tidings_history::{PendingSubscription, RoomSubscription, slots::Room};
+use tidings_history::{FeedGuard, PendingSubscription, slots::Room};
 use tidings_protocol::frame::Frame;
 use tokio::sync::oneshot;
 
@@ -47,8 +47,11 @@ pub(crate) struct CatchUpState {
 #[derive(Debug)]
 pub(crate) struct RoomLogSubscription {
     pub(crate) start_position: Position,
-    pub(crate) subscription: RoomSubscription,
+    pub(crate) subscription: FeedGuard,
 }
+
+// A node has one for each member of each recoverable room.
+const _: () = assert!(size_of::<RoomLogSubscription>() <= 40);
 
 impl RoomLogSubscription {
     /// Returns this room's entry in the recovery record.

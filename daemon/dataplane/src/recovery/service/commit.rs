@@ -35,7 +35,7 @@ impl RecoveryService {
                 name,
                 RoomLogSubscription {
                     start_position,
-                    subscription,
+                    subscription: subscription.into_guard(),
                 },
             ))
         });

@@ -237,7 +237,7 @@ fn build_missed_events_replay(
                 name,
                 RoomLogSubscription {
                     start_position,
-                    subscription,
+                    subscription: subscription.into_guard(),
                 },
             ))
         });

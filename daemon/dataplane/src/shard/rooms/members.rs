@@ -21,7 +21,7 @@ pub(crate) const MAX_ROOMS_PER_SOCKET: usize = 200_000;
 
 /// Number of a socket's memberships that are searched linearly. Most sockets have no more, and so
 /// need no index.
-const MAX_LINEAR_SCAN_MEMBERSHIPS: usize = 16;
+const MAX_LINEAR_SCAN_MEMBERSHIPS: usize = if cfg!(test) { 16 } else { 64 };
 
 #[derive(Debug)]
 struct Room {
