@@ -62,6 +62,7 @@ use tidings_dataplane::{
         AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
         NamespaceRules, SocketContext, SocketView,
     },
+    ingress::relay::ClusterQueries,
     limits::RateLimiter,
     login::Login,
 };
@@ -86,6 +87,7 @@ pub struct ChannelHandler {
     /// Names of the handshake headers that logins and connect hooks need.
     auth_header_names: Arc<[String]>,
     limits: RateLimiter,
+    peer_rooms: Arc<subscribe::PeerRoomFinder>,
     snapshot_reader: Option<SnapshotReader>,
     linked_namespaces: LinkedNamespaces,
     hooks: Hooks,
@@ -101,6 +103,7 @@ impl ChannelHandler {
         limits: RateLimiter,
         recovery_enabled: bool,
         snapshot_reader: Option<SnapshotReader>,
+        queries: ClusterQueries,
     ) -> Self {
         Self {
             channels,
@@ -109,6 +112,7 @@ impl ChannelHandler {
             auth_header_names: logins.header_names().into(),
             logins,
             limits,
+            peer_rooms: Arc::new(subscribe::PeerRoomFinder::new(queries)),
             snapshot_reader,
             linked_namespaces: LinkedNamespaces::default(),
             hooks: Hooks::default(),
@@ -329,11 +333,7 @@ impl ApplicationHandler for ChannelHandler {
         // A recovered socket is already in rooms, which must be counted again for this connection.
         for room in context.rooms {
             if self.is_channel_room(context.socket.namespace, room) {
-                // If the limit was lowered, the socket stays in the room without counting it.
-                let _ = self
-                    .subscriber(context)
-                    .quota
-                    .try_add(std::slice::from_ref(room));
+                self.subscriber(context).quota.add_joined(room);
             }
         }
         if !context.socket.was_recovered {

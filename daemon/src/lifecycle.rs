@@ -314,6 +314,7 @@ async fn build_application(
         rate_limits.clone(),
         !config.recovery.window.is_zero(),
         mongo.map(|mongo| SnapshotReader::new(mongo, config.limits.outbox)),
+        cluster.queries.clone(),
     );
     let handler = handler.with_linked_namespaces(linked);
     let webhooks = Hooks::new(&config.hooks)?;

@@ -374,7 +374,7 @@ settings! {
         /// Socket.IO servers are linked, because many clients may share an address.
         connections_per_minute_per_ip: Option<u32> = None, LIMIT_OR_AUTO_TYPE, reloadable;
         /// Maximum new connections per minute of one user. Applies with [auth.jwt] or
-        /// [auth.forward] while connections_per_minute_per_ip is "auto": a connection that logs in
+        /// [auth.forward] while connections_per_minute_per_ip is "auto": a token or forward login
         /// then counts against its user instead of its address.
         connections_per_minute_per_user: u32 = 60, LIMIT_OR_UNLIMITED_TYPE, reloadable;
         /// Maximum number of distinct rooms that a user can be subscribed to.

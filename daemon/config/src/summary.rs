@@ -263,10 +263,13 @@ fn describe_limits(config: &Config) -> Vec<String> {
     ];
     if let Some(limit) = config.effective_connections_per_user() {
         // Follows the limit per address, which it qualifies.
-        lines.insert(2, format!(
-            "{} connections a minute per user; those that log in do not count for their address",
-            format_limit(limit)
-        ));
+        lines.insert(
+            2,
+            format!(
+                "{} connections a minute per user; token logins do not count for their address",
+                format_limit(limit)
+            ),
+        );
     }
     if limits.abuse_windows > 0 && limits.events_per_minute_per_user > 0 {
         let refused =

@@ -14,13 +14,16 @@ mod sync;
 mod table;
 pub mod window;
 
+pub use connections::HandshakeLimitStatus;
+pub(crate) use connections::HandshakeQuota;
 pub use reserve::ReservedEvent;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use subscriptions::SubscriptionCounts;
-pub use subscriptions::SubscriptionLimitError;
+pub(crate) use subscriptions::SubscriptionMatches;
+pub use subscriptions::{PeerSubscriptions, SubscriptionLimitError};
 pub use sync::{CountUpdate, SYNC_INTERVAL};
 use table::{ErasedWindowTable, SlidingWindowTable, TableKey};
 use tidings_common::{
@@ -45,7 +48,8 @@ pub struct LimitRules {
     pub client_event_bytes: usize,
     /// Engine.IO handshakes per window from one address.
     pub connections_per_ip: u32,
-    /// Connections per window of one user. If set, a login takes its handshake off the address.
+    /// Connections per window of one user. If set, it replaces `connections_per_ip` for token and
+    /// forward logins.
     pub connections_per_user: Option<u32>,
     /// Distinct rooms that one user's sockets may subscribe to.
     pub subscriptions_per_user: u32,
@@ -112,7 +116,8 @@ struct LimiterState {
     connection_windows_by_user: SlidingWindowTable<Box<str>>,
     /// Counts connections beyond a user's limit, to bound how many of them are refunded.
     rejected_connection_windows: SlidingWindowTable<Box<str>>,
-    waiting_handshakes: connections::WaitingHandshakes,
+    /// Counts attempts that have not led to a login, while `connections_per_user` is set.
+    flood_windows_by_ip: SlidingWindowTable<IpPrefix>,
     unsubscribe_reserve_windows: SlidingWindowTable<Box<str>>,
     refresh_reserve_windows: SlidingWindowTable<Box<str>>,
     login_windows_by_ip: SlidingWindowTable<IpPrefix>,
@@ -151,7 +156,7 @@ impl RateLimiter {
             handshake_windows_by_ip: SlidingWindowTable::new(b'h', &sync_needed),
             connection_windows_by_user: SlidingWindowTable::new(b'C', &sync_needed),
             rejected_connection_windows: SlidingWindowTable::new(b'R', &sync_needed),
-            waiting_handshakes: Default::default(),
+            flood_windows_by_ip: SlidingWindowTable::new(b'F', &sync_needed),
             unsubscribe_reserve_windows: SlidingWindowTable::new(b'U', &sync_needed),
             refresh_reserve_windows: SlidingWindowTable::new(b'T', &sync_needed),
             login_windows_by_ip: SlidingWindowTable::new(b'i', &sync_needed),
@@ -228,7 +233,8 @@ impl RateLimiter {
 
     /// Counts one Engine.IO handshake from `ip`.
     pub fn try_count_handshake(&self, ip: IpAddr, now_ms: u64) -> Result<(), RetryAfter> {
-        self.try_reserve_handshake(ip, now_ms)
+        let limit = self.0.rules.load().connections_per_ip;
+        try_count_request(&self.0.handshake_windows_by_ip, &ip.into(), now_ms, limit)
             .inspect_err(|_| self.record_rejection(LimitKind::Handshakes))
     }
 
@@ -290,12 +296,48 @@ impl RateLimiter {
         room: &str,
         now_ms: u64,
     ) -> Result<bool, SubscriptionLimitError> {
+        self.try_add_shared_subscription(user, room, usize::MAX, now_ms)
+    }
+
+    /// Like [`Self::try_add_subscription`], but counts at most `max_peer_rooms` for other nodes.
+    pub fn try_add_shared_subscription(
+        &self,
+        user: &str,
+        room: &str,
+        max_peer_rooms: usize,
+        now_ms: u64,
+    ) -> Result<bool, SubscriptionLimitError> {
         let limit = self.0.rules.load().subscriptions_per_user;
-        let added = self.0.subscriptions.add(user, room, limit, now_ms);
+        let added = self
+            .0
+            .subscriptions
+            .add(user, room, limit, max_peer_rooms, now_ms);
         added.inspect_err(|_| {
             self.record_rejection(LimitKind::Subscriptions);
             log_rejection(Cause::SubscriptionLimit, || user.to_owned());
         })
+    }
+
+    /// Returns whether the counts of other nodes may keep `user` from some of `rooms`.
+    pub fn is_limited_by_peers<'a>(
+        &self,
+        user: &str,
+        rooms: impl Iterator<Item = &'a Arc<str>>,
+        now_ms: u64,
+    ) -> bool {
+        let limit = self.0.rules.load().subscriptions_per_user;
+        self.0
+            .subscriptions
+            .is_limited_by_peers(user, rooms, limit, now_ms)
+    }
+
+    /// Compares `rooms`, which must be distinct, with those of `user` on this node.
+    pub(crate) fn match_subscriptions(
+        &self,
+        user: &str,
+        rooms: Vec<Arc<str>>,
+    ) -> SubscriptionMatches {
+        self.0.subscriptions.match_rooms(user, rooms)
     }
 
     /// Records that one of `user`'s sockets has left `room`.
@@ -396,7 +438,7 @@ impl LimiterState {
         of_kind.next().is_some_and(|table| act(table, name))
     }
 
-    fn window_tables(&self) -> [&dyn ErasedWindowTable; 10] {
+    fn window_tables(&self) -> [&dyn ErasedWindowTable; 11] {
         [
             &self.event_windows_by_user,
             &self.rejected_event_windows,
@@ -408,6 +450,7 @@ impl LimiterState {
             &self.rejected_connection_windows,
             &self.unsubscribe_reserve_windows,
             &self.refresh_reserve_windows,
+            &self.flood_windows_by_ip,
         ]
     }
 }

@@ -5,7 +5,7 @@
 //! | parse | `subscribe` | a stored list |
 //! | limit | `limit` | |
 //! | authorize | `authorize` | the `subscribe:` hook |
-//! | join | `join` | the snapshot, during which the membership is pending |
+//! | join | `join` | peers, at the room limit; the snapshot, during which the membership is pending |
 //! | load | `grant_and_load` | the record, peers and earlier events |
 //! | acknowledge | `acknowledge` | |
 //!
@@ -18,6 +18,7 @@
 mod acknowledge;
 mod authorize;
 mod join;
+mod peer_rooms;
 mod request;
 
 use std::{
@@ -32,7 +33,9 @@ use tidings_dataplane::{
     login::LossReason,
 };
 
-pub(super) use self::{acknowledge::ReplyMode, request::SubscribeRequest};
+pub(super) use self::{
+    acknowledge::ReplyMode, peer_rooms::PeerRoomFinder, request::SubscribeRequest,
+};
 use super::{
     ChannelHandler,
     access::{check_channel_access, socket_user_id},

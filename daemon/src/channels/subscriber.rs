@@ -4,7 +4,9 @@
 mod quota;
 mod waiting;
 
-use tidings_dataplane::handler::SocketContext;
+use std::{collections::HashSet, sync::Arc};
+
+use tidings_dataplane::{handler::SocketContext, limits::PeerSubscriptions};
 
 use self::{quota::RoomQuota, waiting::WaitingRequests};
 use super::{ChannelHandler, access::socket_user_id, batches::Batch};
@@ -12,8 +14,21 @@ use super::{ChannelHandler, access::socket_user_id, batches::Batch};
 pub(super) struct Subscriber {
     pub(super) quota: RoomQuota,
     pub(super) waiting: WaitingRequests,
+    /// Present while the socket asks other nodes about its rooms.
+    pub(super) peer_lookup: Option<Box<PeerLookup>>,
     /// Absent until it is needed, as for most sockets.
     batch: Option<Box<Batch>>,
+}
+
+/// The state of a socket's queries for its user's rooms on other nodes.
+#[derive(Default)]
+pub(super) struct PeerLookup {
+    /// The waiting requests for the next query.
+    pub(super) request_ids: Vec<u32>,
+    /// The rooms of those requests.
+    pub(super) rooms: HashSet<Arc<str>>,
+    /// The response to the last query, while its requests resume.
+    pub(super) response: Option<PeerSubscriptions>,
 }
 
 impl Subscriber {
@@ -30,6 +45,7 @@ impl ChannelHandler {
             Box::new(Subscriber {
                 quota: RoomQuota::new(self.limits.clone(), user),
                 waiting: WaitingRequests::default(),
+                peer_lookup: None,
                 batch: None,
             })
         });

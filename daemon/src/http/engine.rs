@@ -248,7 +248,7 @@ async fn dispatch_request(
     let handshake = Arc::new(build_handshake(ctx, client, &query, &request));
     let options = client_options::for_handshake(ctx, &handshake);
     check_transport_allowed(&options.transport, transport)?;
-    let rate_limit_class = check_connection_limits(ctx, client).await?;
+    let rate_limit_class = check_connection_limits(ctx, client)?;
     let (reply_tx, response) = oneshot::channel();
     let cookie = {
         let mut state = ctx.shard.state.borrow_mut();
@@ -401,7 +401,7 @@ async fn accept_websocket<B>(
     let purpose = UpgradeTarget::NewConnection {
         transport,
         is_raw_engine_io,
-        rate_limit_status: check_connection_limits(ctx, client).await?,
+        rate_limit_status: check_connection_limits(ctx, client)?,
         handshake,
         per_message_deflate: accepted_deflate(&options.transport),
         options,
@@ -527,7 +527,7 @@ fn check_node_capacity(
 
 /// Checks the node's capacity and the per-address rate for a new connection. Returns its rate limit
 /// class.
-pub(super) async fn check_connection_limits(
+pub(super) fn check_connection_limits(
     ctx: &PublicConnectionContext,
     client: &ClientInfo,
 ) -> Result<HandshakeLimitStatus, Rejection> {
@@ -540,24 +540,9 @@ pub(super) async fn check_connection_limits(
     }
     // Make an exception for a client that lost its connection here and may be recovering it.
     let exemptions = node.recovery_service.reconnect_limit_exemptions();
-    let (limits, ip) = (&node.limits, client.ip);
-    if limits.refunds_logins() {
-        if limits.try_reserve_handshake(ip, now_ms()).is_ok() {
-            return Ok(HandshakeLimitStatus::Counted);
-        }
-        if exemptions.try_use_exemption(ip) {
-            return Ok(HandshakeLimitStatus::OverLimitUnlessRecovering);
-        }
-        // Boxed because this future is rarely needed.
-        if Box::pin(limits.reserve_handshake_after_refund(ip)).await {
-            check_node_capacity(ctx, client)
-                .inspect_err(|_| limits.refund_handshake(ip, now_ms()))?;
-            return Ok(HandshakeLimitStatus::Counted);
-        }
-    }
-    match limits.try_count_handshake(ip, now_ms()) {
-        Ok(()) => Ok(HandshakeLimitStatus::Counted),
-        Err(_) if exemptions.try_use_exemption(ip) => {
+    match node.limits.try_admit_handshake(client.ip, now_ms()) {
+        Ok(status) => Ok(status),
+        Err(_) if exemptions.try_use_exemption(client.ip) => {
             Ok(HandshakeLimitStatus::OverLimitUnlessRecovering)
         }
         Err(wait) => {

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { startServer } from "../adapter/support.mjs";
 import { check, runChecks, until } from "../lib/check.mjs";
-import { connectClient, createClient, outcomeOf, roomsOf, subscribe, tryLogin } from "../lib/clients.mjs";
+import { connectClient, createClient, outcomeOf, roomsOf, subscribe } from "../lib/clients.mjs";
 import { serveJson } from "../lib/json-server.mjs";
 import { docExample } from "../lib/manual.mjs";
 import { API_KEY, startNode } from "../lib/node.mjs";
@@ -24,21 +24,11 @@ const concurrently = (length, action) => Promise.all(Array.from({ length }, (_, 
 /** @param {{ url: string }} node */
 const handshakeStatus = async (node) => (await fetch(`${node.url}/socket.io/?EIO=4&transport=polling`)).status;
 
-check("15 simultaneous logins get in, while guests, failures and abandoned handshakes count", async (defer) => {
-  const node = await startNode(defer, JWT_CONFIG + CHAT, perAddress("auto"));
-  for (const transport of ["websocket", "polling"]) {
-    await concurrently(15, (index) => connectClient(node, hs256({ sub: `user${index}` }), { transports: [transport] }));
-  }
-  await concurrently(4, () => connectClient(node, {}));
-  await concurrently(3, async () => assert.equal(await tryLogin(node, { token: `${hs256({ sub: "ann" }).token}A` }), "!invalid_token"));
-  assert.deepEqual((await concurrently(4, () => handshakeStatus(node))).sort(), [200, 200, 200, 429]);
-});
-
-check("handshakes wait while the application checks ten earlier logins", async (defer) => {
+check("pending logins do not hold up further ones", async (defer) => {
   let requestCount = 0;
   const url = await serveJson(defer, async () => {
     const id = `user${requestCount++}`;
-    await until("the address is at its limit", () => requestCount >= 10);
+    await until("all logins are pending", () => requestCount >= 15);
     return [200, { id }];
   });
   const node = await startNode(defer, `[auth.forward]\nurl = "${url}"\n`, perAddress("auto"));
@@ -101,5 +91,4 @@ check("the migration guide's limit per socket delays events and drops none", asy
   assert.ok(performance.now() - began > 1500, "the events were not delayed");
 });
 
-// A node expects a login within 3 s of its handshake, so no other check may keep this process busy.
-await runChecks({ concurrency: 1 });
+await runChecks();

@@ -204,6 +204,29 @@ mod subscriptions {
         assert!(try_subscribe(third, "E").await.is_some());
     }
 
+    #[tokio::test]
+    async fn rooms_of_a_socket_on_another_node_count_once() {
+        let cluster = start_cluster_with_limit(SUBSCRIPTION_LIMIT_CONFIG_KEY, 4).await;
+        let mut clients = connect_to_each_node(&cluster, "alice").await;
+        for (index, client) in clients.iter_mut().enumerate() {
+            for topic in ["A", "B", "C"] {
+                assert_eq!(try_subscribe(client, topic).await, None);
+                wait_for_remote_count(&cluster[NODE_NAMES[index]], 's', 3 * index).await;
+            }
+        }
+        assert_eq!(try_subscribe(&mut clients[2], "D").await, None);
+        let refused = try_subscribe(&mut clients[1], "E").await;
+        assert_eq!(refused.as_deref(), Some("subscription_limit"));
+        assert_eq!(try_subscribe(&mut clients[1], "D").await, None);
+    }
+
+    #[tokio::test]
+    async fn requests_wait_for_the_rooms_of_other_nodes() {
+        tidings_tests::ClientScript::javascript("everyday/shared-rooms.mjs")
+            .run_with_own_nodes()
+            .await;
+    }
+
     /// Checks that subscription counts are refreshed periodically, so that they stay in force after
     /// a single sync between nodes has expired.
     #[tokio::test]

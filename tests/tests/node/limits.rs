@@ -509,3 +509,8 @@ async fn logins_are_limited_by_name_and_by_address() {
 async fn default_limits_admit_an_office() {
     crate::logins::run_script("everyday/limits.mjs").await;
 }
+
+#[tokio::test]
+async fn stale_tokens_do_not_lock_out_an_address() {
+    crate::logins::run_script("everyday/shared-address.mjs").await;
+}

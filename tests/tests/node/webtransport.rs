@@ -192,6 +192,14 @@ impl RawQuicClient {
 
     /// Connects to the main namespace. Returns `None` if the node rejects the connection.
     async fn connect_main_namespace(&self) -> Option<(Connection, SendStream, RecvStream)> {
+        self.connect_and_expect(b"40{").await
+    }
+
+    /// Sends a CONNECT without credentials, and waits for a packet that starts with `reply`.
+    async fn connect_and_expect(
+        &self,
+        reply: &[u8; 3],
+    ) -> Option<(Connection, SendStream, RecvStream)> {
         let session = self.endpoint.connect(&self.server_url).await.ok()?;
         let stream = session.open_bi().await.expect("open stream");
         let (mut send, mut receive) = stream.await.expect("open stream");
@@ -200,11 +208,29 @@ impl RawQuicClient {
             .await
             .expect("write to stream");
         let mut received = Vec::new();
-        while !received.windows(3).any(|part| part == b"40{") {
+        while !received.windows(3).any(|part| part == reply) {
             let read = receive.read_buf(&mut received).await;
             assert!(read.expect("receive response") > 0);
         }
         Some((session, send, receive))
+    }
+}
+
+#[tokio::test]
+async fn missing_tokens_do_not_lock_out_the_address() {
+    let certificate = Certificate::new();
+    let (node, [_, _, quic]) = build_quic_node_and_browser_args(&certificate);
+    let _node = node
+        .env(
+            "TIDINGS_AUTH__JWT__SECRET",
+            "a secret of this test, with more than 32 bytes",
+        )
+        .with_setting("limits.connections_per_minute_per_ip", "auto")
+        .start()
+        .await;
+    let client = RawQuicClient::new(&certificate, &quic);
+    for _ in 0..30 {
+        assert!(client.connect_and_expect(b"44{").await.is_some());
     }
 }
 

@@ -1,122 +1,156 @@
-//! Lets many users connect from one address: a login moves its handshake to the user's limit.
+//! Decides which rate limit a new connection counts against.
 //!
-//! A handshake is counted before its login is known, so simultaneous clients briefly fill their
-//! address's window. Further handshakes wait for those refunds instead of being rejected.
+//! A handshake precedes its credentials. If token logins are limited per user, it first counts
+//! against its address's flood limit. A token or forward login then moves it to the user's limit,
+//! and a guest or session to the address's ordinary limit. A failed login stays where it is.
 
-use std::{
-    collections::HashMap,
-    net::IpAddr,
-    time::{Duration, Instant},
-};
+use std::net::IpAddr;
 
-use parking_lot::Mutex;
-use tidings_common::{
-    clock::now_ms,
-    rejection_log::{Cause, log_rejection},
-};
+use tidings_common::rejection_log::{Cause, log_rejection};
 
-use super::{IpPrefix, LimitKind, RateLimiter, RetryAfter, try_count_request, window::WINDOW_MS};
+use super::{LimitKind, RateLimiter, RetryAfter, try_count_request, window::WINDOW_MS};
 
-/// Time after a handshake within which its login is expected.
-const EXPECTED_LOGIN_MS: u64 = 3_000;
-/// Maximum wait of a handshake; half of the JavaScript client's timeout.
-const MAX_WAIT: Duration = Duration::from_secs(10);
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Limits on waiting handshakes. Further ones are rejected at once.
-const MAX_WAITING: usize = 1_000;
-const MAX_WAITING_PER_ADDRESS: usize = 200;
+/// Attempts per address and window that have failed, or are still logging in.
+const FLOOD_LIMIT: u32 = 500;
 /// Rejected connections per user and window that do not count against their address.
 const MAX_REFUNDED_REJECTIONS: u32 = 600;
 
-/// A user exceeded the limit on new connections.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ConnectionLimitError {
-    /// Whether the user has been rejected so often that the address is no longer refunded.
-    pub(crate) is_abuse: bool,
+/// Whether a connection counts against a rate limit of its IP address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HandshakeLimitStatus {
+    /// The handshake, and each CONNECT after the first, count against the flood limit.
+    AwaitingLogin {
+        /// Number of CONNECTs so far.
+        connect_count: u8,
+    },
+    /// The handshake counts against the ordinary limit.
+    Counted,
+    /// The handshake does not count, because it was refunded or there is no limit.
+    Exempt,
+    /// The limit was reached; the connection may stay only if it recovers or counts for a user.
+    OverLimitUnlessRecovering,
 }
 
-/// Number of waiting handshakes by address.
-#[derive(Debug, Default)]
-pub(super) struct WaitingHandshakes(Mutex<HashMap<IpPrefix, usize>>);
-
-/// Counts one handshake as waiting until it is dropped.
-struct WaitPermit<'a>(&'a WaitingHandshakes, IpPrefix);
+/// A connection's handshake, borrowed to move it between the limits.
+pub(crate) struct HandshakeQuota<'a> {
+    pub(crate) limits: &'a RateLimiter,
+    pub(crate) status: &'a mut HandshakeLimitStatus,
+    pub(crate) ip: IpAddr,
+    /// Time since the handshake.
+    pub(crate) age_ms: u64,
+    pub(crate) now_ms: u64,
+}
 
 impl RateLimiter {
-    /// Returns whether a login moves its handshake from the address to the user.
-    pub fn refunds_logins(&self) -> bool {
-        self.0.rules.load().connections_per_user.is_some()
+    /// Counts a handshake whose credentials are not known yet.
+    pub fn try_admit_handshake(
+        &self,
+        ip: IpAddr,
+        now_ms: u64,
+    ) -> Result<HandshakeLimitStatus, RetryAfter> {
+        if self.rules().connections_per_user.is_none() {
+            self.try_count_handshake(ip, now_ms)?;
+            return Ok(HandshakeLimitStatus::Counted);
+        }
+        self.try_count_attempt(ip, now_ms)?;
+        Ok(HandshakeLimitStatus::AwaitingLogin { connect_count: 0 })
     }
 
-    /// Like [`Self::try_count_handshake`], but does not record a failure as a rejection.
-    pub fn try_reserve_handshake(&self, ip: IpAddr, now_ms: u64) -> Result<(), RetryAfter> {
-        let limit = self.0.rules.load().connections_per_ip;
-        try_count_request(&self.0.handshake_windows_by_ip, &ip.into(), now_ms, limit)
+    fn try_count_attempt(&self, ip: IpAddr, now_ms: u64) -> Result<(), RetryAfter> {
+        try_count_request(&self.0.flood_windows_by_ip, &ip.into(), now_ms, FLOOD_LIMIT)
+            .inspect_err(|_| self.record_rejection(LimitKind::Handshakes))
     }
+}
 
-    /// Counts a handshake as soon as an earlier one is refunded. Returns `false` once no refund is
-    /// expected. Cancel-safe.
-    pub async fn reserve_handshake_after_refund(&self, ip: IpAddr) -> bool {
-        let (prefix, started_at) = (IpPrefix::from(ip), Instant::now());
-        let Some(_permit) = self.0.waiting_handshakes.try_acquire(prefix) else {
-            return false;
+impl HandshakeQuota<'_> {
+    /// Counts a CONNECT, and returns whether it may be checked. Otherwise, every connection of a
+    /// flood could try many tokens.
+    pub(crate) fn try_count_connect(&mut self) -> bool {
+        let HandshakeLimitStatus::AwaitingLogin { connect_count } = self.status else {
+            return true;
         };
-        while self.has_recent_handshake(prefix, now_ms()) && started_at.elapsed() < MAX_WAIT {
-            tokio::time::sleep(RETRY_INTERVAL).await;
-            if self.try_reserve_handshake(ip, now_ms()).is_ok() {
-                return true;
+        let is_allowed =
+            *connect_count == 0 || self.limits.try_count_attempt(self.ip, self.now_ms).is_ok();
+        *connect_count = connect_count.saturating_add(is_allowed.into());
+        is_allowed
+    }
+
+    /// Moves the handshake to its final limit, and returns whether the connection may stay.
+    /// `external_user` is the user of a token or forward login.
+    pub(crate) fn settle(&mut self, external_user: Option<&str>) -> bool {
+        match (
+            *self.status,
+            external_user.zip(self.limits.rules().connections_per_user),
+        ) {
+            (HandshakeLimitStatus::Exempt, _) => true,
+            (_, Some((user, limit))) => self.try_move_to_user(user, limit),
+            (HandshakeLimitStatus::OverLimitUnlessRecovering, None) => false,
+            (_, None) => self.try_move_to_address(),
+        }
+    }
+
+    /// Moves the handshake to the ordinary limit if it awaits a login. Returns `false` if that
+    /// limit is reached.
+    pub(crate) fn try_move_to_address(&mut self) -> bool {
+        if self.is_awaiting_login() {
+            if self
+                .limits
+                .try_count_handshake(self.ip, self.now_ms)
+                .is_err()
+            {
+                return false;
             }
+            self.refund();
+            *self.status = HandshakeLimitStatus::Counted;
+        }
+        true
+    }
+
+    /// Returns whether no CONNECT has been admitted, so that the flood limit applies.
+    pub(crate) fn is_awaiting_login(&self) -> bool {
+        matches!(self.status, HandshakeLimitStatus::AwaitingLogin { .. })
+    }
+
+    /// Takes a handshake that the ordinary limit has rejected off the flood limit. Its further
+    /// CONNECTs keep counting.
+    pub(crate) fn mark_over_limit(&mut self) {
+        if let HandshakeLimitStatus::AwaitingLogin { connect_count } = self.status {
+            *connect_count = 0;
+        }
+        self.refund();
+        *self.status = HandshakeLimitStatus::OverLimitUnlessRecovering;
+    }
+
+    /// Takes the connection off its address's limits.
+    pub(crate) fn refund(&mut self) {
+        match std::mem::replace(self.status, HandshakeLimitStatus::Exempt) {
+            // After one window the hit has expired, and a refund would remove another client's.
+            _ if self.age_ms >= WINDOW_MS => {}
+            HandshakeLimitStatus::Counted => self.limits.refund_handshake(self.ip, self.now_ms),
+            HandshakeLimitStatus::AwaitingLogin { connect_count } => {
+                let windows = &self.limits.0.flood_windows_by_ip;
+                windows.update_window(&self.ip.into(), |window, _| {
+                    (0..connect_count.max(1)).for_each(|_| window.refund_hit(self.now_ms));
+                    ((), true)
+                });
+            }
+            HandshakeLimitStatus::Exempt | HandshakeLimitStatus::OverLimitUnlessRecovering => {}
+        }
+    }
+
+    fn try_move_to_user(&mut self, user: &str, limit: u32) -> bool {
+        let (state, now_ms) = (&*self.limits.0, self.now_ms);
+        if try_count_request(&state.connection_windows_by_user, user, now_ms, limit).is_ok() {
+            self.refund();
+            return true;
+        }
+        self.limits.record_rejection(LimitKind::UserConnections);
+        log_rejection(Cause::UserConnectionRate, || user.to_owned());
+        // Refund a rejected user too, or one page in a loop would lock out the whole office.
+        let rejections = &state.rejected_connection_windows;
+        if try_count_request(rejections, user, now_ms, MAX_REFUNDED_REJECTIONS).is_ok() {
+            self.refund();
         }
         false
-    }
-
-    /// Counts one new connection of `user`.
-    pub(crate) fn try_count_connection(
-        &self,
-        user: &str,
-        now_ms: u64,
-    ) -> Result<(), ConnectionLimitError> {
-        let limit = self.0.rules.load().connections_per_user.unwrap_or(0);
-        try_count_request(&self.0.connection_windows_by_user, user, now_ms, limit).map_err(|_| {
-            self.record_rejection(LimitKind::UserConnections);
-            log_rejection(Cause::UserConnectionRate, || user.to_owned());
-            let rejections = &self.0.rejected_connection_windows;
-            let counted = try_count_request(rejections, user, now_ms, MAX_REFUNDED_REJECTIONS);
-            ConnectionLimitError {
-                is_abuse: counted.is_err(),
-            }
-        })
-    }
-
-    /// Returns whether a handshake from the address, on any node, may still be logging in.
-    fn has_recent_handshake(&self, prefix: IpPrefix, now_ms: u64) -> bool {
-        let windows = &self.0.handshake_windows_by_ip;
-        let expires_at_ms = windows.update_window(&prefix, |window, remote| {
-            let remote_expiry_ms = remote.last().map_or(0, |(expiry_ms, _)| *expiry_ms);
-            (window.expires_at_ms().max(remote_expiry_ms), false)
-        });
-        now_ms < expires_at_ms.saturating_sub(WINDOW_MS) + EXPECTED_LOGIN_MS
-    }
-}
-
-impl WaitingHandshakes {
-    fn try_acquire(&self, prefix: IpPrefix) -> Option<WaitPermit<'_>> {
-        let mut counts = self.0.lock();
-        let count = counts.get(&prefix).copied().unwrap_or(0);
-        if count >= MAX_WAITING_PER_ADDRESS || counts.values().sum::<usize>() >= MAX_WAITING {
-            return None;
-        }
-        counts.insert(prefix, count + 1);
-        Some(WaitPermit(self, prefix))
-    }
-}
-
-impl Drop for WaitPermit<'_> {
-    fn drop(&mut self) {
-        let Self(WaitingHandshakes(counts), prefix) = self;
-        let mut counts = counts.lock();
-        if let Some(count @ 2..) = counts.remove(prefix) {
-            counts.insert(*prefix, count - 1);
-        }
     }
 }

@@ -1,7 +1,10 @@
 //! Counts each user's distinct rooms, across all sockets and shards.
 //!
 //! Peers receive only the count, with a TTL that is refreshed while the user has subscriptions. A
-//! room that a user is in on two nodes therefore counts twice.
+//! room that a user is in on two nodes therefore counts twice, until that would exceed the limit.
+//! The node then asks its peers about the rooms in question.
+
+mod peers;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -13,6 +16,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tidings_common::locks::StripedLocks;
 use tokio::sync::Notify;
 
+pub use self::peers::PeerSubscriptions;
+pub(crate) use self::peers::SubscriptionMatches;
 use super::{
     sync::{CountUpdate, ttls_to_expiry_times},
     window::{RemoteHits, sum_remote_hits},
@@ -82,6 +87,7 @@ impl SubscriptionCounts {
         user: &str,
         room: &str,
         limit: u32,
+        max_peer_rooms: usize,
         now_ms: u64,
     ) -> Result<bool, SubscriptionLimitError> {
         let room = self.room_hasher.hash_one(room);
@@ -93,7 +99,8 @@ impl SubscriptionCounts {
                     *sockets += 1;
                     return Ok(false);
                 }
-                let remote = sum_remote_hits(&entry.peer_counts, now_ms) as usize;
+                let remote =
+                    max_peer_rooms.min(sum_remote_hits(&entry.peer_counts, now_ms) as usize);
                 if limit > 0 && entry.socket_count_by_room.len() + remote >= limit as usize {
                     return Err(SubscriptionLimitError { limit });
                 }

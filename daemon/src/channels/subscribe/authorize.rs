@@ -81,7 +81,7 @@ impl ChannelHandler {
     fn on_hook_response(
         &self,
         context: &mut SocketContext<'_>,
-        mut request: SubscribeRequest,
+        request: SubscribeRequest,
         response: HookResult,
     ) -> StepResult {
         let name = request.channel_name.clone();
@@ -95,13 +95,23 @@ impl ChannelHandler {
             context.requested_effects.extend(reply);
             return Ok(());
         }
+        self.recheck_and_join(context, request)
+    }
+
+    /// Continues an authorized request that has waited.
+    pub(super) fn recheck_and_join(
+        &self,
+        context: &mut SocketContext<'_>,
+        mut request: SubscribeRequest,
+    ) -> StepResult {
+        let name = request.channel_name.clone();
         let unsubscribed = std::mem::take(&mut request.unsubscribed_rooms);
         request
             .accepted
             .retain(|it| !it.rooms.iter().any(|room| unsubscribed.contains(room)));
         reject_cancelled(context, &mut request);
 
-        // The claims and the channels may have changed while the hook decided.
+        // The claims and the channels may have changed during the wait.
         let channels = self.channels.load();
         let channel = find_channel(&channels, &name)?;
         check_channel_access(&context.socket, channel)?;

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     hub::{LocalNode, audience::Audience},
+    limits::PeerSubscriptions,
     peers::Peers,
     shard::target::{Recipient, SocketInfo, SocketSelector, UserPage, UserPageQuery},
 };
@@ -122,6 +123,21 @@ impl ClusterQueries {
             merged_value,
             unresponsive_peers,
         }
+    }
+
+    /// Asks all peers which of the distinct `rooms` a user has subscribed to. A peer of an earlier
+    /// release counts as unresponsive.
+    pub async fn match_subscriptions(
+        &self,
+        user: Arc<str>,
+        rooms: Vec<Arc<str>>,
+    ) -> PeerSubscriptions {
+        let Some(cluster) = self.peers.cluster() else {
+            return PeerSubscriptions::default();
+        };
+        let request = PeerRequest::MatchSubscriptions { user, rooms };
+        let (responses, unresponsive) = request_all_peers(cluster, &request).await;
+        PeerSubscriptions::merge(responses, unresponsive.is_empty())
     }
 
     /// Sends an event to the handlers of all other nodes, and returns their replies.

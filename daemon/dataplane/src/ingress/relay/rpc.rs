@@ -54,6 +54,11 @@ pub(super) enum PeerRequest {
     /// Lists the rooms of a namespace with their member counts.
     #[serde(rename = "Rooms")]
     ListRooms { namespace: String },
+    /// Returns those of `rooms` that a user has subscribed to, and the number of the others.
+    MatchSubscriptions {
+        user: Arc<str>,
+        rooms: Vec<Arc<str>>,
+    },
     /// Returns the outcome of a forwarded action.
     ConfirmAction(PeerAction),
     /// Returns the connections behind each recipient.
@@ -217,6 +222,9 @@ impl ClusterRelay {
             } => {
                 let count = respond_to_action(&local, target, action, removals);
                 count.await.as_ref().map(encode_json).unwrap_or_default()
+            }
+            PeerRequest::MatchSubscriptions { user, rooms } => {
+                encode_json(&local.limits.match_subscriptions(&user, rooms))
             }
             PeerRequest::ConfirmAction(action) => {
                 encode_json(&self.action_inbox.confirm(&local, &from.name, action).await)

@@ -32,7 +32,7 @@ use crate::{
     connection_options::ConnectionOptions,
     event::NamespaceId,
     handler::Handshake,
-    limits::{RateLimiter, window::WINDOW_MS},
+    limits::{HandshakeQuota, RateLimiter},
     shard::{
         keys::{ConnectionKey, SocketIndex},
         timers::{TimerKey, Timers},
@@ -41,17 +41,7 @@ use crate::{
 };
 
 pub(crate) use self::backlog::{OutboxLimits, QueueError};
-
-/// Whether a connection counts against the handshake rate limit of its IP address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HandshakeLimitStatus {
-    /// The handshake counts against the limit.
-    Counted,
-    /// The handshake does not count, because it was refunded or there is no limit.
-    Exempt,
-    /// The limit was reached; the connection may stay only if it recovers or counts for a user.
-    OverLimitUnlessRecovering,
-}
+pub use crate::limits::HandshakeLimitStatus;
 
 /// An Engine.IO connection.
 pub(crate) struct Connection {
@@ -246,35 +236,18 @@ impl Connection {
     /// Takes this handshake off its address's rate limit, after a successful recovery or a failure
     /// of this node.
     pub(crate) fn refund_handshake_quota(&mut self, limits: &RateLimiter) {
-        // After one window the hit has expired, and a refund would remove another client's.
-        let counts = self.opened_at.elapsed() < Duration::from_millis(WINDOW_MS);
-        let class = std::mem::replace(
-            &mut self.handshake_limit_status,
-            HandshakeLimitStatus::Exempt,
-        );
-        if class == HandshakeLimitStatus::Counted && counts {
-            limits.refund_handshake(self.handshake.ip, now_ms());
-        }
+        self.handshake_quota(limits).refund();
     }
 
-    /// Moves this handshake from its address's rate limit to that of the user who logged in, if the
-    /// limits provide for that. Returns whether the connection may stay.
-    pub(crate) fn settle_handshake_quota(
-        &mut self,
-        limits: &RateLimiter,
-        user: Option<&str>,
-    ) -> bool {
-        let status = self.handshake_limit_status;
-        let is_movable = status != HandshakeLimitStatus::Exempt && limits.refunds_logins();
-        let Some(user) = user.filter(|_| is_movable) else {
-            return status != HandshakeLimitStatus::OverLimitUnlessRecovering;
-        };
-        let counted = limits.try_count_connection(user, now_ms());
-        // Refund a rejected user too, or one page in a loop would lock out the whole office.
-        if !counted.is_err_and(|error| error.is_abuse) {
-            self.refund_handshake_quota(limits);
+    /// Returns a handle that moves this connection's handshake between the rate limits.
+    pub(crate) fn handshake_quota<'a>(&'a mut self, limits: &'a RateLimiter) -> HandshakeQuota<'a> {
+        HandshakeQuota {
+            limits,
+            ip: self.handshake.ip,
+            age_ms: self.age().as_millis() as u64,
+            now_ms: now_ms(),
+            status: &mut self.handshake_limit_status,
         }
-        counted.is_ok()
     }
 
     /// Returns the memory of the messages and packets that have partly arrived.

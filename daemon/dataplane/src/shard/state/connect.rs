@@ -6,6 +6,7 @@
 
 mod admit;
 mod approval;
+mod rate_limit;
 mod reply;
 
 use std::{
@@ -75,6 +76,13 @@ async fn run_namespace_connect(
     }
     let mut outcome = decide_admission(&state, connection, request, recovery).await?;
     loop {
+        if state
+            .borrow_mut()
+            .exceeds_address_limit(connection, &outcome)
+        {
+            recovery_permit = None;
+            rate_limit::delay_rejection(&state, connection).await?;
+        }
         let (admission, start) = state
             .borrow_mut()
             .apply_admission_decision(connection, &namespace, outcome)?;
@@ -225,7 +233,12 @@ impl ShardState {
             return self.close_connection(key, Reason::ParseError);
         }
         let (age, per_minute) = (connection.age(), plane.limits.rules().events_per_user);
-        if !is_linked && !connection.quota.try_count_connect(age, per_minute) {
+        let is_within_limits = is_linked
+            || connection.quota.try_count_connect(age, per_minute)
+                && connection
+                    .handshake_quota(&plane.limits)
+                    .try_count_connect();
+        if !is_within_limits {
             return self.close_connection(key, Reason::RateLimited);
         }
         // Closing a connection that is in use would lock an admitted client out.
@@ -269,6 +282,7 @@ impl ShardState {
         let connection = self.connections.get_mut(key);
         if !connection.is_some_and(|it| it.finish_connect(namespace)) {
             // The client disconnected or left the namespace meanwhile.
+            self.close_soon_if_awaiting_login(key);
             if let Ok((admission, start)) = &outcome {
                 self.recovery_tracker
                     .release_claimed_record(admission, start, &self.loop_status);
@@ -299,9 +313,12 @@ impl ShardState {
             Some(Reason::Unavailable)
         } else {
             let is_returning = matches!(start, RecoveryStartMode::ResumeFromRecord(_));
-            let (limits, user) = (&self.data_plane.limits, admission.user.as_deref());
+            let (limits, user) = (
+                &self.data_plane.limits,
+                rate_limit::external_user(&admission),
+            );
             let connection = self.connections.get_mut(key)?;
-            (!is_returning && !connection.settle_handshake_quota(limits, user))
+            (!is_returning && !connection.handshake_quota(limits).settle(user))
                 .then_some(Reason::RateLimited)
         };
         if let Some(reason) = defer_reason {

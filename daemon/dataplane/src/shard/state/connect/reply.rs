@@ -76,9 +76,9 @@ impl ShardState {
             }
         } else if self.connections.get_mut(connection).is_some_and(|c| {
             let socket = self.sockets.get(key);
-            let logged_in = socket.filter(|it| !it.login.as_ref().is_some_and(|it| it.is_guest()));
+            let logged_in = socket.filter(|it| it.external_login().is_some());
             let user = logged_in.and_then(|it| it.user.as_deref());
-            !c.settle_handshake_quota(&self.data_plane.limits, user)
+            !c.handshake_quota(&self.data_plane.limits).settle(user)
         }) {
             return self.close_connection(connection, Reason::RateLimited);
         }
