@@ -4,7 +4,10 @@
 use std::{cell::Cell, time::Duration};
 
 use serde_json::json;
-use tidings_tests::{ClientScript, EngineWsClient, NodeBuilder, RunningNode, node::API_KEY};
+use tidings_tests::{
+    ClientScript, EnginePollingClient, EngineWsClient, NodeBuilder, RunningNode, eventually,
+    node::API_KEY,
+};
 use tokio::time::sleep;
 
 async fn run_case(name: &str, node: &RunningNode) {
@@ -60,7 +63,11 @@ async fn client_that_keeps_reading_slowly_gets_its_backlog() {
     let read_slowly = async {
         let mut reads_after_burst = 0;
         for number in 0..EVENT_COUNT {
-            let packet = client.recv_text().await;
+            // Without pongs, only the node's writes show the progress.
+            let mut packet = client.recv_text().await;
+            while packet == "2" {
+                packet = client.recv_text().await;
+            }
             assert!(packet.starts_with(&format!(r#"42["e",{number},"#)));
             reads_after_burst += usize::from(emitted_count.get() == EVENT_COUNT);
             if reads_after_burst == 1 {
@@ -72,4 +79,93 @@ async fn client_that_keeps_reading_slowly_gets_its_backlog() {
         }
     };
     tokio::join!(emit_burst, read_slowly);
+}
+
+async fn broadcast_burst(node: &RunningNode, count: usize, event_bytes: usize) {
+    let emit = json!({"broadcast": true, "event": "e", "data": "x".repeat(event_bytes)});
+    for _ in 0..count {
+        node.emit(emit.clone()).await;
+    }
+}
+
+async fn connect_polling(node: &RunningNode) -> EnginePollingClient {
+    let (client, _) = EnginePollingClient::open(node.public_address(), "/socket.io/").await;
+    client.send(&["40"]).await;
+    client.poll().await;
+    client
+}
+
+async fn connect_websocket(node: &RunningNode) -> EngineWsClient {
+    let (mut client, _) = EngineWsClient::open(node.public_address(), "/socket.io/").await;
+    client.send("40").await;
+    client.recv_text().await;
+    client
+}
+
+async fn probe(node: &RunningNode, client: &EnginePollingClient) -> EngineWsClient {
+    let query = format!("EIO=4&transport=websocket&sid={}", client.sid());
+    let mut probe = EngineWsClient::connect(node.public_address(), "/socket.io/", &query).await;
+    probe.send_and_assert_reply("2probe", "3probe").await;
+    probe
+}
+
+fn node_without_timer_pings() -> NodeBuilder {
+    NodeBuilder::new()
+        .with_setting("auth.mode", "none")
+        .with_setting("engine.ping_interval", "5m")
+}
+
+#[tokio::test]
+async fn backlog_starts_with_a_small_poll_response_and_has_pings_after_the_upgrade() {
+    let node = node_without_timer_pings().start().await;
+    let client = connect_polling(&node).await;
+    broadcast_burst(&node, 30, 8000).await;
+    assert_eq!(client.poll().await.len(), 2);
+    let mut websocket = probe(&node, &client).await;
+    websocket.send("5").await;
+    for event_count in [2, 10, 10] {
+        for _ in 0..event_count {
+            assert!(websocket.recv_text().await.starts_with("42"));
+        }
+        assert!(websocket.recv_text().await == "2");
+    }
+}
+
+#[tokio::test]
+async fn upgrade_waits_for_the_download_of_a_large_packet() {
+    let node = node_without_timer_pings()
+        .with_setting("engine.upgrade_timeout", "2s")
+        .start()
+        .await;
+    let client = connect_polling(&node).await;
+    broadcast_burst(&node, 1, 200_000).await;
+    client.poll().await;
+    let mut websocket = probe(&node, &client).await;
+    // A later upgrade without a download times out.
+    probe(&node, &connect_polling(&node).await)
+        .await
+        .wait_for_close()
+        .await;
+    websocket.send("5").await;
+    broadcast_burst(&node, 1, 1).await;
+    assert_eq!(websocket.recv_text().await, r#"42["e","x",null]"#);
+}
+
+/// Checks a client whose progress the node's writes do not show, as behind a proxy's buffers.
+#[tokio::test]
+async fn client_that_has_answered_a_ping_in_a_burst_outlasts_a_silent_one() {
+    let node = node_without_timer_pings().start().await;
+    let mut reader = connect_websocket(&node).await;
+    broadcast_burst(&node, 1, 20_000).await;
+    reader.recv_text_skipping_pings().await;
+    broadcast_burst(&node, 10, 500_000).await;
+    let _silent = connect_websocket(&node).await;
+    broadcast_burst(&node, 10, 500_000).await;
+    eventually("a slow reader is closed", async || {
+        node.log_output().contains("limits.outbox")
+    })
+    .await;
+    for _ in 0..20 {
+        assert!(reader.recv_text_skipping_pings().await.starts_with("42"));
+    }
 }

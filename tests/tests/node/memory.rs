@@ -157,7 +157,12 @@ async fn recipients_share_a_recoverable_event() {
         "counted {counted} bytes"
     );
     for (client, _) in &mut clients {
-        assert!(client.recv_text().await.starts_with(r#"42["e",7,"#));
+        assert!(
+            client
+                .recv_text_skipping_pings()
+                .await
+                .starts_with(r#"42["e",7,"#)
+        );
     }
     for poll in &mut polls {
         let response = poll.read_response_with_timeout().await.expect("a response");

@@ -119,10 +119,14 @@ async fn slow_reader_gets_events_in_order_until_disconnected() {
         "{}",
         node.log_output()
     );
-    for number in 0.. {
+    let mut number = 0;
+    loop {
         match slow.recv().await {
+            IncomingMessage::Text(text) if text == "2" => {}
+
             IncomingMessage::Text(text) => {
-                assert!(text.starts_with(&format!(r#"42["e",{number},"#)))
+                assert!(text.starts_with(&format!(r#"42["e",{number},"#)));
+                number += 1;
             }
             IncomingMessage::Closed(_) => {
                 return assert!((1..sent).contains(&number), "received {number} events");

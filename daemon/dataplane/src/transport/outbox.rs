@@ -179,10 +179,8 @@ impl Outbox {
         if let Some(started) = started.flatten() {
             self.entries.push_front(started);
         }
-        self.seq_by_conflation_key = self
-            .seq_by_conflation_key
-            .is_some()
-            .then(|| self.build_conflation_index());
+        // Only a partly written entry changes its number, and that is never replaced.
+        self.front_entry_seq = self.front_entry_seq.wrapping_sub(1);
     }
 
     /// Queues WebSocket-level bytes, regardless of the cap.
@@ -207,17 +205,24 @@ impl Outbox {
         (self.entries.len() == 1).then(|| &bytes[self.front_bytes_written..])
     }
 
+    /// Returns the size of the front entry, unless it is partly written or an attachment.
+    pub(super) fn front_len_at_packet_boundary(&self) -> Option<usize> {
+        let item = &self.entries.front()?.item;
+        let is_attachment = matches!(item, OutboxItem::Packet(frame) if frame.is_binary());
+        (self.front_bytes_written == 0 && !is_attachment).then(|| item.len())
+    }
+
     /// Fills `into` with the unwritten bytes for a vectored write, and returns the number of
-    /// slices.
-    pub fn fill_io_slices<'a>(&'a self, into: &mut [IoSlice<'a>]) -> usize {
+    /// slices. Takes the front entry, and further ones that end within `max_bytes`.
+    pub fn fill_io_slices<'a>(&'a self, into: &mut [IoSlice<'a>], max_bytes: usize) -> usize {
         let mut offset = self.front_bytes_written;
-        let mut filled = 0;
-        for part in self
-            .entries
-            .iter()
-            .map_while(|entry| entry.item.parts())
-            .flatten()
-        {
+        let (mut filled, mut end) = (0, 0);
+        let entries = self.entries.iter().take_while(|entry| {
+            let is_front = end == 0;
+            end += entry.item.len();
+            is_front || end - self.front_bytes_written <= max_bytes
+        });
+        for part in entries.map_while(|entry| entry.item.parts()).flatten() {
             if filled == into.len() {
                 break;
             }

@@ -23,6 +23,7 @@ use tokio::{
 
 use super::{
     outbox::Outbox,
+    ping_spacing::PingSpacing,
     queue_charge::QueueCharge,
     reader::{DecoderPool, MessageDecoder, WsMessage},
 };
@@ -81,6 +82,8 @@ pub(crate) struct WebSocket {
     tls: Option<Box<ServerConnection>>,
     decoder: MessageDecoder,
     per_message_deflate: Option<PerMessageDeflate>,
+    /// Places pings in the output; `None` for an upgrade probe or an event stream.
+    pub(crate) ping_spacing: Option<PingSpacing>,
     /// Waker of the reader task.
     reader_task_waker: Option<Waker>,
     /// Whether the last write would have blocked.
@@ -136,6 +139,7 @@ impl WebSocket {
             tls: detached.tls,
             decoder: MessageDecoder::default(),
             per_message_deflate: detached.per_message_deflate,
+            ping_spacing: None,
             reader_task_waker: None,
             write_blocked: false,
             tls_buffer_charge: QueueCharge::default(),
@@ -339,27 +343,29 @@ impl WebSocket {
 
     fn write_unencrypted(&mut self, outbox: &mut Outbox) -> io::Result<()> {
         while !outbox.is_empty() {
+            let max_bytes = self.prepare_write(outbox);
             let written = match outbox.unwritten_bytes_if_single_entry() {
                 Some(bytes) => DirectSyscallWriter(&self.stream).write(bytes)?,
                 None => {
                     let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
-                    let filled = outbox.fill_io_slices(&mut slices);
+                    let filled = outbox.fill_io_slices(&mut slices, max_bytes);
                     DirectSyscallWriter(&self.stream).write_vectored(&slices[..filled])?
                 }
             };
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            outbox.consume_written_bytes(written);
+            self.complete_write(outbox, written);
         }
         Ok(())
     }
 
     fn write_encrypted(&mut self, outbox: &mut Outbox) -> io::Result<()> {
-        let Some(tls) = &mut self.tls else {
-            return Ok(());
-        };
         loop {
+            let max_bytes = self.prepare_write(outbox);
+            let Some(tls) = &mut self.tls else {
+                return Ok(());
+            };
             while tls.wants_write() {
                 tls.write_tls(&mut DirectSyscallWriter(&self.stream))?;
             }
@@ -367,9 +373,26 @@ impl WebSocket {
                 return Ok(());
             }
             let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
-            let filled = outbox.fill_io_slices(&mut slices);
+            let filled = outbox.fill_io_slices(&mut slices, max_bytes);
             let taken = tls.writer().write_vectored(&slices[..filled])?;
-            outbox.consume_written_bytes(taken);
+            self.complete_write(outbox, taken);
+        }
+    }
+
+    /// Queues a ping if one is due, and returns the size limit of the next write.
+    #[inline]
+    fn prepare_write(&mut self, outbox: &mut Outbox) -> usize {
+        match &mut self.ping_spacing {
+            Some(spacing) if !self.close_frame_queued => spacing.prepare_write(outbox),
+            _ => usize::MAX,
+        }
+    }
+
+    #[inline]
+    fn complete_write(&mut self, outbox: &mut Outbox, bytes: usize) {
+        outbox.consume_written_bytes(bytes);
+        if let Some(spacing) = &mut self.ping_spacing {
+            spacing.on_written(bytes);
         }
     }
 

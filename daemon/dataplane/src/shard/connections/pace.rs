@@ -15,6 +15,8 @@ pub(crate) struct ReadPace {
     is_reading: bool,
     is_lagging: bool,
     sweeps_without_progress: u8,
+    /// Whether the client has shown that it reads, although buffers hide that for seconds.
+    pub(super) reads_in_steps: bool,
 }
 
 impl ReadPace {

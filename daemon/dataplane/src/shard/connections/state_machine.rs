@@ -34,6 +34,8 @@ pub(crate) enum PacketSource {
 pub(crate) enum Action {
     /// Send a heartbeat ping.
     SendPing,
+    /// Count a pong as progress with the output.
+    RecordPong,
     /// Send a packet on the probing WebSocket.
     SendOnUpgradeProbe(Frame),
     /// Answer a pending poll now, so that the client can upgrade.
@@ -244,6 +246,13 @@ impl ConnectionStateMachine {
         free
     }
 
+    /// Waits for the upgrade packet until at least `deadline`.
+    pub(crate) fn extend_upgrade(&mut self, deadline: Instant) {
+        if let UpgradeProbeState::AwaitingUpgradePacket(until) = &mut self.upgrade_probe_state {
+            *until = deadline.max(*until);
+        }
+    }
+
     /// Resets the probe state after its WebSocket has closed.
     pub(crate) fn on_upgrade_probe_closed(&mut self) {
         self.upgrade_probe_state = UpgradeProbeState::None;
@@ -351,7 +360,8 @@ impl ConnectionStateMachine {
             Packet::Message(text) => self.on_text_message(text, out),
             Packet::Binary(bytes) => self.on_binary_message(bytes, out),
             Packet::Pong(_) => {
-                self.heartbeat = HeartbeatState::NextPingAt(now + timing.ping_interval)
+                self.heartbeat = HeartbeatState::NextPingAt(now + timing.ping_interval);
+                out.push(Action::RecordPong);
             }
             Packet::Close => {
                 self.closed_by_client = true;

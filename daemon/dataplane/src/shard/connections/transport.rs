@@ -10,6 +10,8 @@ mod sse_reply;
 mod teardown;
 mod upgrade;
 
+use std::time::{Duration, Instant};
+
 use tidings_protocol::{
     engine,
     poll_body::PollBody,
@@ -22,6 +24,8 @@ use crate::{
     handler::Handshake,
     transport::{
         outbox::Outbox,
+        ping_spacing::PingSpacing,
+        poll_window::PollWindow,
         sse::SseStream,
         websocket::{DetachedWebSocket, WebSocket, WriteStatus},
     },
@@ -54,6 +58,8 @@ struct Polling {
     /// overtake that response.
     post_response_written_rx: Option<PostResponseWrittenReceiver>,
     probe: Option<Box<UpgradeProbe>>,
+    /// Created with the first response, so that other transports do not pay for it.
+    window: Option<Box<PollWindow>>,
 }
 
 /// A WebSocket that is probing for an upgrade, with its own outbox.
@@ -161,7 +167,7 @@ impl ClientTransport {
                     && let Some(limits) = response_limits()
                     && let Some(poll) = polling.pending_poll.take()
                 {
-                    let body = limits.take_body(outbox);
+                    let body = limits.take_body(outbox, polling.window.get_or_insert_default());
                     outcome.response_bytes = body.remaining_bytes();
                     let post = polling.post_response_written_rx.take();
                     outcome.is_alive = poll.send(PollResponse::Packets(body, post)).is_ok();
@@ -178,6 +184,22 @@ impl ClientTransport {
         }
         self.stream_mut()
             .is_none_or(|it| it.write_outbox(outbox) != WriteStatus::StreamFailed)
+    }
+
+    /// Starts to place pings in the output of a WebSocket that has become the transport.
+    pub(super) fn start_ping_spacing(&mut self, ping_timeout: Duration) {
+        if let TransportState::Stream(websocket) = &mut self.0 {
+            websocket.ping_spacing = Some(PingSpacing::new(ping_timeout, Instant::now()));
+        }
+    }
+
+    pub(super) fn ping_spacing_mut(&mut self) -> Option<&mut PingSpacing> {
+        self.stream_mut()?.ping_spacing.as_mut()
+    }
+
+    /// Returns until when the client may be busy with its last poll response.
+    pub(super) fn download_deadline(&self) -> Option<Instant> {
+        self.polling()?.window.as_ref()?.download_deadline()
     }
 
     /// Makes closing discard the output that the kernel holds for a client that does not read.
@@ -236,7 +258,14 @@ impl ResponseLimits {
     }
 
     /// Takes the frames of one poll response from `outbox`.
-    fn take_body(self, outbox: &mut Outbox) -> PollBody {
-        PollBody::new(outbox.take_poll_response_frames(self.max_bytes, self.max_packets))
+    fn take_body(self, outbox: &mut Outbox, window: &mut PollWindow) -> PollBody {
+        let now = Instant::now();
+        let max_bytes = match self.max_bytes {
+            0 => window.max_bytes(now),
+            limit => window.max_bytes(now).min(limit),
+        };
+        let body = PollBody::new(outbox.take_poll_response_frames(max_bytes, self.max_packets));
+        window.on_response(body.remaining_bytes(), now);
+        body
     }
 }

@@ -47,7 +47,7 @@ fn keeps_order_and_counts_bytes() {
     assert_eq!(outbox.queued_bytes(), 12);
     outbox.consume_written_bytes(5);
     let mut slices = [IoSlice::new(&[]); 8];
-    assert_eq!(outbox.fill_io_slices(&mut slices), 2);
+    assert_eq!(outbox.fill_io_slices(&mut slices, usize::MAX), 2);
     assert_eq!(&*slices[0], &text_frame("4b").websocket_bytes()[1..]);
     outbox.consume_written_bytes(7);
     assert!(outbox.is_empty());
@@ -183,7 +183,10 @@ fn replay_advances_as_it_is_written_in_any_step() {
                 assert_eq!(push_text(&mut outbox, "4new", ReplaceByKey(2), 0), Replaced);
             }
             let mut slices = [IoSlice::new(&[]); 20];
-            let (filled, before) = (outbox.fill_io_slices(&mut slices), written.len());
+            let (filled, before) = (
+                outbox.fill_io_slices(&mut slices, usize::MAX),
+                written.len(),
+            );
             written.extend(
                 slices[..filled]
                     .iter()
@@ -238,7 +241,7 @@ impl OutboxModel {
 
 fn unwritten_text(outbox: &Outbox) -> String {
     let mut slices = [IoSlice::new(&[]); 64];
-    let filled = outbox.fill_io_slices(&mut slices);
+    let filled = outbox.fill_io_slices(&mut slices, usize::MAX);
     let rest: Vec<u8> = slices[..filled]
         .iter()
         .flat_map(|slice| slice.to_vec())
@@ -316,7 +319,7 @@ fn frame_at_the_front_follows_a_partly_written_entry() {
     outbox.consume_written_bytes(3);
     outbox.push_front(Frame::text("2"));
     let mut slices = [IoSlice::new(&[]); 3];
-    assert_eq!(outbox.fill_io_slices(&mut slices), 3);
+    assert_eq!(outbox.fill_io_slices(&mut slices, usize::MAX), 3);
     let unwritten: Vec<u8> = slices.iter().flat_map(|slice| slice.to_vec()).collect();
     assert_eq!(unwritten, b"a\x81\x012\x81\x024b");
     assert_eq!(

@@ -7,15 +7,21 @@ use tidings_common::rejection_log::{Cause, log_rejection};
 use super::Connection;
 use crate::{
     connection_options::ConnectionOptions,
-    shard::{connections::pace::ReadPace, metrics::LocalCounters},
+    shard::{
+        connections::{ConnectionTable, pace::ReadPace},
+        keys::ConnectionKey,
+        metrics::LocalCounters,
+    },
+    transport::ping_spacing::MAX_PING_GAP,
 };
 
 /// Time without progress after which a client with a backlog is a slow reader. Longer than the gap
 /// between a healthy client's polls.
 const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Slowest download of a poll response that counts as progress, which the shard cannot observe.
-const MIN_POLL_BYTES_PER_SECOND: u64 = 32 << 10;
+/// Time without progress after which further progress is due to the client, and not to buffers
+/// that are still filling.
+const MIN_STEP_GAP: Duration = Duration::from_secs(2);
 
 /// Limits on the bytes queued for one client.
 #[derive(Clone, Copy)]
@@ -65,7 +71,14 @@ impl Connection {
 
     /// Returns whether the client has had a backlog for too long without progress.
     pub(crate) fn is_slow_reader(&self, now: Instant) -> bool {
-        self.slow_reader_deadline.is_some_and(|at| at <= now)
+        let grace = match self.pace.reads_in_steps {
+            true => MAX_PING_GAP,
+            false => Duration::ZERO,
+        };
+        let download = self.transport.download_deadline();
+        self.slow_reader_deadline
+            .is_some_and(|at| at + grace <= now)
+            && download.is_none_or(|at| at + SLOW_READER_TIMEOUT <= now)
     }
 
     /// Starts the slow-reader timer if a backlog has just begun.
@@ -78,13 +91,13 @@ impl Connection {
     /// Restarts or clears the slow-reader timer after the client has read something.
     /// `poll_response_bytes` is the size of the response that it is about to download, if any.
     pub(super) fn record_read_progress(&mut self, soft_limit: usize, poll_response_bytes: usize) {
-        if !self.has_backlog() {
+        let Some(previous) = self.slow_reader_deadline else {
             return;
-        }
+        };
+        let deadline = Instant::now() + SLOW_READER_TIMEOUT;
+        self.pace.reads_in_steps |= deadline >= previous + MIN_STEP_GAP;
         let remains = self.outbox.exceeds(soft_limit) || poll_response_bytes > soft_limit;
-        let download = Duration::from_secs(poll_response_bytes as u64 / MIN_POLL_BYTES_PER_SECOND);
-        self.slow_reader_deadline =
-            remains.then(|| Instant::now() + download + SLOW_READER_TIMEOUT);
+        self.slow_reader_deadline = remains.then_some(deadline);
     }
 
     /// Writes to a stream outside a flush, even if it is not reported as writable. The kernel
@@ -121,5 +134,19 @@ impl Connection {
     /// Makes closing free the output of a client that does not read, in the kernel too.
     pub(crate) fn reset_on_close_if_blocked(&mut self) {
         self.transport.reset_on_close_if_blocked();
+    }
+}
+
+impl ConnectionTable {
+    /// Counts a pong as progress, if it answers a ping within the output.
+    pub(crate) fn record_pong(&mut self, key: ConnectionKey) {
+        let soft_limit = self.outbox_limits.soft_bytes;
+        if let Some(connection) = self.get_mut(key)
+            && let Some(spacing) = connection.transport.ping_spacing_mut()
+            && spacing.on_pong(Instant::now())
+        {
+            connection.pace.reads_in_steps = true;
+            connection.record_read_progress(soft_limit, 0);
+        }
     }
 }

@@ -79,7 +79,8 @@ impl Connection {
 
     /// Keeps a valid long poll until there is output.
     pub(crate) fn hold_poll(&mut self, reply: oneshot::Sender<PollResponse>) {
-        self.transport.hold_poll(reply);
+        self.transport
+            .hold_poll(reply, self.options.timeouts.ping_timeout);
     }
 
     /// Validates a POST, and returns its body as UTF-8.
@@ -151,6 +152,9 @@ impl ConnectionTable {
         let id = self.next_stream_id();
         let connection = self.get_mut(key)?;
         connection.transport = ClientTransport::from_stream(id, detached).ok()?;
+        connection
+            .transport
+            .start_ping_spacing(connection.options.timeouts.ping_timeout);
         Some(id)
     }
 

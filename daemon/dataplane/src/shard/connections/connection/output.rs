@@ -148,15 +148,20 @@ impl Connection {
         );
     }
 
-    /// Queues a heartbeat ping. It skips a backlog or a polling client's queue, which may take so
-    /// long to read that the client would time out.
+    /// Queues a heartbeat ping. It skips output that waits for the client, which may take so long
+    /// to read that the client would time out.
     pub(crate) fn queue_ping(
         &mut self,
         limits: OutboxLimits,
         counters: &mut LocalCounters,
     ) -> Result<(), QueueError> {
         let ping = engine::ping_frame();
-        if self.transport.is_stream() && !self.has_backlog() {
+        if let Some(spacing) = self.transport.ping_spacing_mut() {
+            spacing.on_timer_ping();
+        }
+        let is_behind = self.pace.is_behind() || self.has_backlog();
+        self.pace.reads_in_steps &= is_behind;
+        if self.transport.is_stream() && !is_behind {
             return self.queue_frames(&[ping], compress_frame, DropPolicy::Never, limits, counters);
         }
         self.queue_frame_at_front(ping, counters);

@@ -2,9 +2,21 @@
 
 use tidings_protocol::frame::Frame;
 
+use super::Connection;
 use crate::shard::{
     connections::ConnectionTable, keys::ConnectionKey, metrics::LocalCounters, timers::Timers,
 };
+
+impl Connection {
+    /// Counts the upgrade timeout from the end of a download. A client finishes its poll before it
+    /// upgrades, and never polls again if the probe closes meanwhile.
+    pub(crate) fn extend_upgrade_for_download(&mut self) {
+        if let Some(at) = self.transport.download_deadline() {
+            self.state_machine
+                .extend_upgrade(at + self.options.timeouts.upgrade_timeout);
+        }
+    }
+}
 
 impl ConnectionTable {
     /// Returns whether a client is upgrading and has stopped polling.
@@ -69,6 +81,9 @@ impl ConnectionTable {
         };
         let before = connection.queued_bytes();
         let is_promoted = connection.transport.promote_probe(&mut connection.outbox);
+        connection
+            .transport
+            .start_ping_spacing(connection.options.timeouts.ping_timeout);
         counters.update_outbox_bytes(before, connection.queued_bytes());
         is_promoted
     }

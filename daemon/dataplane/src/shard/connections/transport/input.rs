@@ -1,6 +1,9 @@
 //! Input from a transport: the messages of streams, and polls and POSTs.
 
-use std::task::{Context, Poll};
+use std::{
+    task::{Context, Poll},
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use tidings_protocol::{
@@ -204,9 +207,16 @@ impl ClientTransport {
     }
 
     /// Keeps a long poll until there is output.
-    pub(crate) fn hold_poll(&mut self, reply: oneshot::Sender<PollResponse>) {
+    pub(crate) fn hold_poll(
+        &mut self,
+        reply: oneshot::Sender<PollResponse>,
+        ping_timeout: Duration,
+    ) {
         if let Some(polling) = self.polling_mut() {
             polling.pending_poll = Some(reply);
+            if let Some(window) = &mut polling.window {
+                window.on_poll(ping_timeout, Instant::now());
+            }
         }
     }
 

@@ -13,10 +13,13 @@ use super::{
     ClientTransport, ResponseLimits, SseOpenError, TransportState,
     closing_handshake::ClosingWebSockets,
 };
-use crate::transport::outbox::Outbox;
+use crate::transport::{outbox::Outbox, poll_window::PollWindow};
 
 /// Time for which a closed polling connection's next final response can still be fetched.
 const FINAL_POLL_RESPONSE_TTL: std::time::Duration = std::time::Duration::from_secs(10);
+
+/// Most time that a download adds to `FINAL_POLL_RESPONSE_TTL`. Their sum is a default heartbeat.
+const MAX_FINAL_DOWNLOAD_DELAY: std::time::Duration = std::time::Duration::from_secs(35);
 
 /// Most output to keep for a client that joined no namespace. Anyone can cause errors, which
 /// repeat the namespace's name.
@@ -44,6 +47,7 @@ pub(crate) struct ClosedConnection {
 struct FinalPollResponses {
     outbox: Outbox,
     limits: ResponseLimits,
+    window: Box<PollWindow>,
     /// The response that ends the connection. It is separate, because clients process a close
     /// before the packets next to it, and would miss the reason.
     last: Option<PollResponse>,
@@ -55,8 +59,15 @@ impl FinalPollResponses {
         if self.outbox.is_empty() {
             return self.last.take();
         }
-        let body = self.limits.take_body(&mut self.outbox);
+        self.window.on_poll(FINAL_POLL_RESPONSE_TTL, Instant::now());
+        let body = self.limits.take_body(&mut self.outbox, &mut self.window);
         Some(PollResponse::Packets(body, None))
+    }
+
+    fn is_expired(&self, now: Instant) -> bool {
+        let latest = self.expires_at + MAX_FINAL_DOWNLOAD_DELAY;
+        let download = self.window.download_deadline();
+        download.map_or(self.expires_at, |at| at.clamp(self.expires_at, latest)) <= now
     }
 
     fn is_empty(&self) -> bool {
@@ -119,12 +130,14 @@ impl ClosingTransports {
                 .close(probe.websocket, probe.outbox, None),
             None => {}
         }
-        self.shut_down_polling(polling.pending_poll, connection, reason);
+        let window = polling.window.unwrap_or_default();
+        self.shut_down_polling(polling.pending_poll, window, connection, reason);
     }
 
     fn shut_down_polling(
         &mut self,
         pending_poll: Option<oneshot::Sender<PollResponse>>,
+        window: Box<PollWindow>,
         mut connection: ClosedConnection,
         reason: Reason,
     ) {
@@ -154,6 +167,7 @@ impl ClosingTransports {
         let mut responses = FinalPollResponses {
             outbox: connection.outbox,
             limits: connection.response_limits,
+            window,
             last,
             expires_at: Instant::now() + FINAL_POLL_RESPONSE_TTL,
         };
@@ -181,7 +195,7 @@ impl ClosingTransports {
     /// Drops the final responses that were not fetched in time.
     pub(crate) fn expire_final_responses(&mut self, now: Instant) {
         self.final_poll_responses_by_sid
-            .retain(|_, pending| pending.expires_at > now);
+            .retain(|_, pending| !pending.is_expired(now));
     }
 
     /// Returns whether any client has a final response left to fetch.

@@ -47,6 +47,7 @@ impl ShardState {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
+        connection.extend_upgrade_for_download();
         let actions = connection.handle_expired_timers(now);
         self.apply_state_machine_actions(key, actions);
         self.connections.rearm_timer(key, &mut self.timers);
@@ -57,6 +58,7 @@ impl ShardState {
         for action in actions {
             match action {
                 Action::SendPing => self.queue_output(key, Connection::queue_ping),
+                Action::RecordPong => self.connections.record_pong(key),
                 Action::SendOnUpgradeProbe(frame) => {
                     self.connections
                         .send_on_upgrade_probe(key, frame, &mut self.timers)
