@@ -10,7 +10,7 @@ use super::{
 };
 
 /// Options that only a client with numbered requests has.
-const REQUEST_OPTION_NAMES: [&str; 4] = ["request", "batch", "offsets", "removed"];
+const REQUEST_OPTION_NAMES: [&str; 5] = ["request", "batch", "offsets", "received", "removed"];
 
 /// Maximum number of unknown options that are reported for one subscription.
 const MAX_REPORTED_OPTIONS: usize = 4;

@@ -52,6 +52,29 @@ async fn member_gets_marked_events_up_to_the_acknowledged_position() {
 }
 
 #[tokio::test]
+async fn replay_continues_only_after_an_event_of_its_room() {
+    let node = NodeBuilder::new().toml_tables(CHANNELS).start().await;
+    let mut client = connect(&node, "withRequests").await;
+    for value in [1, 2] {
+        node.emit_to_room("chat:a", "note", value).await;
+    }
+    let options = |offset: Value| json!({"request": 1, "last": 2, "received": {"chat:a": offset}});
+    let mut first_offset = Value::Null;
+    for invalid in ["", "1AAB.B.B"] {
+        let reply = request(&mut client, "chat", options(json!(invalid))).await;
+        assert_eq!(reply["states"][0]["continued"], Value::Null);
+        first_offset = client.expect_event("note").await.args[1]["$offset"].clone();
+        assert_eq!(client.expect_event("note").await.args[0], 2);
+    }
+
+    let reply = request(&mut client, "chat", options(first_offset)).await;
+    assert_eq!(reply["states"][0]["continued"], true);
+    let args = client.expect_event("note").await.args;
+    assert_eq!(args[0], 2);
+    assert_eq!(args[1]["$continued"], 1);
+}
+
+#[tokio::test]
 async fn membership_grants_no_history_and_only_subscribable_rooms_are_left() {
     let node = NodeBuilder::new().toml_tables(CHANNELS).start().await;
     let mut client = connect(&node, "withRequests").await;

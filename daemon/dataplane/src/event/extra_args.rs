@@ -3,7 +3,7 @@
 use std::{io::Write, ops::Range};
 
 use super::BROADCAST_ROOM;
-use crate::cursor::{Cursor, progress::CatchUpProgress};
+use crate::cursor::{Cursor, progress::CatchUpProgress, slot::LogOffset};
 
 const ROOMS_START: &[u8] = br#",{"$rooms":["#;
 
@@ -46,6 +46,15 @@ impl ExtraArgs {
     pub(crate) fn add_mark(&mut self, name: &str, value: u64) {
         if self.json.pop().is_some() {
             write!(self.json, r#","${name}":{value}}}"#).expect("writing to a Vec cannot fail");
+        }
+    }
+
+    /// Adds an event's location to the object that `push_rooms` has just appended, if it did.
+    pub(crate) fn add_offset_mark(&mut self, offset: LogOffset) {
+        if self.json.pop().is_some() {
+            self.json.extend_from_slice(br#","$offset":""#);
+            offset.write_to(&mut self.json);
+            self.json.extend_from_slice(br#""}"#);
         }
     }
 

@@ -1,12 +1,12 @@
 //! A handler's request for a new subscriber's earlier events and positions.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{BoxFuture, SocketContext};
-use crate::cursor::range::HistoryRange;
+use crate::cursor::{range::HistoryRange, slot::LogOffset};
 
 /// The wait for a turn to read earlier events. A refusal holds the time until a retry.
 pub type ReplayPermit = BoxFuture<Result<OwnedSemaphorePermit, Duration>>;
@@ -21,6 +21,9 @@ pub struct LoadRequest {
     pub rooms: Vec<(Arc<str>, Option<HistoryRange>)>,
     /// The number of a numbered request, which marks its events.
     pub number: Option<u32>,
+    /// For each room, the last event that the client has of an interrupted replay. If present, the
+    /// events get the marks with which a later request continues.
+    pub received: Option<HashMap<Arc<str>, LogOffset>>,
     /// Whether the acknowledgement has a snapshot, which even last values must follow.
     pub has_snapshot: bool,
     /// Awaited before earlier events are read. The permit is held until `on_loaded` returns.
@@ -49,4 +52,7 @@ pub struct RoomState {
     pub(crate) offset: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) seq: Option<u64>,
+    /// Whether the replay has left out the events that the client had received.
+    #[serde(rename = "continued", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_continued: bool,
 }

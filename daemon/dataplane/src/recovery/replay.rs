@@ -81,9 +81,37 @@ pub(crate) struct ReplayFormat {
     /// Whether events have their sequence number next to their room.
     pub(crate) has_seq: bool,
     /// The numbered request that the events answer.
-    pub(crate) request: Option<u32>,
+    pub(crate) request: Option<RequestMarks>,
     /// Whether the client reads an event stream.
     pub(crate) is_sse: bool,
+}
+
+/// The marks on one room's events in the answer to a numbered request.
+#[derive(Clone, Debug)]
+pub(crate) struct RequestMarks {
+    pub(crate) number: u32,
+    /// Whether the client can continue an interrupted replay. If not, it gets only `number`.
+    pub(crate) is_resumable: bool,
+    /// Whether the events follow those that the client has received. Marks only the first.
+    pub(crate) is_continued: bool,
+    /// Whether requested events are gone. Marks only the first.
+    pub(crate) is_incomplete: bool,
+}
+
+impl RequestMarks {
+    fn add_to(&mut self, extra: &mut ExtraArgs, offset: LogOffset) {
+        extra.add_mark("request", self.number.into());
+        if !self.is_resumable {
+            return;
+        }
+        extra.add_offset_mark(offset);
+        if std::mem::take(&mut self.is_continued) {
+            extra.add_mark("continued", 1);
+        }
+        if std::mem::take(&mut self.is_incomplete) {
+            extra.add_mark("incomplete", 1);
+        }
+    }
 }
 
 impl ReplayFormat {
@@ -105,9 +133,9 @@ impl ReplayFormat {
         if self.has_seq {
             extra.add_mark("seq", event.entry.position.seq);
         }
-        if let Some(number) = self.request {
-            // Without an offset, the client's recovery is not affected.
-            return extra.add_mark("request", number.into());
+        if let Some(marks) = &mut self.request {
+            // Without an offset argument, the client's recovery is not affected.
+            return marks.add_to(extra, event.offset());
         }
         let Some((record_slot, record_position)) = self.record else {
             return;

@@ -28,6 +28,10 @@ impl ChannelHandler {
                 format!("earlier events need history = true in the channel {name:?}"),
             ));
         }
+        if self.needs_peer_rooms(context, &request) {
+            self.wait_for_peer_rooms(context, request);
+            return Ok(());
+        }
         if let Some(mut removed) = request.known_removals.take() {
             removed.extend(context.socket.join_log.lost_rooms(LossReason::Removed));
             request.lost_rooms = request.take_rooms(|room| removed.contains(room));
@@ -61,10 +65,11 @@ impl ChannelHandler {
         request: &mut SubscribeRequest,
     ) -> StepResult {
         let (budget, own_rooms, mut added) = (context.memory_budget, context.rooms, Vec::new());
-        let quota = &mut self.subscriber(context).quota;
+        let subscriber = self.subscriber(context);
+        let (quota, lookup) = (&mut subscriber.quota, &mut subscriber.peer_lookup);
         request.reject("subscription_limit", |rooms| {
             quota
-                .try_add(rooms)
+                .try_add(rooms, lookup.as_mut().and_then(|it| it.response.as_mut()))
                 .map(|new| added.extend(new))
                 .err()
                 .map(|it| it.to_string())
@@ -156,10 +161,12 @@ impl ChannelHandler {
         let replay_permit = number
             .and(history)
             .map(|_| self.subscriber(context).batch().replay_permit());
+        let received = request.received.clone();
         let suspended = self.suspend(context, request);
         context.push_effect(Effect::Load(LoadRequest {
             rooms: ranges,
             number,
+            received,
             has_snapshot: snapshot.is_some(),
             replay_permit,
             on_loaded: Box::new(|context, loaded| {

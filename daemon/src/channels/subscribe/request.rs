@@ -7,7 +7,7 @@ use std::{
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use tidings_dataplane::{handler::SocketContext, login::RequestTicket};
+use tidings_dataplane::{cursor::slot::LogOffset, handler::SocketContext, login::RequestTicket};
 
 use super::ReplyMode;
 use crate::channels::{
@@ -29,6 +29,8 @@ pub(in crate::channels) struct SubscribeRequest {
     pub(super) number: Option<u32>,
     pub(super) is_batched: bool,
     pub(super) history: Option<HistoryOption>,
+    /// For each room, the last event of an interrupted replay. Present if the client can continue.
+    pub(super) received: Option<HashMap<Arc<str>, LogOffset>>,
     /// The removals that the client knows of. Present if the request must undo none.
     pub(super) known_removals: Option<HashSet<Arc<str>>>,
     pub(super) accepted: Vec<Subscription>,
@@ -52,6 +54,7 @@ struct NumberedOptions {
     _batch: Option<u32>,
     /// For each room, the offset after which its events are wanted.
     offsets: Option<HashMap<String, String>>,
+    received: Option<HashMap<Arc<str>, String>>,
     removed: Option<HashSet<Arc<str>>>,
 }
 
@@ -68,6 +71,7 @@ impl SubscribeRequest {
             number: None,
             is_batched: false,
             history: None,
+            received: None,
             known_removals: None,
             accepted: Vec::new(),
             rejected: Vec::new(),
@@ -96,6 +100,11 @@ impl SubscribeRequest {
             .offsets
             .map(HistoryOption::AfterEach)
             .or(HistoryOption::parse(arg)?);
+        let decode = |(room, text): (_, String)| Some((room, LogOffset::decode(&text).ok()?));
+        self.received = options
+            .request
+            .and(options.received)
+            .map(|it| it.into_iter().filter_map(decode).collect());
         (self.number, self.known_removals) = (options.request, options.removed);
         Ok(())
     }
@@ -107,6 +116,9 @@ impl SubscribeRequest {
         let rooms = || self.accepted.iter().flat_map(|it| &it.rooms);
         if let Some(known) = &mut self.known_removals {
             *known = rooms().filter_map(|it| known.take(it)).collect();
+        }
+        if let Some(received) = &mut self.received {
+            *received = rooms().filter_map(|it| received.remove_entry(it)).collect();
         }
         if let Some(HistoryOption::AfterEach(offsets)) = &mut self.history {
             *offsets = rooms()
@@ -192,6 +204,7 @@ impl SubscribeRequest {
             .iter()
             .flat_map(|it| &it.rooms)
             .chain(self.known_removals.iter().flatten())
+            .chain(self.received.iter().flat_map(HashMap::keys))
             .chain(&self.lost_rooms);
         let values = self
             .accepted

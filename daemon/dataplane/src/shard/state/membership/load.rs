@@ -8,13 +8,14 @@ mod catch_up;
 mod numbered;
 mod query;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures_util::future::OptionFuture;
 use tidings_protocol::reason::Reason;
 
 use self::query::{HistoryQuery, RoomRead};
 use crate::{
+    cursor::slot::LogOffset,
     handler::{Effect, LoadOutcome, LoadRequest, ReplayPermit},
     recovery::catch_up::CatchUp,
     shard::{
@@ -31,6 +32,8 @@ struct Load {
     rooms: Vec<Arc<str>>,
     /// The earlier events to read, for some or all of `rooms`.
     catch_ups: Vec<CatchUp>,
+    /// See [`LoadRequest::received`].
+    received: Option<HashMap<Arc<str>, LogOffset>>,
 }
 
 /// Holds back the events of a request's rooms, and spawns `run_load`. The socket must exist.
@@ -42,6 +45,7 @@ pub(in crate::shard::state) fn start_load(
     let LoadRequest {
         rooms,
         number,
+        received,
         has_snapshot,
         replay_permit,
         on_loaded,
@@ -59,6 +63,7 @@ pub(in crate::shard::state) fn start_load(
         number,
         rooms: rooms.iter().map(|(room, _)| room.clone()).collect(),
         catch_ups: rooms.into_iter().filter_map(to_catch_up).collect(),
+        received,
     };
     let (held_rooms, mut turn) = match number {
         Some(_) => (numbered::begin(state, key, &load.rooms, has_snapshot), None),
@@ -148,12 +153,15 @@ async fn wait_for_removal_commit(state: &ShardStateCell, key: SocketKey) -> Opti
 }
 
 fn send(state: &mut ShardState, load: Load, reads: Vec<RoomRead>) -> LoadOutcome {
-    let event_count = reads.iter().map(|it| it.found.events.len()).sum();
+    let event_count = reads
+        .iter()
+        .map(|it| it.found.events.len() + it.discarded_count)
+        .sum();
     let mut is_complete =
         reads.len() == load.catch_ups.len() && reads.iter().all(|it| it.found.is_complete);
     let mut states = None;
     match load.number {
-        Some(number) => states = Some(numbered::send(state, load.key, number, load.rooms, reads)),
+        Some(number) => states = Some(numbered::send(state, &load, number, reads)),
         None => {
             for read in reads {
                 is_complete &= catch_up::send(state, load.key, read) == Some(true);

@@ -72,6 +72,7 @@ pub(super) fn send(state: &mut ShardState, key: SocketKey, read: RoomRead) -> Op
         catch_up,
         start,
         found,
+        ..
     } = read;
     let socket = state.sockets.get_mut(key)?;
     let (connection, format) = (

@@ -1,14 +1,15 @@
 //! Answers a numbered request with marked events and each room's position. Unlike a catch-up, it
-//! leaves the socket's cursor and record alone: a client that loses the answer asks again.
+//! leaves the socket's cursor and record alone: a client that loses the answer asks again, and
+//! names the events that it has received.
 
 use std::sync::Arc;
 
-use super::query::RoomRead;
+use super::{Load, query::RoomRead};
 use crate::{
     cursor::slot::{LogOffset, slot_of_room},
     event::RoomClass,
     handler::RoomState,
-    recovery::replay::ReplayFormat,
+    recovery::replay::{ReplayFormat, RequestMarks},
     shard::{keys::SocketKey, state::ShardState},
 };
 
@@ -37,18 +38,24 @@ pub(super) fn begin(
 /// Queues the marked events, and returns the states of the rooms that the socket is still in.
 pub(super) fn send(
     state: &mut ShardState,
-    key: SocketKey,
+    load: &Load,
     number: u32,
-    rooms: Vec<Arc<str>>,
-    reads: Vec<RoomRead>,
+    mut reads: Vec<RoomRead>,
 ) -> Vec<RoomState> {
+    // A listener that cannot resume without a gap starts over, and would discard these events.
+    let has_gap = |it: &RoomRead| !it.found.is_complete && it.catch_up.after_position().is_some();
+    if load.received.is_some() && reads.iter().any(has_gap) {
+        for read in &mut reads {
+            read.found.events.clear();
+        }
+    }
     let (mut reads, mut states) = (reads.into_iter().peekable(), Vec::new());
-    for room in rooms {
-        let read = reads.next_if(|it| it.catch_up.room == room);
-        states.extend(send_room(state, key, number, room, read));
+    for room in &load.rooms {
+        let read = reads.next_if(|it| it.catch_up.room == *room);
+        states.extend(send_room(state, load, number, room.clone(), read));
     }
     // The listener would ignore a value that overtook the acknowledgement.
-    if let Some(socket) = state.sockets.get(key)
+    if let Some(socket) = state.sockets.get(load.key)
         && let Some(connection) = state.connections.get_mut(socket.connection_key)
     {
         connection.pin_queued_values();
@@ -58,15 +65,17 @@ pub(super) fn send(
 
 fn send_room(
     state: &mut ShardState,
-    key: SocketKey,
+    load: &Load,
     number: u32,
     room: Arc<str>,
     read: Option<RoomRead>,
 ) -> Option<RoomState> {
+    let key = load.key;
     let socket = state
         .sockets
         .get(key)
         .filter(|_| state.member(key).is_granted(&room))?;
+    let is_continued = read.as_ref().is_some_and(|it| it.is_continued);
     let end = match &read {
         Some(read) => read.position_ahead().or(Some(read.start)),
         None => socket
@@ -87,7 +96,12 @@ fn send_room(
         RoomClass::Recoverable => {
             if let Some(read) = read {
                 let format = ReplayFormat {
-                    request: Some(number),
+                    request: Some(RequestMarks {
+                        number,
+                        is_resumable: load.received.is_some(),
+                        is_continued,
+                        is_incomplete: !read.found.is_complete,
+                    }),
                     ..socket.replay_format()
                 };
                 state.send_replay(socket.connection_key, read.found.events, format);
@@ -101,5 +115,6 @@ fn send_room(
         class,
         offset: end.map(|position| LogOffset { slot, position }.encode()),
         seq: end.map(|it| it.seq),
+        is_continued,
     })
 }
