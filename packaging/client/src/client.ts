@@ -1,5 +1,6 @@
 // Combines a socket, its login and its subscriptions, and tracks their status.
 import { io, type Socket } from "socket.io-client";
+import { reportHandshakeErrors } from "./handshake-errors.js";
 import { Listener } from "./listener.js";
 import { Login } from "./login.js";
 import { Subscriptions } from "./subscriptions.js";
@@ -22,7 +23,7 @@ export interface Client {
 /** Connects to a node. A path in `url` names the namespace. */
 export function connect(url: string, options: ConnectOptions = {}): Client {
   const { onError = logError } = options;
-  const socket = io(url, { ...options, forceNew: true, retries: 0 });
+  const socket = io(url, { ...options, forceNew: true, retries: 0, autoConnect: false });
   if (!options.parser) liftParserLimits(socket);
   const observers = new Set<(status: Status) => void>();
   let status: Status = "connecting";
@@ -50,6 +51,9 @@ export function connect(url: string, options: ConnectOptions = {}): Client {
     if (reason === "io server disconnect") handleLogout();
     else setStatus("reconnecting");
   });
+  reportHandshakeErrors(socket, onError);
+  // The first attempt had to wait for `Login`, which loads the token ahead of it.
+  if (options.autoConnect !== false) enableAutoConnect(socket);
 
   return {
     socket,
@@ -63,7 +67,7 @@ export function connect(url: string, options: ConnectOptions = {}): Client {
       return Object.defineProperty(unsubscribe, "status", { get: () => listener.status }) as Unsubscribe;
     },
     async refresh(): Promise<void> {
-      if (status === "logged out") socket.connect();
+      if (status === "logged out" && !socket.active) socket.connect();
       else await login.refresh();
     },
     onStatus(observer: (status: Status) => void): () => void {
@@ -77,6 +81,16 @@ export function connect(url: string, options: ConnectOptions = {}): Client {
       socket.disconnect();
     },
   };
+}
+
+/** Connects the socket, and those that its manager later creates for other namespaces. */
+function enableAutoConnect(socket: Socket): void {
+  const create = socket.io.socket.bind(socket.io);
+  socket.io.socket = (...args) => {
+    const other = create(...args);
+    return other.active ? other : other.connect();
+  };
+  socket.connect();
 }
 
 /** The node limits the size of events. One that the parser rejected would end every replay of its room. */

@@ -1,14 +1,11 @@
 // Tracks which login each buffered emit was made under, and fails those of other users at a connect.
 import type { Socket } from "socket.io-client";
+import { onRepliedUser, type Packet } from "./protocol.js";
 import { type Credentials, identityOf, subjectOf } from "./token.js";
 import type { ClientError } from "./types.js";
 
-type Packet = Socket["sendBuffer"][number];
-
 interface SocketInternals {
-  nsp: string;
   acks: Record<number, (((result: unknown) => void) & { withError?: boolean }) | undefined>;
-  io: { decoder: { on(event: "decoded", listener: (packet: Packet) => void): void } };
 }
 
 /** The login under which emits were made. */
@@ -20,7 +17,6 @@ interface Author {
   hasRequestedCredentials?: boolean;
 }
 
-const CONNECT_PACKET_TYPE = 0;
 const USER_CHANGED = { code: "user_changed", message: "a buffered emit was dropped, because the user may have changed" };
 
 export class EmitAuthors {
@@ -35,10 +31,7 @@ export class EmitAuthors {
     private readonly loadCredentials: () => Promise<Credentials>,
     private readonly onError: (error: ClientError) => void,
   ) {
-    const { io, nsp } = socket as unknown as SocketInternals;
-    io.decoder.on("decoded", (packet) => {
-      if (packet.type === CONNECT_PACKET_TYPE && packet.nsp === nsp) this.repliedUser = packet.data?.user;
-    });
+    onRepliedUser(socket, (user) => (this.repliedUser = user));
     const emit = socket.emit.bind(socket);
     socket.emit = (...args) => {
       emit(...args);

@@ -1,5 +1,6 @@
 // Presents the credentials, renews tokens, and retries logins that Socket.IO gives up on.
 import type { Socket } from "socket.io-client";
+import { Connector } from "./connector.js";
 import { EmitAuthors } from "./emit-authors.js";
 import type { Reply } from "./protocol.js";
 import { type Credentials, identityOf, renewalDelayMs } from "./token.js";
@@ -8,6 +9,8 @@ import type { ClientError, ConnectOptions } from "./types.js";
 // Each attempt counts against the connection limit of the address, which other users may share.
 const MAX_EXPIRED_DELAY_MS = 600_000;
 const MAX_UNAVAILABLE_DELAY_MS = 30_000;
+// `getToken` fails throughout an outage, so a long delay would postpone the reconnect.
+const MAX_TOKEN_DELAY_MS = 4000;
 const TEMPORARY_CODES = ["token_unavailable", "unavailable", "rate_limited"];
 
 interface LoginEvents {
@@ -19,6 +22,8 @@ interface LoginEvents {
 
 export class Login {
   private readonly authors: EmitAuthors;
+  /** Absent if the credentials are fixed. */
+  private readonly connector?: Connector;
   /** Connects without beginning a new login, unlike the application's `socket.connect()`. */
   private readonly reconnect: () => Socket;
   private credentials: Credentials = {};
@@ -41,17 +46,30 @@ export class Login {
     private readonly events: LoginEvents,
   ) {
     this.authors = new EmitAuthors(socket, () => loadCredentials(options), events.onError);
+    if (options.getToken || typeof options.auth === "function") {
+      this.connector = new Connector(socket.io, () => this.authors.readCredentials(), {
+        onAttempt: () => this.cancelUnlessRetrying(),
+        onSlowLoad: (cause) => events.onError(tokenError(cause)),
+        onFailedLoad: (cause) => this.handleFailedLoad(cause),
+      });
+    }
     this.reconnect = socket.connect.bind(socket);
-    let hasStarted = socket.active;
+    let hasStarted = false;
     socket.connect = () => {
       if (hasStarted && !socket.active) this.authors.beginLogin();
+      if (!socket.active) this.connector?.invalidate();
       hasStarted = true;
       return this.reconnect();
+    };
+    const disconnect = socket.disconnect.bind(socket);
+    socket.disconnect = () => {
+      this.cancel();
+      return disconnect();
     };
     socket.auth = (send) => void this.authenticate(send);
     socket.on("connect", () => this.handleConnect());
     socket.on("connect_error", (error) => this.handleConnectError(error));
-    socket.io.on("close", () => this.generation++);
+    socket.io.on("close", () => this.cancelUnlessRetrying());
     socket.on("disconnect", () => this.cancel());
   }
 
@@ -64,6 +82,7 @@ export class Login {
   /** Renews the token. Offline, the next connection does. */
   refresh(): Promise<void> {
     if (this.options.getToken) this.authors.handleRefresh();
+    this.connector?.invalidate();
     if (this.isWaitingToRetry) {
       this.cancel();
       this.reconnect();
@@ -79,16 +98,24 @@ export class Login {
     this.renewal = Promise.resolve();
     const { generation } = this;
     try {
-      const credentials = await this.authors.readCredentials();
+      const credentials = await (this.connector?.take() ?? this.authors.readCredentials());
       if (generation !== this.generation) return;
       this.credentials = credentials;
       send({ ...this.credentials, withRooms: true, withRequests: true });
     } catch (cause) {
-      if (generation !== this.generation) return;
-      this.socket.disconnect();
-      this.retry(MAX_UNAVAILABLE_DELAY_MS);
-      this.events.onError(tokenError(cause));
+      if (generation === this.generation) this.handleFailedLoad(cause);
     }
+  }
+
+  /** Another namespace may open or close the shared connection while this one waits to retry. */
+  private cancelUnlessRetrying(): void {
+    if (this.socket.active || !this.isWaitingToRetry) this.cancel();
+  }
+
+  private handleFailedLoad(cause: unknown): void {
+    this.socket.disconnect();
+    this.retry(MAX_TOKEN_DELAY_MS);
+    this.events.onError(tokenError(cause));
   }
 
   private handleConnect(): void {
@@ -104,8 +131,7 @@ export class Login {
   private handleConnectError({ message, data }: Error & { data?: { code?: string } }): void {
     if (this.socket.active) return;
     const code = data?.code ?? "unauthorized";
-    const canRenew = this.options.getToken || typeof this.options.auth === "function";
-    if (code === "expired_token" && canRenew) this.retry(MAX_EXPIRED_DELAY_MS);
+    if (code === "expired_token" && this.connector) this.retry(MAX_EXPIRED_DELAY_MS);
     else if (code === "rate_limited" || code === "unavailable") this.retry(MAX_UNAVAILABLE_DELAY_MS);
     else this.events.onRejected();
     this.events.onError({ code, message });
@@ -113,7 +139,8 @@ export class Login {
 
   private retry(maxDelayMs: number): void {
     this.isWaitingToRetry = true;
-    const delay = Math.min(1000 * 4 ** this.failures++, maxDelayMs);
+    const delay = Math.min(1000 * 4 ** this.failures, maxDelayMs);
+    if (delay < maxDelayMs) this.failures++;
     this.timer = setTimeout(this.reconnect, delay + Math.random() * 500);
   }
 

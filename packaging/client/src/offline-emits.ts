@@ -1,10 +1,10 @@
-// Holds the emits that Socket.IO has buffered offline until the subscriptions are restored. It sends
-// them before `connect` and has no option against that, so two of its methods are replaced. The emits
-// stay in `sendBuffer`, where their timeouts and acknowledgements work as usual.
+// Holds the emits that Socket.IO has buffered offline until the rooms are rejoined, and new ones
+// while the connection is in doubt. It sends its buffer before `connect` and has no option against
+// that, so two of its methods are replaced. The emits stay in `sendBuffer`, where their timeouts
+// and acknowledgements work as usual.
 import type { Socket } from "socket.io-client";
-import { LEAVE_EVENT } from "./protocol.js";
-
-type Packet = Socket["sendBuffer"][number];
+import type { Liveness } from "./liveness.js";
+import { LEAVE_EVENT, type Packet, PACKET_TYPE } from "./protocol.js";
 
 interface SocketInternals {
   emitBuffered(): void;
@@ -12,13 +12,11 @@ interface SocketInternals {
   notifyOutgoingListeners(packet: Packet): void;
 }
 
-const EVENT_PACKET_TYPE = 2;
-
 /** Returns the function that sends the held emits. */
-export function holdOfflineEmits(socket: Socket): () => void {
+export function holdOfflineEmits(socket: Socket, liveness: Liveness): () => void {
   const internals = socket as unknown as SocketInternals;
   const [emitBuffered, send] = [internals.emitBuffered.bind(socket), internals.packet.bind(socket)];
-  /** Emits that wait only to stay in order, and that `onAnyOutgoing` has seen. */
+  /** Emits that were made while connected, and that `onAnyOutgoing` has seen. */
   const announced = new WeakSet<Packet>();
   internals.emitBuffered = () => {
     const held = socket.sendBuffer.splice(0);
@@ -26,22 +24,30 @@ export function holdOfflineEmits(socket: Socket): () => void {
     socket.sendBuffer = held;
   };
   internals.packet = (packet) => {
-    if (socket.sendBuffer.length === 0 || !isApplicationEvent(packet)) return send(packet);
+    // A page that emits and then disconnects cannot wait for the probe.
+    const isLastChance = packet.type === PACKET_TYPE.disconnect && liveness.isInDoubt;
+    if (isLastChance && announced.has(socket.sendBuffer[0]) && liveness.check()) sendHeld();
+    const mustWait = socket.sendBuffer.length > 0 || liveness.isInDoubt;
+    if (!mustWait || !isApplicationEvent(packet)) return send(packet);
     announced.add(packet);
     socket.sendBuffer.push(packet);
   };
   // Socket.IO also buffers a request if the heartbeat is overdue.
   socket.on("disconnect", () => (socket.sendBuffer = socket.sendBuffer.filter(isApplicationEvent)));
   return () => {
+    if (liveness.check() && !liveness.isInDoubt) sendHeld();
+  };
+
+  function sendHeld(): void {
     for (const packet of socket.sendBuffer.splice(0)) {
       if (!announced.has(packet)) internals.notifyOutgoingListeners(packet);
       send(packet);
     }
-  };
+  }
 }
 
 function isApplicationEvent({ type, data }: Packet): boolean {
-  if (type !== EVENT_PACKET_TYPE) return false;
+  if (type !== PACKET_TYPE.event) return false;
   const name = String(data[0]);
   return name !== LEAVE_EVENT && name !== "auth:refresh" && !name.startsWith("subscribe:");
 }

@@ -1,6 +1,7 @@
 // One `subscribe` call: its position in each room, and what it has to ask the node next.
 import type { Listener } from "./listener.js";
 import type { RequestAck, RoomEvent, RoomState } from "./protocol.js";
+import type { Replay } from "./replay.js";
 import type { Ack, ClientError, Params, SubscribeOptions, SubscriptionStatus } from "./types.js";
 
 const RETRY_STEP_MS = 500;
@@ -29,6 +30,12 @@ export class Subscription {
   /** Whether a request may have joined rooms that the client has not been told of. */
   isUnanswered = false;
   rooms = new Map<string, RoomState & { hasList?: boolean }>();
+  /** Whether the socket is known to be in the rooms, though their earlier events may be missing. */
+  isJoined = false;
+  /** The events that have arrived for the current `need`. */
+  replay?: Replay;
+  /** Rooms that were joined ahead of the request for their earlier events. */
+  private joinedAhead: string[] = [];
   private readonly history: object;
   /** Rooms that a backend has taken from this socket. Absent until the first acknowledgement. */
   private removed?: Set<string>;
@@ -51,12 +58,26 @@ export class Subscription {
     this.history = historyOf(options);
   }
 
-  /** Options of the next request. */
+  get needsHistory(): boolean {
+    if (this.listener.isClosed) return false;
+    return this.need === "resume" || (this.need === "start" && Object.keys(this.history).length > 0);
+  }
+
+  get neededRooms(): string[] {
+    return this.listener.isClosed ? [] : [...this.rooms.keys(), ...this.joinedAhead];
+  }
+
+  /** Options of a request without earlier events. */
+  get joinOptions(): object {
+    return { removed: this.removed && [...this.removed] };
+  }
+
+  /** Options of the request that meets the `need`. */
   get options(): object {
-    const removed = this.removed && [...this.removed];
-    if (this.need === "check" || this.listener.isClosed) return { removed };
-    if (this.need === "start") return { ...this.history, removed };
-    return { offsets: Object.fromEntries([...this.rooms].map(([name, { offset }]) => [name, offset])), removed };
+    if (!this.needsHistory) return this.joinOptions;
+    const offsets = Object.fromEntries([...this.rooms].map(([name, { offset }]) => [name, offset]));
+    const range = this.need === "start" ? this.history : { offsets };
+    return { ...range, ...this.joinOptions, received: this.replay?.offsets ?? {} };
   }
 
   get lacksQuota(): boolean {
@@ -85,11 +106,14 @@ export class Subscription {
     const rooms = [...this.rooms.values()];
     for (const room of rooms) room.hasList = false;
     this.dueAt = this.failures = 0;
+    this.isJoined &&= isRecovered && (isSameLogin || !this.dependsOnLogin);
     if (isRecovered) {
       if (rooms.some((room) => room.class === "live")) this.restart();
       else this.handleNewLogin();
       return;
     }
+    if (!isSameLogin) this.replay = undefined;
+    this.joinedAhead = [];
     const isIntact = isSameLogin && this.need !== "start" && !this.removed?.size;
     this.isUnanswered = false;
     this.removed = undefined;
@@ -110,10 +134,19 @@ export class Subscription {
     this.dueAt = retryTime(this.failures++);
   }
 
-  handleAck({ states, history, usesClaims, ...ack }: RequestAck, events: RoomEvent[]): void {
+  /** Handles the answer to a request that has left the earlier events for later. */
+  handleJoin(rooms: string[]): void {
+    [this.isJoined, this.joinedAhead] = [true, rooms];
+    // The next request must not undo a removal.
+    this.removed ??= new Set();
+  }
+
+  handleAck({ states, history, usesClaims, ...ack }: RequestAck, replay: Replay): void {
     const { need, rooms: previous } = this;
     const lost = ack.lost ?? [];
     const kept = states.filter(({ room }) => !lost.includes(room));
+    const { events, isComplete } = replay.finish(kept);
+    ack.complete &&= isComplete;
     const isUnchanged = kept.length === previous.size && kept.every(({ room }) => previous.has(room));
     if (need !== "check" || !isUnchanged) this.rooms = new Map(kept.map((state) => [state.room, { ...state }]));
     const removed = (this.removed ??= new Set());
@@ -125,6 +158,7 @@ export class Subscription {
     } else {
       this.failures = 0;
     }
+    [this.isJoined, this.joinedAhead, this.replay] = [!this.lacksQuota, [], undefined];
     if (need === "start") {
       if (kept.length || !lost.length) this.start(ack, events);
     } else if (!isUnchanged || !ack.complete) {
@@ -137,6 +171,7 @@ export class Subscription {
 
   handleRefusal(error: ClientError): void {
     const isTemporary = TEMPORARY_CODES.includes(error.code);
+    if (!isTemporary) [this.isJoined, this.joinedAhead, this.replay] = [false, [], undefined];
     if (!isTemporary && this.need === "resume") return this.restart();
     const isRepeated = isTemporary && this.refusal === error.code;
     this.refusal = error.code;
@@ -155,6 +190,7 @@ export class Subscription {
     // An acknowledgement does not say why it has lost a room, so that was taken for a removal.
     const rooms = lost.filter((name) => this.rooms.delete(name) || (code === "forbidden" && this.removed?.delete(name)));
     if (rooms.length === 0) return;
+    this.replay = undefined;
     if (this.rooms.size === 0) this.listener.markStale();
     if (code === "forbidden") {
       this.dependsOnLogin = true;
@@ -167,11 +203,13 @@ export class Subscription {
   forgetRemovals(): void {
     if (!this.removed?.size) return;
     this.removed = undefined;
+    this.isJoined = false;
     this.restart();
   }
 
   /** Stops the events until the listener has been reset. */
   restart(): void {
+    if (this.need !== "start") this.replay = undefined;
     [this.need, this.dueAt] = ["start", 0];
     this.listener.markStale();
   }
@@ -181,7 +219,7 @@ export class Subscription {
     this.listener.start(ack, events, (isLoaded) => {
       this.load = isLoaded ? "live" : "retrying";
       if (isLoaded) this.loadFailures = 0;
-      else [this.need, this.dueAt] = ["start", retryTime(++this.loadFailures)];
+      else [this.need, this.dueAt, this.replay] = ["start", retryTime(++this.loadFailures), undefined];
       this.onChange();
     });
   }

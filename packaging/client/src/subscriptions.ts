@@ -1,22 +1,21 @@
 // Sends the requests that subscriptions need, routes events to them, and leaves unused rooms.
 import type { Socket } from "socket.io-client";
 import type { Listener } from "./listener.js";
+import { Liveness } from "./liveness.js";
 import { holdOfflineEmits } from "./offline-emits.js";
 import { LEAVE_EVENT, MAX_BATCH_SIZE, parseEvent, type Reply, type RoomEvent } from "./protocol.js";
+import { Replay } from "./replay.js";
 import { Subscription } from "./subscription.js";
 import type { ClientError, SubscribeOptions } from "./types.js";
 
-const ACK_TIMEOUT_MS = 60_000;
 const UNSUPPORTED = { code: "unsupported", message: "the node is too old for this client" };
 
 /** A request in flight, which equal subscriptions share. */
 interface Request {
   need: Subscription["need"];
   subscriptions: Subscription[];
-  /** The events that are marked for this request. */
-  events: RoomEvent[];
-  /** Sequence number of each room's last event among those. */
-  seqByRoom: Map<string, number>;
+  /** The events that are marked for this request. Absent if it only joins the rooms. */
+  replay?: Replay;
   /** Rooms that were left or forbidden meanwhile. The request is repeated if it turns out to have any. */
   left: Set<string>;
   hasOldLogin?: boolean;
@@ -29,6 +28,7 @@ export class Subscriptions {
   private readonly joined = new Set<string>();
   /** The rooms of each unacknowledged leave. */
   private readonly leaves = new Set<string[]>();
+  private readonly liveness: Liveness;
   private readonly sendOfflineEmits: () => void;
   /** Subscriptions that have waited for an answer since the connection began. */
   private restoring: Subscription[] = [];
@@ -45,7 +45,8 @@ export class Subscriptions {
     /** Called once the subscriptions from before the connection are answered. */
     private readonly onRestored: () => void,
   ) {
-    this.sendOfflineEmits = holdOfflineEmits(socket);
+    this.liveness = new Liveness(socket, () => this.schedule());
+    this.sendOfflineEmits = holdOfflineEmits(socket, this.liveness);
     socket.onAny((name, ...args) => this.route(parseEvent(String(name), args)));
     socket.on("rooms:lost", ({ rooms, reason }) => {
       if (reason === "forbidden") this.forgetRooms(rooms);
@@ -89,6 +90,7 @@ export class Subscriptions {
 
   reset(): void {
     this.forEach((subscription) => {
+      subscription.replay = undefined;
       subscription.restart();
       subscription.listener.resetIfStale();
     });
@@ -97,6 +99,7 @@ export class Subscriptions {
   close(): void {
     this.forEach(({ listener }) => listener.close());
     this.all.clear();
+    this.liveness.close();
   }
 
   private forEach(change: (subscription: Subscription) => void): void {
@@ -116,15 +119,17 @@ export class Subscriptions {
     // An unanswered request is repeated even without a listener, to learn which rooms to leave.
     for (const it of this.all) if (it.listener.isClosed && !it.isUnanswered) this.all.delete(it);
     const now = performance.now();
-    if (this.socket.connected) this.sendDue(now);
-    for (const it of [...this.all]) it.listener.setStatus(it.status(this.socket.connected));
     this.restoring = this.restoring.filter((it) => it.need && it.dueAt === 0 && !it.listener.isClosed);
-    if (!this.socket.connected) return;
-    if (this.restoring.length === 0) this.sendOfflineEmits();
+    const isRejoined = this.restoring.every((it) => it.isJoined);
+    if (isRejoined) this.sendOfflineEmits();
+    if (this.liveness.check()) this.sendDue(now, !isRejoined && this.socket.sendBuffer.length > 0);
+    for (const it of [...this.all]) it.listener.setStatus(it.status(this.socket.connected));
+    if (!this.liveness.check()) return;
     if (this.restoring.length === 0 || now < this.pausedUntil) this.onRestored();
   }
 
-  private sendDue(now: number): void {
+  /** `defersHistory` keeps earlier events from delaying the joins that offline emits wait for. */
+  private sendDue(now: number, defersHistory: boolean): void {
     // Leaving comes first, because it frees the user's quota of rooms.
     if (now >= this.leavesPausedUntil) this.leaveUnusedRooms();
     const sent = new Set([...this.requests.values()].flatMap((request) => request.subscriptions));
@@ -136,11 +141,12 @@ export class Subscriptions {
     polling.splice(Math.floor(Math.random() * polling.length), 1);
     for (const subscription of polling) subscription.postpone();
     for (const subscription of waiting.filter(isDue)) {
+      if (defersHistory && subscription.needsHistory && subscription.isJoined) continue;
       const key = JSON.stringify([subscription.key, subscription.need, subscription.options]);
       groups.set(key, [...(groups.get(key) ?? []), subscription]);
     }
     for (const group of groups.values()) {
-      if (this.socket.connected && this.requests.size < MAX_BATCH_SIZE) this.subscribe(group);
+      if (this.socket.connected && this.requests.size < MAX_BATCH_SIZE) this.subscribe(group, defersHistory);
     }
     const times = [this.pausedUntil, this.leavesPausedUntil, ...waiting.map(({ dueAt }) => dueAt)];
     const next = Math.min(...times.filter((time) => time > now));
@@ -148,7 +154,7 @@ export class Subscriptions {
   }
 
   private leaveUnusedRooms(): void {
-    const needed = new Set([...this.all].flatMap(({ listener, rooms }) => (listener.isClosed ? [] : [...rooms.keys()])));
+    const needed = new Set([...this.all].flatMap((it) => it.neededRooms));
     const rooms = [...this.joined].filter((room) => !needed.has(room));
     if (rooms.length === 0) return;
     this.forgetRooms(rooms);
@@ -168,11 +174,14 @@ export class Subscriptions {
     }
   }
 
-  private subscribe(subscriptions: Subscription[]): void {
-    const [{ channel, params, options, need }] = subscriptions;
+  private subscribe(subscriptions: Subscription[], defersHistory: boolean): void {
+    const [first] = subscriptions;
+    const { channel, params, need } = first;
+    const replay = defersHistory && first.needsHistory ? undefined : new Replay(first.replay);
     const number = ++this.lastRequest;
-    const args = [params, { ...options, request: number, batch: this.nextBatchNumber() }];
-    const request: Request = { need, subscriptions, events: [], seqByRoom: new Map(), left: new Set() };
+    const args = [params, { ...(replay ? first.options : first.joinOptions), request: number, batch: this.nextBatchNumber() }];
+    const request: Request = { need, subscriptions, replay, left: new Set() };
+    if (replay) for (const it of subscriptions) it.replay = replay;
     const wasUnanswered = subscriptions.some((it) => it.isUnanswered);
     for (const it of subscriptions) it.isUnanswered = true;
     this.requests.set(number, request);
@@ -182,15 +191,18 @@ export class Subscriptions {
     });
   }
 
-  private handleReply({ need, subscriptions, events, left, hasOldLogin }: Request, reply: Reply): void {
+  private handleReply({ need, subscriptions, replay, left, hasOldLogin }: Request, reply: Reply): void {
     for (const room of reply.rooms ?? []) this.joined.add(room);
     if (!reply.ok && reply.error.code === "rate_limited") this.pausedUntil = endOfPause(reply.error);
+    const hasLeft = reply.rooms?.some((room) => left.has(room));
     // A subscription that gets no answer here is sent again.
     for (const subscription of subscriptions.filter((it) => it.need === need)) {
       const wasPolling = subscription.lacksQuota && subscription.dueAt > 0;
       if (!reply.ok) subscription.handleRefusal(reply.error);
       else if (!reply.states) subscription.handleRefusal(UNSUPPORTED);
-      else if (!reply.rooms.some((room) => left.has(room))) subscription.handleAck(reply, events);
+      else if (hasLeft) subscription.isJoined = false;
+      else if (replay) subscription.handleAck(reply, replay);
+      else subscription.handleJoin(reply.rooms);
       if (wasPolling && !subscription.refusal) this.forEach((it) => it.handleFreedQuota());
       if (hasOldLogin) subscription.handleNewLogin();
     }
@@ -206,9 +218,8 @@ export class Subscriptions {
 
   /** `finish` returns `false` if the request belongs to an earlier connection. */
   private send(name: string, args: unknown[], finish: () => boolean, onReply: (reply: Reply) => void): void {
-    this.socket.timeout(ACK_TIMEOUT_MS).emit(name, ...args, (error: Error | null, reply: Reply) => {
-      if (error && this.socket.connected) this.socket.io.engine.close();
-      if (error || !finish()) return;
+    this.liveness.request(name, args, (reply) => {
+      if (!finish()) return;
       onReply(reply);
       this.schedule();
     });
@@ -217,12 +228,11 @@ export class Subscriptions {
   private route(event: RoomEvent): void {
     if (event.request === undefined) return this.all.forEach((subscription) => subscription.deliver(event));
     const request = this.requests.get(event.request);
-    if (event.seq !== undefined) {
-      // The node replays again if a removal makes it read a second snapshot.
-      if (event.seq <= (request?.seqByRoom.get(event.rooms[0]) ?? -1)) return;
-      request?.seqByRoom.set(event.rooms[0], event.seq);
-    }
-    request?.events.push(event);
+    request?.replay?.add(event);
+    if (!request || request.left.size > 0 || request.subscriptions.every((it) => it.isJoined)) return;
+    // The node joins all rooms of a request before it replays any.
+    for (const it of request.subscriptions) it.isJoined = true;
+    this.schedule();
   }
 }
 

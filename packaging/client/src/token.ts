@@ -6,7 +6,7 @@ export type Credentials = Record<string, unknown>;
 const PER_TOKEN_CLAIMS = ["iat", "exp", "nbf", "jti"];
 const MIN_RENEWAL_DELAY_MS = 1000;
 /** Longest delay that `setTimeout` accepts. */
-const MAX_TIMER_MS = 2 ** 31 - 1;
+export const MAX_TIMER_MS = 2 ** 31 - 1;
 
 /** Returns a text that is equal only for credentials of one user. A cookie's user is unknown. */
 export function identityOf({ token, sessionID, userId }: Credentials): string | undefined {

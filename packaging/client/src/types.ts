@@ -5,13 +5,13 @@ type Token = string | null | undefined;
 
 /** Options of `socket.io-client`, plus the login. */
 export interface ConnectOptions extends Partial<ManagerOptions>, Omit<SocketOptions, "retries"> {
-  /** Returns the current token. Called for each connection, and before a JWT expires. */
+  /** Returns the current token. Called before each attempt to connect, and before a JWT expires. */
   getToken?: () => Token | Promise<Token>;
-  /** Receives login errors, and those of subscriptions without `onError`. Default: the console. */
+  /** Receives all errors but those of subscriptions with their own `onError`. Default: logs. */
   onError?: (error: ClientError) => void;
 }
 
-/** State of the connection. After `logged out`, only `client.socket.connect()` connects again. */
+/** State of the connection. After `logged out`, `client.refresh()` connects again. */
 export type Status = "connecting" | "live" | "reconnecting" | "logged out" | "closed";
 
 /** Values of a channel's variables. */
@@ -57,14 +57,14 @@ export interface SubscribeOptions<Events = unknown, Snapshot = unknown> {
 }
 
 export interface ClientError {
-  /** A code of the node, `removed`, `token_unavailable`, `handler_failed`, `user_changed` or `unsupported`. */
+  /** A code of the node, or one of those that the README lists. */
   code: string;
   message: string;
   /** Seconds until the rate limit admits another request. */
   retryAfter?: number;
   /** Rooms that the subscription has lost. */
   rooms?: string[];
-  /** Exception of `getToken` or of a handler. */
+  /** Exception of `getToken` or of a handler, or the error of the transport. */
   cause?: unknown;
 }
 

@@ -7,6 +7,7 @@ import { roomsOf, takeOffline } from "../lib/clients.mjs";
 import { serveJson } from "../lib/json-server.mjs";
 import { atExit, startNode } from "../lib/node.mjs";
 import { folder } from "../link/installed.mjs";
+import "./client-mobile.mjs";
 import "./client-user-change.mjs";
 import { hs256, SECRET } from "./tokens.mjs";
 
