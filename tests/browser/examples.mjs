@@ -89,7 +89,30 @@ async function chat({ open }) {
   await send(bob, " ");
   await waitForTexts(bob, "[role=alert]", "A message has 1 to 500 characters.");
   await bob.close();
+  await chatOverLossyLink(ann, send);
   await waitForTexts(ann, "#online", "ann");
+}
+
+/** Cuts the connection once ahead of a message, and once ahead of an acknowledgement. */
+async function chatOverLossyLink(page, send) {
+  const earlier = await page.locator("li p").allTextContents();
+  const attempts = [];
+  await page.routeWebSocket(/socket\.io/, (client) => {
+    const server = client.connectToServer();
+    const cut = () => Promise.all([client.close(), server.close()]);
+    let lostAck;
+    client.onMessage((packet) => {
+      const [, ackId, message] = packet.match(/^42(\d+)\["say",(.*)\]$/) ?? [];
+      const attempt = message && attempts.push(JSON.parse(message).text);
+      if (attempt === 2) lostAck = `43${ackId}[`;
+      return attempt === 1 ? cut() : server.send(packet);
+    });
+    server.onMessage((packet) => (lostAck && packet.startsWith(lostAck) ? cut() : client.send(packet)));
+  });
+  await page.reload();
+  for (const text of ["Milk?", "Sugar?"]) await send(page, text);
+  await waitForTexts(page, "li p, #pending div", ...earlier, "Milk?", "Sugar?");
+  assert.deepEqual(attempts, ["Milk?", "Milk?", "Milk?", "Sugar?"]);
 }
 
 /** @param {Example} example */

@@ -6,6 +6,7 @@ import { Emitter } from "@tidings/emitter";
 import { build } from "esbuild";
 import express from "express";
 import { startBalancer } from "./balancer.mjs";
+import { configureHook, serveHook } from "./hook.mjs";
 import { demoLogin } from "./login.mjs";
 import { isRunning, startNodes } from "./nodes.mjs";
 
@@ -13,6 +14,7 @@ import { isRunning, startNodes } from "./nodes.mjs";
  * What an example's backend receives.
  * @typedef {object} Context
  * @property {express.Router} api Routes under /api. `response.locals.user` is the caller.
+ * @property {import("./hook.mjs").HookHandlers} hooks Takes a handler for each of `HOOK_EVENTS`.
  * @property {Emitter} tidings
  * @property {() => boolean} killNode Kills the node with the most clients, unless one is dead.
  */
@@ -24,7 +26,7 @@ const pathOf = (relative) => fileURLToPath(new URL(relative, import.meta.url));
 
 /** @param {string} name @returns {Promise<string>} The page's URL. */
 async function startExample(name) {
-  const { start, NODE_COUNT = 1 } = await import(`../${name}/backend.mjs`);
+  const { start, NODE_COUNT = 1, HOOK_EVENTS } = await import(`../${name}/backend.mjs`);
   const app = express();
   const server = app.listen(Number(process.env.PORT ?? 3000), "127.0.0.1");
   await once(server, "listening");
@@ -32,8 +34,10 @@ async function startExample(name) {
   const url = `http://127.0.0.1:${port}`;
 
   const [key, secret] = [randomUUID(), randomUUID()];
+  const config = pathOf(`../${name}/tidings.toml`);
+  const hook = { url: `${url}/hook`, secret: randomUUID(), events: HOOK_EVENTS };
   const nodes = await startNodes(NODE_COUNT, {
-    TIDINGS_CONFIG: pathOf(`../${name}/tidings.toml`),
+    TIDINGS_CONFIG: HOOK_EVENTS ? configureHook(config, hook) : config,
     TIDINGS_API_KEY: key,
     TIDINGS_AUTH__JWT__SECRET: secret,
     TIDINGS_HTTP__ORIGINS: `${url},http://localhost:${port}`,
@@ -42,8 +46,10 @@ async function startExample(name) {
   const privateBalancer = await startBalancer(nodes, "private");
 
   const api = express.Router();
+  const hooks = {};
   start({
     api,
+    hooks,
     tidings: new Emitter({ url: privateBalancer.url, key }),
     killNode: () => nodes.every(isRunning) && publicBalancer.busiestNode().child.kill("SIGKILL"),
   });
@@ -56,6 +62,7 @@ async function startExample(name) {
     write: false,
   });
   app.get("/main.js", (_, response) => response.type("js").send(outputFiles[0].text));
+  app.post("/hook", serveHook(hook.secret, hooks));
   app.use("/api", express.json(), demoLogin(secret), api);
   app.use(express.static(pathOf(`../${name}/page`)), express.static(pathOf("page")));
   return url;

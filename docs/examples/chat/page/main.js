@@ -1,5 +1,6 @@
 // Shows the last 50 messages and all new ones, who is online, and who is typing.
-import { $, client, element, post, timestamp, user } from "../../lib/page/common.js";
+import { $, client, element, timestamp, user } from "../../lib/page/common.js";
+import { send } from "./send.js";
 
 const TYPING_TIMEOUT_MS = 2000;
 
@@ -24,8 +25,11 @@ $("input").placeholder = `Write as ${user}`;
 $("input").oninput = () => client.socket.volatile.emit("typing", { room: "chat:tea" });
 $("form").onsubmit = async (event) => {
   event.preventDefault();
-  await post("/messages", { text: $("input").value });
+  const text = $("input").value;
+  const pending = element("div", `Sending: ${text}`);
+  $("#pending").append(pending);
   $("form").reset();
+  await send(text).finally(() => pending.remove());
 };
 
 /** @param {{ author: string, text: string, sentAt: number }} message */
