@@ -13,7 +13,7 @@ use crate::channels::{params::EventError, subscribe::SubscribeRequest};
 /// Memory of a socket's waiting requests, beyond which it can make no further ones.
 const MAX_WAITING_BYTES: usize = 8 << 20;
 
-/// The same once the node is short of memory.
+/// Lower limit that applies while the node is short of memory.
 const MAX_WAITING_BYTES_WHEN_SHORT: usize = 64 << 10;
 
 /// The waiting requests of one socket, by id. They count against the memory budget.

@@ -23,7 +23,7 @@ use crate::{
 /// The number of a catch-up, and the events to replay for it.
 pub(crate) type CatchUpEvents = (u64, Vec<Arc<MissedEvent>>);
 
-/// How an admitted socket starts with respect to recovery.
+/// The way in which an admitted socket starts with respect to recovery.
 #[derive(Debug)]
 pub(crate) enum RecoveryStartMode {
     /// The namespace has no recovery, or the client opted out.
