@@ -318,7 +318,7 @@ impl Store {
     /// background. The request does not survive a restart.
     ///
     /// `room_of` returns the room whose data an entry holds, and must be the same in all calls.
-    /// It gets a split entry without its tail.
+    /// A split entry is passed without its tail.
     pub fn erase_dead_history_entries(
         &self,
         rooms: Vec<Bytes>,

@@ -26,7 +26,7 @@ pub struct LoadRequest {
     pub received: Option<HashMap<Arc<str>, LogOffset>>,
     /// Whether the acknowledgement has a snapshot, which even last values must follow.
     pub has_snapshot: bool,
-    /// Awaited before earlier events are read. The permit is held until `on_loaded` returns.
+    /// Awaited before earlier events are read. The permit is held until they are queued.
     pub replay_permit: Option<ReplayPermit>,
     /// Acknowledges the request.
     pub on_loaded: LoadCallback,

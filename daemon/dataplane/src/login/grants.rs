@@ -11,8 +11,8 @@ pub enum Grantor {
     Backend,
     /// The channel with this name, after all its checks.
     Channel(Arc<str>),
-    /// Nobody yet. The room's events are collected during a snapshot, but the socket gets none of
-    /// them, is not present, and does not recover the room.
+    /// A join that awaits its snapshot. The room's events are collected, but the socket gets none
+    /// of them, is not present, and does not recover the room.
     Pending,
 }
 

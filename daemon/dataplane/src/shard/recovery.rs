@@ -8,7 +8,7 @@ use tidings_history::slots::RecoveryRecordOwner;
 use tidings_protocol::reason::Reason;
 
 use crate::{
-    cursor::slot::Position,
+    cursor::slot::{LogOffset, Position, slot_of_room},
     handler::AdmittedClient,
     peers::capabilities::Capability,
     recovery::{
@@ -169,10 +169,10 @@ impl RecoveryTracker {
         socket: &mut RecoveryState,
         id: &Bytes,
         room: &Arc<str>,
-        position: Position,
+        LogOffset { slot, position }: LogOffset,
     ) -> bool {
         let now = Instant::now();
-        socket.unused_slots.record_copy(room, now);
+        socket.unused_slots.record_copy(slot, now);
         let number = self
             .multi_room_emit_tracker
             .get_or_assign_emit_number(id, room, position, now);
@@ -191,7 +191,7 @@ impl RecoveryTracker {
         let mut hashes = Vec::new();
         for event in events {
             if let Some(id) = event.copy_id() {
-                self.mark_multi_room_emit_received(socket, id, room, event.offset().position);
+                self.mark_multi_room_emit_received(socket, id, room, event.offset());
                 hashes.extend(event.copy_hash());
             }
         }
@@ -211,7 +211,11 @@ impl RecoveryTracker {
         copies: &[(Bytes, (Arc<str>, Position))],
     ) {
         for (id, (room, position)) in copies {
-            self.mark_multi_room_emit_received(socket, id, room, *position);
+            let offset = LogOffset {
+                slot: slot_of_room(room),
+                position: *position,
+            };
+            self.mark_multi_room_emit_received(socket, id, room, offset);
         }
     }
 }

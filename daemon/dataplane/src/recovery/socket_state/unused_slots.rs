@@ -24,10 +24,10 @@ pub(crate) struct UnusedSlots {
 }
 
 impl UnusedSlots {
-    /// Records that the socket got a copy of a multi-room emit through `room`.
-    pub(crate) fn record_copy(&mut self, room: &str, now: Instant) {
+    /// Records that the socket got a copy of a multi-room emit through a room of `slot`.
+    pub(crate) fn record_copy(&mut self, slot: SlotNo, now: Instant) {
         self.copy_deadlines
-            .insert(slot_of_room(room), now + DUPLICATE_DETECTION_WINDOW);
+            .insert(slot, now + DUPLICATE_DETECTION_WINDOW);
     }
 
     pub(super) fn schedule_check(&mut self) {
@@ -126,7 +126,7 @@ mod tests {
             );
             log.record_leave(room, 1, ReceivedRange::new(Position::default(), position));
         }
-        state.unused_slots.record_copy("job:2", now);
+        state.unused_slots.record_copy(slot_of_room("job:2"), now);
         state.drop_unused_slots(&log, now);
         assert!(state.cursor.iter().eq([(slot_of_room("job:2"), position)]));
         state.drop_unused_slots(&log, state.unused_slots.check_at.unwrap());

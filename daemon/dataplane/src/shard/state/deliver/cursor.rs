@@ -52,12 +52,8 @@ impl ShardState {
             .filter(|_| !socket.wants_room_names);
         let is_sent = !is_skipped
             && copy.is_none_or(|id| {
-                self.recovery_tracker.mark_multi_room_emit_received(
-                    recovery,
-                    id,
-                    room,
-                    offset.position,
-                )
+                self.recovery_tracker
+                    .mark_multi_room_emit_received(recovery, id, room, *offset)
             });
         match (update, is_sent) {
             (CursorUpdate::Advance, true) => socket.advance_cursor(room, *offset),
