@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";
-import { check, runChecks, until } from "../lib/check.mjs";
+import { check, once, runChecks, until } from "../lib/check.mjs";
 import { serveJson } from "../lib/json-server.mjs";
 import { startNode } from "../lib/node.mjs";
 import { CHAT, Member, range } from "./member.mjs";
@@ -56,6 +56,29 @@ check("a room that was left on a dead connection counts only for what had arrive
   await note(node, BOTH, 3);
   for (const attempt of [1, 2]) assert.equal(await ann.connect(), true, `attempt ${attempt}`);
   assert.deepEqual(await ann.notes(), [1, 2, 3]);
+});
+
+check("copies that were on their way during a join count as received", async (defer) => {
+  const node = await startNode(defer, CHAT);
+  for (const round of range(20)) {
+    const [item, all] = [`item${round}`, `all${round}`];
+    // With this member, the node receives the room's events before the next join is confirmed.
+    const earlier = await Member.start(defer, node, item);
+    const [ann, offsets] = [await Member.start(defer, node, all), []];
+    ann.socket.on("note", (_, offset) => offsets.push(offset));
+    const notes = range(500).map((data) => ({ rooms: [`chat:${item}`, `chat:${all}`], event: "note", data }));
+    await Promise.all([node.api("POST", "/emit/batch", notes), once(earlier.socket, "note").then(() => ann.request("subscribe", item))]);
+    await ann.notes();
+    // An acknowledgement follows all earlier writes of the record.
+    await ann.request("subscribe", "quiet");
+    await ann.drop();
+    // The connection died just after the first event whose offset has both rooms.
+    const last = Math.max(0, offsets.findIndex((it) => it.length > offsets[0].length + 4));
+    [ann.received.length, ann.socket._lastOffset] = [last + 1, offsets[last]];
+    assert.equal(await ann.connect(), true);
+    assert.deepEqual((await ann.notes()).sort((a, b) => a - b), range(500));
+    for (const { socket } of [earlier, ann]) socket.close();
+  }
 });
 
 check("a rejoin hides no event that was lost with a dead connection", async (defer) => {

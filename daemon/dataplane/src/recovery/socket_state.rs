@@ -54,6 +54,15 @@ pub(crate) struct RoomLogSubscription {
 const _: () = assert!(size_of::<RoomLogSubscription>() <= 40);
 
 impl RoomLogSubscription {
+    /// Moves the start back to before the entry at `position`, and returns whether it was later.
+    fn extend_to(&mut self, position: Position) -> bool {
+        let is_early = position.seq <= self.start_position.seq;
+        if is_early {
+            self.start_position.seq = position.seq - 1;
+        }
+        is_early
+    }
+
     /// Returns this room's entry in the recovery record.
     pub(crate) fn to_recovery_record_entry(&self) -> (Room, (SlotNo, Position)) {
         let room = self.subscription.room().clone();
@@ -76,6 +85,8 @@ pub(crate) struct RecoveryState {
     /// Joined rooms whose feeds have not started, with the subscription request if it was already
     /// sent.
     rooms_awaiting_subscription: BTreeMap<Arc<str>, Option<PendingSubscription>>,
+    /// The first copy that each room has delivered before its start was known.
+    early_copies: SmallMap<Arc<str>, Position>,
     /// Rooms that the client has left. It stays a member until a record without them is committed.
     rooms_being_left: BTreeSet<String>,
     /// The rooms being left that the record write in flight no longer contains.
@@ -120,6 +131,7 @@ impl RecoveryState {
             self.unused_slots.schedule_check();
         }
         self.replay_end_by_room.remove(room);
+        self.early_copies.remove(room);
         if let Some(catch_ups) = &mut self.catch_ups {
             catch_ups.log.remove(room);
             catch_ups.copies_by_room.remove(room);
@@ -139,16 +151,26 @@ impl RecoveryState {
         std::mem::take(&mut self.rooms_awaiting_subscription)
     }
 
-    /// Records that the feeds of these rooms have started.
-    pub(crate) fn add_room_subscriptions(&mut self, feeds: Vec<(Arc<str>, RoomLogSubscription)>) {
-        for (room, _) in &feeds {
+    /// Records that the feeds of these rooms have started. Returns whether a room starts earlier
+    /// than the record says.
+    pub(crate) fn add_room_subscriptions(
+        &mut self,
+        mut feeds: Vec<(Arc<str>, RoomLogSubscription)>,
+    ) -> bool {
+        let mut is_outdated = false;
+        for (room, feed) in &mut feeds {
             self.rooms_awaiting_subscription.remove(room);
+            is_outdated |= self
+                .early_copies
+                .remove(room)
+                .is_some_and(|it| feed.extend_to(it));
         }
         if self.rooms_awaiting_subscription.is_empty() {
             // An emptied tree keeps its last node.
             self.rooms_awaiting_subscription = BTreeMap::new();
         }
         self.room_subscriptions.extend(feeds);
+        is_outdated
     }
 
     /// Leaves a room. Returns `true` if the socket must stay a member until the record is

@@ -1,5 +1,7 @@
 //! Moves a socket's cursor, and tells how far the socket has got in each room.
 
+use std::sync::Arc;
+
 use super::{MissedEventsReplay, RecoveryState};
 use crate::{
     cursor::{
@@ -41,13 +43,30 @@ impl RecoveryState {
         self.skips.save(&self.cursor)
     }
 
+    /// Makes a room start before a copy that it has delivered (rule *once*). A node that already has
+    /// the room's feed delivers entries from before the confirmation of a join. Returns whether the
+    /// record must be written.
+    pub(crate) fn cover_copy(&mut self, room: &Arc<str>, position: Position) -> bool {
+        if let Some(feed) = self.room_subscriptions.get_mut(room) {
+            return feed.extend_to(position);
+        }
+        if self.early_copies.get(room).is_none() {
+            self.early_copies.insert(room.clone(), position);
+        }
+        false
+    }
+
     /// Returns the entries of `room` that the socket was sent.
     pub(crate) fn received_range(&self, room: &str) -> Option<ReceivedRange> {
-        let feed = self.room_subscriptions.get(room)?;
-        ReceivedRange::new(
-            feed.start_position,
-            self.cursor.slot_position(feed.subscription.slot())?,
-        )
+        let (slot, start) = match self.room_subscriptions.get(room) {
+            Some(feed) => (feed.subscription.slot(), feed.start_position),
+            None => {
+                let first = *self.early_copies.get(room)?;
+                let seq = first.seq - 1;
+                (slot_of_room(room), Position { seq, ..first })
+            }
+        };
+        ReceivedRange::new(start, self.cursor.slot_position(slot)?)
     }
 
     /// Returns the received range of a room that delivers until the next write is committed. If no other

@@ -146,6 +146,14 @@ impl ShardState {
         let is_sent = self.pass_entry(index, emit, cursor_update);
         if is_sent {
             self.queue_emit(index, emit);
+            if let DeliveryMode::Recoverable {
+                offset,
+                multi_room_emit_id: Some(_),
+                ..
+            } = &emit.delivery_mode
+            {
+                self.cover_copy(index, &emit.rooms[0], offset.position);
+            }
         }
         is_sent
     }

@@ -173,7 +173,7 @@ impl ShardState {
             return;
         };
         let (needs_rewrite, left) = recovery.end_record_write();
-        let needs_rewrite =
+        let mut needs_rewrite =
             needs_rewrite || left.iter().any(|room| recovery.has_outdated_range(room));
         match outcome {
             RecordWriteOutcome::Committed {
@@ -185,7 +185,7 @@ impl ShardState {
                 if let Some(written) = write_receipt {
                     recovery.on_record_committed(written);
                 }
-                self.register_room_feeds(key, room_subscriptions);
+                needs_rewrite |= self.register_room_feeds(key, room_subscriptions);
             }
             RecordWriteOutcome::NotCommitted { room_subscriptions } if is_new => {
                 // The client has no `pid` yet, so it can continue without recovery.
@@ -247,8 +247,13 @@ impl ShardState {
         }
     }
 
-    /// Records started feeds for the rooms that the socket is still in.
-    fn register_room_feeds(&mut self, key: SocketKey, feeds: Vec<(String, RoomLogSubscription)>) {
+    /// Records started feeds for the rooms that the socket is still in. Returns whether the record
+    /// must be written again.
+    fn register_room_feeds(
+        &mut self,
+        key: SocketKey,
+        feeds: Vec<(String, RoomLogSubscription)>,
+    ) -> bool {
         // A reset before this point was not reported to the socket; later ones are.
         let was_reset = feeds
             .iter()
@@ -258,17 +263,18 @@ impl ShardState {
         let (connection, namespace, id) =
             (socket.connection_key, socket.namespace, socket.id.clone());
         let is_in = |room: &String| **room == *id || rooms.has_member(namespace, room, key.index);
-        if let Some(recovery) = &mut socket.recovery_state {
+        let is_outdated = socket.recovery_state.as_mut().is_some_and(|recovery| {
             let feeds = feeds.into_iter().filter(|(room, _)| is_in(room));
             recovery.add_room_subscriptions(
                 feeds
                     .map(|(room, feed)| (rooms.shared_name(namespace, &room), feed))
                     .collect(),
-            );
-        }
+            )
+        });
         if was_reset {
             self.close_after_room_reset(connection);
         }
+        is_outdated
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
+    cursor::slot::Position,
     event::{DeliveryMode, EncodedEmit, EncodedEvent, Event, ExcludedRooms},
     shard::{
         keys::{SocketIndex, SocketKey},
@@ -65,6 +66,20 @@ impl ShardState {
             (CursorUpdate::Keep, false) => {}
         }
         is_sent
+    }
+
+    /// Makes a socket's record cover a copy that it was sent, so that a recovery drops the others.
+    pub(super) fn cover_copy(&mut self, index: SocketIndex, room: &Arc<str>, position: Position) {
+        if let Some(socket) = self.sockets.get_by_index_mut(index)
+            && !socket.wants_room_names
+            && self.rooms.has_member(socket.namespace, room, index)
+            && let Some(recovery) = &mut socket.recovery_state
+            && recovery.cover_copy(room, position)
+            // A removal that is being applied makes the next write itself.
+            && (socket.held.for_removals.is_none() || recovery.is_record_io_in_flight())
+        {
+            self.write_recovery_record(self.sockets.key_of(index));
+        }
     }
 
     /// Passes an entry for the members that it excludes, behind their buffered events.
