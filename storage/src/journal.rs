@@ -265,6 +265,13 @@ impl<R: JournalIndex> Journal<R> {
         self.record_extent()
     }
 
+    /// Flushes, and starts the pending fsyncs of all files that share the journal's syncer. The
+    /// receiver gets a value once they have succeeded.
+    pub(crate) fn start_sync(&mut self) -> io::Result<tokio::sync::oneshot::Receiver<()>> {
+        self.flush()?;
+        Ok(self.file_syncer.queue_barrier())
+    }
+
     /// Reads a value without its tail.
     fn read_value(&self, position: Position, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];

@@ -44,6 +44,12 @@ use lock::{LockError, StoreLock};
 pub(crate) use quarantine::list_saved_copies;
 pub(crate) use upgrade::sync_sled;
 
+/// Content of the marker of possible data loss after damage. Earlier releases always write this.
+const DAMAGE_MARKER: &[u8] = b"rows may be missing\n";
+
+/// Content of the marker of possible data loss after a power loss without damage.
+const POWER_LOSS_MARKER: &[u8] = b"the last writes may be missing\n";
+
 /// Location of a store, and limits for opening it.
 #[derive(Debug, Clone)]
 pub struct StoreConfig {
@@ -91,6 +97,9 @@ pub struct OpenReport {
     /// A corrupt snapshot loses nothing. After corruption of the log itself, rows may be missing or
     /// stale, so nothing durable should rely on them alone.
     pub corrupt_copy_path: Option<PathBuf>,
+    /// Whether rows other than the last writes may be missing, because this start or an earlier one
+    /// found damage for which no slot table has accounted yet.
+    pub was_damaged: bool,
     /// Whether the last run closed the store cleanly. True for a new store.
     pub was_closed_cleanly: bool,
     /// Whether the machine has not rebooted since the last run, so that even unsynced writes
@@ -155,7 +164,12 @@ pub(crate) fn open(config: StoreConfig) -> Result<(OpenedStore, OpenReport), Ope
         health.report_damage("the state file is missing or invalid");
     }
     let may_have_lost_rows = paths.possible_data_loss_marker().exists();
+    let has_lost_only_last_writes =
+        fs::read(paths.possible_data_loss_marker()).is_ok_and(|it| it == POWER_LOSS_MARKER);
     let report = OpenReport {
+        was_damaged: corrupt_copy_path.is_some()
+            || (last.is_none() && !is_newly_created)
+            || (may_have_lost_rows && !has_lost_only_last_writes),
         is_newly_created,
         was_closed_cleanly: is_newly_created || (clean && !may_have_lost_rows),
         is_same_os_boot: is_newly_created || (same && !may_have_lost_rows),
@@ -170,7 +184,12 @@ pub(crate) fn open(config: StoreConfig) -> Result<(OpenedStore, OpenReport), Ope
     {
         // Persist the possible loss until the slot table is written, as this run may crash before
         // that.
-        write_atomically(&paths.possible_data_loss_marker(), b"rows may be missing\n")
+        let marker = if report.was_damaged {
+            DAMAGE_MARKER
+        } else {
+            POWER_LOSS_MARKER
+        };
+        write_atomically(&paths.possible_data_loss_marker(), marker)
             .map_err(io_error("mark", &paths.root))?;
     }
     let recording = loaded.tables.history_journal.start_recording_extent();

@@ -491,7 +491,7 @@ impl History {
     }
 
     /// Waits until the writes made at startup are on disk. After an unclean shutdown, these writes
-    /// discard the logs.
+    /// discard or salvage the logs.
     pub async fn wait_for_startup_flush(&self) {
         let mut flushed = self.shared_state.startup_flushed_tx.subscribe();
         let _ = flushed.wait_for(|flushed| *flushed).await;

@@ -109,11 +109,20 @@ impl Driver {
             config.boot_number,
             settings,
             config.stored_slots,
-            config.had_unclean_shutdown,
+            config.had_unclean_shutdown && !config.may_salvage_logs,
             config.rng_seed,
             EnabledRules::default(),
         );
         slot_protocol.load_membership(config.membership.clone());
+        if config.had_unclean_shutdown {
+            if config.may_salvage_logs {
+                slot_protocol.salvage_logs();
+            }
+            tracing::warn!(
+                kept_events = slot_protocol.retained_event_count(),
+                "this node's history may have lost events in a power failure or through damage"
+            );
+        }
         Self {
             slot_protocol,
             disk_write_queue,
@@ -228,7 +237,7 @@ impl Driver {
     }
 
     /// Flushes the startup writes before any input is handled. After an unclean shutdown, they
-    /// discard the logs.
+    /// discard or salvage the logs.
     async fn flush_at_startup(&mut self) {
         self.run_actions();
         self.disk_write_queue.flush().await;

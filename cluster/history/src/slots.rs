@@ -16,6 +16,7 @@
 //! | `deletion` | deletes a room's events from every copy |
 //! | `eviction` | keeps all logs within the memory limit |
 //! | `replica` | the state of one slot on one node |
+//! | `salvage` | keeps a standalone node's events after a power failure |
 //! | `open`, `acceptor`, `follow` | failover: the opener, the nodes that promise, the follower |
 //! | `owner`, `replication`, `commit_waiters` | append, replicate, commit, respond |
 //! | `records` | recovery records of connections |
@@ -71,6 +72,7 @@ mod resend;
 mod roster;
 pub mod rows;
 mod rules;
+mod salvage;
 #[cfg(test)]
 mod samples;
 mod slot_set;

@@ -46,7 +46,7 @@ pub(super) async fn start(
     let last_inode = load_number(store, DIRECTORY_INODE_STORE_KEY).await?;
     let is_copy = inode.zip(last_inode).is_some_and(|(now, last)| now != last);
     let had_unclean_shutdown = had_unclean_shutdown || (is_copy && !report.was_closed_cleanly);
-    // A copy must be recognized again if the node crashes before it has discarded its logs.
+    // A copy must be recognized again if the node crashes before it has recorded the loss.
     let deferred_inode = inode.filter(|_| is_copy && had_unclean_shutdown);
     if let (Some(inode), None) = (inode, deferred_inode) {
         store_number(store, DIRECTORY_INODE_STORE_KEY, inode).await?;
@@ -70,6 +70,7 @@ pub(super) async fn start(
         stored_slots: slots,
         membership: cluster_membership,
         had_unclean_shutdown,
+        may_salvage_logs: cluster.is_none() && !report.was_damaged,
         rng_seed: super::random_u64(),
         room_to_slot: default_room_to_slot_fn(),
     };

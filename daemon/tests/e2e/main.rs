@@ -9,6 +9,7 @@ mod drain;
 mod emit_api;
 mod history_deletion;
 mod logout;
+mod power_loss;
 mod presence;
 mod recovery;
 mod released_formats;

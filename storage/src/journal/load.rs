@@ -109,6 +109,14 @@ impl<R: JournalIndex> Journal<R> {
             ..
         } = replay;
         remove_unfinished_copy(dir)?;
+        if recovery_mode == RecoveryMode::ProcessCrash {
+            // The killed process's last writes must not reach the disk later than the next ones.
+            for segment in segments.iter().rev().take(MAX_UNSYNCED_SEGMENTS).rev() {
+                let path = segment_path(dir, segment.number);
+                syncer.queue_file_sync(&open_for_append(&path)?);
+                syncer.queue_parent_dir_sync(&path);
+            }
+        }
         let next = numbers.last().map_or(1, |last| last + 1);
         // Skipped records and gaps would stay, so all live rows are rewritten into a new segment.
         let last = match has_corruption {

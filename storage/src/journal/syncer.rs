@@ -17,6 +17,7 @@ use std::{
 };
 
 use tidings_util::files::sync_parent_dir;
+use tokio::sync::oneshot;
 
 use super::rewrite::SegmentRewrite;
 use crate::health::StorageHealth;
@@ -37,6 +38,8 @@ enum SyncTask {
     SyncParentDir(PathBuf),
     RemoveFile(PathBuf),
     RewriteSegment(SegmentRewrite),
+    /// Reports that all earlier tasks are done.
+    Barrier(oneshot::Sender<()>),
 }
 
 /// Handle to the syncer thread; clones share it. Tasks run in the order submitted.
@@ -98,6 +101,13 @@ impl FileSyncer {
         self.submit(SyncTask::RewriteSegment(rewrite));
     }
 
+    /// Has all earlier tasks run without delay. The receiver gets a value once they have succeeded.
+    pub(super) fn queue_barrier(&self) -> oneshot::Receiver<()> {
+        let (done_tx, done_rx) = oneshot::channel();
+        self.submit(SyncTask::Barrier(done_tx));
+        done_rx
+    }
+
     /// Queues a task. The thread exits early only on a failure, which has already failed the store.
     fn submit(&self, task: SyncTask) {
         let _ = self.0.send(task);
@@ -117,7 +127,9 @@ fn run_sync_thread(queue: &Receiver<SyncTask>) -> io::Result<()> {
     while let Ok(first) = queue.recv() {
         let mut tasks = vec![first];
         // Once all senders are dropped, this returns without waiting for the interval.
-        while let Ok(task) = queue.recv_timeout(due.saturating_duration_since(Instant::now())) {
+        while !matches!(tasks.last(), Some(SyncTask::Barrier(_)))
+            && let Ok(task) = queue.recv_timeout(due.saturating_duration_since(Instant::now()))
+        {
             tasks.push(task);
         }
         due = Instant::now() + SYNC_INTERVAL;
@@ -135,10 +147,30 @@ fn execute_task(task: SyncTask) -> io::Result<()> {
         }
         SyncTask::SyncParentDir(path) => sync_parent_dir(&path),
         SyncTask::RewriteSegment(rewrite) => rewrite.run(),
+        SyncTask::Barrier(done_tx) => {
+            let _ = done_tx.send(());
+            Ok(())
+        }
         SyncTask::RemoveFile(path) => {
             fs::remove_file(&path)?;
             // Sync before the next removal: a tombstone must not disappear before its row.
             sync_parent_dir(&path)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn barrier_succeeds_only_after_all_earlier_tasks() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let (syncer, _thread) = FileSyncer::start(Arc::new(StorageHealth::new(0))).unwrap();
+        for succeeds in [true, false] {
+            syncer.queue_file_removal(file.path().to_owned());
+            assert_eq!(syncer.queue_barrier().blocking_recv().is_ok(), succeeds);
+            assert!(!file.path().exists());
         }
     }
 }

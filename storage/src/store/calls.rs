@@ -330,6 +330,15 @@ impl Store {
         })
     }
 
+    /// Waits until the history and the writes of all finished durable calls would survive a power
+    /// loss.
+    pub fn sync_to_disk(&self) -> StoreFuture<'_, ()> {
+        Box::pin(async move {
+            let started = self.run_read_call(|ctx| Ok(ctx.tables.history_journal.start_sync()?));
+            started.await?.await.map_err(|_| self.unavailable_error())
+        })
+    }
+
     /// Returns the whole room history, in order.
     pub fn load_history(&self) -> StoreFuture<'_, HistoryLogDump> {
         self.run_read_call(|ctx| log::load_history_log(ctx.tables))

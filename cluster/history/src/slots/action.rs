@@ -60,7 +60,7 @@ pub(crate) enum Action {
         replica_set: Vec<NodeId>,
         /// Whether a quorum has stored the epoch's assignment.
         quorum_committed: bool,
-        /// Whether the epoch starts without the slot's earlier history.
+        /// Whether the epoch starts without the slot's earlier history, or without its end.
         was_history_reset: bool,
     },
     /// For metrics: this node's epoch of a slot has lost its quorum and is no longer

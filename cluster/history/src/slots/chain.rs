@@ -28,6 +28,18 @@ impl EpochChain {
         self.0.drain(..excess);
     }
 
+    /// Returns whether the last epoch is an [`EpochId::loss_marker`].
+    pub(super) fn ends_with_loss(&self) -> bool {
+        matches!(self.0[..], [.., (epoch, _), (last, _)] if epoch.loss_marker() == Some(last))
+    }
+
+    /// Returns the lowest sequence number above `seq` at which an [`EpochId::loss_marker`] starts.
+    pub(super) fn first_loss_after(&self, seq: u64) -> Option<u64> {
+        let later = self.0.windows(2).rev().take_while(|pair| pair[1].1 > seq);
+        let losses = later.filter(|pair| pair[0].0.loss_marker() == Some(pair[1].0));
+        losses.map(|pair| pair[1].1).min()
+    }
+
     /// Returns the first sequence number of the oldest epoch in the chain. Nothing below it can be
     /// requested.
     pub(crate) fn lowest_seq(&self) -> u64 {

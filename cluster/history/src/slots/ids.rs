@@ -28,6 +28,15 @@ impl EpochId {
             ..self
         }
     }
+
+    /// Returns the id of the empty epoch that stands for the entries which a power failure took
+    /// from the end of this one (rule *salvage*). No node opens it.
+    pub(super) fn loss_marker(self) -> Option<Self> {
+        Some(Self {
+            random_tiebreaker: self.random_tiebreaker.checked_add(2)?,
+            ..self
+        })
+    }
 }
 
 /// A node's claim that it owns a slot.

@@ -124,6 +124,12 @@ impl SlotLog {
         {
             return Err(PositionError::NotBackfilled);
         }
+        // A loss that precedes all of a room's events leaves no hole among them.
+        if let Some(lost_seq) = self.epoch_chain.first_loss_after(position.seq)
+            && self.read_room(room, 0, lost_seq).next().is_none()
+        {
+            return Err(PositionError::Trimmed);
+        }
         Ok(())
     }
 
@@ -146,11 +152,14 @@ impl SlotLog {
         seqs.filter_map(|seq| Some((seq, self.entries.get(seq)?)))
     }
 
-    /// Returns whether a room has a gap marker in `(after, up_to]`.
+    /// Returns whether a room has a gap marker, or the log has a loss marker, in `(after, up_to]`.
     pub(super) fn has_gap(&self, room: &Room, after: u64, up_to: u64) -> bool {
         let events = self.entries.rooms.get(room);
         let mut rows = self.read_room(room, after, up_to);
-        events.is_some_and(|it| it.gap_count > 0) && rows.any(|(_, row)| row.is_gap_marker())
+        let lost_seq = self.epoch_chain.first_loss_after(after);
+        lost_seq.is_some_and(|seq| seq <= up_to)
+            || (events.is_some_and(|it| it.gap_count > 0)
+                && rows.any(|(_, row)| row.is_gap_marker()))
     }
 
     /// Returns all entries in `(after, up_to]`.

@@ -321,6 +321,7 @@ impl SlotReplica {
             BaseLogChoice::LogOfNode(base, end) => {
                 opening.base_log_end_seq = end;
                 if base == context.node_id {
+                    opening.resets_history = self.log.epoch_chain.ends_with_loss();
                     self.start_epoch_on_base_log(Vec::new(), context);
                 } else {
                     let fetch = LogFetch::start(self.slot, opening.epoch, base, &self.log, context);

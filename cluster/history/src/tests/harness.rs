@@ -207,6 +207,7 @@ pub(super) struct Host {
     pub(super) cluster_size: u64,
     /// Whether the machine has lost power since the last start.
     pub(super) had_unclean_shutdown: bool,
+    pub(super) may_salvage_logs: bool,
     pub(super) disk: Arc<MemoryStore>,
     /// The listening address. The port is assigned at the first start.
     listen_addr: SocketAddr,
@@ -221,6 +222,7 @@ impl Host {
             boot_number: 1_800_000_000_000,
             cluster_size,
             had_unclean_shutdown: false,
+            may_salvage_logs: false,
             disk: Arc::default(),
             listen_addr: ([127, 0, 0, 1], 0).into(),
             udp_relay: None,
@@ -320,6 +322,7 @@ impl Host {
             stored_slots,
             membership,
             had_unclean_shutdown: std::mem::take(&mut self.had_unclean_shutdown),
+            may_salvage_logs: self.may_salvage_logs,
             rng_seed: self.id.0.wrapping_mul(1000).wrapping_add(self.boot_number),
             room_to_slot: default_room_to_slot_fn(),
         };

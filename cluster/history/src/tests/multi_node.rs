@@ -295,3 +295,18 @@ async fn single_node_cluster_commits_and_grows() {
         "{receipt:?}"
     );
 }
+
+#[tokio::test]
+async fn former_cluster_member_does_not_salvage_its_copy() {
+    let mut trio = ThreeNodeCluster::start(3).await;
+    let receipt = trio.nodes[0].emit("chat:x", "old").await;
+    let owner = trio.slot_owner_index(receipt.slot).await;
+    trio.nodes.clear();
+    let host = &mut trio.hosts[owner];
+    (host.had_unclean_shutdown, host.may_salvage_logs) = (true, true);
+    host.cluster_size = 1;
+    let node = host.start(None);
+    let receipt = node.emit("chat:x", "new").await;
+    let page = node.history.read_room_page("chat:x".into(), None, 10).await;
+    assert_eq!(page.unwrap().entries[0].position, receipt.position);
+}

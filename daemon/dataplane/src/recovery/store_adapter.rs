@@ -1,7 +1,10 @@
 //! Adapts the store to `HistoryStore`, which persists logs, promises and the roster, and loads them
 //! at startup.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use tidings_cluster::BoxFuture;
 use tidings_history::{
@@ -142,9 +145,12 @@ async fn create_node_id(store: &Store) -> Result<NodeId, StoreError> {
 /// `HistoryStore` implementation on top of the node's store.
 pub struct HistoryStoreAdapter {
     store: Store,
-    /// Whether the logs have been discarded after an unclean stop, or need not be. Writing
+    /// Whether the logs were discarded or salvaged after an unclean stop, or need not be. Writing
     /// the slot table clears the store's own unclean flag, so it waits for this.
     unclean_shutdown_recorded: watch::Sender<bool>,
+    /// Whether those writes still need an fsync. Without it, a power failure could bring back the
+    /// logs of a damaged store after the flag is cleared, and they would be salvaged.
+    needs_sync: AtomicBool,
 }
 
 impl HistoryStoreAdapter {
@@ -155,10 +161,11 @@ impl HistoryStoreAdapter {
         Arc::new(Self {
             store,
             unclean_shutdown_recorded,
+            needs_sync: AtomicBool::new(unclean),
         })
     }
 
-    /// Records that the logs are discarded, which unblocks slot table writes.
+    /// Records that the logs are discarded or salvaged, which unblocks slot table writes.
     pub fn on_unclean_shutdown_recorded(&self) {
         self.unclean_shutdown_recorded.send_replace(true);
     }
@@ -204,6 +211,10 @@ impl HistoryStore for HistoryStoreAdapter {
         Box::pin(async move {
             let mut is_recorded = self.unclean_shutdown_recorded.subscribe();
             let _ = is_recorded.wait_for(|is_recorded| *is_recorded).await;
+            if self.needs_sync.load(Relaxed) {
+                to_history_result(self.store.sync_to_disk().await)?;
+                self.needs_sync.store(false, Relaxed);
+            }
             to_history_result(self.store.put_slot_table(table.to_vec()).await)
         })
     }
@@ -268,6 +279,26 @@ mod tests {
                 let (new_id, _, damage_count) = run_node(dir.path(), false).await;
                 assert!(new_id != id && damage_count == 1, "{file:?} {is_removed}");
                 id = new_id;
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn interrupted_starts_still_tell_damage_from_power_loss() {
+        let dir = tempfile::tempdir().unwrap();
+        for (state, was_damaged) in [("invalid", true), ("tidings-store 1\nother\nopen\n", false)] {
+            run_node(dir.path(), true).await;
+            fs::write(dir.path().join("state"), state).unwrap();
+            for _ in 0..3 {
+                let (store, report) = Store::open(StoreConfig::new(dir.path())).unwrap();
+                assert!(
+                    load_history(&store, &report)
+                        .await
+                        .unwrap()
+                        .had_unclean_shutdown
+                );
+                assert_eq!(report.was_damaged, was_damaged);
+                store.close().await.unwrap();
             }
         }
     }

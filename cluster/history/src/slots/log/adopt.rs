@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::super::rows::{EntryRow, NumberedRow, RecordRow};
 use super::super::{Entry, PrivateSessionId, Room, StoredRecoveryRecord};
+use super::checkpoint::CHECKPOINT_RECORD_ID;
 use super::{LogSnapshot, LogWrite, SlotLog};
 
 impl SlotLog {
@@ -66,6 +67,15 @@ impl SlotLog {
             LogWrite::SetEndSeq(end),
             LogWrite::SetEpochChain(super::EpochChain::default()),
         ]);
+    }
+
+    /// Discards all records except the checkpoint, without which old events may be unreadable.
+    pub(in super::super) fn discard_client_records(&mut self, writes: &mut Vec<LogWrite>) {
+        let records = self.recovery_records.iter();
+        let checkpoint = records
+            .filter(|(pid, _)| pid[..] == *CHECKPOINT_RECORD_ID)
+            .collect();
+        self.replace_recovery_records(checkpoint, writes);
     }
 
     /// Returns the lower bound of the complete range that reaches `up_to`, if there is one.

@@ -20,6 +20,9 @@ use crate::{
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Time for which a standalone node waits for the fsync of a tombstone.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+
 type NodeNames = BTreeSet<Arc<str>>;
 
 /// Error from the deletion of a room's history.
@@ -85,6 +88,12 @@ impl ClusterRelay {
             stored.map(|()| unconfirmed)
         });
         unreachable.extend(spreading.await.map_err(|_| DeletionError::Unconfirmed)??);
+        if self.cluster().is_none() {
+            // The events would survive a power failure (rule *salvage*), so the tombstone must too.
+            let syncing =
+                tokio::time::timeout(SYNC_TIMEOUT, local.recovery_service.sync_commands());
+            syncing.await.map_err(|_| DeletionError::Unconfirmed)??;
+        }
         let live = self
             .cluster()
             .map(|it| it.live_peer_names())

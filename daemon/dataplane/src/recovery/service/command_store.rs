@@ -49,6 +49,11 @@ impl RecoveryService {
         async move { task.await.unwrap_or(Err(StoreError::Closed)) }
     }
 
+    /// Waits until the stored commands would survive a power failure.
+    pub(crate) async fn sync_commands(&self) -> Result<(), StoreError> {
+        self.store.sync_to_disk().await
+    }
+
     /// Stores commands that a peer has encoded. They apply once this returns.
     pub(crate) async fn store_encoded_commands(
         &self,
