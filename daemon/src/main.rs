@@ -8,5 +8,7 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // Must come first: huge pages that are already in use stay.
+    tidings_util::os::disable_huge_pages();
     tidings::cli::main(std::env::args_os())
 }

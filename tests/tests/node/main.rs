@@ -41,6 +41,7 @@ mod full_disk;
 mod halts;
 mod handler;
 mod hooks;
+mod huge_pages;
 mod limits;
 mod link;
 mod link_origins;

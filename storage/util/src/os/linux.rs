@@ -114,6 +114,13 @@ pub fn has_thread_in_disk_wait() -> bool {
     })
 }
 
+/// Turns transparent huge pages off for this process and its children. With them, touching one
+/// byte of a thread's heap or stack takes 2 MiB, and the kernel fills freed ranges again.
+pub fn disable_huge_pages() {
+    // A sandbox may refuse the call, which only costs memory.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
 /// Arranges for this process to get `SIGTERM` when its parent exits.
 pub fn terminate_with_parent() -> io::Result<()> {
     Ok(set_parent_process_death_signal(Some(Signal::TERM))?)

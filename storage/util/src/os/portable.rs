@@ -120,6 +120,10 @@ pub fn has_thread_in_disk_wait() -> bool {
     false
 }
 
+/// Does nothing, because macOS has no transparent huge pages.
+#[cfg_attr(test, allow(dead_code, reason = "there is no effect to test"))]
+pub fn disable_huge_pages() {}
+
 /// Arranges for this process to get `SIGTERM` when its parent exits.
 pub fn terminate_with_parent() -> io::Result<()> {
     let parent = getppid();
