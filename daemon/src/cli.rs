@@ -27,7 +27,7 @@ use std::{
 };
 
 use clap::{CommandFactory, FromArgMatches};
-use tidings_common::passwords;
+use tidings_common::{passwords, stderr};
 use tidings_config as config;
 use tidings_config::{Config, ConfigError};
 
@@ -255,17 +255,17 @@ fn print_output(text: &str) -> Result<ExitCode, CliError> {
 }
 
 fn print_error(error: &CliError) {
-    // If standard error is closed, the exit code has to suffice.
-    let _ = writeln!(
-        io::stderr(),
-        "tidings: {}",
-        output::escape_lines(&error.to_string())
-    );
+    let message = format!("tidings: {}", output::escape_lines(&error.to_string()));
+    stderr::print_lines(tracing::Level::ERROR, &message);
 }
 
 /// Prints a clap error or help text. Only `--help` and `--version` count as success.
 fn print_usage(error: &clap::Error) -> ExitCode {
-    let _ = error.print();
+    if error.use_stderr() && stderr::is_journal() {
+        stderr::print_lines(tracing::Level::ERROR, error.to_string().trim_end());
+    } else {
+        let _ = error.print();
+    }
     if error.use_stderr() {
         ExitCode::from(USAGE_EXIT_CODE)
     } else {

@@ -5,7 +5,7 @@
 //! | `certificate` | reloads certificate files when they change |
 //! | `control` | the control plane's runtime |
 //! | `log_filter` | PURE: translates `log.level` into a filter |
-//! | `shutdown` | waits for a signal or an unrecoverable storage failure |
+//! | `shutdown` | waits for a signal or an unrecoverable storage failure, and drains |
 //! | `socket_activation` | sockets inherited from systemd |
 //! | `joining` | waits for the cluster while serving health checks |
 //! | `log_format` | writes log lines to standard error |
@@ -24,20 +24,20 @@ mod socket_activation;
 mod watchdog;
 
 use std::{
-    io::{self, Write},
+    io,
     net::{SocketAddr, UdpSocket},
     path::{Path, PathBuf},
     process::ExitCode,
     sync::Arc,
 };
 
-use log_format::LineWriter;
+use log_format::LogOutput;
 use redis_listeners::RedisListeners;
 use reload::ConfigReloader;
-use shutdown::ShutdownCause;
 use socket_activation::SystemdActivatedSockets;
 use tidings_common::{
-    files::ignore_not_found, log_line::escape, reloadable::Reloadable, tls::ServerCert,
+    files::ignore_not_found, log_line::escape, reloadable::Reloadable, stderr,
+    stop_signals::StopSignals, tls::ServerCert,
 };
 use tidings_config::{AuthMode, Config, LogFormat};
 use tidings_dataplane::{
@@ -45,7 +45,7 @@ use tidings_dataplane::{
 };
 use tokio::{
     net::{TcpListener, UnixListener},
-    signal::unix::{Signal, SignalKind, signal},
+    signal::unix::{SignalKind, signal},
     sync::mpsc,
 };
 
@@ -107,7 +107,8 @@ fn init_and_run_node(config: Config, mode: RunMode) -> ExitCode {
             let code = error.exit_code();
             tracing::error!("{error}");
             // The log may be filtered or in JSON, so also print the error in plain text.
-            let _ = writeln!(std::io::stderr(), "tidings: {}", escape(&error.to_string()));
+            let line = format!("tidings: {}", escape(&error.to_string()));
+            stderr::print_lines(tracing::Level::ERROR, &line);
             ExitCode::from(code)
         }
     }
@@ -187,7 +188,7 @@ async fn run_node(
     };
     let watchdog_started = match joined {
         Ok(watchdog_started) => watchdog_started,
-        Err(cause) => return Ok(gateway.drain().await.is_clean() && cause == ShutdownCause::Signal),
+        Err(cause) => return Ok(shutdown::drain(gateway, &config, stop, cause).await),
     };
     gateway.mark_ready();
     for listener in public {
@@ -217,25 +218,7 @@ async fn run_node(
         gateway.spawn_until_shutdown(watchdog::run(gateway.node().clone()));
     }
     let cause = shutdown::wait_for_shutdown(&mut stop, gateway.node()).await;
-    tracing::info!(deadline = ?config.drain.deadline, "draining");
-    let mongo = gateway.node().mongo.clone();
-    notify_systemd(&[sd_notify::NotifyState::Stopping]);
-    tokio::select! {
-        drained = gateway.drain() => {
-            match drained.is_clean() {
-                true => tracing::info!("drained cleanly"),
-                false => tracing::error!(?drained, "drain did not complete cleanly"),
-            }
-            if let Some(mongo) = mongo {
-                mongo.close().await;
-            }
-            Ok(drained.is_clean() && cause == ShutdownCause::Signal)
-        }
-        () = shutdown::wait_for_forced_exit(&mut stop, cause) => {
-            tracing::error!("received a second stop signal; exiting immediately");
-            Ok(false)
-        }
-    }
+    Ok(shutdown::drain(gateway, &config, stop, cause).await)
 }
 
 /// Returns a function that wraps an I/O error in the data directory.
@@ -515,29 +498,6 @@ impl BoundListeners {
     }
 }
 
-/// Listeners for SIGTERM and SIGINT.
-struct StopSignals {
-    sigterm: Signal,
-    sigint: Signal,
-}
-
-impl StopSignals {
-    fn new() -> std::io::Result<Self> {
-        Ok(Self {
-            sigterm: signal(SignalKind::terminate())?,
-            sigint: signal(SignalKind::interrupt())?,
-        })
-    }
-
-    async fn recv(&mut self) {
-        // Both branches are cancel-safe.
-        tokio::select! {
-            _ = self.sigterm.recv() => {}
-            _ = self.sigint.recv() => {}
-        }
-    }
-}
-
 /// Reports readiness and the bound addresses to the log, the data directory and systemd.
 fn announce_ready(
     config: &Config,
@@ -583,7 +543,7 @@ fn init_logging(config: &Config, demo: bool) {
     };
     let log = registry().with(log_filter::build_log_filter(level));
     let is_json = config.log.format == LogFormat::Json;
-    let lines = fmt::layer().with_writer(move || LineWriter { is_json });
+    let lines = fmt::layer().with_writer(LogOutput { is_json });
     let started = match config.log.format {
         LogFormat::Text => log.with(lines.with_ansi(false)).try_init(),
         LogFormat::Json => log.with(lines.json()).try_init(),

@@ -10,5 +10,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     // Must come first: huge pages that are already in use stay.
     tidings_util::os::disable_huge_pages();
+    tidings_common::stderr::install_panic_hook();
     tidings::cli::main(std::env::args_os())
 }

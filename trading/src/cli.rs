@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
 
 use clap::{Args, Parser, Subcommand};
 use rust_decimal::Decimal;
-use tokio::signal::unix::{SignalKind, signal};
+use tidings_common::stop_signals::StopSignals;
 
 use crate::{
     log,
@@ -183,8 +183,7 @@ pub async fn run() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
-            // Nothing can be done if printing fails.
-            let _ = error.print();
+            log::print_usage(&error);
             return if error.use_stderr() {
                 USAGE_ERROR_EXIT_CODE.into()
             } else {
@@ -274,11 +273,10 @@ fn print_listen_address(what: &str, address: SocketAddr) {
 async fn run_until_shutdown_signal(
     work: impl Future<Output = Result<(), CliError>>,
 ) -> Result<(), CliError> {
-    let mut terminate = signal(SignalKind::terminate()).map_err(|error| error.to_string())?;
+    let mut signals = StopSignals::new().map_err(|error| error.to_string())?;
     tokio::select! {
         result = work => result,
-        _ = terminate.recv() => Ok(()),
-        _ = tokio::signal::ctrl_c() => Ok(()),
+        () = signals.wait_for_stop() => Ok(()),
     }
 }
 

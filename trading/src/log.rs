@@ -3,7 +3,10 @@
 
 use std::{env, fmt, io};
 
-use tidings_common::log_line::{MAX_LINE_BYTES, escape, escape_truncated};
+use tidings_common::{
+    log_line::{MAX_LINE_BYTES, escape, escape_truncated},
+    stderr,
+};
 use tracing::{Event, Level, Subscriber, field::Field};
 use tracing_subscriber::{
     filter::Targets,
@@ -64,14 +67,30 @@ where
             },
         );
         let line = format!("tidings-trader: {level}{account}{message}{fields}");
-        writeln!(writer, "{}", escape_truncated(&line, MAX_LINE_BYTES))
+        let prefix = stderr::priority_prefix(*event.metadata().level());
+        writeln!(
+            writer,
+            "{prefix}{}",
+            escape_truncated(&line, MAX_LINE_BYTES)
+        )
     }
 }
 
 /// Prints the error that ends the program or a command. A multi-line error, such as one in the
 /// settings, keeps its lines, indented so that they cannot pass for log entries.
 pub(crate) fn print_fatal_error(message: &str) {
-    eprintln!("tidings-trader: {}", indent_lines(message));
+    let message = format!("tidings-trader: {}", indent_lines(message));
+    stderr::print_lines(Level::ERROR, &message);
+}
+
+/// Prints an error in the command line, or the help that was asked for.
+pub(crate) fn print_usage(error: &clap::Error) {
+    if error.use_stderr() && stderr::is_journal() {
+        stderr::print_lines(Level::ERROR, error.to_string().trim_end());
+    } else {
+        // Nothing can be done if printing fails.
+        let _ = error.print();
+    }
 }
 
 fn indent_lines(message: &str) -> String {

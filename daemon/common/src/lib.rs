@@ -23,6 +23,8 @@ pub mod reloadable;
 pub mod secret;
 pub mod shell_syntax;
 pub mod small_map;
+pub mod stderr;
+pub mod stop_signals;
 pub mod tail;
 pub mod text_file;
 pub mod tls;

@@ -69,7 +69,7 @@ pub(super) fn run(command: ClusterCommand) -> Result<ExitCode, CliError> {
             let slots =
                 admin::send_request_to_running_node(&target, "GET", admin_rpc::CLUSTER_SLOTS_PATH)?;
             if let Some(warning) = live_node_warning(&admin::parse_response(&slots)?, &id) {
-                eprintln!("{warning}");
+                tidings_common::stderr::print_lines(tracing::Level::WARN, &warning);
             }
             let path = admin_rpc::FORGET_NODE_PATH_PREFIX.to_owned() + &id;
             admin::query_node_and_format_response(&target, "POST", &path, format_removal)

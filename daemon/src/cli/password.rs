@@ -45,7 +45,8 @@ pub(super) fn read_password(from_stdin: bool) -> Result<String, PasswordError> {
     if from_stdin {
         let password = read_line(io::stdin().lock())?;
         if let Some(warning) = tidings_common::secret::copy_paste_mistake_warning(&password) {
-            let _ = writeln!(io::stderr(), "tidings: warning: the password: {warning}");
+            let line = format!("tidings: warning: the password: {warning}");
+            tidings_common::stderr::print_lines(tracing::Level::WARN, &line);
         }
         return Ok(password);
     }

@@ -8,13 +8,40 @@ use std::{
 use serde_json::Value;
 use tidings_common::{
     log_line::{MAX_LINE_BYTES, escape, escape_truncated},
+    stderr,
     utf8::truncate_utf8,
 };
+use tracing::{Level, Metadata};
+use tracing_subscriber::fmt::MakeWriter;
+
+/// Source of a [`LineWriter`] for each log event.
+pub(super) struct LogOutput {
+    /// Whether events are formatted as JSON.
+    pub(super) is_json: bool,
+}
 
 /// Writer for a single log event.
 pub(super) struct LineWriter {
-    /// Whether the event is formatted as JSON.
-    pub(super) is_json: bool,
+    is_json: bool,
+    level: Level,
+}
+
+impl MakeWriter<'_> for LogOutput {
+    type Writer = LineWriter;
+
+    fn make_writer(&self) -> LineWriter {
+        LineWriter {
+            is_json: self.is_json,
+            level: Level::INFO,
+        }
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> LineWriter {
+        LineWriter {
+            is_json: self.is_json,
+            level: *event.level(),
+        }
+    }
 }
 
 impl Write for LineWriter {
@@ -27,7 +54,7 @@ impl Write for LineWriter {
             true => escape_json_line(text),
             false => escape_truncated(text, MAX_LINE_BYTES),
         };
-        io::stderr().write_all(format!("{line}\n").as_bytes())?;
+        stderr::print_lines(self.level, &line);
         Ok(event.len())
     }
 

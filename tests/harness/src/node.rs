@@ -596,6 +596,11 @@ impl RunningNode {
         self.process.send_sigterm();
     }
 
+    /// Sends SIGINT, as Ctrl-C does.
+    pub fn send_sigint(&self) {
+        self.process.send_sigint();
+    }
+
     /// Sends SIGTERM unless the node has already been stopped.
     pub fn send_sigterm_if_running(&self) {
         if self.process.is_running() {

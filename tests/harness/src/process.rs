@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +21,7 @@ pub struct Process {
     child: Option<Child>,
     /// File that receives both stdout and stderr.
     log: PathBuf,
-    /// Whether SIGTERM has been sent. A second SIGTERM would force an immediate exit.
+    /// Whether SIGTERM has been sent. A later SIGTERM would force an immediate exit.
     is_sigterm_sent: AtomicBool,
 }
 
@@ -112,6 +113,11 @@ impl Process {
         self.is_sigterm_sent.store(true, Ordering::Relaxed);
         self.send_signal(Signal::TERM);
         self.send_signal(Signal::CONT);
+    }
+
+    /// Sends SIGINT, as Ctrl-C does.
+    pub fn send_sigint(&self) {
+        self.send_signal(Signal::INT);
     }
 
     /// Sends SIGHUP, which requests a configuration reload.
@@ -239,4 +245,30 @@ impl Drop for Process {
             panic!("{} {failure}; its log:\n{}", self.name, self.log());
         }
     }
+}
+
+/// Returns the value of `JOURNAL_STREAM` that declares the file `log` to be systemd's journal: its
+/// device and inode, as `systemd.exec(5)` specifies.
+pub fn journal_stream(log: impl AsRef<Path>) -> String {
+    let metadata = fs::metadata(log).expect("the log exists");
+    format!("{}:{}", metadata.dev(), metadata.ino())
+}
+
+/// Runs a command that fails with several lines of output. Asserts that each line is an error in
+/// the journal, and has no prefix if `JOURNAL_STREAM` names another file.
+pub async fn assert_failure_has_error_priority(program: &Path, args: &[&str]) {
+    let files = [(); 2].map(|()| tempfile::NamedTempFile::new().expect("failed to create a log"));
+    let run = async |log: &Path| {
+        let mut command = Command::new(program);
+        command
+            .args(args)
+            .env("JOURNAL_STREAM", journal_stream(&files[0]));
+        let mut process = Process::spawn("the command", command, log);
+        assert!(!process.wait_for_exit(EXIT_TIMEOUT).await.success());
+        process.log()
+    };
+    let (journal, plain) = (run(files[0].path()).await, run(files[1].path()).await);
+    assert!(plain.lines().count() > 1, "{plain}");
+    let expected: String = plain.lines().flat_map(|line| ["<3>", line, "\n"]).collect();
+    assert_eq!(journal, expected);
 }

@@ -5,9 +5,9 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use tokio::signal::unix::{SignalKind, signal};
+use tidings_common::stop_signals::StopSignals;
 
-/// Exit code after a second signal: the conventional one for SIGINT.
+/// Exit code of a forced exit: the conventional one for SIGINT.
 const INTERRUPTED_EXIT_CODE: i32 = 130;
 
 /// Flag that is set when a stop signal arrives.
@@ -17,23 +17,15 @@ pub(super) struct StopSignal(Arc<AtomicBool>);
 impl StopSignal {
     /// Installs the signal handlers.
     pub(super) fn install_handlers() -> std::io::Result<Self> {
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        let mut terminate = signal(SignalKind::terminate())?;
+        let mut signals = StopSignals::new()?;
         let stop = Self::default();
         let flag = stop.clone();
         tokio::spawn(async move {
-            loop {
-                tokio::select! {
-                    _ = interrupt.recv() => {}
-                    _ = terminate.recv() => {}
-                }
-                if flag.0.swap(true, Relaxed) {
-                    std::process::exit(INTERRUPTED_EXIT_CODE);
-                }
-                outln!(
-                    "stopping: cleaning up trial orders; interrupt again to exit without cleanup"
-                );
-            }
+            signals.wait_for_stop().await;
+            flag.0.store(true, Relaxed);
+            outln!("stopping: cleaning up trial orders; interrupt again to exit without cleanup");
+            signals.wait_for_forced_exit().await;
+            std::process::exit(INTERRUPTED_EXIT_CODE);
         });
         Ok(stop)
     }
