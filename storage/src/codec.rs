@@ -8,8 +8,7 @@ use crate::error::StoreError;
 /// Maximum length of a key that the store accepts.
 pub(crate) const MAX_KEY_BYTES: usize = 4 * 1024;
 
-/// Maximum length of a value that the store accepts. sled would write each larger one to a file of
-/// its own.
+/// Maximum length of a value that the store accepts.
 pub(crate) const MAX_VALUE_BYTES: usize = 16 * 1024 * 1024;
 
 /// Version byte at the start of every value.

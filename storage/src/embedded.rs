@@ -27,6 +27,8 @@
 //! | `accounts`, `replication` | rules for merging a peer's rows |
 //! | `persisted` | the in-memory tables and their dirty chunks |
 //! | `writer` | the only thread that writes to sled |
+//! | `sled_syncer` | makes sled's writes survive a power loss |
+//! | `sled_log` | PURE: decodes sled's log |
 //! | `trees` | all open tables, as owned by the storage thread |
 //!
 //! Every value starts with a version byte.
@@ -46,6 +48,8 @@ pub(crate) mod replication;
 pub(crate) mod revocations;
 mod row_chunks;
 pub(crate) mod sessions;
+pub(crate) mod sled_log;
+pub(crate) mod sled_syncer;
 mod table;
 pub(crate) mod tables;
 #[cfg(test)]

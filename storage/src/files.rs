@@ -32,9 +32,23 @@ impl StorePaths {
         self.root.join("sled")
     }
 
-    /// Path of sled's log, the only sled file that cannot be regenerated.
+    /// Path of sled's log.
     pub(crate) fn sled_log_file(&self) -> PathBuf {
         self.root.join("sled/db")
+    }
+
+    /// Path of the directory in which sled stores large pages, one file each.
+    pub(crate) fn sled_blob_dir(&self) -> PathBuf {
+        self.root.join("sled/blobs")
+    }
+
+    pub(crate) fn sled_blob_file(&self, id: u64) -> PathBuf {
+        self.sled_blob_dir().join(id.to_string())
+    }
+
+    /// Path of the record of how much of sled's log is synced. sled itself ignores it.
+    pub(crate) fn sled_synced_length_file(&self) -> PathBuf {
+        self.root.join("sled/synced")
     }
 
     /// Path of the history journal's directory.

@@ -23,6 +23,7 @@
 //! | name | contents |
 //! |---|---|
 //! | `sled/` | all rows except the history: sessions, revocations, counters, users, keys, metadata |
+//! | `sled/synced` | the length up to which sled's log and blobs are synced |
 //! | `history/` | the room history, in numbered segment files |
 //! | `history.extent` | the segments in use and their size |
 //! | `upgrading/`, `upgraded/` | an old store being migrated to the current format |

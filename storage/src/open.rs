@@ -3,7 +3,7 @@
 //! The steps, in order:
 //!
 //! 1. Take the lock, so that no later step races with another process.
-//! 2. Open sled, on a separate thread with a deadline.
+//! 2. Check sled's log and open sled, on a separate thread with a deadline.
 //! 3. Check the format version.
 //! 4. Read all rows. Corruption in sled's log shows only on reading, as an error, a panic or a
 //!    hang.
@@ -16,6 +16,7 @@
 mod attempt;
 pub(crate) mod lock;
 mod quarantine;
+mod sled_check;
 mod upgrade;
 
 use std::{
@@ -292,13 +293,18 @@ impl StoreOpener<'_> {
             Ok(loaded) => {
                 tracing::warn!(
                     kept = %copy_path.display(),
-                    "the store was rebuilt; rows may be missing or stale"
+                    "the store was rebuilt; rows may be missing or stale, so logouts and \
+                     deletions of users or keys may be undone"
                 );
                 Ok((loaded, copy_path))
             }
             Err(OpenAttemptError::Corrupt(Corruption { detail, .. })) => Err(corrupt(format!(
                 "rebuilding it from sled's log failed ({detail})"
             ))),
+            // After a panic, sled may never release its lock.
+            Err(OpenAttemptError::Other(OpenError::Locked { .. })) => Err(corrupt(
+                "sled still holds it, so the next start continues the rebuild".to_owned(),
+            )),
             Err(OpenAttemptError::Other(error)) => Err(error),
         }
     }

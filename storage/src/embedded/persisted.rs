@@ -19,11 +19,7 @@ use super::{
     table::{Row, Table},
     writer::{CommitCallback, SledWriter, WriterTask},
 };
-use crate::{
-    error::StoreError,
-    health::StorageHealth,
-    journal::{LoadError, syncer::FileSyncer},
-};
+use crate::{error::StoreError, files::StorePaths, health::StorageHealth, journal::LoadError};
 
 /// Name of the sled tree that holds all rows, packed into chunks of adjacent rows.
 const CHUNKS_TREE_NAME: &str = "rows";
@@ -64,9 +60,8 @@ impl PersistedTables {
     /// Loads all rows from sled. Calls `on_progress` as loading advances.
     pub(crate) fn open(
         db: Db,
-        log: std::fs::File,
+        paths: &StorePaths,
         health: Arc<StorageHealth>,
-        syncer: FileSyncer,
         on_progress: &dyn Fn(),
     ) -> Result<Self, LoadError> {
         let mut rows = TableKind::ALL.map(|_| Vec::new());
@@ -122,7 +117,7 @@ impl PersistedTables {
             last_write_behind_at: Instant::now(),
             is_current_call_durable: false,
             has_current_call_written: false,
-            writer: SledWriter::start(db, tree, log, health.clone(), syncer)?,
+            writer: SledWriter::start(db, tree, paths, health.clone())?,
             health,
         })
     }
@@ -267,11 +262,13 @@ impl PersistedTables {
     }
 }
 
-/// Classifies a sled error as corruption or as an I/O error.
+/// Classifies a sled error as corruption or as an I/O error. A missing file is a lost blob.
 pub(crate) fn classify_sled_error(error: sled::Error) -> LoadError {
-    use std::io::ErrorKind::{InvalidData, UnexpectedEof};
+    use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
     match error {
-        sled::Error::Io(error) if !matches!(error.kind(), InvalidData | UnexpectedEof) => {
+        sled::Error::Io(error)
+            if !matches!(error.kind(), InvalidData | NotFound | UnexpectedEof) =>
+        {
             LoadError::Io(error)
         }
         error => LoadError::Corrupt(StoreError::from(error).into_reason()),

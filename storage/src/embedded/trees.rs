@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sled::Db;
+use tokio::sync::oneshot;
 
 use super::{
     changed_rows::ChangedRowTracker,
@@ -20,7 +21,7 @@ use crate::{
     journal::{
         Journal, LoadError, RecoveryMode, RowWrite,
         index::{HistoryIndex, ValueLocation},
-        syncer::{FileSyncer, SyncThread},
+        syncer::{FileSyncer, SyncThread, SyncedFile},
     },
 };
 
@@ -34,6 +35,7 @@ pub(crate) struct StoreTables {
     /// Shared health state. Long reads record heartbeats in it, so that they are not mistaken for a
     /// stall.
     pub(crate) health: Arc<StorageHealth>,
+    sled_log: Arc<SyncedFile>,
     file_syncer: FileSyncer,
     sync_thread: SyncThread,
 }
@@ -59,15 +61,9 @@ impl StoreTables {
             None => Journal::create(&dir, index, history_syncer)?,
             Some(leniency) => Journal::open(&dir, index, leniency, history_syncer, on_progress)?,
         };
-        let log = File::open(files.sled_log_file())?;
         Ok(Self {
-            persisted_tables: PersistedTables::open(
-                db,
-                log,
-                health.clone(),
-                file_syncer.clone(),
-                on_progress,
-            )?,
+            sled_log: SyncedFile::new(File::open(files.sled_log_file())?),
+            persisted_tables: PersistedTables::open(db, files, health.clone(), on_progress)?,
             history_journal,
             changed_row_tracker: ChangedRowTracker::default(),
             health,
@@ -88,6 +84,13 @@ impl StoreTables {
     /// Writes the buffered history to the operating system, so that it survives a process crash.
     pub(crate) fn flush_history(&mut self) -> Result<(), StoreError> {
         Ok(self.history_journal.flush()?)
+    }
+
+    /// Starts to sync the history and all committed rows, whose blobs are synced already. The
+    /// receiver gets a value once that has succeeded.
+    pub(crate) fn start_sync(&mut self) -> Result<oneshot::Receiver<()>, StoreError> {
+        self.file_syncer.queue_file_sync(&self.sled_log);
+        Ok(self.history_journal.start_sync()?)
     }
 
     /// Runs one step of write-behind, erasure and compaction. Returns the delay until the next

@@ -16,7 +16,6 @@
 //! write made sled rewrite every page that it can, they would fill five segments. Each full segment
 //! occupies one of the seven workers, so even then one is left for the truncation.
 
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -26,11 +25,11 @@ use std::time::{Duration, Instant};
 
 use sled::{Db, Tree};
 
-use super::{meta, row_chunks::ChunkWrite};
+use super::{meta, row_chunks::ChunkWrite, sled_syncer::SledSyncer};
 use crate::{
     error::{StoreError, catch_panic},
+    files::StorePaths,
     health::StorageHealth,
-    journal::syncer::{FileSyncer, SyncedFile},
 };
 
 /// Minimum time between two flushes, in which sled accounts for the previous one.
@@ -73,19 +72,17 @@ pub(crate) struct SledWriter {
 }
 
 impl SledWriter {
-    /// Spawns the writer thread. `chunks_tree` is the tree of chunks, and `log` the file that sled
-    /// writes to.
+    /// Spawns the writer thread.
     pub(crate) fn start(
         db: Db,
         chunks_tree: Tree,
-        log: File,
+        paths: &StorePaths,
         health: Arc<StorageHealth>,
-        syncer: FileSyncer,
     ) -> io::Result<Self> {
         let (task_tx, queue) = channel();
         let pending_task_count = Arc::new(AtomicUsize::new(0));
         let (thread_health, thread_pending) = (health.clone(), pending_task_count.clone());
-        let log = SyncedFile::new(log);
+        let syncer = SledSyncer::start(&db, paths, health.clone())?;
         let thread = Builder::new().name("tidings-store-keep".to_owned());
         let thread = thread.spawn(move || {
             let mut sled = SledHandle {
@@ -93,18 +90,17 @@ impl SledWriter {
                 unflushed_write_count: 0,
                 unflushed_bytes: 0,
                 flushed_at: Instant::now(),
+                syncer,
                 db,
             };
-            let work = || {
-                run_writer_thread(&mut sled, &queue, &thread_health, &thread_pending, &|| {
-                    syncer.queue_file_sync(&log)
-                })
-            };
+            let work = || run_writer_thread(&mut sled, &queue, &thread_health, &thread_pending);
             if let Err(error) = catch_panic(work) {
                 thread_health.mark_failed(&error.into_reason());
                 // After a failure, dropping sled may block forever. The process is about to exit
                 // anyway.
                 std::mem::forget(sled);
+            } else {
+                sled.syncer.close();
             }
         })?;
         Ok(Self {
@@ -145,7 +141,6 @@ fn run_writer_thread(
     queue: &Receiver<WriterTask>,
     health: &StorageHealth,
     pending: &AtomicUsize,
-    sync: &dyn Fn(),
 ) -> Result<(), StoreError> {
     loop {
         health.record_writer_heartbeat();
@@ -173,7 +168,6 @@ fn run_writer_thread(
             sled.flush()
         };
         let result = work();
-        sync();
         pending.fetch_sub(done, SeqCst);
         callbacks
             .into_iter()
@@ -188,6 +182,7 @@ struct SledHandle {
     unflushed_write_count: usize,
     unflushed_bytes: usize,
     flushed_at: Instant,
+    syncer: SledSyncer,
     /// The sled database. Declared last, so that it is dropped after the tree: its drop flushes and
     /// releases sled's lock.
     db: Db,
@@ -210,7 +205,7 @@ impl SledHandle {
         for _ in 0..READS_TO_TRIGGER_EVICTION {
             self.chunks_tree.get(key)?;
         }
-        Ok(())
+        Ok(self.syncer.sync_if_in_new_segment(&self.db)?)
     }
 
     fn write_format_version(&mut self) -> Result<(), StoreError> {
@@ -227,6 +222,7 @@ impl SledHandle {
             std::thread::sleep(MIN_FLUSH_INTERVAL.saturating_sub(self.flushed_at.elapsed()));
             self.db.flush()?;
             self.flushed_at = Instant::now();
+            self.syncer.sync_after_flush(&self.db)?;
         }
         Ok(())
     }
@@ -234,7 +230,7 @@ impl SledHandle {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicBool;
+    use std::{fs::File, sync::atomic::AtomicBool};
 
     use super::*;
     use crate::embedded::row_chunks::ChunkKey;
@@ -243,13 +239,11 @@ mod tests {
     /// its flush rules prevent the deadlock. Spinning threads starve sled's workers of CPU.
     fn write_and_remove_chunks(chunks: u32, bytes: usize, rounds: u32) {
         let dir = tempfile::tempdir().unwrap();
-        let config = sled::Config::new().path(dir.path()).flush_every_ms(None);
-        let db = config.cache_capacity(1 << 20).open().unwrap();
-        let log = File::open(dir.path().join("db")).unwrap();
+        let paths = StorePaths::new(dir.path()).unwrap();
+        let db = crate::open::sled_config(&paths).open().unwrap();
         let health = Arc::new(StorageHealth::new(0));
-        let (syncer, sync_thread) = FileSyncer::start(health.clone()).unwrap();
         let tree = db.open_tree("rows").unwrap();
-        let writer = SledWriter::start(db, tree, log, health, syncer).unwrap();
+        let writer = SledWriter::start(db, tree, &paths, health).unwrap();
         let stop = Arc::new(AtomicBool::new(false));
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         for _ in 0..cores {
@@ -285,7 +279,6 @@ mod tests {
         }
         stop.store(true, SeqCst);
         writer.close().unwrap();
-        sync_thread.join().unwrap();
     }
 
     #[test]

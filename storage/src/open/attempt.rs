@@ -11,8 +11,9 @@ use std::time::Instant;
 
 use super::{
     StoreConfig, io_error,
-    lock::{LOCK_RETRY_DELAY, SLED_LOCK_TIMEOUT, StoreLock},
+    lock::{LOCK_RETRY_DELAY, SLED_LOCK_TIMEOUT, StoreLock, wait_for_sled_unlock},
     recv_with_stall_timeout,
+    sled_check::SledCheck,
     upgrade::{self, UpgradeError},
 };
 use crate::{
@@ -88,6 +89,7 @@ pub(crate) struct LoadedStore {
 }
 
 enum OpenProgress {
+    CheckAdvanced,
     SledOpened,
     LoadFinished(Box<Result<LoadedStore, OpenAttemptError>>),
 }
@@ -140,12 +142,15 @@ fn wait_for_load(
     progress_rx: &Receiver<OpenProgress>,
     progress: &AtomicU64,
 ) -> Result<LoadedStore, OpenAttemptError> {
-    match progress_rx.recv_timeout(config.open_timeout) {
-        Ok(OpenProgress::SledOpened) => {}
-        Ok(OpenProgress::LoadFinished(outcome)) => return *outcome,
-        Err(_) => {
-            let (path, after) = (config.path.clone(), config.open_timeout);
-            return Err(OpenError::TimedOut { path, after }.into());
+    loop {
+        match progress_rx.recv_timeout(config.open_timeout) {
+            Ok(OpenProgress::CheckAdvanced) => {}
+            Ok(OpenProgress::SledOpened) => break,
+            Ok(OpenProgress::LoadFinished(outcome)) => return *outcome,
+            Err(_) => {
+                let (path, after) = (config.path.clone(), config.open_timeout);
+                return Err(OpenError::TimedOut { path, after }.into());
+            }
         }
     }
     match recv_with_stall_timeout(progress_rx, config.load_stall_timeout, progress) {
@@ -172,6 +177,10 @@ fn open_and_load(
     progress: &dyn Fn(),
 ) -> Result<LoadedStore, OpenAttemptError> {
     let health = Arc::new(StorageHealth::new(config.min_free_disk_bytes));
+    check_sled_files(files, expected.recovery_mode, &|| {
+        // A full channel already shows progress.
+        let _ = progress_tx.try_send(OpenProgress::CheckAdvanced);
+    })?;
     let mut db = open_sled(files)?;
     // The receiver is gone only after a timeout.
     let _ = progress_tx.send(OpenProgress::SledOpened);
@@ -205,6 +214,32 @@ fn open_and_load(
         tables,
         is_newly_created,
     })
+}
+
+/// Prepares sled's files for its recovery. Fails if that would lose synced writes, unless the store
+/// is being rebuilt.
+fn check_sled_files(
+    files: &StorePaths,
+    mode: RecoveryMode,
+    on_progress: &dyn Fn(),
+) -> Result<(), OpenAttemptError> {
+    let file = files.sled_log_file();
+    if !file.exists() {
+        return Ok(());
+    }
+    wait_for_sled_unlock(&file).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => OpenError::Locked { file, holder: None },
+        _ => io_error("open", &files.root)(error),
+    })?;
+    let check = SledCheck::run(files, on_progress).map_err(io_error("open", &files.root))?;
+    if let Some(detail) = check.damage()
+        && !matches!(mode, RecoveryMode::Salvage)
+    {
+        return Err(Corruption::new(detail).into());
+    }
+    Ok(check
+        .prepare_recovery()
+        .map_err(io_error("open", &files.root))?)
 }
 
 fn classify_upgrade_error(files: &StorePaths, error: UpgradeError) -> OpenAttemptError {

@@ -79,7 +79,7 @@ pub(crate) fn wait_for_sled_unlock(log: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => true,
         file => try_lock_with_timeout(&file?, SLED_LOCK_TIMEOUT)?,
     };
-    let held = || io::Error::other("sled still holds its log");
+    let held = || io::Error::new(io::ErrorKind::WouldBlock, "sled still holds its log");
     is_free.then_some(()).ok_or_else(held)
 }
 

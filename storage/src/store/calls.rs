@@ -334,7 +334,7 @@ impl Store {
     /// loss.
     pub fn sync_to_disk(&self) -> StoreFuture<'_, ()> {
         Box::pin(async move {
-            let started = self.run_read_call(|ctx| Ok(ctx.tables.history_journal.start_sync()?));
+            let started = self.run_read_call(|ctx| ctx.tables.start_sync());
             started.await?.await.map_err(|_| self.unavailable_error())
         })
     }

@@ -1,7 +1,7 @@
 //! Migration from format 2, which had long-lived rows in sled, sessions and related rows in the
 //! journal `sessions`, and counters in the journal `counters`. The history is left in place.
 
-use std::{fs::File, io, path::PathBuf, sync::Arc};
+use std::{io, path::PathBuf, sync::Arc};
 
 use tidings_util::files::{remove_dir_if_exists, sync_parent_dir};
 
@@ -45,8 +45,8 @@ pub(super) fn migrate(migration: &Migration<'_>) -> Result<(), UpgradeError> {
     let new = sled_config(migration.target_paths)
         .open()
         .map_err(crate::StoreError::from)?;
-    let log = File::open(migration.target_paths.sled_log_file())?;
-    let persisted = PersistedTables::open(new, log, health, syncer.clone(), migration.on_progress);
+    let persisted =
+        PersistedTables::open(new, migration.target_paths, health, migration.on_progress);
     let mut migrated = MigratedRows {
         persisted_tables: persisted.map_err(crate::StoreError::from)?,
         total_bytes: 0,
