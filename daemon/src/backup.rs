@@ -46,6 +46,7 @@ pub fn restore_acme_files(data_dir: &Path, extra_files: &[(String, Vec<u8>)]) ->
         let mut out = files::create_private_file(&dir.join(file))?;
         out.write_all(content)?;
         out.sync_all()?;
+        files::sync_dir(&dir)?;
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use std::{
 };
 
 use rustix::fs::{FlockOperation, flock};
-use tidings_common::files::sync_dir;
+use tidings_common::files::{create_dir_durably, sync_dir};
 use tokio::sync::{oneshot, watch};
 
 use crate::{book::JournalRecord, restore};
@@ -104,7 +104,7 @@ impl Journal {
     pub(crate) fn open(dir: &Path) -> Result<(Self, Vec<JournalRecord>), JournalOpenError> {
         let path = dir.join(JOURNAL_FILE);
         let failed = JournalOpenError::io_error_mapper(&path);
-        fs::create_dir_all(dir).map_err(failed)?;
+        create_dir_durably(dir).map_err(failed)?;
         let mut file = open_or_create_file(&path).map_err(failed)?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
             return Err(JournalOpenError::LockedByAnotherProcess(path));
@@ -330,6 +330,8 @@ fn move_orders_to_archive(
     let valid_len = last_complete_line_end(&file)?;
     file.set_len(valid_len)?;
     append_records(&mut file, &old)?;
+    // A new archive must be on disk before its orders leave the journal.
+    sync_dir(dir)?;
     let path = dir.join(COMPACTION_TEMP_FILE);
     let mut new = open_or_create_file(&path)?;
     new.set_len(0)?;

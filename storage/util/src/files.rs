@@ -16,9 +16,28 @@ pub fn ignore_not_found<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Creates a directory and its parents with mode 0700, unless it exists.
+/// Durably creates a directory and its parents with mode 0700, unless it exists.
 pub fn create_private_dir(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
+    create_dir_with_mode(path, 0o700)
+}
+
+/// Durably creates a directory and its parents with the default mode, unless it exists.
+pub fn create_dir_durably(path: &Path) -> io::Result<()> {
+    create_dir_with_mode(path, 0o777)
+}
+
+fn create_dir_with_mode(path: &Path, mode: u32) -> io::Result<()> {
+    let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
+    let missing: Vec<_> = path.ancestors().take_while(is_missing).collect();
+    DirBuilder::new().recursive(true).mode(mode).create(path)?;
+    for dir in missing {
+        match sync_parent_dir(dir) {
+            // A parent that is writable but not readable cannot be synced.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+            synced => synced?,
+        }
+    }
+    Ok(())
 }
 
 /// Creates a file with mode 0600. Fails if it exists.
