@@ -13,10 +13,17 @@ fn format_result(report: &ReloadReport) -> String {
         none if none.is_empty() => "no reloadable settings have changed\n".to_owned(),
         keys => format!("applied: {keys}\n"),
     };
-    match report.settings_needing_restart.join(", ") {
+    let mut text = match report.settings_needing_restart.join(", ") {
         none if none.is_empty() => applied,
         keys => format!("{applied}requires a restart: {keys}\n"),
-    }
+    };
+    text.extend(
+        report
+            .access_warnings
+            .iter()
+            .map(|it| format!("warning: {it}\n")),
+    );
+    text
 }
 
 #[cfg(test)]
@@ -24,6 +31,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn output_ends_with_access_warnings() {
+        let response = json!({"applied": ["channels.a"], "warnings": ["one", "two"]});
+        assert_eq!(
+            format_result(&admin::parse_response(&response).unwrap()),
+            "applied: channels.a\nwarning: one\nwarning: two\n"
+        );
+    }
 
     #[test]
     fn output_lists_applied_settings_and_those_needing_restart() {

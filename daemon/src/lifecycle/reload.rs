@@ -136,6 +136,7 @@ impl ConfigReloader {
             Ok(ReloadReport {
                 applied_settings,
                 settings_needing_restart,
+                ..
             }) => {
                 tracing::info!(applied = ?applied_settings, "reloaded");
                 if !settings_needing_restart.is_empty() {
@@ -245,6 +246,7 @@ impl ConfigReloader {
         ReloadReport {
             applied_settings,
             settings_needing_restart,
+            access_warnings: self.running_config.access_warnings(),
         }
     }
 }

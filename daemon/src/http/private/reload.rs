@@ -16,6 +16,9 @@ pub(crate) struct ReloadReport {
     /// Changed settings that need a restart.
     #[serde(rename = "restart")]
     pub(crate) settings_needing_restart: Vec<String>,
+    /// Warnings about the access that the channels now grant.
+    #[serde(rename = "warnings", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) access_warnings: Vec<String>,
 }
 
 /// A reload request, which consists of the channel for its result.
