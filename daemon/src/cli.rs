@@ -22,12 +22,16 @@
 use std::{
     ffi::OsString,
     io::{self, Write},
-    path::Path,
+    path::{Path, PathBuf},
     process::ExitCode,
 };
 
 use clap::{CommandFactory, FromArgMatches};
-use tidings_common::{passwords, stderr};
+use tidings_common::{
+    passwords,
+    service::{ServiceError, data_dir},
+    stderr,
+};
 use tidings_config as config;
 use tidings_config::{Config, ConfigError};
 
@@ -66,15 +70,16 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     let parsed = Cli::command()
         .try_get_matches_from(&args)
-        .and_then(|matches| {
-            service::reexec_as_service_user_if_root(&matches, &args);
-            Cli::from_arg_matches(&matches)
-        });
-    let cli = match parsed {
-        Ok(cli) => cli,
+        .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
+    let (cli, matches) = match parsed {
+        Ok(parsed) => parsed,
         Err(error) => return print_usage(&error),
     };
-    match run_command(cli.command) {
+    let result = match service::run_as_service_if_root(&matches, &args) {
+        Some(result) => result.map_err(CliError::from),
+        None => run_command(cli.command),
+    };
+    match result {
         Ok(code) => code,
         // The reader closed the pipe, as `head` does.
         Err(CliError::WriteOutput(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
@@ -106,6 +111,9 @@ fn run_command(command: Command) -> Result<ExitCode, CliError> {
             let config = load_config(settings.config.as_deref())?;
             tidings_common::tls::load_server_cert(config.tls.as_ref())?;
             token::load_verifier(&config)?;
+            let dir = &config.node.data_dir;
+            data_dir::check_service_access(dir)
+                .map_err(|error| CliError::UnusableDataDir(dir.clone(), error))?;
             print_output(&config::summarize_config(&config))
         }
         Command::Migrate { dry_run, settings } => {
@@ -156,6 +164,7 @@ fn run_command(command: Command) -> Result<ExitCode, CliError> {
                 ExitCode::FAILURE
             })
         }
+        Command::RunAsService(args) => Ok(service::run(&args)?),
         Command::Generate(artifact) => print_output(&generate::run(artifact)?),
     }
 }
@@ -166,6 +175,12 @@ enum CliError {
     /// The configuration is invalid.
     #[error(transparent)]
     InvalidConfig(#[from] ConfigError),
+    /// The service cannot write to its data directory.
+    #[error("node.data_dir = {0:?} cannot be used: {1}")]
+    UnusableDataDir(PathBuf, #[source] io::Error),
+    /// The command could not be started as the service.
+    #[error(transparent)]
+    Service(#[from] ServiceError),
     /// The TLS certificate cannot be loaded.
     #[error(transparent)]
     LoadCertificate(#[from] tidings_common::tls::TlsError),
@@ -211,6 +226,7 @@ impl CliError {
     fn exit_code(&self) -> u8 {
         match self {
             Self::InvalidConfig(_)
+            | Self::UnusableDataDir(..)
             | Self::LoadCertificate(_)
             | Self::InvalidTokenSettings(_)
             | Self::AdminCall(admin::AdminError::InvalidSettings(_))
@@ -228,6 +244,7 @@ impl CliError {
             Self::MongoMigration(migrate::MigrateError::InvalidSettings(_)) => USAGE_EXIT_CODE,
             Self::DemoSetup(_)
             | Self::AdminCall(_)
+            | Self::Service(_)
             | Self::CreateClusterKey(_)
             | Self::WriteManPages(_)
             | Self::UnhealthyNode(_)

@@ -130,7 +130,8 @@ async fn run_node(
         RunMode::Demo { trader_setup } => (None, Some(trader_setup)),
     };
     let demo = demo.as_ref().map(Option::as_ref);
-    std::fs::create_dir_all(&config.node.data_dir)
+    tidings_common::service::data_dir::check_sandbox(&config.node.data_dir)
+        .and_then(|()| tidings_common::files::create_dir_durably(&config.node.data_dir))
         .map_err(data_dir_error_mapper(&config.node.data_dir))?;
     for warning in config.warnings() {
         tracing::warn!("{warning}");

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use rust_decimal::Decimal;
 use tidings_common::stop_signals::StopSignals;
 
@@ -30,6 +30,7 @@ mod drill;
 mod flatten;
 mod node_check;
 mod onboard;
+mod service;
 mod staging;
 mod stress;
 mod trades;
@@ -77,7 +78,7 @@ struct Cli {
 #[derive(Args)]
 struct ConfigArg {
     /// Path of the settings file (see docs/trading.md)
-    #[arg(long, value_name = "FILE", default_value = "/etc/tidings-trader.toml")]
+    #[arg(long, value_name = "FILE", default_value = service::SERVICE_CONFIG_PATH)]
     config: PathBuf,
 }
 
@@ -180,8 +181,11 @@ See docs/exchange.md for the other brokers, setting prices and injecting faults.
 
 /// Parses the command line and runs the command.
 pub async fn run() -> ExitCode {
-    let cli = match Cli::try_parse() {
-        Ok(cli) => cli,
+    let parsed = Cli::command()
+        .try_get_matches()
+        .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
+    let (cli, matches) = match parsed {
+        Ok(parsed) => parsed,
         Err(error) => {
             log::print_usage(&error);
             return if error.use_stderr() {
@@ -191,6 +195,12 @@ pub async fn run() -> ExitCode {
             };
         }
     };
+    if let Some(result) = service::run_as_service_if_root(&matches) {
+        return result.unwrap_or_else(|error| {
+            log::print_fatal_error(&error.to_string());
+            ExitCode::FAILURE
+        });
+    }
     log::init();
     if cli.with_parent {
         // Best effort: this only avoids leaving a stray process.

@@ -43,6 +43,9 @@ pub(crate) enum ServeError {
     /// The settings are invalid.
     #[error(transparent)]
     InvalidSettings(#[from] SettingsError),
+    /// The data directory is read-only.
+    #[error("data_dir cannot be used: {0}")]
+    UnusableDataDir(io::Error),
     /// The journal cannot be read.
     #[error(transparent)]
     JournalOpenFailed(#[from] JournalOpenError),
@@ -72,6 +75,8 @@ pub(crate) async fn serve(
     if let Err(error) = tidings_util::os::raise_open_file_limit() {
         tracing::warn!("failed to raise the limit on open files: {error}");
     }
+    tidings_common::service::data_dir::check_sandbox(&settings.data_dir)
+        .map_err(ServeError::UnusableDataDir)?;
     let (journal, records) = Journal::open(&settings.data_dir)?;
     let listen = settings.listen_address;
     let listener = TcpListener::bind(listen).await;

@@ -21,6 +21,7 @@ pub mod random;
 pub mod rejection_log;
 pub mod reloadable;
 pub mod secret;
+pub mod service;
 pub mod shell_syntax;
 pub mod small_map;
 pub mod stderr;

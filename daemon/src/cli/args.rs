@@ -1,6 +1,6 @@
 //! Command-line arguments. The doc comments are the `--help` texts.
 
-use std::{num::NonZeroUsize, path::PathBuf, time::Duration};
+use std::{ffi::OsString, num::NonZeroUsize, path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
@@ -112,6 +112,28 @@ pub(super) enum Command {
     /// Generate man pages or shell completions
     #[command(subcommand)]
     Generate(GenerateCommand),
+    /// Run a program with the user and secrets of a systemd service; for the packaging scripts
+    #[command(hide = true)]
+    RunAsService(RunAsServiceArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RunAsServiceArgs {
+    /// Name of the service
+    #[arg(long, default_value = "tidings")]
+    pub(super) unit: String,
+    /// Also enter the sandbox of the service
+    #[arg(long)]
+    pub(super) sandbox: bool,
+    /// Read the environment file NEW instead of OLD
+    #[arg(long, num_args = 2, value_names = ["OLD", "NEW"], action = clap::ArgAction::Set)]
+    pub(super) replace_env_file: Vec<String>,
+    /// Set a variable that is not secret
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub(super) setenv: Option<String>,
+    /// Program and its arguments
+    #[arg(last = true, required = true)]
+    pub(super) command: Vec<OsString>,
 }
 
 #[derive(Debug, Subcommand)]

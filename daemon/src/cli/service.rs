@@ -7,61 +7,69 @@
 use std::{
     ffi::OsString,
     fs::{self, Metadata},
-    os::unix::{
-        ffi::{OsStrExt, OsStringExt},
-        fs::MetadataExt,
-        process::CommandExt,
-    },
+    os::unix::{fs::MetadataExt, process::CommandExt},
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, ExitCode},
 };
 
 use clap::{ArgMatches, CommandFactory};
+use tidings_common::service::{self, Access, ServiceError};
 use tidings_config as config;
 
-use super::args::Cli;
-
-const SYSTEMD_UNIT_NAME: &str = "tidings.service";
+use super::args::{Cli, RunAsServiceArgs};
 
 /// Path of the service's configuration file, as installed by the package.
 const SERVICE_CONFIG_PATH: &str = "/etc/tidings/tidings.toml";
 
-/// Paths that exist when systemd is running and reachable over D-Bus.
-const SYSTEMD_MARKER_PATHS: [&str; 2] = ["/run/systemd/system", "/run/dbus/system_bus_socket"];
-
-/// Unit properties that the re-executed command inherits.
-const INHERITED_UNIT_PROPERTIES: [&str; 5] = [
-    "User",
-    "Environment",
-    "EnvironmentFile",
-    "LoadCredential",
-    "LoadCredentialEncrypted",
-];
-
-/// Replaces this process with one that runs as the `tidings` service, if root runs a node command
-/// without selecting a node. Otherwise returns.
-pub(super) fn reexec_as_service_user_if_root(matches: &ArgMatches, args: &[OsString]) {
+/// Runs the command as the `tidings` service, if root runs a node command without selecting a
+/// node. Returns `None` if this process should run it.
+pub(super) fn run_as_service_if_root(
+    matches: &ArgMatches,
+    args: &[OsString],
+) -> Option<Result<ExitCode, ServiceError>> {
     let mut names = std::env::vars_os().map(|(name, _)| name);
     let has_tidings_env = names.any(|name| name.as_encoded_bytes().starts_with(b"TIDINGS_"));
     let is_root = rustix::process::geteuid().is_root();
     let owner = data_dir_metadata();
     let user = owner.as_ref().map(MetadataExt::uid);
     if !is_root || has_tidings_env || !should_run_as_service_user(matches, user) {
-        return;
+        return None;
     }
-    let Ok(program) = std::env::current_exe() else {
-        return;
-    };
-    let run = build_systemd_run_command(&program, &args[1..]);
-    let run = run.or_else(|| {
-        Some(build_command_as_data_dir_owner(
-            &program,
+    if let Some(unit) = service::find_enterable("tidings").filter(|it| !it.runs_as_root()) {
+        return Some(service::run_current_program(
+            unit,
+            required_access(matches),
             &args[1..],
-            &owner?,
-        ))
-    });
+        ));
+    }
+    let program = std::env::current_exe().ok()?;
     // If `exec` fails, continue as root.
-    let _ = run.map(|mut run| run.exec());
+    let _ = build_command_as_data_dir_owner(&program, &args[1..], &owner?).exec();
+    None
+}
+
+/// Runs `tidings run-as-service`.
+pub(super) fn run(args: &RunAsServiceArgs) -> Result<ExitCode, ServiceError> {
+    let mut unit = service::read_unit(&args.unit)?;
+    if let [old, new] = &args.replace_env_file[..] {
+        unit.replace_environment_file(old, new);
+    }
+    if let Some(assignment) = &args.setenv {
+        unit.set_variable(assignment);
+    }
+    let access = if args.sandbox {
+        Access::Sandbox
+    } else {
+        Access::User
+    };
+    service::run(&unit, access, &args.command)
+}
+
+fn required_access(matches: &ArgMatches) -> Access {
+    match matches.subcommand_name() {
+        Some("check" | "doctor") => Access::Sandbox,
+        _ => Access::User,
+    }
 }
 
 /// Returns the metadata of the service's data directory, unless root owns it.
@@ -72,40 +80,6 @@ fn data_dir_metadata() -> Option<Metadata> {
     )?)
     .ok()
     .filter(|dir| dir.uid() != 0)
-}
-
-fn build_systemd_run_command(program: &Path, args: &[OsString]) -> Option<Command> {
-    if !SYSTEMD_MARKER_PATHS
-        .iter()
-        .all(|path| Path::new(path).exists())
-    {
-        return None;
-    }
-    let unit = Command::new("systemctl")
-        .args(["cat", SYSTEMD_UNIT_NAME])
-        .output();
-    let unit = String::from_utf8_lossy(&unit.ok()?.stdout).replace("\\\n", " ");
-    let mut run = Command::new("systemd-run");
-    // With both `--pipe` and `--pty`, systemd-run uses a pty on a terminal, which password prompts
-    // need.
-    run.args(["--quiet", "--wait", "--collect", "--pipe", "--pty"]);
-    run.arg("--description=tidings command run by root");
-    run.args(
-        inherited_unit_properties(&unit)?
-            .iter()
-            .map(|it| format!("--property={it}")),
-    );
-    run.arg("--")
-        .arg(program)
-        .args(args.iter().map(escape_dollars));
-    Some(run)
-}
-
-/// Doubles each `$`, which systemd would otherwise expand as a variable.
-fn escape_dollars(arg: &OsString) -> OsString {
-    let bytes = arg.as_bytes().iter();
-    let doubled = bytes.flat_map(|byte| std::iter::repeat_n(*byte, 1 + usize::from(*byte == b'$')));
-    OsString::from_vec(doubled.collect())
 }
 
 fn build_command_as_data_dir_owner(program: &Path, args: &[OsString], owner: &Metadata) -> Command {
@@ -146,22 +120,6 @@ fn should_run_as_service_user(matches: &ArgMatches, user: Option<u32>) -> bool {
     };
     // `serve` starts a separate node.
     has_no_target && name != "serve" && path("file").is_none_or(is_owned_by_service)
-}
-
-/// Returns the unit's lines that set `INHERITED_UNIT_PROPERTIES`, or `None` if it runs as root.
-fn inherited_unit_properties(unit: &str) -> Option<Vec<&str>> {
-    let lines = unit.lines().map(str::trim);
-    let named = lines.filter(|line| {
-        let name = line.split_once('=').map(|(name, _)| name);
-        name.is_some_and(|name| INHERITED_UNIT_PROPERTIES.contains(&name))
-    });
-    let named: Vec<_> = named.collect();
-    let user = named
-        .iter()
-        .rev()
-        .find_map(|line| line.strip_prefix("User="));
-    user.filter(|user| !["", "root", "0"].contains(user))?;
-    Some(named)
 }
 
 #[cfg(test)]
@@ -226,21 +184,16 @@ mod tests {
     }
 
     #[test]
-    fn dollar_signs_are_escaped_for_systemd() {
-        assert_eq!(escape_dollars(&"a$b$$".into()), "a$$b$$$$");
-    }
-
-    #[test]
-    fn unit_properties_are_inherited() {
-        let unit = include_str!("../../../systemd/tidings.service");
-        let inherited = inherited_unit_properties(unit).unwrap();
-        assert!(inherited.contains(&"User=tidings"));
-        assert!(inherited.contains(&"Environment=TIDINGS_CONFIG=/etc/tidings/tidings.toml"));
-        assert!(inherited.contains(&"EnvironmentFile=-/etc/tidings/environment"));
-        assert!(inherited.contains(&"LoadCredential=cluster.key:tidings.cluster.key"));
-        assert!(inherited.iter().all(|line| !line.starts_with("Exec")));
-        // A unit that runs as root would re-execute forever.
-        let root_unit = format!("{unit}\n[Service]\nUser=root\n");
-        assert_eq!(inherited_unit_properties(&root_unit), None);
+    fn only_check_and_doctor_enter_the_sandbox() {
+        for (line, expected) in [
+            ("tidings check", Access::Sandbox),
+            ("tidings doctor", Access::Sandbox),
+            ("tidings token check", Access::User),
+            ("tidings backup /a", Access::User),
+            ("tidings restore --check /a", Access::User),
+        ] {
+            let matches = Cli::command().get_matches_from(line.split(' '));
+            assert_eq!(required_access(&matches), expected, "{line}");
+        }
     }
 }

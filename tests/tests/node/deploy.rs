@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use tempfile::TempDir;
+use tidings_tests::{eventually, programs::tidings_binary_path};
 
 const VALID_ENV_FILE: &str =
     "TIDINGS_API_KEY=0123456789abcdef\nSESSION_SECRET='fedcba 9876543210'\n";
@@ -105,7 +106,9 @@ impl FakeHost {
 
     fn install_stub(&self, name: &str, text: &str) {
         let path = format!("bin/{name}");
-        self.write_file(&path, text);
+        // The real program builds the call of `systemd-run`.
+        let forward = "\n[ \"$1\" != run-as-service ] || exec \"$REAL_TIDINGS\" \"$@\"\n";
+        self.write_file(&path, &text.replacen('\n', forward, 1));
         let mode = fs::Permissions::from_mode(0o755);
         fs::set_permissions(self.file_path(&path), mode).expect("set permissions");
     }
@@ -131,7 +134,9 @@ impl FakeHost {
             ("--backups", "backups"),
             ("--data-dir", "data"),
         ] {
-            script.arg(option).arg(self.file_path(name));
+            if option != "--data-dir" || self.file_path(name).exists() {
+                script.arg(option).arg(self.file_path(name));
+            }
         }
         let path = std::env::var("PATH").expect("PATH is set");
         let output = script
@@ -143,6 +148,7 @@ impl FakeHost {
                 format!("{}:{path}", self.file_path("bin").display()),
             )
             .env("CALLS", self.file_path("calls"))
+            .env("REAL_TIDINGS", tidings_binary_path())
             .env("FAILS", self.file_path("fails"))
             .env("UNIT", repo_root().join("systemd/tidings.service"))
             .process_group(0)
@@ -472,4 +478,59 @@ fn failed_rollback_is_reported() {
     assert!(printed.contains("✗ the node runs as before"), "{printed}");
     assert!(printed.contains("the backup is "), "{printed}");
     host.assert_env_file_unchanged();
+}
+
+#[test]
+fn only_check_enters_the_sandbox() {
+    let host = FakeHost::new();
+    assert_eq!(host.deploy_env_file(VALID_ENV_FILE, &[]).0, 0);
+    let calls = host.read_file("calls");
+    let sandboxed = calls
+        .lines()
+        .filter(|it| it.contains("ProtectSystem=strict"));
+    let commands: Vec<_> = sandboxed
+        .filter_map(|it| it.rsplit(" -- ").next())
+        .collect();
+    assert_eq!(commands, ["tidings check"]);
+}
+
+#[test]
+fn failure_to_set_up_the_unit_is_explained() {
+    let host = FakeHost::new();
+    host.install_stub("systemd-run", "#!/bin/sh\nexit 226\n");
+    let (code, printed) = host.deploy_env_file(VALID_ENV_FILE, &[]);
+    assert_eq!(code, 1, "{printed}");
+    assert!(
+        printed.contains("journalctl -u tidings-command-"),
+        "{printed}"
+    );
+}
+
+#[tokio::test]
+async fn transient_unit_is_stopped_when_its_caller_is_killed() {
+    let host = FakeHost::new();
+    host.install_stub("systemd-run", "#!/bin/sh\nkill -KILL 0\n");
+    assert_eq!(host.deploy_env_file(VALID_ENV_FILE, &[]).0, -1);
+    let is_stopped = async || {
+        host.read_file("calls")
+            .contains("systemctl stop tidings-command-")
+    };
+    eventually("the unit is stopped", is_stopped).await;
+}
+
+#[test]
+fn data_dir_defaults_to_the_configured_one() {
+    let host = FakeHost::new();
+    let dir = host.file_path("other data");
+    fs::rename(host.file_path("data"), &dir).expect("rename dir");
+    host.write_file("config", &format!("node.data_dir = {dir:?}"));
+    let check = r#"[ "$1" != check ] || "$REAL_TIDINGS" check --config "${CALLS%/*}/config""#;
+    host.install_stub("tidings", &format!("{CALL_RECORDING_STUB}{check}\n"));
+    let (code, printed) = host.deploy_env_file(VALID_ENV_FILE, &[]);
+    assert_eq!(code, 0, "{printed}");
+    let calls = host.read_file("calls");
+    assert!(
+        calls.contains("\ntidings backup ") && calls.ends_with("\ntidings health\n"),
+        "{calls}"
+    );
 }

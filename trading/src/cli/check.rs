@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode, Uri};
+use tidings_common::service::data_dir::check_service_access;
 
 use super::{CliError, api_client::send_api_request};
 use crate::{
@@ -42,6 +43,11 @@ enum CheckError {
 /// Checks the settings, each account's broker, and the gateway.
 pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
     let settings = Settings::load(config)?;
+    let dir = &settings.data_dir;
+    check_service_access(dir).map_err(|error| SettingsError::InvalidSetting {
+        name: "data_dir".into(),
+        why: format!("{} cannot be used: {error}", dir.display()),
+    })?;
     outln!("settings: good");
     let client = HttpClient::new();
     let mut is_ok = true;

@@ -131,13 +131,15 @@ fn redact_if_secret_like(variable: String) -> String {
 }
 
 /// Resolves the path of a secret file. Under systemd, `LoadCredential=` files are in
-/// `$CREDENTIALS_DIRECTORY`. Interactive commands lack that directory and fall back to
-/// `/etc/credstore`.
+/// `$CREDENTIALS_DIRECTORY`. Interactive commands and `ExecReload=` lack that directory, and fall
+/// back to `/etc/credstore`.
 fn resolve_credential_path(path: &Path) -> PathBuf {
-    if let Some(dir) = env::var_os("CREDENTIALS_DIRECTORY") {
-        return Path::new(&dir).join(path);
+    let dir = env::var_os("CREDENTIALS_DIRECTORY").unwrap_or_default();
+    let given = Path::new(&dir).join(path);
+    let stored = PathBuf::from(format!("/etc/credstore/tidings-trader.{}", path.display()));
+    if !given.exists() && stored.exists() {
+        stored
+    } else {
+        given
     }
-    let stored = format!("/etc/credstore/tidings-trader.{}", path.display());
-    let stored = Some(PathBuf::from(stored)).filter(|stored| !path.exists() && stored.exists());
-    stored.unwrap_or_else(|| path.to_owned())
 }

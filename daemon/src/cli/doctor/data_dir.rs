@@ -8,6 +8,7 @@ use std::{
 };
 
 use rustix::fs::{Access, access, statvfs};
+use tidings_common::service::data_dir::check_service_access;
 use tidings_storage::{StoreInspection, inspect_store};
 
 use super::{CheckContext, Finding, NodeProbeResult, skipped_check_finding};
@@ -29,6 +30,9 @@ const FREE_BYTES_WARNING_THRESHOLD: u64 = 1 << 30;
 
 pub(super) fn check_data_dir(context: &CheckContext) -> Vec<Finding> {
     let path = &context.config.node.data_dir;
+    if let Err(error) = check_service_access(path) {
+        return vec![unusable_dir_finding(path, &error.to_string())];
+    }
     let metadata = match fs::metadata(path) {
         Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -32,6 +32,7 @@ fn assess_file_limit(node_limit: Option<u64>, shell_limit: u64, required: u64) -
     let capacity = limit.saturating_sub(RESERVED_FILE_DESCRIPTORS);
     let source_note = match node_limit {
         Some(_) => "",
+        None if tidings_common::service::is_in_transient_unit() => "",
         None => " (measured in this shell; a service has its own limit)",
     };
     if required > capacity || capacity < MIN_CLIENT_CAPACITY {
