@@ -68,3 +68,25 @@ fn service_can_read_boot_id() {
     // The store reads `/proc/sys` to distinguish a process crash from a machine crash.
     assert!(!read_unit_settings("tidings.service").contains_key("ProcSubset"));
 }
+
+#[test]
+fn enabled_socket_starts_with_the_node() {
+    assert_eq!(
+        read_unit_settings("tidings.socket")["RequiredBy"],
+        "tidings.service"
+    );
+}
+
+#[test]
+fn installed_settings_cannot_conflict_with_pasted_examples() {
+    for text in [
+        include_str!("../../../packaging/tidings-starter.toml"),
+        include_str!("../../../packaging/tidings-trader.toml"),
+    ] {
+        assert_eq!(
+            text.lines()
+                .find(|it| !it.is_empty() && !it.starts_with('#')),
+            None
+        );
+    }
+}
