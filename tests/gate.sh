@@ -65,6 +65,7 @@ run_lints() {
     step 'exports and types of the npm packages' tests/npm/check
     step 'Python and JavaScript lints' "$python" tests/lint/check.py
     step 'tests of the test scripts' "$python" -m unittest discover --quiet -s tests/lint
+    step "the manual's blocks for the virtual machine" tests/systemd/run --check
     step 'bench report' python3 -m unittest discover --quiet -s bench -t bench
 }
 

@@ -6,7 +6,7 @@
 long_parts=(
     builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
     balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec chaos differential
-    differential-redis latency ordering access mobile deploy system
+    differential-redis latency ordering access mobile deploy systemd
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -71,10 +71,14 @@ run_long_part() {
             ;;
         latency) step 'latency limits' bench/latency ;;
         deploy) step 'rollouts with Helm and Compose' as_root env TIDINGS="$daemon" tests/deploy/long ;;
-        system)
-            step 'Debian root file system' debian_root
-            step 'build of the .deb packages' packages
-            step 'system tests' soak system
+        systemd)
+            local commit=0c7944ec packages=$target/systemd/packages
+            local program=$root/.tools/tidings-$commit
+            step 'virtual machine' as_root tests/systemd/build-image .tools/systemd
+            step "build of $commit" earlier_program "$commit" "$program"
+            step 'Debian packages' tests/systemd/build-packages "$packages" "${daemon%/*}" "$commit" "$program"
+            step 'services under systemd' tests/systemd/run --packages "$packages" --logs "$target/systemd" \
+                --jobs $((cores > 1 ? 2 : 1))
             ;;
         *) echo "the part $1 has no steps" >&2; return 1 ;;
     esac
@@ -120,27 +124,6 @@ without_mongodb() {
             return 1
         fi
     done
-}
-
-# Creates a minimal Debian root file system, once. Each system test runs on a copy.
-debian_root() {
-    if [[ -x .tools/debian/usr/bin/systemctl ]]; then
-        echo 'as it is in .tools/debian'
-        return
-    fi
-    rm -rf .tools/debian.new
-    mkdir -p .tools
-    as_root debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,adduser \
-        bookworm .tools/debian.new >/dev/null
-    mv .tools/debian.new .tools/debian
-}
-
-# Builds the Debian packages: one to install, one to upgrade to, and the trader.
-packages() {
-    rm -rf "$target/packages"
-    packaging/build-deb --profile dev
-    packaging/build-deb --profile dev --version 99.0.0-1
-    packaging/build-deb --profile dev --trader
 }
 
 # Builds the daemon of an earlier commit, once.

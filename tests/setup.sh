@@ -15,7 +15,7 @@ part_needs() {
         node | trading | balancer | differential* | ordering | access) groups=(packages services programs) ;;
         deploy) groups=(packages services programs namespaces root helm kubernetes) ;;
         mobile) groups=(packages programs namespaces tun) ;;
-        system) groups=(packages programs containers) ;;
+        systemd) groups=(packages programs root machine) ;;
         *) groups=(packages services programs namespaces) ;;
     esac
     contains "$2" "${groups[@]}"
@@ -113,8 +113,11 @@ find_missing() {
     fi
     ! needs tun || [[ $mode == setup ]] || require 'write access to /dev/net/tun' '' test -w /dev/net/tun
     ! needs root || require 'root or sudo' '' can_become_root
-    ! needs containers || require 'root, to boot containers' '' is_root
-    ! needs containers || require_programs debootstrap:debootstrap systemd-nspawn:systemd-container
+    if needs machine; then
+        require 'Linux on x86-64' '' test "$(uname -sm)" = 'Linux x86_64'
+        require_programs qemu-system-x86_64:qemu-system-x86 mmdebstrap:mmdebstrap mkfs.ext4:e2fsprogs socat:socat \
+            dpkg-shlibdeps:dpkg-dev
+    fi
     for entry in $(conda_tools); do require "micromamba, to install $entry" '' can_get_conda_tool "$entry"; done
 }
 

@@ -5,7 +5,6 @@
 //! | [`balancer`] | a round-robin load balancer |
 //! | [`express`] | an Express application with sessions in MongoDB |
 //! | [`hook_server`] | a mock webhook server |
-//! | [`machine`] | a Debian container that runs systemd |
 //! | [`fake_systemd`] | a socket that receives `sd_notify` messages |
 //! | [`mongod`] | a real MongoDB server, with fault injection |
 //! | [`pebble`], [`quirky_ca`] | an ACME CA, and a proxy that imitates other CAs |
@@ -22,7 +21,6 @@ pub mod connect_storm;
 pub mod express;
 pub mod fake_systemd;
 pub mod hook_server;
-pub mod machine;
 pub mod mongod;
 pub mod pebble;
 pub mod quirky_ca;
@@ -37,7 +35,6 @@ pub use connect_storm::ConnectStorm;
 pub use express::ExpressApp;
 pub use fake_systemd::FakeSystemd;
 pub use hook_server::MockWebhookServer;
-pub use machine::DebianContainer;
 pub use mongod::Mongod;
 pub use pebble::PebbleAcmeServer;
 pub use quirky_ca::{AcmeResponse, QuirkyAcmeProxy};

@@ -64,7 +64,7 @@ fn api_version_is_stripped_from_url() {
 #[test]
 fn settings_example_in_docs_parses() {
     let page = include_str!("../../../docs/trading.md");
-    let (_, example) = page.split_once("```toml run=settings\n").unwrap();
+    let (_, example) = page.split_once(" vm=trader-settings\n").unwrap();
     let (example, _) = example.split_once("```").unwrap();
     parse_settings(example).unwrap();
 }
