@@ -116,7 +116,7 @@ impl Driver {
         slot_protocol.load_membership(config.membership.clone());
         if config.had_unclean_shutdown {
             if config.may_salvage_logs {
-                slot_protocol.salvage_logs();
+                slot_protocol.salvage_logs(wall_clock_ms());
             }
             tracing::warn!(
                 kept_events = slot_protocol.retained_event_count(),
@@ -246,10 +246,9 @@ impl Driver {
 
     /// Reads the monotonic clock and the wall clock.
     pub(super) fn now(&self) -> ClockReading {
-        let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         ClockReading {
             monotonic_ms: self.started_at.elapsed().as_millis() as u64,
-            wall_clock_ms: wall.unwrap_or_default().as_millis() as u64,
+            wall_clock_ms: wall_clock_ms(),
         }
     }
 
@@ -342,4 +341,9 @@ impl Driver {
             self.pending_identity_reset = Some(cause);
         }
     }
+}
+
+fn wall_clock_ms() -> u64 {
+    let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    wall.unwrap_or_default().as_millis() as u64
 }

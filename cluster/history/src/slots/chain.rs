@@ -12,6 +12,15 @@ pub(crate) const MAX_CHAIN_EPOCHS: usize = 256;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EpochChain(pub Vec<(EpochId, u64)>);
 
+/// An [`EpochId::loss_marker`] in a chain.
+pub(super) struct Loss {
+    pub marker: EpochId,
+    /// First sequence number that may be lost.
+    pub seq: u64,
+    /// Time before which the lost entries were appended, in Unix milliseconds.
+    pub at_ms: u64,
+}
+
 impl EpochChain {
     pub(crate) fn last_epoch(&self) -> Option<EpochId> {
         self.0.last().map(|(epoch, _)| *epoch)
@@ -30,14 +39,21 @@ impl EpochChain {
 
     /// Returns whether the last epoch is an [`EpochId::loss_marker`].
     pub(super) fn ends_with_loss(&self) -> bool {
-        matches!(self.0[..], [.., (epoch, _), (last, _)] if epoch.loss_marker() == Some(last))
+        matches!(self.0[..], [.., (epoch, _), (last, _)] if epoch.loss_time_ms(last).is_some())
     }
 
-    /// Returns the lowest sequence number above `seq` at which an [`EpochId::loss_marker`] starts.
-    pub(super) fn first_loss_after(&self, seq: u64) -> Option<u64> {
-        let later = self.0.windows(2).rev().take_while(|pair| pair[1].1 > seq);
-        let losses = later.filter(|pair| pair[0].0.loss_marker() == Some(pair[1].0));
-        losses.map(|pair| pair[1].1).min()
+    /// Returns the losses that start above `seq`, newest first.
+    pub(super) fn losses_after(&self, seq: u64) -> impl Iterator<Item = Loss> {
+        let later = self
+            .0
+            .windows(2)
+            .rev()
+            .take_while(move |pair| pair[1].1 > seq);
+        later.filter_map(|pair| {
+            let (marker, seq) = pair[1];
+            let at_ms = pair[0].0.loss_time_ms(marker)?;
+            Some(Loss { marker, seq, at_ms })
+        })
     }
 
     /// Returns the first sequence number of the oldest epoch in the chain. Nothing below it can be

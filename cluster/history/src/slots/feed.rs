@@ -305,7 +305,10 @@ impl SlotReplica {
         }
         // Interrupt rooms whose entries were trimmed before they were sent.
         let (log, after) = (&self.log, feed.sent_up_to);
-        let lacks = |room: &&Room| log.check_readable_from(room, after, commit.seq).is_err();
+        let lacks = |room: &&Room| {
+            log.check_readable_from(room, after, commit.seq, context.now.wall_clock_ms)
+                .is_err()
+        };
         let interrupted: Vec<Room> = feed.rooms.iter().filter(lacks).cloned().collect();
         feed.rooms.retain(|room| !interrupted.contains(room));
         let unsent = readable_events(log, after.seq, commit.seq);

@@ -1,6 +1,6 @@
 //! Identifiers: nodes, epochs, and positions in a slot's log.
 
-use std::cmp::Ordering;
+use std::{cmp::Ordering, ops::RangeInclusive};
 
 /// Random id of a node, stored with its data. Wiping the store creates a new id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -9,6 +9,9 @@ pub struct NodeId(pub u64);
 /// Upper bound for sequence numbers and counters. Higher values are treated as corruption, so that
 /// sums cannot overflow.
 pub(super) const MAX_SEQ: u64 = 1 << 62;
+
+/// Differences between the tiebreakers of an epoch and its loss marker. A reset marker has 1.
+const LOSS_MARKER_DISTANCES: RangeInclusive<u64> = 2..=1 << 33;
 
 /// Identifies an epoch: one period of ownership of a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,11 +34,22 @@ impl EpochId {
 
     /// Returns the id of the empty epoch that stands for the entries which a power failure took
     /// from the end of this one (rule *salvage*). No node opens it.
-    pub(super) fn loss_marker(self) -> Option<Self> {
+    ///
+    /// Its distance from this id is the time of the loss in Unix seconds.
+    pub(super) fn loss_marker(self, lost_at_ms: u64) -> Option<Self> {
+        let (min, max) = LOSS_MARKER_DISTANCES.into_inner();
+        let distance = lost_at_ms.div_ceil(1000).clamp(min, max);
         Some(Self {
-            random_tiebreaker: self.random_tiebreaker.checked_add(2)?,
+            random_tiebreaker: self.random_tiebreaker.checked_add(distance)?,
             ..self
         })
+    }
+
+    /// Returns the time of the loss, if `next` is a [`Self::loss_marker`] of this epoch.
+    pub(super) fn loss_time_ms(self, next: Self) -> Option<u64> {
+        let distance = next.random_tiebreaker.checked_sub(self.random_tiebreaker)?;
+        (next.counter == self.counter && LOSS_MARKER_DISTANCES.contains(&distance))
+            .then(|| distance * 1000)
     }
 }
 

@@ -112,6 +112,7 @@ impl SlotLog {
         room: &Room,
         position: Position,
         commit: u64,
+        wall_ms: u64,
     ) -> Result<(), PositionError> {
         if !self.epoch_chain.contains_position(position, commit) {
             return Err(PositionError::OnDivergedBranch);
@@ -125,7 +126,7 @@ impl SlotLog {
             return Err(PositionError::NotBackfilled);
         }
         // A loss that precedes all of a room's events leaves no hole among them.
-        if let Some(lost_seq) = self.epoch_chain.first_loss_after(position.seq)
+        if let Some(lost_seq) = self.first_loss_after(room, position, wall_ms)
             && self.read_room(room, 0, lost_seq).next().is_none()
         {
             return Err(PositionError::Trimmed);
@@ -153,13 +154,28 @@ impl SlotLog {
     }
 
     /// Returns whether a room has a gap marker, or the log has a loss marker, in `(after, up_to]`.
-    pub(super) fn has_gap(&self, room: &Room, after: u64, up_to: u64) -> bool {
+    pub(super) fn has_gap(&self, room: &Room, after: Position, up_to: u64, wall_ms: u64) -> bool {
         let events = self.entries.rooms.get(room);
-        let mut rows = self.read_room(room, after, up_to);
-        let lost_seq = self.epoch_chain.first_loss_after(after);
+        let mut rows = self.read_room(room, after.seq, up_to);
+        let lost_seq = self.first_loss_after(room, after, wall_ms);
         lost_seq.is_some_and(|seq| seq <= up_to)
             || (events.is_some_and(|it| it.gap_count > 0)
                 && rows.any(|(_, row)| row.is_gap_marker()))
+    }
+
+    /// Returns the start of the first loss that concerns a reader of `room` at `position`.
+    ///
+    /// Once the lost events would have expired, a room with no trace of earlier events counts as
+    /// created after the loss. A position that was issued before the loss always crosses it.
+    fn first_loss_after(&self, room: &Room, position: Position, wall_ms: u64) -> Option<u64> {
+        let losses = self.epoch_chain.losses_after(position.seq).filter(|loss| {
+            let limits = self.entries.rooms.limits_fn.limits_for(room);
+            wall_ms.saturating_sub(loss.at_ms) <= limits.retention_ms
+                || position.epoch <= loss.marker
+                || self.trim_watermarks.get(room) > 0
+                || self.read_room(room, 0, loss.seq).next().is_some()
+        });
+        losses.map(|loss| loss.seq).min()
     }
 
     /// Returns all entries in `(after, up_to]`.

@@ -105,8 +105,9 @@ impl SlotReplica {
                 Err(_) => return SlotResponse::InvalidRequest,
             }
         }
+        let wall_ms = context.now.wall_clock_ms;
         let has_gap =
-            |(room, after): &(Room, Position)| self.log.has_gap(room, after.seq, up_to.seq);
+            |(room, after): &(Room, Position)| self.log.has_gap(room, *after, up_to.seq, wall_ms);
         if rooms.iter().any(has_gap) && context.enabled_rules.is_enabled(Rule::GapFailsRecovery) {
             return SlotResponse::InvalidRequest;
         }
@@ -142,9 +143,14 @@ impl SlotReplica {
         if after.is_some_and(|after| self.is_awaiting_follower_ack(after)) {
             return SlotResponse::NotOwner;
         }
-        let after = match after
-            .map(|after| (after, self.log.check_readable_from(room, after, commit.seq)))
-        {
+        let wall_ms = context.now.wall_clock_ms;
+        let after = match after.map(|after| {
+            (
+                after,
+                self.log
+                    .check_readable_from(room, after, commit.seq, wall_ms),
+            )
+        }) {
             None if self.backfill.is_some() && self.log.complete_above_seq > 0 => {
                 return SlotResponse::NotOwner;
             }
@@ -213,14 +219,19 @@ impl SlotReplica {
         commit: u64,
         context: &NodeContext,
     ) -> Result<(), PositionError> {
-        let rule = match self.log.check_readable_from(room, position, commit) {
+        let wall_ms = context.now.wall_clock_ms;
+        let rule = match self
+            .log
+            .check_readable_from(room, position, commit, wall_ms)
+        {
             Ok(()) => return Ok(()),
             Err(PositionError::OnDivergedBranch) => Rule::ReadPositionMustBeInOwnerLog,
             Err(PositionError::Trimmed) => Rule::RejectTrimmedReadPosition,
             Err(PositionError::NotBackfilled) => Rule::RejectReadBeforeCompleteLog,
         };
         if context.enabled_rules.is_enabled(rule) {
-            self.log.check_readable_from(room, position, commit)
+            self.log
+                .check_readable_from(room, position, commit, wall_ms)
         } else {
             Ok(())
         }

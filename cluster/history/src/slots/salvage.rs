@@ -5,7 +5,7 @@
 
 use super::context::NodeContext;
 use super::replica::SlotReplica;
-use super::{EpochId, LogWrite, SlotProtocol};
+use super::{LogWrite, SlotProtocol};
 
 /// Sequence numbers that are skipped for the lost entries, so that a catch-up from the offset of a
 /// lost event gets all later events. Safety does not depend on it: that offset is on no branch.
@@ -14,10 +14,10 @@ const SKIPPED_SEQS: u64 = 1 << 20;
 impl SlotProtocol {
     /// Marks the end of each loaded log as lost, or discards the log if another node may have
     /// continued it. Call it after `load_membership`, before any input.
-    pub(crate) fn salvage_logs(&mut self) {
+    pub(crate) fn salvage_logs(&mut self, wall_ms: u64) {
         for replica in &mut self.replicas {
             if replica.is_only_replica(&self.node_context) {
-                replica.salvage_log(&mut self.node_context);
+                replica.salvage_log(wall_ms, &mut self.node_context);
             } else {
                 replica.discard_log(&mut self.node_context);
             }
@@ -44,7 +44,10 @@ impl SlotReplica {
             .all(|node| *node == context.node_id)
     }
 
-    fn salvage_log(&mut self, context: &mut NodeContext) {
+    fn salvage_log(&mut self, wall_ms: u64, context: &mut NodeContext) {
+        // The clock may not be set yet after a power failure.
+        let newest = self.log.entries_in_range(0, self.log.end_seq).next_back();
+        let lost_at_ms = newest.map_or(0, |it| it.appended_at_ms).max(wall_ms);
         let (assigned, lost_seq) = (self.assignment_epoch(), self.log.end_seq + 1);
         let chain = &mut self.log.epoch_chain;
         // An assignment is fsynced at once, so it can outlast the start of its epoch in the log.
@@ -55,7 +58,7 @@ impl SlotReplica {
             // An earlier start salvaged the log, and ended before it had opened the slot.
             return;
         }
-        let Some(marker) = chain.last_epoch().and_then(EpochId::loss_marker) else {
+        let Some(marker) = chain.last_epoch().and_then(|it| it.loss_marker(lost_at_ms)) else {
             return self.discard_log(context);
         };
         chain.push_epoch(marker, lost_seq);

@@ -1,5 +1,6 @@
 //! Tests of trimming, adopting and backfilling a log.
 
+mod losses;
 mod writes;
 
 use bytes::Bytes;
@@ -137,7 +138,7 @@ impl TestLog {
             seq,
         };
         self.log
-            .check_readable_from(&bytes_from_str(room), position, self.log.end_seq)
+            .check_readable_from(&bytes_from_str(room), position, self.log.end_seq, 0)
     }
 
     /// Adopts another log, transferred in chunks of `count` items.
