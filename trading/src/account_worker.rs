@@ -34,6 +34,7 @@ use crate::{
 };
 
 mod actions;
+mod coverage;
 mod errors;
 mod external_trades;
 mod fees;
@@ -242,7 +243,11 @@ impl AccountWorker {
     /// Updates whether the book may send orders, after a change of halt or account status.
     pub(crate) fn refresh_send_permission(&self) {
         let mut book = self.orders.order_book();
-        book.is_sending_allowed = !self.is_halted();
+        let was_allowed = std::mem::replace(&mut book.is_sending_allowed, !self.is_halted());
+        if book.is_sending_allowed && !was_allowed && book.has_shortfall() {
+            // A reduction may have waited for the end of the halt.
+            self.reconcile_signal.notify_one();
+        }
         book.is_account_confirmed =
             self.connection.verification_status() == AccountVerification::Confirmed;
         drop(book);
@@ -297,6 +302,7 @@ impl AccountWorker {
         };
         tokio::select! {
             error = work => error,
+            error = self.watch_stop_coverage() => error,
             error = self.expire_overdue_orders() => error,
             never = background => match never {},
         }

@@ -14,19 +14,25 @@ use crate::order::{
 };
 
 mod cover;
+mod coverage;
+mod evidence;
+mod exits;
 mod origin;
 mod positions;
 mod protection;
 mod protective_stops;
 mod reconcile;
+mod stop_gaps;
 mod table;
 mod unreadable;
 
+use coverage::GapWatch;
+use exits::PositionKey;
 pub(crate) use origin::OrderOrigin;
 use positions::PositionEstimates;
-use protection::PositionKey;
 pub(crate) use protection::{BrokerView, SharesAt};
 use protective_stops::exit_order_ids;
+pub(crate) use stop_gaps::FlattenedStop;
 use table::OrderTable;
 
 /// Minimum interval between polls of a working order.
@@ -59,12 +65,14 @@ pub(crate) struct OrderBook {
     orders: OrderTable,
     /// Order ids, keyed by every id that the broker has assigned to them.
     order_ids_by_broker_id: HashMap<String, String>,
-    /// Ids of entry orders whose position has not been closed by their exits yet.
-    open_bracket_entry_ids: BTreeSet<String>,
     /// Ids of entry orders with nothing left to close that still have an exit open at the broker.
     entry_ids_with_orphaned_exit: BTreeSet<String>,
-    /// Ids of standalone stops that have ended, and whose position has not been checked yet.
-    lost_stop_ids: BTreeSet<String>,
+    /// Wanted stops that are not active, by the id of the stop, or of its bracket or pair.
+    gap_watches: BTreeMap<String, GapWatch>,
+    /// Stops that the current flatten cancels, by id.
+    flattened_stops: BTreeMap<String, FlattenedStop>,
+    /// Time at which the replay of the journal ended.
+    started_at: u64,
     /// Positions that the last review found smaller than their exits, and since when.
     shortfalls: BTreeMap<PositionKey, SharesAt>,
     /// Ids of orders that may have changed while the trader was down. Nothing new is sent until
@@ -114,10 +122,11 @@ impl OrderBook {
     /// Applies a journal record.
     pub(crate) fn apply_journal_record(&mut self, record: &JournalRecord) {
         if let OrderEvent::NotificationDelivered(id) = &record.event {
+            let pending_count = self.pending_notifications.len();
             self.pending_notifications
                 .retain(|notification| notification.id != *id);
-            if id.ends_with(":unprotected") {
-                self.on_first_warning_delivered(&record.order_id, id);
+            if id.ends_with(":unprotected") && self.pending_notifications.len() == pending_count {
+                self.on_legacy_warning_delivered(&record.order_id, id, record.recorded_at);
             }
             return;
         }
@@ -170,6 +179,10 @@ impl OrderBook {
             return;
         };
         let client_id = order.client_id();
+        let filled = order.filled_quantity;
+        let requested = order.pending_replacement.as_ref().map(|it| it.quantity);
+        let requested =
+            requested.filter(|it| *it != order.request.quantity && !order.is_reducing());
         let notifications = order.apply_event(event, at);
         if let OrderEvent::ReportedByBroker(report) | OrderEvent::Reopened(report) = event {
             let reports = report.predecessor.as_deref().into_iter().chain([report]);
@@ -192,14 +205,13 @@ impl OrderBook {
                     .retain(|notifications| notifications.order_id != exit);
             }
         }
-        self.update_bracket_tracking(id);
+        self.update_stop_leg(id, filled, requested, at);
+        let root = self.root_id(id);
+        self.update_gap_watch(root, at);
+        self.update_orphan_tracking(root);
         self.copy_exit_prices_to_entry_order(id);
         let Some(order) = self.orders.get(id) else {
             return;
-        };
-        match order.is_lost_standalone_stop() {
-            true => self.lost_stop_ids.insert(id.to_owned()),
-            false => self.lost_stop_ids.remove(id),
         };
         match is_order_done(order, at) {
             true => self.orders.deactivate(id),
@@ -227,6 +239,8 @@ impl OrderBook {
     pub(crate) fn finish_journal_replay(&mut self, now: u64) {
         self.orders.deactivate_if(|order| is_order_done(order, now));
         self.position_estimates.forget_expected_positions();
+        self.started_at = now;
+        self.dismiss_old_gaps(now);
         self.orders
             .update_active(|order| order.require_lookup_if_unsent(now));
         let may_wait = |order: &&Order| {
@@ -264,9 +278,6 @@ impl OrderBook {
                 let is_distinct = !self.has_identical_unresolved_order(order);
                 is_distinct.then_some((at, OrderAction::LookUpStoredOrder, order))
             });
-            let unprotected = self.ended_stops_with_open_position(now);
-            let unprotected = unprotected
-                .map(|(at, order, held)| (at, OrderAction::CheckUnprotectedPosition(held), order));
             let orphans = self
                 .orphaned_exits_to_cancel()
                 .map(|order| (0, OrderAction::CancelOrphanedExitLeg, order));
@@ -275,7 +286,6 @@ impl OrderBook {
                     || matches!(action, OrderAction::RefuseAfterSendDeadline(_))
             };
             own.chain(lookups)
-                .chain(unprotected)
                 .chain(orphans)
                 .filter(move |(_, action, _)| may(*action))
         };
@@ -474,9 +484,7 @@ impl OrderBook {
         }
         self.order_ids_by_broker_id
             .retain(|_, id| !orders.contains(id));
-        self.lost_stop_ids.retain(|id| !orders.contains(id));
-        self.open_bracket_entry_ids
-            .retain(|id| !orders.contains(id));
+        self.gap_watches.retain(|id, _| !orders.contains(id));
         self.entry_ids_with_orphaned_exit
             .retain(|id| !orders.contains(id));
         self.pending_notifications
@@ -562,13 +570,11 @@ fn is_order_done(order: &Order, now: u64) -> bool {
     order.state.is_final() && !order.needs_lookup() && order.next_action(now, 0, true).is_none()
 }
 
-/// Returns the priority of an action; lower values run first. The sequence is failures and
-/// warnings, cancels and modifications, sends and polls of unconfirmed orders, and routine polls.
+/// Returns the priority of an action; lower values run first. The sequence is failures,
+/// cancels and modifications, sends and polls of unconfirmed orders, and routine polls.
 fn action_priority(action: OrderAction, state: OrderState) -> u8 {
     match action {
-        OrderAction::RefuseAfterSendDeadline(_)
-        | OrderAction::CheckUnprotectedPosition(_)
-        | OrderAction::CancelOrphanedExitLeg => 0,
+        OrderAction::RefuseAfterSendDeadline(_) | OrderAction::CancelOrphanedExitLeg => 0,
         OrderAction::Cancel | OrderAction::ModifyPricesInPlace => 1,
         OrderAction::Send
         | OrderAction::LookUpStoredOrder

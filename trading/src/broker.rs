@@ -66,8 +66,8 @@ pub(crate) trait Broker: Send + Sync {
         true
     }
 
-    /// Modifies an order's prices in place, so that the old prices apply until the new ones do and
-    /// nothing can trade twice. Poll the order for the result.
+    /// Modifies an order's prices or quantity in place, so that the old terms apply until the new
+    /// ones do and nothing can trade twice. Poll the order for the result.
     async fn modify_order(&self, order: &Order, kind: OrderType) -> Result<(), BrokerError>;
 
     /// Submits an order.

@@ -156,6 +156,26 @@ impl Notifier {
         loop {
             let notice = worker.notices.next_notice().await;
             let order = notice.order_id_and_symbol.as_ref();
+            if let Some(((id, symbol), (side, quantity))) = order.zip(notice.unprotected) {
+                let body = json!({
+                    "tradeId": notice.id,
+                    "account": worker.account_name,
+                    "orderId": id,
+                    "symbol": symbol,
+                    "side": side.name(),
+                    "quantity": decimal_to_json(quantity),
+                    "filled": 0,
+                    "unprotected": true,
+                    "elsewhere": true,
+                    "state": "canceled",
+                    "reason": notice.text,
+                    "time": format_timestamp(notice.created_at),
+                });
+                let id = format!("{}:{}", notice.created_at, notice.id);
+                self.send_with_retry(worker, "trades/failed", &id, &body)
+                    .await;
+                continue;
+            }
             let body = json!({
                 "noticeId": notice.id,
                 "account": worker.account_name,
@@ -341,7 +361,8 @@ fn notification_route_and_body(
             notification_body["quantity"] = decimal_to_json(*quantity);
             notification_body["filled"] = decimal_to_json(order.filled_quantity);
             notification_body["unprotected"] = json!(true);
-            notification_body["reason"] = json!("the position has lost its stop");
+            notification_body["reason"] = json!(order.unprotected_reason());
+            notification_body["state"] = json!(order.state);
             ("trades/failed", notification_body)
         }
         NotificationKind::Notice { kind, text } => {

@@ -9,13 +9,16 @@ use rust_decimal::Decimal;
 use tidings_trading_common::order_types::{OrderType, Side};
 
 mod apply;
+mod coverage;
 mod events;
 mod ids;
 mod predecessors;
 mod protection;
+mod remedy;
 mod schedule;
 mod stored;
 
+use coverage::CoverageState;
 pub(crate) use events::{
     BrokerOrderStatus, CurrentOrderTerms, ExcessExit, Execution, ExitRemedy, FillTotals,
     ListedOrder, NotificationKind, OrderAction, OrderEvent, OrderNotification, OrderReport,
@@ -24,6 +27,7 @@ pub(crate) use events::{
 pub(crate) use ids::{generate_order_id, may_be_assigned_by_broker, parse_client_id};
 use predecessors::ReplacedBrokerOrder;
 use protection::{ProtectionState, repeated_suffix};
+use remedy::RemedyState;
 pub(crate) use schedule::MAX_REQUEST_IN_FLIGHT_MS;
 
 #[derive(Clone, Debug, Default)]
@@ -87,9 +91,6 @@ pub(crate) struct Order {
     has_enough_shares_to_close: bool,
     /// Time at which the order was declared not placed.
     declared_not_placed_at: u64,
-    /// Times of the first and the latest check whether the position is still held, after this stop
-    /// order ended or failed to reach the broker.
-    pub(crate) unprotected_check_timestamps: Option<(u64, u64)>,
     /// Reason why the broker rejected a repeated send. An earlier send may still have been
     /// accepted.
     resend_rejection_reason: Option<String>,
@@ -99,8 +100,8 @@ pub(crate) struct Order {
     pending_fill_correction: Option<(u64, FillTotals)>,
     /// Number of fill corrections applied.
     fill_correction_count: u32,
-    /// Whether the user was notified that this order left a position without a stop.
-    pub(crate) was_unprotected_warning_sent: bool,
+    coverage: CoverageState,
+    remedy: RemedyState,
     protection: ProtectionState,
 }
 
@@ -352,7 +353,7 @@ impl Order {
     }
 
     /// Returns whether this order is a stop that protects a position.
-    fn is_protective_stop(&self) -> bool {
+    pub(crate) fn is_protective_stop(&self) -> bool {
         self.request.order_type.is_stop() && self.request.bracket_exits.is_none()
     }
 
@@ -409,17 +410,19 @@ impl Order {
         };
     }
 
-    /// Returns whether the broker can apply `terms` in place. Only prices may change, and only on
-    /// an unfilled order, since a partly filled one could trade twice. If the quantity changes too,
-    /// the price goes first, so that no stop is canceled for a price that the broker rejects.
+    /// Returns whether the broker can apply `terms` in place. The order must be unfilled, since a
+    /// partly filled one could trade twice. If only the price can change in place, it goes first,
+    /// so that no stop is canceled for a price that the broker rejects.
     fn is_modifiable_in_place(&self, terms: &ReplaceRequest) -> bool {
         let is_same = (terms.quantity == self.request.quantity
+            || self.is_resizable_to(terms)
             || terms.order_type != self.request.order_type)
             && terms.order_type.name() == self.request.order_type.name()
             && self.quantity() == self.request.quantity;
         let is_safe = self.is_exit_leg || self.has_protective_stop();
         // Reports do not include a trailing offset, so its modification could not be verified.
-        let is_verifiable = terms.order_type.trail_offset().is_none();
+        let is_verifiable = terms.order_type.trail_offset().is_none()
+            || terms.order_type == self.request.order_type && self.is_resizable_to(terms);
         is_same && is_verifiable && is_safe && self.filled_quantity.is_zero()
     }
 }

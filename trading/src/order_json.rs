@@ -184,13 +184,11 @@ pub(crate) fn render_journal_event(record: &JournalRecord) -> OrderEventBody {
             ("corrected", proof)
         }
         OrderEvent::PositionUnprotected(quantity) if quantity.is_zero() => {
-            let proof = "the stop has ended, and its position is no longer held";
+            let proof = "no further shares are held without this stop";
             entry("unprotected", proof)
         }
         OrderEvent::PositionUnprotected(quantity) => {
-            let proof = format!(
-                "the stop has ended, and {quantity} shares that it protected are still held"
-            );
+            let proof = format!("{quantity} shares are held, and the stop is not active for them");
             ("unprotected", proof)
         }
         OrderEvent::NotPlaced => {

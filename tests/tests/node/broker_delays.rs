@@ -37,7 +37,7 @@ async fn stop_is_replaced_despite_late_cancel_and_crash() {
     let (_node, exchange, mut trader, mut ann) = start_trading_stack_with_cash("100000").await;
     buy_ten_shares(&trader, &mut ann).await;
     let stop = json!({"id": "stop", "symbol": "AAPL", "side": "sell", "type": "stop", "quantity": 10,
-                      "stopPrice": 80, "timeInForce": "gtc"});
+                      "stopPrice": 80});
     place_order(&trader, stop).await;
     wait_for_order_state(&trader, "stop", "working").await;
     // A price change is applied in place, with no gap in protection.
@@ -53,11 +53,11 @@ async fn stop_is_replaced_despite_late_cancel_and_crash() {
     })
     .await;
 
-    // Reducing the quantity needs a new order. The old one is canceled late, and the trader crashes
+    // A fractional quantity needs a new order. The old one is canceled late, and the trader crashes
     // in between.
     inject_exchange_delay(&exchange, "late_cancel", 4_000).await;
     inject_exchange_delay(&exchange, "late_shares", 6_000).await;
-    let change = json!({"quantity": 9, "validFor": 1});
+    let change = json!({"quantity": 9.5, "validFor": 1});
     let changed = trader.api_request("PATCH", "orders/stop", &change).await;
     assert_eq!(changed.map(|(status, _)| status), Some(202));
     eventually("the cancel is pending at the broker", async || {
@@ -66,7 +66,7 @@ async fn stop_is_replaced_despite_late_cancel_and_crash() {
     .await;
     trader.kill_and_restart().await;
     eventually("the replacement order is open", async || {
-        open_orders().await == [json!(["9", "85", "new"])]
+        open_orders().await == [json!(["9.5", "85", "new"])]
     })
     .await;
 }

@@ -13,6 +13,7 @@ use tidings_tests::{
 
 use crate::brokers;
 
+mod coverage;
 mod protection;
 
 /// Timeout for each wait in a scenario. Interactive Brokers lists orders only every five seconds,

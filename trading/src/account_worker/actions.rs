@@ -6,7 +6,7 @@ use tidings_trading_common::timestamp::now_ms;
 
 use super::{AccountWorker, RETRY_DELAY, health::RequestKind};
 use crate::{
-    book::{BrokerView, NextAction, OrderBook},
+    book::{NextAction, OrderBook},
     broker::BrokerError,
     journal::JournalWriteError,
     order::{Order, OrderAction, OrderEvent, OrderReport},
@@ -113,20 +113,6 @@ impl AccountWorker {
         let error = match action {
             OrderAction::RefuseAfterSendDeadline(_) | OrderAction::CancelOrphanedExitLeg => {
                 return Ok(());
-            }
-            OrderAction::CheckUnprotectedPosition(_) => {
-                if !self
-                    .orders
-                    .external_open_order_quantity(&order.request)
-                    .is_zero()
-                {
-                    // An external stop may have ended since it was listed.
-                    self.reconcile_signal.notify_one();
-                }
-                return self
-                    .review_protection(BrokerView::default())
-                    .await
-                    .map(drop);
             }
             OrderAction::CheckEnoughSharesToClose => {
                 match self.check_position_covers_order(&order).await? {

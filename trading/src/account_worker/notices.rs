@@ -7,7 +7,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tidings_trading_common::timestamp::now_ms;
+use rust_decimal::Decimal;
+use tidings_trading_common::{order_types::Side, timestamp::now_ms};
 use tokio::{sync::Notify, time::sleep};
 
 use super::AccountWorker;
@@ -31,6 +32,8 @@ pub(crate) struct UserNotice {
     pub(crate) kind: &'static str,
     /// Id and symbol of the order concerned, if any.
     pub(crate) order_id_and_symbol: Option<(String, String)>,
+    /// Side and quantity of an external stop that is gone. Such a notice is sent as `trade:failed`.
+    pub(crate) unprotected: Option<(Side, Decimal)>,
     pub(crate) text: String,
     pub(crate) created_at: u64,
 }
@@ -81,6 +84,7 @@ impl AccountWorker {
                     self.notices.queue_notice(UserNotice {
                         id: format!("trouble:{since}"),
                         kind: "trouble",
+                        unprotected: None,
                         order_id_and_symbol: None,
                         text: format!("your broker account is unreachable: {description}"),
                         created_at: now,
@@ -113,6 +117,7 @@ impl AccountWorker {
                 self.notices.queue_notice(UserNotice {
                     id: format!("{}:waits:{}", order.id, hash),
                     kind: "waiting",
+                    unprotected: None,
                     order_id_and_symbol: Some((order.id.clone(), order.request.symbol.clone())),
                     text: description,
                     created_at: now,

@@ -101,7 +101,7 @@ impl OrderStore {
         let cancel_event = |book: &mut OrderBook| {
             let order = book.find_order(id)?;
             let is_over = order.state.is_final() && order.state != OrderState::NotPlaced;
-            (!is_over && !order.is_cancel_requested).then_some(OrderEvent::CancelRequested)
+            (!is_over && !order.is_canceled_by_user()).then_some(OrderEvent::CancelRequested)
         };
         self.record_event_durably_if_any(id, cancel_event).await?;
         Ok(self.order_book().find_order(id).cloned())

@@ -1,4 +1,4 @@
-//! Gathers what the broker reports for the book's review of stops and exits, and journals the result.
+//! Gathers what the broker reports for the book's review of exits, and journals the result.
 
 use std::{collections::HashMap, io};
 
@@ -12,16 +12,16 @@ use crate::{
 };
 
 impl AccountWorker {
-    /// Reviews stops and exits after the fills have been read. Returns whether to repeat that soon.
+    /// Reviews the exits after the fills have been read. Returns whether to repeat that soon.
     pub(super) async fn review_after_reconciliation(&self, has_all_fills: bool) -> bool {
         let mut view = BrokerView {
-            external_trades: Some(self.fills.fill_log.lock().stock_trades_by_symbol()),
+            external_trades: self.fills.fill_log.lock().stock_trades_by_symbol(),
             may_lack_trades: !has_all_fills,
             ..BrokerView::default()
         };
         if self.orders.order_book().has_shortfall() {
-            match self.read_last_listed_positions().await {
-                Ok(positions) => view.last_listed = positions,
+            match self.read_listed_positions().await {
+                Ok(positions) => view.listings = positions,
                 Err(error) => {
                     tracing::error!(account = %self.account_name, "failed to read stored positions: {error}");
                     view.may_lack_trades = true;
@@ -33,11 +33,8 @@ impl AccountWorker {
     }
 
     /// Completes `view` with positions and external orders, and reviews it.
-    pub(super) async fn review_protection(
-        &self,
-        mut view: BrokerView,
-    ) -> Result<bool, JournalWriteError> {
-        let symbols = self.orders.order_book().symbols_to_review(&view, now_ms());
+    async fn review_protection(&self, mut view: BrokerView) -> Result<bool, JournalWriteError> {
+        let symbols = self.orders.order_book().symbols_to_review(&view);
         view.held = self.positions.fetch_readable_quantities(symbols).await;
         view.external_orders = self.orders.external_orders();
         let mut writes = Vec::new();
@@ -45,20 +42,15 @@ impl AccountWorker {
             let mut book = self.orders.order_book();
             let review = book.review_protection(&view, now_ms());
             for (id, event) in review.events {
-                match &event {
-                    OrderEvent::PositionUnprotected(quantity) if !quantity.is_zero() => {
-                        let symbol = book.find_order(&id).map_or("", |it| &it.request.symbol);
-                        tracing::error!(account = %self.account_name, "{quantity} {symbol} are unprotected: their stop {id} has ended");
-                    }
-                    OrderEvent::ExcessExit(found) => {
-                        tracing::warn!(account = %self.account_name, "order {id}: {found}");
-                    }
-                    _ => {}
+                if let OrderEvent::ExcessExit(found) = &event {
+                    tracing::warn!(account = %self.account_name, "order {id}: {found}");
                 }
                 writes.push(self.orders.apply_and_journal_event(&mut book, &id, event));
             }
             review.is_pending
         };
+        // A confirmed remedy is due without any event.
+        self.orders.book_changed_signal.notify_waiters();
         for written in writes {
             written.await?;
         }
@@ -73,10 +65,10 @@ impl AccountWorker {
             .has_closing_trade_since(order, &external)
     }
 
-    async fn read_last_listed_positions(&self) -> io::Result<HashMap<String, SharesAt>> {
+    async fn read_listed_positions(&self) -> io::Result<HashMap<String, Vec<SharesAt>>> {
         let positions = self.positions.clone();
         let history = tokio::task::spawn_blocking(move || positions.read_holdings_history());
-        let (mut current, mut last_listed) = (HashMap::new(), HashMap::new());
+        let (mut current, mut listings) = (HashMap::new(), HashMap::<_, Vec<_>>::new());
         for snapshot in history.await?? {
             let at = snapshot.reported_at;
             if snapshot.lists_all_positions {
@@ -85,10 +77,13 @@ impl AccountWorker {
             for (symbol, quantity) in snapshot.shares_by_symbol {
                 if current.insert(symbol.clone(), quantity) != Some(quantity) && !quantity.is_zero()
                 {
-                    last_listed.insert(symbol, SharesAt { quantity, at });
+                    listings
+                        .entry(symbol)
+                        .or_default()
+                        .push(SharesAt { quantity, at });
                 }
             }
         }
-        Ok(last_listed)
+        Ok(listings)
     }
 }

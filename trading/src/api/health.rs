@@ -140,6 +140,7 @@ impl Api {
                     if has_expired { ":ended" } else { "" }
                 ),
                 kind: "login",
+                unprotected: None,
                 order_id_and_symbol: None,
                 text: match has_expired {
                     false => {

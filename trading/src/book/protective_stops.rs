@@ -1,31 +1,52 @@
-//! PURE: monitoring of protective stops. Detects positions that have lost their stop, and orphaned
-//! exits that have no position left to close.
+//! PURE: keeps the legs of brackets and pairs in step, and finds orphaned exits that have no
+//! position left to close.
 
 use rust_decimal::Decimal;
 
-use super::{ENDED_ORDER_WATCH_WINDOW_MS, OrderBook};
-use crate::order::{Order, OrderEvent, OrderReport, OrderState};
+use super::OrderBook;
+use crate::order::{Order, OrderReport, OrderState};
 
-/// Time for which the broker's positions are rechecked before concluding that nothing is held. The
-/// position list lags behind fills.
-const POSITION_CHECK_WINDOW_MS: u64 = 60_000;
-/// Interval between checks of the broker's positions.
-const POSITION_CHECK_INTERVAL_MS: u64 = 5_000;
 /// Time that a broker is given to cancel one exit after the other has filled.
 const OCO_CANCEL_GRACE_MS: u64 = 10_000;
 
 impl OrderBook {
-    /// Updates whether a bracket needs monitoring. `id` is the entry order or one of its exits.
-    pub(super) fn update_bracket_tracking(&mut self, id: &str) {
+    /// Returns the id of a leg's bracket or pair, and any other id unchanged.
+    pub(super) fn root_id<'a>(&self, id: &'a str) -> &'a str {
         let is_leg = self.orders.get(id).is_some_and(|order| order.is_exit_leg);
-        let entry = match id.rsplit_once('.') {
-            Some((entry, _)) if is_leg => entry,
-            _ => id,
+        id.rsplit_once('.')
+            .filter(|_| is_leg)
+            .map_or(id, |(root, _)| root)
+    }
+
+    /// Passes a change of a bracket or pair on to its stop. `filled` is the order's filled quantity
+    /// before the change, and `requested` the new quantity that its user was waiting for.
+    pub(super) fn update_stop_leg(
+        &mut self,
+        id: &str,
+        filled: Decimal,
+        requested: Option<Decimal>,
+        at: u64,
+    ) {
+        let Some(root) = self.orders.get(id).filter(|it| it.has_exit_legs()) else {
+            return;
         };
-        match self.protected_quantity_and_exits(entry) {
-            Some(_) => self.open_bracket_entry_ids.insert(entry.to_owned()),
-            None => self.open_bracket_entry_ids.remove(entry),
+        let is_pair = root.request.oco_stop.is_some();
+        let has_bought = !is_pair && root.filled_quantity > filled;
+        let resized = requested.filter(|it| is_pair && *it == root.request.quantity);
+        let [_, loss] = exit_order_ids(id);
+        let Some(stop) = self.orders.get_mut(&loss) else {
+            return;
         };
+        if has_bought && stop.is_gap_dismissed() {
+            stop.rearm_unprotected_warning();
+        }
+        if let Some(quantity) = resized {
+            stop.follow_take_profit(quantity, at);
+        }
+    }
+
+    /// Updates whether the bracket or pair `entry` has an orphaned exit.
+    pub(super) fn update_orphan_tracking(&mut self, entry: &str) {
         match self.find_orphaned_exit_order(entry) {
             Some(_) => self.entry_ids_with_orphaned_exit.insert(entry.to_owned()),
             None => self.entry_ids_with_orphaned_exit.remove(entry),
@@ -53,13 +74,13 @@ impl OrderBook {
         // An entry that is still working may open more.
         let is_closed = left <= Decimal::ZERO && (is_oco || is_over);
         let is_given_up =
-            is_oco && (is_over && order.is_cancel_requested || order.awaits_oco_stop_cancel());
+            is_oco && (is_over && order.is_canceled_by_user() || order.awaits_oco_stop_cancel());
         let is_open = |exit: &&&Order| {
             let is_open_at_broker = exit
                 .last_broker_report
                 .as_ref()
                 .is_some_and(OrderReport::is_open);
-            is_open_at_broker && exit.state == OrderState::Working && !exit.is_cancel_requested
+            is_open_at_broker && exit.state == OrderState::Working && !exit.is_canceled_by_user()
         };
         let open = *exits.iter().find(is_open)?;
         let since = exits.iter().map(|exit| exit.updated_at).max()?;
@@ -105,104 +126,6 @@ impl OrderBook {
             order.filled_quantity - profit.filled_quantity - loss.filled_quantity,
             [profit, loss],
         ))
-    }
-
-    /// Returns the quantity still held that the order's stop should protect, and the two exits.
-    fn protected_quantity_and_exits(&self, entry: &str) -> Option<(Decimal, [&Order; 2])> {
-        let (protected_quantity, [profit, loss]) = self.open_quantity_and_exits(entry)?;
-        let order = self.orders.get(entry)?;
-        let is_given_up = order.request.oco_stop.is_some() && order.is_cancel_requested;
-        let is_acknowledged =
-            loss.is_cancel_requested || loss.was_unprotected_warning_sent || is_given_up;
-        (protected_quantity > Decimal::ZERO && !is_acknowledged)
-            .then_some((protected_quantity, [profit, loss]))
-    }
-
-    /// Returns the stops that are no longer protecting their position, each with the time to check
-    /// it and the exposed quantity.
-    pub(super) fn ended_stops_with_open_position(
-        &self,
-        now: u64,
-    ) -> impl Iterator<Item = (u64, &Order, Decimal)> {
-        let lost = self.open_bracket_entry_ids.iter().filter_map(move |entry| {
-            let (quantity, [profit, loss]) = self.protected_quantity_and_exits(entry)?;
-            // The broker cancels the stop when the take-profit fills, so the take-profit must have
-            // been polled since.
-            let is_gone = loss.state.is_final() && profit.is_confirmed_since(loss.updated_at);
-            let is_new = now < loss.updated_at + ENDED_ORDER_WATCH_WINDOW_MS;
-            (is_gone && is_new).then_some((0, loss, quantity))
-        });
-        let standalone = self.lost_stop_ids.iter().filter_map(move |id| {
-            let stop = self.orders.get(id)?;
-            let is_new = now < stop.updated_at + ENDED_ORDER_WATCH_WINDOW_MS;
-            is_new.then(|| (0, stop, stop.remaining_quantity()))
-        });
-        // Replacement stops that the broker has not accepted.
-        let missed = self.active_orders().filter_map(|order| {
-            let (since, quantity) = order.unprotected_since_and_quantity()?;
-            Some((since + POSITION_CHECK_WINDOW_MS, order, quantity))
-        });
-        let next_check_at = |order: &Order| {
-            order
-                .unprotected_check_timestamps
-                .map_or(0, |(_, last)| last + POSITION_CHECK_INTERVAL_MS)
-        };
-        lost.chain(missed)
-            .chain(standalone)
-            .map(move |(at, order, quantity)| (at.max(next_check_at(order)), order, quantity))
-    }
-
-    /// Handles the result of checking the position of a stop that has ended; `held` is `None` if
-    /// the broker did not respond. Returns the `PositionUnprotected` event once the result is
-    /// certain.
-    pub(super) fn on_ended_stop_position_check(
-        &mut self,
-        id: &str,
-        quantity: Decimal,
-        held: Option<Decimal>,
-        now: u64,
-    ) -> Option<OrderEvent> {
-        let order = self.orders.get_mut(id)?;
-        let since = order
-            .unprotected_check_timestamps
-            .map_or(now, |(since, _)| since);
-        order.unprotected_check_timestamps = Some((since, now));
-        let held = held.map(|held| held * order.request.side.sign_of_position_to_close());
-        match held {
-            Some(held) if held > Decimal::ZERO => {
-                Some(OrderEvent::PositionUnprotected(quantity.min(held)))
-            }
-            _ if now < since + POSITION_CHECK_WINDOW_MS => None,
-            // The trader itself has canceled this stop, so an empty list is not reason enough for silence.
-            _ if order.is_close_only()
-                && order.last_broker_report.is_none()
-                && order.last_replaced_order_ended_at().is_some() =>
-            {
-                Some(OrderEvent::PositionUnprotected(quantity))
-            }
-            // The position was closed externally.
-            Some(_) => Some(OrderEvent::PositionUnprotected(Decimal::ZERO)),
-            // A stop that is not close-only may have been an entry, so wait for the position.
-            None => order
-                .is_close_only()
-                .then_some(OrderEvent::PositionUnprotected(quantity)),
-        }
-    }
-
-    /// Keeps the warnings of earlier releases from being repeated. Those gave all of an order's
-    /// warnings one id, and journaled only the delivery of that for a failed replacement.
-    pub(super) fn on_first_warning_delivered(&mut self, order_id: &str, warning_id: &str) {
-        if self.orders.get(order_id).is_some_and(Order::was_reopened) {
-            return;
-        }
-        let repeated = format!("{warning_id}~");
-        self.pending_notifications
-            .retain(|it| !it.id.starts_with(&repeated));
-        if self.lost_stop_ids.remove(order_id)
-            && let Some(order) = self.orders.get_mut(order_id)
-        {
-            order.was_unprotected_warning_sent = true;
-        }
     }
 }
 

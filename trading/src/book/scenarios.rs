@@ -15,6 +15,7 @@ use crate::order::{
     ReplaceRequest,
 };
 
+mod coverage;
 mod oco;
 mod restore;
 mod round_trips;
@@ -439,9 +440,6 @@ impl Simulation {
             NextAction::WaitUntil(at) => self.now_ms = at.min(self.now_ms + 5_000),
             NextAction::RunNow(id, OrderAction::RefuseAfterSendDeadline(reason)) => {
                 self.record_event(&id, OrderEvent::RefusedByTrader(reason.into()))
-            }
-            NextAction::RunNow(_, OrderAction::CheckUnprotectedPosition(_)) => {
-                unreachable!("no order has exits")
             }
             NextAction::RunNow(id, step) => {
                 self.book.record_action_attempt(&id, step, self.now_ms);

@@ -62,7 +62,7 @@ fn build_view(held: Option<i64>, trades: &[SharesAt]) -> BrokerView {
             .iter()
             .map(|it| ("AAPL".into(), to_decimal(*it)))
             .collect(),
-        external_trades: Some([("AAPL".into(), trades.to_vec())].into()),
+        external_trades: [("AAPL".into(), trades.to_vec())].into(),
         ..BrokerView::default()
     }
 }
@@ -151,9 +151,33 @@ impl BookFixture {
     }
 
     fn review_view(&mut self, view: &BrokerView) {
-        for (id, event) in self.book.review_protection(view, self.now_ms).events {
+        let mut events = self.book.review_coverage(view, self.now_ms).events;
+        events.extend(self.book.review_protection(view, self.now_ms).events);
+        for (id, event) in events {
             self.apply_event(&id, event);
         }
+    }
+
+    /// Reviews once a second. Returns the second and the quantity of each warning.
+    fn warnings_within(&mut self, seconds: u64, held: Option<i64>) -> Vec<(u64, i64)> {
+        let mut warnings = Vec::new();
+        for second in 0..seconds {
+            let known = self.delivered_notifications.len();
+            for (id, event) in self
+                .book
+                .review_coverage(&build_view(held, &[]), self.now_ms)
+                .events
+            {
+                self.apply_event(&id, event);
+            }
+            for notification in &self.delivered_notifications[known..] {
+                if let NotificationKind::PositionUnprotected(quantity) = notification.kind {
+                    warnings.push((second, quantity.try_into().unwrap()));
+                }
+            }
+            self.now_ms += 1_000;
+        }
+        warnings
     }
 
     fn order_state(&self, order: &str) -> OrderState {
@@ -277,12 +301,7 @@ fn build_bracket_report(
 #[test]
 fn user_is_notified_once_of_lost_stop_order() {
     let open = (0, BrokerOrderStatus::Open);
-    let warn = |fixture: &BookFixture| {
-        matches!(
-            fixture.book.next_action(fixture.now_ms),
-            NextAction::RunNow(_, OrderAction::CheckUnprotectedPosition(_))
-        )
-    };
+    let warn = |fixture: &BookFixture| !fixture.book.symbols_to_cover(fixture.now_ms).is_empty();
     let bought = || {
         let mut fixture = BookFixture::new(Some(SAMPLE_BRACKET_EXITS));
         fixture.apply_event(
@@ -315,18 +334,9 @@ fn user_is_notified_once_of_lost_stop_order() {
         "1.profit",
         build_order_report("p", 2, 12, BrokerOrderStatus::Open),
     );
-    let NextAction::RunNow(id, OrderAction::CheckUnprotectedPosition(held)) =
-        fixture.book.next_action(fixture.now_ms)
-    else {
-        panic!("{:?}", fixture.book);
-    };
-    assert_eq!((id.as_str(), held), ("1.loss", to_decimal(3)));
-    fixture.apply_event(&id, OrderEvent::PositionUnprotected(held));
-    assert!(!warn(&fixture));
-    assert_eq!(
-        fixture.delivered_notifications.last().unwrap().kind,
-        NotificationKind::PositionUnprotected(held)
-    );
+    assert_eq!(fixture.warnings_within(600, Some(5)), [(0, 3)]);
+    assert_eq!(fixture.notified().last(), Some(&"1.loss:unprotected"));
+    assert!(fixture.book.gap_watches.is_empty());
 
     // Both exits expired at the close.
     let mut fixture = bought();
@@ -350,6 +360,7 @@ fn user_is_notified_once_of_lost_stop_order() {
     );
     assert!(warn(&fixture));
     fixture.now_ms += ENDED_ORDER_WATCH_WINDOW_MS + 1;
+    fixture.book.finish_journal_replay(fixture.now_ms);
     assert!(!warn(&fixture), "the lost stop is no longer recent");
 
     // The user canceled the stop on purpose.
@@ -549,5 +560,7 @@ fn finished_order_is_archived_with_its_exits() {
 }
 
 mod broker_quirks;
+mod coverage;
 mod oco;
 mod protection;
+mod remedies;

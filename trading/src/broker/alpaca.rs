@@ -193,6 +193,10 @@ impl Broker for AlpacaBroker {
             BrokerError::Rejected(reason) if reason.contains("order in accepted status") => {
                 BrokerError::CannotModifyInPlace(reason)
             }
+            // The legs of a pair or bracket keep their quantity.
+            BrokerError::Rejected(reason) if reason.contains("qty cannot be changed") => {
+                BrokerError::CannotModifyInPlace(reason)
+            }
             error => error,
         };
         match response.await.map_err(classify)? {

@@ -3,7 +3,7 @@
 use super::{
     BrokerOrderStatus, Execution, FillTotals, MAX_REQUEST_IN_FLIGHT_MS, NotificationKind, Order,
     OrderEvent, OrderNotification, OrderReport, OrderState, ReplaceRequest, ReplacedBrokerOrder,
-    incremental_fill_cost, repeated_suffix,
+    incremental_fill_cost,
 };
 
 /// Maximum time that a replacement waits to be sent, unless it is a protective stop.
@@ -66,7 +66,7 @@ impl Order {
                 };
             }
             OrderEvent::CancelRequested => {
-                self.is_cancel_requested = true;
+                (self.is_cancel_requested, self.remedy.is_canceling) = (true, false);
                 self.schedule_immediate_poll();
                 if self.state == OrderState::Queued {
                     self.state = OrderState::Canceled;
@@ -111,7 +111,10 @@ impl Order {
                 self.apply_replacement_terms(terms)
             }
             OrderEvent::ReplaceRequested(terms) if !self.state.is_final() => {
-                self.abandon_reduction();
+                self.withdraw_remedy();
+                if terms.quantity != self.request.quantity {
+                    self.coverage.wanted_and_smaller_quantity = None;
+                }
                 (self.is_modify_unsupported, self.has_enough_shares_to_close) = (false, false);
                 (self.pending_replacement, self.replace_requested_at) = (Some(terms.clone()), at);
                 (self.modify_rejection_reason, self.failure_reason) = (None, None);
@@ -126,24 +129,16 @@ impl Order {
             }
             OrderEvent::FillsCorrected(report) => return self.apply_fill_correction(report, at),
             OrderEvent::ReplacementFailed(reason) => {
-                return vec![self.abandon_replacement(reason, at)];
+                return Vec::from_iter(self.abandon_replacement(reason, at));
             }
-            OrderEvent::ExcessExit(found) => return vec![self.apply_excess(found, at)],
+            OrderEvent::ExcessExit(found) => return Vec::from_iter(self.apply_excess(found, at)),
             OrderEvent::Reopened(report) => {
                 let mut notifications = vec![self.reopen(at)];
                 notifications.extend(self.apply_broker_report(report, at));
                 return notifications;
             }
             OrderEvent::PositionUnprotected(quantity) => {
-                self.was_unprotected_warning_sent = true;
-                // Zero means that the position is closed, so no warning is needed.
-                if !quantity.is_zero() {
-                    return vec![self.build_notification(
-                        &repeated_suffix("unprotected", self.protection.return_count),
-                        at,
-                        NotificationKind::PositionUnprotected(*quantity),
-                    )];
-                }
+                return Vec::from_iter(self.apply_unprotected(*quantity, at));
             }
             OrderEvent::RefusedByTrader(_) | OrderEvent::NotPlaced => {}
             OrderEvent::SendNotDelivered(_)
@@ -269,10 +264,9 @@ impl Order {
             return notifications;
         }
         if self.state != OrderState::Working && report.is_open() {
-            self.rearm_unprotected_warning();
             self.schedule_immediate_poll();
         }
-        self.sync_terms_from_report(report);
+        self.sync_terms_from_report(report, at);
         self.missing_at_broker_since = None;
         let stored = self.last_broker_report.insert(OrderReport {
             new_fills: None,
@@ -292,7 +286,7 @@ impl Order {
 
     /// Adopts the quantity and prices from a report, in case the order was modified or replaced at
     /// the broker.
-    fn sync_terms_from_report(&mut self, report: &OrderReport) {
+    fn sync_terms_from_report(&mut self, report: &OrderReport, at: u64) {
         let earlier = self.replaced_order_fills().quantity;
         let (quantity, limit, stop) = match (&report.replace_chain, &report.current_terms) {
             (Some(replaced), _) => (
@@ -316,10 +310,13 @@ impl Order {
             self.apply_replacement_terms(&terms);
             self.sent_quantity = Some(quantity);
         }
+        if terms.quantity != before {
+            self.on_resized(before, at);
+        }
         let Some(pending) = &mut self.pending_replacement else {
             return;
         };
-        if self.protection.is_reducing {
+        if self.remedy.is_reducing {
             pending.order_type = terms.order_type;
         }
         if pending.quantity == before {
@@ -329,7 +326,7 @@ impl Order {
         let is_done =
             (pending.order_type, pending.quantity) == (terms.order_type, earlier + quantity);
         if is_done && !self.is_canceling_for_replace && report.is_open() {
-            (self.pending_replacement, self.protection.is_reducing) = (None, false);
+            (self.pending_replacement, self.remedy.is_reducing) = (None, false);
         }
     }
 
@@ -349,7 +346,7 @@ impl Order {
             pending = self
                 .pending_replacement
                 .take()
-                .filter(|_| !self.protection.is_reducing);
+                .filter(|_| !self.remedy.is_reducing);
             self.ended_at = Some(at);
             (self.poll_count, self.needs_poll) = (0, false);
         }
@@ -432,11 +429,7 @@ impl Order {
             self.manually_resolved_broker_id,
             self.sent_quantity,
         ) = (0, None, None);
-        (
-            self.send_delay_reason,
-            self.ended_at,
-            self.was_unprotected_warning_sent,
-        ) = (None, None, false);
+        (self.send_delay_reason, self.ended_at) = (None, None);
         None
     }
 

@@ -249,7 +249,7 @@ pub(crate) enum BrokerOrderStatus {
 /// Finding that an exit is for more shares than are left after another trade.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct ExcessExit {
-    /// Number of shares too many.
+    /// Number of shares too many. Zero withdraws the earlier finding.
     pub(crate) excess: Decimal,
     /// Applies to both exits of a pair.
     pub(crate) remedy: ExitRemedy,
@@ -276,6 +276,9 @@ impl fmt::Display for ExcessExit {
                 "another trade has closed {excess} of this exit's shares, so it is being reduced to {}",
                 left.normalize()
             ),
+            ExitRemedy::Notify if excess.is_zero() => {
+                f.write_str("this exit's shares are held again, so it is being kept")
+            }
             ExitRemedy::Notify => write!(
                 f,
                 "after another trade, this order may be for {excess} shares more than are held, and \
@@ -327,8 +330,8 @@ pub(crate) enum OrderEvent {
     /// The broker has busted or repriced fills that it reported earlier.
     #[serde(rename = "corrected")]
     FillsCorrected(OrderReport),
-    /// The stop is gone while this many shares are still held. Zero means that the position is
-    /// closed.
+    /// This many shares are held without the stop being active for them. Zero means that there is
+    /// nothing more to report.
     #[serde(rename = "unprotected")]
     PositionUnprotected(Decimal),
     /// A stop or an exit could not be changed, and stays as it is.
@@ -415,8 +418,6 @@ pub(crate) enum NotificationKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OrderAction {
     RefuseAfterSendDeadline(&'static str),
-    /// Check whether this many shares are held without a stop, and warn the user if so.
-    CheckUnprotectedPosition(Decimal),
     /// Cancel an exit that has nothing left to close, since the broker has not.
     CancelOrphanedExitLeg,
     /// Check that the account holds the shares that the order closes.
@@ -427,7 +428,7 @@ pub(crate) enum OrderAction {
     Poll,
     /// Poll the predecessor with this index for late fills.
     PollReplacedOrder(usize),
-    /// Change the order's prices in place.
+    /// Change the order's prices or quantity in place.
     ModifyPricesInPlace,
     Cancel,
 }

@@ -180,6 +180,7 @@ impl Order {
             vec![self.build_notification(&self.fill_notification_id_suffix(), at, filled)];
         if self.request.bracket_exits.is_some() {
             // The exits for these shares were canceled with the predecessor.
+            self.coverage.late_filled_quantity += quantity;
             let name = format!("unprotected:{}", self.fill_notification_id_suffix());
             notifications.push(self.build_notification(
                 &name,

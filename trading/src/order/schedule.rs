@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use rust_decimal::Decimal;
 use tidings_common::backoff::Backoff;
 
 use super::{
@@ -139,11 +138,19 @@ impl Order {
                     .into_iter()
                     .min_by_key(|(at, _)| *at)
             }
+            OrderState::Working if self.awaits_confirmation(now) => {
+                let delay = if self.needs_poll {
+                    MIN_BACKOFF_MS
+                } else {
+                    poll
+                };
+                Some((self.last_request_at + delay, OrderAction::Poll))
+            }
             // A reduction repeats the prices, which a split or the user may have changed.
             OrderState::Working
                 if self.is_reducing()
                     && !self.is_cancel_requested
-                    && !self.is_confirmed_since(self.replace_requested_at) =>
+                    && !self.is_confirmed_since(self.remedy_confirmed_at()) =>
             {
                 Some((
                     self.last_request_at + backoff_ms(self.poll_count),
@@ -247,7 +254,6 @@ impl Order {
             action,
             OrderAction::PollReplacedOrder(_)
                 | OrderAction::CheckEnoughSharesToClose
-                | OrderAction::CheckUnprotectedPosition(_)
                 | OrderAction::CancelOrphanedExitLeg
         ) {
             return;
@@ -261,6 +267,7 @@ impl Order {
         );
         if self.needs_poll {
             self.cancel_sent_at = now;
+            self.revoke_confirmation();
         }
     }
 
@@ -277,9 +284,11 @@ impl Order {
             .then_some(OrderEvent::ReplacementFailed(reason))
     }
 
-    /// Falls back to cancel and resend, if the user has asked to change a standalone order.
+    /// Falls back to cancel and resend, if the user has asked to change a standalone order, or the
+    /// quantity of a pair.
     pub(crate) fn on_modify_unsupported(&mut self) {
-        if self.has_no_linked_order() && !self.is_reducing() {
+        let may_resend = self.has_no_linked_order() || !self.is_exit_leg && self.is_resizing();
+        if may_resend && !self.is_reducing() {
             self.is_modify_unsupported = true;
             (self.cancel_sent_at, self.needs_poll) = (0, false);
         }
@@ -303,16 +312,6 @@ impl Order {
         let backoff = Backoff::new(shortest, MAX_POLL_INTERVAL_WITH_STREAM.max(shortest));
         let interval = backoff.nth_delay(self.quiet_poll_count.saturating_sub(2));
         interval.as_millis() as u64
-    }
-
-    /// If a replacement stop is not at the broker yet, returns since when the position is
-    /// unprotected, and for how many shares.
-    pub(crate) fn unprotected_since_and_quantity(&self) -> Option<(u64, Decimal)> {
-        let is_pending = matches!(self.state, OrderState::Queued | OrderState::SentUnconfirmed);
-        let is_missing =
-            is_pending && self.has_protective_stop() && !self.was_unprotected_warning_sent;
-        let since = self.replaced_orders.last()?.ended_at;
-        is_missing.then(|| (since, self.remaining_quantity()))
     }
 }
 

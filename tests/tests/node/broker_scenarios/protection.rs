@@ -7,7 +7,7 @@ use super::*;
 const SHARES: u32 = 20;
 
 impl Scenario {
-    async fn open_exit_quantities(&self, symbol: &str) -> Vec<f64> {
+    pub(super) async fn open_exit_quantities(&self, symbol: &str) -> Vec<f64> {
         let orders = self
             .fetch_exchange_list("/v2/orders?status=all&limit=500")
             .await;
@@ -40,7 +40,7 @@ impl Scenario {
     }
 
     /// Buys shares with a plain stop or a bracket. Returns the stop's id.
-    async fn buy_protected(&self, symbol: &str, is_bracket: bool) -> &'static str {
+    pub(super) async fn buy_protected(&self, symbol: &str, is_bracket: bool) -> &'static str {
         let mut buy = json!({"id": "buy", "symbol": symbol, "side": "buy", "type": "market", "quantity": SHARES});
         if is_bracket {
             (buy["takeProfit"], buy["stopLoss"]) =

@@ -91,7 +91,7 @@ impl Flattener {
         });
         let (retained_own, own): (Vec<_>, Vec<_>) = own.into_iter().partition(|order| {
             let (request, stock) = (&order.request, Instrument::default());
-            !order.is_cancel_requested
+            !order.is_canceled_by_user()
                 && (unreadable.may_include(&request.symbol)
                     || !order.filled_quantity.is_zero()
                         && abandoned
@@ -289,7 +289,7 @@ impl Flattener {
             targets.any(|it| it.is_reduced_by_order(symbol, instrument, side))
         };
         let own = own.iter().filter(|it| {
-            !it.is_cancel_requested
+            !it.is_canceled_by_user()
                 && reduces(
                     &it.request.symbol,
                     &Instrument::default(),

@@ -10,7 +10,7 @@ use tidings_trading_common::{
 use super::{FlattenJob, Flattener, ORDER_SEND_TIMEOUT_MS};
 use crate::{
     account_worker::OrderError,
-    book::OrderBook,
+    book::{FlattenedStop, OrderBook},
     broker::Position,
     journal::JournalWriteError,
     order::{ListedOrder, Order, OrderRequest, OrderState},
@@ -181,6 +181,23 @@ impl FlattenJob {
 }
 
 impl Flattener {
+    /// Returns the stops that the job cancels, without external ones that are still open.
+    pub(in crate::account_worker) fn flattened_stops(&self) -> Vec<FlattenedStop> {
+        let Some(job) = self.last_flatten_job().filter(FlattenJob::is_unfinished) else {
+            return Vec::new();
+        };
+        let open = self.orders.external_orders();
+        let mut stops = job.unrestored_stop_orders(&self.orders.order_book());
+        stops.retain(|stop| open.iter().all(|it| it.report.id != stop.order_id));
+        let convert = |stop: SavedStopOrder| FlattenedStop {
+            id: stop.order_id,
+            symbol: stop.symbol,
+            side: stop.side,
+            quantity: stop.quantity,
+        };
+        stops.into_iter().map(convert).collect()
+    }
+
     /// Restores a position's saved stops, up to the quantity held without another stop. Idempotent.
     /// `external` holds the open external orders.
     pub(super) async fn restore_stop_orders(

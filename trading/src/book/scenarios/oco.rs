@@ -530,20 +530,18 @@ impl OcoSimulation {
                             .into_iter()
                             .for_each(|event| self.record_event(&id, event));
                     }
-                    OrderAction::CheckUnprotectedPosition(quantity) => {
-                        let position = Some(self.shares_held.into());
-                        let event = self.book.on_ended_stop_position_check(
-                            &id,
-                            quantity,
-                            position,
-                            self.now_ms,
-                        );
-                        event
-                            .into_iter()
-                            .for_each(|event| self.record_event(&id, event));
-                    }
                 }
                 self.now_ms += self.rng.u64(0..50);
+            }
+        }
+        if !self.book.symbols_to_cover(self.now_ms).is_empty() {
+            let held = [("AAPL".into(), self.shares_held.into())].into();
+            let view = BrokerView {
+                held,
+                ..BrokerView::default()
+            };
+            for (id, event) in self.book.review_coverage(&view, self.now_ms).events {
+                self.record_event(&id, event);
             }
         }
         self.assert_stop_active_or_user_warned();

@@ -109,17 +109,7 @@ fn unsent_replacement_stop_reports_unprotected_position() {
         build_order_report("b", 0, 0, BrokerOrderStatus::Canceled),
     );
     fixture.book.is_sending_allowed = false;
-    assert_eq!(
-        advance_to_next_non_poll_action(&mut fixture),
-        OrderAction::CheckUnprotectedPosition(to_decimal(5))
-    );
-    let event = fixture.book.on_ended_stop_position_check(
-        "s",
-        to_decimal(5),
-        Some(to_decimal(3)),
-        fixture.now_ms,
-    );
-    assert_eq!(event, Some(OrderEvent::PositionUnprotected(to_decimal(3))));
+    assert_eq!(fixture.warnings_within(600, Some(3)), [(60, 3)]);
 }
 
 /// Checks that a stop is repriced in place, which Alpaca documents as safe: «if the existing open
@@ -147,11 +137,10 @@ fn stop_price_is_modified_in_place() {
         (stop_order_with_price(9), true)
     );
 
-    // Changing the quantity needs a cancel and a new order.
     fixture.request_replace("s", stop_order_with_price(9), 4);
     assert_eq!(
         advance_to_next_non_poll_action(&mut fixture),
-        OrderAction::Cancel
+        OrderAction::ModifyPricesInPlace
     );
 }
 
@@ -371,43 +360,22 @@ fn sell_order_does_not_open_short_by_default() {
 /// The position list lags by about 10 s (alpacahq/Alpaca-API#276).
 #[test]
 fn missing_stop_warning_waits_until_broker_lists_position() {
-    let mut fixture = BookFixture::new(Some(SAMPLE_BRACKET_EXITS));
-    let (over, held) = ((0, BrokerOrderStatus::Canceled), to_decimal(5));
-    fixture.apply_event(
-        "1",
-        OrderEvent::ReportedByBroker(build_bracket_report(over, (0, BrokerOrderStatus::Rejected))),
-    );
-    assert_eq!(
-        advance_to_next_non_poll_action(&mut fixture),
-        OrderAction::CheckUnprotectedPosition(held)
-    );
-    let check = |held: Option<i64>, fixture: &mut BookFixture| {
-        fixture.book.on_ended_stop_position_check(
-            "1.loss",
-            to_decimal(5),
-            held.map(to_decimal),
-            fixture.now_ms,
-        )
-    };
-    assert_eq!(check(Some(0), &mut fixture), None);
-    let before = fixture.now_ms;
-    assert_eq!(
-        advance_to_next_non_poll_action(&mut fixture),
-        OrderAction::CheckUnprotectedPosition(held)
-    );
-    assert!(fixture.now_ms > before);
-    assert_eq!(
-        check(Some(5), &mut fixture),
-        Some(OrderEvent::PositionUnprotected(held))
-    );
     // No warning if the shares were sold externally, but warn if the broker does not respond.
-    fixture.now_ms += 120_000;
-    assert_eq!(
-        check(Some(0), &mut fixture),
-        Some(OrderEvent::PositionUnprotected(to_decimal(0)))
-    );
-    assert_eq!(
-        check(None, &mut fixture),
-        Some(OrderEvent::PositionUnprotected(held))
-    );
+    for (held, warnings) in [
+        (Some(5), vec![(0, 5)]),
+        (Some(0), vec![]),
+        (None, vec![(60, 5)]),
+    ] {
+        let mut fixture = BookFixture::new(Some(SAMPLE_BRACKET_EXITS));
+        fixture.apply_poll_result(
+            "1",
+            build_bracket_report(
+                (0, BrokerOrderStatus::Canceled),
+                (0, BrokerOrderStatus::Rejected),
+            ),
+        );
+        assert_eq!(fixture.warnings_within(10, Some(0)), []);
+        assert_eq!(fixture.warnings_within(600, held), warnings);
+        assert!(fixture.book.gap_watches.is_empty());
+    }
 }

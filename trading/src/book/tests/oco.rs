@@ -78,10 +78,7 @@ fn oco_order_tracks_both_legs() {
     let over = (0, BrokerOrderStatus::Canceled);
     fixture.apply_poll_result("p", build_oco_report_with_open_legs());
     fixture.apply_poll_result("p", build_oco_report(over, over));
-    assert_eq!(
-        advance_to_next_non_poll_action(&mut fixture),
-        OrderAction::CheckUnprotectedPosition(to_decimal(5))
-    );
+    assert_eq!(fixture.warnings_within(300, Some(5)), [(0, 5)]);
 }
 
 /// Models Schwab, whose OCO orders are «live until one of the orders receives a partial or complete
@@ -98,10 +95,7 @@ fn partial_take_profit_fill_may_cancel_the_stop() {
     fixture.apply_poll_result("p", part.clone());
     // Poll again, since the remainder may have been sold at the same moment.
     fixture.apply_poll_result("p", part);
-    assert_eq!(
-        advance_to_next_non_poll_action(&mut fixture),
-        OrderAction::CheckUnprotectedPosition(to_decimal(3))
-    );
+    assert_eq!(fixture.warnings_within(300, Some(5)), [(0, 3)]);
 
     // Other brokers reduce the stop by the quantity sold.
     let mut fixture = build_fixture_with_oco_order();
@@ -117,13 +111,7 @@ fn partial_take_profit_fill_may_cancel_the_stop() {
             .remaining_quantity(),
         to_decimal(3)
     );
-    assert!(
-        fixture
-            .book
-            .ended_stops_with_open_position(fixture.now_ms)
-            .next()
-            .is_none()
-    );
+    assert!(fixture.book.gap_watches.is_empty());
 }
 
 /// Schwab gives a replacement a new id, and the old order may have been partly filled just before.
@@ -271,7 +259,8 @@ fn take_profit_fill_cancels_stop_with_pending_replace() {
     );
 }
 
-/// Changing the quantity cancels both legs and sends them again.
+/// Users report that Alpaca answers a new quantity for a pair with 422 "qty cannot be changed for
+/// advanced orders". Both legs are then canceled and sent again.
 #[test]
 fn rejected_oco_replacement_reports_unprotected_position() {
     let mut fixture = build_fixture_with_oco_order();
@@ -292,6 +281,8 @@ fn rejected_oco_replacement_reports_unprotected_position() {
     );
 
     fixture.request_replace("p", SAMPLE_BRACKET_EXITS.take_profit, 4);
+    assert!(fixture.order("p").is_resizing());
+    fixture.book.on_modify_unsupported("p");
     assert_eq!(
         advance_to_next_non_poll_action(&mut fixture),
         OrderAction::Cancel
@@ -327,4 +318,19 @@ fn rejected_oco_replacement_reports_unprotected_position() {
         &NotificationKind::PositionUnprotected(to_decimal(4)),
     ];
     assert_eq!(notified, expected);
+}
+
+#[test]
+fn stop_follows_its_enlarged_take_profit_or_the_user_is_warned() {
+    for (stop_quantity, warnings) in [(8, vec![]), (5, vec![(60, 3)])] {
+        let mut fixture = build_fixture_with_oco_order();
+        let mut report = build_oco_report_with_open_legs();
+        fixture.apply_poll_result("p", report.clone());
+        fixture.request_replace("p", SAMPLE_BRACKET_EXITS.take_profit, 8);
+        report.current_terms = build_current_order_terms(8, None);
+        fixture.apply_poll_result("p", report);
+        assert_eq!(fixture.order("p.loss").modified_quantity(), to_decimal(8));
+        fixture.report_terms("p.loss", stop_quantity, 8);
+        assert_eq!(fixture.warnings_within(600, Some(8)), warnings);
+    }
 }

@@ -5,7 +5,7 @@ use crate::order::BrokerOrderStatus::{Canceled, Expired, Filled, Open, Rejected}
 
 impl BookFixture {
     /// Creates a book with stop "s" for five shares.
-    fn with_stop(side: Side) -> Self {
+    pub(super) fn with_stop(side: Side) -> Self {
         let mut fixture = Self::new(None);
         fixture.report("1", Canceled);
         fixture.add_stop("s", side);
@@ -13,28 +13,28 @@ impl BookFixture {
         fixture
     }
 
-    fn add_stop(&mut self, id: &str, side: Side) {
+    pub(super) fn add_stop(&mut self, id: &str, side: Side) {
         self.send_order(id, |it| {
             (it.side, it.order_type, it.close_only) = (side, stop_order_with_price(8), Some(true));
         });
         self.report(id, Open);
     }
 
-    fn report(&mut self, id: &str, status: BrokerOrderStatus) {
+    pub(super) fn report(&mut self, id: &str, status: BrokerOrderStatus) {
         self.apply_poll_result(id, build_order_report(id, 0, 0, status));
     }
 
-    fn report_terms(&mut self, id: &str, quantity: i64, stop: i64) {
+    pub(super) fn report_terms(&mut self, id: &str, quantity: i64, stop: i64) {
         let mut report = self.order(id).last_broker_report.clone().unwrap();
         report.current_terms = build_current_order_terms(quantity, Some(stop));
         self.apply_poll_result(id, report);
     }
 
-    fn order(&self, id: &str) -> &Order {
+    pub(super) fn order(&self, id: &str) -> &Order {
         self.book.find_order(id).unwrap()
     }
 
-    fn trade(&mut self, quantity: i64) -> SharesAt {
+    pub(super) fn trade(&mut self, quantity: i64) -> SharesAt {
         self.now_ms += 1;
         SharesAt {
             quantity: quantity.into(),
@@ -42,14 +42,14 @@ impl BookFixture {
         }
     }
 
-    fn review_for_minutes(&mut self, view: &BrokerView) {
+    pub(super) fn review_for_minutes(&mut self, view: &BrokerView) {
         for _ in 0..30 {
             self.now_ms += 5_000;
             self.review_view(view);
         }
     }
 
-    fn notified(&self) -> Vec<&str> {
+    pub(super) fn notified(&self) -> Vec<&str> {
         self.delivered_notifications
             .iter()
             .map(|it| &*it.id)
@@ -79,7 +79,7 @@ fn exit_is_cut_only_if_trades_and_position_agree() {
             let last = fixture.trade(listed_before * sign);
             let trades: Vec<_> = trades.iter().map(|it| fixture.trade(it * sign)).collect();
             let mut view = build_view(held.map(|it| it * sign), &trades);
-            view.last_listed.insert("AAPL".into(), last);
+            view.listings.insert("AAPL".into(), vec![last]);
             fixture.review_for_minutes(&view);
             let stop = fixture.order("s");
             let actual = if stop.is_cancel_requested {
@@ -174,7 +174,7 @@ fn purchase_that_is_listed_before_its_poll_counts_once() {
     let listed = fixture.trade(5);
     fixture.apply_poll_result("1", build_bracket_report((0, Open), (0, Open)));
     let mut view = build_view(Some(0), &[fixture.trade(-5)]);
-    view.last_listed.insert("AAPL".into(), listed);
+    view.listings.insert("AAPL".into(), vec![listed]);
     fixture.review_for_minutes(&view);
     assert!(fixture.order("1.loss").is_cancel_requested);
 }
@@ -184,22 +184,27 @@ fn entry_that_fills_after_a_sale_keeps_its_exits() {
     let mut fixture = BookFixture::new(Some(SAMPLE_BRACKET_EXITS));
     let listed = fixture.trade(5);
     let mut view = build_view(Some(0), &[fixture.trade(-5)]);
-    view.last_listed.insert("AAPL".into(), listed);
+    view.listings.insert("AAPL".into(), vec![listed]);
     fixture.apply_poll_result("1", build_bracket_report((0, Open), (0, Open)));
     fixture.review_for_minutes(&view);
     assert!(!fixture.order("1.loss").is_cancel_requested);
 }
 
 #[test]
-fn failed_reduction_keeps_the_stop_and_is_reported_once() {
+fn failed_reduction_keeps_the_stop_is_retried_and_is_reported_once() {
     let mut fixture = BookFixture::with_stop(Side::Sell);
     let view = build_view(Some(3), &[fixture.trade(-2)]);
-    fixture.review_for_minutes(&view);
-    fixture.book.on_modify_unsupported("s");
-    let event = fixture.book.on_modify_rejected("s", "no".into());
-    fixture.apply_event("s", event.unwrap());
-    fixture.review_for_minutes(&view);
-    assert_eq!(fixture.order("s").pending_replacement, None);
+    for _ in 0..3 {
+        fixture.book.is_sending_allowed = true;
+        fixture.review_for_minutes(&view);
+        assert_eq!(fixture.order("s").modified_quantity(), to_decimal(3));
+        fixture.book.on_modify_unsupported("s");
+        let event = fixture.book.on_modify_rejected("s", "no".into());
+        fixture.apply_event("s", event.unwrap());
+        fixture.book.is_sending_allowed = false;
+        fixture.review_for_minutes(&view);
+        assert_eq!(fixture.order("s").pending_replacement, None);
+    }
     assert_eq!(fixture.notified(), ["s:notice:1", "s:notice:2"]);
 }
 
@@ -220,9 +225,12 @@ fn rejected_price_keeps_the_stop() {
 }
 
 #[test]
-fn quantity_changes_after_the_price_is_accepted() {
+fn fractional_quantity_changes_after_the_price_is_accepted() {
     let mut fixture = BookFixture::with_stop(Side::Sell);
-    fixture.request_replace("s", stop_order_with_price(9), 3);
+    let mut terms = fixture.build_replace_request(stop_order_with_price(9), 0);
+    terms.quantity = Decimal::new(35, 1);
+    fixture.apply_event("s", OrderEvent::ReplaceRequested(terms));
+    assert_eq!(fixture.order("s").modified_quantity(), to_decimal(5));
     advance_to_next_non_poll_action(&mut fixture);
     fixture.report_terms("s", 5, 9);
     assert_eq!(
@@ -232,7 +240,7 @@ fn quantity_changes_after_the_price_is_accepted() {
 }
 
 #[test]
-fn stop_is_not_canceled_for_more_shares_than_are_held() {
+fn stop_is_not_changed_for_more_shares_than_are_held() {
     let mut fixture = BookFixture::with_stop(Side::Sell);
     fixture.request_replace("s", stop_order_with_price(8), 6);
     assert_eq!(
@@ -251,7 +259,7 @@ fn stop_is_not_canceled_for_more_shares_than_are_held() {
     assert_eq!(check(6), None);
     assert_eq!(
         advance_to_next_non_poll_action(&mut fixture),
-        OrderAction::Cancel
+        OrderAction::ModifyPricesInPlace
     );
 }
 
@@ -392,10 +400,7 @@ fn seeded_trades_never_strip_protection_or_leave_an_excess_unreported() {
         }
         let mut unreported = covered(&fixture) - to_decimal(held);
         for stop in fixture.book.unfinished_orders() {
-            unreported -= (1..=5)
-                .map(to_decimal)
-                .find(|it| stop.was_excess_reported(*it))
-                .unwrap_or_default();
+            unreported -= stop.reported_excess().unwrap_or_default();
         }
         assert!(unreported <= Decimal::ZERO, "seed {seed}");
     }

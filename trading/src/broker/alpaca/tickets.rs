@@ -35,10 +35,15 @@ pub(super) fn new_order_body(order: &Order) -> Value {
 }
 
 pub(super) fn modify_body(order: &Order, kind: OrderType) -> Value {
-    match order.is_reducing() {
-        true => json!({"qty": order.modified_quantity().normalize()}),
-        false => prices_body(kind),
+    let mut body = if order.is_reducing() {
+        json!({})
+    } else {
+        prices_body(kind)
+    };
+    if order.is_resizing() {
+        body["qty"] = json!(order.modified_quantity().normalize());
     }
+    body
 }
 
 /// Returns the prices of an exit or a replacement.
