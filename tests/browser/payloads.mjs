@@ -66,6 +66,10 @@ export async function checkPayloads(loggedIn) {
   await deliver('trade:failed', { reason: 'halted' });
   assert.equal(await text('#trades .what'), 'Order: halted');
 
+  await deliver('trade:failed', { ...TRADE, unprotected: true, state: 'working' });
+  assert.equal(await text('#trades .badge'), 'Unprotected');
+  assert.equal(await text('#trades .what'), '2 AAPL held without an active stop');
+
   await deliver('portfolio:updated', { cash: 5 });
   assert.deepEqual([await text('#cash'), await text('#total')], ['5.00', '–']);
 

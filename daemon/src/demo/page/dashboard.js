@@ -207,6 +207,7 @@ function parseTrade(trade) {
     quantity: asNumber(trade?.quantity),
     price: asNumber(trade?.price),
     reason: asString(trade?.reason),
+    unprotected: trade?.unprotected === true,
     time: asTime(trade?.time),
   };
 }

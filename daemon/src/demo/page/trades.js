@@ -7,6 +7,7 @@ const TOASTS = 3;
 const TOAST_MS = 6_000;
 const VERBS = new Map(Object.entries({ buy: 'Bought', sell: 'Sold' }));
 const NOUNS = new Map(Object.entries({ buy: 'Purchase', sell: 'Sale' }));
+const TITLES = { executed: 'Executed', failed: 'Failed', unprotected: 'Unprotected' };
 
 export class Trades {
   #list = document.getElementById('trades');
@@ -31,6 +32,11 @@ export class Trades {
     const { side, quantity, symbol, reason } = trade;
     const kind = NOUNS.get(side) ?? 'Order';
     const what = shares(quantity, symbol);
+    if (trade.unprotected) {
+      // This is a warning about shares: the order may still be working.
+      this.#add('unprotected', trade, join(what || 'Shares', 'held without an active stop'), true);
+      return;
+    }
     const order = what ? `${kind} of ${what}` : kind;
     this.#add('failed', trade, reason ? `${order}: ${reason}` : order, isOwn);
   }
@@ -43,7 +49,7 @@ export class Trades {
 
   #add(outcome, { tradeId, time }, text, isOwn) {
     const item = this.#template.content.cloneNode(true).querySelector('li');
-    const title = outcome === 'executed' ? 'Executed' : 'Failed';
+    const title = TITLES[outcome];
     item.dataset.outcome = outcome;
     item.dataset.trade = tradeId;
     item.querySelector('.badge').textContent = title;
