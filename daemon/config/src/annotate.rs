@@ -1,5 +1,8 @@
 //! Renders the default configuration as commented TOML, for `tidings config`.
 
+#[cfg(test)]
+mod reference;
+
 use super::{
     ChangeStreamSettings, Channel, Config, ForwardAuthSettings, Hook, JwtSettings, ParamRule,
     SnapshotQuery, StoredList,
@@ -171,18 +174,10 @@ fn format_inline_table(param: &ParamRule) -> String {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-    use std::path::Path;
 
     use toml::Table;
 
     use super::*;
-
-    fn read_repository_file(path: &str) -> String {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../..")
-            .join(path);
-        std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-    }
 
     #[test]
     fn annotated_file_parses_as_default_config() {
@@ -231,26 +226,6 @@ mod tests {
             .filter(|line| line.starts_with('#'))
         {
             assert!(line.len() <= MAX_COMMENT_WIDTH, "{line}");
-        }
-    }
-
-    #[test]
-    fn manual_documents_keys_of_repeatable_tables() {
-        let manual = read_repository_file("docs/configuration.md");
-        fn key_names<T>(keys: &[ConfigKey<T>]) -> Vec<&'static str> {
-            keys.iter().map(|key| key.name).collect()
-        }
-        let tables = [
-            key_names(Channel::KEYS),
-            key_names(&CHANNEL_PARAM_KEYS),
-            key_names(SnapshotQuery::KEYS),
-            key_names(StoredList::KEYS),
-            key_names(ChangeStreamSettings::KEYS),
-            key_names(Hook::KEYS),
-        ];
-        for name in tables.concat() {
-            let has_row = manual.contains(&format!("| `{name}` |"));
-            assert!(has_row, "no row for the key {name}");
         }
     }
 }

@@ -496,9 +496,8 @@ settings! {
         /// resolve to several nodes, and the list may include this node. A new node is not ready
         /// until it has contacted another one.
         seeds: Vec<String> = Vec::new(), SEED_HOST_LIST_TYPE;
-        /// Intended number of nodes. A recoverable event counts as committed once a majority of the
-        /// nodes, counting unreachable ones, knows which nodes store it. Additional nodes may join
-        /// and leave at any time.
+        /// Minimum number of nodes that you will run. A quorum needs more than half of this number,
+        /// and more than half of the roster. Additional nodes may join and leave at any time.
         size: usize = 1, POSITIVE_INTEGER_TYPE;
         /// How long a dead node still counts towards the quorum if it has no replacement or may
         /// hold the only copy of some events. A node is never removed if fewer than cluster.size

@@ -335,20 +335,4 @@ proxy_protocol = true
         let message = refused.to_string();
         assert!(message.contains("channels.b.namespace"), "{message}");
     }
-
-    #[test]
-    fn documentation_lists_reloadable_settings() {
-        let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
-        let manual = std::fs::read_to_string(manual).unwrap();
-        let chapter = manual
-            .split("\n## Reloading\n")
-            .nth(1)
-            .expect("the manual has a Reloading section");
-        let chapter = chapter.split("\n## ").next().unwrap();
-        for (section, keys) in &RELOADABLE_SETTINGS {
-            let keys: Vec<_> = keys.iter().map(|key| format!("`{key}`")).collect();
-            let row = format!("| `[{section}]` | {} |", keys.join(", "));
-            assert!(chapter.contains(&row), "the manual lacks the row {row}");
-        }
-    }
 }

@@ -3,7 +3,13 @@
 //! The files are in `tests/golden`. serde and clap derive these names from Rust identifiers, so an
 //! innocent rename would change them, and with `#[serde(default)]` silently drop stored data.
 
-use std::{env, fmt::Debug, fmt::Write, fs, path::PathBuf};
+use std::{
+    env,
+    fmt::Debug,
+    fmt::Write,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use serde::{
     Serialize,
@@ -72,11 +78,23 @@ impl GoldenSamples {
 /// Asserts that `actual` equals `tests/golden/{file}.txt`. With `UPDATE_GOLDEN=1`, writes the file.
 #[track_caller]
 pub fn assert_matches_golden_file(file: &str, actual: &str) {
-    let path = golden_file_path(file);
+    let advice = "Removing a line breaks users. UPDATE_GOLDEN=1 records added ones";
+    assert_matches_file(&golden_file_path(file), actual, advice);
+}
+
+/// Asserts that `actual` equals `docs/{page}.md`. With `UPDATE_GOLDEN=1`, writes the page.
+#[track_caller]
+pub fn assert_matches_generated_page(page: &str, actual: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../docs/{page}.md"));
+    assert_matches_file(&path, actual, "UPDATE_GOLDEN=1 generates it again");
+}
+
+#[track_caller]
+fn assert_matches_file(path: &Path, actual: &str, advice: &str) {
     if env::var_os("UPDATE_GOLDEN").is_some() {
-        fs::write(&path, actual).expect("the golden file is writable");
+        fs::write(path, actual).expect("the golden file is writable");
     }
-    let expected = fs::read_to_string(&path).expect("the golden file exists");
+    let expected = fs::read_to_string(path).expect("the golden file exists");
     let only_in = |text: &str, other: &str| -> Vec<String> {
         let lines = text
             .lines()
@@ -85,8 +103,8 @@ pub fn assert_matches_golden_file(file: &str, actual: &str) {
     };
     assert!(
         actual == expected,
-        "{file}.txt differs. Removed, which breaks users: {:#?}\nAdded, which UPDATE_GOLDEN=1 \
-         records: {:#?}",
+        "{} differs. {advice}.\nRemoved: {:#?}\nAdded: {:#?}",
+        path.display(),
         only_in(&expected, actual),
         only_in(actual, &expected),
     );

@@ -1,12 +1,13 @@
 //! Tests for metrics: stable names, help texts, correct values, and their use in alerts and the
 //! dashboard. Also checks that logs contain no secrets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
+use tidings_test_support::golden::assert_matches_generated_page;
 use tidings_tests::cluster::{cluster_node_builder, generate_cluster_key};
 use tidings_tests::node::API_KEY;
 use tidings_tests::trader::{MockExchange, RunningTrader};
@@ -26,6 +27,102 @@ const CHANGE_STREAM_TOML: &str = "[[mongodb.streams]]\nname = \"s\"\ncollection 
 const HOOK_TOML: &str = "[[hooks]]\nurl = \"http://127.0.0.1:1/\"\nevents = [\"e\"]\n\
                     secret = \"0123456789abcdef\"\n";
 
+const LOGINS_TOML: &str = "[auth.jwt]\njwks_url = \"http://127.0.0.1:1/\"\nissuer = \"i\"\n\
+                    audience = \"a\"\n[auth.forward]\nurl = \"http://127.0.0.1:1/\"\n";
+
+const METRICS_PAGE_HEADER: &str = "\
+# Metrics
+
+<!-- Generated. To update: UPDATE_GOLDEN=1 cargo test -p tidings-tests --test node metrics_match -->
+
+A node serves these metrics at `/metrics` on its private listener, and the trader on its own port.
+Most metrics of an unused feature are absent. [Operations](operations.md#metrics) covers alerts.
+Other pages explain the reasons for [bad health](http-api.md#health-reasons) and
+[failed recoveries](trouble.md#a-client-does-not-recover), and the labels of [memory](memory.md).
+";
+
+/// Headings of `docs/metrics.md`, each with the prefixes of its metrics after `tidings_`. The first
+/// takes all other metrics.
+const METRICS_PAGE_SECTIONS: [(&str, &[&str]); 10] = [
+    ("Clients and events", &[]),
+    (
+        "Health and resources",
+        &["health", "memory", "process", "storage", "uptime"],
+    ),
+    ("History and recovery", &["evictions", "history", "recover"]),
+    ("Cluster", &["cluster"]),
+    ("Logins and hooks", &["auth", "hook"]),
+    ("Linked servers", &["backend"]),
+    ("Redis listeners", &["pubsub", "redis"]),
+    ("MongoDB", &["mongodb"]),
+    ("Certificates", &["acme", "tls"]),
+    ("Trader", &["trader"]),
+];
+
+/// Labels whose values depend on the installation, so that the page does not list them.
+const OPEN_LABELS: [&str; 6] = ["issuer", "le", "peer", "shard", "stream", "url"];
+
+/// One metric of a Prometheus page.
+struct MetricFamily<'a> {
+    name: &'a str,
+    /// `counter`, `gauge` or `histogram`.
+    kind: &'a str,
+    help: &'a str,
+    /// The values of each label.
+    labels: BTreeMap<&'a str, BTreeSet<&'a str>>,
+}
+
+impl<'a> MetricFamily<'a> {
+    /// Parses what follows `# HELP `, asserting that it has a help text.
+    fn parse(text: &'a str) -> Self {
+        let (name, rest) = text.split_once(' ').expect("a name");
+        let (help, rest) = rest.split_once("\n# TYPE ").expect("TYPE line");
+        assert!(help.ends_with('.'), "{name} {help}");
+        let (type_line, samples) = rest.split_once('\n').expect("samples after TYPE line");
+        let (_, kind) = type_line.split_once(' ').expect("a type");
+        let mut labels: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        let parts = samples.split(['{', ',', '}']);
+        for (label, value) in parts.filter_map(|it| it.split_once("=\"")) {
+            let value = value.trim_end_matches('"');
+            labels.entry(label).or_default().insert(value);
+        }
+        Self {
+            name,
+            kind,
+            help,
+            labels,
+        }
+    }
+
+    /// Returns `name type labels`.
+    fn golden_line(&self) -> String {
+        let mut words = vec![self.name, self.kind];
+        words.extend(self.labels.keys().copied());
+        words.join(" ")
+    }
+
+    fn section_index(&self) -> usize {
+        let name = self.name.trim_start_matches("tidings_");
+        METRICS_PAGE_SECTIONS
+            .iter()
+            .position(|(_, prefixes)| prefixes.iter().any(|prefix| name.starts_with(prefix)))
+            .unwrap_or(0)
+    }
+
+    fn table_row(&self) -> String {
+        let labels = self.labels.iter().map(|(label, values)| {
+            let values: Vec<&str> = values.iter().copied().collect();
+            match OPEN_LABELS.contains(label) {
+                true => format!("`{label}`"),
+                false => format!("`{label}`: {}", values.join(", ")),
+            }
+        });
+        let labels = labels.collect::<Vec<_>>().join("<br>");
+        let (name, kind, help) = (self.name, self.kind, self.help);
+        format!("| `{name}` | {kind} | {labels} | {help} |\n")
+    }
+}
+
 /// Returns `name type labels` for every metric family of the node and the trader, as pinned in
 /// `metrics.txt`. Users' alerts and dashboards depend on these.
 fn read_expected_metric_families() -> BTreeSet<String> {
@@ -33,25 +130,20 @@ fn read_expected_metric_families() -> BTreeSet<String> {
     list.lines().map(str::to_owned).collect()
 }
 
-/// Parses a Prometheus page into `name type labels` entries, asserting that each family has a help
-/// text.
-fn parse_metric_families(text: &str) -> BTreeSet<String> {
-    let families = text.split("# HELP ").skip(1).map(|family| {
-        let (help, rest) = family.split_once("\n# TYPE ").expect("TYPE line");
-        assert!(help.contains(' ') && help.ends_with('.'), "{help}");
-        let (kind, samples) = rest.split_once('\n').expect("samples after TYPE line");
-        let labels = samples
-            .split(['{', ','])
-            .filter_map(|it| it.split_once("=\""));
-        let labels: BTreeSet<&str> = labels.map(|(name, _)| name).collect();
-        let words = [kind].into_iter().chain(labels);
-        words.collect::<Vec<_>>().join(" ")
-    });
-    families.collect()
+/// Renders `docs/metrics.md`.
+fn render_metrics_reference(families: &[MetricFamily<'_>]) -> String {
+    let mut page = METRICS_PAGE_HEADER.to_owned();
+    for (index, (heading, _)) in METRICS_PAGE_SECTIONS.iter().enumerate() {
+        page += &format!("\n## {heading}\n\n");
+        page += "| metric | type | labels | meaning |\n|---|---|---|---|\n";
+        let members = families.iter().filter(|it| it.section_index() == index);
+        page.extend(members.map(MetricFamily::table_row));
+    }
+    page
 }
 
-/// Starts a node that exports every metric family, by enabling clustering, MongoDB, ACME, hooks and
-/// linked servers. MongoDB and the CA need not be reachable.
+/// Starts a node that exports every metric family, by enabling clustering, MongoDB, ACME, logins,
+/// hooks and linked servers. None of those services need be reachable.
 async fn start_node_with_all_features() -> RunningNode {
     let key = generate_cluster_key();
     let peer = cluster_node_builder("b", &key).start().await;
@@ -64,6 +156,7 @@ async fn start_node_with_all_features() -> RunningNode {
         .with_setting("mongodb.uri", "mongodb://127.0.0.1:1/app")
         .toml_tables(CHANGE_STREAM_TOML)
         .toml_tables(HOOK_TOML)
+        .toml_tables(LOGINS_TOML)
         .toml_tables(
             "[[namespaces]]\nname = \"/linked\"\nlinked = true\n[[namespaces]]\nname = \"/\"",
         );
@@ -76,20 +169,21 @@ async fn start_node_with_all_features() -> RunningNode {
 }
 
 #[tokio::test]
-async fn metric_names_types_and_labels_are_stable() {
+async fn metrics_match_the_golden_file_and_the_manual() {
     let (exchange, node) = tokio::join!(MockExchange::start(&[]), NodeBuilder::new().start());
     let trader = RunningTrader::start(&node, &exchange).await;
     let trader_metrics = RawHttpClient::get(&trader.address, "/metrics").await;
-    let mut actual = parse_metric_families(
-        &start_node_with_all_features()
-            .await
-            .fetch_metrics_page()
-            .await,
-    );
-    actual.extend(parse_metric_families(trader_metrics.text()));
+    let full_node = start_node_with_all_features().await;
+    let node_metrics = full_node.fetch_metrics_page().await;
+    let text = format!("{node_metrics}{}", trader_metrics.text());
+    let families = text.split("# HELP ").skip(1).map(MetricFamily::parse);
+    let mut families: Vec<_> = families.collect();
+    families.sort_by_key(|it| it.name);
+    let actual: BTreeSet<_> = families.iter().map(MetricFamily::golden_line).collect();
     let expected = read_expected_metric_families();
     let differ: Vec<_> = expected.symmetric_difference(&actual).collect();
     assert!(differ.is_empty(), "{differ:#?}");
+    assert_matches_generated_page("metrics", &render_metrics_reference(&families));
 }
 
 #[test]
