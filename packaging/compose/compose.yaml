@@ -18,6 +18,8 @@ services:
       TIDINGS_CLUSTER__SEEDS: tidings:7946
       # Minimum number of nodes that you will run.
       TIDINGS_CLUSTER__SIZE: ${CLUSTER_SIZE:-3}
+      # Refuses recoverable events that a partition could lose.
+      TIDINGS_CLUSTER__REQUIRE_QUORUM: "true"
       TIDINGS_LISTEN__PRIVATE: 0.0.0.0:8081
       TIDINGS_LISTEN__INSECURE_PRIVATE: "true"
       # Docker's address pools. Nodes publish no port, so outside clients pass through nginx.

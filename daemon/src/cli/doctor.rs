@@ -134,7 +134,7 @@ pub(super) fn run(target: &TargetNodeArgs) -> Result<(String, bool), CliError> {
 fn invalid_settings_finding(error: &admin::AdminError) -> Finding {
     Finding::problem("settings", error.to_string()).with_advice(
         "fix the settings; note that secrets which systemd passes only to the service \
-         (/etc/credstore) are not visible here; see docs/operations.md, Running",
+         (/etc/credstore) are not visible here; see docs/operations.md, Running commands",
     )
 }
 

@@ -179,7 +179,6 @@ END
     installing_page_commands: "docs/installing.md",
         r#"
         package
-        @credstore
         live=/etc/letsencrypt/live/live.example.com
         hooks=/etc/letsencrypt/renewal-hooks/deploy
         mkdir -p $live $hooks
@@ -189,6 +188,7 @@ END
 END
         @certbot
         runuser -u tidings -- cat /etc/tidings/tls/cert.pem /etc/tidings/tls/key.pem
+        @credstore
         "#;
     mongodb_page_commands: "docs/mongodb.md",
         r#"
@@ -230,6 +230,30 @@ END
         @login
         @message
         @done
+        "#;
+    tenants_page_commands: "docs/tenants.md",
+        r#"
+        cat >tidings.toml <<'END'
+@settings
+END
+        { @serve
+        } &
+        answers 8080/health
+        cat >backend.mjs <<'END'
+@backend
+END
+        { @start
+        } &
+        listens 3000
+        cat >client.mjs <<'END'
+@client
+END
+        { @chat
+        } >printed
+        diff - printed <<'END'
+@output
+END
+        @remove
         "#;
     trading_page_commands: "docs/trading.md",
         r#"

@@ -120,7 +120,7 @@ fn bound_listener_address(listening: &ListenAddresses, name: &str) -> Option<(So
 
 fn assess_listener(key: &str, configured: SocketAddr, used: Option<(SocketAddr, bool)>) -> Finding {
     const ADDRESS_MISMATCH_ADVICE: &str = "restart the node if its settings have changed since it started; otherwise run this \
-         command with the service's environment; see docs/operations.md, Running";
+         command with the service's environment; see docs/operations.md, Running commands";
     let verb = if key == "cluster.advertise" {
         "advertises"
     } else {
@@ -157,8 +157,8 @@ fn assess_bind_result(key: &str, address: SocketAddr, bound: io::Result<()>) -> 
             address.port()
         ),
         io::ErrorKind::PermissionDenied => {
-            "ports below 1024 require privileges; use tidings.socket and see docs/operations.md, \
-             Running"
+            "ports below 1024 require privileges; use tidings.socket and see docs/installing.md, \
+             Socket activation"
                 .to_owned()
         }
         io::ErrorKind::AddrNotAvailable => {
