@@ -25,7 +25,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 47] = [
+const TESTED_EXAMPLE_NAMES: [&str; 48] = [
     "auth-auth0",
     "auth-clerk",
     "auth-client",
@@ -42,6 +42,7 @@ const TESTED_EXAMPLE_NAMES: [&str; 47] = [
     "chat-nginx",
     "chat-page",
     "chat-server",
+    "concepts-channels",
     "emitter-node",
     "emitter-python",
     "errors",
@@ -63,8 +64,7 @@ const TESTED_EXAMPLE_NAMES: [&str; 47] = [
     "moving-limits",
     "page",
     "quick-start",
-    "quick-start-channels",
-    "quick-start-cluster",
+    "quick-start-settings",
     "react",
     "recovery",
     "sse-browser",
@@ -73,6 +73,7 @@ const TESTED_EXAMPLE_NAMES: [&str; 47] = [
     "sse-settings",
     "subscribe",
     "subscribe-python",
+    "user-channel",
 ];
 
 #[test]
@@ -127,8 +128,8 @@ fn no_link_is_broken() {
 }
 
 #[tokio::test]
-async fn quick_start_channels_are_valid_config() {
-    let tables = find_code_block_or_panic("test", "quick-start-channels").text;
+async fn concepts_channels_are_valid_config() {
+    let tables = find_code_block_or_panic("test", "concepts-channels").text;
     let node = NodeBuilder::new().toml_tables(&tables).start().await;
     let mut alice = node.connect_with_new_session("alice").await;
     let response = alice
@@ -540,7 +541,7 @@ fn markdown_page_paths() -> Vec<PathBuf> {
     .iter()
     .map(|page| root.join(page))
     .collect();
-    for dir in ["docs", "docs/design", "docs/examples"] {
+    for dir in ["docs", "docs/examples"] {
         let docs = fs::read_dir(root.join(dir)).expect("read docs dir");
         pages.extend(
             docs.map(|entry| entry.expect("read dir entry").path())

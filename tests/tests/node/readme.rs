@@ -16,8 +16,8 @@ use tidings_tests::{mongod, node, trader};
 use super::docs::{find_code_block_or_panic, read_code_blocks, repo_root};
 
 /// Names of the README's command blocks. All are run except `gate`, which `tests/run` runs.
-const COMMAND_BLOCK_NAMES: [&str; 8] = [
-    "client", "demo", "emit", "gate", "node", "session", "settings", "stream",
+const COMMAND_BLOCK_NAMES: [&str; 7] = [
+    "client", "demo", "emit", "gate", "node", "session", "stream",
 ];
 
 /// Placeholder for the session id in the README.
@@ -99,6 +99,10 @@ fn quick_start_prints_documented_output() {
         "client.mjs",
         &find_code_block_or_panic("test", "quick-start").text,
     );
+    sandbox.write_file(
+        "tidings.toml",
+        &find_code_block_or_panic("test", "quick-start-settings").text,
+    );
     let (node, serve) = split_last_line(&read_command_block("node"));
     let (login, stream) = split_last_line(&read_command_block("stream"));
     let output = sandbox.run_script(&format!(
@@ -118,14 +122,14 @@ fn quick_start_prints_documented_output() {
         stream=$!
         within "grep -q joined streamed"
         {emit}
-        within "grep -q executed streamed"
+        within "grep -q shipped streamed"
         ends $stream || true
         {{ {client}
         }} >printed &
         client=$!
         within "grep -q joined printed"
         {emit}
-        within "grep -q executed printed"
+        within "grep -q shipped printed"
         ends $client || true
         ends $node
         echo
@@ -141,34 +145,6 @@ fn quick_start_prints_documented_output() {
     let streamed = sandbox.read_file("streamed");
     let event = find_code_block_or_panic("shows", "stream").text;
     assert!(streamed.contains(&event), "{streamed}\nlacks\n{event}");
-}
-
-#[test]
-fn readme_settings_commands_succeed() {
-    let (commands, serve) = split_last_line(&read_command_block("settings"));
-    let sandbox = ShellSandbox::new();
-    sandbox.run_script(&format!(
-        r#"
-        export TIDINGS_NODE__DATA_DIR=./data
-        {commands}
-        {{ {serve}
-        }} >log 2>&1 &
-        answers 8080/health
-        ends $!
-        "#
-    ));
-    let settings = sandbox.read_file("tidings.toml");
-    assert!(settings.contains("[limits]"), "{settings}");
-}
-
-#[test]
-fn cluster_settings_are_valid_config() {
-    let sandbox = ShellSandbox::new();
-    let settings = find_code_block_or_panic("test", "quick-start-cluster").text;
-    sandbox.write_file("tidings.toml", &settings.replace("/etc/tidings/", "./"));
-    let output =
-        sandbox.run_script("tidings cluster key cluster.key\ntidings check --config tidings.toml");
-    assert!(output.contains("gw-1"), "{output}");
 }
 
 /// Returns the text of the block marked `run=NAME`.
