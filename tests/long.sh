@@ -1,7 +1,7 @@
 # The parts that `tests/run --long` adds to the gate. Sourced by tests/run, after gate.sh.
 # shellcheck shell=bash disable=SC2034,SC2154
 
-# An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, ee9443e is 0.1.0,
+# An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, ee9443e is an early 0.1,
 # a72c3f7a resends on timers and has no grace period, and 0c7944ec does not list its capabilities.
 long_parts=(
     builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn

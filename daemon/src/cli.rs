@@ -69,6 +69,7 @@ const UNAVAILABLE_EXIT_CODE: u8 = 69;
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     let parsed = Cli::command()
+        .long_version(tidings_common::version::long_version())
         .try_get_matches_from(&args)
         .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
     let (cli, matches) = match parsed {

@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | `utf8`, `log_line` | common | PURE: string truncation; escaping of log lines |
 //! | `clock`, `random` | common | wall clock; cryptographic randomness |
+//! | `version` | common | the program's version and commit |
 //! | `files` | util | owner-only files and durable changes |
 //! | `os` | util | what differs between Linux and macOS |
 //! | `bearer` | common | PURE: the `Bearer` scheme of `Authorization` |

@@ -36,8 +36,13 @@ use redis_listeners::RedisListeners;
 use reload::ConfigReloader;
 use socket_activation::SystemdActivatedSockets;
 use tidings_common::{
-    files::ignore_not_found, log_line::escape, reloadable::Reloadable, stderr,
-    stop_signals::StopSignals, tls::ServerCert,
+    files::ignore_not_found,
+    log_line::escape,
+    reloadable::Reloadable,
+    stderr,
+    stop_signals::StopSignals,
+    tls::ServerCert,
+    version::{self, VERSION},
 };
 use tidings_config::{AuthMode, Config, LogFormat};
 use tidings_dataplane::{
@@ -521,7 +526,7 @@ fn announce_ready(
         .write_file(dir)
         .map_err(data_dir_error_mapper(&config.node.data_dir))?;
     let files = gateway::open_file_limit();
-    tracing::info!(%public, %private, redis, pubsub, quic, files, version = env!("CARGO_PKG_VERSION"), "ready");
+    tracing::info!(%public, %private, redis, pubsub, quic, files, version = VERSION, commit = version::commit(), "ready");
     if let Some(plan) = demo {
         demo::print_welcome(public, private, dir, plan);
     }

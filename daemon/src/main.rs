@@ -11,5 +11,6 @@ fn main() -> ExitCode {
     // Must come first: huge pages that are already in use stay.
     tidings_util::os::disable_huge_pages();
     tidings_common::stderr::install_panic_hook();
+    tidings_common::version::set_commit(tidings_commit::commit!());
     tidings::cli::main(std::env::args_os())
 }

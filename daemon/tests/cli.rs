@@ -79,10 +79,11 @@ fn prints_help_and_version() {
     for scope in ["emit", "read", "admin", "backend"] {
         assert!(scopes.contains(&format!("- {scope}:")), "{scopes}");
     }
-    assert_eq!(
-        run_expecting_success(&["--version"], ""),
-        format!("tidings {}\n", env!("CARGO_PKG_VERSION"))
-    );
+    let first_line = format!("tidings {}\n", env!("CARGO_PKG_VERSION"));
+    assert_eq!(run_expecting_success(&["-V"], ""), first_line);
+    let long = run_expecting_success(&["--version"], "");
+    let rest = long.strip_prefix(&first_line).expect(&long);
+    assert!(rest.is_empty() || rest.starts_with("commit "), "{long}");
 }
 
 #[test]

@@ -182,6 +182,7 @@ See docs/exchange.md for the other brokers, setting prices and injecting faults.
 /// Parses the command line and runs the command.
 pub async fn run() -> ExitCode {
     let parsed = Cli::command()
+        .long_version(tidings_common::version::long_version())
         .try_get_matches()
         .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
     let (cli, matches) = match parsed {

@@ -30,6 +30,7 @@ pub mod tail;
 pub mod text_file;
 pub mod tls;
 pub mod utf8;
+pub mod version;
 
 pub use tidings_util::{backoff, files, singleflight};
 

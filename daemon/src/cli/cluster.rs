@@ -10,7 +10,7 @@ use tidings_cluster::{
     ClusterKey,
     link_quality::{MAX_SUPPORTED_LOSS, MAX_SUPPORTED_ROUND_TRIP},
 };
-use tidings_common::files;
+use tidings_common::{files, version::join_commit};
 
 use super::{CliError, admin, args::ClusterCommand, output::format_table, print_output, rebalance};
 use crate::{
@@ -155,7 +155,7 @@ fn format_status(response: &ClusterBody) -> String {
     let mut rows = vec![[
         format!("{} (this node)", own.name),
         membership.address.clone(),
-        own.version.clone(),
+        join_commit(&own.version, own.commit.as_deref()),
         membership.state.clone(),
         own.connections.to_string(),
         "-".to_owned(),
@@ -206,7 +206,7 @@ fn peer_row(peer: &PeerBody) -> [String; 10] {
     [
         peer.name.clone(),
         peer.address.clone(),
-        peer.version.clone(),
+        join_commit(&peer.version, peer.commit.as_deref()),
         state,
         if_alive(peer.connections.to_string()),
         link,

@@ -6,7 +6,10 @@ use std::{sync::Arc, time::Duration};
 
 use known_peers::KnownPeers;
 use tidings_cluster::{Cluster, Config as ClusterConfig, address::advertised_address};
-use tidings_common::clock::now_ms;
+use tidings_common::{
+    clock::now_ms,
+    version::{self, VERSION},
+};
 use tidings_config::Config;
 use tidings_dataplane::ingress::relay::ClusterRelay;
 use tidings_history::slots::rows;
@@ -58,7 +61,7 @@ async fn build_cluster_config(
         cluster_name: settings.name.clone(),
         node_name: config.node.name.as_str().into(),
         node_generation,
-        program_version: env!("CARGO_PKG_VERSION").to_owned(),
+        program_version: version::join_commit(VERSION, version::commit()),
         listen_address: settings.listen,
         advertised_address,
         cluster_key,

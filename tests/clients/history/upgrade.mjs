@@ -1,4 +1,4 @@
-// Retries and removals in a cluster that is upgraded from TIDINGS_PREVIOUS, a build of 0c7944ec.
+// Versions, retries and removals in a cluster that is upgraded from TIDINGS_PREVIOUS, a build of 0c7944ec.
 import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";
@@ -15,6 +15,16 @@ function startMixedCluster(defer) {
   for (const node of nodes.slice(1)) node.program = process.env.TIDINGS_PREVIOUS;
   return formCluster(nodes);
 }
+
+check("old and new nodes tell each other's versions apart", async (defer) => {
+  const [node, old] = await startMixedCluster(defer);
+  const versionsAt = async (it) => (await it.run(["cluster", "status"])).stdout.match(/(?<= )\d+\.\d+\.\d+(\+\w+)?(?= )/g).sort();
+  const current = (await node.run(["--version"])).stdout.trim().replace("tidings ", "").replace("\ncommit ", "+");
+  for (const observer of [node, old]) {
+    await until("gossip has all versions", async () => (await versionsAt(observer)).length === 3, SETTLE_MS);
+    assert.deepEqual(await versionsAt(observer), ["0.1.0", "0.1.0", current]);
+  }
+});
 
 check("an emit to two rooms is stored once, wherever it is retried", async (defer) => {
   const nodes = await startMixedCluster(defer);

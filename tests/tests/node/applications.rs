@@ -17,6 +17,7 @@ cases! {
     stream_reopens_with_the_next_login: run_script("sse/logouts.mjs"),
     proxies_end_closed_streams: run_script("sse/proxies.mjs"),
     tail_shows_why_an_event_does_not_arrive: run_script("tail.mjs"),
+    nodes_show_their_version_and_commit: run_script("version.mjs"),
     responses_match_the_openapi_description: run_script("openapi.mjs"),
     channels_conflate_per_event_and_warn: run_script("everyday/channels.mjs"),
     emitters_reach_only_their_recipients: run_script("everyday/backends.mjs"),

@@ -36,6 +36,8 @@ pub(crate) struct ClusterBody {
 pub(crate) struct OwnNodeBody {
     pub(crate) name: String,
     pub(crate) version: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) commit: Option<String>,
     pub(crate) connections: usize,
     #[serde(flatten)]
     pub(crate) membership: Option<MembershipBody>,
@@ -65,6 +67,8 @@ pub(crate) struct PeerBody {
     pub(crate) generation: u64,
     pub(crate) address: String,
     pub(crate) version: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) commit: Option<String>,
     pub(crate) state: String,
     #[serde(rename = "alive")]
     pub(crate) is_alive: bool,

@@ -26,6 +26,8 @@ pub(crate) struct DetailedHealthBody {
     pub(crate) join_problems: Arc<Vec<String>>,
     pub(crate) node: String,
     pub(crate) version: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) commit: Option<String>,
     pub(crate) uptime_seconds: u64,
     pub(crate) storage: StorageBody,
     #[serde(skip_deserializing)]

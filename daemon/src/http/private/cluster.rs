@@ -1,7 +1,10 @@
 //! Status and Prometheus metrics of the cluster, as seen by this node.
 
 use tidings_cluster::{PeerStatus, Status, TrafficTotals};
-use tidings_common::prometheus::MetricsPage;
+use tidings_common::{
+    prometheus::MetricsPage,
+    version::{self, VERSION},
+};
 use tidings_dataplane::ingress::relay::ReplicationMetrics;
 
 use super::{
@@ -28,7 +31,8 @@ pub(super) async fn get_cluster_status(api: &PrivateApi) -> ApiResult {
 pub(crate) async fn status_body(node: &Node) -> ClusterBody {
     let mut own = OwnNodeBody {
         name: node.node_name().to_owned(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: VERSION.to_owned(),
+        commit: version::commit().map(str::to_owned),
         connections: node.connection_count(),
         membership: None,
     };
@@ -166,11 +170,13 @@ fn peer_body(peer: &PeerStatus, status: &Status) -> PeerBody {
     let channels = summaries
         .filter(|_| peer.is_alive)
         .and_then(|(here, there)| differing_channels(here, there));
+    let (version, commit) = version::split_commit(&peer.program_version);
     PeerBody {
         name: peer.name.to_string(),
         generation: peer.generation,
         address: peer.address.to_string(),
-        version: peer.program_version.clone(),
+        version: version.to_owned(),
+        commit: commit.map(str::to_owned),
         state: state.to_owned(),
         is_alive: peer.is_alive,
         has_outbound_link: peer.has_outbound_link,

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 use tidings_common::{
     histogram::HistogramSnapshot,
     prometheus::{self, MetricsPage},
+    version::{self, VERSION},
 };
 use tidings_dataplane::hub::order::OrderTimeout;
 use tidings_dataplane::{
@@ -149,7 +150,8 @@ pub(in crate::http) async fn detailed_health_body(
         reasons,
         join_problems: join_problems.unwrap_or_default(),
         node: node.node_name().to_owned(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: VERSION.to_owned(),
+        commit: version::commit().map(str::to_owned),
         uptime_seconds: node.uptime().as_secs(),
         storage: storage_status_body(store.health()),
         connections: ConnectionsBody {
