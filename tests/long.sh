@@ -6,7 +6,7 @@
 long_parts=(
     builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
     balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec chaos differential
-    differential-redis latency ordering access mobile deploy systemd
+    differential-redis latency ordering access mobile openapi deploy systemd
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -62,6 +62,7 @@ run_long_part() {
         ordering) step '2,000 programs against the ordering model' ordering --seeds 1-20 --jobs 2 ;;
         access) step '1,000 seeds against the access model' access --seeds 1-1000 --jobs 2 ;;
         mobile) step '84 phones on slow links' mobile --seeds 1-84 ;;
+        openapi) TIDINGS_BINARY=$daemon step 'client generators and Schemathesis' node tests/openapi/main.mjs ;;
         differential)
             DIFFERENTIAL_PROGRAMS=2000 step '2,000 programs against Socket.IO' nodes node 1 differential::random
             ;;

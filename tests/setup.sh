@@ -15,6 +15,7 @@ part_needs() {
         node | trading | balancer | differential* | ordering | access) groups=(packages services programs) ;;
         deploy) groups=(packages services programs namespaces root helm kubernetes) ;;
         mobile) groups=(packages programs namespaces tun) ;;
+        openapi) groups=(packages programs openapi) ;;
         systemd) groups=(packages programs root machine) ;;
         *) groups=(packages services programs namespaces) ;;
     esac
@@ -164,27 +165,29 @@ unless_installed() {
 
 npm_ci() { npm --prefix tests ci --loglevel=error --no-fund --no-audit; }
 
+# Usage: fresh_venv DIR REQUIREMENTS
 fresh_venv() {
-    python3 -m venv --clear .tools/venv
-    local python=.tools/venv/bin/python
+    python3 -m venv --clear "$1"
+    local python=$1/bin/python
     local install=("$python" -m pip install --quiet --disable-pip-version-check --no-compile)
     # uv installs these in a third of pip's time, but would ignore an index that pip is set to use.
     if [[ $("$python" -m pip config list) != *index* ]]; then
         "${install[@]}" --constraint tests/requirements.txt uv
-        install=(.tools/venv/bin/uv pip install --quiet --system-certs --python "$python")
+        install=("$1/bin/uv" pip install --quiet --system-certs --python "$python")
     fi
     # --no-deps: transitive dependencies are pinned too, and one emitter requires a package that has been renamed.
-    "${install[@]}" --no-deps -r tests/requirements.txt
+    "${install[@]}" --no-deps -r "$2"
     # Without the packages' own tests, which are most of the code.
-    "$python" -m compileall -q -x '/site-packages/(mypyc?|.*/tests)/' .tools/venv/lib
+    "$python" -m compileall -q -x '/site-packages/(mypyc?|.*/tests)/' "$1/lib"
 }
 
 npm_packages() {
     unless_installed tests/node_modules/.tidings-pins "$root/tests/package-lock.json" npm_ci
 }
 
+# Usage: python_packages DIR REQUIREMENTS
 python_packages() {
-    unless_installed .tools/venv/.tidings-pins "$root/tests/requirements.txt" fresh_venv
+    unless_installed "$1/.tidings-pins" "$root/$2" fresh_venv "$@"
 }
 
 unpack_server() {
@@ -203,8 +206,9 @@ install_requirements() {
     step 'crates' cargo fetch --locked --quiet
     if needs packages; then
         step 'npm packages' npm_packages
-        step 'Python packages' python_packages
+        step 'Python packages' python_packages .tools/venv tests/requirements.txt
     fi
+    if needs openapi; then step 'OpenAPI tools' python_packages .tools/openapi tests/openapi/requirements.txt; fi
     if needs services; then
         for entry in "${servers[@]}"; do step "${entry%:*}" unpack_server "$entry"; done
         step 'MongoDB' tests/install-mongod .tools/venv/bin/python

@@ -54,6 +54,7 @@ async function callEmitRoutes(node) {
   assert.ok((await call(202, "POST /api/v1/emit", logged)).offset);
   await call(200, "POST /api/v1/emit", asked);
   await call(400, "POST /api/v1/emit", {});
+  await call(404, "POST /api/v1/emit", { path: "/api/v1/unknown" });
   await call(401, "POST /api/v1/emit", live, {});
   const items = [live, logged, asked, {}];
   await call(202, "POST /api/v1/emit/batch", items);

@@ -2,24 +2,20 @@
 import assert from "node:assert/strict";
 import Ajv from "ajv-8/dist/2020.js";
 
-/** Objects whose fields the node does not define: a session's claims, a trader's report, and the document itself. */
-const FREE_FORM = /\/properties\/(claims|report)$|^\/paths\/\/api\/openapi\.json\//;
-
 const RFC_3339 = /^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z$/;
 
 /**
  * Inlines references, and forbids undescribed fields. The document allows them, so that later releases can add some.
  * @param {any} document
  * @param {any} part
- * @param {string} path
  * @returns {any}
  */
-function tighten(document, part, path) {
+function tighten(document, part) {
   if (part === null || typeof part !== "object") return part;
-  if (Array.isArray(part)) return part.map((item) => tighten(document, item, path));
-  if (part.$ref) return tighten(document, part.$ref.split("/").slice(1).reduce((it, name) => it[name], document), path);
-  const copy = Object.fromEntries(Object.entries(part).map(([name, it]) => [name, tighten(document, it, `${path}/${name}`)]));
-  if ([part.type].flat().includes("object") && !FREE_FORM.test(path)) copy.additionalProperties ??= false;
+  if (Array.isArray(part)) return part.map((item) => tighten(document, item));
+  if (part.$ref) return tighten(document, part.$ref.split("/").slice(1).reduce((it, name) => it[name], document));
+  const copy = Object.fromEntries(Object.entries(part).map(([name, it]) => [name, tighten(document, it)]));
+  if ([part.type].flat().includes("object")) copy.additionalProperties ??= false;
   return copy;
 }
 
@@ -29,7 +25,7 @@ export class Description {
 
   /** @param {any} document */
   constructor(document) {
-    this.#routes = Object.entries(tighten(document, document.paths, "/paths")).flatMap(([path, operations]) =>
+    this.#routes = Object.entries(tighten(document, document.paths)).flatMap(([path, operations]) =>
       Object.entries(operations).map(([method, { responses }]) => {
         const name = `${method.toUpperCase()} ${path}`;
         return { name, pattern: new RegExp(`^${name.replaceAll(/\{\w+\}/g, "[^/]+")}$`), responses, seen: new Set() };

@@ -3,7 +3,8 @@
 //! `routes.json` writes schemas in a shorthand:
 //!
 //! - A string is a type or the name of a shared schema. It may be followed by `[]` for a list, by
-//!   `|null`, and by `: ` and a description. `any` is any JSON, and `time` is an RFC 3339 string.
+//!   `|null`, and by `: ` and a description. `any` is any JSON, `object` is an object with any
+//!   fields, and `time` is an RFC 3339 string.
 //! - An array `[…]` is a list of its first element.
 //! - An object lists fields. A trailing `?` marks an optional field, and a leading `$` marks a
 //!   keyword of the schema itself.
@@ -219,13 +220,16 @@ fn type_name_to_json_schema(text: &str) -> Value {
     let mut schema = match name {
         "any" => json!({}),
         "time" => json!({ "type": "string", "format": "date-time" }),
-        "string" | "integer" | "number" | "boolean" | "object" | "array" => json!({ "type": name }),
+        "object" => json!({ "type": "object", "additionalProperties": true }),
+        "string" | "integer" | "number" | "boolean" => json!({ "type": name }),
         _ => match name.strip_suffix("[]") {
             Some(item) => json!({ "type": "array", "items": type_name_to_json_schema(item) }),
             None => component_ref("schemas", name),
         },
     };
-    if or_null {
+    if or_null && schema.get("$ref").is_some() {
+        schema = json!({ "oneOf": [schema, { "type": "null" }] });
+    } else if or_null {
         schema["type"] = json!([schema["type"], "null"]);
     }
     if !description.is_empty() {
@@ -249,27 +253,43 @@ fn map_values(all: &Map<String, Value>, full: impl Fn(&Value) -> Value) -> Value
 mod tests {
     use super::*;
 
-    /// Collects all `$ref` targets in `part`.
-    fn collect_references<'a>(part: &'a Value, found: &mut Vec<&'a str>) {
+    /// Returns `part` and every value nested in it.
+    fn descendants(part: &Value) -> Vec<&Value> {
+        let mut found = vec![part];
         match part {
-            Value::Object(parts) => {
-                found.extend(parts.get("$ref").and_then(Value::as_str));
-                parts
-                    .values()
-                    .for_each(|part| collect_references(part, found));
-            }
-            Value::Array(parts) => parts
-                .iter()
-                .for_each(|part| collect_references(part, found)),
+            Value::Object(parts) => found.extend(parts.values().flat_map(descendants)),
+            Value::Array(parts) => found.extend(parts.iter().flat_map(descendants)),
             _ => {}
+        }
+        found
+    }
+
+    /// Rejects valid schemas that `openapi-typescript` 7 or `openapi-python-client` 0.29 misreads.
+    /// `tests/openapi` runs the generators themselves.
+    #[test]
+    fn schemas_suit_client_generators() {
+        let document = build_document();
+        for schema in descendants(&document) {
+            let has = |keyword: &str| schema.get(keyword).is_some();
+            let is = |name: &str| descendants(&schema["type"]).contains(&&json!(name));
+            assert!(!is("array") || has("items"), "no items: {schema}");
+            let has_fields = has("properties") || has("additionalProperties");
+            assert!(!is("object") || has_fields, "read as empty: {schema}");
+            assert!(!(has_fields && has("oneOf")), "read as untyped: {schema}");
+            for field in descendants(&schema["properties"]) {
+                assert!(field.get("default").is_none(), "read as required: {field}");
+            }
+        }
+        for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
+            assert_ne!(schema["type"], json!(["object", "null"]), "use {name}|null");
         }
     }
 
     #[test]
     fn all_references_resolve() {
         let document = build_document();
-        let mut found = Vec::new();
-        collect_references(&document, &mut found);
+        let parts = descendants(&document).into_iter();
+        let found: Vec<_> = parts.filter_map(|it| it["$ref"].as_str()).collect();
         assert!(found.len() > 100);
         for name in found {
             let target = document.pointer(name.trim_start_matches('#'));
@@ -307,6 +327,10 @@ mod tests {
             (
                 json!("time|null"),
                 json!({ "type": ["string", "null"], "format": "date-time" }),
+            ),
+            (
+                json!("Peer|null"),
+                json!({ "oneOf": [component_ref("schemas", "Peer"), { "type": "null" }] }),
             ),
             (
                 json!(["Socket"]),
