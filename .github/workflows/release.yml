@@ -1,16 +1,28 @@
-# For each tag such as v0.1.0, pushes the container image and drafts a release, which a person then publishes.
+# For each tag such as v0.2.0, runs the tests, pushes the container image and drafts a release for a person to publish.
 name: release
 on:
   push:
     tags: ["v*"]
-  # Only builds, to try it.
+  # Only tests and builds, to try it.
   workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
+  tag:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v7
+      - if: github.ref_type == 'tag'
+        run: packaging/release --check-tag "$GITHUB_REF_NAME"
+
+  test:
+    needs: tag
+    uses: ./.github/workflows/test.yml
+
   build:
+    needs: tag
     strategy:
       matrix:
         machine: [ubuntu-24.04, ubuntu-24.04-arm]
@@ -36,8 +48,8 @@ jobs:
           path: target/offered/
 
   page:
-    needs: build
-    if: github.ref_type == 'tag'
+    needs: [tag, test, build]
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -55,8 +67,8 @@ jobs:
           GH_REPO: ${{ github.repository }}
 
   image:
-    needs: build
-    if: github.ref_type == 'tag'
+    needs: [tag, test, build]
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     permissions:
       packages: write

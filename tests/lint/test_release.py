@@ -1,0 +1,42 @@
+"""Checks the conditions for publishing a release, and its licence texts."""
+
+import runpy
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+import yaml
+from test_version import ROOT, VERSION, read
+
+
+class Release(unittest.TestCase):
+    def test_tag_must_name_the_version(self):
+        for tag, code in [(f"v{VERSION}", 0), (VERSION, 1), (f"v{VERSION}-rc.1", 1), ("v0.1.0", 1)]:
+            result = subprocess.run([ROOT / "packaging/release", "--check-tag", tag], capture_output=True)
+            self.assertEqual(result.returncode, code, result)
+
+    def test_publishing_waits_for_the_tag_check_and_the_tests(self):
+        jobs = yaml.safe_load(read(".github/workflows/release.yml"))["jobs"]
+        self.assertIn("--check-tag", jobs["tag"]["steps"][-1]["run"])
+        self.assertEqual(jobs["test"]["uses"], "./.github/workflows/test.yml")
+        needs = {frozenset(job["needs"]) for job in jobs.values() if "write" in job.get("permissions", {}).values()}
+        self.assertEqual(needs, {frozenset(["tag", "test", "build"])})
+
+
+class Licenses(unittest.TestCase):
+    def setUp(self):
+        self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def test_texts_cover_linked_crates_and_bundled_code(self):
+        subprocess.check_call([ROOT / "packaging/licenses", self.directory, "tidings", "tidings-trader"])
+        text = (self.directory / "crates.txt").read_text()
+        for part in ["Tokio Contributors", "third_party/fiat/LICENSE", "\nchitchat ", "\nrust_decimal "]:
+            self.assertTrue(part in text, part)
+        for part in ["\nproptest ", "\ntidings", "The Tidings authors", "/registry/src/"]:
+            self.assertFalse(part in text, part)
+
+    def test_crate_without_any_text_is_an_error(self):
+        crate = {"name": "bare", "license": "MIT AND ISC", "manifest_path": self.directory / "Cargo.toml"}
+        with self.assertRaisesRegex(SystemExit, "bare has no licence file"):
+            runpy.run_path(str(ROOT / "packaging/licenses"))["license_texts"](crate)
