@@ -10,6 +10,8 @@
 //! | `version` | common | the program's version and commit |
 //! | `files` | util | owner-only files and durable changes |
 //! | `os` | util | what differs between Linux and macOS |
+//! | `stderr`, `stop_signals` | common | output with journal priorities; SIGTERM and SIGINT |
+//! | `service` | common | runs a command as a systemd service would |
 //! | `bearer` | common | PURE: the `Bearer` scheme of `Authorization` |
 //! | `dial` | common | outgoing connections (Happy Eyeballs) |
 //! | `histogram`, `prometheus` | common | latency histograms; Prometheus text format |
