@@ -33,7 +33,7 @@ pub(super) struct GapWatch {
     /// Size of the gap at the last check that had a result.
     checked_quantity: Decimal,
     unreadable_since: Option<u64>,
-    /// Start of the checks that have found nothing new, nor a purchase that could change that.
+    /// Start of the checks that have found nothing new, nor an order that could change that.
     quiet_since: Option<u64>,
     /// Shares warned of, for an external stop. An own order has them in the journal.
     warned_quantity: Decimal,
@@ -85,8 +85,12 @@ impl OrderBook {
             let is_doubted = view.held.get(&gap.position.0) == Some(&Decimal::ZERO)
                 && gap.is_presumed_held
                 && gap.order.is_some_and(Order::lacks_replacement);
-            let may_grow = self.may_gain_shares(id, &gap, &watch, view);
             let was_complete = watch.warned_quantity(&gap) >= gap.quantity;
+            // An external stop that stands in for a lost one has no gap of its own when it ends.
+            let has_substitute = gap.is_urgent
+                && !was_complete
+                && !view.external_stop_quantity(&gap.position).is_zero();
+            let may_grow = has_substitute || self.may_gain_shares(id, &gap, &watch, view);
             let finding = watch.check(&gap, exposed.filter(|_| !is_doubted), may_grow, now);
             let is_over = finding.is_some() && was_complete && gap.is_urgent;
             match (finding.filter(|_| !is_over), gap.order) {
@@ -188,7 +192,9 @@ impl OrderBook {
     }
 
     fn is_check_due(&self, gap: &StopGap<'_>, watch: &GapWatch, now: u64) -> bool {
-        if gap.is_urgent && self.is_account_confirmed {
+        // An external stop may cover an old gap, and is not listed right after a start.
+        let is_old = watch.since + GRACE_PERIOD_MS < self.started_at;
+        if gap.is_urgent && self.is_account_confirmed && !is_old {
             return now >= watch.since && (!watch.was_urgent || now >= watch.next_check_at);
         }
         let delay = match self.is_account_confirmed && !self.is_reconciling() {
@@ -227,13 +233,19 @@ impl OrderBook {
         let own = self
             .active_orders()
             .filter(|it| closes(it, position) && self.is_active_stop(it));
-        // A linked stop may be waiting for its entry.
-        let external = view.external_orders_closing(symbol, *sign).filter(|it| {
-            it.oco_group_id.is_none() && it.report.raw_status != "held" && it.stop_price.is_some()
-        });
-        let external = external.map(|it| it.quantity - it.report.filled_quantity);
-        let active: Decimal = own.map(|it| self.exit_quantity(it)).chain(external).sum();
+        let own: Decimal = own.map(|it| self.exit_quantity(it)).sum();
+        let active = own + view.external_stop_quantity(position);
         Some((view.held.get(symbol)? * sign - active).max(Decimal::ZERO))
+    }
+}
+
+impl BrokerView {
+    /// Returns the shares of a position that active external stops protect.
+    fn external_stop_quantity(&self, (symbol, sign): &PositionKey) -> Decimal {
+        self.external_orders_closing(symbol, *sign)
+            .filter(|it| it.is_active_stop())
+            .map(|it| it.quantity - it.report.filled_quantity)
+            .sum()
     }
 }
 

@@ -115,7 +115,8 @@ impl OrderBook {
         let profit = profit?;
         // After a reduction or a split, the entry no longer tells the exits' size.
         let is_split = order.state == OrderState::Filled
-            && profit.request.quantity.min(loss.request.quantity) > order.request.quantity;
+            && (profit.request.quantity.min(loss.request.quantity) > order.request.quantity
+                || profit.shows_reverse_split() && loss.shows_reverse_split());
         if is_split || !loss.quantity_cut_since(0).is_zero() {
             return Some((
                 profit.remaining_quantity().min(loss.remaining_quantity()),

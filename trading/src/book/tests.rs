@@ -160,14 +160,14 @@ impl BookFixture {
 
     /// Reviews once a second. Returns the second and the quantity of each warning.
     fn warnings_within(&mut self, seconds: u64, held: Option<i64>) -> Vec<(u64, i64)> {
+        self.warnings_with_view(seconds, &build_view(held, &[]))
+    }
+
+    fn warnings_with_view(&mut self, seconds: u64, view: &BrokerView) -> Vec<(u64, i64)> {
         let mut warnings = Vec::new();
         for second in 0..seconds {
             let known = self.delivered_notifications.len();
-            for (id, event) in self
-                .book
-                .review_coverage(&build_view(held, &[]), self.now_ms)
-                .events
-            {
+            for (id, event) in self.book.review_coverage(view, self.now_ms).events {
                 self.apply_event(&id, event);
             }
             for notification in &self.delivered_notifications[known..] {

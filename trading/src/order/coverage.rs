@@ -3,7 +3,10 @@
 use rust_decimal::Decimal;
 use tidings_trading_common::order_types::TimeInForce;
 
-use super::{NotificationKind, Order, OrderNotification, OrderState, repeated_suffix};
+use super::{
+    ListedOrder, NotificationKind, Order, OrderNotification, OrderReport, OrderRequest, OrderState,
+    repeated_suffix,
+};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct CoverageState {
@@ -23,16 +26,21 @@ impl Order {
     /// Returns whether the broker keeps the order open without working it.
     pub(crate) fn is_suspended(&self) -> bool {
         let is_day_order = self.request.time_in_force == TimeInForce::Day;
-        self.has_status(&[
-            "suspended",
-            "AWAITING_PARENT_ORDER",
-            "AWAITING_MANUAL_REVIEW",
-        ]) || is_day_order && self.has_status(&["done_for_day"])
+        let report = self.last_broker_report.as_ref();
+        report.is_some_and(|it| it.is_suspended(is_day_order, self.is_exit_leg))
+    }
+
+    /// Returns whether the order has fewer shares at a higher price than when it was placed.
+    pub(crate) fn shows_reverse_split(&self) -> bool {
+        let price = |it: &OrderRequest| it.order_type.stop_price().or(it.order_type.limit_price());
+        let original = self.original_request();
+        self.request.quantity < original.quantity && price(&self.request) > price(original)
     }
 
     /// Returns whether this take-profit has the status that it had before its entry filled.
     pub(crate) fn may_await_entry(&self) -> bool {
-        self.has_status(&["held", "AWAITING_PARENT_ORDER", "PreSubmitted"])
+        let report = self.last_broker_report.as_ref();
+        report.is_some_and(|it| it.has_status(&["held", "AWAITING_PARENT_ORDER", "PreSubmitted"]))
     }
 
     /// Returns whether the order was canceled for a replacement that the broker does not have.
@@ -101,13 +109,31 @@ impl Order {
             _ => "the stop is not at the broker yet",
         }
     }
+}
+
+impl ListedOrder {
+    /// Returns whether this is a stop in force. A linked stop may be waiting for its entry.
+    pub(crate) fn is_active_stop(&self) -> bool {
+        (self.stop_price.is_some() || self.trail_offset.is_some())
+            && self.oco_group_id.is_none()
+            && !self.report.is_suspended(self.time_in_force == "day", false)
+    }
+}
+
+impl OrderReport {
+    /// Returns whether the status is that of an open order which cannot execute. Alpaca shows the
+    /// stop of a bracket or pair as `held` even while it is in force.
+    fn is_suspended(&self, is_day_order: bool, is_leg: bool) -> bool {
+        self.has_status(&[
+            "suspended",
+            "AWAITING_PARENT_ORDER",
+            "AWAITING_MANUAL_REVIEW",
+        ]) || self.has_status(&["pending_new", "PendingSubmit"])
+            || is_day_order && self.has_status(&["done_for_day", "calculated"])
+            || !is_leg && self.has_status(&["held"])
+    }
 
     fn has_status(&self, statuses: &[&str]) -> bool {
-        let report = self.last_broker_report.as_ref();
-        report.is_some_and(|it| {
-            statuses
-                .iter()
-                .any(|status| it.raw_status.starts_with(status))
-        })
+        statuses.iter().any(|it| self.raw_status.starts_with(it))
     }
 }

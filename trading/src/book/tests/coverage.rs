@@ -1,5 +1,7 @@
 //! Tests of the warnings about shares whose stop is not active.
 
+use tidings_trading_common::order_types::TimeInForce;
+
 use super::*;
 use crate::order::BrokerOrderStatus::{Canceled, Expired, Filled, Open};
 
@@ -112,4 +114,98 @@ fn stops_that_a_flatten_cancels_are_wanted_until_the_sale() {
             .external_warnings
     });
     assert_eq!(warnings, [vec![], vec![stop("external")], vec![]]);
+}
+
+fn build_view_with_external_stop(status: &str) -> BrokerView {
+    let mut stop = ListedOrder {
+        symbol: "AAPL".into(),
+        side: "sell".into(),
+        time_in_force: "day".into(),
+        quantity: to_decimal(5),
+        stop_price: Some(to_decimal(8)),
+        ..ListedOrder::default()
+    };
+    stop.report.raw_status = status.into();
+    BrokerView {
+        external_orders: vec![stop],
+        ..build_view(Some(5), &[])
+    }
+}
+
+/// Statuses are from Alpaca's "Order Lifecycle" and, for Interactive Brokers,
+/// <https://docs.rs/ibapi/3.0.1/ibapi/orders/enum.OrderStatusKind.html>.
+#[test]
+fn own_and_external_stops_count_only_if_they_can_execute() {
+    let active = ["new", "accepted", "PreSubmitted"];
+    let inactive = [
+        "pending_new",
+        "PendingSubmit",
+        "suspended",
+        "held",
+        "calculated",
+    ];
+    for status in active.into_iter().chain(inactive) {
+        let expected = |second| Vec::from_iter(inactive.contains(&status).then_some((second, 5)));
+        let mut fixture = BookFixture::new(None);
+        fixture.send_order("s", |it| {
+            (it.side, it.order_type) = (Side::Sell, stop_order_with_price(8));
+            it.time_in_force = TimeInForce::Day;
+        });
+        let mut report = build_order_report("s", 0, 0, Open);
+        report.raw_status = status.into();
+        fixture.apply_poll_result("s", report);
+        assert_eq!(
+            fixture.warnings_within(600, Some(5)),
+            expected(60),
+            "{status}"
+        );
+
+        let mut fixture = BookFixture::with_stop(Side::Sell);
+        fixture.report("s", Canceled);
+        let view = build_view_with_external_stop(status);
+        assert_eq!(
+            fixture.warnings_with_view(600, &view),
+            expected(0),
+            "{status}"
+        );
+    }
+}
+
+#[test]
+fn lost_stop_is_reported_when_its_external_substitute_ends() {
+    let mut fixture = BookFixture::with_stop(Side::Sell);
+    fixture.report("s", Canceled);
+    let view = build_view_with_external_stop("new");
+    assert_eq!(fixture.warnings_with_view(600, &view), []);
+    fixture.book.finish_journal_replay(fixture.now_ms);
+    assert_eq!(fixture.warnings_within(5, Some(5)), []);
+    assert_eq!(fixture.warnings_with_view(600, &view), []);
+    assert!(matches!(
+        fixture.warnings_within(600, Some(5))[..],
+        [(0..=60, 5)]
+    ));
+}
+
+#[test]
+fn bracket_protects_fewer_shares_after_a_reverse_split() {
+    for (price_factor, profit, expected) in [
+        (5, (1, Filled), vec![]),
+        (5, (0, Canceled), vec![(0, 1)]),
+        (1, (1, Filled), vec![(0, 4)]),
+    ] {
+        let mut fixture = BookFixture::new(Some(SAMPLE_BRACKET_EXITS));
+        report_entry(&mut fixture, 5, Filled, "new");
+        for (profit, loss) in [((0, Open), Open), (profit, Canceled)] {
+            let mut report = build_bracket_report(profit, (0, loss));
+            report.exit_legs[0].current_terms = Some(CurrentOrderTerms {
+                quantity: Decimal::ONE,
+                limit_price: Some(to_decimal(12 * price_factor)),
+                stop_price: None,
+            });
+            report.exit_legs[1].current_terms =
+                build_current_order_terms(1, Some(8 * price_factor));
+            fixture.apply_poll_result("1", report);
+        }
+        assert_eq!(fixture.warnings_within(600, Some(20)), expected);
+    }
 }
