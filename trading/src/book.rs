@@ -22,6 +22,7 @@ mod positions;
 mod protection;
 mod protective_stops;
 mod reconcile;
+mod splits;
 mod stop_gaps;
 mod table;
 mod unreadable;
@@ -32,6 +33,8 @@ pub(crate) use origin::OrderOrigin;
 use positions::PositionEstimates;
 pub(crate) use protection::{BrokerView, SharesAt};
 use protective_stops::exit_order_ids;
+pub(crate) use splits::Holding;
+use splits::SplitWatch;
 pub(crate) use stop_gaps::FlattenedStop;
 use table::OrderTable;
 
@@ -81,6 +84,7 @@ pub(crate) struct OrderBook {
     /// Consecutive failed polls of each order, while the broker answered other requests.
     failed_poll_counts: HashMap<String, u32>,
     position_estimates: PositionEstimates,
+    split_watch: SplitWatch,
     pending_notifications: VecDeque<OrderNotification>,
     /// Whether new orders may be sent, that is, the account is not halted.
     pub(crate) is_sending_allowed: bool,

@@ -287,6 +287,8 @@ pub(crate) struct Position {
     pub(crate) quantity: Decimal,
     pub(crate) price: Option<Decimal>,
     pub(crate) market_value: Option<Decimal>,
+    /// Cost per share.
+    pub(crate) average_price: Option<Decimal>,
     pub(crate) unrealized_pnl: Option<Decimal>,
     pub(crate) instrument: Instrument,
 }

@@ -17,6 +17,7 @@ use super::{
     holdings::HoldingsLog, orders::OrderStore,
 };
 use crate::{
+    book::Holding,
     broker::{self, AccountSnapshot, BrokerError, Position},
     ledger::HoldingsSnapshot,
 };
@@ -154,6 +155,16 @@ impl PositionTracker {
         self.orders
             .order_book()
             .on_positions_reported(stocks.chain(unknown).collect(), now_ms());
+        let holdings = positions.iter().filter_map(|it| {
+            let holding = Holding {
+                quantity: it.quantity,
+                average_price: it.average_price.filter(|_| it.instrument.is_tradable())?,
+            };
+            Some((it.symbol.clone(), holding))
+        });
+        self.orders
+            .order_book()
+            .detect_splits(holdings.collect(), now_ms());
         // In the log, a position that cannot be read would look as if it were gone.
         if self.connection.unreadable_positions().next().is_some() {
             return;

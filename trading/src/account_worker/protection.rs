@@ -35,6 +35,10 @@ impl AccountWorker {
     /// Completes `view` with positions and external orders, and reviews it.
     async fn review_protection(&self, mut view: BrokerView) -> Result<bool, JournalWriteError> {
         let symbols = self.orders.order_book().symbols_to_review(&view);
+        let is_split_check_due = self.orders.order_book().is_split_check_due(now_ms());
+        if symbols.is_empty() && is_split_check_due {
+            self.positions.refresh_positions().await;
+        }
         view.held = self.positions.fetch_readable_quantities(symbols).await;
         view.external_orders = self.orders.external_orders();
         let mut writes = Vec::new();

@@ -118,7 +118,7 @@ impl OrderBook {
         root.is_some_and(|it| it.request.oco_stop.is_some() && it.is_canceled_by_user())
     }
 
-    fn quantity_to_protect(&self, root: &Order, stop: &Order) -> Decimal {
+    pub(super) fn quantity_to_protect(&self, root: &Order, stop: &Order) -> Decimal {
         let open = self.open_quantity_and_exits(&root.id).map(|(open, _)| open);
         if root.request.bracket_exits.is_none() {
             return match stop.state {

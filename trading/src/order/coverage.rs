@@ -55,6 +55,13 @@ impl Order {
         sizes.map_or(Decimal::ZERO, |(wanted, smaller)| wanted - smaller)
     }
 
+    /// Records that the stop is too small by `missing` shares, until its quantity changes.
+    pub(crate) fn set_missing_quantity(&mut self, missing: Decimal) {
+        let quantity = self.request.quantity;
+        self.coverage.wanted_and_smaller_quantity =
+            Some((quantity.saturating_add(missing), quantity));
+    }
+
     pub(crate) fn late_filled_quantity(&self) -> Decimal {
         self.coverage.late_filled_quantity
     }

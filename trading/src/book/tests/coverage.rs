@@ -209,3 +209,63 @@ fn bracket_protects_fewer_shares_after_a_reverse_split() {
         assert_eq!(fixture.warnings_within(600, Some(20)), expected);
     }
 }
+
+fn list_position(fixture: &mut BookFixture, quantity: i64, average_price: i64) {
+    let holding = Holding {
+        quantity: to_decimal(quantity),
+        average_price: to_decimal(average_price),
+    };
+    let listed = HashMap::from([("AAPL".to_owned(), holding)]);
+    fixture.book.detect_splits(listed, fixture.now_ms);
+}
+
+#[test]
+fn split_multiplies_the_shares_of_a_stop_that_is_not_adjusted() {
+    for (side, sign) in [(Side::Sell, 1), (Side::Buy, -1)] {
+        for (status, average_price, expected) in [
+            (Canceled, 5, vec![(0, 10)]),
+            (Open, 5, vec![(60, 5)]),
+            // A purchase has doubled the position.
+            (Canceled, 9, vec![(0, 5)]),
+            (Open, 9, vec![]),
+        ] {
+            let mut fixture = BookFixture::with_stop(side);
+            list_position(&mut fixture, 8 * sign, 10);
+            fixture.report("s", status);
+            list_position(&mut fixture, 16 * sign, average_price);
+            assert_eq!(fixture.warnings_within(600, Some(16 * sign)), expected);
+        }
+    }
+}
+
+#[test]
+fn split_after_the_loss_of_a_stop_warns_again_unless_it_has_a_successor() {
+    for (has_successor, expected) in [(false, vec![(0, 10)]), (true, vec![])] {
+        let mut fixture = BookFixture::with_stop(Side::Sell);
+        list_position(&mut fixture, 20, 10);
+        fixture.report("s", Canceled);
+        assert!(!fixture.book.is_split_check_due(fixture.now_ms));
+        assert_eq!(fixture.warnings_within(600, Some(20)), [(0, 5)]);
+        assert!(fixture.book.is_split_check_due(fixture.now_ms));
+        if has_successor {
+            fixture.add_stop("t", Side::Sell);
+        }
+        list_position(&mut fixture, 40, 5);
+        assert_eq!(fixture.warnings_within(600, Some(40)), expected);
+    }
+}
+
+#[test]
+fn stop_that_is_adjusted_before_or_after_the_position_gives_no_warning() {
+    for is_order_first in [true, false] {
+        let mut fixture = BookFixture::with_stop(Side::Sell);
+        list_position(&mut fixture, 8, 10);
+        if is_order_first {
+            fixture.report_terms("s", 10, 4);
+        }
+        list_position(&mut fixture, 16, 5);
+        assert_eq!(fixture.warnings_within(40, Some(16)), []);
+        fixture.report_terms("s", 10, 4);
+        assert_eq!(fixture.warnings_within(600, Some(16)), []);
+    }
+}

@@ -57,6 +57,8 @@ pub(super) struct PositionRow {
     market_value: Option<Decimal>,
     #[serde(deserialize_with = "decimal")]
     unrealized_intraday_pl: Option<Decimal>,
+    #[serde(rename = "avg_entry_price", deserialize_with = "decimal")]
+    average_price: Option<Decimal>,
 }
 
 impl AccountRow {
@@ -121,6 +123,7 @@ impl PositionRow {
             },
             price: self.current_price,
             market_value: self.market_value,
+            average_price: self.average_price,
             unrealized_pnl: self.unrealized_intraday_pl,
             instrument: parse_instrument(self.asset_id, self.asset_class.as_deref()),
         })

@@ -31,6 +31,8 @@ struct PositionRow {
     paged_value: Option<Decimal>,
     #[serde(rename = "unrealizedPnl", deserialize_with = "decimal")]
     unrealized_pnl: Option<Decimal>,
+    #[serde(rename = "avgPrice", deserialize_with = "decimal")]
+    average_price: Option<Decimal>,
     #[serde(flatten)]
     contract: ContractFields,
 }
@@ -111,6 +113,7 @@ impl PositionRow {
             quantity: required(self.position, "position")?,
             price: self.price.or(self.paged_price),
             market_value: self.value.or(self.paged_value),
+            average_price: self.average_price,
             unrealized_pnl: self.unrealized_pnl,
             instrument: self.contract.to_instrument(),
         })

@@ -66,6 +66,8 @@ struct PositionRow {
     market_value: Option<Decimal>,
     #[serde(deserialize_with = "decimal")]
     current_day_profit_loss: Option<Decimal>,
+    #[serde(deserialize_with = "decimal")]
+    average_price: Option<Decimal>,
 }
 
 impl PositionRow {
@@ -83,6 +85,7 @@ impl PositionRow {
             quantity,
             price: self.quoted_price(quantity),
             market_value: self.market_value,
+            average_price: self.average_price,
             unrealized_pnl: self.current_day_profit_loss,
             instrument: self.instrument.to_instrument(),
         })
