@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { check, collect, once, runChecks, until } from "../lib/check.mjs";
 import { connectClient, roomsOf, subscribe, tryLogin, userOf } from "../lib/clients.mjs";
+import { serveJson } from "../lib/json-server.mjs";
 import { docExample } from "../lib/manual.mjs";
 import { Node, startCluster, startNode } from "../lib/node.mjs";
 import { hs256, JWT_CONFIG } from "./tokens.mjs";
@@ -186,5 +187,28 @@ check("client events are limited in name, room, size and rate, and are not store
   const { events } = await node.api("GET", "/rooms/project:a/history");
   assert.deepEqual(events.map(({ event }) => event), ["note"]);
 });
+
+for (const [mistake, settings, remedy, correction] of [
+  ["presence that another channel shares", "presence = true", /the same presence settings/, "presence = false"],
+  ["a hook in another namespace", 'namespace = "/app"', /add a hook with namespace = \W+app/, 'namespace = "/"'],
+]) {
+  check(`doctor, check and the log warn of ${mistake}`, async (defer) => {
+    const url = await serveJson(defer, () => [200, { results: [] }]);
+    const start = (editorSettings) => startNode(defer, `
+      auth.mode = "session"
+      namespaces = [{ name = "/" }, { name = "/app" }]
+      hooks = [{ url = "${url}", events = ["subscribe:*"], secret = "secret-of-the-permissions-test" }]
+      channels.viewers = { rooms = ["show:{id}"] }
+      channels.editors = { rooms = ["show:{id}"], ${editorSettings} }`);
+    const findingsOf = async (node) => (await node.run(["doctor"])).stdout.match(/^warn\w* +access .*/gim) ?? [];
+    const node = await start(settings);
+    assert.match((await findingsOf(node)).join(), remedy);
+    const { code, stdout, stderr } = await node.run(["check"]);
+    assert.equal(code, 0);
+    assert.match(stdout + stderr, remedy);
+    await until("the warning is logged", () => remedy.test(node.log));
+    assert.deepEqual(await findingsOf(await start(correction)), []);
+  });
+}
 
 await runChecks();

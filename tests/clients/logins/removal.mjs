@@ -246,4 +246,19 @@ check("a node without seeds is not ready before it knows of the logouts during i
   assert.equal(await tryLogin(first, auth), "!revoked_token");
 });
 
+check("an emitter's removal in an unknown namespace is reported, and removes nobody", async (defer) => {
+  for (const remove of [(to) => to.socketsLeave("project:a"), (to) => to.disconnectSockets()]) {
+    // A node logs only one such failure per second.
+    const node = await startNode(defer, CONFIG, { hasFixedPorts: true });
+    const ann = await offlineMember(node, "ann");
+    const [redis, replies] = [new Redis(node.emitterUrl), []];
+    defer(() => redis.disconnect());
+    remove(new Emitter({ publish: (...args) => replies.push(redis.publish(...args)) }).of("/typo"));
+    assert.deepEqual(await Promise.all(replies), [0]);
+    await until("the failure is logged", () => /there is no namespace \W+typo/.test(node.log));
+    await emitToBoth(node, "missed");
+    await assertRecovers(node, ann, ["a", "b"]);
+  }
+});
+
 await runChecks();
