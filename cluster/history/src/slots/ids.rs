@@ -35,7 +35,7 @@ impl EpochId {
     /// Returns the id of the empty epoch that stands for the entries which a power failure took
     /// from the end of this one (rule *salvage*). No node opens it.
     ///
-    /// Its distance from this id is the time of the loss in Unix seconds.
+    /// The marker's distance from this id is the time of the loss in Unix seconds.
     pub(super) fn loss_marker(self, lost_at_ms: u64) -> Option<Self> {
         let (min, max) = LOSS_MARKER_DISTANCES.into_inner();
         let distance = lost_at_ms.div_ceil(1000).clamp(min, max);
