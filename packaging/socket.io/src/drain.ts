@@ -25,7 +25,7 @@ export class Drain {
     clients: Duplex[],
   ) {
     const busy = new Set([...exchanges].map(({ client }) => client));
-    for (const client of clients) if (!busy.has(client)) closeAfterFlush(client);
+    for (const client of clients) if (!busy.has(client) && !client.writableEnded) closeAfterFlush(client);
     const linger = setInterval(() => this.endLingering(), LINGER_MS).unref();
     const deadline = setTimeout(() => clients.forEach((client) => client.destroy()), DRAIN_TIMEOUT_MS).unref();
     const closed = clients.map((client) => new Promise((resolve) => client.once("close", resolve)));
@@ -37,7 +37,7 @@ export class Drain {
 
   /** Closes the client's connection if `exchange` is one of those being drained. */
   finished(exchange: Exchange): void {
-    if (this.exchanges.delete(exchange)) closeAfterFlush(exchange.client);
+    if (this.exchanges.delete(exchange)) exchange.closeClient();
   }
 
   private endLingering(): void {

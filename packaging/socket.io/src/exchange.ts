@@ -13,6 +13,9 @@ const CONNECTION_HEADERS = ["connection", "keep-alive", "transfer-encoding"] as 
 /** Finds the session id in Engine.IO's `open` packet. */
 const OPEN_PACKET_SID = /^0\{.*?"sid":"([^"]+)"/;
 
+/** Maximum time for a WebSocket client to read its last frames and close, as at a node. */
+const CLOSE_TIMEOUT_MS = 15_000;
+
 /** Identifies the Engine.IO session of a proxied request. */
 export interface SessionKey {
   /** The `sid`, or the handshake's token for as long as the `sid` is unknown. */
@@ -47,6 +50,18 @@ export abstract class Exchange<C extends Channel = Channel> implements Receiver 
   abstract head(head: ResponseHead): void;
   abstract body(part: Buffer, isLast: boolean): void;
   abstract aborted(): void;
+
+  /** Closes the client's connection behind its buffered output. */
+  closeClient(): void {
+    const { client } = this;
+    if (this.status !== 101) return closeAfterFlush(client);
+    if (client.writableEnded || client.destroyed) return;
+    // The client may still send, such as a pong. A closed socket would answer with a reset, which discards output.
+    client.resume().end(() => {
+      const timeout = setTimeout(() => client.destroy(), CLOSE_TIMEOUT_MS).unref();
+      client.once("close", () => clearTimeout(timeout));
+    });
+  }
 
   /** Closes both connections at once. */
   destroy(): void {
@@ -225,7 +240,7 @@ export class TunnelExchange extends Exchange {
 
   aborted(): void {
     this.upstream.destroy();
-    closeAfterFlush(this.client);
+    this.closeClient();
     this.finish();
   }
 }

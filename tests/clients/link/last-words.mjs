@@ -93,7 +93,14 @@ async function check(name, isStock) {
     return { client, seen, ready, stays, transports, ended: nextEvent(client, stays ? "goodbye" : "disconnect") };
   });
   await Promise.all(clients.map(({ ready }) => ready));
+  // One client reads only after the others have ended, and sends first.
+  const slow = options?.survive && clients[0].client;
+  if (slow) slow.io.engine.transport.ws.pause();
   child.send({ clients: clients.length, polls: onlyDirect ? 0 : 1 });
+  if (slow) {
+    await Promise.all(clients.slice(1).map(({ ended }) => ended));
+    slow.emit("late").io.engine.transport.ws.resume();
+  }
   await Promise.all(clients.map(({ ended }) => ended));
   assert.deepEqual(await exited, [0, null]);
   for (const { client, seen, stays, transports } of clients) {
