@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from . import install, machine, report
-from .paths import BENCH
+from .paths import RESULTS
 from .servers import FAMILIES, SERVERS
 from .session import Session, say
 from .suites import SUITES, memory
@@ -58,6 +58,7 @@ def _measure(options: argparse.Namespace) -> int:
             node_counts=(options.nodes,) if options.nodes else (),
             count_syscalls=options.syscalls,
             profile=options.profile,
+            out=options.out,
         )
         SUITES[options.suite].measure(session)
     return _finish(session, options, load)
@@ -102,7 +103,7 @@ def _arguments() -> argparse.Namespace:
         "--nodes", type=int, choices=memory.NODE_COUNTS, help="`memory` on this many nodes only"
     )
     parser.add_argument("--no-build", action="store_true", help="use what was built before")
-    parser.add_argument("--out", type=Path, default=BENCH / "results", help="folder for the report")
+    parser.add_argument("--out", type=Path, default=RESULTS, help="folder for the report")
     options = parser.parse_args()
     if options.nodes and options.suite != "memory":
         parser.error("--nodes applies only to the memory suite")

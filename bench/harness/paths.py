@@ -5,6 +5,7 @@ from pathlib import Path
 
 BENCH = Path(__file__).resolve().parent.parent
 ROOT = BENCH.parent
+RESULTS = BENCH / "results"
 BUILD = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 TARGET = BUILD / "release"
 # The daemon that is measured.

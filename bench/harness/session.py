@@ -10,6 +10,7 @@ from typing import TypeVar
 from .figures import MEMORY
 from .load import Invalid
 from .model import Entry, Report, Scenario
+from .paths import RESULTS
 from .result import FAILED, Result
 from .servers.base import StartError
 from .supplies import Supplies
@@ -35,6 +36,8 @@ class Session:
     count_syscalls: bool = False
     # The file for a recording of the nodes by perf.
     profile: Path | None = None
+    # The folder for the report and other output.
+    out: Path = RESULTS
     # Tables that open the report, each as its rows.
     summaries: list[list[list[str]]] = field(default_factory=list)
     results: list[Result] = field(default_factory=list)

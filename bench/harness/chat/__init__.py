@@ -7,4 +7,6 @@ traffic   all users and their backend
 audit     compares the deliveries with the emits
 steady    CPU, memory, latency and bytes without failures
 crash     the return of all clients after one node is killed
+restarts  a long run in which two nodes restart in turn
+monitor   records resource usage and logs during that run
 """

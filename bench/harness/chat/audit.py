@@ -1,28 +1,36 @@
 """Compares the events that a user received with the emits that were addressed to them."""
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
 from .workload import Emit
 
 FAULTS = ("lost", "duplicated", "reordered", "unexpected", "duplicated_typing")
+# Without this limit, one `recovered: false` would excuse all earlier losses of a long run.
+EXCUSED_S = 180
 
 
 def count_faults(
-    user: int, received: Sequence[int], addressed: Mapping[int, Emit], subscribed_at: float
+    user: int,
+    received: Sequence[int],
+    addressed: Mapping[int, Emit],
+    subscribed_at: float,
+    past_subscriptions: Sequence[tuple[float, float]],
 ) -> Counter[str]:
     """Counts each of `FAULTS`.
 
-    A message must arrive if it was sent after the user's latest subscription, and accepted. Other
-    messages and typing events may be missing.
+    An accepted message must arrive if it was sent after the user's latest subscription, or during
+    a past one and over `EXCUSED_S` before its end. Other messages and typing events may be missing.
     """
     arrivals = Counter(received)
     expected = [addressed[number] for number in arrivals if number in addressed]
-    owed = (it for it in addressed.values() if _is_stored(it) and it.sent_at > subscribed_at)
+    missing = (it for it in addressed.values() if it.number not in arrivals and _is_stored(it))
+    spans = [*past_subscriptions, (subscribed_at, math.inf)]
     # A mention arrives through either of its rooms, so it has no order for the mentioned user.
     ordered = (it for it in expected if _is_stored(it) and it.mentioned != user)
     return Counter(
-        lost=sum(it.number not in arrivals for it in owed),
+        lost=sum(start < it.sent_at < end - EXCUSED_S for it in missing for start, end in spans),
         duplicated=sum(arrivals[it.number] - 1 for it in expected if it.is_message),
         reordered=_count_overtaken(ordered),
         unexpected=len(arrivals) - len(expected),

@@ -5,6 +5,8 @@ It shares the processor with the servers, so its own cost would show in their la
 
 import asyncio
 import json
+import math
+import time
 from collections.abc import Callable
 from ipaddress import IPv4Address
 from typing import Any
@@ -20,7 +22,7 @@ from ..memory.transports import (
     UPGRADE_HEADERS,
     encode_frame,
 )
-from ..servers.tokens import sign_token
+from ..servers.tokens import LIFETIME_S, sign_token
 
 OPEN = b"0"
 # Each user has a source address, so that the limits per address can keep their defaults.
@@ -34,7 +36,9 @@ class Client:
 
     def __init__(self, user: int, on_event: Callable[[bytes], None]):
         self._source = str(FIRST_SOURCE + user)
-        self._auth = {"token": sign_token(f"user-{user}")}
+        self._user = f"user-{user}"
+        self._auth: dict[str, str] = {}
+        self._signed_at = -math.inf
         self._on_event = on_event
         self._last_with_offset = b""
         self._link = Link(self._handle_event)
@@ -50,6 +54,8 @@ class Client:
             lambda: Link(self._handle_event), host, int(port), local_addr=(self._source, 0)
         )
         await self._link.open(address)
+        if time.monotonic() - self._signed_at > LIFETIME_S / 2:
+            self._auth["token"], self._signed_at = sign_token(self._user), time.monotonic()
         if self.has_offset:
             self._auth["offset"] = json.loads(self._last_with_offset.removeprefix(EVENT))[-1]
         self._link.send(CONNECT + json.dumps(self._auth).encode())

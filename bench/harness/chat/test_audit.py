@@ -2,15 +2,15 @@
 
 import unittest
 
-from .audit import count_faults
+from .audit import EXCUSED_S, count_faults
 from .workload import Emit
 
 USER = 7
 FIRST, SECOND, THIRD = (Emit(it, 0, 1, True, sent_at=it, accepted_at=it + 0.5) for it in (1, 2, 3))
 
 
-def faults(received, *emits, subscribed_at=0):
-    return +count_faults(USER, received, {it.number: it for it in emits}, subscribed_at)
+def faults(received, *emits, subscribed_at=0, past=()):
+    return +count_faults(USER, received, {it.number: it for it in emits}, subscribed_at, past)
 
 
 class AuditTest(unittest.TestCase):
@@ -26,6 +26,11 @@ class AuditTest(unittest.TestCase):
 
     def test_messages_are_due_from_the_latest_subscription(self):
         self.assertEqual(faults([], FIRST, SECOND, subscribed_at=1.5), {"lost": 1})
+
+    def test_a_failed_recovery_excuses_only_recent_losses(self):
+        ended_at = 2.5 + EXCUSED_S
+        found = faults([], FIRST, SECOND, THIRD, subscribed_at=ended_at, past=[(1.5, ended_at)])
+        self.assertEqual(found, {"lost": 1})
 
     def test_typing_and_rejected_messages_arrive_at_most_once(self):
         emits = Emit(1, 0, 1, False, sent_at=1, accepted_at=2), Emit(2, 0, 1, True, sent_at=1)

@@ -86,18 +86,24 @@ class Traffic:
         return sum(not user.ready.is_set() for user in self.users)
 
     async def audit(self) -> dict[str, Any]:
-        """Waits for the last responses, reconnects and deliveries, and checks the whole run."""
+        """Waits for the last responses, reconnects and deliveries, and checks the whole run.
+
+        Yields often, so that clients keep answering pings while a long run is checked.
+        """
         await wait_until(lambda: not self._in_flight)
         for task in self._tasks:
             if task.done() and not task.cancelled():
                 task.result()
-        addressed = self._group_by_recipient()
+        addressed = await self._group_by_recipient()
         deadline = time.monotonic() + DELIVERY_TIMEOUT_S
         while True:
             await asyncio.sleep(AUDIT_INTERVAL_S)
             faults = Counter[str]()
             for user, emits in zip(self.users, addressed, strict=True):
-                faults += count_faults(user.number, user.received, emits, user.subscribed_at)
+                faults += count_faults(
+                    user.number, user.received, emits, user.subscribed_at, user.past_subscriptions
+                )
+                await asyncio.sleep(0)
             if not (faults["lost"] or self.count_offline()) or time.monotonic() > deadline:
                 break
         return {
@@ -168,8 +174,9 @@ class Traffic:
             # No emit has a negative number, so the audit counts it as unexpected.
             user.received.append(~number)
             return
-        user.received.append(number)
         emit, sample = self.emits[number], self.sample
+        # Sharing the emit's integer saves 32 bytes per delivery.
+        user.received.append(emit.number)
         sample.deliveries += 1
         if emit.is_message:
             sample.messages += 1
@@ -177,11 +184,13 @@ class Traffic:
             if emit.due_at > user.ready_at:
                 sample.latencies_s.append(time.monotonic() - emit.due_at)
 
-    def _group_by_recipient(self) -> list[dict[int, Emit]]:
+    async def _group_by_recipient(self) -> list[dict[int, Emit]]:
         addressed: list[dict[int, Emit]] = [{} for _ in self.users]
         for emit in self.emits:
             for user in self._workload.recipients(emit):
                 addressed[user][emit.number] = emit
+            if emit.number % EMITS_PER_S == 0:
+                await asyncio.sleep(0)
         return addressed
 
     def _typing_share(self, addressed: Sequence[dict[int, Emit]]) -> float:

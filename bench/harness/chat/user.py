@@ -26,9 +26,14 @@ class User:
         # The numbers of the emits, in order of arrival.
         self.received: list[int] = []
         self.recovery_seconds: list[float] = []
-        self.failed_recoveries = 0
+        # The start and end of each subscription that ended with `recovered: false`.
+        self.past_subscriptions: list[tuple[float, float]] = []
         self.errors: list[str] = []
         self._room_ids = room_ids
+
+    @property
+    def failed_recoveries(self) -> int:
+        return len(self.past_subscriptions)
 
     async def run(self, addresses: Sequence[str]) -> None:
         """Stays connected to one of `addresses`, which the caller may change."""
@@ -58,7 +63,7 @@ class User:
         if await self.client.connect(address):
             self.recovery_seconds.append(time.monotonic() - started_at)
         elif self.subscribed_at < math.inf:
-            self.failed_recoveries += 1
+            self.past_subscriptions.append((self.subscribed_at, started_at))
             self.subscribed_at = math.inf
         if self.subscribed_at == math.inf:
             await self.client.request("subscribe:chat", {"ids": self._room_ids})

@@ -4,7 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from .. import perf
-from ..chat import audit, crash, steady
+from ..chat import audit, crash, restarts, steady
 from ..chat.traffic import USERS
 from ..figures import DELIVERIES, EMITS, LOAD_CORES, P50, P99, at, quantile
 from ..model import Bar, Figure, Scenario, entries, entry
@@ -15,7 +15,7 @@ from .instructions import MIN_TASK_SHARE
 from .memory import QUICK_DIVISOR, async_runner
 from .network import BACK, RESETS
 
-ROWS = ("steady", "crash")
+ROWS = ("steady", "crash", "restarts")
 
 CPU = Figure("CPU cores", at("server_cores"), 3, drawn=True)
 MEMORY = Figure("memory, MiB", at("resident_kib", scale=1 / 1024), 0, drawn=True)
@@ -25,6 +25,7 @@ REJECTED = Figure("rejected emits", at("rejected"), 0)
 OFFLINE = Figure("clients still offline", at("offline"), 0)
 TYPING = Figure("typing events delivered, %", at("typing_share", scale=100), 1)
 PROBES = Figure("failed liveness checks", at("failed_probes"), 0)
+STOPS = Figure("failed shutdowns", at("failed_stops"), 0)
 CHECKS = (
     Figure("recoveries", at("recoveries"), 0),
     RESETS,
@@ -47,6 +48,8 @@ def suite(session: Session) -> None:
             session.summaries.append(_task_table(session.profile))
     if session.includes("crash"):
         session.measure(_crash(users))
+    if "restarts" in session.rows:
+        session.measure(_restarts(users, session.seconds, session.out))
 
 
 def _steady(users: int, seconds: float, profile: Path | None) -> Scenario:
@@ -94,6 +97,20 @@ def _crash(users: int) -> Scenario:
             for figure, limit in {BACK: 30, PROBES: 0, FAULTS: 0}.items()
         ),
         without={"socket.io": "a killed server stores no sessions for its clients to recover"},
+    )
+
+
+def _restarts(users: int, seconds: float, out: Path) -> Scenario:
+    return Scenario(
+        f"Restarts during a chat of {users:,} users",
+        async_runner(restarts.measure, users=users),
+        (entry(ChatCluster, out=out),),
+        (STOPS, *CHECKS),
+        tuple(
+            Bar(f"restarts: {it.title}", it, 0, entry=ChatCluster.name)
+            for it in (FAULTS, OFFLINE, STOPS)
+        ),
+        options={"seconds": seconds},
     )
 
 

@@ -127,8 +127,9 @@ def async_runner(measure: Callable[..., Awaitable[dict[str, Any]]], **sizes: int
     """Returns a runner for a load on asyncio. A connection error invalidates the run."""
 
     def run(server: Deployment, options: Mapping[str, Any]) -> dict[str, Any]:
+        timeout_s = RUN_TIMEOUT_S + options.get("seconds", 0)
         try:
-            return asyncio.run(asyncio.wait_for(measure(server, **sizes, **options), RUN_TIMEOUT_S))
+            return asyncio.run(asyncio.wait_for(measure(server, **sizes, **options), timeout_s))
         except (*CONNECTION_ERRORS, ValueError) as error:
             exits = [node.describe_exit() for node in server.members if not node.is_running()]
             raise Invalid("; ".join([repr(error), *exits])) from error
