@@ -252,7 +252,7 @@ impl Accounts {
                 this.0.store.put_user(user, now_ms).await?;
                 this.revoke_user_sessions_in_store(&name, now_ms).await?
             };
-            Ok(tokio::join!(this.replicate_user(&name), this.broadcast_revocation(ended)).1)
+            tokio::join!(this.replicate_user(&name), this.broadcast_revocation(ended)).1
         })
         .await
     }
@@ -274,7 +274,7 @@ impl Accounts {
                 this.0.store.delete_user(&name, now_ms).await?;
                 ended
             };
-            Ok(tokio::join!(this.replicate_user(&name), this.broadcast_revocation(ended)).1)
+            tokio::join!(this.replicate_user(&name), this.broadcast_revocation(ended)).1
         })
         .await
     }

@@ -116,12 +116,11 @@ impl Accounts {
                 .store
                 .revoke_sessions(revocation.clone(), now_ms)
                 .await?;
-            Ok(this
-                .broadcast_revocation(EndedSessions {
-                    sessions,
-                    revocation,
-                })
-                .await)
+            this.broadcast_revocation(EndedSessions {
+                sessions,
+                revocation,
+            })
+            .await
         })
         .await
     }
@@ -160,12 +159,15 @@ impl Accounts {
     }
 
     /// Disconnects the sockets of revoked sessions on all nodes.
-    pub(super) async fn broadcast_revocation(&self, ended: EndedSessions) -> RevokedSessions {
+    pub(super) async fn broadcast_revocation(
+        &self,
+        ended: EndedSessions,
+    ) -> Result<RevokedSessions, AccountError> {
         let sessions = ended.sessions.clone();
         let revokes_tokens = self.revokes_tokens(&ended.revocation);
         let next_second_ms = (ended.revocation.revoked_ms / 1000 + 1) * 1000;
         let unreachable_nodes = match self.replicator_and_local_node() {
-            Some((replicator, local)) => replicator.end_sessions(&local, ended).await,
+            Some((replicator, local)) => replicator.end_sessions(&local, ended).await?,
             None => Vec::new(),
         };
         if revokes_tokens {
@@ -173,10 +175,10 @@ impl Accounts {
             let wait_ms = next_second_ms.saturating_sub(now_ms()).min(1000);
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         }
-        RevokedSessions {
+        Ok(RevokedSessions {
             sessions,
             unreachable_nodes,
-        }
+        })
     }
 
     fn revokes_tokens(&self, revocation: &Revocation) -> bool {

@@ -204,7 +204,7 @@ impl Accounts {
                 })
                 .await?
             };
-            Ok(this.broadcast_revocation(ended).await)
+            this.broadcast_revocation(ended).await
         })
         .await
     }
@@ -245,7 +245,7 @@ impl Accounts {
                 let _changes = this.0.write_lock.lock().await;
                 this.revoke_user_sessions_in_store(&user, now_ms).await?
             };
-            Ok(this.broadcast_revocation(ended).await)
+            this.broadcast_revocation(ended).await
         })
         .await
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidings_common::clock::now_ms;
-use tidings_storage::{ReplicatedRecord, Revocation, Session};
+use tidings_storage::{ReplicatedRecord, Revocation, Session, StoreError};
 
 use super::Replicator;
 use crate::{
@@ -24,12 +24,13 @@ pub struct EndedSessions {
 
 impl Replicator {
     /// Closes the sockets of ended sessions on this node and on peers, and keeps offline ones from
-    /// recovering. Returns the peers that did not acknowledge.
+    /// recovering. Returns the peers that did not acknowledge. After an error, the sockets are
+    /// closed and the peers notified, but offline clients may still recover at this node.
     pub async fn end_sessions(
         self: &Arc<Self>,
         local: &LocalNode,
         ended: EndedSessions,
-    ) -> Vec<Arc<str>> {
+    ) -> Result<Vec<Arc<str>>, StoreError> {
         let mut revocation = ended.revocation;
         // Compute the expiry as the store does, so that the digests match.
         let expiries = ended.sessions.iter().map(|session| session.expires_ms);
@@ -40,14 +41,13 @@ impl Replicator {
             .flat_map(StoredCommand::to_records)
             .collect();
         records.push(ReplicatedRecord::Revocation(revocation.clone()));
-        // A failure is logged, and leaves the logout itself intact.
         let storing = local.recovery_service.store_commands(commands);
-        tokio::join!(
+        let (_, stored, unreachable_peers) = tokio::join!(
             close_sockets(local, revocation, ended.sessions),
             storing,
             self.replicate_records(records)
-        )
-        .2
+        );
+        stored.map(|()| unreachable_peers)
     }
 }
 

@@ -1,0 +1,48 @@
+// A logout that has succeeded keeps offline clients from recovering after a restart.
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { statSync, writeFileSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { check, runChecks } from "../lib/check.mjs";
+import { connectClient, reconnect, subscribe, takeOffline } from "../lib/clients.mjs";
+import { Node } from "../lib/node.mjs";
+import { hs256, JWT_CONFIG } from "./tokens.mjs";
+
+const CONFIG = `${JWT_CONFIG}[channels.news]\nrooms = ["news"]\nclass = "recoverable"\n`;
+
+async function offlineMember(node, auth) {
+  const socket = await connectClient(node, auth);
+  await subscribe(socket, "news");
+  await takeOffline(node, socket);
+  return socket;
+}
+
+async function recoversWith(node, socket, auth) {
+  socket.auth = auth;
+  assert.equal(await reconnect(node, socket), "connected");
+  return socket.recovered;
+}
+
+// A logout takes two writes, whose sizes vary. These limits let the first one fail, or the second, or neither.
+for (let bytes = 0; bytes < 600; bytes += 50) {
+  check(`a logout on a disk that fails after ${bytes} bytes`, async (defer) => {
+    const node = new Node(defer, CONFIG);
+    // With SIGXFSZ ignored, a write beyond RLIMIT_FSIZE fails with EFBIG; see setrlimit(2).
+    node.program = join(node.home, "tidings");
+    const script = `#!/bin/sh\ntrap '' XFSZ\nexec "${resolve(process.env.TIDINGS_BINARY)}" "$@"\n`;
+    writeFileSync(node.program, script, { mode: 0o700 });
+    await (await node.start()).waitUntilReady();
+    const socket = await offlineMember(node, hs256({ sub: "ann" }));
+
+    const limit = statSync(join(node.home, "data/store/sled/db")).size + bytes;
+    execFileSync("prlimit", [`--pid=${node.child.pid}`, `--fsize=${limit}`]);
+    // A node whose store has failed exits by itself.
+    const response = await node.request("DELETE", "/api/v1/users/ann/sessions").catch(() => undefined);
+    if (node.child.exitCode === null && node.child.signalCode === null) await node.stop("SIGKILL");
+    await (await node.start()).waitUntilReady();
+    if (!response?.ok) await node.api("DELETE", "/users/ann/sessions");
+    assert.equal(await recoversWith(node, socket, hs256({ sub: "ann" })), false);
+  });
+}
+
+await runChecks();
