@@ -273,6 +273,7 @@ async fn build_application(
         device_logout_ttl: config.auth.device_logout_ttl,
         has_external_logins: config.auth.has_external_logins(),
         cluster: Some(cluster.clone()),
+        is_node_stopped: false,
     };
     let accounts = Accounts::open(store.clone(), options)
         .await

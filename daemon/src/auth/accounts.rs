@@ -59,6 +59,8 @@ pub struct AccountOptions {
     pub has_external_logins: bool,
     /// Reaches sockets and peers. `None` when the CLI opens the store without a node.
     pub cluster: Option<ClusterServices>,
+    /// Whether the store belongs to a stopped node, whose clients may recover once it starts.
+    pub is_node_stopped: bool,
 }
 
 /// Error from an account operation.
@@ -122,6 +124,7 @@ struct AccountsShared {
     is_clustered: bool,
     has_external_logins: bool,
     cluster: Option<ClusterServices>,
+    is_node_stopped: bool,
     /// Makes read-modify-write sequences atomic, and blocks logins while sessions are being
     /// revoked.
     write_lock: Mutex<()>,
@@ -166,6 +169,7 @@ impl Accounts {
             is_clustered,
             has_external_logins: options.has_external_logins,
             cluster: options.cluster,
+            is_node_stopped: options.is_node_stopped,
             write_lock: Mutex::new(()),
         });
         Ok(Self(inner))

@@ -5,7 +5,7 @@ import { statSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { check, runChecks } from "../lib/check.mjs";
 import { connectClient, reconnect, subscribe, takeOffline } from "../lib/clients.mjs";
-import { Node } from "../lib/node.mjs";
+import { Node, startNode } from "../lib/node.mjs";
 import { hs256, JWT_CONFIG } from "./tokens.mjs";
 
 const CONFIG = `${JWT_CONFIG}[channels.news]\nrooms = ["news"]\nclass = "recoverable"\n`;
@@ -44,5 +44,29 @@ for (let bytes = 0; bytes < 600; bytes += 50) {
     assert.equal(await recoversWith(node, socket, hs256({ sub: "ann" })), false);
   });
 }
+
+check("logouts on the command line while the node is stopped", async (defer) => {
+  const node = await startNode(defer, CONFIG);
+  const run = async (...args) => {
+    const { code, stderr } = await node.run(args, "a password of the test\n");
+    assert.equal(code, 0, stderr);
+  };
+  const sockets = [];
+  for (const user of ["bob", "cy"]) await run("user", "add", user, "--password-stdin");
+  for (const user of ["ann", "ann", "bob", "cy"]) sockets.push(await offlineMember(node, await node.session(user)));
+  await node.stop();
+  await run("session", "revoke", "--", sockets[0].auth.sessionID);
+  await run("user", "passwd", "bob", "--password-stdin");
+  await run("user", "remove", "cy");
+  await (await node.start()).waitUntilReady();
+
+  const recovered = [];
+  for (const socket of sockets) recovered.push(await recoversWith(node, socket, await node.session(socket.auth.userId)));
+  assert.deepEqual(recovered, [false, true, false, false]);
+  for (const socket of sockets) {
+    await takeOffline(node, socket);
+    assert.ok(await recoversWith(node, socket, socket.auth), "a socket from after the logout recovers");
+  }
+});
 
 await runChecks();

@@ -166,6 +166,9 @@ impl Accounts {
         let sessions = ended.sessions.clone();
         let revokes_tokens = self.revokes_tokens(&ended.revocation);
         let next_second_ms = (ended.revocation.revoked_ms / 1000 + 1) * 1000;
+        if self.0.is_node_stopped {
+            ended.store_for_offline_clients(&self.0.store).await?;
+        }
         let unreachable_nodes = match self.replicator_and_local_node() {
             Some((replicator, local)) => replicator.end_sessions(&local, ended).await?,
             None => Vec::new(),

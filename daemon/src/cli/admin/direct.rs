@@ -72,6 +72,7 @@ impl OfflineStore {
             // Keep tombstones for replication at the next start: the daemon's settings may differ
             // from these.
             is_clustered: true,
+            is_node_stopped: true,
             ..AccountOptions::default()
         };
         let accounts = Accounts::open(store.clone(), options).await?;

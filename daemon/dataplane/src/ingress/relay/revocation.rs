@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use tidings_common::clock::now_ms;
-use tidings_storage::{ReplicatedRecord, Revocation, Session, StoreError};
+use tidings_storage::{ReplicatedRecord, Revocation, Session, Store, StoreError};
 
 use super::Replicator;
 use crate::{
     hub::LocalNode,
     login::is_device_logout_key,
-    recovery::commands::{SocketChange, SocketCommand, StoredCommand, Subject},
+    recovery::commands::{CommandPeriod, SocketChange, SocketCommand, StoredCommand, Subject},
 };
 
 /// Sessions that have been revoked in the local store.
@@ -20,6 +20,21 @@ pub struct EndedSessions {
     pub sessions: Vec<Session>,
     /// The revocation, which also covers copies on other nodes.
     pub revocation: Revocation,
+}
+
+impl EndedSessions {
+    /// Keeps the sessions' offline sockets from recovering, in the store of a stopped node.
+    pub async fn store_for_offline_clients(&self, store: &Store) -> Result<(), StoreError> {
+        // The node's next start and its recovery window are unknown, so the command lasts as long
+        // as the revocation.
+        let period = CommandPeriod {
+            issued_ms: now_ms(),
+            expires_ms: self.revocation.expires_ms,
+        };
+        let command = to_stored_command(&self.revocation, period);
+        let storing = store.merge_peer_records(command.to_records().collect(), now_ms(), true);
+        storing.await.map(drop)
+    }
 }
 
 impl Replicator {
@@ -35,13 +50,15 @@ impl Replicator {
         // Compute the expiry as the store does, so that the digests match.
         let expiries = ended.sessions.iter().map(|session| session.expires_ms);
         revocation.expires_ms = expiries.fold(revocation.expires_ms, u64::max);
-        let commands = Vec::from_iter(to_stored_command(local, &revocation));
+        let recovery = &local.recovery_service;
+        let command = to_stored_command(&revocation, recovery.command_period(now_ms()));
+        let commands = Vec::from_iter(recovery.is_enabled().then_some(command));
         let mut records: Vec<_> = commands
             .iter()
             .flat_map(StoredCommand::to_records)
             .collect();
         records.push(ReplicatedRecord::Revocation(revocation.clone()));
-        let storing = local.recovery_service.store_commands(commands);
+        let storing = recovery.store_commands(commands);
         let (_, stored, unreachable_peers) = tokio::join!(
             close_sockets(local, revocation, ended.sessions),
             storing,
@@ -67,20 +84,17 @@ pub(super) async fn close_sockets(
 }
 
 /// Returns what a logout means for clients that are offline, and return with a new login.
-fn to_stored_command(local: &LocalNode, revocation: &Revocation) -> Option<StoredCommand> {
+fn to_stored_command(revocation: &Revocation, period: CommandPeriod) -> StoredCommand {
     let subject = match (revocation.session_id.clone(), revocation.user.clone()) {
         (Some(session), _) => Subject::Login(session),
         (None, key) if is_device_logout_key(&key) => Subject::Login(key),
         (None, user) => Subject::User(user),
     };
-    let recovery = &local.recovery_service;
-    recovery.is_enabled().then(|| {
-        StoredCommand::Sockets(SocketCommand {
-            subjects: vec![subject],
-            namespace: None,
-            except: Vec::new(),
-            change: SocketChange::Disconnect,
-            period: recovery.command_period(now_ms()),
-        })
+    StoredCommand::Sockets(SocketCommand {
+        subjects: vec![subject],
+        namespace: None,
+        except: Vec::new(),
+        change: SocketChange::Disconnect,
+        period,
     })
 }
