@@ -72,6 +72,32 @@ async fn express_logout_closes_only_its_sockets() {
 }
 
 #[tokio::test]
+async fn logout_keeps_only_its_offline_sockets_from_recovering() {
+    let (database, node) = start_node_with_shared_mongod().await;
+    let next = store_session(&database, "next", "alice").await;
+    for (id, is_logged_out) in [("ended", true), ("kept", false)] {
+        let session = store_session(&database, id, "alice").await;
+        let client = node.connect_client(&session).await;
+        let path = format!("/api/v1/sockets/{}", client.sid());
+        let token = client.drop_connection();
+        eventually("the client is offline", async || {
+            node.api_request("GET", &path, json!(null)).await.0 == 404
+        })
+        .await;
+        if is_logged_out {
+            delete_session(&database, id).await;
+        }
+        let builder = node.client_builder().auth(next.auth_payload());
+        let client = builder
+            .with_recovery_token(&token)
+            .connect()
+            .await
+            .expect("connect");
+        assert_eq!(client.is_recovered(), !is_logged_out, "{id}");
+    }
+}
+
+#[tokio::test]
 async fn standalone_server_detects_logout_by_polling() {
     let mongod = Mongod::start_standalone().await;
     let database = mongod.database("app").await;
