@@ -15,6 +15,9 @@ pub(crate) use removal_log::RemovalLog;
 pub use removal_log::RequestTicket;
 use tidings_common::claims::Claims;
 
+/// The event with which a client presents a new token.
+pub const REFRESH_EVENT_NAME: &str = "auth:refresh";
+
 /// The login of a socket. A session without claims needs none, which keeps its socket small.
 #[derive(Clone, Debug)]
 pub enum Login {

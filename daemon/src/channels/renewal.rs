@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde_json::{json, value::RawValue};
 use tidings_dataplane::{
     handler::{ClientEvent, Effect, SocketContext},
-    login::{ExternalLogin, Login},
+    login::{ExternalLogin, Login, REFRESH_EVENT_NAME},
 };
 
 use super::{
@@ -15,9 +15,6 @@ use super::{
     reply::{EventOutcome, to_raw_json},
 };
 use crate::auth::{accounts::format_rfc3339, logins::RecheckOutcome, sessions::AuthError};
-
-/// The event with which a client presents a new token.
-const REFRESH_EVENT_NAME: &str = "auth:refresh";
 
 /// The argument of that event: the same object as `auth`, or the token alone.
 #[derive(Deserialize)]

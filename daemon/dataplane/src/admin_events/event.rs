@@ -10,7 +10,10 @@ use tidings_protocol::{
 };
 
 use super::view::{AdminSocketView, format_iso_time};
-use crate::event::{EncodedEmit, Event};
+use crate::{
+    event::{EncodedEmit, Event},
+    login::REFRESH_EVENT_NAME,
+};
 
 /// Maximum size of a payload that the Admin UI displays. A larger payload is replaced by a note of
 /// its size.
@@ -120,13 +123,16 @@ pub fn build_event(name: &str, args: &impl Serialize) -> Event {
     }
 }
 
-/// Returns a client's event as a JSON array, with an oversized payload replaced by its size.
+/// Returns a client's event as a JSON array. A token or an oversized payload is replaced by its
+/// size.
 pub(crate) fn truncated_client_event_json(data: &str) -> String {
-    if data.len() <= MAX_DISPLAYED_PAYLOAD_BYTES {
+    let name = socket::parse_event(data)
+        .map(|event| event.name)
+        .unwrap_or_default();
+    if data.len() <= MAX_DISPLAYED_PAYLOAD_BYTES && name != REFRESH_EVENT_NAME {
         return data.to_owned();
     }
-    let name = socket::parse_event(data).map(|event| event.name.into_owned());
-    omitted_payload_json(&name.unwrap_or_default(), data.len())
+    omitted_payload_json(&name, data.len())
 }
 
 /// Returns an event as a JSON array, with an oversized payload replaced by its size.
@@ -191,6 +197,17 @@ mod tests {
                 format!(r#"["socket_disconnected","/","s","transport close",{at}]"#),
             ]
         );
+    }
+
+    #[test]
+    fn renewed_token_is_omitted() {
+        for data in [
+            r#"["auth:refresh",{"token":"secret"}]"#,
+            r#"[ "auth\u003arefresh","secret"]"#,
+        ] {
+            let expected = format!(r#"["auth:refresh","({} bytes, not shown)"]"#, data.len());
+            assert_eq!(truncated_client_event_json(data), expected);
+        }
     }
 
     #[test]
