@@ -15,6 +15,7 @@ cases! {
     claims_decide_on_rooms: run_script("logins/permissions.mjs"),
     outgoing_requests_use_proxies_and_back_off: run_script("logins/outgoing.mjs"),
     removal_is_final: run_script("logins/removal.mjs"),
+    linked_servers_respect_logins_and_channels: run_script("logins/linked.mjs"),
     logouts_are_stored_for_offline_clients: run_script("logins/stored-logouts.mjs"),
     chromium_misses_nothing_with_an_openid_provider: run_script("browser/openid.mjs"),
     react_example_shows_recovered_trades: run_script("browser/react.mjs"),

@@ -212,9 +212,14 @@ impl ShardState {
                 Err(_) => {}
             }
         }
-        changed |= self
-            .remove_from_rooms(key, left, LossReason::Removed, None)
-            .is_some();
+        if let Some(lost) = self.remove_from_rooms(key, left, LossReason::Removed, None) {
+            changed = true;
+            // Only a socket that has subscribed has rooms that count against its limit.
+            if self.sockets[key.index].handler_state.is_some() {
+                let handler = self.data_plane.client_handler.clone();
+                self.call_handler(key.index, |context| handler.on_rooms_lost(context, &lost));
+            }
+        }
         if changed {
             self.write_recovery_record(key);
         }

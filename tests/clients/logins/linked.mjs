@@ -1,0 +1,33 @@
+// The node's logins and channels in a namespace that a linked server handles.
+import assert from "node:assert/strict";
+import { check, once, runChecks } from "../lib/check.mjs";
+import { connectClient, subscribe } from "../lib/clients.mjs";
+import { API_KEY, startNode } from "../lib/node.mjs";
+import { installed } from "../link/installed.mjs";
+import { hs256, JWT_CONFIG } from "./tokens.mjs";
+
+const CONFIG = `${JWT_CONFIG}[channels.project]\nrooms = ["project:{id}"]\n[[namespaces]]\nname = "/"\nlinked = true`;
+
+/** Starts a node and a server, whose sockets join or leave a room when their clients ask. */
+async function startLinked(defer, options) {
+  const node = await startNode(defer, CONFIG);
+  const { Server } = await installed();
+  const io = new Server({ tidings: node.privateUrl, key: API_KEY, ...options });
+  defer(() => io.close());
+  io.on("connection", (socket) => {
+    for (const method of ["join", "leave"]) socket.on(method, async (room, reply) => reply(await socket[method](room)));
+  });
+  await once(io.engine, "linked");
+  return { node, io };
+}
+
+check("a room that the server takes no longer counts against the subscription limit", async (defer) => {
+  const { node } = await startLinked(defer);
+  const socket = await connectClient(node, hs256({ sub: "ann" }));
+  await subscribe(socket, "project", { ids: Array.from({ length: 50 }, (_, index) => `p${index}`) });
+  assert.equal(await subscribe(socket, "project", { id: "next" }), "subscription_limit");
+  await socket.emitWithAck("leave", "project:p0");
+  assert.deepEqual(await subscribe(socket, "project", { id: "next" }), ["next"]);
+});
+
+await runChecks();
