@@ -198,7 +198,9 @@ export class LinkAdapter extends Adapter {
   }
 
   override persistSession(session: SavedSession): void {
-    this.recovery?.persist(session, this.context.local.keysOf(session.sid));
+    const { local, nsp } = this.context;
+    const { user } = (nsp.sockets.get(session.sid) ?? {}) as { user?: string };
+    this.recovery?.persist(user === undefined ? session : { ...session, user }, local.keysOf(session.sid));
   }
 
   override async restoreSession(pid: string, offset: string): Promise<Session> {

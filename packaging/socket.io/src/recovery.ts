@@ -14,7 +14,10 @@ const DEFAULT_WINDOW_MS = 120_000;
 /** Longest delay that a timer supports. */
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
-export type SavedSession = Omit<Session, "missedPackets">;
+export interface SavedSession extends Omit<Session, "missedPackets"> {
+  /** The user whom the node had authenticated, and who alone may restore the session. */
+  user?: string;
+}
 
 interface StoredSession {
   session: SavedSession;

@@ -4,6 +4,7 @@ import type { Session } from "socket.io-adapter";
 import { LinkAdapter } from "./adapter";
 import { Connection } from "./connection";
 import { inside, type InsideClient, type SocketClass } from "./internals";
+import type { SavedSession } from "./recovery";
 import type { Entrant } from "./words";
 
 /** How soon `socket.data` is kept after something came from its client, in milliseconds. */
@@ -41,7 +42,7 @@ export function adopt(nsp: Namespace): void {
     const entrant = connection.entrants.get(nsp.name);
     connection.entrants.delete(nsp.name);
     const known = entrant && earlier(entrant);
-    const session = known ?? (entrant && (await restored(nsp, auth)));
+    const session = known ?? (entrant && (await restored(nsp, auth, entrant.user ?? undefined)));
     // A restored socket joins its rooms in the constructor.
     if (session) adapter?.memberships.addNodeSocket(session.sid, connection, session.sid === entrant?.sid);
     const made = new (LinkedSocket as unknown as SocketClass)(nsp, client, auth, session ?? undefined);
@@ -65,12 +66,14 @@ function earlier(entrant: Entrant): Session | undefined {
 }
 
 /** A client that the application can recover, with `connectionStateRecovery`. */
-async function restored(nsp: Namespace, auth: Record<string, unknown>): Promise<Session | undefined> {
+async function restored(nsp: Namespace, auth: Record<string, unknown>, user?: string): Promise<Session | undefined> {
   const { pid, offset } = auth;
   if (!nsp.server._opts.connectionStateRecovery) return undefined;
   if (typeof pid !== "string" || typeof offset !== "string") return undefined;
   const restore = nsp.adapter.restoreSession.bind(nsp.adapter) as Restore;
-  return (await restore(pid, offset)) ?? undefined;
+  const session: (Session & SavedSession) | undefined = (await restore(pid, offset)) ?? undefined;
+  // Other adapters do not store the user.
+  return nsp.adapter instanceof LinkAdapter && session?.user !== user ? undefined : session;
 }
 
 /** Keeps `socket.data` with Tidings, for the server that goes on with a client if this one is lost. */

@@ -1,7 +1,7 @@
 // The node's logins and channels in a namespace that a linked server handles.
 import assert from "node:assert/strict";
-import { check, once, runChecks } from "../lib/check.mjs";
-import { connectClient, subscribe } from "../lib/clients.mjs";
+import { check, once, runChecks, until } from "../lib/check.mjs";
+import { connectClient, reconnect, subscribe } from "../lib/clients.mjs";
 import { API_KEY, startNode } from "../lib/node.mjs";
 import { installed } from "../link/installed.mjs";
 import { hs256, JWT_CONFIG } from "./tokens.mjs";
@@ -21,6 +21,14 @@ async function startLinked(defer, options) {
   return { node, io };
 }
 
+/** Gives a client an offset in the room `lobby`, and cuts its connection. */
+async function dropFromLobby(io, socket) {
+  await socket.emitWithAck("join", "lobby");
+  io.to("lobby").emit("note", "offset");
+  await until("the offset arrives", () => socket.notes.pop() === "offset");
+  await Promise.all([once(io.sockets.sockets.get(socket.id), "disconnect"), socket.io.engine.close()]);
+}
+
 check("a room that the server takes no longer counts against the subscription limit", async (defer) => {
   const { node } = await startLinked(defer);
   const socket = await connectClient(node, hs256({ sub: "ann" }));
@@ -29,5 +37,20 @@ check("a room that the server takes no longer counts against the subscription li
   await socket.emitWithAck("leave", "project:p0");
   assert.deepEqual(await subscribe(socket, "project", { id: "next" }), ["next"]);
 });
+
+for (const survive of [false, true]) {
+  const options = { connectionStateRecovery: {}, survive };
+
+  check(`connectionStateRecovery, survive ${survive}: only the same user recovers`, async (defer) => {
+    const { node, io } = await startLinked(defer, options);
+    const socket = await connectClient(node, hs256({ sub: "ann" }));
+    for (const sub of ["ann", "bob"]) {
+      await dropFromLobby(io, socket);
+      socket.auth = hs256({ sub });
+      assert.equal(await reconnect(node, socket), "connected");
+      assert.equal(socket.recovered, sub === "ann");
+    }
+  });
+}
 
 await runChecks();
