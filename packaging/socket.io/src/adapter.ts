@@ -122,6 +122,15 @@ export class LinkAdapter extends Adapter {
     else for (const room of rooms) void super.del(id, room);
   }
 
+  /** Adopts the rooms that a node has given a new socket, such as its user's. Recovery must see their events. */
+  adoptInitialRooms(id: SocketId, keys: string[]): void {
+    if (!this.recovery || keys.length === 0) return;
+    const { local, names } = this.context;
+    local.join(id, keys, this.memberships.deliveryOf(id));
+    // A named application's room of the same name has another key, and must stay joinable.
+    void super.addAll(id, new Set(names.rooms(keys).filter((room) => keys.includes(names.key(room)))));
+  }
+
   override broadcast(packet: DataPacket, options: BroadcastOptions): void {
     // With recovery, `socket.emit` comes here too. Only this server can handle its acknowledgement.
     if (packet.id !== undefined) return super.broadcast(packet, options);

@@ -50,6 +50,7 @@ export function adopt(nsp: Namespace): void {
     if (entrant && !session) inside(socket as Socket).id = entrant.sid;
     if (!session) adapter?.memberships.addNodeSocket(socket.id, connection, entrant !== undefined);
     if (entrant && known) adapter?.applyRoomChange(socket.id, entrant.rooms, true);
+    else if (entrant) adapter?.adoptInitialRooms(socket.id, entrant.rooms);
     // Behind a proxy, the request's own connection does not show that. An application can have removed the request.
     if (connection.request) socket.handshake.secure = connection.opened.secure;
     socket.user = entrant?.user ?? undefined;

@@ -51,6 +51,20 @@ for (const survive of [false, true]) {
       assert.equal(socket.recovered, sub === "ann");
     }
   });
+
+  check(`connectionStateRecovery, survive ${survive}: a socket is in its user's room`, async (defer) => {
+    const { node, io } = await startLinked(defer, options);
+    const socket = await connectClient(node, hs256({ sub: "ann" }));
+    await node.api("POST", "/emit", { user: "ann", event: "note", data: "live" });
+    await until("the backend's event", () => socket.notes.pop() === "live");
+    await dropFromLobby(io, socket);
+    io.to("user:ann").emit("note", "missed");
+    assert.equal(await reconnect(node, socket), "connected");
+    io.to("user:ann").emit("note", "later");
+    io.in("user:ann").disconnectSockets();
+    await once(socket, "disconnect");
+    assert.deepEqual(socket.notes, ["missed", "later"]);
+  });
 }
 
 await runChecks();
