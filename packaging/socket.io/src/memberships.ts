@@ -12,6 +12,8 @@ interface NodeSocket {
   hasJoined: boolean;
   /** Whether the socket has a listener for `onAnyOutgoing`, which must also see the events of other senders. */
   isObserved: boolean;
+  /** The rooms that the node has added the socket to, as for a subscription. Tracked only with `logsEvents`. */
+  grantedKeys?: Set<string>;
 }
 
 /** Mirrors the rooms of a namespace's sockets to wherever their broadcasts are delivered: nodes, or this process. */
@@ -60,7 +62,8 @@ export class Memberships {
   leave(id: SocketId, room: Room): void {
     const key = this.names.key(room);
     this.local.leave(id, key);
-    const connection = this.nodeSockets.get(id)?.connection;
+    const { connection, grantedKeys } = this.nodeSockets.get(id) ?? {};
+    grantedKeys?.delete(key);
     connection?.link.say({ leave: { c: connection.opened.c, nsp: this.nsp, rooms: [key] } });
   }
 
@@ -68,6 +71,16 @@ export class Memberships {
   applyFromNode(id: SocketId, keys: string[], hasJoined: boolean): void {
     if (hasJoined) this.joinLocally(id, keys.filter((key) => key !== SERVER_DELIVERY));
     else for (const key of keys) this.local.leave(id, key);
+    const socket = this.nodeSockets.get(id);
+    if (!socket || !this.logsEvents) return;
+    for (const key of keys) {
+      if (hasJoined) (socket.grantedKeys ??= new Set()).add(key);
+      else socket.grantedKeys?.delete(key);
+    }
+  }
+
+  hasRoomsFromNode(id: SocketId): boolean {
+    return Boolean(this.nodeSockets.get(id)?.grantedKeys?.size);
   }
 
   /** Subscribes to the rooms of a socket that a node serves, now and as it joins more. */

@@ -117,7 +117,7 @@ export class Recovery {
     }
   }
 
-  private forget(pid: string): void {
+  forget(pid: string): void {
     const stored = this.sessions.get(pid);
     if (!stored) return;
     this.sessions.delete(pid);

@@ -65,6 +65,21 @@ for (const survive of [false, true]) {
     await once(socket, "disconnect");
     assert.deepEqual(socket.notes, ["missed", "later"]);
   });
+
+  check(`connectionStateRecovery, survive ${survive}: a subscription does not outlast its removal`, async (defer) => {
+    const { node, io } = await startLinked(defer, options);
+    const socket = await connectClient(node, hs256({ sub: "ann" }));
+    await subscribe(socket, "project", { id: "a" });
+    await socket.emitWithAck("unsubscribe:project", { id: "a" });
+    await dropFromLobby(io, socket);
+    assert.deepEqual([await reconnect(node, socket), socket.recovered], ["connected", true]);
+
+    await subscribe(socket, "project", { id: "a" });
+    await dropFromLobby(io, socket);
+    await node.api("POST", "/rooms/project:a/leave", { users: ["ann"] });
+    io.to("project:a").emit("note", "after the removal");
+    assert.deepEqual([await reconnect(node, socket), socket.recovered, socket.notes], ["connected", false, []]);
+  });
 }
 
 await runChecks();
