@@ -16,11 +16,13 @@ use sha2::{Digest, Sha256};
 use tidings_common::backoff::Backoff;
 use tidings_config::ChangeStreamSettings;
 use tidings_dataplane::{
+    cursor::room::room_log_key,
     event::{DATABASE_CHANGE_ID_PREFIX, EmitRequest, Event},
     handler::BoxFuture,
     hub::{EmitError, LocalNode},
     ingress::sender::OrderedSender,
 };
+use tidings_history::slots::MAX_ROOM_KEY_BYTES;
 use tidings_mongo::{
     ChangeEvent, ChangeReadOutcome, ChangeReader, ChangeStreamError, ChangedDocument, Mongo,
     READ_CHANGES_OPERATION_NAME, ResumePoint, WatchSpec,
@@ -175,6 +177,17 @@ impl StreamContext {
         }
     }
 
+    /// Marks an event as missing from its recoverable room, whose clients then have to reload.
+    fn record_gap(&self, request: &EmitRequest) {
+        let history = self.local_node.recovery_service.event_log();
+        for room in &request.rooms {
+            let key = room_log_key(&request.namespace, room);
+            if key.len() <= MAX_ROOM_KEY_BYTES {
+                history.abandon_event(key);
+            }
+        }
+    }
+
     /// Emits with exponential backoff until the emit is accepted or fails permanently.
     async fn emit_with_retry(
         &self,
@@ -196,9 +209,12 @@ impl StreamContext {
                     Err(
                         error @ (EmitError::UnknownNamespace(_)
                         | EmitError::InvalidRoomName(_)
-                        | EmitError::InvalidEventName(_)
-                        | EmitError::EventTooLarge(_)),
+                        | EmitError::InvalidEventName(_)),
                     ) => return self.record_skipped_change(&error.to_string()),
+                    Err(EmitError::EventTooLarge(reason)) => {
+                        self.record_gap(&request);
+                        return self.record_skipped_change(&reason);
+                    }
                     Err(
                         EmitError::CommitFailed(_)
                         | EmitError::NodeDraining

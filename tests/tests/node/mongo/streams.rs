@@ -227,6 +227,31 @@ async fn lost_change_history_is_reported() {
     .await;
 }
 
+#[tokio::test]
+async fn clients_learn_of_a_change_too_large_for_their_room() {
+    let mongo = Mongod::new_database_on_shared_server().await;
+    let database = mongo.database();
+    let node = build_node_with_change_streams(mongo.uri()).start().await;
+    wait_until_change_streams_run(&node, &database).await;
+    let session = node.create_session("alice").await;
+    let mut alice = connect_and_subscribe_alice(&node).await;
+    let portfolio = |text: &str| doc! { "owner": { "id": "alice" }, "text": text };
+    insert_documents(&database, "portfolios", [portfolio("before")]).await;
+    alice.expect_event("portfolio:updated").await;
+
+    insert_documents(&database, "portfolios", [portfolio(&"x".repeat(9 << 20))]).await;
+    alice.wait_for_disconnect().await;
+    let mut alice = node
+        .reconnect_client(&session, &alice.recovery_token())
+        .await;
+    assert!(!alice.is_recovered());
+
+    alice.subscribe("portfolio", Value::Null).await;
+    insert_documents(&database, "portfolios", [portfolio("after")]).await;
+    let event = alice.expect_event("portfolio:updated").await;
+    assert_eq!(event.args[0]["text"], "after");
+}
+
 /// Checks that updating a 9 MB document does not block the change stream. A change event with both
 /// the full document and its update description would exceed MongoDB's size limit.
 #[tokio::test]
