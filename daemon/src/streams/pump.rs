@@ -5,7 +5,10 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -61,6 +64,8 @@ pub(crate) struct StreamContext {
     pub(super) mongo: Mongo,
     pub(super) settings: ChangeStreamSettings,
     pub(super) metrics: Arc<StreamMetrics>,
+    /// Set when an emit fails while this node has no quorum. The lease's runner clears it.
+    pub(super) is_cut_off: AtomicBool,
     watch_spec: WatchSpec,
 }
 
@@ -119,6 +124,7 @@ impl StreamContext {
             mongo,
             settings,
             metrics,
+            is_cut_off: AtomicBool::new(false),
             watch_spec,
         }
     }
@@ -188,6 +194,12 @@ impl StreamContext {
         }
     }
 
+    async fn has_quorum(&self) -> bool {
+        let history = self.local_node.recovery_service.event_log();
+        let roster = history.roster_status().await;
+        roster.voters.iter().filter(|it| it.is_alive).count() as u64 >= roster.quorum_size
+    }
+
     /// Emits with exponential backoff until the emit is accepted or fails permanently.
     async fn emit_with_retry(
         &self,
@@ -222,6 +234,9 @@ impl StreamContext {
                     ) => {}
                 }
                 self.metrics.retried_emits.fetch_add(1, Relaxed);
+                if !self.has_quorum().await {
+                    self.is_cut_off.store(true, Relaxed);
+                }
             }
             tokio::time::sleep(backoff.next_delay()).await;
         }

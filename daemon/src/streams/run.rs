@@ -1,6 +1,9 @@
 //! Drives one change stream's lease state machine: executes its actions and feeds back the results.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use tidings_dataplane::{hub::LocalNode, ids, shard::context::NodePhase};
 use tidings_mongo::{LeaseDocument, LeaseUpdate, ResumePoint};
@@ -23,6 +26,9 @@ const INPUT_QUEUE_CAPACITY: usize = 64;
 /// Interval for checking whether the node is ready or draining.
 const NODE_PHASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Time for which a node without a quorum leaves a released lease to the other nodes.
+const LEASE_YIELD_DURATION: Duration = Duration::from_secs(2);
+
 /// Executes the actions of one stream's state machine.
 struct LeaseActionRunner {
     context: Arc<StreamContext>,
@@ -43,6 +49,19 @@ pub(crate) async fn run_change_stream(context: StreamContext) {
     if !wait_until_node_ready(&local).await {
         return;
     }
+    while !local.is_draining() {
+        compete_for_lease(&context).await;
+        let resume_at = Instant::now() + LEASE_YIELD_DURATION;
+        while !local.is_draining() && Instant::now() < resume_at {
+            tokio::time::sleep(NODE_PHASE_POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Runs the lease's state machine until the node drains or cannot emit for lack of a quorum, and
+/// releases the lease.
+async fn compete_for_lease(context: &Arc<StreamContext>) {
+    let local = &context.local_node;
     let (input_sender, mut input_rx) = mpsc::channel(INPUT_QUEUE_CAPACITY);
     let started_at = Instant::now();
     let mut runner = LeaseActionRunner {
@@ -61,7 +80,10 @@ pub(crate) async fn run_change_stream(context: StreamContext) {
     while !reader.is_stopped() {
         let previous_fence = reader.fencing_token();
         let mut actions = reader.handle_input(input, runner.elapsed_ms());
-        if !is_leaving && local.is_draining() {
+        // Without a checkpoint, the next reader would skip the changes that are waiting here.
+        let should_yield =
+            context.is_cut_off.swap(false, Relaxed) && reader.resume_token().is_some();
+        if !is_leaving && (local.is_draining() || should_yield) {
             is_leaving = true;
             actions.extend(reader.handle_input(LeaseInput::Shutdown, runner.elapsed_ms()));
         }
@@ -72,7 +94,7 @@ pub(crate) async fn run_change_stream(context: StreamContext) {
         for action in actions {
             runner.execute_action(action);
         }
-        log_lease_ownership_change(&context, previous_fence, reader.fencing_token());
+        log_lease_ownership_change(context, previous_fence, reader.fencing_token());
         if position.as_ref() != reader.resume_token() {
             position = reader.resume_token().cloned();
             context

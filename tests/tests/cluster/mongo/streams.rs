@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use mongodb::bson::{Document, doc};
 use serde_json::{Value, json};
-use tidings_tests::{ClusterBuilder, EXPECT_NOTHING_DURATION, Mongod, RunningCluster, eventually};
+use tidings_tests::{
+    ClusterBuilder, EXPECT_NOTHING_DURATION, Mongod, RunningCluster, eventually, eventually_within,
+};
 
 const STREAM_CONFIG: &str = "[[mongodb.streams]]\nname = \"trades\"\ncollection = \"trades\"\n\
                       event = \"trade:executed\"\nroom = \"trades:{userId}\"\n";
@@ -129,6 +131,47 @@ async fn assert_reader_failover(is_killed: bool) {
         wait_for_single_stream_reader(&cluster, &others).await,
         first
     );
+}
+
+#[tokio::test]
+async fn change_stream_leaves_a_node_that_is_cut_off_from_its_peers() {
+    const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(60);
+    let mongo = Mongod::new_database_on_shared_server().await;
+    let (cluster, network) = ClusterBuilder::with_nodes(["a", "b", "c"])
+        .with_config_value("mongodb.uri", mongo.uri())
+        .with_config_value("cluster.require_quorum", true)
+        .with_toml_tables(CHANNELS_CONFIG)
+        .with_toml_tables(STREAM_CONFIG)
+        .start_on_emulated_network()
+        .await;
+    let names = cluster.node_names();
+    cluster.wait_for_slot_owners(&names).await;
+    let first = wait_for_single_stream_reader(&cluster, &names).await;
+    let leases = mongo.database().collection::<Document>("tidings_leases");
+    eventually("the lease has a resume token", async || {
+        let count = leases.count_documents(doc! { "token": { "$exists": true } });
+        count.await.is_ok_and(|count| count == 1)
+    })
+    .await;
+
+    let others: Vec<_> = names.into_iter().filter(|name| *name != first).collect();
+    network.disconnect(first);
+    cluster.wait_for_slot_owners(&others).await;
+    let mut alice = cluster[others[0]].connect_as_user("alice").await;
+    alice.subscribe("trades", Value::Null).await;
+    let trades = mongo.database().collection::<Document>("trades");
+    for n in 0..5 {
+        let trade = doc! { "_id": n, "userId": "alice" };
+        trades.insert_one(trade).await.expect("failed to insert");
+    }
+    eventually_within(TAKEOVER_TIMEOUT, "the majority reads", async || {
+        !nodes_reading_stream(&cluster, &others).await.is_empty()
+    })
+    .await;
+    for n in 0..5 {
+        assert_eq!(alice.expect_event("trade:executed").await.args[0]["_id"], n);
+    }
+    alice.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
 }
 
 /// Writes to MongoDB and emits on one node, while clients subscribe on another.
