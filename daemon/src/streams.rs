@@ -9,10 +9,12 @@
 //! | `reader`, `reader/` | PURE: lease and checkpoint state machine |
 //! | `run` | drives the state machine against MongoDB and the clock |
 //! | `pump` | emits a stream's changes in order |
+//! | `read_ahead` | limits the bytes that wait to be emitted |
 //! | `metrics` | counters for health checks and metrics |
 
 mod metrics;
 mod pump;
+mod read_ahead;
 mod reader;
 mod run;
 #[cfg(test)]

@@ -31,13 +31,13 @@ use tidings_mongo::{
     READ_CHANGES_OPERATION_NAME, ResumePoint, WatchSpec,
 };
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{OwnedSemaphorePermit, mpsc, watch},
     task::JoinSet,
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{StreamMetrics, reader::LeaseInput};
+use super::{StreamMetrics, read_ahead::ReadAheadBudget, reader::LeaseInput};
 
 /// Capacity of the queue between the task that reads changes and the task that emits them.
 const CHANGE_QUEUE_CAPACITY: usize = 64;
@@ -86,6 +86,12 @@ enum ForwarderExitReason {
 
 /// In-flight emits, which complete in stream order with their resume token and change count.
 type InFlightEmits = FuturesOrdered<BoxFuture<(ResumePoint, i64)>>;
+
+/// The outcome of one read, with its share of the [`ReadAheadBudget`].
+type ReadStep = (
+    Result<ChangeReadOutcome, ChangeStreamError>,
+    OwnedSemaphorePermit,
+);
 
 /// Guard that marks the stream as open in the metrics.
 struct StreamOpenGuard<'a>(&'a StreamMetrics);
@@ -319,14 +325,18 @@ impl ChangeForwarder {
 
 /// Forwards everything that the change stream yields to a channel, until it fails or is
 /// invalidated. Runs in its own task, because reading is not cancel-safe.
-async fn read_changes(
-    mut changes: ChangeReader,
-    steps: mpsc::Sender<Result<ChangeReadOutcome, ChangeStreamError>>,
-) {
+async fn read_changes(mut changes: ChangeReader, steps: mpsc::Sender<ReadStep>) {
+    let budget = ReadAheadBudget::new();
     loop {
         let step = changes.next().await;
         let is_last = matches!(step, Err(_) | Ok(ChangeReadOutcome::Invalidated(_)));
-        if steps.send(step).await.is_err() || is_last {
+        let document = match &step {
+            Ok(ChangeReadOutcome::Change(change)) => change.document.as_ref(),
+            _ => None,
+        };
+        let bytes = document.map_or(0, ChangedDocument::size_bytes);
+        let permit = budget.reserve(bytes).await;
+        if steps.send((step, permit)).await.is_err() || is_last {
             return;
         }
     }
@@ -334,7 +344,7 @@ async fn read_changes(
 
 async fn emit_changes_until_exit(
     context: &Arc<StreamContext>,
-    mut steps: mpsc::Receiver<Result<ChangeReadOutcome, ChangeStreamError>>,
+    mut steps: mpsc::Receiver<ReadStep>,
     finish: &CancellationToken,
     lease_deadline: watch::Receiver<Instant>,
     stream_generation: u64,
@@ -343,11 +353,11 @@ async fn emit_changes_until_exit(
     let mut in_flight = InFlightEmits::new();
     // Room of each entry in `in_flight`, in the same order.
     let mut rooms: VecDeque<Option<String>> = VecDeque::new();
-    let mut waiting: Option<(ResumePoint, EmitRequest)> = None;
+    let mut waiting: Option<(ResumePoint, EmitRequest, OwnedSemaphorePermit)> = None;
     let mut passed: Option<ResumePoint> = None;
     let mut end: Option<ForwarderExitReason> = None;
     loop {
-        if let Some((token, request)) = waiting.take_if(|(_, request)| {
+        if let Some((token, request, permit)) = waiting.take_if(|(_, request, _)| {
             let is_busy = |room: &Option<String>| room.as_ref() == request.rooms.first();
             in_flight.len() < MAX_IN_FLIGHT_EMITS && !rooms.iter().any(is_busy)
         }) {
@@ -355,6 +365,7 @@ async fn emit_changes_until_exit(
             let (context, lease_deadline) = (context.clone(), lease_deadline.clone());
             in_flight.push_back(Box::pin(async move {
                 context.emit_with_retry(request, lease_deadline).await;
+                drop(permit);
                 (token, 1)
             }));
         }
@@ -369,20 +380,20 @@ async fn emit_changes_until_exit(
         // All branches are cancel-safe.
         tokio::select! {
             step = steps.recv(), if has_capacity => match step {
-                Some(Ok(ChangeReadOutcome::Change(change))) => match change_to_emit_request(context, change) {
-                    Ok(next) => waiting = Some(next),
+                Some((Ok(ChangeReadOutcome::Change(change)), permit)) => match change_to_emit_request(context, change) {
+                    Ok((token, request)) => waiting = Some((token, request, permit)),
                     Err(token) => queue_resume_token_only((token, 1), &mut in_flight, &mut rooms),
                 },
-                Some(Ok(ChangeReadOutcome::ResumePointAdvanced(token))) if passed.as_ref() != Some(&token) => {
+                Some((Ok(ChangeReadOutcome::ResumePointAdvanced(token)), _)) if passed.as_ref() != Some(&token) => {
                     passed = Some(token.clone());
                     queue_resume_token_only((token, 0), &mut in_flight, &mut rooms);
                 }
-                Some(Ok(ChangeReadOutcome::ResumePointAdvanced(_) | ChangeReadOutcome::Idle)) => {}
-                Some(Ok(ChangeReadOutcome::Invalidated(token))) => {
+                Some((Ok(ChangeReadOutcome::ResumePointAdvanced(_) | ChangeReadOutcome::Idle), _)) => {}
+                Some((Ok(ChangeReadOutcome::Invalidated(token)), _)) => {
                     queue_resume_token_only((token, 0), &mut in_flight, &mut rooms);
                     end = Some(ForwarderExitReason::StreamFailed);
                 }
-                Some(Err(error)) => end = Some(error_to_exit_reason(context, &error)),
+                Some((Err(error), _)) => end = Some(error_to_exit_reason(context, &error)),
                 None => end = Some(ForwarderExitReason::StreamFailed),
             },
             Some((resume_token, change_count)) = in_flight.next(), if !in_flight.is_empty() => {

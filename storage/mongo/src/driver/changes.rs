@@ -298,6 +298,11 @@ impl ResumePoint {
 }
 
 impl ChangedDocument {
+    /// Returns the document's size as BSON.
+    pub fn size_bytes(&self) -> usize {
+        self.0.as_bytes().len()
+    }
+
     /// Returns the document as JSON, limited to `fields` unless that is empty.
     pub fn to_json(&self, fields: &[String]) -> Option<String> {
         let mut text = String::new();

@@ -123,6 +123,7 @@ never! {
     }
 
     impl ChangedDocument {
+        fn size_bytes(&self) -> usize;
         fn to_json(&self, _: &[String]) -> Option<String>;
         fn field_as_string(&self, _: &str) -> Option<String>;
     }
