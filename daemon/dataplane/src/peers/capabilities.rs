@@ -48,7 +48,7 @@ impl Capability {
 }
 
 /// Whether a peer has a capability. During one run of the peer, the answer only moves down this
-/// list: a node that is starting or stopping responds like one that lacks the capability.
+/// list: a starting or stopping node of 0.1 may respond like one that lacks the capability.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Support {
     #[default]

@@ -39,7 +39,8 @@ pub(super) struct CapabilityReport {
 pub(super) enum ResponseError {
     /// The peer lacks the capability, so the request had no effect.
     Unsupported,
-    /// The response is malformed, or the peer is stopping. The request may have taken effect.
+    /// The response is malformed, or the peer is starting or stopping. The request may have taken
+    /// effect.
     Invalid,
 }
 
@@ -103,9 +104,12 @@ pub(super) fn decode_response<T: DeserializeOwned>(
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use tidings_cluster::Peer;
+    use tidings_storage::{Store, StoreConfig};
 
     use super::*;
+    use crate::ingress::relay::{ClusterRelay, ClusterServices, node_summary::NodeSummary};
 
     fn peers_after_report(report: &str) -> Peers {
         let peers = Peers::default();
@@ -136,6 +140,27 @@ mod tests {
                 expected,
                 "{report}"
             );
+        }
+    }
+
+    #[tokio::test]
+    async fn starting_node_is_not_taken_for_an_earlier_release() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, report) = Store::open(StoreConfig::new(dir.path().join("store"))).unwrap();
+        let starting = ClusterRelay::new(ClusterServices::new(&store, &report, 2), None, None);
+        let peer = |name: &str| Peer {
+            name: name.into(),
+            generation: 1,
+        };
+        let request = r#"{"ExchangeSummaries":{"clock_ns":1,"formerly_recoverable":[]}}"#;
+        let response = starting.handle_rpc(&peer("a"), Bytes::from(request)).await;
+
+        let peers = Peers::default();
+        peers.on_peer_up(peer("b"));
+        let summary = decode_response::<NodeSummary>(&peers, "b", Capability::Summaries, &response);
+        assert_eq!(summary.err(), Some(ResponseError::Invalid));
+        for capability in Capability::OWN {
+            assert_ne!(peers.table().support("b", capability), Support::No);
         }
     }
 

@@ -170,6 +170,8 @@ impl ClusterRelay {
             (Ok(PeerRequest::ExchangeServerLists(list)), _) => {
                 encode_json(&self.exchange_server_lists(from, list))
             }
+            // The peer asks again until this node has a summary.
+            (Ok(PeerRequest::ExchangeSummaries(_)), None) => encode_json(&()),
             (Ok(PeerRequest::PrepareHistoryDeletion), _) => encode_json(&self.peers.clock.now_ns()),
             (Ok(PeerRequest::Rebalance(request)), _) => {
                 self.rebalancer.handle_request(request).await
