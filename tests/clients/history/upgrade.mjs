@@ -43,6 +43,18 @@ check("an emit to two rooms is stored once, wherever it is retried", async (defe
   assert.deepEqual((await ann.notes()).toSorted((a, b) => a - b), range(12));
 });
 
+check("a Redis emit to two rooms is recovered by a member of one that then joins the other", async (defer) => {
+  const [node] = await startMixedCluster(defer);
+  const ann = await Member.start(defer, node, "b");
+  ann.tap.holdResponses();
+  const [redis, replies] = [new Redis(node.emitterUrl, { enableReadyCheck: false }), []];
+  new Emitter({ publish: (...args) => replies.push(redis.publish(...args)) }).to(["chat:a", "chat:b"]).emit("note", 1);
+  await Promise.all(replies).finally(() => redis.disconnect());
+  await node.api("POST", "/rooms/chat:a/join", { users: ["ann"] });
+  assert.equal(await ann.connect(), true);
+  assert.deepEqual(await ann.notes(), [1]);
+});
+
 check("removals of any size hold at an old node that was down", async (defer) => {
   const [node, old] = await startMixedCluster(defer);
   const members = await Promise.all([["small"], ["a1", "b1"]].map((ids) => Member.start(defer, old, ...ids)));

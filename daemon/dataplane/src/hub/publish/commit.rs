@@ -92,7 +92,7 @@ impl Hub {
 
         let service = &plane.recovery_service;
         let (rooms, prefix) = (&plan.logged_rooms, policy.id_prefix());
-        let older = entries_for_older_peers(&plane.peers, planned, prefix);
+        let older = entries_for_older_peers(&plane.peers, planned, *policy);
         let copies = older.is_none().then(|| {
             repeat_n(
                 EntryDraft::for_rooms(emit, rooms, [prefix, id]),

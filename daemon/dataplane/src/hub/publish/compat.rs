@@ -2,12 +2,14 @@
 //!
 //! Such a peer gives an emit to a few rooms one id per room, and each entry skips the members of the
 //! earlier rooms. As a slot's owner, it would not recognize the copy that retries such an entry.
+//!
+//! In that form, a client that joins or leaves one of the rooms can miss or repeat the emit.
 
 use super::PlannedEmit;
 use crate::{
     event::exclude_served_room,
     peers::{Peers, capabilities::Capability},
-    recovery::service::EntryDraft,
+    recovery::service::{AppendPolicy, EntryDraft},
 };
 
 /// Number of rooms above which those peers use copies too.
@@ -17,16 +19,17 @@ const MAX_ROOMS: usize = 16;
 pub(super) fn entries_for_older_peers(
     peers: &Peers,
     PlannedEmit { emit, plan, id, .. }: &PlannedEmit,
-    prefix: &str,
+    policy: AppendPolicy,
 ) -> Option<Vec<EntryDraft>> {
     let is_needed = (2..=MAX_ROOMS).contains(&plan.logged_rooms.len())
         && !plan.has_disputed_room
         && emit.request.idempotency_key.is_some()
+        && !policy.is_retried_by_node()
         && emit.options.server_id.is_none()
         && !peers.table().peers_lacking(Capability::CopyIds).is_empty();
     let mut served = Vec::new();
     let entries = plan.logged_rooms.iter().map(|room| {
-        let entry = EntryDraft::new(emit, format!("{prefix}{id} {room}"), &served);
+        let entry = EntryDraft::new(emit, format!("{id} {room}"), &served);
         exclude_served_room(&mut served, &**room);
         entry
     });
