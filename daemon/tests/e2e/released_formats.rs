@@ -12,13 +12,14 @@ use tidings_test_support::files::{released_path, unpack};
 const RECOVERY_WINDOW: &str = "87600h";
 
 /// Fixture directories, one per store format.
-const STORE_FORMAT_DIRS: [&str; 6] = [
+const STORE_FORMAT_DIRS: [&str; 7] = [
     "0.1.0",
     "0.1.0-format2",
     "0.1.0-d454573",
     "0.1.0-format4",
     "0.1.0-ee9443e",
     "0.1.0-format6",
+    "0.2.0",
 ];
 
 /// Loads the description of a fixture's contents.
@@ -120,8 +121,22 @@ async fn assert_data_dir_opens(format: &str) {
             assert_eq!(event.args[0]["i"], *number, "{event:?}");
         }
         client.drop_connection();
+        if let Some(loss) = expected.get("loss") {
+            assert_loss_is_reported(&node, &text("room"), loss).await;
+        }
         node.restart().await;
     }
+}
+
+/// Asserts that a read across a power failure has the surviving events, and reports the gap.
+async fn assert_loss_is_reported(node: &RunningNode, room: &str, loss: &Value) {
+    let after = loss["after"].as_str().expect("string value");
+    let path = format!("/api/v1/rooms/{room}/history?after={after}");
+    let page = node.api_get(&path).await;
+    let events = page["events"].as_array().expect("JSON array");
+    let numbers: Vec<_> = events.iter().map(|it| &it["args"][0]["i"]).collect();
+    assert_eq!(json!(numbers), loss["sees"]);
+    assert_eq!(page["complete"], false);
 }
 
 #[tokio::test]
