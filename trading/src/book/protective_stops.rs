@@ -113,9 +113,15 @@ impl OrderBook {
             ));
         }
         let profit = profit?;
+        // The broker reduces each exit by the other's fills, which must not hide a split.
+        let has_grown = profit.enlarged_at() > 0 || loss.enlarged_at() > 0;
+        let size = |exit: &Order, other: &Order| match has_grown {
+            true => exit.request.quantity + other.filled_quantity,
+            false => exit.request.quantity,
+        };
         // After a reduction or a split, the entry no longer tells the exits' size.
         let is_split = order.state == OrderState::Filled
-            && (profit.request.quantity.min(loss.request.quantity) > order.request.quantity
+            && (size(profit, loss).min(size(loss, profit)) > order.request.quantity
                 || profit.shows_reverse_split() && loss.shows_reverse_split());
         if is_split || !loss.quantity_cut_since(0).is_zero() {
             return Some((

@@ -210,6 +210,46 @@ fn bracket_protects_fewer_shares_after_a_reverse_split() {
     }
 }
 
+/// Builds the report of a bracket with exits for `size` shares, each less the other's fills.
+fn build_resized_bracket_report(
+    size: i64,
+    (profit, loss): (i64, i64),
+    status: BrokerOrderStatus,
+) -> OrderReport {
+    let mut report = build_bracket_report((profit, status), (loss, status));
+    report.exit_legs[0].current_terms = build_current_order_terms(size - loss, None);
+    report.exit_legs[1].current_terms = build_current_order_terms(size - profit, None);
+    report
+}
+
+/// Alpaca reduces the stop when the take-profit fills partly
+/// (<https://docs.alpaca.markets/docs/orders-at-alpaca>).
+#[test]
+fn partly_filled_exits_keep_their_shares_after_a_split() {
+    for size in [5, 7, 10, 15] {
+        for fills in (0..size).flat_map(|profit| (0..size - profit).map(move |it| (profit, it))) {
+            let mut fixture = BookFixture::new(Some(SAMPLE_BRACKET_EXITS));
+            report_entry(&mut fixture, 5, Filled, "new");
+            fixture.apply_poll_result("1", build_resized_bracket_report(size, (0, 0), Open));
+            let report = build_resized_bracket_report(size, fills, Open);
+            fixture.apply_poll_result("1", report.clone());
+            fixture.now_ms += 60_000;
+            for (id, leg) in ["1.profit", "1.loss"].into_iter().zip(report.exit_legs) {
+                fixture.apply_poll_result(id, leg);
+            }
+            let orphan_count = fixture.book.orphaned_exits_to_cancel().count();
+            assert_eq!(orphan_count, 0, "{size} {fills:?}");
+
+            fixture.apply_poll_result("1", build_resized_bracket_report(size, fills, Expired));
+            assert_eq!(
+                fixture.warnings_within(5, Some(20)),
+                [(0, size - fills.0 - fills.1)],
+                "{size} {fills:?}"
+            );
+        }
+    }
+}
+
 fn list_position(fixture: &mut BookFixture, quantity: i64, average_price: i64) {
     let holding = Holding {
         quantity: to_decimal(quantity),
