@@ -186,6 +186,8 @@ pub(super) fn quote(item: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     const NODE_UNIT: &str = include_str!("../../../../systemd/tidings.service");
@@ -259,5 +261,57 @@ mod tests {
         unit.replace_environment_file("/unknown", "/c");
         let expected = ["-/new%S", "/b", "-/c"].map(|it| format!("EnvironmentFile={it}"));
         assert_eq!(unit.properties(Access::User, "t"), expected);
+    }
+
+    proptest! {
+        /// The layouts are those of `systemd.syntax(7)`.
+        #[test]
+        fn service_settings_survive_any_layout(
+            entries in prop::collection::vec(
+                (
+                    "Service|Unit|X-Service",
+                    "[A-Z][a-z]{1,8}",
+                    prop::collection::vec(r#"[a-zé/%="\[][a-zé/%="\]#;]{0,6}"#, 0..4),
+                ),
+                0..8,
+            ),
+            pad in "[ \t]{0,2}",
+            comments in "( ?[#;][ -~]{0,8}\n){0,2}",
+            newline in "\r?\n",
+        ) {
+            let (mut text, mut expected, mut current) = (String::new(), Vec::new(), String::new());
+            for (section, key, words) in entries {
+                if section != current {
+                    text.push_str(&format!("{newline}{pad}[{section}]{pad}{newline}"));
+                    current = section;
+                }
+                let value = words.join(format!("\\{newline}{comments}").as_str());
+                text.push_str(&format!("{comments}{pad}{key}{pad}={pad}{value}{pad}{newline}"));
+                if current == "Service" {
+                    expected.push((key, words.join(" ")));
+                }
+            }
+            prop_assert_eq!(ServiceUnit::parse("tidings", &text).settings, expected);
+        }
+
+        #[test]
+        fn any_text_gives_single_lines_of_bounded_size(
+            text in r"(\n\[Service\]\n|\nUser=|[\\\n\r=#% ]|\PC){0,40}",
+        ) {
+            let unit = ServiceUnit::parse("tidings", &text);
+            let size: usize = unit.settings.iter().map(|it| it.0.len() + it.1.len()).sum();
+            prop_assert!(size <= text.len());
+            for property in unit.properties(Access::Sandbox, "t") {
+                prop_assert_eq!(property.lines().count(), 1);
+            }
+        }
+
+        #[test]
+        fn added_value_is_never_expanded(value in "[%NpdCELSté/]{0,12}") {
+            let mut unit = ServiceUnit::parse("tidings", "");
+            unit.add("EnvironmentFile", &value);
+            let expected = vec![format!("EnvironmentFile={value}")];
+            prop_assert_eq!(unit.properties(Access::Root, "t"), expected);
+        }
     }
 }
