@@ -130,6 +130,10 @@ check("a linked server's joins are recovered, and its socketsLeave reaches offli
   await emitToBoth(node, "missed");
   await assertRecovers(node, clients[0], ["b"]);
   await assertRecovers(node, clients[1], ["a", "b"]);
+  // The log is complete only after the node has stopped.
+  await io.close();
+  await node.stop();
+  assert.doesNotMatch(node.log, /connectionStateRecovery has no effect/);
 });
 
 check("a removal that is made after a client's node was killed applies", async (defer) => {

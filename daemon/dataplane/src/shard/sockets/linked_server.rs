@@ -53,7 +53,8 @@ impl SocketTable {
             return false;
         }
         let reply: ConnectReply = serde_json::from_str(reply).unwrap_or_default();
-        linked.server_recovery_id = reply.pid.map(Arc::from);
+        // The npm package sends an empty `pid` for a socket that the node has recovered.
+        linked.server_recovery_id = reply.pid.filter(|it| !it.is_empty()).map(Arc::from);
         if linked.server_recovery_id.is_some() && socket.has_recovery_record() {
             static WARNING: std::sync::Once = std::sync::Once::new();
             WARNING.call_once(|| {
