@@ -54,11 +54,15 @@ jobs:
     permissions:
       contents: write
     steps:
+      # One after the other: both have the npm and Python packages, and `merge-multiple` can mix files of one name.
       - uses: actions/download-artifact@v8
         with:
+          name: ubuntu-24.04-arm
           path: offered
-          # What does not depend on the architecture is the same in both.
-          merge-multiple: true
+      - uses: actions/download-artifact@v8
+        with:
+          name: ubuntu-24.04
+          path: offered
       - run: rm SHA256SUMS && sha256sum -- * >../SHA256SUMS && mv ../SHA256SUMS .
         working-directory: offered
       - run: gh release create "$GITHUB_REF_NAME" --draft --title "$GITHUB_REF_NAME" --notes-file offered/contents.md offered/*

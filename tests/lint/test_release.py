@@ -23,6 +23,12 @@ class Release(unittest.TestCase):
         needs = {frozenset(job["needs"]) for job in jobs.values() if "write" in job.get("permissions", {}).values()}
         self.assertEqual(needs, {frozenset(["tag", "test", "build"])})
 
+    def test_release_page_downloads_each_build_by_name(self):
+        """A merged download corrupts files of one name: https://github.com/actions/download-artifact/issues/395."""
+        jobs = yaml.safe_load(read(".github/workflows/release.yml"))["jobs"]
+        names = [it["with"].get("name") for it in jobs["page"]["steps"] if "download-artifact" in it.get("uses", "")]
+        self.assertCountEqual(names, jobs["build"]["strategy"]["matrix"]["machine"])
+
 
 class Licenses(unittest.TestCase):
     def setUp(self):
