@@ -108,6 +108,18 @@ class Commit(unittest.TestCase):
         self.assertEqual(self.build()[0], first)
         self.assertEqual((self.commit(), ["bin"]), self.build())
 
+    def test_container_build_knows_the_commit(self):
+        self.assertEqual(read(".containerignore"), read(".dockerignore"))
+        self.git("init", "--quiet")
+        commit = self.commit()
+        self.git("pack-refs", "--all")
+        kept = re.findall(r"^!(\.git/.+)", read(".containerignore"), re.MULTILINE)
+        self.output("cp", "--recursive", "--parents", *kept, self.outer)
+        shutil.rmtree(self.root / ".git")
+        shutil.move(self.outer / ".git", self.root)
+        self.output("sh", "-c", re.search(r"^RUN (mkdir .+)", read("packaging/Containerfile"), re.MULTILINE)[1])
+        self.assertEqual(self.build()[0], commit)
+
     def test_surrounding_repository_is_ignored(self):
         self.git("init", "--quiet", self.outer)
         self.commit()
