@@ -16,8 +16,9 @@ use crate::slots::{
 /// Maximum number of attempts. Recovery restarts if a feed is interrupted while it runs.
 const MAX_RECOVERY_ATTEMPTS: usize = 3;
 
-/// Takes each missed event as it is read. Returns the entry to keep in its place, which lets
-/// clients share one copy, or the outcome with which the recovery ends.
+/// Takes each entry as it is read: a missed event, or an earlier copy of a multi-room emit without
+/// its payload. Returns the entry to keep in its place, which lets clients share an event, or the
+/// outcome with which the recovery ends.
 pub type ShareEntryFn<'a> =
     dyn FnMut(SlotNo, &Entry) -> Result<Arc<Entry>, RecoveryOutcome> + Send + 'a;
 
@@ -176,7 +177,7 @@ fn share_entries(
     share: &mut ShareEntryFn<'_>,
 ) -> Result<(), RecoveryOutcome> {
     if let SlotResponse::Entries { entries, .. } = response {
-        for entry in entries.iter_mut().filter(|it| !it.is_payload_trimmed()) {
+        for entry in entries {
             *entry = share(slot, entry)?;
         }
     }

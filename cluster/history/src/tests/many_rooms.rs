@@ -10,7 +10,9 @@ use crate::{
     History, HistoryError, RecoveryOutcome,
     driver::MAX_CHUNK_BYTES,
     input::DriverInput,
-    slots::{Entry, Position, ReconnectOffset, RecoveryRecord},
+    slots::{
+        DeliveryCursor, Entry, MULTI_ROOM_ID_SUFFIX, Position, ReconnectOffset, RecoveryRecord,
+    },
 };
 
 /// Starts a node, and returns the record of a client that has missed events of these sizes.
@@ -129,4 +131,29 @@ async fn reader_of_one_room_does_not_wait_for_a_reader_of_many() {
     let reading = single.read_room_range(room, range, keep);
     let read = timeout(Duration::from_secs(1), reading).await.unwrap();
     assert_eq!(read.unwrap().events.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn caller_without_memory_for_received_copies_ends_recovery() {
+    let (node, record) = miss_events(&[Vec::new()]).await;
+    let copy = node
+        .emit("chat:0", &format!("1{MULTI_ROOM_ID_SUFFIX}"))
+        .await;
+    let (text, cursor) = (
+        bytes_from_str("offset"),
+        DeliveryCursor::from([(copy.slot, copy.position)]),
+    );
+    let mut refuse = |_, entry: &Entry| {
+        assert!(entry.is_payload_trimmed());
+        Err(RecoveryOutcome::RetryLater)
+    };
+    let presented = ReconnectOffset::Valid(&text, &cursor);
+    let outcome = node
+        .history
+        .recover_client(&record, presented, false, &mut refuse)
+        .await;
+    assert!(
+        matches!(outcome, RecoveryOutcome::RetryLater),
+        "{outcome:?}"
+    );
 }

@@ -9,6 +9,8 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
+use parking_lot::Mutex;
+use tidings_common::memory::{MemoryCharge, MemoryUse};
 use tidings_history::{
     History, HistoryError, LogReader, RecoveryOutcome, RoomEvents, slots::Entry,
 };
@@ -26,14 +28,18 @@ use crate::{
     memory_budget::{MemoryBudget, ShedAction},
 };
 
+/// Memory of a received copy apart from its entry, room and id: allocations and lookup tables.
+const COPY_OVERHEAD_BYTES: usize = 192;
+
 /// Reads the events of one client's replay.
 pub(crate) struct ReplayReader<'a> {
     log: &'a History,
     cache: &'a ReplayCache,
     budget: &'a MemoryBudget,
     namespace: &'a str,
-    /// Memory of the events that no other client was replaying.
+    /// Memory of the received copies, and of the events that no other client was replaying.
     added_bytes: AtomicUsize,
+    copies_charge: Mutex<MemoryCharge>,
     is_memory_short: AtomicBool,
 }
 
@@ -85,6 +91,7 @@ impl<'a> ReplayReader<'a> {
             budget,
             namespace,
             added_bytes: AtomicUsize::new(0),
+            copies_charge: Mutex::new(MemoryUse::ClientQueues.charge(0)),
             is_memory_short: AtomicBool::new(false),
         }
     }
@@ -108,11 +115,25 @@ impl<'a> ReplayReader<'a> {
                 ReplayError::Impossible
             })?;
         // An event that another client is replaying costs nothing more.
-        let is_new = Arc::strong_count(&event) == 1;
-        if is_new {
-            self.added_bytes.fetch_add(event.memory_bytes(), Relaxed);
+        if Arc::strong_count(&event) == 1 {
+            self.add_memory(event.memory_bytes())?;
         }
-        if is_new && self.budget.shed_if_required(ShedAction::RejectClient) {
+        Ok(event)
+    }
+
+    /// Charges for a copy that the client has received (rule *once*), until the reader is dropped.
+    pub(super) fn charge_received_copy(&self, copy: &Entry) -> Result<(), ReplayError> {
+        let bytes = size_of::<Entry>() + copy.encoded_len() + COPY_OVERHEAD_BYTES;
+        let mut charge = self.copies_charge.lock();
+        let total_bytes = charge.bytes() + bytes;
+        charge.set(total_bytes);
+        self.add_memory(bytes)
+    }
+
+    /// Attributes charged memory to this replay, and fails if the node is short of memory.
+    fn add_memory(&self, bytes: usize) -> Result<(), ReplayError> {
+        self.added_bytes.fetch_add(bytes, Relaxed);
+        if self.budget.shed_if_required(ShedAction::RejectClient) {
             self.is_memory_short.store(true, Relaxed);
             // A replay that causes the shortage by itself would do so at every attempt.
             let is_too_large = self.added_bytes.load(Relaxed) > self.budget.limit_bytes() / 8;
@@ -121,7 +142,7 @@ impl<'a> ReplayReader<'a> {
                 false => ReplayError::RetryLater,
             });
         }
-        Ok(event)
+        Ok(())
     }
 
     /// Reads catch-ups concurrently, each up to its room's start. `finish` takes each result

@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use tidings_common::memory::MemoryUse;
 use tidings_history::{
     RecoveredState, RecoveryOutcome,
     slots::{DeliveryCursor as SlotPositions, Entry, EntryBody, Position, ReconnectOffset},
@@ -30,6 +31,9 @@ use crate::{
 
 /// The difference between the clocks of two nodes that a recovery allows for.
 const MAX_CLOCK_SKEW_MS: u64 = 1000;
+
+/// Estimated memory of a received copy in a replay that waits for its shard.
+const RECEIVED_COPY_BYTES: usize = 224;
 
 impl RecoveryService {
     /// Reads the events that a returning client missed. Its socket must already be in all its rooms
@@ -76,6 +80,10 @@ impl RecoveryService {
         // Keeps the events in the cache until the replay has them.
         let mut events = Vec::new();
         let mut share = |slot, entry: &Entry| {
+            if entry.is_payload_trimmed() {
+                reader.charge_received_copy(entry)?;
+                return Ok(Arc::new(entry.clone()));
+            }
             let event = reader.share(slot, entry)?;
             let entry = event.entry.clone();
             events.push(event);
@@ -94,9 +102,9 @@ impl RecoveryService {
             }
             RecoveryOutcome::RetryLater => return Err(to_result(&reader, ReplayError::RetryLater)),
         };
-        self.drop_copies_of_past_rooms(returning, &mut recovered)
+        self.drop_copies_of_past_rooms(&reader, returning, &mut recovered)
             .await
-            .or(Err(AttemptResult::Unavailable))?;
+            .map_err(|error| to_result(&reader, error))?;
         let catch_ups = read_remaining_catch_ups(&reader, returning, offset.progress)
             .await
             .map_err(|error| to_result(&reader, error))?;
@@ -260,6 +268,8 @@ fn build_missed_events_replay(
         last_sent_cursor,
         cursor_after_replay: recovered.cursor_after_replay.into_iter().collect(),
         received_multi_room_emits: had.collect(),
+        _copies_charge: MemoryUse::ClientQueues
+            .charge(recovered.received_multi_room_events.len() * RECEIVED_COPY_BYTES),
         replay_end_by_room: seen.collect(),
         room_subscriptions: starts.collect(),
     }

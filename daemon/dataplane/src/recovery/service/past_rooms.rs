@@ -4,20 +4,26 @@ use std::{collections::HashSet, sync::Arc};
 
 use futures_util::future::try_join_all;
 use tidings_common::clock::now_ms;
-use tidings_history::{HistoryError, RecoveredState, slots::Entry};
+use tidings_history::{RecoveredState, slots::Entry};
 
 use super::RecoveryService;
 use crate::{
-    cursor::room::room_log_key, event::IDEMPOTENCY_WINDOW, recovery::returning::ReturningClient,
+    cursor::room::room_log_key,
+    event::IDEMPOTENCY_WINDOW,
+    recovery::{
+        reader::{ReplayError, ReplayReader},
+        returning::ReturningClient,
+    },
 };
 
 impl RecoveryService {
     /// Counts those emits as received, and removes their other copies from the missed entries.
     pub(super) async fn drop_copies_of_past_rooms(
         &self,
+        reader: &ReplayReader<'_>,
         returning: &ReturningClient,
         recovered: &mut RecoveredState,
-    ) -> Result<(), HistoryError> {
+    ) -> Result<(), ReplayError> {
         if returning.wants_room_names || recovered.room_positions.is_empty() {
             return Ok(());
         }
@@ -32,9 +38,15 @@ impl RecoveryService {
             .join_log
             .received_ranges_since(oldest_ms.saturating_sub(IDEMPOTENCY_WINDOW.as_millis() as u64));
         let mut reads = Vec::new();
-        for (mut reader, (room, range)) in self.event_log.readers(ranges.len()).zip(ranges) {
+        for (mut log, (room, range)) in self.event_log.readers(ranges.len()).zip(ranges) {
             let (room, bounds) = (room_log_key(&returning.namespace, room), range.bounds());
-            reads.push(async move { reader.read_copies(room, bounds).await });
+            reads.push(async move {
+                let copies = log.read_copies(room, bounds).await?;
+                for copy in &copies {
+                    reader.charge_received_copy(copy)?;
+                }
+                Ok::<_, ReplayError>(copies)
+            });
         }
         let received = try_join_all(reads).await?.concat();
         let ids: HashSet<_> = received.iter().filter_map(id_of).collect();

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use tidings_common::small_map::SmallMap;
+use tidings_common::{memory::MemoryCharge, small_map::SmallMap};
 use tidings_history::{
     RecordWriteReceipt,
     slots::{RecoveryRecordOwner, Room},
@@ -110,6 +110,8 @@ pub(crate) struct MissedEventsReplay {
     /// Multi-room emits that the client has after the replay: each emit id, with the room and
     /// position of one copy.
     pub(crate) received_multi_room_emits: Vec<(Bytes, (Arc<str>, Position))>,
+    /// Memory of `received_multi_room_emits`.
+    pub(crate) _copies_charge: MemoryCharge,
     /// For each room, the position up to which live entries from the room's feed duplicate the
     /// replay or earlier deliveries.
     pub(crate) replay_end_by_room: SmallMap<String, Position>,
