@@ -113,27 +113,55 @@ impl OrderBook {
             ));
         }
         let profit = profit?;
-        // The broker reduces each exit by the other's fills, which must not hide a split.
-        let has_grown = profit.enlarged_at() > 0 || loss.enlarged_at() > 0;
-        let size = |exit: &Order, other: &Order| match has_grown {
-            true => exit.request.quantity + other.filled_quantity,
-            false => exit.request.quantity,
-        };
+        let (before, after) = exit_sizes_around_split(order, profit, loss);
+        let is_filled = order.state == OrderState::Filled;
+        let has_grown = order.state.is_final() && after > before;
         // After a reduction or a split, the entry no longer tells the exits' size.
-        let is_split = order.state == OrderState::Filled
-            && (size(profit, loss).min(size(loss, profit)) > order.request.quantity
-                || profit.shows_reverse_split() && loss.shows_reverse_split());
+        let is_split = has_grown && (is_filled || before == order.filled_quantity)
+            || is_filled && profit.shows_reverse_split() && loss.shows_reverse_split();
         if is_split || !loss.quantity_cut_since(0).is_zero() {
             return Some((
                 profit.remaining_quantity().min(loss.remaining_quantity()),
                 [profit, loss],
             ));
         }
+        // Exits that are larger than the entry's fills still show the ratio of a split.
+        let scaled = order
+            .filled_quantity
+            .saturating_mul(after)
+            .checked_div(before);
+        let opened = scaled
+            .filter(|_| has_grown)
+            .unwrap_or(order.filled_quantity);
         Some((
-            order.filled_quantity - profit.filled_quantity - loss.filled_quantity,
+            opened - profit.filled_quantity - loss.filled_quantity,
             [profit, loss],
         ))
     }
+}
+
+/// Returns the size of a bracket's exits before any forward split, and now.
+///
+/// The exits of a partly filled entry have the size of either its request or its fills.
+fn exit_sizes_around_split(entry: &Order, profit: &Order, loss: &Order) -> (Decimal, Decimal) {
+    let (requested, filled) = (entry.request.quantity, entry.filled_quantity);
+    let growths = [profit.growth(), loss.growth()].into_iter().flatten();
+    let (from, to) = growths
+        .reduce(|a, b| (a.0.max(b.0), a.1.max(b.1)))
+        .unwrap_or_default();
+    let follows_entry = to == requested && requested > entry.original_request().quantity;
+    let was_sized_to_fills = !from.is_zero() && from <= filled && !follows_entry;
+    let before = if was_sized_to_fills {
+        filled
+    } else {
+        requested
+    };
+    // The broker reduces each exit by the other's fills, which must not hide a split.
+    let size = |exit: &Order, other: &Order| match to > before {
+        true => exit.request.quantity + other.filled_quantity,
+        false => exit.request.quantity,
+    };
+    (before, size(profit, loss).min(size(loss, profit)))
 }
 
 /// Returns the ids of an order's take-profit and stop-loss exits.

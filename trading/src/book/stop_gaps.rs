@@ -127,9 +127,9 @@ impl OrderBook {
             };
         }
         let open = open.unwrap_or(root.filled_quantity) - root.late_filled_quantity();
-        // A split multiplies the exits, but not the fills that the entry already has.
+        // A split multiplies the exits, but not the fills that an open entry already has.
         let split = stop.request.quantity.checked_div(root.request.quantity);
-        match split.filter(|it| *it > Decimal::ONE && root.state != OrderState::Filled) {
+        match split.filter(|it| *it > Decimal::ONE && !root.state.is_final()) {
             Some(ratio) => open * ratio,
             None => open,
         }

@@ -32,6 +32,8 @@ pub(super) struct RemedyState {
     failed_reduction: Option<FailedReduction>,
     /// Time at which the order was last seen to grow, as in a split.
     enlarged_at: u64,
+    /// The smallest quantity from which the order has grown, and the last one to which it has.
+    growth: Option<(Decimal, Decimal)>,
     /// Time at which a review last found the remedy right. Not persisted.
     confirmed_at: u64,
     /// Whether that confirmation is still unused. Not persisted.
@@ -125,11 +127,17 @@ impl Order {
         self.remedy.enlarged_at
     }
 
+    pub(crate) fn growth(&self) -> Option<(Decimal, Decimal)> {
+        self.remedy.growth
+    }
+
     /// Outdates what was decided for the order's former quantity.
     pub(super) fn on_resized(&mut self, before: Decimal, at: u64) {
         (self.remedy.is_confirmed, self.remedy.failed_reduction) = (false, None);
         if self.request.quantity > before {
             self.remedy.enlarged_at = at;
+            let smallest = self.growth().map_or(before, |(from, _)| from.min(before));
+            self.remedy.growth = Some((smallest, self.request.quantity));
         }
     }
 

@@ -234,9 +234,7 @@ fn partly_filled_exits_keep_their_shares_after_a_split() {
             let report = build_resized_bracket_report(size, fills, Open);
             fixture.apply_poll_result("1", report.clone());
             fixture.now_ms += 60_000;
-            for (id, leg) in ["1.profit", "1.loss"].into_iter().zip(report.exit_legs) {
-                fixture.apply_poll_result(id, leg);
-            }
+            poll_exits(&mut fixture, report);
             let orphan_count = fixture.book.orphaned_exits_to_cancel().count();
             assert_eq!(orphan_count, 0, "{size} {fills:?}");
 
@@ -248,6 +246,63 @@ fn partly_filled_exits_keep_their_shares_after_a_split() {
             );
         }
     }
+}
+
+fn poll_exits(fixture: &mut BookFixture, report: OrderReport) {
+    for (id, leg) in ["1.profit", "1.loss"].into_iter().zip(report.exit_legs) {
+        fixture.apply_poll_result(id, leg);
+    }
+}
+
+fn assert_bracket_has_left(fixture: &BookFixture, shares: i64) {
+    let [entry, stop] = ["1", "1.loss"].map(|id| fixture.book.find_order(id).unwrap());
+    assert_eq!(
+        fixture.book.quantity_to_protect(entry, stop),
+        to_decimal(shares)
+    );
+    let has_orphan = fixture.book.entry_ids_with_orphaned_exit.contains("1");
+    assert_eq!(has_orphan, shares == 0);
+}
+
+#[test]
+fn exits_of_a_canceled_entry_keep_their_shares_after_splits() {
+    for (bought, size) in (1..5).flat_map(|it| [(it, it), (it, 5)]) {
+        for ratios in [[1, 1], [1, 2], [1, 5], [2, 6]] {
+            println!("{bought} shares, exits for {size}, ratios {ratios:?}");
+            let mut fixture = BookFixture::new(Some(SAMPLE_BRACKET_EXITS));
+            report_entry(&mut fixture, bought, Canceled, "new");
+            for ratio in [1].into_iter().chain(ratios) {
+                poll_exits(
+                    &mut fixture,
+                    build_resized_bracket_report(size * ratio, (0, 0), Open),
+                );
+                assert_bracket_has_left(&fixture, bought * ratio);
+            }
+            let (held, size) = (bought * ratios[1], size * ratios[1]);
+            for sold in 1..=held.min(size - 1) {
+                let fills = (sold - sold / 3, sold / 3);
+                poll_exits(
+                    &mut fixture,
+                    build_resized_bracket_report(size, fills, Open),
+                );
+                assert_bracket_has_left(&fixture, held - sold);
+            }
+        }
+    }
+}
+
+#[test]
+fn exits_that_grow_with_the_entry_show_no_split() {
+    let mut fixture = BookFixture::new(Some(SAMPLE_BRACKET_EXITS));
+    for (bought, status) in [(2, Open), (5, Filled)] {
+        report_entry(&mut fixture, bought, status, "new");
+        poll_exits(
+            &mut fixture,
+            build_resized_bracket_report(bought, (0, 0), Open),
+        );
+    }
+    poll_exits(&mut fixture, build_bracket_report((3, Open), (2, Open)));
+    assert_bracket_has_left(&fixture, 0);
 }
 
 fn list_position(fixture: &mut BookFixture, quantity: i64, average_price: i64) {
