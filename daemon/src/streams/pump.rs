@@ -445,7 +445,7 @@ fn change_to_emit_request(
     } = change;
     let request = match &document {
         Some(row) => context.build_emit_request(&resume_point, row),
-        None => Err("the document was deleted before it was read"),
+        None => Err("the document was deleted before it was read, or its change exceeds 16 MB"),
     };
     match request {
         Ok(request) => Ok((resume_point, request)),

@@ -36,6 +36,10 @@ const BATCH_SIZE: u32 = 1000;
 /// timeout, a retry waits for about three minutes at most.
 const MAX_TIMEOUT_DOUBLINGS: u32 = 6;
 
+/// Maximum size of a change's document and resume token together. MongoDB fails the stream at an
+/// event above 16 MiB + 16 KiB (`BSONObjMaxInternalSize`), which leaves 2 KiB for other fields.
+const MAX_CHANGE_BYTES: i32 = (16 << 20) + (14 << 10);
+
 type ChangeCursor = ChangeStream<ChangeStreamEvent<RawDocumentBuf>>;
 
 /// An open change stream.
@@ -68,14 +72,19 @@ pub struct ChangedDocument(RawDocumentBuf);
 impl WatchSpec {
     /// Builds the aggregation pipeline. It excludes the filter, because MongoDB cannot resume after
     /// a change whose document no longer matches (SERVER-67677).
-    fn pipeline(&self) -> [Document; 2] {
+    fn pipeline(&self) -> [Document; 3] {
         // Always let the end of the stream through.
         let operations = [&self.operation_types[..], &["invalidate".to_owned()]].concat();
         let operation_filter = doc! { "$match": { "operationType": { "$in": operations } } };
-        // The full document already includes the update. With both, a large change would exceed the
-        // size limit.
-        let fields = doc! { "$project": { "updateDescription": 0 } };
-        [operation_filter, fields]
+        // The full document already includes the update and the key. With those, a large change
+        // would exceed the size limit.
+        let fields = doc! { "$project": { "updateDescription": 0, "documentKey": 0 } };
+        // An empty document stands for one that is too large. A real one has at least its `_id`.
+        let bytes = doc! { "$add": [{ "$bsonSize": "$fullDocument" }, { "$bsonSize": "$_id" }] };
+        let size_limit = doc! { "$set": { "fullDocument": {
+            "$cond": [{ "$gt": [bytes, MAX_CHANGE_BYTES] }, { "$literal": {} }, "$fullDocument"],
+        } } };
+        [operation_filter, fields, size_limit]
     }
 
     /// Returns whether `document` matches the filter. A deleted document matches only an empty
@@ -228,8 +237,13 @@ impl ChangeReader {
                 }));
             };
             let resume_point = ResumePoint(event.id);
+            let is_too_large = event.full_document.as_ref().is_some_and(|it| it.is_empty());
             Ok(match event.operation_type {
                 OperationType::Invalidate => ChangeReadOutcome::Invalidated(resume_point),
+                _ if is_too_large => ChangeReadOutcome::Change(ChangeEvent {
+                    resume_point,
+                    document: None,
+                }),
                 _ if !self
                     .stream_opener
                     .watch_spec

@@ -96,7 +96,7 @@ pub enum ChangeReadOutcome {
 pub struct ChangeEvent {
     /// Resume point after this change.
     pub resume_point: ResumePoint,
-    /// The document after the change, or `None` if it was deleted meanwhile.
+    /// The document after the change, or `None` if it was deleted meanwhile or is too large.
     pub document: Option<ChangedDocument>,
 }
 

@@ -252,6 +252,31 @@ async fn clients_learn_of_a_change_too_large_for_their_room() {
     assert_eq!(event.args[0]["text"], "after");
 }
 
+/// A resume token has the `_id` in hexadecimal. MongoDB 8.0 fails a stream with error 10334 at an
+/// event above 16,793,600 bytes.
+#[tokio::test]
+async fn change_above_the_size_limit_is_skipped_alone() {
+    let mongo = Mongod::new_database_on_shared_server().await;
+    let database = mongo.database();
+    let node = build_node_with_change_streams(mongo.uri()).start().await;
+    wait_until_change_streams_run(&node, &database).await;
+    let mut alice = connect_and_subscribe_alice(&node).await;
+    for (n, id_bytes) in [(0, 12), (-1, 9_000)] {
+        let (id, text) = (
+            "i".repeat(id_bytes),
+            "x".repeat((16 << 20) - id_bytes - 100),
+        );
+        let trade =
+            doc! { "_id": id, "n": n, "userId": "alice", "status": "executed", "text": text };
+        insert_documents(&database, "trades", [trade]).await;
+    }
+    insert_trade(&database, 1).await;
+    expect_trades(&mut alice, 0..2).await;
+    let view = fetch_change_stream_health(&node, "executed").await;
+    assert_eq!(view["skipped"], 1, "{view}");
+    assert_eq!(view["lost"], 0, "{view}");
+}
+
 /// Checks that updating a 9 MB document does not block the change stream. A change event with both
 /// the full document and its update description would exceed MongoDB's size limit.
 #[tokio::test]
