@@ -118,6 +118,33 @@ check("two requests for earlier events return an emit to both rooms once", async
   assert.deepEqual(await ann.notes(), [1, 2]);
 });
 
+const PRICES = '[channels.price]\nrooms = ["price:{id}"]\nclass = "conflated"';
+for (const room of ["lobby", "price:tea"]) {
+  for (const isRefused of [true, false]) {
+    check(`a member of ${room} gets an emit once if its other room is ${isRefused ? "refused" : "granted"}`, async (defer) => {
+      const url = await serveJson(defer, async (_, body) => {
+        await note(node, ["chat:item", room], 1);
+        // A peer forwards an emit to both rooms in this form.
+        await note(node, ["hall"], 2, "chat:item");
+        await note(node, ["chat:item", "hall"], "secret", room);
+        await note(node, ["hall"], 3);
+        // The shard answers once it has handled these emits.
+        await node.api("GET", `/sockets/${ann.socket.id}`);
+        const result = isRefused ? { error: { code: "forbidden", message: "no" } } : { snapshot: [] };
+        return [200, { results: JSON.parse(body).events.map(({ id }) => ({ id, ...result })) }];
+      });
+      const hook = `[[hooks]]\nurl = "${url}"\nevents = ["snapshot:chat"]\nsecret = "secret-of-the-overlap-test"`;
+      const node = await startNode(defer, `${CHAT}\n${PRICES}\n${hook}`);
+      const ann = await Member.start(defer, node);
+      for (const name of [room, "hall"]) await change(node, "join", name);
+      assert.equal((await ann.socket.emitWithAck("subscribe:chat", { id: "item" })).ok, !isRefused);
+      const notes = await ann.notes();
+      // Other rooms may overtake the granted one.
+      assert.deepEqual(isRefused ? notes : notes.sort(), isRefused ? [1, 2, 3] : [1, 3]);
+    });
+  }
+}
+
 check("large commands reach exactly their offline clients, also after a crash", async (defer) => {
   const node = await startNode(defer, CHAT, { hasFixedPorts: true });
   const rooms = (name) => range(300).map((nth) => `chat:${name}${nth}`);

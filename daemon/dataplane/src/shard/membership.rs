@@ -77,6 +77,11 @@ impl Memberships<'_> {
         ) {
             return None;
         }
+        if *grantor != Grantor::Pending
+            && let Some(buffer) = &mut socket.held.for_snapshots
+        {
+            buffer.on_room_granted(room);
+        }
         match was_present {
             None => self.enter_presence(index, room),
             Some(_) if change == JoinChange::Granted => {}

@@ -17,6 +17,7 @@ mod select;
 mod sessions;
 mod snapshot_buffer;
 mod socket;
+pub(super) mod undecided;
 
 use std::{
     collections::{BTreeSet, HashMap},

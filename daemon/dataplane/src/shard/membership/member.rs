@@ -1,5 +1,7 @@
 //! Checks whether one socket gets an emit that was stored or held back.
 
+use std::sync::Arc;
+
 use crate::{
     event::EncodedEmit,
     recovery::exclusions::Exclusions,
@@ -47,6 +49,23 @@ impl Member<'_> {
     /// Like `is_recipient` for a socket that joins later, which no other room may have served.
     pub(in crate::shard) fn is_late_recipient(self, emit: &EncodedEmit) -> bool {
         self.is_selected(emit, |_| false)
+    }
+
+    /// Returns the pending rooms for which `emit` skips the socket, if it has no other reason to.
+    pub(in crate::shard) fn pending_exclusions(self, emit: &EncodedEmit) -> Option<Vec<Arc<str>>> {
+        let Exclusions {
+            except,
+            other_rooms,
+        } = Exclusions::new(&emit.excluded_rooms);
+        let wants_one_copy = !self.socket?.wants_room_names;
+        let excluded = except
+            .iter()
+            .chain(other_rooms.iter().filter(|_| wants_one_copy));
+        let rooms: Vec<Arc<str>> = excluded.filter(|room| self.is_in(room)).cloned().collect();
+        let is_undecided = !rooms.is_empty()
+            && !rooms.iter().any(|room| self.is_granted(room))
+            && emit.rooms.iter().any(|room| self.is_in(room));
+        is_undecided.then_some(rooms)
     }
 
     fn is_selected(self, emit: &EncodedEmit, is_served_by: impl Fn(&str) -> bool) -> bool {

@@ -9,6 +9,7 @@ use std::{collections::HashSet, sync::Arc};
 
 use tidings_protocol::frame::total_websocket_len;
 
+use super::undecided::deciding_rooms;
 use crate::{
     event::{DeliveryMode, EncodedEmit},
     transport::queue_charge::QueueCharge,
@@ -20,11 +21,13 @@ pub(crate) struct SnapshotBuffer {
     pending_snapshots: Vec<PendingSnapshot>,
     /// Buffered emits, in order.
     buffered_emits: Vec<Arc<EncodedEmit>>,
-    /// Whether a recoverable emit waits for another room's snapshot.
+    /// Whether a recoverable or undecided emit waits for another room's snapshot.
     has_unrelated_emit: bool,
     /// The socket's own room, if live emits must not overtake the presence lists that go there.
     pub(super) list_room: Option<Arc<str>>,
     has_list: bool,
+    /// Conflation keys of the buffered values, which newer values must not overtake.
+    value_keys: HashSet<u64>,
     total_bytes: usize,
     charge: QueueCharge,
 }
@@ -72,6 +75,11 @@ impl SnapshotBuffer {
         match emit.delivery_mode {
             DeliveryMode::Recoverable { .. } => true,
             DeliveryMode::Live if self.has_unrelated_emit => true,
+            DeliveryMode::Conflated { conflation_key, .. }
+                if self.value_keys.contains(&conflation_key) =>
+            {
+                true
+            }
             _ => self.awaits_snapshot(emit) || self.follows_list(emit),
         }
     }
@@ -81,14 +89,26 @@ impl SnapshotBuffer {
         self.has_list && matches!(emit.delivery_mode, DeliveryMode::Live)
     }
 
-    /// Returns whether the snapshot of one of an emit's own rooms is pending.
+    /// Returns whether the snapshot of one of an emit's own or deciding rooms is pending.
     pub(crate) fn awaits_snapshot(&self, emit: &EncodedEmit) -> bool {
         let is_of = |room| {
             self.pending_snapshots
                 .iter()
                 .any(|work| work.rooms.contains(room))
         };
-        emit.rooms.iter().any(is_of)
+        emit.rooms.iter().chain(deciding_rooms(emit)).any(is_of)
+    }
+
+    /// Drops the undecided emits that skip the members of `room`.
+    pub(crate) fn on_room_granted(&mut self, room: &Arc<str>) {
+        self.buffered_emits.retain(|emit| {
+            let is_skipped = deciding_rooms(emit).contains(room);
+            if is_skipped {
+                self.total_bytes -=
+                    total_websocket_len(emit.encoded_event.frames_without_recovery());
+            }
+            !is_skipped
+        });
     }
 
     /// Ends the wait for the snapshots of rooms that the socket has lost.
@@ -107,6 +127,7 @@ impl SnapshotBuffer {
         self.total_bytes = 0;
         self.has_unrelated_emit = false;
         self.has_list = false;
+        self.value_keys.clear();
         self.charge.set(0);
         drop_superseded_values(std::mem::take(&mut self.buffered_emits))
     }
@@ -118,7 +139,11 @@ impl SnapshotBuffer {
     /// Buffers an emit.
     pub(crate) fn push(&mut self, emit: Arc<EncodedEmit>) {
         self.total_bytes += total_websocket_len(emit.encoded_event.frames_without_recovery());
-        self.has_unrelated_emit |= !self.awaits_snapshot(&emit);
+        self.has_unrelated_emit |=
+            !self.awaits_snapshot(&emit) || !deciding_rooms(&emit).is_empty();
+        if let DeliveryMode::Conflated { conflation_key, .. } = emit.delivery_mode {
+            self.value_keys.insert(conflation_key);
+        }
         self.has_list |= self
             .list_room
             .as_ref()
@@ -243,6 +268,14 @@ mod tests {
         }
         assert_eq!(first_args_of(&buffer.complete_snapshot(0)), ["1"]);
         assert_eq!(first_args_of(&buffer.complete_snapshot(1)), ["2", "3"]);
+    }
+
+    #[test]
+    fn newer_value_stays_behind_a_buffered_one() {
+        let mut buffer = buffer_with_pending_snapshots(&["a"]);
+        buffer.push(make_conflated_emit("b", 1, 7));
+        assert!(buffer.must_buffer_emit(&make_conflated_emit("b", 2, 7)));
+        assert!(!buffer.must_buffer_emit(&make_conflated_emit("c", 2, 8)));
     }
 
     #[test]

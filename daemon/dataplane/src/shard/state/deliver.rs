@@ -12,7 +12,10 @@ use tidings_protocol::frame::Frame;
 use super::ShardState;
 use crate::{
     event::{AckReport, DeliveryMode, EncodedEmit},
-    shard::{keys::SocketIndex, sockets::HeldOutput},
+    shard::{
+        keys::{SocketIndex, SocketKey},
+        sockets::{HeldOutput, undecided::with_deciding_rooms},
+    },
     transport::outbox::DropPolicy,
 };
 pub(super) use cursor::CursorUpdate;
@@ -56,6 +59,36 @@ impl ShardState {
         }
         self.delivery.recycle_recipient_list(targets);
         self.skip_excluded_members(emit, excluded);
+        if matches!(
+            emit.delivery_mode,
+            DeliveryMode::Live | DeliveryMode::Conflated { .. }
+        ) {
+            self.hold_for_pending_members(emit, |_| false);
+        }
+    }
+
+    /// Holds an emit for the sockets that only pending rooms exclude, unless they have had it.
+    fn hold_for_pending_members(
+        &mut self,
+        emit: &EncodedEmit,
+        is_served: impl Fn(SocketIndex) -> bool,
+    ) {
+        let mut waiting: Vec<SocketKey> = Vec::new();
+        for room in emit.excluded_rooms.iter() {
+            for index in self.rooms.members(emit.namespace_id, room) {
+                let socket = self.sockets.get_by_index(*index);
+                if socket.is_some_and(|it| it.held.for_snapshots.is_some()) && !is_served(*index) {
+                    waiting.push(self.sockets.key_of(*index));
+                }
+            }
+        }
+        waiting.sort_unstable_by_key(|key| key.index);
+        waiting.dedup_by_key(|key| key.index);
+        for key in waiting {
+            if let Some(rooms) = self.member(key).pending_exclusions(emit) {
+                self.deliver_to_socket(key.index, &Arc::new(with_deciding_rooms(emit, rooms)));
+            }
+        }
     }
 
     /// Delivers one room's copy of an emit. Sockets that skip it for an earlier copy are not reported.

@@ -47,6 +47,7 @@ impl ShardState {
             self.deliver_to_socket(*index, &emit);
         }
         self.delivery.recycle_recipient_list(targets);
+        self.hold_for_pending_members(&emit, |it| early_recipients.contains(&it));
     }
 
     /// Sends a conflated room's current values to a new member. Each latest value is offered
