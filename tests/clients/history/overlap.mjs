@@ -118,6 +118,25 @@ check("two requests for earlier events return an emit to both rooms once", async
   assert.deepEqual(await ann.notes(), [1, 2]);
 });
 
+check("`after` returns a late copy of an emit that preceded the join of its other room", async (defer) => {
+  const node = await startNode(defer, CHAT, { hasFixedPorts: true });
+  const emit = (rooms) => node.api("POST", "/emit", { rooms, event: "note", data: "late", id: "retried" });
+  const ann = await Member.start(defer, node, "all");
+  // Stands for an attempt during which the slot of chat:all has no owner.
+  await emit(["chat:item", "chat:other"]);
+  await ann.request("subscribe", "item", { last: 0 });
+  await note(node, ["chat:all"], 1);
+  assert.deepEqual(await ann.notes(), [1]);
+  await ann.drop();
+  // The node forgets its response to the id, and the logs do not.
+  await node.restart("SIGKILL");
+  await emit([...BOTH, "chat:other"]);
+  assert.equal((await node.api("GET", "/rooms/chat:item/history")).events.length, 1);
+  const next = await Member.start(defer, node);
+  for (const id of ["item", "all"]) await next.request("subscribe", id, { after: ann.socket._lastOffset });
+  assert.deepEqual(await next.notes(), ["late"]);
+});
+
 const PRICES = '[channels.price]\nrooms = ["price:{id}"]\nclass = "conflated"';
 for (const room of ["lobby", "price:tea"]) {
   for (const isRefused of [true, false]) {
