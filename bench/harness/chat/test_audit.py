@@ -2,7 +2,7 @@
 
 import unittest
 
-from .audit import EXCUSED_S, count_faults
+from .audit import EXCUSED_S, count_faults, count_reconnect_repeats
 from .workload import Emit
 
 USER = 7
@@ -10,7 +10,7 @@ FIRST, SECOND, THIRD = (Emit(it, 0, 1, True, sent_at=it, accepted_at=it + 0.5) f
 
 
 def faults(received, *emits, subscribed_at=0, past=()):
-    return +count_faults(USER, received, {it.number: it for it in emits}, subscribed_at, past)
+    return +count_faults(USER, [received], {it.number: it for it in emits}, subscribed_at, past)
 
 
 class AuditTest(unittest.TestCase):
@@ -36,6 +36,17 @@ class AuditTest(unittest.TestCase):
         emits = Emit(1, 0, 1, False, sent_at=1, accepted_at=2), Emit(2, 0, 1, True, sent_at=1)
         self.assertEqual(faults([], *emits), {})
         self.assertEqual(faults([1, 1, 2, 2], *emits), {"duplicated": 1, "duplicated_typing": 1})
+
+    def test_only_typing_may_repeat_and_only_on_another_connection(self):
+        addressed = {1: FIRST, 2: Emit(2, 0, 1, False, sent_at=2, accepted_at=3)}
+        for connections, expected, repeats in (
+            ([[1, 2], [], [2]], {}, 1),
+            ([[1, 2], [2, 2]], {"duplicated_typing": 1}, 1),
+            ([[1], [2, 2]], {"duplicated_typing": 1}, 0),
+            ([[1], [1]], {"duplicated": 1}, 0),
+        ):
+            self.assertEqual(+count_faults(USER, connections, addressed, 0, ()), expected)
+            self.assertEqual(count_reconnect_repeats(connections, addressed), repeats)
 
     def test_concurrent_requests_other_rooms_and_own_mentions_have_no_order(self):
         for later in (

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from itertools import count
+from itertools import chain, count
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -21,7 +21,7 @@ from ..network.audience import CONCURRENT_CONNECTS, DELIVERY_TIMEOUT_S
 from ..network.backend import REQUEST_TIMEOUT_S
 from ..servers.base import Server
 from ..servers.tidings import HEADERS
-from .audit import FAULTS, count_faults
+from .audit import FAULTS, count_faults, count_reconnect_repeats
 from .user import User
 from .workload import SEED, Emit, Workload
 
@@ -98,17 +98,19 @@ class Traffic:
         deadline = time.monotonic() + DELIVERY_TIMEOUT_S
         while True:
             await asyncio.sleep(AUDIT_INTERVAL_S)
-            faults = Counter[str]()
+            faults, reconnect_repeats = Counter[str](), 0
             for user, emits in zip(self.users, addressed, strict=True):
                 faults += count_faults(
                     user.number, user.received, emits, user.subscribed_at, user.past_subscriptions
                 )
+                reconnect_repeats += count_reconnect_repeats(user.received, emits)
                 await asyncio.sleep(0)
             if not (faults["lost"] or self.count_offline()) or time.monotonic() > deadline:
                 break
         return {
             "faults": faults.total(),
             **{name: faults[name] for name in FAULTS},
+            "reconnect_repeats": reconnect_repeats,
             "typing_share": self._typing_share(addressed),
             "rejected": sum(not it.is_accepted for it in self.emits),
             "recoveries": sum(len(it.recovery_seconds) for it in self.users),
@@ -172,11 +174,11 @@ class Traffic:
         number = int(match[1])
         if number >= len(self.emits) or not packet.startswith(self._packets[number]):
             # No emit has a negative number, so the audit counts it as unexpected.
-            user.received.append(~number)
+            user.received[-1].append(~number)
             return
         emit, sample = self.emits[number], self.sample
         # Sharing the emit's integer saves 32 bytes per delivery.
-        user.received.append(emit.number)
+        user.received[-1].append(emit.number)
         sample.deliveries += 1
         if emit.is_message:
             sample.messages += 1
@@ -199,7 +201,7 @@ class Traffic:
         for user, emits in zip(self.users, addressed, strict=True):
             typing = {number for number, emit in emits.items() if not emit.is_message}
             sent += len(typing)
-            arrived += len(typing.intersection(user.received))
+            arrived += len(typing.intersection(chain.from_iterable(user.received)))
         return arrived / sent
 
     def _common_errors(self) -> dict[str, int]:

@@ -23,8 +23,8 @@ class User:
         self.ready_at = math.inf
         # Infinite from `recovered: false` until the next acknowledgement.
         self.subscribed_at = math.inf
-        # The numbers of the emits, in order of arrival.
-        self.received: list[int] = []
+        # For each connection, the numbers of its emits in order of arrival.
+        self.received: list[list[int]] = []
         self.recovery_seconds: list[float] = []
         # The start and end of each subscription that ended with `recovered: false`.
         self.past_subscriptions: list[tuple[float, float]] = []
@@ -59,6 +59,7 @@ class User:
         self.ready.clear()
 
     async def _join(self, address: str) -> None:
+        self.received.append([])
         started_at = time.monotonic()
         if await self.client.connect(address):
             self.recovery_seconds.append(time.monotonic() - started_at)

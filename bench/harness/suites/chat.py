@@ -32,6 +32,7 @@ CHECKS = (
     OFFLINE,
     REJECTED,
     TYPING,
+    Figure("typing repeated after a reconnect", at("reconnect_repeats"), 0),
     *(Figure(name.replace("_", " "), at(name), 0) for name in audit.FAULTS),
 )
 
