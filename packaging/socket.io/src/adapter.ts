@@ -262,7 +262,7 @@ export class LinkAdapter extends Adapter {
     const data = message.data as MessageData & { requestId?: string };
     switch (message.type) {
       case MessageType.SocketsJoin:
-        return this.forEachSelected(data, (socket) => void socket.join(data.rooms.map(decodeRoom)));
+        return this.joinSelected(data);
       case MessageType.SocketsLeave:
         return this.forEachSelected(data, (socket) => data.rooms.forEach((room) => void socket.leave(decodeRoom(room))));
       case MessageType.DisconnectSockets:
@@ -360,6 +360,17 @@ export class LinkAdapter extends Adapter {
       if (wouldChange && this.memberships.isChangedByNode(socket.id)) ids.push(socket.id);
     });
     return ids;
+  }
+
+  /** Applies another server's `socketsJoin`. Nodes have reported their part like a subscription. */
+  private joinSelected(data: MessageData): void {
+    const rooms = data.rooms.map(decodeRoom);
+    if (this.recovery) {
+      const ids: SocketId[] = [];
+      forEachSocket(this, decodeSelection(data.opts), ({ id }) => ids.push(id));
+      this.memberships.markJoinedByServer(ids, rooms);
+    }
+    this.forEachSelected(data, (socket) => void socket.join(rooms));
   }
 
   private forEachSelected({ opts, isAppliedByNodes }: MessageData, action: (socket: Socket) => void): void {

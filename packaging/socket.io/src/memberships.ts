@@ -79,6 +79,19 @@ export class Memberships {
     }
   }
 
+  /** Stops counting rooms as granted by the node. Waits for its report of the join, which may still be on its way. */
+  markJoinedByServer(ids: SocketId[], rooms: Room[]): void {
+    const keys = rooms.map((room) => this.names.key(room));
+    const sockets = ids.filter((id) => this.isChangedByNode(id)).flatMap((id) => this.nodeSockets.get(id) ?? []);
+    for (const link of new Set(sockets.map(({ connection }) => connection.link))) {
+      link.afterSync(() => {
+        for (const { connection, grantedKeys } of sockets) {
+          if (connection.link === link) for (const key of keys) grantedKeys?.delete(key);
+        }
+      });
+    }
+  }
+
   hasRoomsFromNode(id: SocketId): boolean {
     return Boolean(this.nodeSockets.get(id)?.grantedKeys?.size);
   }

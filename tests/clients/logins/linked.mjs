@@ -66,6 +66,24 @@ for (const survive of [false, true]) {
     assert.deepEqual(socket.notes, ["missed", "later"]);
   });
 
+  check(`connectionStateRecovery, survive ${survive}: any server's socketsJoin is recovered`, async (defer) => {
+    const { node, io } = await startLinked(defer, { ...options, application: "app" });
+    const { Server } = await installed();
+    const other = new Server({ tidings: node.privateUrl, key: API_KEY, ...options, application: "app" });
+    defer(() => other.close());
+    const socket = await connectClient(node, hs256({ sub: "ann" }));
+    await until("the servers have met", async () => (await other.fetchSockets()).length === 1);
+    for (const [room, server] of Object.entries({ own: io, other })) {
+      server.in(socket.id).socketsJoin(room);
+      await until("the join", async () => (await server.in(room).fetchSockets()).length === 1);
+      await io.sockets.sockets.get(socket.id).conn.link.sync();
+      await dropFromLobby(io, socket);
+      io.to(room).emit("note", room);
+      assert.deepEqual([await reconnect(node, socket), socket.recovered], ["connected", true]);
+      await until("the missed event", () => socket.notes.pop() === room);
+    }
+  });
+
   check(`connectionStateRecovery, survive ${survive}: a subscription does not outlast its removal`, async (defer) => {
     const { node, io } = await startLinked(defer, options);
     const socket = await connectClient(node, hs256({ sub: "ann" }));
