@@ -207,6 +207,8 @@ export class LinkAdapter extends Adapter {
   }
 
   override persistSession(session: SavedSession): void {
+    // Sockets that a node has recovered or failed over all have the empty id, which is no secret.
+    if (session.pid === "") return;
     const { local, nsp } = this.context;
     const { user } = (nsp.sockets.get(session.sid) ?? {}) as { user?: string };
     // The node could neither recheck those rooms against the next login, nor apply a removal or a logout to them.

@@ -9,8 +9,12 @@ import { hs256, JWT_CONFIG } from "./tokens.mjs";
 const CONFIG = `${JWT_CONFIG}[channels.project]\nrooms = ["project:{id}"]\n[[namespaces]]\nname = "/"\nlinked = true`;
 
 /** Starts a node and a server, whose sockets join or leave a room when their clients ask. */
-async function startLinked(defer, options) {
-  const node = await startNode(defer, CONFIG);
+async function startLinked(defer, options, config = CONFIG) {
+  const node = await startNode(defer, config);
+  return { node, io: await linkServer(defer, node, options) };
+}
+
+async function linkServer(defer, node, options) {
   const { Server } = await installed();
   const io = new Server({ tidings: node.privateUrl, key: API_KEY, ...options });
   defer(() => io.close());
@@ -18,7 +22,7 @@ async function startLinked(defer, options) {
     for (const method of ["join", "leave"]) socket.on(method, async (room, reply) => reply(await socket[method](room)));
   });
   await once(io.engine, "linked");
-  return { node, io };
+  return io;
 }
 
 /** Gives a client an offset in the room `lobby`, and cuts its connection. */
@@ -99,5 +103,20 @@ for (const survive of [false, true]) {
     assert.deepEqual([await reconnect(node, socket), socket.recovered, socket.notes], ["connected", false, []]);
   });
 }
+
+check("an empty pid does not restore the session of a client that had failed over", async (defer) => {
+  const options = { connectionStateRecovery: {}, survive: true, application: "app" };
+  const { node, io: first } = await startLinked(defer, options, "");
+  const socket = await connectClient(node, {});
+  await first.close();
+  const io = await linkServer(defer, node, options);
+  await until("the failover", () => io.sockets.sockets.has(socket.id));
+  let offset;
+  socket.on("note", (_, received) => (offset = received));
+  await dropFromLobby(io, socket);
+  assert.equal(typeof offset, "string");
+  const other = await connectClient(node, { pid: "", offset });
+  assert.equal(io.sockets.sockets.get(other.id).rooms.has("lobby"), false);
+});
 
 await runChecks();
