@@ -25,7 +25,7 @@ cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # Tests with nodes mostly wait.
 threads=${RUST_TEST_THREADS:-$((cores < 8 ? 4 * cores : 32))}
 
-if [[ $mode == long ]]; then profile=ci daemon=$target/ci/tidings; else profile=test daemon=$target/debug/tidings; fi
+if [[ $mode == long ]]; then profile=ci daemon=$target/ci/tidings; else profile=dev daemon=$target/debug/tidings; fi
 # Cargo unifies features across the selected packages, so another selection would rebuild nearly everything.
 cargo_options=(--locked --profile "$profile" --workspace)
 # Node.js would parse the extra certificates at every start, and tests reach only their own servers.

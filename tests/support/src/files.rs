@@ -31,6 +31,15 @@ pub fn copy_dir(from: &Path, to: &Path) {
 }
 
 /// Creates a named pipe, which blocks whoever opens it, as a hung disk would.
+#[cfg(not(target_os = "macos"))]
 pub fn create_fifo(path: &Path) {
-    nix::unistd::mkfifo(path, nix::sys::stat::Mode::S_IRWXU).expect("failed to create a FIFO");
+    use rustix::fs::{CWD, Mode, mkfifoat};
+    mkfifoat(CWD, path, Mode::RWXU).expect("failed to create a FIFO");
+}
+
+/// Creates a named pipe on macOS, where rustix has no `mkfifoat`.
+#[cfg(target_os = "macos")]
+pub fn create_fifo(path: &Path) {
+    let status = std::process::Command::new("mkfifo").arg(path).status();
+    assert!(status.expect("failed to run mkfifo").success());
 }
