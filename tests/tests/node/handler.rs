@@ -47,6 +47,8 @@ struct ScriptedHandler {
     connect_payloads: Mutex<Vec<String>>,
     /// Watch channel that holds back deferred acks until it is set to `true`.
     deferred_acks_released: watch::Sender<bool>,
+    /// Number of `later` events so far.
+    deferred_ack_count: watch::Sender<usize>,
     /// Whether each socket gets a recovery record.
     has_recoverable_rooms: bool,
 }
@@ -119,6 +121,7 @@ impl ApplicationHandler for ScriptedHandler {
             _ => return context.push_effect(ack),
         };
         if event.event.name == "later" {
+            self.deferred_ack_count.send_modify(|count| *count += 1);
             return context.push_effect(Effect::SpawnTask(read_snapshot));
         }
         context.push_effect(Effect::JoinRoom(BUFFERED_ROOM.into()));
@@ -230,13 +233,19 @@ impl EmbeddedNode {
 }
 
 /// Sends events whose acks are deferred, and returns once the shard has processed them all.
-async fn request_deferred_acks(client: &mut EngineWsClient, ids: Range<usize>) {
+async fn request_deferred_acks(
+    node: &EmbeddedNode,
+    client: &mut EngineWsClient,
+    ids: Range<usize>,
+) {
+    let count = || *node.handler.deferred_ack_count.borrow();
+    let expected = count() + ids.len();
     for id in ids {
         client.send(format!("42{id}[\"later\"]")).await;
     }
-    // Not an ack: that waits for any rewrite of the client's recovery record, which these jobs
-    // would block. A node rewrites records when it opens their slots, so also just after its start.
-    client.ping_and_await_pong().await;
+    // A pong can overtake the events of the same read. An ack waits for any rewrite of the client's
+    // recovery record, which these jobs would block.
+    eventually("the handler has all events", async || count() == expected).await;
 }
 
 /// Waits for the acks with these ids, in any order.
@@ -335,7 +344,7 @@ async fn record_of_last_client_is_deleted_after_queue_drains() {
     let (mut leaving, other) = embedded.connect_named_client("leaving").await;
     assert_ne!(one, other, "clients must be on different shards");
     assert_eq!(embedded.recovery_record_count().await, 2);
-    request_deferred_acks(&mut flooding, 1..FLOOD_JOB_COUNT).await;
+    request_deferred_acks(&embedded, &mut flooding, 1..FLOOD_JOB_COUNT).await;
     leaving.send("41").await;
     leaving.send("1").await;
     leaving.wait_for_close().await;
@@ -363,8 +372,8 @@ async fn deferred_work_runs_promptly_after_queue_drains() {
     let mut total_delay = Duration::ZERO;
     for _ in 0..5 {
         embedded.set_deferred_acks_released(false);
-        request_deferred_acks(&mut flooding, 1..FLOOD_JOB_COUNT).await;
-        request_deferred_acks(&mut waiting, 1..2).await;
+        request_deferred_acks(&embedded, &mut flooding, 1..FLOOD_JOB_COUNT).await;
+        request_deferred_acks(&embedded, &mut waiting, 1..2).await;
         embedded.set_deferred_acks_released(true);
         expect_acks(&mut flooding, 1..FLOOD_JOB_COUNT).await;
         let start = Instant::now();
@@ -380,7 +389,7 @@ async fn deferred_work_runs_promptly_after_queue_drains() {
 async fn handler_is_not_called_for_disconnected_client() {
     let embedded = EmbeddedNode::start(ScriptedHandler::default(), |_| {}).await;
     let (mut flooding, _) = embedded.connect_named_client("flooding").await;
-    request_deferred_acks(&mut flooding, 1..FLOOD_JOB_COUNT).await;
+    request_deferred_acks(&embedded, &mut flooding, 1..FLOOD_JOB_COUNT).await;
     let (mut gone, _) = embedded.open_engine_connection().await;
     gone.send("40{\"name\":\"gone\"}").await;
     gone.ping_and_await_pong().await;
