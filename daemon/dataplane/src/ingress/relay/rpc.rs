@@ -36,6 +36,9 @@ use crate::{
 /// Timeout for all requests except transfers and acknowledgement collection.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Size up to which a transfer is encoded and decoded on the control thread.
+const MAX_INLINE_BYTES: usize = 256 << 10;
+
 /// A request about a peer's own clients and sessions. Never forwarded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum PeerRequest {
@@ -255,12 +258,13 @@ impl ClusterRelay {
                 rooms,
                 known_versions,
                 shares_contents,
-            } => encode_json(&find_newer_values(
-                &local,
-                &rooms,
-                known_versions,
-                shares_contents,
-            )),
+            } => {
+                let (values, bytes) =
+                    find_newer_values(&local, &rooms, known_versions, shares_contents);
+                offload_if_large(bytes, move || encode_json(&values))
+                    .await
+                    .unwrap_or_default()
+            }
             PeerRequest::InvalidateLatestValues(invalidations) => {
                 for invalidation in invalidations {
                     apply_invalidation(&local, invalidation, None);
@@ -327,14 +331,29 @@ pub(super) async fn request_peer<T: DeserializeOwned>(
 }
 
 /// Like `request_peer`, for a request or response that may take long on a slow link.
-pub(super) async fn request_transfer<T: DeserializeOwned>(
+pub(super) async fn request_transfer<T: DeserializeOwned + Send + 'static>(
     cluster: &Cluster,
     peer: &str,
     request: &PeerRequest,
     priority: Priority,
 ) -> Option<T> {
     let response = cluster.request_transfer(peer, encode_json(request), priority);
-    serde_json::from_slice(&response.await.ok()?).ok()
+    let response = response.await.ok()?;
+    offload_if_large(response.len(), move || {
+        serde_json::from_slice(&response).ok()
+    })
+    .await?
+}
+
+/// Converts a large message on another thread, so that this one keeps sending heartbeats.
+async fn offload_if_large<T: Send + 'static>(
+    bytes: usize,
+    convert: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    match bytes > MAX_INLINE_BYTES {
+        true => tokio::task::spawn_blocking(convert).await.ok(),
+        false => Some(convert()),
+    }
 }
 
 /// Sends a request to all live peers. Returns the decoded responses and the names of the peers that

@@ -128,13 +128,14 @@ async fn fetch_values(
     is_complete
 }
 
-/// Returns this node's values for `rooms`, except those that the peer has or has superseded.
+/// Returns this node's values for `rooms` and their size, except those that the peer has or has
+/// superseded.
 pub(in crate::ingress::relay) fn find_newer_values(
     local: &LocalNode,
     rooms: &[NamespacedRoom],
     known_versions: Vec<u64>,
     shares_contents: bool,
-) -> Vec<PeerLatestValue> {
+) -> (Vec<PeerLatestValue>, usize) {
     let rooms = rooms
         .iter()
         .zip(known_versions.into_iter().chain(iter::repeat(0)));
@@ -146,7 +147,7 @@ pub(in crate::ingress::relay) fn find_newer_values(
             }
         }
     }
-    page.values
+    (page.values, page.content_bytes)
 }
 
 fn find_values(local: &LocalNode, (namespace, room): &NamespacedRoom) -> Vec<LatestValue> {
