@@ -126,7 +126,7 @@ export class LinkAdapter extends Adapter {
   adoptInitialRooms(id: SocketId, keys: string[]): void {
     if (!this.recovery || keys.length === 0) return;
     const { local, names } = this.context;
-    local.join(id, keys, this.memberships.deliveryOf(id));
+    local.join(id, keys.filter((key) => key !== SERVER_DELIVERY), this.memberships.deliveryOf(id));
     // A named application's room of the same name has another key, and must stay joinable.
     void super.addAll(id, new Set(names.rooms(keys).filter((room) => keys.includes(names.key(room)))));
   }
