@@ -4,7 +4,7 @@ import { sleep, until } from "../clients/lib/check.mjs";
 import { findOutstanding, findViolations } from "./checks.mjs";
 import { Client } from "./client.mjs";
 import { Model } from "./model.mjs";
-import { channelOf, keyOf, ROLE_ROOM } from "./program.mjs";
+import { channelOf, isRefused, keyOf, ROLE_ROOM } from "./program.mjs";
 import { StreamClient } from "./stream-client.mjs";
 
 const WAIT_TIMEOUT_MS = 15_000;
@@ -94,7 +94,8 @@ export class Execution {
   }
 
   async subscribe({ room, slowHook }, client) {
-    const reached = this.fleet.hooks.expectSubscription(client.id, slowHook);
+    const { hooks, refusingHook } = this.fleet;
+    const reached = isRefused(room) ? refusingHook.expectSnapshot(client.id) : hooks.expectSubscription(client.id, slowHook);
     client.subscription = client.request(`subscribe:${channelOf(room)}`, { id: this.globalName(keyOf(room)) });
     await Promise.race([reached, client.subscription]);
   }
@@ -107,8 +108,11 @@ export class Execution {
   }
 
   async await(_, client) {
-    const { isCancelled } = this.model.client(client.name).subscription;
+    const { room, isCancelled } = this.model.client(client.name).subscription;
+    if (isRefused(room)) this.fleet.refusingHook.refuse(client.id);
     const response = await client.subscription;
+    // On a slow machine, the hook may time out first, which has the same effect.
+    if (isRefused(room)) return assert.ok(response?.ok === false, "subscription was not refused");
     assert.ok(response?.ok || isCancelled, `subscription failed: ${response?.error?.code ?? "disconnected"}`);
   }
 
@@ -141,6 +145,7 @@ export class Execution {
     const targets = [target, ...(command.also ?? []).map(globalName), ...(command.crowd ? [`crowd:${command.crowd}`] : [])];
     while (targets.length < command.roomCount) targets.push(globalName(`end:empty${targets.length}`));
     const except = [userRoom(command.except), this.clients.get(command.exceptClient)?.id, command.exceptRole && globalName(ROLE_ROOM)];
+    except.push(globalName(command.exceptRoom));
     return { ...command, client, room, also: command.also?.map(globalName), users, target, targets, except: except.filter(Boolean) };
   }
 

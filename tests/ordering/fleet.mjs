@@ -6,6 +6,7 @@ import { Node } from "../clients/lib/node.mjs";
 import { Hooks } from "./hooks.mjs";
 import { startEvenNetwork, startUnevenNetwork } from "./network.mjs";
 import { BACKEND_NODE, CRASHING_NODE, CROWDS, OLDER_NODE } from "./program.mjs";
+import { RefusingHook } from "./refusing-hook.mjs";
 import { ADMIN_LOGIN, formatConfig } from "./setup.mjs";
 
 const BYSTANDERS = "user:bystander";
@@ -40,9 +41,10 @@ export class Fleet {
   async start() {
     const { defer, setup, options, nodes } = this;
     this.hooks = await new Hooks().start(defer);
+    this.refusingHook = await new RefusingHook().start(defer);
     for (let index = 0; index < setup.nodeCount; index++) {
       const env = { TIDINGS_NODE__NAME: `node-${index}`, TIDINGS_NODE__SHARDS: String(setup.shards) };
-      nodes.push(new Node(defer, formatConfig(setup, this.hooks.url), { env, hasFixedPorts: true }));
+      nodes.push(new Node(defer, formatConfig(setup, this.hooks.url, this.refusingHook.url), { env, hasFixedPorts: true }));
       nodes[index].program = this.isOlder(index) ? options.older : options.program;
     }
     if (setup.admin) await this.#enableAdminUi();

@@ -1,6 +1,6 @@
 // PURE: draws a program. Its steps come in episodes, so that emits and removals meet in one room.
 import { Model } from "./model.mjs";
-import { BACKEND_NODE, CRASHING_NODE, CROWDS, isRecoverable, ROLE_ROOM, ROOM_COUNTS, ROOMS, roomsOf, SENTINEL_ROOMS } from "./program.mjs";
+import { BACKEND_NODE, CRASHING_NODE, CROWDS, isRecoverable, REFUSED_ROOMS, ROLE_ROOM, ROOM_COUNTS, ROOMS, roomsOf, SENTINEL_ROOMS } from "./program.mjs";
 
 const USERS = { ann1: "ann", ann2: "ann", bob1: "bob" };
 
@@ -40,6 +40,8 @@ class Generator {
     const remote = this.online().find(({ node }) => node !== BACKEND_NODE);
     if (remote && random.chance(0.05)) this.farewellAfterBurst(remote);
     else if (remote && random.chance(0.3)) this.storedFarewell(remote);
+    const subscribers = this.online().filter(({ hasHooks }) => hasHooks);
+    if (subscribers.length > 0 && random.chance(0.5)) this.refusal(random.pick(subscribers));
     this.sentinels();
     return { clients: this.clients, steps: this.steps };
   }
@@ -88,6 +90,26 @@ class Generator {
     this.connect(client);
   }
 
+  /** Emits to a client's room and to another, whose snapshot is about to be refused. */
+  refusal(client) {
+    const { random } = this;
+    const room = random.pick(ROOMS);
+    const refused = random.chance(0.5) ? REFUSED_ROOMS.find(isRecoverable) : random.pick(REFUSED_ROOMS);
+    const target = () =>
+      random.weighted(
+        [2, () => ({ room, also: [refused] })],
+        [2, () => ({ room: refused, also: [room] })],
+        // For a recoverable event, `except` also skips a client that waits for the snapshot.
+        [isRecoverable(room) ? 0 : 2, () => ({ room, exceptRoom: refused })],
+        [1, () => ({ room: refused })],
+        [1, () => ({ room })],
+      );
+    this.subscribe(client, room);
+    this.add({ type: "subscribe", client: client.name, room: refused, slowHook: "snapshot" });
+    this.send(client, random.list(1, 4, () => ({ type: "emit", ...target(), ...this.emitOptions(0.1) })));
+    this.add({ type: "await", client: client.name });
+  }
+
   /** Puts a sender several round trips behind, with joins and removals in between. */
   alternate(client) {
     const { random } = this;
@@ -111,8 +133,7 @@ class Generator {
     this.send(client, [{ type: "emit", room: "log:a" }, { type: "logout", client: client.name }]);
   }
 
-  complicate({ name: client, rooms, isReadOnly, isLinked }, room) {
-    const hasHooks = !isReadOnly && !isLinked;
+  complicate({ name: client, rooms, isReadOnly, hasHooks }, room) {
     const { random } = this;
     const newRoom = rooms.has(room) ? random.pick(ROOMS.filter((it) => !rooms.has(it))) : room;
     const subscribe = (slowHook) => this.add({ type: "subscribe", client, room: newRoom, slowHook });
@@ -226,10 +247,10 @@ function drawUrlRooms(random) {
 }
 
 function canExpress(way, command, client) {
-  const { type, room, also, roomCount, crowd, except, exceptClient, exceptRole, volatile } = command;
+  const { type, room, also, roomCount, crowd, except, exceptClient, exceptRole, exceptRoom, volatile } = command;
   if (type === "logout") return way === "http";
   if (way === "batch" || way === "stream") return type === "emit";
-  if (way === "admin") return ![also, roomCount, crowd, except, exceptClient, exceptRole, volatile].some(Boolean);
+  if (way === "admin") return ![also, roomCount, crowd, except, exceptClient, exceptRole, exceptRoom, volatile].some(Boolean);
   // A link that breaks loses everything else.
   if (way === "broken") return type === "emit" && room !== undefined && roomsOf(command).every(isRecoverable) && !volatile;
   if (way === "hook" && client.isReadOnly) return false;

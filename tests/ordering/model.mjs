@@ -1,6 +1,6 @@
 // PURE: the reference model. It follows a program's steps, and decides for each client and emit
 // whether the event must, may or must never arrive.
-import { classOf, isRecoverable, ROLE_ROOM, roomsOf } from "./program.mjs";
+import { classOf, isRecoverable, isRefused, ROLE_ROOM, roomsOf } from "./program.mjs";
 
 /** A member of several of an emit's rooms gets it through one of the first class in this list. */
 const PRECEDENCE = ["recoverable", "conflated", "live"];
@@ -63,6 +63,10 @@ class ClientModel {
     Object.assign(this, { name, user, urlRooms, isLinked, isReadOnly: transport === "sse" });
   }
 
+  get hasHooks() {
+    return !this.isReadOnly && !this.isLinked;
+  }
+
   get node() {
     return this.nodes.at(-1);
   }
@@ -106,7 +110,8 @@ class ClientModel {
 
   subscribe(step) {
     this.subscription = { ...step, isCancelled: false };
-    if (this.rooms.get(step.room) === "member") return;
+    // A refused client is never a member, so no verdict depends on when the hook answers.
+    if (isRefused(step.room) || this.rooms.get(step.room) === "member") return;
     this.#enter(step, step.slowHook === "snapshot" ? "loading" : "unknown");
   }
 
@@ -114,7 +119,7 @@ class ClientModel {
     const { room, isCancelled, isLeave } = this.subscription;
     this.subscription = undefined;
     if (isLeave) for (const table of [this.rooms, this.removals]) table.delete(room);
-    if (isCancelled || isLeave) return;
+    if (isCancelled || isLeave || isRefused(room)) return;
     this.rooms.set(room, "member");
     for (const it of this.#open("deferred", room)) it.verdict = "must";
   }

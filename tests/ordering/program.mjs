@@ -19,6 +19,7 @@
 //                        roomCount: fills up with recoverable rooms without members
 //                        crowd: adds a live room with that many strangers
 //                        except: a user; exceptClient; exceptRole: the members of `ROLE_ROOM`
+//                        exceptRoom: one of `REFUSED_ROOMS`, which excludes nobody
 //   join, leave        room, and a selector: user | users | client | membersOf
 //   disconnect         user | client, close
 //   logout             user | client; the latter ends its session or its token's device
@@ -28,10 +29,20 @@ export const OLDER_NODE = 1;
 export const CRASHING_NODE = 2;
 
 /** Classes by channel. A room is `CHANNEL:KEY`, and recoverable rooms of one key share a log. */
-export const CHANNELS = { live: "live", last: "conflated", log: "recoverable", end: "recoverable" };
+export const CHANNELS = {
+  live: "live",
+  last: "conflated",
+  log: "recoverable",
+  end: "recoverable",
+  nolive: "live",
+  nolast: "conflated",
+  nolog: "recoverable",
+};
 export const ROOMS = ["live:a", "last:a", "log:a", "log:b"];
 /** A room without events, which only backends fill. */
 export const ROLE_ROOM = "live:role";
+/** Rooms without members, because a hook refuses their snapshots at the step `await`. */
+export const REFUSED_ROOMS = ["nolive:a", "nolast:a", "nolog:a"];
 /** Both sides of the sizes at which nodes treat an emit's rooms, and a room's members, differently. */
 export const ROOM_COUNTS = [16, 17, 64, 65];
 export const CROWDS = [128, 129];
@@ -42,4 +53,5 @@ export const channelOf = (room) => room.split(":")[0];
 export const keyOf = (room) => room.split(":")[1];
 export const classOf = ({ room }) => (room ? CHANNELS[channelOf(room)] : "live");
 export const roomsOf = ({ room, also = [] }) => (room ? [room, ...also] : []);
+export const isRefused = (room) => REFUSED_ROOMS.includes(room);
 export const isRecoverable = (room) => classOf({ room }) === "recoverable";

@@ -1,5 +1,5 @@
 // PURE: draws the nodes, the network and the optional features that a seed's programs share.
-import { CHANNELS } from "./program.mjs";
+import { channelOf, CHANNELS, REFUSED_ROOMS } from "./program.mjs";
 
 export const SHAPES = ["single", "delay", "uneven", "crash", "drain"];
 const WAYS = ["http", "batch", "stream", "redis", "hook", "link", "broken", "admin"];
@@ -30,7 +30,7 @@ export function drawSetup(random, shape, excluded) {
   return { shape, nodeCount: shape === "single" ? 1 : 3, rttMs, stopSignal, ...features, ways };
 }
 
-export function formatConfig({ compression, presence, linked }, hookUrl) {
+export function formatConfig({ compression, presence, linked }, hookUrl, refusingHookUrl) {
   const channels = Object.entries(CHANNELS).map(
     ([name, roomClass]) => `
     [channels.${name}]
@@ -38,16 +38,26 @@ export function formatConfig({ compression, presence, linked }, hookUrl) {
     class = "${roomClass}"
     ${roomClass === "conflated" ? 'interval = "100ms"' : `presence = ${presence}`}`,
   );
-  const hook = `
-    [[hooks]]
-    url = "${hookUrl}"
-    events = ["subscribe:*", "snapshot:*", "perform"]
-    secret = "hook-secret-of-the-ordering-test"
-    timeout = "10s"`;
+  const refused = REFUSED_ROOMS.map(channelOf);
+  const granted = Object.keys(CHANNELS).filter((name) => !refused.includes(name));
+  const snapshotsOf = (names) => names.map((name) => `snapshot:${name}`);
+  const hooks = [
+    formatHook(hookUrl, ["subscribe:*", "perform", ...snapshotsOf(granted)]),
+    formatHook(refusingHookUrl, snapshotsOf(refused)),
+  ];
   return `
     engine.per_message_deflate = ${compression}
     auth = { mode = "session", jwt.secret = "${JWT_SECRET}" }
     namespaces = [{ name = "/", linked = ${linked} }]
-    ${linked ? "" : hook}
+    ${linked ? "" : hooks.join("")}
     ${channels.join("")}`;
+}
+
+function formatHook(url, events) {
+  return `
+    [[hooks]]
+    url = "${url}"
+    events = ${JSON.stringify(events)}
+    secret = "hook-secret-of-the-ordering-test"
+    timeout = "10s"`;
 }
