@@ -149,7 +149,7 @@ for (const room of ["lobby", "price:tea"]) {
         await note(node, ["hall"], 3);
         // The shard answers once it has handled these emits.
         await node.api("GET", `/sockets/${ann.socket.id}`);
-        const result = isRefused ? { error: { code: "forbidden", message: "no" } } : { snapshot: [] };
+        const result = isRefused ? { refuse: { code: "forbidden", message: "no" } } : { snapshot: [] };
         return [200, { results: JSON.parse(body).events.map(({ id }) => ({ id, ...result })) }];
       });
       const hook = `[[hooks]]\nurl = "${url}"\nevents = ["snapshot:chat"]\nsecret = "secret-of-the-overlap-test"`;
