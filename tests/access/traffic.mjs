@@ -15,8 +15,8 @@ export class Traffic {
   #items;
   #round = 0;
 
-  constructor({ node, namespace, clients, trace, generator: { roomClass, hasPresence, serverRecovers } }) {
-    Object.assign(this, { node, namespace, clients, trace, roomClass, hasPresence, serverRecovers });
+  constructor({ node, namespace, clients, trace, generator: { roomClass, hasPresence } }) {
+    Object.assign(this, { node, namespace, clients, trace, roomClass, hasPresence });
     this.#items = new Map(clients.map((it) => [it, { allowed: new Set(), due: new Set(), missed: new Set(), previousRooms: [] }]));
   }
 
@@ -59,31 +59,26 @@ export class Traffic {
     users.add(client.userId);
   }
 
-  /** Expects the events that a client missed in its recovered rooms. A server also replays all others. */
-  expectRecovery(client, hasRecovered) {
+  /** Expects the events that a client missed in the rooms that it has recovered. */
+  expectRecovery(client) {
     const { missed } = this.#items.get(client);
     for (const room of client.memberships.rooms) {
-      if (this.roomClass === "recoverable" || this.serverRecovers) this.expect(client, this.eventsOf(room).filter((it) => missed.has(it)));
+      if (this.roomClass === "recoverable") this.expect(client, this.eventsOf(room).filter((it) => missed.has(it)));
       this.expectArrival(client, room);
     }
-    if (this.serverRecovers && hasRecovered) this.expect(client, [...missed].filter((it) => !it.startsWith("event ")));
     missed.clear();
   }
 
   /**
-   * Emits to each room and user and then a marker, and waits for all that is due. A `loadingClient`
-   * gets neither of the last two, which could wait behind its snapshot.
+   * Emits to each room and then a marker, and waits for all that is due. A `loadingClient` gets no
+   * marker, which could wait behind its snapshot.
    */
   async probe(rooms = this.rooms, loadingClient) {
     // A new value would replace a last value that is still on its way.
     if (this.roomClass === "conflated") await this.#waitForDueItems();
     const marker = `marker ${++this.#round}`;
-    const users = new Set(this.clients.map((it) => it.login.user).filter((user) => user && user !== loadingClient?.userId));
-    const emits = [
-      ...rooms.map((room) => this.#prepareRoomEmit(room)),
-      ...[...users].map((user) => this.#prepareEmit({ user }, `message ${this.#round} to ${user}`, (it) => it.userId === user)),
-      this.#prepareEmit({ broadcast: true, except: loadingClient?.id }, marker, (it) => it !== loadingClient),
-    ];
+    const emits = [...rooms.map((room) => this.#prepareEmit(room)), { broadcast: true, except: loadingClient?.id, data: { data: marker } }];
+    for (const client of this.clients) if (client.isOnline && client !== loadingClient) this.expect(client, [marker]);
     const { results } = await this.node.api("POST", "/emit/batch", emits.map((it) => ({ ...it, namespace: this.namespace, event: "note" })));
     assert.deepEqual(results.filter(({ error }) => error), []);
     await this.#waitForDueItems();
@@ -93,18 +88,14 @@ export class Traffic {
     }
   }
 
-  #prepareRoomEmit(room) {
+  #prepareEmit(room) {
     const item = `event ${this.#round} of ${room}`;
     this.eventsOf(room).push(item);
-    return this.#prepareEmit({ room }, item, (it) => it.memberships.has(room));
-  }
-
-  #prepareEmit(target, item, isRecipient) {
-    for (const client of this.clients.filter(isRecipient)) {
+    for (const client of this.clients.filter((it) => it.memberships.has(room))) {
       if (client.isOnline) this.expect(client, [item]);
       else this.#items.get(client).missed.add(item);
     }
-    return { ...target, data: { data: item } };
+    return { room, data: { data: item } };
   }
 
   #waitForDueItems() {
