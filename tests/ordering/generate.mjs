@@ -99,14 +99,15 @@ class Generator {
       random.weighted(
         [2, () => ({ room, also: [refused] })],
         [2, () => ({ room: refused, also: [room] })],
-        // For a recoverable event, `except` also skips a client that waits for the snapshot.
-        [isRecoverable(room) ? 0 : 2, () => ({ room, exceptRoom: refused })],
+        [2, () => ({ room, exceptRoom: refused })],
         [1, () => ({ room: refused })],
         [1, () => ({ room })],
       );
     this.subscribe(client, room);
     this.add({ type: "subscribe", client: client.name, room: refused, slowHook: "snapshot" });
     this.send(client, random.list(1, 4, () => ({ type: "emit", ...target(), ...this.emitOptions(0.1) })));
+    // A removal from a live or conflated room does not send the emits that wait for the snapshot.
+    if (isRecoverable(room) && random.chance(0.3)) this.send(client, [{ type: "leave", room, client: client.name }]);
     this.add({ type: "await", client: client.name });
   }
 

@@ -201,6 +201,31 @@ pub struct EncodedEmit {
     pub(crate) delivery_mode: DeliveryMode,
 }
 
+impl EncodedEmit {
+    /// Returns an empty emit that moves a cursor past this one, if this one is a log entry.
+    pub(crate) fn to_placeholder(&self) -> Option<Arc<Self>> {
+        let DeliveryMode::Recoverable { offset, .. } = &self.delivery_mode else {
+            return None;
+        };
+        let nothing = Event {
+            name: String::new(),
+            args: Vec::new(),
+            attachments: Vec::new(),
+        };
+        Some(Arc::new(Self {
+            namespace_id: self.namespace_id,
+            rooms: self.rooms.clone(),
+            excluded_rooms: ExcludedRooms::default(),
+            encoded_event: EncodedEvent::recoverable("/", &(&nothing).into()).into(),
+            delivery_mode: DeliveryMode::Recoverable {
+                offset: *offset,
+                multi_room_emit_id: None,
+                is_skipped: true,
+            },
+        }))
+    }
+}
+
 /// Deviations from the usual encoding of an event, which only linked servers ask for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EncodingOptions {

@@ -164,6 +164,32 @@ for (const room of ["lobby", "price:tea"]) {
   }
 }
 
+for (const { outcome, isRefused, isRemoved, expected } of [
+  { outcome: "is skipped after a grant", isRefused: false, isRemoved: false, expected: [2] },
+  { outcome: "arrives after a refusal", isRefused: true, isRemoved: false, expected: [1, 2, 3] },
+  { outcome: "arrives before a removal", isRefused: true, isRemoved: true, expected: [1, 2, 3] },
+]) {
+  check(`a recoverable emit that excludes a pending room ${outcome}`, async (defer) => {
+    const url = await serveJson(defer, async (_, body) => {
+      await note(node, ["chat:all"], 1, "chat:staff");
+      await note(node, ["chat:all"], "secret", ["chat:staff", "chat:item"]);
+      await note(node, ["chat:all"], 2);
+      await note(node, BOTH, 3, "chat:staff");
+      // The shard answers once it has handled these emits.
+      await node.api("GET", `/sockets/${ann.socket.id}`);
+      if (isRemoved) await change(node, "leave", "chat:all");
+      const result = isRefused ? { refuse: { code: "forbidden", message: "no" } } : { snapshot: [] };
+      return [200, { results: JSON.parse(body).events.map(({ id }) => ({ id, ...result })) }];
+    });
+    const hook = `[[hooks]]\nurl = "${url}"\nevents = ["snapshot:chat"]\nsecret = "secret-of-the-overlap-test"`;
+    const node = await startNode(defer, `${CHAT}\n${hook}`);
+    const ann = await Member.start(defer, node);
+    for (const room of BOTH) await change(node, "join", room);
+    assert.equal((await ann.socket.emitWithAck("subscribe:chat", { id: "staff" })).ok, !isRefused);
+    assert.deepEqual(await ann.notes(), expected);
+  });
+}
+
 check("large commands reach exactly their offline clients, also after a crash", async (defer) => {
   const node = await startNode(defer, CHAT, { hasFixedPorts: true });
   const rooms = (name) => range(300).map((nth) => `chat:${name}${nth}`);

@@ -275,7 +275,11 @@ impl JoinLog {
         was_offline: bool,
         received: Option<ReceivedRange>,
     ) -> &mut PastRooms {
-        let joined_ms = self.joined_ms(room);
+        // A room that was never granted must not exclude the socket from missed events.
+        let joined_ms = match self.is_pending(room) {
+            true => left_ms,
+            false => self.joined_ms(room),
+        };
         self.forget_join(room);
         let past = self.past.get_or_insert_default();
         past.memberships.push(EndedMembership {
@@ -370,6 +374,18 @@ mod tests {
         );
         assert_eq!(log.was_member("user:ann", true, 1..=2), yes);
         assert!(log.is_assigned("a") && !log.is_assigned("user:ann"));
+    }
+
+    #[test]
+    fn pending_room_counts_only_if_it_was_granted() {
+        let mut log = JoinLog::new(1);
+        log.record_join(&"refused".into(), 20, &Grantor::Pending, false);
+        log.record_join(&"granted".into(), 20, &Grantor::Pending, false);
+        assert!(log.record_grant("granted", &Grantor::Backend, false));
+        log.record_leave("refused", 30, None);
+        log.record_leave("granted", 30, None);
+        assert_eq!(log.was_member("refused", false, 24..=26), Some(false));
+        assert_eq!(log.was_member("granted", false, 24..=26), Some(true));
     }
 
     #[test]

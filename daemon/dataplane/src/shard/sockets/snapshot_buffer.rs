@@ -99,15 +99,19 @@ impl SnapshotBuffer {
         emit.rooms.iter().chain(deciding_rooms(emit)).any(is_of)
     }
 
-    /// Drops the undecided emits that skip the members of `room`.
+    /// Drops the undecided emits that skip the members of `room`. Log entries leave placeholders.
     pub(crate) fn on_room_granted(&mut self, room: &Arc<str>) {
-        self.buffered_emits.retain(|emit| {
-            let is_skipped = deciding_rooms(emit).contains(room);
-            if is_skipped {
-                self.total_bytes -=
-                    total_websocket_len(emit.encoded_event.frames_without_recovery());
+        self.buffered_emits.retain_mut(|emit| {
+            if !deciding_rooms(emit).contains(room) {
+                return true;
             }
-            !is_skipped
+            self.total_bytes -= total_websocket_len(emit.encoded_event.frames_without_recovery());
+            let Some(placeholder) = emit.to_placeholder() else {
+                return false;
+            };
+            *emit = placeholder;
+            self.total_bytes += total_websocket_len(emit.encoded_event.frames_without_recovery());
+            true
         });
     }
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use crate::{
     cursor::slot::Position,
-    event::{DeliveryMode, EncodedEmit, EncodedEvent, Event, ExcludedRooms},
+    event::{DeliveryMode, EncodedEmit},
     shard::{
         keys::{SocketIndex, SocketKey},
+        sockets::undecided::with_deciding_rooms,
         state::ShardState,
     },
 };
@@ -82,31 +83,26 @@ impl ShardState {
         }
     }
 
-    /// Passes an entry for the members that it excludes, behind their buffered events.
+    /// Passes an entry for the members that it excludes, behind their buffered events. Holds it for
+    /// those that only pending rooms exclude.
     pub(super) fn skip_excluded_members(&mut self, emit: &EncodedEmit, members: Vec<SocketIndex>) {
-        let (DeliveryMode::Recoverable { offset, .. }, false) =
-            (&emit.delivery_mode, members.is_empty())
-        else {
+        if members.is_empty() {
+            return;
+        }
+        let Some(placeholder) = emit.to_placeholder() else {
             return;
         };
-        let nothing = Event {
-            name: String::new(),
-            args: Vec::new(),
-            attachments: Vec::new(),
-        };
-        let placeholder = Arc::new(EncodedEmit {
-            namespace_id: emit.namespace_id,
-            rooms: emit.rooms.clone(),
-            excluded_rooms: ExcludedRooms::default(),
-            encoded_event: EncodedEvent::recoverable("/", &(&nothing).into()).into(),
-            delivery_mode: DeliveryMode::Recoverable {
-                offset: *offset,
-                multi_room_emit_id: None,
-                is_skipped: true,
-            },
-        });
         for index in members {
-            self.deliver_to_socket(index, &placeholder);
+            let undecided = self
+                .sockets
+                .get_by_index(index)
+                .filter(|it| it.held.for_snapshots.is_some() && it.held.for_connect.is_none())
+                .and_then(|_| {
+                    self.member(self.sockets.key_of(index))
+                        .pending_exclusions(emit)
+                })
+                .map(|rooms| Arc::new(with_deciding_rooms(emit, rooms)));
+            self.deliver_to_socket(index, undecided.as_ref().unwrap_or(&placeholder));
         }
     }
 

@@ -69,7 +69,9 @@ impl ShardState {
             };
             let is_blocked = slot.is_some_and(|slot| blocked_slots.contains(&slot));
             let room = &*emit.rooms[0];
-            if buffer.awaits_snapshot(&emit)
+            // An undecided entry cannot wait, because its room's later entries are sent now.
+            let is_due = slot.is_some() && lost.contains(room);
+            if buffer.awaits_snapshot(&emit) && !is_due
                 || (is_blocked || buffer.follows_list(&emit)) && !lost.contains(room)
             {
                 blocked_slots.extend(slot);
