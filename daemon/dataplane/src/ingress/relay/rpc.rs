@@ -423,6 +423,15 @@ mod tests {
 
     use super::*;
 
+    #[tokio::test]
+    async fn only_large_message_is_converted_on_another_thread() {
+        let thread_id = || std::thread::current().id();
+        let at_limit = offload_if_large(MAX_INLINE_BYTES, thread_id).await;
+        assert_eq!(at_limit, Some(thread_id()));
+        let above_limit = offload_if_large(MAX_INLINE_BYTES + 1, thread_id).await;
+        assert_ne!(above_limit.unwrap(), thread_id());
+    }
+
     proptest! {
         #[test]
         fn decode_memory_is_bounded(
