@@ -24,6 +24,7 @@
 //! | `recheck` | applies those commands and the current permissions to a returning client |
 //! | `unrecorded` | stores the joins and removals that a record lacked when its connection ended |
 //! | `classes` | keeps a client from recovering across a change of its rooms' classes |
+//! | `quorum` | PURE: whether some of the log's voters form a quorum |
 //! | `metrics` | counts attempts to recover |
 //! | `reconnect_allowance` | exempts reconnecting clients from per-address limits |
 
@@ -34,6 +35,7 @@ pub(crate) mod copies;
 pub mod event;
 pub(crate) mod exclusions;
 pub mod metrics;
+pub mod quorum;
 pub(crate) mod reader;
 mod recheck;
 pub mod reconnect_allowance;

@@ -24,6 +24,7 @@ use tidings_dataplane::{
     handler::BoxFuture,
     hub::{EmitError, LocalNode},
     ingress::sender::OrderedSender,
+    recovery::quorum::is_quorum,
 };
 use tidings_history::slots::MAX_ROOM_KEY_BYTES;
 use tidings_mongo::{
@@ -203,7 +204,7 @@ impl StreamContext {
     async fn has_quorum(&self) -> bool {
         let history = self.local_node.recovery_service.event_log();
         let roster = history.roster_status().await;
-        roster.voters.iter().filter(|it| it.is_alive).count() as u64 >= roster.quorum_size
+        is_quorum(&roster, |it| it.is_alive)
     }
 
     /// Emits with exponential backoff until the emit is accepted or fails permanently.

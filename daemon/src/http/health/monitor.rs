@@ -6,6 +6,7 @@ use std::{
 };
 
 use tidings_cluster::{Cluster, aligned_timer};
+use tidings_dataplane::recovery::quorum::is_quorum;
 use tidings_storage::Health;
 
 use super::{FAULT_GRACE_PERIOD, convergence, recent::RecentResults};
@@ -30,9 +31,9 @@ pub(crate) async fn run(node: Arc<Node>, cluster: Option<Cluster>) {
             recent.record(stats);
         }
         let alive = 1 + cluster.as_ref().map_or(0, |it| it.live_peer_names().len()) as u64;
-        let voters = roster.voters.iter().filter(|it| it.is_alive).count() as u64;
+        let has_enough_voters = is_quorum(&roster, |it| it.is_alive);
         // Live nodes that are not voters usually become voters within seconds.
-        let lacks_voters = too_few_voters.update(is_ready && voters < roster.quorum_size, now);
+        let lacks_voters = too_few_voters.update(is_ready && !has_enough_voters, now);
         let has_no_quorum = alive < roster.quorum_size || lacks_voters;
         // Without emits there are no results, so also consider what an emit would get.
         let would_fail = stats.under_replicated_slots > 0 || history.rejects_writes();

@@ -15,7 +15,10 @@ use crate::{
     cursor::room::room_log_key,
     hub::LocalNode,
     peers::{Peers, capabilities::Capability},
-    recovery::commands::{HistoryDeletion, StoredCommand},
+    recovery::{
+        commands::{HistoryDeletion, StoredCommand},
+        quorum,
+    },
 };
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
@@ -166,8 +169,7 @@ impl ClusterRelay {
     }
 
     fn is_quorum(&self, roster: &RosterStatus, counts: impl Fn(&RosterMember) -> bool) -> bool {
-        self.cluster().is_none()
-            || roster.voters.iter().filter(|it| counts(it)).count() as u64 >= roster.quorum_size
+        self.cluster().is_none() || quorum::is_quorum(roster, counts)
     }
 }
 
