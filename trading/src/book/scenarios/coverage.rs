@@ -1,5 +1,6 @@
 //! Seeded half hours with partial entries, halts, outages, splits, trades elsewhere and restarts.
 //! Each second, the warnings are compared with the shares that the exchange leaves without a stop.
+//! Shorter sessions split a bracket's shares, and then close them through partial fills.
 
 use tidings_trading_common::order_types::{
     BracketExits, limit_order_with_price, stop_order_with_price,
@@ -22,8 +23,11 @@ struct Exchange {
     /// Shares that the user has asked to protect.
     wanted: i64,
     entry_filled: i64,
+    is_entry_canceled: bool,
     stop_quantity: i64,
     profit_quantity: i64,
+    stop_filled: i64,
+    profit_filled: i64,
     exit_status: BrokerOrderStatus,
     has_split: bool,
     trades: Vec<SharesAt>,
@@ -56,11 +60,41 @@ impl Exchange {
         (self.held.min(self.wanted) - i64::from(is_active) * self.stop_quantity).max(0)
     }
 
+    /// Adjusts the position and the unfilled exits in place (alpacahq/alpaca-py#469).
+    fn split(&mut self, ratio: i64) {
+        self.held *= ratio;
+        self.wanted *= ratio;
+        self.stop_quantity *= ratio;
+        self.profit_quantity *= ratio;
+    }
+
+    /// Fills one exit. A partial fill reduces the other exit
+    /// (<https://docs.alpaca.markets/docs/orders-at-alpaca>). A complete fill leaves it for the
+    /// trader to cancel, as if their link were lost.
+    fn fill_exit(&mut self, is_stop: bool, quantity: i64) {
+        let is_partial = quantity < self.stop_quantity - self.stop_filled;
+        let (filled, other_quantity) = match is_stop {
+            true => (&mut self.stop_filled, &mut self.profit_quantity),
+            false => (&mut self.profit_filled, &mut self.stop_quantity),
+        };
+        *filled += quantity;
+        if is_partial {
+            *other_quantity -= quantity;
+        }
+        self.held -= quantity;
+        self.wanted -= quantity;
+    }
+
     fn report(&self, id: &str) -> OrderReport {
-        let exit = |quantity| {
+        let exit = |quantity: i64, filled: i64| {
+            let status = if filled == quantity {
+                Filled
+            } else {
+                self.exit_status
+            };
             SimulatedBrokerOrder {
                 quantity,
-                ..SimulatedBrokerOrder::new(0, self.exit_status)
+                ..SimulatedBrokerOrder::new(filled, status)
             }
             .to_report(id)
         };
@@ -68,6 +102,8 @@ impl Exchange {
             "x" if self.is_bracket => {
                 let status = if self.entry_filled == SHARES {
                     Filled
+                } else if self.is_entry_canceled {
+                    Canceled
                 } else {
                     Open
                 };
@@ -80,8 +116,8 @@ impl Exchange {
                     ..entry.to_report(id)
                 }
             }
-            "x.profit" => exit(self.profit_quantity),
-            _ => exit(self.stop_quantity),
+            "x.profit" => exit(self.profit_quantity, self.profit_filled),
+            _ => exit(self.stop_quantity, self.stop_filled),
         }
     }
 }
@@ -141,14 +177,7 @@ impl Session {
             11 if is_open => it.exit_status = Expired,
             12 if is_open && !it.has_split => {
                 (it.has_split, it.stale_position) = (true, (it.held, now + rng.u64(..45_000)));
-                for shares in [
-                    &mut it.held,
-                    &mut it.wanted,
-                    &mut it.stop_quantity,
-                    &mut it.profit_quantity,
-                ] {
-                    *shares *= 2;
-                }
+                it.split(2);
             }
             13..15 => self.halted_until = now + rng.u64(..200_000),
             15..17 => it.down_until = it.down_until.max(now + rng.u64(..200_000)),
@@ -205,6 +234,11 @@ impl Session {
             let order = sim.book.find_order(&id).unwrap();
             let event = match action {
                 OrderAction::RefuseAfterSendDeadline(why) => Some(order.refusal_event(why.into())),
+                OrderAction::CancelOrphanedExitLeg => {
+                    let is_closed = it.wanted == 0 && it.stop_filled + it.profit_filled > 0;
+                    assert!(is_closed, "{id} was canceled early: {it:?}");
+                    Some(OrderEvent::CancelRequested)
+                }
                 _ if sim.now_ms < it.down_until => None,
                 OrderAction::Poll => sim
                     .book
@@ -228,6 +262,33 @@ impl Session {
                 sim.record_event(&id, event);
             }
         }
+    }
+
+    /// Fills the entry, or cancels it after a partial fill. The exits get the size of either its
+    /// request or its fills.
+    fn end_entry(&mut self) {
+        let (it, rng) = (&mut self.exchange, &mut self.sim.rng);
+        let filled = rng.i64(1..2 * SHARES).min(SHARES);
+        (it.entry_filled, it.held, it.wanted) = (filled, filled, filled);
+        it.is_entry_canceled = filled < SHARES;
+        if rng.bool() {
+            (it.stop_quantity, it.profit_quantity) = (filled, filled);
+        }
+    }
+
+    /// Runs the trader for long enough to cancel an orphaned exit, sometimes after a restart.
+    /// Checks that it then counts the same open shares as the exchange.
+    fn settle_bracket(&mut self) {
+        if self.sim.rng.u8(..4) == 0 {
+            self.sim.crash_and_restart();
+        }
+        for _ in 0..30 {
+            self.sim.now_ms += 1_000;
+            self.run_due_actions(false);
+        }
+        let it = &self.exchange;
+        let (open, _) = self.sim.book.open_quantity_and_exits("x").unwrap();
+        assert_eq!(open, Decimal::from(it.wanted), "{it:?}");
     }
 
     fn check_warnings(&mut self) {
@@ -303,4 +364,31 @@ fn every_lasting_shortfall_at_the_exchange_gives_one_warning() {
         warning_count > 300 && cut_count > 200,
         "{warning_count} {cut_count}"
     );
+}
+
+#[test]
+fn exits_stay_until_all_split_shares_are_closed() {
+    for seed in 0..500 {
+        println!("seed {seed}");
+        let mut session = Session::new(seed);
+        if !session.exchange.is_bracket {
+            continue;
+        }
+        session.end_entry();
+        session.settle_bracket();
+        for _ in 0..session.sim.rng.u8(..3) {
+            session.exchange.split(session.sim.rng.i64(2..=5));
+            // One poll may show both the split and the next change.
+            if session.sim.rng.bool() {
+                session.settle_bracket();
+            }
+        }
+        while session.exchange.wanted > 0 {
+            let quantity = session.sim.rng.i64(1..=session.exchange.wanted);
+            session.exchange.fill_exit(session.sim.rng.bool(), quantity);
+            session.settle_bracket();
+        }
+        let it = &session.exchange;
+        assert_eq!(it.exit_status, Canceled, "an exit is left open: {it:?}");
+    }
 }
