@@ -21,7 +21,7 @@
 //! | `rooms` | this node's room subscriptions |
 //! | `events` | event queue for the daemon, with backpressure |
 //! | `api` | the API that the daemon calls |
-//! | `reader` | limits the memory of concurrent reads |
+//! | `reader`, `read_limit` | limit the memory of concurrent reads |
 //! | `range` | reads a range of one room's events |
 //! | `recover` | recovery of a client |
 //! | `peers` | exchanges gossip with the other nodes, and sends to them |
@@ -67,6 +67,7 @@ mod packet_loss;
 mod peer_table;
 mod peers;
 mod range;
+mod read_limit;
 mod reader;
 mod recover;
 mod retry_log;
@@ -84,7 +85,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use tidings_cluster::Cluster;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
 pub use crate::slots::HandoverProgress;
 use crate::slots::rows::EpochPromiseTable;
@@ -163,8 +164,7 @@ struct SharedHistoryState {
     disk_health: Arc<DiskHealth>,
     metrics: SharedStats,
     admission: admission::Admission,
-    /// Limits the total size of the reads in flight.
-    read_bytes: Semaphore,
+    read_limit: read_limit::ReadLimit,
     range_reads: range::RangeReads,
     /// Current memory limit of the history.
     memory_limit_bytes: AtomicU64,
@@ -214,7 +214,7 @@ impl History {
             disk_health: Arc::default(),
             metrics: SharedStats::default(),
             admission: admission::Admission::new(cluster.is_some()),
-            read_bytes: Semaphore::new(reader::MAX_NODE_READ_BYTES),
+            read_limit: read_limit::ReadLimit::new(),
             range_reads: range::RangeReads::default(),
             memory_limit_bytes: AtomicU64::new(config.log_limits.max_memory_bytes),
             record_allowance_bytes: AtomicU64::new(u64::MAX),

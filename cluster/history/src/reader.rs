@@ -3,7 +3,7 @@
 //! A client reads all its rooms at once, and the reads divide the size of one chunk among them. A
 //! read that needs more than its share learns its size, and is repeated once that much is free.
 
-use std::{iter::repeat_n, pin::pin, sync::Arc, time::Duration};
+use std::{iter::repeat_n, sync::Arc};
 
 use tokio::sync::Semaphore;
 
@@ -13,15 +13,8 @@ use crate::{
     slots::{SlotNo, SlotRequest, SlotResponse},
 };
 
-/// Maximum total size of a node's reads in flight.
-pub(super) const MAX_NODE_READ_BYTES: usize = 32 * MAX_CHUNK_BYTES;
-
 /// Smallest share of a read, which limits the number of a client's reads in flight.
 const MIN_READ_BYTES: usize = 1 << 10;
-
-/// Time after which a read gives up its part of the node's limit, so that an unavailable owner does
-/// not hold up the clients of other slots.
-const READ_PERMIT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Reads one room or slot, a chunk at a time.
 #[derive(Clone)]
@@ -82,14 +75,13 @@ impl LogReader<'_> {
     ) -> Result<SlotResponse, HistoryError> {
         let (history, bytes) = (self.history, self.reserved_bytes as u32);
         let _client_permit = self.client_bytes.acquire_many(bytes).await;
-        let node_permit = history.shared_state.read_bytes.acquire_many(bytes).await;
         // A full chunk has no strict limit, since a single event may exceed it.
         let limit = (self.reserved_bytes < MAX_CHUNK_BYTES).then_some(bytes);
-        let mut reading = pin!(history.request_with_read_limit(slot, request, limit));
-        if let Ok(response) = tokio::time::timeout(READ_PERMIT_TIMEOUT, &mut reading).await {
-            return response;
-        }
-        drop(node_permit);
-        reading.await
+        let reading = history.request_with_read_limit(slot, request, limit);
+        history
+            .shared_state
+            .read_limit
+            .run(slot, bytes, reading)
+            .await
     }
 }
