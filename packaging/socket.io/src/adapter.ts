@@ -212,8 +212,12 @@ export class LinkAdapter extends Adapter {
     const { local, nsp } = this.context;
     const { user } = (nsp.sockets.get(session.sid) ?? {}) as { user?: string };
     // The node could neither recheck those rooms against the next login, nor apply a removal or a logout to them.
-    if (user !== undefined && this.memberships.hasRoomsFromNode(session.sid)) return this.recovery?.forget(session.pid);
+    if (user !== undefined && this.memberships.hasRoomsFromNode(session.sid)) return this.forgetSession(session.pid);
     this.recovery?.persist(user === undefined ? session : { ...session, user }, local.keysOf(session.sid));
+  }
+
+  forgetSession(pid: string): void {
+    this.recovery?.forget(pid);
   }
 
   override async restoreSession(pid: string, offset: string): Promise<Session> {

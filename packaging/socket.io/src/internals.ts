@@ -41,6 +41,7 @@ export interface InsideNamespace {
 /** What `Socket` has inside. */
 export interface InsideSocket {
   id: string;
+  pid: string | undefined;
   client: InsideClient;
   _onclose(reason: string): void;
   notifyOutgoingListeners(packet: unknown): void;

@@ -15,6 +15,14 @@ export class LinkedSocket extends Socket {
   /** The user of the session by which Tidings let the client in. */
   user: string | undefined;
 
+  /** Uses up a user's restored session, which would otherwise undo a later removal or logout. */
+  override _onconnect(): void {
+    const { adapter } = this.nsp;
+    const { pid } = inside(this as Socket);
+    if (pid && this.user !== undefined && adapter instanceof LinkAdapter) adapter.forgetSession(pid);
+    super._onconnect();
+  }
+
   override onAnyOutgoing(listener: (...args: unknown[]) => void): this {
     if (this.nsp.adapter instanceof LinkAdapter) this.nsp.adapter.observeOutgoing(this as Socket);
     return super.onAnyOutgoing(listener);

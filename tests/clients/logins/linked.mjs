@@ -56,6 +56,17 @@ for (const survive of [false, true]) {
     }
   });
 
+  check(`connectionStateRecovery, survive ${survive}: a logout ends a recovered session`, async (defer) => {
+    const { node, io } = await startLinked(defer, options);
+    const socket = await connectClient(node, hs256({ sub: "ann", sid: "first" }));
+    await dropFromLobby(io, socket);
+    assert.deepEqual([await reconnect(node, socket), socket.recovered], ["connected", true]);
+    await Promise.all([once(socket, "disconnect"), node.api("DELETE", "/users/ann/devices/first")]);
+    io.to("lobby").emit("note", "after the logout");
+    socket.auth = hs256({ sub: "ann", sid: "second" });
+    assert.deepEqual([await reconnect(node, socket), socket.recovered, socket.notes], ["connected", false, []]);
+  });
+
   check(`connectionStateRecovery, survive ${survive}: a socket is in its user's room`, async (defer) => {
     const { node, io } = await startLinked(defer, options);
     const socket = await connectClient(node, hs256({ sub: "ann" }));
