@@ -67,6 +67,22 @@ for (const survive of [false, true]) {
     assert.deepEqual([await reconnect(node, socket), socket.recovered, socket.notes], ["connected", false, []]);
   });
 
+  for (const roomClass of ["live", "recoverable"]) {
+    check(`connectionStateRecovery, survive ${survive}: a recovery lists a ${roomClass} room's users`, async (defer) => {
+      const config = `${CONFIG}\n[channels.lobby]\nrooms = ["lobby"]\nclass = "${roomClass}"\npresence = true`;
+      const { node, io } = await startLinked(defer, options, config);
+      const socket = await connectClient(node, hs256({ sub: "ann" }));
+      const lists = [];
+      socket.on("presence:here", ({ users }) => lists.push(users));
+      await socket.emitWithAck("join", "lobby");
+      await until("the list of the join", () => lists.length > 0);
+      await dropFromLobby(io, socket);
+      assert.deepEqual([await reconnect(node, socket), socket.recovered], ["connected", true]);
+      await until("the list of the recovery", () => lists.length > 1);
+      assert.deepEqual(lists, [["ann"], ["ann"]]);
+    });
+  }
+
   check(`connectionStateRecovery, survive ${survive}: a socket is in its user's room`, async (defer) => {
     const { node, io } = await startLinked(defer, options);
     const socket = await connectClient(node, hs256({ sub: "ann" }));

@@ -90,14 +90,16 @@ struct PresenceState {
 }
 
 impl Presence {
-    /// Records that one of a user's sockets joined a room.
-    pub(crate) fn on_socket_joined(&self, room_user: UserInRoom, socket: &Arc<str>) {
+    /// Records that one of a user's sockets joined a room. Queues the user list for `recipient`.
+    pub(crate) fn on_socket_joined(&self, room_user: UserInRoom, recipient: Option<&Arc<str>>) {
         let mut state = self.state();
         if state.local_users.add_socket(&room_user) {
             state.cluster_view.add_user(&room_user);
             self.local_users_changed.notify_one();
         }
-        state.cluster_view.queue_user_list(&room_user, socket);
+        if let Some(socket) = recipient {
+            state.cluster_view.queue_user_list(&room_user, socket);
+        }
         drop(state);
         self.cluster_view_changed.notify_one();
     }
@@ -114,8 +116,7 @@ impl Presence {
         self.cluster_view_changed.notify_one();
     }
 
-    /// Queues a room's user list for a socket that rejoined the room before it had fully left, and
-    /// so may have discarded its list.
+    /// Queues a room's user list for a member that has none yet, or may have discarded it.
     pub(crate) fn resend_user_list(&self, room_user: &UserInRoom, socket: &Arc<str>) {
         self.state().cluster_view.queue_user_list(room_user, socket);
         self.cluster_view_changed.notify_one();
@@ -251,9 +252,9 @@ mod tests {
                 let who = user_in_room(user);
                 let count = counts.entry(who.clone()).or_default();
                 match op {
-                    0 => { here.on_socket_joined(who, &socket); count.0 += 1; }
+                    0 => { here.on_socket_joined(who, Some(&socket)); count.0 += 1; }
                     1 if count.0 > 0 => { here.on_socket_left(&who); count.0 -= 1; }
-                    2 => { there.on_socket_joined(who, &socket); count.1 += 1; }
+                    2 => { there.on_socket_joined(who, Some(&socket)); count.1 += 1; }
                     3 if count.1 > 0 => { there.on_socket_left(&who); count.1 -= 1; }
                     4 => sync_all_presence_changes(&there, &here, &mut acked),
                     5 if user < 40 => { here.retain_peers(&[]); now += Duration::from_secs(1); }
@@ -291,7 +292,8 @@ mod tests {
             });
             joined.collect::<Vec<_>>()
         };
-        let join = |user| presence.on_socket_joined(user_in_room(user), &"s".into());
+        let socket: Arc<str> = "s".into();
+        let join = |user| presence.on_socket_joined(user_in_room(user), Some(&socket));
         join(1);
         assert_eq!(joined_at(start), [1]);
         join(2);

@@ -275,7 +275,11 @@ impl Memberships<'_> {
                     .client_handler
                     .presence_claims(&socket.namespace_name, room, claims);
         }
-        plane.room_index.presence.on_socket_joined(user, &socket.id);
+        // A connecting linked socket can miss events and change its id. It gets its lists from
+        // `activate_socket`.
+        let can_receive = socket.is_connected() || socket.linked_server_state.is_none();
+        let recipient = can_receive.then_some(&socket.id);
+        plane.room_index.presence.on_socket_joined(user, recipient);
     }
 
     fn exit_presence(&self, index: SocketIndex, room: &Arc<str>) {

@@ -114,7 +114,11 @@ impl ShardState {
         }
         let namespace = self.sockets[key.index].namespace;
         let rooms: Vec<Arc<str>> = self.rooms.rooms_of_socket(key.index).cloned().collect();
+        let is_linked = self.sockets[key.index].linked_server_state.is_some();
         for room in rooms {
+            if is_linked {
+                self.memberships().resend_presence_list(key.index, &room);
+            }
             self.send_latest_conflated_value(key.index, namespace, &room);
             if !self.sockets.contains(key) {
                 return;
