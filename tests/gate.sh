@@ -39,7 +39,7 @@ build_programs() {
 }
 
 chaos() { tests/isolate tests/chaos/run --logs "$target/chaos" "$@" "$daemon"; }
-access() { tests/access/run --logs "$target/access" "$@" "$daemon"; }
+access() { TIDINGS_PACKAGES=$(realpath "$target/npm") tests/access/run --logs "$target/access" "$@" "$daemon"; }
 ordering() { TIDINGS_PACKAGES=$(realpath "$target/npm") tests/ordering/run --logs "$target/ordering" "$@" "$daemon"; }
 
 # Keeps root from creating namespaces, so that a test in the wrong part fails for everyone.

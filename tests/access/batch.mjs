@@ -1,9 +1,10 @@
-// Runs many seeds at once on one node. They share its `check` and its reload.
+// Runs many seeds at once on one node. They share its `check`, restart, reload and linked server.
 import assert from "node:assert/strict";
 import fs from "node:fs";
 import { Node } from "../clients/lib/node.mjs";
 import { formatSettings, NODE_CONFIG } from "./config.mjs";
 import { Scenario } from "./scenario.mjs";
+import { createServer, waitForLink } from "./server.mjs";
 
 /** Returns the seeds that failed. */
 export async function runBatch(seeds, { program, logs }) {
@@ -14,10 +15,18 @@ export async function runBatch(seeds, { program, logs }) {
   const formatConfig = (version) => NODE_CONFIG + scenarios.map((it) => formatSettings(it, it[version])).join("");
   try {
     await runAll((it) => it.hook.start(defer));
-    const node = Object.assign(new Node(defer, formatConfig("before")), { program });
+    const node = Object.assign(new Node(defer, formatConfig("before"), { hasFixedPorts: true }), { program });
     const checkOutput = await runCommand(node, "check");
     await (await node.start()).waitUntilReady();
-    await runAll((it) => it.runBeforeReload(node, checkOutput));
+    const server = await createServer(node, scenarios.filter((it) => it.generator.isLinked).map((it) => it.namespace));
+    await waitForLink(server);
+    await runAll((it) => it.runAfterStart(node, server, checkOutput));
+    await runAll((it) => it.prepareForStop());
+    await node.stop();
+    for (const command of scenarios.flatMap((it) => it.offlineCommands)) await runCommand(node, ...command);
+    await Promise.all([waitForLink(server), node.start()]);
+    await node.waitUntilReady();
+    await runAll((it) => it.runAfterRestart());
     fs.writeFileSync(`${node.home}/tidings.toml`, formatConfig("edited"));
     const reloadOutput = await runCommand(node, "reload");
     await runAll((it) => it.runAfterReload(reloadOutput));
@@ -29,8 +38,8 @@ export async function runBatch(seeds, { program, logs }) {
   }
 }
 
-async function runCommand(node, command) {
-  const { code, stdout, stderr } = await node.run([command]);
+async function runCommand(node, command, ...args) {
+  const { code, stdout, stderr } = await node.run([command, ...args]);
   assert.equal(code, 0, `tidings ${command} failed: ${stdout}${stderr}${node.log}`);
   return stdout + stderr;
 }

@@ -1,20 +1,27 @@
 // PURE: formats the settings of a node and of its seeds.
 import { JWT_CONFIG, SECRET } from "../clients/logins/tokens.mjs";
 
+export const SUBSCRIPTION_LIMIT = 50;
+/** Longer than any run, so that no offline client expires. */
+export const RECOVERY_WINDOW_MS = 3_600_000;
+
 export const NODE_CONFIG = `${JWT_CONFIG}
+[recovery]
+window = "${RECOVERY_WINDOW_MS}ms"
 [limits]
 events_per_minute_per_user = 100000
 connections_per_minute_per_user = 100000
-subscriptions_per_user = 1000
+subscriptions_per_user = ${SUBSCRIPTION_LIMIT}
 `;
 
 export function formatSettings({ namespace, generator, hook }, { channels, hooks }) {
-  // This channel enables recovery, and lets guests connect.
-  const lobby = { namespace, rooms: ["lobby"], class: "recoverable", guests: true };
+  // This channel enables the node's recovery, and lets guests connect.
+  const lobby = { namespace, rooms: ["lobby"], class: generator.serverRecovers ? "live" : "recoverable", guests: !generator.isLinked };
   return [
-    formatTable("[namespaces]", { name: namespace }),
+    formatTable("[namespaces]", { name: namespace, linked: generator.isLinked }),
     hooks.length > 0 ? formatTable("[hooks]", { namespace, url: hook.url, secret: SECRET, events: hooks, timeout: "30s" }) : "",
     formatTable(`channels.${generator.prefix}lobby`, lobby),
+    formatTable(`channels.${generator.prefix}filler`, { namespace, rooms: ["filler:{id}"] }),
     ...channels.map((channel) => formatChannel(namespace, generator, channel)),
   ].join("");
 }

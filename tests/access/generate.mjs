@@ -23,7 +23,11 @@ export class Generator {
     this.prefix = `s${seed}`;
     this.separator = random.pick([..."::.-/_@="]);
     this.family = random.pick(["open", "open", "tenant", ...Object.keys(FAMILIES)]);
-    this.roomClass = random.pick(["live", "recoverable", "recoverable", "conflated"]);
+    // A linked namespace has no hooks, guests or numbered requests.
+    this.isLinked = random.chance(0.3);
+    // Without a recoverable channel, the server's `connectionStateRecovery` replaces the node's recovery.
+    this.serverRecovers = this.isLinked && random.chance(0.6);
+    this.roomClass = this.serverRecovers ? "live" : random.pick(["live", "recoverable", "recoverable", "conflated"]);
     this.hasPresence = this.roomClass !== "conflated" && random.chance(0.4);
     // A reload cannot add or remove a channel whose rooms have both state and members.
     this.isStateless = this.roomClass === "live" && !this.hasPresence;
@@ -34,6 +38,7 @@ export class Generator {
 
   drawSettings() {
     const channels = this.random.list(2, 4, () => this.#drawChannel("r"));
+    if (this.isLinked) return { channels, hooks: [] };
     return { channels, hooks: this.random.chance(0.05) ? ["subscribe:*"] : channels.flatMap((it) => this.#drawHooks(it)) };
   }
 
@@ -42,6 +47,7 @@ export class Generator {
     const channels = settings.channels.map((it) => (random.chance(0.4) ? { ...it, ...this.#drawRights(it.pattern) } : it));
     if (isStateless && random.chance(0.4)) channels.shift();
     if (random.chance(0.5)) channels.push(this.#drawChannel(isStateless ? "r" : "n"));
+    if (this.isLinked) return { channels, hooks: [] };
     const added = random.pick([[], [], this.#drawHooks(channels.at(-1)), this.#drawHooks(random.pick(channels)), ["connect"]]);
     return { channels, hooks: [...new Set([...settings.hooks, ...added])] };
   }
@@ -57,7 +63,7 @@ export class Generator {
     const role = random.chance(0.3) || (this.family === "supervised" && !isOwned) ? random.pick(ROLES) : undefined;
     return {
       role,
-      guests: !role && !isOwned && random.chance(0.4),
+      guests: !this.isLinked && !role && !isOwned && random.chance(0.4),
       history: this.roomClass === "recoverable" && random.chance(0.7),
       events: CLIENT_EVENTS.filter(() => this.roomClass !== "conflated" && random.chance(0.4)),
     };
@@ -75,11 +81,11 @@ export class Generator {
     const { random } = this;
     const users = ["ann", "ann", random.pick(["bob", "ann x", "ann d 1"])];
     const logins = users.map((user) => ({ user: this.#separate(this.prefix + user), ...this.#drawClaims() }));
-    if (random.chance(0.5)) logins.push({ orgs: [] });
+    if (!this.isLinked && random.chance(0.5)) logins.push({ orgs: [] });
     return logins.map((login, index) => ({
       name: `client${index}`,
       login,
-      kind: random.pick(index === 0 ? ["plain", "numbered"] : ["plain", "numbered", "stream"]),
+      kind: this.isLinked ? "plain" : random.pick(index === 0 ? ["plain", "numbered"] : ["plain", "numbered", "stream"]),
       credential: login.user && random.pick(["token", "token", "session"]),
     }));
   }
@@ -109,16 +115,20 @@ export class Generator {
     const manner = random.pick(["direct", "direct", "unacknowledged", "delayed", "interrupted"]);
     const canResume = !isStream || (client.canResume && settings.channels.some(({ name }) => name === client.query.channel));
     const canLeave = canRequest && grantedRooms(settings, login, request).some((it) => memberships.has(it));
+    const viaServer = this.isLinked && isOnline && random.chance(0.7);
+    const user = this.prefix + random.pick(["ann", "bob"]);
     return random.weighted(
       [canRequest && 8, () => ({ type: "subscribe", request, refusing, manner })],
       [isStream && (isMember ? 1 : 8), () => ({ type: "openStream", request, refusing })],
       [canLeave && 3, () => ({ type: "unsubscribe", request })],
       [canRequest && Boolean(room) && this.roomClass !== "conflated" && (isMember ? 6 : 1), () => ({ type: "send", room, event })],
       [canRequest && isMember && credential === "token" && 3, () => ({ type: "refresh", claims })],
-      [canRequest && Boolean(room) && 1, () => ({ type: "join", room })],
-      [isMember && 1, () => ({ type: "remove", room: ownRoom })],
-      [isOnline && isMember && 4, () => ({ type: "drop" })],
+      [canRequest && Boolean(room) && (viaServer ? 3 : 1), () => ({ type: "join", room, viaServer })],
+      [isMember && (viaServer ? 12 : 1), () => ({ type: "remove", room: ownRoom, viaServer })],
+      [isOnline && (isMember || this.serverRecovers) && 4, () => ({ type: "drop" })],
       [!isOnline && canResume && 8, () => ({ type: "reconnect", claims, refusing })],
+      [!isOnline && !isStream && Boolean(credential) && user !== login.user && 3, () => ({ type: "switchUser", user })],
+      [canRequest && Boolean(credential) && 1, () => ({ type: "fillQuota" })],
       [isMember && Boolean(credential) && (isOnline ? 0.3 : 2), () => ({ type: "logOut", isEverywhere: random.chance(0.3) })],
     );
   }

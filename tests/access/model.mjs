@@ -7,6 +7,8 @@ export class Memberships {
   #assigned = new Set();
   /** Rooms that a backend took, which a resumed stream does not regain. */
   removed = new Set();
+  /** Rooms that the client entered through a linked server. */
+  fromServer = new Set();
 
   get rooms() {
     return [...this.#grants.keys()];
@@ -32,6 +34,7 @@ export class Memberships {
 
   leave(room) {
     this.#grants.delete(room);
+    this.fromServer.delete(room);
   }
 
   remove(room) {

@@ -14,9 +14,12 @@ export class Scenario {
   hook = new Hook();
   trace = [];
   failures = [];
+  /** Arguments of the commands to run while the node is stopped. */
+  offlineCommands = [];
   /** Name of the running step, for failure messages. */
   activity = "connect";
   #hasDiverged = false;
+  #revokedClients = [];
 
   constructor(seed) {
     this.seed = seed;
@@ -26,11 +29,12 @@ export class Scenario {
     this.edited = this.generator.drawEditedSettings(this.before);
   }
 
-  runBeforeReload(node, checkOutput) {
+  runAfterStart(node, server, checkOutput) {
     this.failures.push(...findMissingWarnings(this.before, checkOutput));
     const definitions = this.generator.drawClients();
     this.trace.push(...definitions.map((it) => JSON.stringify(it)));
     this.node = node;
+    this.server = server;
     this.clients = definitions.map((it) => new (it.kind === "stream" ? StreamClient : SocketClient)(it, node, this.namespace));
     this.traffic = new Traffic(this);
     return this.#runPhase(async () => {
@@ -38,6 +42,27 @@ export class Scenario {
         await client.logIn();
         if (client.kind !== "stream") await steps.reconnect(this, client, {});
       }
+    });
+  }
+
+  /** Takes all clients offline, and draws the sessions to revoke. */
+  prepareForStop() {
+    return this.#recordFailure(async () => {
+      this.activity = "restart";
+      for (const client of this.clients) if (client.isOnline) await steps.drop(this, client);
+      this.#revokedClients = this.clients.filter((it) => it.session && this.generator.random.chance(0.25));
+      this.offlineCommands = this.#revokedClients.map((it) => ["session", "revoke", "--", it.session.sessionID]);
+      this.trace.push(`restart, with logouts of [${this.#revokedClients.map((it) => it.name)}]`);
+    });
+  }
+
+  runAfterRestart() {
+    return this.#recordFailure(async () => {
+      for (const client of this.#revokedClients) await steps.replaceEndedLogin(this, client);
+      // Replaces the last values, which a restart loses.
+      await this.traffic.probe();
+      for (const client of this.clients) if (client.kind !== "stream") await steps.reconnect(this, client, {});
+      await this.traffic.probe();
     });
   }
 
@@ -52,12 +77,18 @@ export class Scenario {
     });
   }
 
-  async #runPhase(prepare) {
-    if (this.#hasDiverged) return;
-    try {
+  #runPhase(prepare) {
+    return this.#recordFailure(async () => {
       await prepare();
       await this.traffic.probe();
       for (let count = 0; count < STEPS_PER_PHASE; count++) await this.#runStep();
+    });
+  }
+
+  async #recordFailure(action) {
+    if (this.#hasDiverged) return;
+    try {
+      await action();
     } catch (error) {
       this.#hasDiverged = true;
       this.failures.push(`${this.activity}: ${error.message}`);

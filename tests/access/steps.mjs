@@ -3,10 +3,14 @@ import assert from "node:assert/strict";
 import { once } from "../clients/lib/check.mjs";
 import { roomsOf } from "../clients/lib/clients.mjs";
 import { TIMEOUT_MS } from "./clients.mjs";
+import { SUBSCRIPTION_LIMIT } from "./config.mjs";
 import { CLIENT_EVENTS } from "./generate.mjs";
 import { Memberships } from "./model.mjs";
 import { BACKEND, grantedRooms, hasHook, mayRead, maySend, requestedRooms } from "./rules.mjs";
 import { waitFor } from "./traffic.mjs";
+
+/** The room of sockets whose linked server forwards their live events. See docs/link.md. */
+const SERVER_DELIVERY = "\u0001\u0001server-delivery";
 
 export async function subscribe(scenario, client, step) {
   const { running, traffic } = scenario;
@@ -64,15 +68,18 @@ export async function unsubscribe({ running }, client, { request }) {
   for (const room of rooms) client.memberships.leave(room);
 }
 
-export async function send({ running, traffic }, client, { room, event }) {
+export async function send({ running, traffic, generator }, client, { room, event }) {
   const { login, memberships } = client;
   const isAllowedWith = (grants) => memberships.has(room) && maySend(running, login, room, grants, event);
   const isAllowed = isAllowedWith(memberships.grantsOf(room));
-  const data = `${event} to ${room}`;
+  const data = traffic.nameClientEvent(event, room);
   const { ok } = await client.request(event, { room, data });
   assert.ok(ok || !isAllowed, `lock-out: cannot send ${data}`);
   assert.ok(!ok || isAllowed, `leak: sent ${data}${isAllowedWith([BACKEND]) ? " past a hook" : ""}`);
-  if (ok) for (const member of traffic.membersOf(room)) if (member !== client) traffic.expect(member, [data]);
+  if (!ok) return;
+  // A linked server may drop the volatile events that it forwards.
+  if (generator.isLinked) traffic.allowVolatile(data, room);
+  else for (const member of traffic.membersOf(room)) if (member !== client) traffic.expect(member, [data]);
 }
 
 export async function refresh(scenario, client, { claims }) {
@@ -85,22 +92,42 @@ export async function refresh(scenario, client, { claims }) {
   assert.equal(scenario.hook.callCount, callCount, "a refresh called the hook");
 }
 
-export async function join({ node, namespace, running, traffic }, client, { room }) {
-  await node.api("POST", `/rooms/${encodeURIComponent(room)}/join`, { namespace, sockets: [client.id] });
+export async function join({ node, namespace, running, traffic }, client, { room, viaServer }) {
+  if (viaServer) await client.request("join", room);
+  else await node.api("POST", `/rooms/${encodeURIComponent(room)}/join`, { namespace, sockets: [client.id] });
   const isNew = !client.memberships.has(room);
+  // As in Socket.IO, a member's `socket.join` has no effect.
+  if (viaServer && !isNew) return;
   client.memberships.assign(running, client.login, room);
+  if (viaServer) client.memberships.fromServer.add(room);
   if (isNew) traffic.expectArrival(client, room);
 }
 
-export async function remove({ node, namespace }, client, { room }) {
-  await node.api("POST", `/rooms/${encodeURIComponent(room)}/leave`, { namespace, sockets: [client.id] });
-  client.memberships.remove(room);
+export async function remove(scenario, client, { room, viaServer }) {
+  const { node, namespace } = scenario;
+  if (viaServer) await client.request("leave", room);
+  else await node.api("POST", `/rooms/${encodeURIComponent(room)}/leave`, { namespace, sockets: [client.id] });
+  if (!isKeptByServer(scenario, client)) client.memberships.remove(room);
+  if (client.isOnline && client.socket && client.credential) await fillQuota(scenario, client);
 }
 
-export async function drop({ node }, client) {
+/** Checks that only a user's current rooms count against the subscription limit. */
+export async function fillQuota({ clients, generator }, client) {
+  const held = new Set(clients.filter((it) => it.isOnline && it.userId === client.userId).flatMap((it) => it.memberships.rooms));
+  const ids = Array.from({ length: SUBSCRIPTION_LIMIT - held.size }, (_, index) => String(index));
+  for (const action of ["subscribe", "unsubscribe"]) {
+    const { ok, error, rejected = [] } = await client.request(`${action}:${generator.prefix}filler`, { ids });
+    assert.ok(ok && rejected.length === 0, `lock-out: cannot ${action} with ${held.size} other rooms: ${JSON.stringify(error ?? rejected)}`);
+  }
+}
+
+export async function drop({ node, server, namespace, generator }, client) {
   client.drop();
   client.isOnline = false;
   await waitFor("the socket is gone", async () => (await node.request("GET", `/api/v1/sockets/${client.id}`)).status === 404);
+  if (generator.isLinked) await waitFor("the server's socket is gone", () => !server.of(namespace).sockets.has(client.id));
+  const { rooms, fromServer } = client.memberships;
+  if (generator.serverRecovers && !rooms.every((room) => fromServer.has(room))) forgetSocket(client);
 }
 
 export async function reconnect(scenario, client, { claims, refusing }) {
@@ -110,25 +137,46 @@ export async function reconnect(scenario, client, { claims, refusing }) {
   Object.assign(login, claims);
   if (query) await traffic.addRooms(requestedRooms(query, login));
   const greeting = await client.connect();
-  assert.ok(Boolean(greeting?.recovered) === canRecover, canRecover ? "lock-out: not recovered" : "leak: recovered after a logout");
+  assert.ok(Boolean(greeting?.recovered) === canRecover, canRecover ? "lock-out: not recovered" : "leak: recovered an ended session");
   client.isOnline = client.canRecover = Boolean(greeting);
-  memberships.recheck(running, login);
-  traffic.expectRecovery(client);
+  if (scenario.generator.serverRecovers) for (const room of memberships.rooms) memberships.assign(running, login, room);
+  else memberships.recheck(running, login);
+  traffic.expectRecovery(client, canRecover);
   if (!query) assert.equal(hook.callCount, callCount, "a recovery called the hook");
   else if (canRecover) applyResumedQuery(scenario, client, refusing);
   else applyReply(scenario, client, { request: query, refusing }, greeting?.subscriptions[query.channel] ?? {});
-  if (canRecover) compareRooms(scenario, client, await roomsOf(node, client), memberships.rooms);
+  if (!canRecover) return;
+  const rooms = await roomsOf(node, client);
+  compareRooms(scenario, client, rooms.filter((room) => room !== SERVER_DELIVERY), memberships.rooms);
 }
 
-export async function logOut({ node, clients }, client, { isEverywhere }) {
+/** Reconnects with another user's login and the previous user's recovery id. */
+export async function switchUser(scenario, client, { user }) {
+  client.login.user = user;
+  forgetSocket(client);
+  await client.logIn();
+  await reconnect(scenario, client, {});
+}
+
+export async function logOut(scenario, client, { isEverywhere }) {
+  const { node, clients } = scenario;
   const userPath = `/users/${encodeURIComponent(client.userId)}`;
   const loginPath = client.session ? `/sessions/${encodeURIComponent(client.session.sessionID)}` : `${userPath}/devices/${client.device}`;
   await node.api("DELETE", isEverywhere ? `${userPath}/sessions` : loginPath);
   for (const ended of isEverywhere ? clients.filter((it) => it.userId === client.userId) : [client]) {
     if (ended.isOnline) await waitFor(`${ended.name} is disconnected`, () => !ended.isConnected);
-    forgetSocket(ended);
-    await ended.logIn();
+    await replaceEndedLogin(scenario, ended);
   }
+}
+
+export async function replaceEndedLogin(scenario, client) {
+  if (!isKeptByServer(scenario, client)) forgetSocket(client);
+  await client.logIn();
+}
+
+/** Returns whether removals and logouts miss the client. See "Removing a user" in docs/auth.md. */
+function isKeptByServer({ generator }, client) {
+  return generator.serverRecovers && !client.isOnline;
 }
 
 function forgetSocket(client) {
@@ -144,7 +192,8 @@ function applyReply(scenario, client, { request, refusing }, reply) {
   const { running, traffic, trace } = scenario;
   trace.push(`  reply ${JSON.stringify(reply)}`);
   const rooms = predict(scenario, client, request, refusing);
-  compareRooms(scenario, client, reply.rooms ?? [], rooms);
+  // Replies in a linked namespace do not name rooms, so only the next probe verifies those.
+  if (!scenario.generator.isLinked) compareRooms(scenario, client, reply.rooms ?? [], rooms);
   // The hook's snapshot lists the values that it covers.
   const covered = hasHook(running, "snapshot", request.channel) ? reply.joined : undefined;
   assert.deepEqual(reply.snapshot, covered, `the snapshot covers ${reply.snapshot} instead of ${covered}`);

@@ -13,10 +13,13 @@ export class Traffic {
   #rooms = new Map();
   /** Each client's items: those it may get, those it must still get, and those it missed offline. */
   #items;
+  /** Each volatile item's room, and the clients that have been in it since the item was sent. */
+  #volatileItems = new Map();
+  #clientEventCount = 0;
   #round = 0;
 
-  constructor({ node, namespace, clients, trace, generator: { roomClass, hasPresence } }) {
-    Object.assign(this, { node, namespace, clients, trace, roomClass, hasPresence });
+  constructor({ node, namespace, clients, trace, generator: { roomClass, hasPresence, serverRecovers } }) {
+    Object.assign(this, { node, namespace, clients, trace, roomClass, hasPresence, serverRecovers });
     this.#items = new Map(clients.map((it) => [it, { allowed: new Set(), due: new Set(), missed: new Set(), previousRooms: [] }]));
   }
 
@@ -43,6 +46,15 @@ export class Traffic {
     for (const item of items) this.#items.get(client).allowed.add(item);
   }
 
+  nameClientEvent(event, room) {
+    return `${event} ${++this.#clientEventCount} to ${room}`;
+  }
+
+  /** Allows an item that may never arrive. Markers come from another sender, so they can overtake it. */
+  allowVolatile(item, room) {
+    this.#volatileItems.set(item, { room, members: new Set(this.membersOf(room)) });
+  }
+
   expect(client, items) {
     this.allow(client, items);
     for (const item of items) this.#items.get(client).due.add(item);
@@ -57,28 +69,34 @@ export class Traffic {
       if (!users.has(client.userId)) this.expect(member, [`presence of ${client.userId} in ${room}`]);
     }
     users.add(client.userId);
+    for (const item of this.#volatileItems.values()) if (item.room === room) item.members.add(client);
   }
 
-  /** Expects the events that a client missed in the rooms that it has recovered. */
-  expectRecovery(client) {
+  /** Expects the events that a client missed in its recovered rooms. A server also replays all others. */
+  expectRecovery(client, hasRecovered) {
     const { missed } = this.#items.get(client);
     for (const room of client.memberships.rooms) {
-      if (this.roomClass === "recoverable") this.expect(client, this.eventsOf(room).filter((it) => missed.has(it)));
+      if (this.roomClass === "recoverable" || this.serverRecovers) this.expect(client, this.eventsOf(room).filter((it) => missed.has(it)));
       this.expectArrival(client, room);
     }
+    if (this.serverRecovers && hasRecovered) this.expect(client, [...missed].filter((it) => !it.startsWith("event ")));
     missed.clear();
   }
 
   /**
-   * Emits to each room and then a marker, and waits for all that is due. A `loadingClient` gets no
-   * marker, which could wait behind its snapshot.
+   * Emits to each room and user and then a marker, and waits for all that is due. A `loadingClient`
+   * gets neither of the last two, which could wait behind its snapshot.
    */
   async probe(rooms = this.rooms, loadingClient) {
     // A new value would replace a last value that is still on its way.
     if (this.roomClass === "conflated") await this.#waitForDueItems();
     const marker = `marker ${++this.#round}`;
-    const emits = [...rooms.map((room) => this.#prepareEmit(room)), { broadcast: true, except: loadingClient?.id, data: { data: marker } }];
-    for (const client of this.clients) if (client.isOnline && client !== loadingClient) this.expect(client, [marker]);
+    const users = new Set(this.clients.map((it) => it.login.user).filter((user) => user && user !== loadingClient?.userId));
+    const emits = [
+      ...rooms.map((room) => this.#prepareRoomEmit(room)),
+      ...[...users].map((user) => this.#prepareEmit({ user }, `message ${this.#round} to ${user}`, (it) => it.userId === user)),
+      this.#prepareEmit({ broadcast: true, except: loadingClient?.id }, marker, (it) => it !== loadingClient),
+    ];
     const { results } = await this.node.api("POST", "/emit/batch", emits.map((it) => ({ ...it, namespace: this.namespace, event: "note" })));
     assert.deepEqual(results.filter(({ error }) => error), []);
     await this.#waitForDueItems();
@@ -88,14 +106,18 @@ export class Traffic {
     }
   }
 
-  #prepareEmit(room) {
+  #prepareRoomEmit(room) {
     const item = `event ${this.#round} of ${room}`;
     this.eventsOf(room).push(item);
-    for (const client of this.clients.filter((it) => it.memberships.has(room))) {
+    return this.#prepareEmit({ room }, item, (it) => it.memberships.has(room));
+  }
+
+  #prepareEmit(target, item, isRecipient) {
+    for (const client of this.clients.filter(isRecipient)) {
       if (client.isOnline) this.expect(client, [item]);
       else this.#items.get(client).missed.add(item);
     }
-    return { room, data: { data: item } };
+    return { ...target, data: { data: item } };
   }
 
   #waitForDueItems() {
@@ -110,7 +132,8 @@ export class Traffic {
     const { allowed, due, previousRooms } = this.#items.get(client);
     this.trace.push(`    ${client.name} got ${event} ${JSON.stringify(data)}`);
     if (event === "note" || CLIENT_EVENTS.includes(event)) {
-      assert.ok(allowed.has(data.data), `leak: ${client.name} got ${data.data}`);
+      const isVolatileRecipient = this.#volatileItems.get(data.data)?.members.has(client) && data.socket !== client.id;
+      assert.ok(allowed.has(data.data) || isVolatileRecipient, `leak: ${client.name} got ${data.data}`);
       due.delete(data.data);
     } else if (event.startsWith("presence:")) {
       const { room, users = [data.user] } = data;
