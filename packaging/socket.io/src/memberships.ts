@@ -51,6 +51,8 @@ export class Memberships {
     if (!socket) return;
     const joined = keys.filter((key) => key !== id || !socket.hasNodeId);
     if (!socket.hasJoined) joined.push(...this.names.implicitKeys, ...(socket.delivery === "link" ? [SERVER_DELIVERY] : []));
+    // The node addresses and excludes a socket by its id, without the application's name.
+    if (!socket.hasJoined && socket.delivery === "link") this.joinLocally(id, [id]);
     socket.hasJoined = true;
     if (joined.length === 0) return;
     const { link, opened } = socket.connection;

@@ -22,6 +22,9 @@ export const SERVER_DELIVERY = `${RESERVED}server-delivery`;
 /** A subscription to this key covers all of the application's events in a namespace. */
 export const ALL_EVENTS = `${RESERVED}all`;
 
+/** A subscription to this key covers the node's own rooms, such as those of channels. */
+export const NODE_EVENTS = `${RESERVED}node-events`;
+
 /** An exclusion that names no sockets, but asks not to compress the event. */
 export const UNCOMPRESSED = `${RESERVED}emit:uncompressed`;
 

@@ -1,6 +1,6 @@
 import type { Link } from "./link";
 import type { Links } from "./links";
-import { ALL_EVENTS } from "./room-names";
+import { ALL_EVENTS, NODE_EVENTS } from "./room-names";
 
 /** Maximum number of rooms in one message. */
 const MAX_ROOMS_PER_MESSAGE = 1000;
@@ -88,7 +88,9 @@ export class Subscriptions {
 
   private get keys(): string[] {
     if (!this.isActive) return [];
-    return this.isPerRoom ? [...this.counts.keys()] : [ALL_EVENTS];
+    if (this.isPerRoom) return [...this.counts.keys()];
+    const { application, deliversEvents } = this.links;
+    return deliversEvents && application !== "" ? [ALL_EVENTS, NODE_EVENTS] : [ALL_EVENTS];
   }
 
   private update(kind: "subscribe" | "unsubscribe", keys: string[]): void {

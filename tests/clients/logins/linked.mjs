@@ -7,6 +7,7 @@ import { installed } from "../link/installed.mjs";
 import { hs256, JWT_CONFIG } from "./tokens.mjs";
 
 const CONFIG = `${JWT_CONFIG}[channels.project]\nrooms = ["project:{id}"]\n[[namespaces]]\nname = "/"\nlinked = true`;
+const CHAT_CONFIG = `${CONFIG}\n[channels.chat]\nrooms = ["chat"]\npresence = true\nclient_events = ["typing"]`;
 
 /** Starts a node and a server, whose sockets join or leave a room when their clients ask. */
 async function startLinked(defer, options, config = CONFIG) {
@@ -144,6 +145,32 @@ check("an empty pid does not restore the session of a client that had failed ove
   assert.equal(typeof offset, "string");
   const other = await connectClient(node, { pid: "", offset });
   assert.equal(io.sockets.sockets.get(other.id).rooms.has("lobby"), false);
+});
+
+check("a named server forwards the presence and live events of channels, but not another application's", async (defer) => {
+  const { node, io } = await startLinked(defer, { connectionStateRecovery: {}, application: "app" }, CHAT_CONFIG);
+  const [ann, bob, outsider] = await Promise.all(["ann", "bob", "eve"].map((sub) => connectClient(node, hs256({ sub }))));
+  await outsider.emitWithAck("join", "chat");
+  await dropFromLobby(io, ann);
+  assert.deepEqual([await reconnect(node, ann), ann.recovered], ["connected", true]);
+  const joined = [];
+  ann.on("presence:join", ({ user }) => joined.push(user));
+  for (const socket of [ann, bob]) await Promise.all([once(socket, "presence:here"), subscribe(socket, "chat")]);
+  await until("the second member appears", () => joined.includes("bob"));
+
+  const emit = (data, target) => node.api("POST", "/emit", { event: "note", data, ...target });
+  for (const application of ["", "other"]) {
+    const other = await linkServer(defer, node, { application });
+    other.to(["chat", "lobby", ann.id]).emit("note", "foreign server");
+    other.emit("note", "foreign broadcast");
+    await other.engine.links.primary.barrier();
+    await emit("foreign backend", { application, room: "chat" });
+  }
+  await emit("members", { room: "chat" });
+  await emit("not ann", { room: "chat", except: ann.id });
+  await emit("last", { broadcast: true });
+  await until("the last event", () => [ann, bob, outsider].every(({ notes }) => notes.includes("last")));
+  assert.deepEqual([ann.notes, bob.notes, outsider.notes], [["members", "last"], ["members", "not ann", "last"], ["last"]]);
 });
 
 await runChecks();

@@ -14,7 +14,10 @@ use super::{
 };
 use crate::{
     event::{AckReport, Emit, RoomClass, unique_rooms_or_broadcast},
-    linked_servers::application::subscriber_rooms,
+    linked_servers::{
+        application::{split_key, subscriber_rooms},
+        reserved_rooms::NODE_EVENTS_ROOM,
+    },
     peers::{
         frame::{self, FrameDecodeError, RemoteAckRequest, tag},
         sequence::SequenceNumber,
@@ -32,6 +35,17 @@ pub(super) struct NamespaceEvent<'a> {
 }
 
 impl NamespaceEvent<'_> {
+    /// Returns the reserved rooms whose subscribers get the event.
+    fn subscribed_rooms(self) -> Vec<String> {
+        let request = &self.emit.request;
+        let mut rooms = subscriber_rooms(&request.rooms, &request.excluded_rooms);
+        let has_node_room = request.rooms.iter().any(|key| split_key(key).0.is_empty());
+        if has_node_room && self.emit.options.server_id.is_none() {
+            rooms.push(NODE_EVENTS_ROOM.to_owned());
+        }
+        rooms
+    }
+
     /// Returns the bitmask of the peers that get the event.
     fn forward(
         self,
@@ -40,7 +54,7 @@ impl NamespaceEvent<'_> {
         call: Option<RemoteAckRequest>,
     ) -> u64 {
         let request = &self.emit.request;
-        let rooms = subscriber_rooms(&request.rooms, &request.excluded_rooms);
+        let rooms = self.subscribed_rooms();
         plane
             .peers
             .forward_to_rooms(&request.namespace, &rooms, || {
@@ -161,7 +175,7 @@ impl Hub {
         report_tx: Option<&UnboundedSender<AckReport>>,
     ) -> usize {
         let (request, linked) = (&event.emit.request, &plane.linked_servers);
-        let subscribed = subscriber_rooms(&request.rooms, &request.excluded_rooms);
+        let subscribed = event.subscribed_rooms();
         let mut servers = linked
             .subscriptions
             .subscribers(&request.namespace, &subscribed);
