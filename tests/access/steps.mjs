@@ -68,7 +68,7 @@ export async function unsubscribe({ running }, client, { request }) {
   for (const room of rooms) client.memberships.leave(room);
 }
 
-export async function send({ running, traffic, generator }, client, { room, event }) {
+export async function send({ running, traffic }, client, { room, event }) {
   const { login, memberships } = client;
   const isAllowedWith = (grants) => memberships.has(room) && maySend(running, login, room, grants, event);
   const isAllowed = isAllowedWith(memberships.grantsOf(room));
@@ -77,9 +77,7 @@ export async function send({ running, traffic, generator }, client, { room, even
   assert.ok(ok || !isAllowed, `lock-out: cannot send ${data}`);
   assert.ok(!ok || isAllowed, `leak: sent ${data}${isAllowedWith([BACKEND]) ? " past a hook" : ""}`);
   if (!ok) return;
-  // A linked server may drop the volatile events that it forwards.
-  if (generator.isLinked) traffic.allowVolatile(data, room);
-  else for (const member of traffic.membersOf(room)) if (member !== client) traffic.expect(member, [data]);
+  for (const member of traffic.membersOf(room)) if (member !== client) traffic.expect(member, [data]);
 }
 
 export async function refresh(scenario, client, { claims }) {

@@ -13,8 +13,6 @@ export class Traffic {
   #rooms = new Map();
   /** Each client's items: those it may get, those it must still get, and those it missed offline. */
   #items;
-  /** Each volatile item's room, and the clients that have been in it since the item was sent. */
-  #volatileItems = new Map();
   #clientEventCount = 0;
   #round = 0;
 
@@ -50,11 +48,6 @@ export class Traffic {
     return `${event} ${++this.#clientEventCount} to ${room}`;
   }
 
-  /** Allows an item that may never arrive. Markers come from another sender, so they can overtake it. */
-  allowVolatile(item, room) {
-    this.#volatileItems.set(item, { room, members: new Set(this.membersOf(room)) });
-  }
-
   expect(client, items) {
     this.allow(client, items);
     for (const item of items) this.#items.get(client).due.add(item);
@@ -69,7 +62,6 @@ export class Traffic {
       if (!users.has(client.userId)) this.expect(member, [`presence of ${client.userId} in ${room}`]);
     }
     users.add(client.userId);
-    for (const item of this.#volatileItems.values()) if (item.room === room) item.members.add(client);
   }
 
   /** Expects the events that a client missed in its recovered rooms. A server also replays all others. */
@@ -132,8 +124,7 @@ export class Traffic {
     const { allowed, due, previousRooms } = this.#items.get(client);
     this.trace.push(`    ${client.name} got ${event} ${JSON.stringify(data)}`);
     if (event === "note" || CLIENT_EVENTS.includes(event)) {
-      const isVolatileRecipient = this.#volatileItems.get(data.data)?.members.has(client) && data.socket !== client.id;
-      assert.ok(allowed.has(data.data) || isVolatileRecipient, `leak: ${client.name} got ${data.data}`);
+      assert.ok(allowed.has(data.data), `leak: ${client.name} got ${data.data}`);
       due.delete(data.data);
     } else if (event.startsWith("presence:")) {
       const { room, users = [data.user] } = data;

@@ -173,4 +173,18 @@ check("a named server forwards the presence and live events of channels, but not
   assert.deepEqual([ann.notes, bob.notes, outsider.notes], [["members", "last"], ["members", "not ann", "last"], ["last"]]);
 });
 
+for (const application of ["", "app"]) {
+  check(`a burst of client events reaches the clients of the forwarding server "${application}" once`, async (defer) => {
+    const { node } = await startLinked(defer, { connectionStateRecovery: {}, application }, CHAT_CONFIG);
+    const [ann, bob] = await Promise.all(["ann", "bob"].map((sub) => connectClient(node, hs256({ sub }))));
+    for (const socket of [ann, bob]) await subscribe(socket.on("typing", ({ data }) => socket.notes.push(data)), "chat");
+    const burst = [1, 2, 3, 4, 5];
+    for (const data of burst) ann.emit("typing", { room: "chat", data });
+    await until("the burst arrives", () => bob.notes.length >= burst.length);
+    await node.api("POST", "/emit", { broadcast: true, event: "note", data: "last" });
+    await until("the last event", () => [ann, bob].every(({ notes }) => notes.includes("last")));
+    assert.deepEqual([ann.notes, bob.notes], [["last"], [...burst, "last"]]);
+  });
+}
+
 await runChecks();

@@ -19,6 +19,7 @@ use crate::{
         reserved_rooms::NODE_EVENTS_ROOM,
     },
     peers::{
+        capabilities::Capability,
         frame::{self, FrameDecodeError, RemoteAckRequest, tag},
         sequence::SequenceNumber,
     },
@@ -76,6 +77,18 @@ impl NamespaceEvent<'_> {
             RoomClass::Conflated(_) => false,
         }
     }
+}
+
+/// Returns whether nodes deliver a live emit to the sockets in `SERVER_DELIVERY_ROOM` too.
+///
+/// A server would forward a best-effort emit as volatile, and does not need it for recovery. The
+/// server and its client may be on different nodes, so all nodes must decide alike.
+pub(super) fn bypasses_server_delivery(plane: &DataPlane, emit: &Emit) -> bool {
+    emit.options.is_best_effort
+        && plane
+            .peers
+            .peer_mask_lacking(Capability::DirectClientEvents)
+            == 0
 }
 
 impl Hub {
@@ -196,7 +209,8 @@ impl Hub {
         }
         let mut excluded_rooms = unique_room_names(&request.excluded_rooms);
         // Emits with acknowledgements and node-local ones bypass the log.
-        if report_tx.is_some() || sequence.is_none() || event.is_live_room(plane, &rooms[0]) {
+        let is_live = sequence.is_none() || event.is_live_room(plane, &rooms[0]);
+        if report_tx.is_some() || (is_live && !bypasses_server_delivery(plane, event.emit)) {
             linked.exclude_server_delivery(&mut excluded_rooms);
         }
         let mut queued =

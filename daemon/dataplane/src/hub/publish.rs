@@ -18,7 +18,7 @@ use super::{
     dedup::{self, EmitOrigin},
     disputed_rooms::{exclude_logged_rooms, exclude_rooms},
     linked_servers::{add_numeric_aliases_to_emit, is_namespace_wide, skips_own_clients},
-    namespace_events::NamespaceEvent,
+    namespace_events::{NamespaceEvent, bypasses_server_delivery},
     plan::EmitPlan,
     subscribers::EmitPart,
     tail,
@@ -294,9 +294,11 @@ impl Hub {
             return;
         };
         let (emit, id) = (&planned.emit, &planned.id);
-        plane
-            .linked_servers
-            .exclude_server_delivery(&mut part.excluded_rooms);
+        if !bypasses_server_delivery(plane, emit) {
+            plane
+                .linked_servers
+                .exclude_server_delivery(&mut part.excluded_rooms);
+        }
         EmitPart::of(emit, id, &part.rooms, &part.excluded_rooms).send_to_subscribers(plane);
         let shards = self.shard_mask_for_rooms(planned.namespace_id, &part.rooms);
         if shards == 0 {

@@ -26,6 +26,8 @@ pub(crate) enum Capability {
     SharedValues,
     /// Lists the users of a room page by page.
     UserPages,
+    /// Delivers events between clients itself, also to the clients of a forwarding server.
+    DirectClientEvents,
     /// Any capability of a later release.
     #[serde(other)]
     Unknown,
@@ -33,7 +35,7 @@ pub(crate) enum Capability {
 
 impl Capability {
     /// The capabilities of this release.
-    pub(crate) const OWN: [Self; 10] = [
+    pub(crate) const OWN: [Self; 11] = [
         Self::Replication,
         Self::Summaries,
         Self::ServerLists,
@@ -44,6 +46,7 @@ impl Capability {
         Self::CompactRecords,
         Self::SharedValues,
         Self::UserPages,
+        Self::DirectClientEvents,
     ];
 }
 
