@@ -13,6 +13,7 @@
 //! | `copies` | PURE: deduplicates an emit that was copied to several rooms |
 //! | `replay` | missed events, shared by the clients that replay them |
 //! | `reader` | reads the events of a replay, within the memory budget |
+//! | `throttle` | limits concurrent replays after memory has run short |
 //! | `catch_up` | PURE: requests for the events from before a socket joined a room |
 //! | `socket_state` | a shard's recovery state for one socket |
 //! | `returning` | PURE: a reconnecting client, and what its record says about its past |
@@ -47,4 +48,5 @@ pub(crate) mod skips;
 pub(crate) mod socket_state;
 mod stalls;
 pub mod store_adapter;
+mod throttle;
 pub(crate) mod unrecorded;

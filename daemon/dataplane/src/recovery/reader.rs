@@ -14,10 +14,12 @@ use tidings_common::memory::{MemoryCharge, MemoryUse};
 use tidings_history::{
     History, HistoryError, LogReader, RecoveryOutcome, RoomEvents, slots::Entry,
 };
+use tokio::sync::SemaphorePermit;
 
 use super::{
     catch_up::{CatchUp, CatchUpLog},
     replay::{MissedEvent, ReplayCache},
+    throttle::ReplayThrottle,
 };
 use crate::{
     cursor::{
@@ -36,6 +38,8 @@ pub(crate) struct ReplayReader<'a> {
     log: &'a History,
     cache: &'a ReplayCache,
     budget: &'a MemoryBudget,
+    throttle: &'a ReplayThrottle,
+    _permit: Option<SemaphorePermit<'a>>,
     namespace: &'a str,
     /// Memory of the received copies, and of the events that no other client was replaying.
     added_bytes: AtomicUsize,
@@ -79,16 +83,20 @@ impl From<ReplayError> for RecoveryOutcome {
 }
 
 impl<'a> ReplayReader<'a> {
-    pub(super) fn new(
+    /// Waits until `throttle` admits the replay.
+    pub(super) async fn start(
         log: &'a History,
         cache: &'a ReplayCache,
         budget: &'a MemoryBudget,
+        throttle: &'a ReplayThrottle,
         namespace: &'a str,
     ) -> Self {
         Self {
             log,
             cache,
             budget,
+            throttle,
+            _permit: throttle.admit().await,
             namespace,
             added_bytes: AtomicUsize::new(0),
             copies_charge: Mutex::new(MemoryUse::ClientQueues.charge(0)),
@@ -135,6 +143,7 @@ impl<'a> ReplayReader<'a> {
         self.added_bytes.fetch_add(bytes, Relaxed);
         if self.budget.shed_if_required(ShedAction::RejectClient) {
             self.is_memory_short.store(true, Relaxed);
+            self.throttle.on_memory_short();
             // A replay that causes the shortage by itself would do so at every attempt.
             let is_too_large = self.added_bytes.load(Relaxed) > self.budget.limit_bytes() / 8;
             return Err(match is_too_large {

@@ -24,7 +24,7 @@ use tidings_storage::Store;
 
 use super::{
     metrics::RecoveryMetrics, reconnect_allowance::ReconnectLimitExemptions, replay::ReplayCache,
-    socket_state::RecoveryRecordRelease, stalls::ReplayStalls,
+    socket_state::RecoveryRecordRelease, stalls::ReplayStalls, throttle::ReplayThrottle,
 };
 
 pub(crate) use append::{AppendPolicy, EntryDraft};
@@ -40,6 +40,7 @@ pub struct RecoveryService {
     /// Maximum time for which a disconnected client can recover.
     recovery_window: Duration,
     replay_cache: ReplayCache,
+    replay_throttle: ReplayThrottle,
     replay_stalls: ReplayStalls,
     command_writes: command_store::CommandWrites,
     /// The `pid`s of permanently ended sockets whose records are about to be deleted.
@@ -70,6 +71,7 @@ impl RecoveryService {
             connection_counter: AtomicU64::new(0),
             recovery_window,
             replay_cache: ReplayCache::default(),
+            replay_throttle: ReplayThrottle::new(),
             replay_stalls: ReplayStalls::new(),
             command_writes: Default::default(),
             ended_private_session_ids: Mutex::default(),

@@ -76,7 +76,7 @@ impl RecoveryService {
         let cursor = returning.resume_cursor();
         let positions: SlotPositions = cursor.iter().collect();
         let text = cursor.encode().into();
-        let reader = self.replay_reader(&returning.namespace, budget);
+        let reader = self.replay_reader(&returning.namespace, budget).await;
         // Keeps the events in the cache until the replay has them.
         let mut events = Vec::new();
         let mut share = |slot, entry: &Entry| {
@@ -140,12 +140,13 @@ impl RecoveryService {
             .ok_or(AttemptResult::UnreadableEvent)
     }
 
-    pub(crate) fn replay_reader<'a>(
+    pub(crate) async fn replay_reader<'a>(
         &'a self,
         namespace: &'a str,
         budget: &'a MemoryBudget,
     ) -> ReplayReader<'a> {
-        ReplayReader::new(&self.event_log, &self.replay_cache, budget, namespace)
+        let (cache, throttle) = (&self.replay_cache, &self.replay_throttle);
+        ReplayReader::start(&self.event_log, cache, budget, throttle, namespace).await
     }
 
     /// Deletes a record that cannot be recovered from, and starts a new one for the client.

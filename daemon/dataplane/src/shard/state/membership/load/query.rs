@@ -118,7 +118,8 @@ impl HistoryQuery {
     pub(super) async fn read(mut self, plane: Arc<DataPlane>) -> Option<Vec<RoomRead>> {
         let reader = plane
             .recovery_service
-            .replay_reader(&self.namespace, &plane.memory_budget);
+            .replay_reader(&self.namespace, &plane.memory_budget)
+            .await;
         let mut reads = self.read_ranges(&reader, self.remaining_ranges()).await?;
         // A continuation that lacks events would leave a hole, so the whole range replaces it.
         let (mut failed, mut whole_ranges) = (Vec::new(), Vec::new());
