@@ -39,7 +39,7 @@ impl Hub {
             // The members that a linked server holds itself are unknown.
             if let Recipient::Room(namespace, room) = recipient
                 && !subscriptions
-                    .subscribers(namespace, &[room, BROADCAST_ROOM])
+                    .subscribers(namespace, &[&**room, BROADCAST_ROOM])
                     .is_empty()
             {
                 return None;

@@ -116,7 +116,8 @@ impl ChannelHandler {
         let channel = find_channel(&channels, &name)?;
         check_channel_access(&context.socket, channel)?;
         self.with_rules_for(&context.socket, |rules, applicant| {
-            let approval = Approval::Channels(&[name.to_string()]);
+            let names = [name.to_string()];
+            let approval = Approval::Channels(&names);
             request.reject("forbidden", |rooms| {
                 let room = rooms
                     .iter()
