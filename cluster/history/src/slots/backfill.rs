@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::chunk::ChunkBudget;
 use super::context::NodeContext;
-use super::replica::SlotReplica;
+use super::replica::{ReplicaRole, SlotReplica};
 use super::resend::{Awaited, ResendTimer};
 use super::{EpochChain, NodeId, SlotMessage, SlotNo, SlotProtocol};
 
@@ -15,7 +15,7 @@ const MAX_CONCURRENT_BACKFILLS: usize = 16;
 const MAX_ATTEMPTS_PER_SOURCE: u32 = 3;
 
 /// State of a backfill in progress.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Backfill {
     /// Nodes that may have the missing entries. The first is being asked.
     source_nodes: VecDeque<NodeId>,
@@ -27,19 +27,6 @@ pub(super) struct Backfill {
     pub(super) is_awaited: bool,
     /// Each subscriber's latest `FeedOpen` that needs them.
     pub(super) waiting_feeds: BTreeMap<NodeId, SlotMessage>,
-}
-
-impl Backfill {
-    pub(super) fn new(sources: impl IntoIterator<Item = NodeId>) -> Option<Self> {
-        let source_nodes: VecDeque<NodeId> = sources.into_iter().collect();
-        (!source_nodes.is_empty()).then_some(Self {
-            source_nodes,
-            resend_timer: None,
-            gives_up_at_ms: None,
-            is_awaited: false,
-            waiting_feeds: BTreeMap::new(),
-        })
-    }
 }
 
 impl SlotProtocol {
@@ -85,8 +72,38 @@ impl SlotProtocol {
 }
 
 impl SlotReplica {
+    /// Replaces any earlier backfill with one from `sources`.
+    pub(super) fn restart_backfill(&mut self, sources: impl IntoIterator<Item = NodeId>) {
+        self.cancel_backfill();
+        self.add_backfill_sources(sources);
+    }
+
+    pub(super) fn cancel_backfill(&mut self) {
+        self.backfill = None;
+        self.absent_backfill_sources.clear();
+    }
+
+    fn add_backfill_sources(&mut self, sources: impl IntoIterator<Item = NodeId>) {
+        for source in sources {
+            let backfill = self.backfill.get_or_insert_default();
+            backfill.source_nodes.push_back(source);
+        }
+    }
+
+    /// Continues with the sources that seemed dead and have returned.
+    fn resume_backfill(&mut self, context: &NodeContext) {
+        if !matches!(self.role, ReplicaRole::None) {
+            let absent = &mut self.absent_backfill_sources;
+            let returned: Vec<_> = absent
+                .extract_if(.., |it| context.is_node_alive(*it))
+                .collect();
+            self.add_backfill_sources(returned);
+        }
+    }
+
     /// Resends an unanswered request, or moves on to the next source.
     pub(super) fn retry_backfill(&mut self, context: &mut NodeContext) {
+        self.resume_backfill(context);
         if let Some(backfill) = &mut self.backfill
             && let (Some(timer), Some(&source)) =
                 (&mut backfill.resend_timer, backfill.source_nodes.front())
@@ -103,9 +120,10 @@ impl SlotReplica {
                         .gives_up_at_ms
                         .get_or_insert(now_ms + context.settings.grace_period_ms);
             backfill.source_nodes.pop_front();
-            backfill
-                .source_nodes
-                .extend(may_respond_later.then_some(source));
+            match may_respond_later {
+                true => backfill.source_nodes.push_back(source),
+                false => self.absent_backfill_sources.push(source),
+            }
             backfill.resend_timer = None;
         }
         self.end_backfill_if_done();
@@ -211,10 +229,13 @@ impl SlotReplica {
             return;
         }
         let mut writes = Vec::new();
-        if !self
+        if self
             .log
             .apply_backfill(after_seq, up_to_seq, entries, trim_watermarks, &mut writes)
         {
+            // A later outage gets a grace period of its own.
+            backfill.gives_up_at_ms = None;
+        } else {
             backfill.source_nodes.pop_front();
         }
         (backfill.resend_timer, backfill.is_awaited) = (None, false);

@@ -1,6 +1,5 @@
 //! The follower's side of an epoch: catching up with the opener, then storing the owner's entries.
 
-use super::backfill::Backfill;
 use super::context::{NodeContext, WriteContinuation};
 use super::fetch::{FetchProgress, FetchedChunk, LogFetch};
 use super::log::LogSnapshot;
@@ -118,7 +117,7 @@ impl SlotReplica {
     ) {
         let writes = self.adopt_snapshot(snapshot, context);
         self.role = ReplicaRole::Following(epoch);
-        self.backfill = Backfill::new(sources);
+        self.restart_backfill(sources);
         let after_write =
             context.send_after_write(owner, self.slot, SlotMessage::FollowAck { epoch });
         context.store_log_writes(self.slot, writes, Some(after_write));

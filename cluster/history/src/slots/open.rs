@@ -417,8 +417,8 @@ impl SlotReplica {
             .into_iter()
             .find(|node| *node != context.node_id && ready(node));
         let sources = opening.log_reports_by_node.keys().copied();
-        self.backfill =
-            super::backfill::Backfill::new(sources.filter(|node| *node != context.node_id));
+        let sources: Vec<_> = sources.filter(|node| *node != context.node_id).collect();
+        self.restart_backfill(sources);
         context.store_log_writes(
             self.slot,
             writes,

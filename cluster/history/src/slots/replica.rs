@@ -55,6 +55,8 @@ pub(super) struct SlotReplica {
     pub(super) failed_open_attempts: u32,
     /// Backfill of older entries, if one is in progress.
     pub(super) backfill: Option<super::backfill::Backfill>,
+    /// Sources that the backfill has given up as dead. Readers do not wait for them.
+    pub(super) absent_backfill_sources: Vec<NodeId>,
     /// Early notifications that this node has queued as the follower.
     pub(super) pending_notifications: PendingNotifications,
     pub(super) end_seq_at_last_tick: u64,
@@ -108,7 +110,7 @@ impl SlotReplica {
     pub(super) fn discard_log(&mut self, context: &mut NodeContext) {
         let mut writes = vec![LogWrite::SetMayHaveLostEntries(false)];
         self.log.reset_history(self.log.end_seq, &mut writes);
-        self.backfill = None;
+        self.cancel_backfill();
         context.store_log_writes(self.slot, writes, None);
     }
 

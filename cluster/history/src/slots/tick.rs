@@ -84,7 +84,7 @@ impl SlotReplica {
             .compact_trim_watermarks(request.limits, &mut writes);
         if self.log.complete_above_seq > complete_above_seq {
             // Anything older would only be compacted again.
-            self.backfill = None;
+            self.cancel_backfill();
         }
         context.store_log_writes(self.slot, writes, None);
     }
