@@ -69,7 +69,9 @@ export class Client {
     const isReady = () => this.markerSocket.connected && (!willUpgrade || engine.transport.name === "websocket");
     await this.run.until(isReady, `${this.name} to connect`);
     const cookies = [...(engine._cookieJar?.cookies ?? [])].map(([name, { value }]) => [name, value === engine.id]);
-    this.record("open", engine.transport.name, { cookies, extensions: engine.transport.ws?.extensions });
+    // An old client connects to the main namespace meanwhile, which may end before or after this.
+    const details = { cookies, extensions: engine.transport.ws?.extensions };
+    this.run.trace.record(`transport of ${this.name}`, "open", engine.transport.name, details);
   }
 
   connectFirstSockets() {

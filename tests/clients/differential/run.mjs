@@ -201,6 +201,8 @@ class Run {
     const { expected, program } = this;
     const isDecided = (all) => all.every((it) => it.observer.startsWith(AFTER_TIMEOUT)) || all.some((it) => !it.isIncomplete);
     await this.until(() => isDecided(this.#differences()), "missing entries");
+    // Even a single adapter asks its node for `fetchSockets`. The continuation belongs to this step.
+    await this.until(() => !this.#hasPendingRequests(), "requests to other servers");
     // One server's link keeps its order, so what arrives too late for this step shows in the next.
     if (!expected || program.servers > 1 || isLast || this.#pendingAckTimers().length > 0) await this.#settle();
     else await nextTurn();
@@ -210,6 +212,10 @@ class Run {
       expire();
     }
     this.#isExpiring = false;
+  }
+
+  #hasPendingRequests() {
+    return this.deployment.servers.some((io) => io.sockets.adapter.requests?.size > 0);
   }
 
   #differences() {
