@@ -82,6 +82,13 @@ cases! {
     clients_recover_on_a_server_of_another_node: run_adapter_script("adapter/recovery.mjs"),
 }
 
+#[tokio::test]
+async fn a_servers_messages_follow_its_socket_actions() {
+    ClientScript::javascript("link/action-order.mjs")
+        .run_with_own_nodes()
+        .await;
+}
+
 async fn run_room_order_script(args: &[&str]) {
     ClientScript::javascript("link/room-order.mjs")
         .args(args.iter().copied())

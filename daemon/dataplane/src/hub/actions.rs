@@ -63,12 +63,23 @@ impl Hub {
             in_servers = subscribers::start_socket_action(plane, &command.target, &command.action);
         }
         let (is_join, peers) = (command.action.is_join(), plane.peers.clone());
-        let in_shards = match skips_own_clients(plane, command.source == ActionSource::Adapter) {
+        let must_wait = must_report_before_next_command(plane, &command);
+        let mut in_shards = match skips_own_clients(plane, command.source == ActionSource::Adapter)
+        {
             true => Vec::new(),
             false => self.send_action_to_shards(Arc::new(command)).await,
         };
+        let mut applied = Vec::new();
+        if must_wait && !in_shards.is_empty() {
+            for shard in self.shards.iter() {
+                shard.metrics.request_flush_cooldown_skip();
+                shard.loop_waker.notify_one();
+            }
+            for shard in std::mem::take(&mut in_shards) {
+                applied.extend(shard.await);
+            }
+        }
         async move {
-            let mut applied = Vec::new();
             for shard in in_shards {
                 applied.extend(shard.await);
             }
@@ -108,6 +119,17 @@ impl Hub {
         }
         outcomes
     }
+}
+
+/// Returns whether a server's action may change the sockets of another server on this node. Shards
+/// report such changes, whereas the sender's next message or event goes directly to that server.
+fn must_report_before_next_command(plane: &DataPlane, command: &ActionCommand) -> bool {
+    if command.source == ActionSource::Backend {
+        return false;
+    }
+    let servers = plane.linked_servers.connected_servers();
+    servers.iter().any(|it| !it.info.is_adapter)
+        && (servers.len() > 1 || plane.peers.cluster().is_some())
 }
 
 async fn wait_for_commits(shards: Vec<ShardOutcome>) -> ActionOutcome {
