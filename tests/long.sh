@@ -35,8 +35,12 @@ run_long_part() {
             step 'nodes with the code for macOS' cargo test --locked --workspace --test e2e \
                 --features tidings-util/portable
             ;;
-        simulated-faults) step 'simulation of recovery under faults' simulate sim::invariants_hold_with_ ;;
-        simulations) step 'other simulations' simulate sim:: --skip=sim::invariants_hold_with_ ;;
+        simulated-faults) step 'simulation of recovery under faults' simulate 20000 sim::invariants_hold_with_ ;;
+        simulations)
+            # One seed takes two seconds here, and at most 50 ms elsewhere.
+            step 'simulation of congestion' simulate 50 sim::congestion::
+            step 'other simulations' simulate 20000 sim:: --skip=sim::{invariants_hold_with_,congestion::}
+            ;;
         unit) step 'long unit and crate tests' tests --tests -- --ignored "${sled_filters[@]/#/--skip=}" ;;
         # The deadlock is a rare race. A hundred rounds are too many for one part, so two parts run fifty each.
         sled-*) step 'sled under churn' tests --tests -- --ignored "${sled_filters[@]}" ;;
@@ -107,7 +111,8 @@ check_macos() {
     PATH=$PATH:$root/.tools/zig/bin check_with rust-macos --target aarch64-apple-darwin
 }
 
-simulate() { TIDINGS_SIM_SEEDS=20000 tests --tests -- "$@"; }
+# Usage: simulate SEED_COUNT FILTER...
+simulate() { TIDINGS_SIM_SEEDS=$1 tests --tests -- "${@:2}"; }
 
 docs() {
     RUSTDOCFLAGS='-D warnings' cargo doc --quiet --locked --workspace --no-deps --lib --bins --examples
