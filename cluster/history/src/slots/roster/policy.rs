@@ -154,6 +154,8 @@ impl RosterChangePlanner {
     ) -> Option<NodeId> {
         if context.membership.agreed_roster.is_some()
             || !context.has_quorum()
+            // A provisional quorum also counts nodes that are still joining, which replace nobody.
+            || !context.has_live_majority()
             || !can_shrink_roster(context)
         {
             return None;

@@ -37,3 +37,24 @@ fn every_node_stays_active_until_it_has_pruned_a_replaced_voter() {
         assert!(node.is_idle(), "{id:?}");
     }
 }
+
+/// Without the absent voter, the node would be a quorum by itself.
+#[test]
+fn joining_node_does_not_help_to_prune_a_voter() {
+    let mut cluster = TestCluster::new(1, &test_slot_settings());
+    let [own, absent, joining] = [1, 2, 3].map(NodeId);
+    let mut view = ClusterView {
+        ready_nodes: [own].into(),
+        ..ClusterView::with_all_nodes_ready([own, joining])
+    };
+    view.capabilities_by_node
+        .insert(own, crate::compat::own_capabilities());
+    let now = cluster.now();
+    let node = cluster.node(own);
+    let mut membership = node.membership().clone();
+    membership.voters.insert(absent);
+    node.load_membership(membership);
+    node.update_cluster_view(view, now);
+    cluster.run_for(5000);
+    assert!(cluster.node(own).membership().voters.contains(&absent));
+}
