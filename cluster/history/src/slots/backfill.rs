@@ -72,9 +72,13 @@ impl SlotProtocol {
 }
 
 impl SlotReplica {
-    /// Replaces any earlier backfill with one from `sources`.
-    pub(super) fn restart_backfill(&mut self, sources: impl IntoIterator<Item = NodeId>) {
+    /// Replaces any earlier backfill with one from `sources`. The other voters have missed the
+    /// failover but may have the entries too, so they are asked when they return.
+    pub(super) fn restart_backfill(&mut self, sources: Vec<NodeId>, context: &NodeContext) {
         self.cancel_backfill();
+        let voters = context.membership.voters.iter().copied();
+        let absent = voters.filter(|it| *it != context.node_id && !sources.contains(it));
+        self.absent_backfill_sources.extend(absent);
         self.add_backfill_sources(sources);
     }
 

@@ -117,7 +117,7 @@ impl SlotReplica {
     ) {
         let writes = self.adopt_snapshot(snapshot, context);
         self.role = ReplicaRole::Following(epoch);
-        self.restart_backfill(sources);
+        self.restart_backfill(sources, context);
         let after_write =
             context.send_after_write(owner, self.slot, SlotMessage::FollowAck { epoch });
         context.store_log_writes(self.slot, writes, Some(after_write));

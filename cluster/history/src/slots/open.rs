@@ -418,7 +418,7 @@ impl SlotReplica {
             .find(|node| *node != context.node_id && ready(node));
         let sources = opening.log_reports_by_node.keys().copied();
         let sources: Vec<_> = sources.filter(|node| *node != context.node_id).collect();
-        self.restart_backfill(sources);
+        self.restart_backfill(sources, context);
         context.store_log_writes(
             self.slot,
             writes,

@@ -55,7 +55,7 @@ pub(super) struct SlotReplica {
     pub(super) failed_open_attempts: u32,
     /// Backfill of older entries, if one is in progress.
     pub(super) backfill: Option<super::backfill::Backfill>,
-    /// Sources that the backfill has given up as dead. Readers do not wait for them.
+    /// Backfill sources that seem dead or missed the failover. Readers do not wait for them.
     pub(super) absent_backfill_sources: Vec<NodeId>,
     /// Early notifications that this node has queued as the follower.
     pub(super) pending_notifications: PendingNotifications,

@@ -175,16 +175,25 @@ fn handover_waits_for_an_emit_that_is_not_overdue_yet() {
 
 #[test]
 fn backfill_outlasts_a_short_outage_of_its_sources() {
-    assert_backfill_completes_after_outage(5000, 1);
+    assert_backfill_completes_after_outage(|it| it.run_for(5000), 1);
 }
 
 #[test]
 fn backfill_resumes_when_its_sources_return_after_the_grace_period() {
-    assert_backfill_completes_after_outage(20_000, 0);
+    assert_backfill_completes_after_outage(|it| it.run_for(20_000), 0);
+}
+
+#[test]
+fn backfill_resumes_from_sources_that_missed_a_failover() {
+    let reopen_slot = |cluster: &mut TestCluster| {
+        cluster.node(NODE).start_opening_slot(0);
+        cluster.run_for(5000);
+    };
+    assert_backfill_completes_after_outage(reopen_slot, 0);
 }
 
 /// `backfill_count` is the number of backfills that still wait at the end of the outage.
-fn assert_backfill_completes_after_outage(outage_ms: u64, backfill_count: usize) {
+fn assert_backfill_completes_after_outage(run_outage: fn(&mut TestCluster), backfill_count: usize) {
     let mut cluster = start(5, 10_000);
     cluster.set_ready_nodes(&[NodeId(4), NodeId(5)].into());
     cluster.run_for(2000);
@@ -195,7 +204,7 @@ fn assert_backfill_completes_after_outage(outage_ms: u64, backfill_count: usize)
     cluster.set_ready_nodes(&successors);
     cluster.run_for(2000);
     let mut sources = cut_off(&mut cluster, 4);
-    cluster.run_for(outage_ms);
+    run_outage(&mut cluster);
     assert_eq!(cluster.node(NODE).backfilling_slot_count(), backfill_count);
     cluster.should_hold_message = |_| false;
     cluster.nodes.append(&mut sources);
