@@ -38,7 +38,7 @@ pub(super) struct OwnerState {
     /// Whether the epoch was quorum-committed when it opened. The gossiped ownership claim still
     /// says so after the owner has lost its quorum.
     pub(super) was_opened_with_quorum: bool,
-    /// Cluster size at the time of opening.
+    /// Cluster size at the time of opening, less the voters since removed without agreement.
     pub(super) cluster_size: u64,
     /// Sequence number up to which the log is committed and readable.
     pub(super) commit_seq: u64,

@@ -152,13 +152,27 @@ impl SlotProtocol {
             return;
         }
         self.node_context.outage = super::outage::Outage::default();
-        membership.voters.remove(&node);
+        self.remove_voter_locally(node);
+        let membership = &mut self.node_context.membership;
         if membership.voters.is_empty() {
             // No voter is left to agree on a successor, so the remaining nodes start over.
             membership.set_agreed_roster(None);
         }
         self.node_context.recompute_slot_placement();
         self.node_context.store_membership(None);
+    }
+
+    /// Removes a voter without agreement. It may be among the nodes that stored an assignment, so
+    /// the owners must treat its replacement in a provisional roster as growth (rule *failover*).
+    fn remove_voter_locally(&mut self, node: NodeId) {
+        if !self.node_context.membership.voters.remove(&node) {
+            return;
+        }
+        for replica in &mut self.replicas {
+            if let ReplicaRole::Owner(owner_state) = &mut replica.role {
+                owner_state.cluster_size = owner_state.cluster_size.saturating_sub(1);
+            }
+        }
     }
 
     /// Adds every ready node to a provisional roster.
@@ -301,7 +315,7 @@ impl SlotProtocol {
             .roster_change_planner
             .prunable_provisional_voter(&self.node_context, &self.replicas)
         {
-            self.node_context.membership.voters.remove(&node);
+            self.remove_voter_locally(node);
             self.node_context.store_membership(None);
         }
         if self.roster_change_planner.is_change_due(&self.node_context) {

@@ -58,3 +58,24 @@ fn joining_node_does_not_help_to_prune_a_voter() {
     cluster.run_for(5000);
     assert!(cluster.node(own).membership().voters.contains(&absent));
 }
+
+/// The forgotten node may have completed the quorum that stored the assignment.
+#[test]
+fn slot_is_reopened_when_a_forgotten_provisional_voter_is_replaced() {
+    let mut cluster = TestCluster::new(4, &test_slot_settings());
+    let [owner, forgotten, new] = [1, 4, 5].map(NodeId);
+    let before = cluster.node(owner).replica_snapshot(0);
+    cluster.nodes.remove(&forgotten);
+    for node in cluster.nodes.values_mut() {
+        node.forget_node(forgotten);
+    }
+    let (settings, rules) = (test_slot_settings(), EnabledRules::default());
+    let node = SlotProtocol::new(new, 1, settings, Vec::new(), false, 5, rules);
+    cluster.nodes.insert(new, node);
+    cluster.mark_all_nodes_ready();
+    cluster.run_for(3000);
+    let after = cluster.node(owner).replica_snapshot(0);
+    assert_eq!(after.replica_set, before.replica_set);
+    let (epoch, quorum_committed, _) = after.owned_epoch.unwrap();
+    assert!(quorum_committed && epoch > before.promised_epoch);
+}
