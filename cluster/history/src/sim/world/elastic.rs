@@ -184,8 +184,11 @@ impl World {
     pub(super) fn end_wait_for_cluster(&mut self, host: usize, peers: &[LivePeer]) {
         // Hosts that meet only a newcomer without the roster could found a second cluster. Unrelated
         // histories are exempt from some invariants, and are the subject of `operator`.
+        // A peer that is not ready enters no provisional roster, which would thus be unrelated too.
+        let knows_roster = self.hosts[host].disk.membership.agreed_roster.is_some();
         let has_met = peers
             .iter()
+            .filter(|peer| peer.is_ready() || knows_roster)
             .map(|peer| &self.hosts[host_named(&peer.name)])
             .any(|other| {
                 let has_roster =
