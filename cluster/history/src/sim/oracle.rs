@@ -87,11 +87,11 @@ impl Oracle {
     }
 
     pub(super) fn has_assignment_between(&self, low: EpochId, high: EpochId) -> bool {
-        let above = (Bound::Excluded(low), Bound::Excluded(high));
+        let above = (Bound::Excluded(low), Bound::Unbounded);
         self.epochs_with_stored_assignment
             .range(above)
             .next()
-            .is_some()
+            .is_some_and(|epoch| *epoch < high)
     }
 
     /// Records the replica set of a new quorum-committed epoch.
