@@ -44,6 +44,8 @@ pub(super) struct Oracle {
     latest_assignment: Option<(EpochId, Vec<NodeId>)>,
     /// Number of history resets by quorum-committed epochs.
     pub(super) history_reset_count: u64,
+    /// Number of those resets that followed the removal of both replicas in a long partition.
+    pub(super) partition_reset_count: u64,
     /// Quorum-committed epochs that a later history reset has discarded.
     lost_epochs: BTreeSet<EpochId>,
 }

@@ -160,6 +160,8 @@ pub(super) struct World {
     has_unrelated_histories: bool,
     /// Epochs of such groups. They are held only to the invariants of epochs without a quorum.
     provisional_epochs: BTreeSet<EpochId>,
+    /// Nodes on the smaller side of the latest random partition.
+    minority_nodes: BTreeSet<NodeId>,
     /// Time at which each voter was last considered overdue by any node.
     overdue_at_ms_by_node: BTreeMap<NodeId, u64>,
     /// Time at which each client's join of a room at a position was last acknowledged.
@@ -216,6 +218,7 @@ impl World {
             acknowledged_emits: Vec::new(),
             has_unrelated_histories: false,
             provisional_epochs: BTreeSet::new(),
+            minority_nodes: BTreeSet::new(),
             overdue_at_ms_by_node: BTreeMap::new(),
             room_joined_at_ms: BTreeMap::new(),
             last_write_loss_ms_by_node: BTreeMap::new(),

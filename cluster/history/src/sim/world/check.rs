@@ -87,7 +87,13 @@ impl World {
                 peek.epoch_chain
             ));
         }
-        if self.has_unrelated_histories && membership.agreed_roster.is_none() {
+        // Newcomers that are cut off before they learn the roster start an unrelated history.
+        let first_roster = self.agreed_rosters.get(&1);
+        let is_held_by_newcomers =
+            first_roster.is_some_and(|it| !replica_set.iter().any(|node| it.voters.contains(node)));
+        if (self.has_unrelated_histories || is_held_by_newcomers)
+            && membership.agreed_roster.is_none()
+        {
             self.provisional_epochs.insert(epoch);
         }
         let quorum_committed = quorum_committed && !self.provisional_epochs.contains(&epoch);
@@ -103,6 +109,14 @@ impl World {
         else {
             return Ok(());
         };
+        // Rule *remove*: a partition beyond the timeout is a failure of each node it cuts off.
+        let is_lost =
+            |node| self.minority_nodes.contains(node) && !membership.voters.contains(node);
+        if self.fault_rates.link_outage_ms > self.fault_rates.remove_dead_voter_after_ms
+            && replica_set.iter().all(is_lost)
+        {
+            self.slot_oracles[usize::from(slot)].partition_reset_count += 1;
+        }
         // A node that stored a later assignment rightly looks for that epoch's replicas, even if
         // the epoch never opened.
         if self.slot_oracles[usize::from(slot)].has_assignment_between(last, epoch) {

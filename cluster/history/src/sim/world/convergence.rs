@@ -131,7 +131,9 @@ impl World {
     pub(super) fn check_committed_events_readable(&self) -> CheckResult {
         for slot in 0..SLOT_COUNT as u8 {
             let oracle = &self.slot_oracles[usize::from(slot)];
-            if self.fault_profile == FaultProfile::SingleFault && oracle.history_reset_count > 0 {
+            if self.fault_profile == FaultProfile::SingleFault
+                && oracle.history_reset_count > oracle.partition_reset_count
+            {
                 return Err(format!("7: the history of slot {slot} was reset"));
             }
             for host in &self.hosts {

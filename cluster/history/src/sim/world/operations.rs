@@ -103,6 +103,12 @@ impl World {
             .iter()
             .map(|_| self.rng.true_with_percent_chance(50))
             .collect();
+        let members = self.hosts.iter().zip(&sides);
+        let (left, right): (Vec<_>, Vec<_>) = members
+            .filter(|(host, _)| !host.has_left_permanently)
+            .partition(|(_, side)| **side);
+        let minority = std::cmp::min_by_key(left, right, Vec::len);
+        self.minority_nodes = minority.iter().map(|(host, _)| host.id).collect();
         for (from, side) in sides.iter().enumerate() {
             for (to, other) in sides.iter().enumerate() {
                 if side != other {
