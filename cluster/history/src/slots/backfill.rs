@@ -82,6 +82,16 @@ impl SlotReplica {
         self.add_backfill_sources(sources);
     }
 
+    /// Adds sources that this node did not know of when it adopted its log.
+    pub(super) fn backfill_from_new_voters(&mut self, voters: &[NodeId], context: &NodeContext) {
+        let has_adopted_log = !matches!(self.role, ReplicaRole::None)
+            && self.log.epoch_chain.last_epoch() == Some(self.promised_epoch);
+        if has_adopted_log {
+            let peers = voters.iter().filter(|it| **it != context.node_id);
+            self.absent_backfill_sources.extend(peers);
+        }
+    }
+
     pub(super) fn cancel_backfill(&mut self) {
         self.backfill = None;
         self.absent_backfill_sources.clear();

@@ -181,13 +181,18 @@ impl SlotProtocol {
         if context.membership.agreed_roster.is_some() {
             return;
         }
-        let before = context.membership.voters.len();
         let ready = context
             .cluster_view
             .ready_nodes
             .difference(&context.membership.forgotten_nodes);
-        context.membership.voters.extend(ready);
-        if context.membership.voters.len() != before {
+        let added: Vec<_> = ready
+            .copied()
+            .filter(|node| context.membership.voters.insert(*node))
+            .collect();
+        if !added.is_empty() {
+            for replica in &mut self.replicas {
+                replica.backfill_from_new_voters(&added, context);
+            }
             context.store_membership(None);
         }
     }

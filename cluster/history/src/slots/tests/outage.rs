@@ -192,6 +192,20 @@ fn backfill_resumes_from_sources_that_missed_a_failover() {
     assert_backfill_completes_after_outage(reopen_slot, 0);
 }
 
+#[test]
+fn backfill_resumes_from_sources_that_were_unknown_at_the_failover() {
+    let reopen_slot = |cluster: &mut TestCluster| {
+        for node in cluster.nodes.values_mut() {
+            let mut membership = node.membership().clone();
+            membership.voters.retain(|it| it.0 < 4);
+            node.load_membership(membership);
+        }
+        cluster.node(NODE).start_opening_slot(0);
+        cluster.run_for(5000);
+    };
+    assert_backfill_completes_after_outage(reopen_slot, 0);
+}
+
 /// `backfill_count` is the number of backfills that still wait at the end of the outage.
 fn assert_backfill_completes_after_outage(run_outage: fn(&mut TestCluster), backfill_count: usize) {
     let mut cluster = start(5, 10_000);
@@ -208,6 +222,8 @@ fn assert_backfill_completes_after_outage(run_outage: fn(&mut TestCluster), back
     assert_eq!(cluster.node(NODE).backfilling_slot_count(), backfill_count);
     cluster.should_hold_message = |_| false;
     cluster.nodes.append(&mut sources);
+    // Only a node that has been ready enters a provisional roster.
+    cluster.mark_all_nodes_ready();
     cluster.set_ready_nodes(&successors);
     cluster.run_for(3000);
     assert_eq!(cluster.node(NODE).readable_seqs(0), [1]);
