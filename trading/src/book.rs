@@ -294,9 +294,22 @@ impl OrderBook {
                 .filter(move |(_, action, _)| may(*action))
         };
         let due = actions().filter(|(at, ..)| *at <= now);
+        // A position check must know of every order that the broker has.
+        let needs_all_lookups = self.active_orders().any(|order| {
+            order.state == OrderState::Queued && order.needs_position_check()
+                || order.enlarged_stop_quantity().is_some()
+        });
         if let Some((_, action, order)) = due.min_by_key(|(at, action, order)| {
+            let priority = action_priority(*action, order.state);
+            let is_lookup = *action == OrderAction::LookUpStoredOrder;
+            if is_lookup && !needs_all_lookups && order.may_defer_lookup(now) {
+                // Each start repeats the lookups, so they must not hold up the sends of older
+                // orders, or the polls that those wait for.
+                let priority = if is_ready { priority } else { u8::MAX };
+                return (priority, order.created_at.max(*at), order.created_at);
+            }
             // Within a priority, pick the longest overdue, so that no order starves.
-            (action_priority(*action, order.state), *at, order.created_at)
+            (priority, *at, order.created_at)
         }) {
             return NextAction::RunNow(order.id.clone(), action);
         }

@@ -559,6 +559,7 @@ fn finished_order_is_archived_with_its_exits() {
     assert_eq!(fixture.book.orders().count(), 0);
 }
 
+mod backlog;
 mod broker_quirks;
 mod coverage;
 mod oco;

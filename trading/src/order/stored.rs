@@ -35,6 +35,12 @@ impl Order {
             .then(|| self.last_request_at + backoff_ms(self.poll_count))
     }
 
+    /// Returns whether the lookup can wait until it is the order's turn to be sent, and still have
+    /// its whole timeout before the order is refused.
+    pub(crate) fn may_defer_lookup(&self, now: u64) -> bool {
+        self.state == OrderState::Queued && self.may_be_sent(now + LOOKUP_TIMEOUT_MS)
+    }
+
     /// Records that the broker has answered the lookup.
     pub(crate) fn finish_lookup(&mut self) {
         self.lookup_required_since = None;
