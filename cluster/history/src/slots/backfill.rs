@@ -13,6 +13,8 @@ use super::{EpochChain, NodeId, SlotMessage, SlotNo, SlotProtocol};
 const MAX_CONCURRENT_BACKFILLS: usize = 16;
 /// Number of unanswered requests after which the next source is tried.
 const MAX_ATTEMPTS_PER_SOURCE: u32 = 3;
+/// Interval between requests to a source that seems alive but has not responded.
+const PROBE_INTERVAL_MS: u64 = 2000;
 
 /// State of a backfill in progress.
 #[derive(Clone, Debug, Default)]
@@ -37,6 +39,9 @@ impl SlotProtocol {
         response: SlotMessage,
     ) {
         let replica = &mut self.replicas[usize::from(slot)];
+        if replica.absent_backfill_sources.remove(&from) {
+            replica.add_backfill_sources([from]);
+        }
         let waiting_feeds = replica
             .backfill
             .as_mut()
@@ -104,20 +109,34 @@ impl SlotReplica {
         }
     }
 
-    /// Continues with the sources that seemed dead and have returned.
-    fn resume_backfill(&mut self, context: &NodeContext) {
-        if !matches!(self.role, ReplicaRole::None) {
-            let absent = &mut self.absent_backfill_sources;
-            let returned: Vec<_> = absent
-                .extract_if(.., |it| context.is_node_alive(*it))
-                .collect();
-            self.add_backfill_sources(returned);
+    /// Sends an empty request to the absent sources that seem alive. They count as sources only once
+    /// they respond, because readers and handovers would wait for one that is hung.
+    fn probe_absent_sources(&mut self, context: &mut NodeContext) {
+        let now_ms = context.now.monotonic_ms;
+        let lacks_entries =
+            self.log.complete_above_seq > 0 && !matches!(self.role, ReplicaRole::None);
+        if !lacks_entries || now_ms < self.next_backfill_probe_ms {
+            return;
+        }
+        for &source in &self.absent_backfill_sources {
+            if context.is_node_alive(source) {
+                context.send_message(source, self.slot, self.backfill_request(0));
+                self.next_backfill_probe_ms = now_ms + PROBE_INTERVAL_MS;
+            }
+        }
+    }
+
+    fn backfill_request(&self, up_to_seq: u64) -> SlotMessage {
+        SlotMessage::BackfillRequest {
+            epoch_chain: self.log.epoch_chain.clone(),
+            end_seq: self.log.end_seq,
+            up_to_seq,
         }
     }
 
     /// Resends an unanswered request, or moves on to the next source.
     pub(super) fn retry_backfill(&mut self, context: &mut NodeContext) {
-        self.resume_backfill(context);
+        self.probe_absent_sources(context);
         if let Some(backfill) = &mut self.backfill
             && let (Some(timer), Some(&source)) =
                 (&mut backfill.resend_timer, backfill.source_nodes.front())
@@ -134,9 +153,10 @@ impl SlotReplica {
                         .gives_up_at_ms
                         .get_or_insert(now_ms + context.settings.grace_period_ms);
             backfill.source_nodes.pop_front();
-            match may_respond_later {
-                true => backfill.source_nodes.push_back(source),
-                false => self.absent_backfill_sources.push(source),
+            if may_respond_later {
+                backfill.source_nodes.push_back(source);
+            } else {
+                self.absent_backfill_sources.insert(source);
             }
             backfill.resend_timer = None;
         }
@@ -157,12 +177,9 @@ impl SlotReplica {
         backfill
             .resend_timer
             .get_or_insert(ResendTimer::start(context));
-        let message = SlotMessage::BackfillRequest {
-            epoch_chain: self.log.epoch_chain.clone(),
-            end_seq: self.log.end_seq,
-            up_to_seq: self.log.complete_above_seq,
-        };
-        context.send_message(backfill.source_nodes[0], self.slot, message);
+        let source = backfill.source_nodes[0];
+        let message = self.backfill_request(self.log.complete_above_seq);
+        context.send_message(source, self.slot, message);
     }
 
     pub(super) fn on_backfill_request(

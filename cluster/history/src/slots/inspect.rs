@@ -63,6 +63,7 @@ impl SlotProtocol {
                 SlotMessage::FeedHeartbeat { .. }
                     | SlotMessage::OwnerHeartbeat { .. }
                     | SlotMessage::Ping { .. }
+                    | SlotMessage::BackfillRequest { up_to_seq: 0, .. }
                     | SlotMessage::ReplicateEntries { .. }
                     | SlotMessage::RosterAnnouncement { .. }
             ),

@@ -56,7 +56,8 @@ pub(super) struct SlotReplica {
     /// Backfill of older entries, if one is in progress.
     pub(super) backfill: Option<super::backfill::Backfill>,
     /// Backfill sources that seem dead or missed the failover. Readers do not wait for them.
-    pub(super) absent_backfill_sources: Vec<NodeId>,
+    pub(super) absent_backfill_sources: std::collections::BTreeSet<NodeId>,
+    pub(super) next_backfill_probe_ms: u64,
     /// Early notifications that this node has queued as the follower.
     pub(super) pending_notifications: PendingNotifications,
     pub(super) end_seq_at_last_tick: u64,

@@ -220,11 +220,15 @@ fn assert_backfill_completes_after_outage(run_outage: fn(&mut TestCluster), back
     let mut sources = cut_off(&mut cluster, 4);
     run_outage(&mut cluster);
     assert_eq!(cluster.node(NODE).backfilling_slot_count(), backfill_count);
-    cluster.should_hold_message = |_| false;
+    cluster.should_hold_message = |it| matches!(it, SlotMessage::BackfillResponse { .. });
     cluster.nodes.append(&mut sources);
     // Only a node that has been ready enters a provisional roster.
     cluster.mark_all_nodes_ready();
     cluster.set_ready_nodes(&successors);
+    // Readers do not start to wait for a source that only seems alive.
+    cluster.run_for(500);
+    assert_eq!(cluster.node(NODE).backfilling_slot_count(), backfill_count);
+    cluster.should_hold_message = |_| false;
     cluster.run_for(3000);
     assert_eq!(cluster.node(NODE).readable_seqs(0), [1]);
 }
