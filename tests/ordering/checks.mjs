@@ -21,6 +21,11 @@ export function findOutstanding(client, timeline) {
   return [...events, ...notices];
 }
 
+/** Returns whether the client has every event that a removal had to send first. */
+export function hasEventsBeforeRemovals(client, timeline) {
+  return client.expectations.every((it) => it.verdict !== "must" || !it.before || arrivalOf(it, timeline));
+}
+
 export function findViolations(client, timeline, { isClustered }) {
   const checks = [checkDeadline, checkAbsence, checkUniqueness];
   return [

@@ -1,7 +1,7 @@
 // Runs one program on the nodes and on the model, side by side.
 import assert from "node:assert/strict";
 import { sleep, until } from "../clients/lib/check.mjs";
-import { findOutstanding, findViolations } from "./checks.mjs";
+import { findOutstanding, findViolations, hasEventsBeforeRemovals } from "./checks.mjs";
 import { Client } from "./client.mjs";
 import { Model } from "./model.mjs";
 import { channelOf, isRefused, keyOf, ROLE_ROOM } from "./program.mjs";
@@ -85,6 +85,9 @@ export class Execution {
 
   async drop(_, client) {
     await this.#settle(client);
+    // Some removals have no notice to wait for. If an event stays away, `findViolations` reports it.
+    const hasEvents = () => hasEventsBeforeRemovals(this.model.client(client.name), client.timeline);
+    await until("the events before removals arrive", hasEvents, WAIT_TIMEOUT_MS / 3).catch(() => {});
     client.drop();
     const isOffline = async () => {
       const response = await this.fleet.backendNode.request("GET", `/api/v1/sockets/${client.id}`);
