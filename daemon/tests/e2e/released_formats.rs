@@ -11,13 +11,15 @@ use tidings_test_support::files::{released_path, unpack};
 /// expires.
 const RECOVERY_WINDOW: &str = "87600h";
 
-/// Fixture directories, one per store format.
-const STORE_FORMAT_DIRS: [&str; 7] = [
+/// Fixture directories, at least one per store format.
+const STORE_FORMAT_DIRS: [&str; 9] = [
     "0.1.0",
     "0.1.0-format2",
     "0.1.0-d454573",
     "0.1.0-format4",
     "0.1.0-ee9443e",
+    "0.1.0-a72c3f7",
+    "0.1.0-0c7944e",
     "0.1.0-format6",
     "0.2.0",
 ];
