@@ -222,7 +222,8 @@ pub(crate) enum SlotMessage {
         stream_id: u64,
         /// Each room, with `true` if it is new and `false` if it resumes from `after`.
         rooms: BTreeMap<Room, bool>,
-        /// Position up to which the subscriber has all entries of the resuming rooms.
+        /// Position up to which the subscriber has all entries of the resuming rooms. From the
+        /// follower, it also acknowledges the log up to there, even if all rooms are new.
         resume_after: Option<Position>,
     },
     /// Adds a room to a feed or removes one.

@@ -54,6 +54,9 @@ pub(super) struct FeedSubscriber {
     /// Whether a `FeedBacklogRequest` request is unanswered.
     is_awaiting_backlog_chunk: bool,
     delivered_position: Option<Position>,
+    /// Position up to which an earlier feed may have delivered entries by early notification. This
+    /// feed must not start before it, even if the owner has missed the acknowledgement.
+    early_notified_position: Option<Position>,
     rooms: BTreeMap<Room, JoinedRoom>,
     /// Has only keys of `rooms`, including every room whose feed is not running yet.
     pending_joins: BTreeMap<Room, PendingJoins>,
@@ -206,6 +209,7 @@ impl FeedSubscriber {
         let owner = replica.presumed_owner(context);
         if owner.is_some() && owner != self.owner_epoch_and_id {
             self.owner_epoch_and_id = owner;
+            self.early_notified_position = replica.pending_notifications.applied_position;
             self.resend_timer = ResendTimer::start(context);
             self.reopen_stream(replica.slot, ids, context);
         }
@@ -241,7 +245,7 @@ impl FeedSubscriber {
             epoch,
             stream_id,
             rooms,
-            resume_after: self.delivered_position,
+            resume_after: self.delivered_position.or(self.early_notified_position),
         };
         context.send_message(owner, slot, message);
     }

@@ -75,3 +75,20 @@ fn read_waits_for_position_known_only_to_follower() {
         "{read:?}"
     );
 }
+
+/// The follower delivers an event and closes its feed, and its acknowledgement is lost.
+#[test]
+fn rejoin_starts_after_event_delivered_by_early_notify() {
+    let mut cluster = TestCluster::new(3, &test_slot_settings());
+    let owner = cluster.slot_owner(0).expect("slot 0 has an owner");
+    let follower = cluster.nodes[&owner].replica_snapshot(0).replica_set[1];
+    cluster.join_room(follower, 0, "trades:1");
+    cluster.should_hold_message = |message| matches!(message, SlotMessage::ReplicateAck { .. });
+    let response = cluster.emit_event(follower, "trades:1", 1, Bytes::from_static(b"!"));
+    let (room, now) = (Bytes::from_static(b"trades:1"), cluster.now());
+    cluster.node(follower).leave_room(0, &room, now);
+    assert_eq!(
+        cluster.join_room(follower, 0, "trades:1"),
+        expect_committed_position(response)
+    );
+}
