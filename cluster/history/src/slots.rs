@@ -245,6 +245,8 @@ impl SlotProtocol {
                 self.on_peer_departed(node);
             }
         }
+        self.roster_change_planner
+            .observe_gossiped_rosters(&self.node_context);
         self.add_ready_to_provisional_roster();
     }
 

@@ -211,6 +211,22 @@ fn history_of_isolated_newcomers_yields_to_the_agreed_roster() -> Result<(), Str
     world.converge_and_expect_events(&["known"])
 }
 
+/// Three new nodes see the roster's id in gossip, and are cut off before the roster is announced.
+#[test]
+fn isolated_newcomers_found_no_second_cluster() -> Result<(), String> {
+    let mut world = World::new_auto_membership_scenario(1, 2, 2, EnabledRules::default())?;
+    world.emit_with_id(1, "known")?;
+    world.hold_messages(&[3, 4, 5], is_roster_message);
+    (0..3).try_for_each(|_| world.join_new_host())?;
+    world.run_for(1000)?;
+    world.partition(&[3, 4, 5]);
+    world.run_for(500)?;
+    world.drop_held_messages();
+    world.run_for(10_000)?;
+    world.heal_all_links();
+    world.converge_and_expect_events(&["known"])
+}
+
 /// A node misses two promotions, and mistakes itself and one other node for a majority.
 #[test]
 fn promises_from_other_roster_do_not_count_toward_quorum() {

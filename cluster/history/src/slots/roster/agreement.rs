@@ -262,6 +262,9 @@ impl SlotProtocol {
             Some((_, roster)) => Some(roster.clone()),
             None => self.build_next_roster(&promises),
         };
+        let planner = &self.roster_change_planner;
+        let proposal =
+            proposal.filter(|it| !planner.would_found_second_cluster(it.id, &self.node_context));
         match (proposal, self.roster_proposer.current_round(ballot)) {
             (Some(proposal), Some(round)) => {
                 round.proposal = Some(proposal);
@@ -339,6 +342,10 @@ impl SlotProtocol {
         let is_next = proposal.id.supersedes(own) && proposal.id.version - own.version == 1;
         if !is_next {
             return self.node_context.send_roster(from);
+        }
+        let planner = &self.roster_change_planner;
+        if planner.would_found_second_cluster(proposal.id, &self.node_context) {
+            return;
         }
         if self.try_promise_ballot(from, ballot) {
             self.store_newer_assignments(assignments);

@@ -8,6 +8,7 @@ use super::super::NodeId;
 use super::super::context::NodeContext;
 use super::super::replica::SlotReplica;
 use super::super::rules::Rule;
+use super::RosterId;
 use crate::compat::Capability;
 
 /// Time for which a node must be ready before it becomes a voter.
@@ -37,9 +38,37 @@ pub(in super::super) struct RosterChangePlanner {
     last_observed_voters: BTreeSet<NodeId>,
     /// Draining nodes that have asked to be removed, each with its boot.
     leaving_nodes: BTreeMap<NodeId, u64>,
+    /// Agreed roster that each peer, alive or not, last gossiped while this node had none.
+    gossiped_rosters: BTreeMap<NodeId, RosterId>,
 }
 
 impl RosterChangePlanner {
+    /// Records which peers have an agreed roster, as they may fall silent before they announce it.
+    pub(in super::super) fn observe_gossiped_rosters(&mut self, context: &NodeContext) {
+        if context.membership.agreed_roster.is_some() {
+            self.gossiped_rosters.clear();
+            return;
+        }
+        self.gossiped_rosters
+            .extend(&context.cluster_view.roster_by_node);
+        self.gossiped_rosters
+            .retain(|node, id| *node != context.node_id && id.is_agreed());
+    }
+
+    /// Whether `proposal` would found a second cluster beside a peer's (rule *found*).
+    pub(super) fn would_found_second_cluster(
+        &self,
+        proposal: RosterId,
+        context: &NodeContext,
+    ) -> bool {
+        let membership = &context.membership;
+        membership.agreed_roster.is_none()
+            && self.gossiped_rosters.iter().any(|(node, id)| {
+                id.is_from_other_cluster_than(proposal)
+                    && !membership.forgotten_nodes.contains(node)
+            })
+    }
+
     pub(super) fn observe_cluster(&mut self, context: &NodeContext) {
         let now_ms = context.now.monotonic_ms;
         let is_ready = |node: &NodeId| {
@@ -162,7 +191,9 @@ impl RosterChangePlanner {
         }
         let mut absent = self.absent_voters.iter();
         let found = absent.find(|(node, absence)| {
-            self.is_dead_voter_replaced(absence, context) && !holds_any_slot(**node, replicas)
+            self.is_dead_voter_replaced(absence, context)
+                && !holds_any_slot(**node, replicas)
+                && !self.gossiped_rosters.contains_key(*node)
         });
         found.map(|(node, _)| *node)
     }

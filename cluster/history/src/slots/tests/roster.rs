@@ -59,6 +59,51 @@ fn joining_node_does_not_help_to_prune_a_voter() {
     assert!(cluster.node(own).membership().voters.contains(&absent));
 }
 
+/// The proposer may never have seen the silent peer, so each acceptor must check for itself.
+#[test]
+fn second_cluster_is_refused_until_the_silent_member_is_forgotten() {
+    let [own, proposer, member] = [1, 2, 3].map(NodeId);
+    let [existing, other] = [7, 8].map(|random_cluster_id| RosterId {
+        random_cluster_id,
+        version: 1,
+    });
+    for (id, is_forgotten, is_accepted) in [
+        (other, false, false),
+        (other, true, true),
+        (existing, false, true),
+    ] {
+        let mut cluster = TestCluster::new(2, &test_slot_settings());
+        let now = cluster.now();
+        let node = cluster.node(own);
+        let view = ClusterView {
+            roster_by_node: [(member, existing)].into(),
+            ..ClusterView::with_all_nodes_ready([own, proposer, member])
+        };
+        node.update_cluster_view(view, now);
+        let mut view = ClusterView::with_all_nodes_ready([own, proposer]);
+        view.capabilities_by_node
+            .insert(own, crate::compat::own_capabilities());
+        node.update_cluster_view(view, now);
+        cluster.run_for(5000);
+        let now = cluster.now();
+        let node = cluster.node(own);
+        assert!(node.membership().voters.contains(&member));
+        if is_forgotten {
+            node.forget_node(member);
+        }
+        let accept = SlotMessage::PaxosAccept {
+            ballot: EpochId::default(),
+            proposal: AgreedRoster {
+                id,
+                ..AgreedRoster::default()
+            },
+            replica_assignments: Vec::new(),
+        };
+        node.on_message(proposer, 0, accept, now);
+        assert_eq!(node.membership().accepted_proposal.is_some(), is_accepted);
+    }
+}
+
 /// The forgotten node may have completed the quorum that stored the assignment.
 #[test]
 fn slot_is_reopened_when_a_forgotten_provisional_voter_is_replaced() {
