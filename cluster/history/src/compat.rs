@@ -20,6 +20,9 @@ pub(crate) enum Capability {
     Ping,
     /// `SlotMessage::LimitedRead`. A node without it gets one of a client's reads at a time.
     LimitedRead,
+    /// `SlotMessage::BoundedBackfillRequest`. A node without it may send up to a chunk of entries
+    /// that the requester already has.
+    BoundedBackfill,
 }
 
 /// The capabilities of one node.
@@ -32,11 +35,12 @@ pub(crate) const ROSTER_ID_KEY: &str = "roster";
 pub(crate) const HANDOVER_IDLE_TIMEOUT_MS: u64 = 1000;
 
 /// Each capability with the gossip key whose presence announces it.
-const GOSSIP_KEYS: [(Capability, &str); 4] = [
+const GOSSIP_KEYS: [(Capability, &str); 5] = [
     (Capability::AgreedRosters, ROSTER_ID_KEY),
     (Capability::EarlyNotify, "ahead"),
     (Capability::Ping, "ping"),
     (Capability::LimitedRead, "reads"),
+    (Capability::BoundedBackfill, "backfill"),
 ];
 
 /// Returns the capabilities of this release.

@@ -8,6 +8,7 @@ use super::context::NodeContext;
 use super::replica::{ReplicaRole, SlotReplica};
 use super::resend::{Awaited, ResendTimer};
 use super::{EpochChain, NodeId, SlotMessage, SlotNo, SlotProtocol};
+use crate::compat::Capability;
 
 /// Maximum number of slots with a request in flight, which bounds the bytes in flight.
 const MAX_CONCURRENT_BACKFILLS: usize = 16;
@@ -178,7 +179,18 @@ impl SlotReplica {
             .resend_timer
             .get_or_insert(ResendTimer::start(context));
         let source = backfill.source_nodes[0];
-        let message = self.backfill_request(self.log.complete_above_seq);
+        let up_to_seq = self.log.complete_above_seq;
+        let message = match self.log.older_complete_range {
+            Some((_, after_seq)) if context.supports(source, Capability::BoundedBackfill) => {
+                SlotMessage::BoundedBackfillRequest {
+                    epoch_chain: self.log.epoch_chain.clone(),
+                    end_seq: self.log.end_seq,
+                    after_seq,
+                    up_to_seq,
+                }
+            }
+            _ => self.backfill_request(up_to_seq),
+        };
         context.send_message(source, self.slot, message);
     }
 
@@ -187,6 +199,7 @@ impl SlotReplica {
         from: NodeId,
         chain: &EpochChain,
         end: u64,
+        after_seq: u64,
         up_to_seq: u64,
         context: &mut NodeContext,
     ) {
@@ -200,7 +213,8 @@ impl SlotReplica {
         let known = self
             .log
             .complete_range_start(up_to_seq)
-            .filter(|_| common.is_some_and(|it| it >= up_to_seq));
+            .map(|start| start.max(after_seq))
+            .filter(|start| *start < up_to_seq && common.is_some_and(|it| it >= up_to_seq));
         let message = if let Some(from) = known {
             let mut budget = ChunkBudget::new(&context.settings);
             // Watermarks are not chunked: their number is bounded, and all of them apply to the

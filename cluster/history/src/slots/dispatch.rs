@@ -27,7 +27,9 @@ impl SlotProtocol {
     pub(super) fn dispatch_message(&mut self, from: NodeId, slot: SlotNo, message: SlotMessage) {
         if matches!(
             message,
-            SlotMessage::FetchLogRequest { .. } | SlotMessage::BackfillRequest { .. }
+            SlotMessage::FetchLogRequest { .. }
+                | SlotMessage::BackfillRequest { .. }
+                | SlotMessage::BoundedBackfillRequest { .. }
         ) {
             self.record_fetch_served();
         }
@@ -99,7 +101,22 @@ impl SlotProtocol {
                 end_seq,
                 up_to_seq,
             } => {
-                replica.on_backfill_request(from, &epoch_chain, end_seq, up_to_seq, context);
+                replica.on_backfill_request(from, &epoch_chain, end_seq, 0, up_to_seq, context);
+            }
+            SlotMessage::BoundedBackfillRequest {
+                epoch_chain,
+                end_seq,
+                after_seq,
+                up_to_seq,
+            } => {
+                replica.on_backfill_request(
+                    from,
+                    &epoch_chain,
+                    end_seq,
+                    after_seq,
+                    up_to_seq,
+                    context,
+                );
             }
             response @ SlotMessage::BackfillResponse { .. } => {
                 self.on_backfill_response(from, slot, response)

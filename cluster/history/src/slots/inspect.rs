@@ -42,6 +42,7 @@ impl ClusterView {
                             Capability::EarlyNotify,
                             Capability::Ping,
                             Capability::LimitedRead,
+                            Capability::BoundedBackfill,
                         ]
                         .into(),
                     )

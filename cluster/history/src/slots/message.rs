@@ -190,6 +190,14 @@ pub(crate) enum SlotMessage {
         /// Highest sequence number that the sender lacks.
         up_to_seq: u64,
     },
+    /// A `BackfillRequest` for `(after_seq, up_to_seq]` only, from a former replica that still has
+    /// the entries before that range.
+    BoundedBackfillRequest {
+        epoch_chain: EpochChain,
+        end_seq: u64,
+        after_seq: u64,
+        up_to_seq: u64,
+    },
     /// Returns all entries that the sender has in `(after_seq, up_to_seq]`.
     BackfillResponse {
         /// Latest epoch of the requester's branch.

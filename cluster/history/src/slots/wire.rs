@@ -61,6 +61,7 @@ kinds! {
         37 => Pong { ping, received_count, sent_count },
         38 => OrderedRequest { request_id, previous_request_id, request },
         39 => LimitedRead { request_id, max_bytes, request },
+        40 => BoundedBackfillRequest { epoch_chain, end_seq, after_seq, up_to_seq },
     }
     SlotRequest {
         1 => Emit { room, emit_id, payload },

@@ -157,7 +157,7 @@ impl World {
             // Every fourth node runs an earlier release.
             _ if it.id.0.is_multiple_of(4) => false,
             Capability::Ping => rates.supports_ping,
-            Capability::EarlyNotify | Capability::LimitedRead => true,
+            Capability::EarlyNotify | Capability::LimitedRead | Capability::BoundedBackfill => true,
         });
         let state = NodeGossipState {
             id: it.id,

@@ -3,6 +3,7 @@
 use super::cluster::{
     TestCluster, expect_committed_position, new_recovery_record_owner, test_slot_settings,
 };
+use crate::compat::Capability;
 use crate::slots::*;
 use bytes::Bytes;
 
@@ -75,6 +76,54 @@ fn new_node_fetches_log_in_chunks() {
     let has_records =
         |node: &&SlotProtocol| node.recovery_records(0).len() as u64 == RECOVERY_RECORD_COUNT;
     assert!(cluster.nodes.values().filter(has_records).count() >= 2);
+}
+
+/// Lets a slot's owner store 100 events of 1,000 bytes, miss 20, and return with this view. Returns
+/// the size of the largest message with which it catches up.
+fn largest_message_after_return(view: &ClusterView) -> usize {
+    let mut cluster = TestCluster::new(3, &test_slot_settings());
+    let owner = cluster.slot_owner(0).unwrap();
+    let emit = |cluster: &mut TestCluster, ids: std::ops::Range<u64>| {
+        for id in ids {
+            let payload = Bytes::from(vec![7; 1000]);
+            expect_committed_position(cluster.emit_event(owner, "a:0", id, payload));
+        }
+    };
+    emit(&mut cluster, 0..100);
+    let mut others = view.ready_nodes.clone();
+    others.remove(&owner);
+    cluster.set_ready_nodes(&others);
+    cluster.run_for(5000);
+    emit(&mut cluster, 100..120);
+    assert_eq!(cluster.node(owner).readable_seqs(0).len(), 100);
+
+    cluster.largest_message_bytes = 0;
+    let now = cluster.now();
+    for node in cluster.nodes.values_mut() {
+        node.update_cluster_view(view.clone(), now);
+    }
+    cluster.run_for(5000);
+    let events = cluster
+        .node(owner)
+        .servable_events(0, &Bytes::from_static(b"a:0"));
+    assert_eq!(events.len(), 120);
+    assert_eq!(cluster.node(owner).readable_seqs(0).len(), 120);
+    cluster.largest_message_bytes
+}
+
+#[test]
+fn returning_replica_fetches_only_what_it_missed() {
+    let view = ClusterView::with_all_nodes_ready([1, 2, 3].map(NodeId));
+    let bytes = largest_message_after_return(&view);
+    assert!(bytes < 20_000, "{bytes} bytes");
+}
+
+#[test]
+fn returning_replica_fetches_a_whole_chunk_from_an_earlier_release() {
+    let mut view = ClusterView::with_all_nodes_ready([1, 2, 3].map(NodeId));
+    view.remove_capability(Capability::BoundedBackfill);
+    let bytes = largest_message_after_return(&view);
+    assert!(bytes > 100_000, "{bytes} bytes");
 }
 
 #[test]
