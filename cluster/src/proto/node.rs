@@ -6,6 +6,7 @@ mod gossip;
 mod links;
 mod pause;
 mod reconcile;
+mod standby;
 mod status;
 
 use std::{net::SocketAddr, sync::Arc};
@@ -83,6 +84,8 @@ pub(crate) struct Node {
     members: Members,
     outbound_links: Vec<OutboundLinkState>,
     inbound_links: Vec<InboundLinkState>,
+    /// Accepted links that wait to replace one of `inbound_links`, oldest first.
+    standby_links: Vec<standby::StandbyLink>,
     dialer: Dialer,
     counters: ClusterCounters,
     /// Bit mask of all peer slots.
@@ -90,6 +93,8 @@ pub(crate) struct Node {
     /// Bit mask of the peers whose rooms are not known exactly. The events of all rooms are
     /// forwarded to them.
     unsynced_peer_mask: u64,
+    /// Peers with a standby link, whose known rooms may be outdated.
+    standby_peer_mask: u64,
     /// Time at which the latest peer or link appeared.
     last_peer_appeared_at_ms: u64,
     /// The sequence number and digest of this node's rooms that were last published through gossip.
@@ -123,10 +128,12 @@ impl Node {
             members: Members::default(),
             outbound_links: Vec::new(),
             inbound_links: Vec::new(),
+            standby_links: Vec::new(),
             dialer: Dialer::default(),
             counters: ClusterCounters::new(settings.name.clone(), EnabledRules::default()),
             peer_mask: 0,
             unsynced_peer_mask: 0,
+            standby_peer_mask: 0,
             last_peer_appeared_at_ms: now_ms,
             published_room_summary: None,
             room_summary_published_at_ms: 0,
@@ -245,9 +252,10 @@ impl Node {
 
     /// Returns a bit mask of the peers that need events emitted to any of `rooms`.
     pub(crate) fn interested_peer_mask(&self, rooms: &[RoomKey]) -> u64 {
+        let unfiltered_peers = self.unsynced_peer_mask | self.standby_peer_mask;
         self.inbound_links
             .iter()
-            .fold(self.unsynced_peer_mask, |mask, inbound| {
+            .fold(unfiltered_peers, |mask, inbound| {
                 if inbound.synced_peer_bit != 0 && inbound.peer_rooms.has_any_room(rooms) {
                     mask | inbound.synced_peer_bit
                 } else {

@@ -12,6 +12,7 @@ impl Node {
         recv_frame: ControlFrame,
         now_ms: u64,
     ) -> Result<(), ProtocolError> {
+        self.activate_standby_link(link, now_ms);
         let known = self.inbound_links.iter_mut().find(|it| it.link_id == link);
         let InboundLinkState {
             peer_hello,

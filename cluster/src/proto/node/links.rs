@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::Node;
+use super::{Node, standby::StandbyLink};
 use crate::proto::dial::ExpectedNode;
 use crate::proto::interest::feed::RoomInterestFeed;
 use crate::proto::interest::view::PeerRoomInterest;
@@ -182,6 +182,21 @@ impl Node {
     ) -> Result<(), LinkRejection> {
         self.validate_hello(&peer_hello)?;
         self.detect_peer_restart(&peer_hello, now_ms);
+        if self.has_usable_link_from(&peer_hello) {
+            self.standby_links.push(StandbyLink {
+                link_id,
+                peer_hello,
+            });
+        } else {
+            self.close_standby_links(&peer_hello.node_name, self.standby_links.len());
+            self.replace_inbound_link(link_id, peer_hello, now_ms);
+        }
+        self.recompute_derived_state(now_ms);
+        Ok(())
+    }
+
+    /// Makes `link_id` the inbound link from a node, and closes the previous one.
+    pub(super) fn replace_inbound_link(&mut self, link_id: LinkId, peer_hello: Hello, now_ms: u64) {
         let actions = &mut self.actions;
         self.inbound_links.retain(|inbound| {
             let is_replaced = inbound.peer_hello.node_name == peer_hello.node_name;
@@ -199,8 +214,6 @@ impl Node {
             synced_peer_bit: 0,
             is_lost: false,
         });
-        self.recompute_derived_state(now_ms);
-        Ok(())
     }
 
     /// Handles the loss of an inbound link.
@@ -213,6 +226,7 @@ impl Node {
         } else if let Some(lost) = self.inbound_links.iter_mut().find(|it| it.link_id == link) {
             lost.is_lost = true;
         }
+        self.update_standby_links_after_loss(link, now_ms);
         self.recompute_derived_state(now_ms);
     }
 

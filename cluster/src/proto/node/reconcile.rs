@@ -146,6 +146,10 @@ impl Node {
             known |= inbound.synced_peer_bit;
         }
         self.unsynced_peer_mask = self.peer_mask & !known;
+        let hellos = self.standby_links.iter().map(|it| &it.peer_hello);
+        self.standby_peer_mask = hellos
+            .filter_map(|it| self.members.slot_of_peer(&it.node_name, it.generation))
+            .fold(0, |mask, slot| mask | (1 << slot));
     }
 
     /// Advances the ack watermark to the lowest acknowledgement among the relevant peers.
