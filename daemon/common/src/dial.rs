@@ -135,11 +135,16 @@ mod tests {
 
     #[tokio::test]
     async fn returns_first_error_when_all_addresses_refuse() {
-        let refusing = async || {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            listener.local_addr().unwrap()
+        // A client's port refuses connections, and unlike a released port cannot be reassigned.
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = async || {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+            let server = listener.local_addr().unwrap();
+            socket.connect(server).await.unwrap()
         };
-        let (one, other) = (refusing().await, refusing().await);
+        let clients = [client().await, client().await];
+        let [one, other] = clients.each_ref().map(|it| it.local_addr().unwrap());
         let error = connect_to_first_reachable(vec![one, other])
             .await
             .unwrap_err();
