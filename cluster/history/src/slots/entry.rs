@@ -21,6 +21,10 @@ pub(super) const RECORD_RENEWAL_INTERVAL_EPOCHS: u64 = if cfg!(test) {
     MAX_CHAIN_EPOCHS as u64 / 4
 };
 
+/// Amount by which a takeover raises a record's version. It exceeds the number of changes that the
+/// previous owner can have in flight, so none of them counts as newer than the takeover.
+const TAKEOVER_VERSION_STEP: u64 = 1 << 16;
+
 /// Maximum length of a room's key, which becomes part of a key in the store.
 pub const MAX_ROOM_KEY_BYTES: usize = 2048;
 
@@ -206,11 +210,15 @@ impl RecoveryRecord {
         })
     }
 
+    /// Returns whether a takeover happened that the writer of `version` does not know of. The writer
+    /// may be ahead of its last stored write by up to half a step.
+    pub(super) fn was_taken_over_since(&self, version: u64) -> bool {
+        self.version.saturating_sub(version) >= TAKEOVER_VERSION_STEP / 2
+    }
+
     /// Transfers the record to another connection and returns the previous owner.
     pub(super) fn transfer_to(&mut self, record_owner: RecoveryRecordOwner) -> RecoveryRecordOwner {
-        // The version keeps increasing across owners, so that a late write of an earlier owner is
-        // recognized.
-        self.version += 1;
+        self.version += TAKEOVER_VERSION_STEP;
         self.disconnected_at_ms = None;
         std::mem::replace(&mut self.owning_connection, record_owner)
     }

@@ -207,7 +207,10 @@ impl SlotReplica {
         let is_taken_here = taken_at.is_none_or(is_on_branch)
             || last_write.is_some_and(is_on_branch)
             || !detects_fork;
-        let is_own = old.owning_connection == record.owning_connection && is_taken_here;
+        // A delayed takeover can return the record to a connection that was replaced.
+        let was_replaced = detects_fork && old.was_taken_over_since(record.version);
+        let is_own =
+            old.owning_connection == record.owning_connection && is_taken_here && !was_replaced;
         if is_own
             || !context
                 .enabled_rules
@@ -215,7 +218,8 @@ impl SlotReplica {
         {
             let renews = old.version == record.version && record.is_renewal_of(old);
             if old.version >= record.version && !renews {
-                // Delayed takeovers can raise the version without including this change.
+                // Version 0.1 counts a takeover as one change, so delayed takeovers there can reach
+                // this version without including this change.
                 if detects_fork && !old.room_positions.keys().eq(record.room_positions.keys()) {
                     return Some(SlotResponse::RecoveryRecordLost);
                 }

@@ -15,6 +15,7 @@ mod outage;
 mod read_room;
 mod resend;
 mod roster;
+mod takeover;
 
 use bytes::Bytes;
 
