@@ -16,6 +16,7 @@ use tidings_dataplane::{
         sender::{OrderedSender, Submitted},
     },
     linked_servers::application::ApplicationName,
+    shard::context::NodePhase,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -209,9 +210,14 @@ impl ClientConnection {
         is_open && self.write_ready_replies(stream).await
     }
 
-    /// Returns `false` if the connection has failed.
+    /// Returns `false` if the connection has failed or must close.
     async fn write_ready_replies(&mut self, stream: &mut TcpStream) -> bool {
         let bytes = self.replies.encode_ready(self.session.uses_resp3);
+        // A closed node rejects emits. Emitters ignore that reply, but without one, their Redis
+        // client resends the command or reports an error.
+        if self.server.local_node.phase() == NodePhase::Closed {
+            return false;
+        }
         matches!(
             timeout(READ_WRITE_TIMEOUT, stream.write_all(&bytes)).await,
             Ok(Ok(()))

@@ -6,6 +6,9 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use tidings_harness::sio::DisconnectKind;
 use tidings_harness::{NodeBuilder, RawHttpClient, check_latency, eventually};
+use tidings_harness::{node::API_KEY, port::free_loopback_address};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
 
 #[tokio::test]
 async fn drain_closes_transports_so_clients_reconnect() {
@@ -38,6 +41,49 @@ async fn drain_delivers_accepted_emits() {
         assert_eq!(client.expect_event("e").await.args[0], n);
     }
     assert!(node.wait_for_exit(Duration::from_secs(10)).await.success());
+}
+
+/// Emitters take any reply as success. The node stops several times, because the shutdown must
+/// begin between a command and its reply.
+#[tokio::test]
+async fn drain_leaves_rejected_redis_publishes_unanswered() {
+    const PIPELINE_LENGTH: usize = 15;
+    let event = b"\x93\xa1x\x82\xa4data\x91\xa1e\xa3nsp\xa1/\x81\xa5rooms\x91\xa4news";
+    let head = format!(
+        "*3\r\n$7\r\nPUBLISH\r\n$12\r\nsocket.io#/#\r\n${}\r\n",
+        event.len()
+    );
+    let pipeline = [head.as_bytes(), event, b"\r\n"]
+        .concat()
+        .repeat(PIPELINE_LENGTH);
+    for _ in 0..20 {
+        let address = free_loopback_address();
+        let mut node = NodeBuilder::new()
+            .with_setting("listen.redis", &*address)
+            .start()
+            .await;
+        let publish_until_closed = async |sends_sigterm: bool| {
+            let (reader, mut writer) = TcpStream::connect(&address).await.ok()?.into_split();
+            let mut replies = BufReader::new(reader).lines();
+            writer
+                .write_all(format!("AUTH {API_KEY}\r\n").as_bytes())
+                .await
+                .ok()?;
+            assert_eq!(replies.next_line().await.ok()??, "+OK");
+            for round in 0_u64.. {
+                writer.write_all(&pipeline).await.ok()?;
+                if sends_sigterm && round == 5 {
+                    node.send_sigterm();
+                }
+                for _ in 0..PIPELINE_LENGTH {
+                    assert_eq!(replies.next_line().await.ok()??, ":1");
+                }
+            }
+            Some(())
+        };
+        futures_util::future::join_all((0..16).map(|it| publish_until_closed(it == 0))).await;
+        assert!(node.wait_for_exit(Duration::from_secs(10)).await.success());
+    }
 }
 
 #[tokio::test]
