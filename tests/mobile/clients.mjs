@@ -4,7 +4,7 @@
 //   subscribed           the acknowledgement of its subscription
 //   event                an event to show
 //   reset                a possible gap, at which the application discards what it has shown
-//   error                a refusal
+//   error                a refusal, or a failed handshake of @tidings/client
 //
 // The libraries look for the page's globals when they load, so they are imported late.
 import { Agent } from "node:http";
@@ -30,6 +30,8 @@ async function startTidingsClient({ url, token, channel, id, transports, package
   const onError = ({ code, message }) => report("error", { code, message });
   const client = connect(url, { ...socketOptions(transports), getToken: () => token, onError });
   reportConnections(client.socket, report);
+  // `onError` gets only the first failed handshake of an outage.
+  client.socket.on("connect_error", ({ message }) => client.socket.active && onError({ code: "connection_failed", message }));
   client.subscribe(channel, { id }, {
     all: true,
     onEvent: (_, { number }) => report("event", { number }),

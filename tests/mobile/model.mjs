@@ -14,6 +14,7 @@ export class Model {
   #isAfterReset = false;
   /** Whether the phone has connected since the last fault. */
   #mustStayConnected = false;
+  #isOffline = false;
   #plan;
 
   constructor(plan) {
@@ -38,13 +39,20 @@ export class Model {
     if (type === "subscribed") this.isSubscribed = true;
     if (type === "connect") this.#mustStayConnected = true;
     if (type === "offline") this.handleFault();
+    if (type === "offline" || type === "online") this.#isOffline = type === "offline";
     if (type === "disconnect" && this.#mustStayConnected) this.failures.add(`disconnected on a working link: ${fields.reason}`);
-    if (type === "error") this.failures.add(`error: ${JSON.stringify(fields)}`);
+    if (type === "error") this.#handleError(fields);
   }
 
   checkDownload(downloadedBytes) {
     if (downloadedBytes <= MAX_DOWNLOAD_RATIO * this.usefulBytes) return;
     this.failures.add(`downloaded more than ${MAX_DOWNLOAD_RATIO} times the useful bytes`);
+  }
+
+  #handleError(error) {
+    // Going offline fails a handshake. It must do so at once, and not by the timeout.
+    if (this.#isOffline && error.code === "connection_failed" && !error.message.endsWith("timeout")) return;
+    this.failures.add(`error: ${JSON.stringify(error)}`);
   }
 
   #handleEvent(number) {

@@ -28,7 +28,10 @@ const COMMANDS = {
     window.dispatchEvent(new Event("offline"));
     for (const socket of sockets) socket.destroy(new Error("the network changed"));
   },
-  online: () => window.dispatchEvent(new Event("online")),
+  online() {
+    report("online");
+    window.dispatchEvent(new Event("online"));
+  },
   sleep() {
     setHidden(true);
     Atomics.wait(workerData.sleepFlag, 0, 1);

@@ -1,4 +1,4 @@
-// Ends a connection that is dead: one that has expired in a sleep, or is silent after a request.
+// Ends a connection that is dead: it closed during its handshake, expired in a sleep, or is silent after a request.
 import type { Socket } from "socket.io-client";
 import { LEAVE_EVENT, onRepliedUser, type Reply } from "./protocol.js";
 import { MAX_TIMER_MS } from "./token.js";
@@ -45,6 +45,7 @@ export class Liveness {
     document?.addEventListener("resume", probe, options);
     for (const name of ["online", "pageshow"]) globalThis.addEventListener?.(name, probe, options);
     globalThis.addEventListener?.("focus", () => this.check(), options);
+    globalThis.addEventListener?.("offline", () => this.abortHandshake(), options);
   }
 
   /** Returns whether the socket is connected, and ends its connection if that has expired. */
@@ -77,12 +78,18 @@ export class Liveness {
 
   private watch(engine: Engine): void {
     this.engine = engine;
+    failOnEarlyClose(engine);
     engine.on("data", () => engine === this.engine && this.handleData());
     engine.once("handshake", ({ pingInterval, pingTimeout }) => {
       const extend = (): void => void (this.expiresAt = Date.now() + pingInterval + pingTimeout);
       engine.on("ping", extend);
       extend();
     });
+  }
+
+  /** Engine.IO's own `offline` listener skips every second engine of a page. */
+  private abortHandshake(): void {
+    if (this.engine?.readyState === "opening") abort(this.engine, "network connection lost");
   }
 
   private handleVisibility(isHidden: boolean): void {
@@ -106,7 +113,20 @@ export class Liveness {
   }
 }
 
+/** Turns a close during the handshake into an error. Socket.IO ignores such a close, and would wait for its timeout. */
+function failOnEarlyClose(engine: Engine): void {
+  const fail = (reason: string, details?: object): void => {
+    if (reason === "transport close") emitOn(engine, "error", Object.assign(new Error(reason), details));
+  };
+  engine.on("close", fail).once("open", () => engine.off("close", fail));
+}
+
 /** Closes a connection at once, whereas `engine.close` waits for unsent data. */
-function abort({ transport }: Engine): void {
-  (transport as unknown as { emit(name: string, details: object): void }).emit("close", { description: "the node is silent" });
+function abort({ transport }: Engine, description = "the node is silent"): void {
+  emitOn(transport, "close", { description });
+}
+
+/** Emits an event that Engine.IO's types reserve for the library. */
+function emitOn(emitter: Engine | Engine["transport"], name: string, details: object): void {
+  (emitter as unknown as { emit(name: string, details: object): void }).emit(name, details);
 }

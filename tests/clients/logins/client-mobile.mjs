@@ -1,6 +1,7 @@
 // Checks of @tidings/client with cut connections, slow tokens and sleeps. client.mjs runs them.
 import assert from "node:assert/strict";
 import { mock } from "node:test";
+import { WebSocketServer } from "ws";
 import { check, collect, once, until } from "../lib/check.mjs";
 import { serveJson } from "../lib/json-server.mjs";
 import { atExit, startNode } from "../lib/node.mjs";
@@ -195,7 +196,34 @@ for (const transport of ["websocket", "polling"]) {
     await waitFor(() => errors.length >= 3);
     assert.deepEqual(errors, ["rate_limited", "forbidden", "connection_failed"]);
   });
+
+  check(`a handshake over ${transport} is retried without a timeout after the page goes offline`, async (defer) => {
+    const url = await serveJson(defer, () => {
+      page.socket.io.uri = node.url;
+      page.window.dispatchEvent(new Event("offline"));
+      return new Promise(() => {});
+    });
+    const page = openPage(defer, `offline-${transport}`, { transports: [transport], timeout: false }, new URL(url).origin);
+    await page.expectCalls();
+    assert.deepEqual(page.errors, ["connection_failed"]);
+  });
 }
+
+check("a WebSocket that closes before the handshake is retried without a timeout", async (defer) => {
+  const proxy = new WebSocketServer({ host: "127.0.0.1", port: 0 });
+  defer(() => proxy.close());
+  await once(proxy, "listening");
+  const page = openPage(defer, "early", { timeout: false }, `http://127.0.0.1:${proxy.address().port}`);
+  const [connection] = await once(proxy, "connection", TIMEOUT_MS);
+  page.socket.io.uri = node.url;
+  connection.close();
+  await page.expectCalls();
+
+  const failedAttempts = collect(page.socket, "connect_error");
+  page.socket.io.engine._onClose("transport close");
+  await once(page.socket, "connect", TIMEOUT_MS);
+  assert.deepEqual([page.errors, failedAttempts], [["connection_failed"], []]);
+});
 
 check("a continued catch-up starts over if it has outgrown its range", async (defer) => {
   await emit("outgrown", 1, 2);
