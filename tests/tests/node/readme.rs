@@ -40,8 +40,8 @@ case "$*" in
     "install socket.io-client" | "install express") ln -s "$PACKAGES" node_modules ;;
     "install socket.io-client jsonwebtoken") ln -s "$PACKAGES" node_modules ;;
     "install express jsonwebtoken socket.io-client") ln -s "$PACKAGES" node_modules ;;
-    "pack ../tidings/packaging/socket.io") touch tidings-socket.io-0.2.0.tgz ;;
-    "install express@4 ./tidings-socket.io-0.2.0.tgz")
+    "pack ../tidings/packaging/socket.io") touch tidings-socket.io-0.3.0.tgz ;;
+    "install express@4 ./tidings-socket.io-0.3.0.tgz")
         mkdir node_modules
         ln -s "$PACKAGES/express" "$MADE/@tidings" node_modules
         ;;
