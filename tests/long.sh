@@ -2,11 +2,11 @@
 # shellcheck shell=bash disable=SC2034,SC2154
 
 # An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, ee9443e is an early 0.1,
-# a72c3f7a resends on timers and has no grace period, and 0c7944ec does not list its capabilities.
+# a72c3f7a resends on timers and has no grace period, and 0c7944ec does not list its capabilities. 3fb86e2d is 0.2.0.
 long_parts=(
     builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
-    balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec chaos differential
-    differential-redis latency ordering access mobile openapi deploy systemd
+    balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d chaos
+    differential differential-redis latency ordering access mobile openapi deploy systemd
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
