@@ -1,17 +1,27 @@
-/** The applications whose servers live in this process, by the nodes that they are linked to. */
-const living = new Map<string, Set<string>>();
+/** The applications whose servers live in this process, each with its path, by the nodes that they are linked to. */
+const living = new Map<string, Map<string, string>>();
 
 /**
  * A name for one more server of this process, which shares its clients with servers of that name in others. The
  * first has none; others are told apart by their paths, or by their order where those are the same.
  */
 export function claim(nodes: string, path: string): string {
-  const names = living.get(nodes) ?? new Set();
+  const names = living.get(nodes) ?? new Map<string, string>();
   living.set(nodes, names);
   let name = "";
   for (let nth = 1; names.has(name); nth += 1) name = nth === 1 ? path : `${path} ${nth}`;
-  names.add(name);
+  if (name !== "" && [...names.values()].includes(path)) warnAboutGeneratedName(name, path);
+  names.set(name, path);
   return name;
+}
+
+function warnAboutGeneratedName(name: string, path: string): void {
+  process.emitWarning(
+    `another open Server in this process was created with the path "${path}", so this one gets the application ` +
+      `name "${name}" and misses emits to the default application; close the other Server first, or set the ` +
+      `option "application" ("" is the default application)`,
+    { code: "TIDINGS_APPLICATION" },
+  );
 }
 
 /** Its server is closed. */

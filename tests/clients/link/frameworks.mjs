@@ -110,5 +110,7 @@ for (let n = 0; n < 4; n += 1) {
   if (n === 3) assert.deepEqual(await once(reader, "hot"), [1]);
 }
 
-assert.deepEqual(warnings, []);
+// Each call of `both` creates two unnamed servers with one path.
+assert.equal(warnings.length, 2, warnings.join("\n"));
+for (const warning of warnings) assert.match(warning, /application name "\/both"/);
 process.exit(0);

@@ -497,6 +497,7 @@ cases! {
     application_controls_admission_on_its_port: run_script_against_new_node("link/admitted.mjs"),
     connections_expose_engine_io_api: run_script_against_new_node("link/engine.mjs"),
     servers_in_one_process_have_separate_clients: run_script_against_new_node("link/applications.mjs"),
+    second_server_on_a_path_warns_about_its_name: run_script_against_new_node("link/second-server.mjs"),
     frameworks_create_servers_unchanged: run_script_against_new_node("link/frameworks.mjs"),
     server_processes_exit_and_report_errors: run_script_against_new_node("link/process.mjs"),
 }
