@@ -1,7 +1,7 @@
 // Compiles the npm package in whose folder it is run. What that takes is installed first, unless it is there as
 // pinned: so a fresh checkout can be packed, or installed from, as it is.
 import { spawnSync } from "node:child_process";
-import { existsSync, statSync } from "node:fs";
+import { existsSync, statSync, writeFileSync } from "node:fs";
 
 const run = (command) => {
   // Standard output is for what npm itself says, such as the name of a packed file.
@@ -16,3 +16,8 @@ if (!existsSync(compiler) || changed("node_modules/.package-lock.json") < change
   run("npm ci --include=dev --ignore-scripts --global=false --no-audit --no-fund --loglevel=error");
 }
 run(`node ${compiler}`);
+if (existsSync("tsconfig.cjs.json")) {
+  run(`node ${compiler} --project tsconfig.cjs.json`);
+  // Overrides the package's own type for this folder.
+  writeFileSync("dist/cjs/package.json", '{ "type": "commonjs", "sideEffects": false }\n');
+}
