@@ -200,6 +200,23 @@ END
         "#;
     moving_page_commands: "docs/moving.md",
         r#"
+        cat >npm-override.json <<'END'
+@npm-override
+END
+        cat >npm-install.sh <<'END'
+@npm-install
+END
+        cat >pnpm-override.yaml <<'END'
+@pnpm-override
+END
+        cat >pnpm-install.sh <<'END'
+@pnpm-install
+END
+        cat >check.sh <<'END'
+@check
+END
+        # The first directory in PATH has the stub for npm.
+        PATH=${PATH#*:} node "$PACKAGES/../clients/link/override.mjs"
         @chat
         node -e 'require("@tidings/socket.io"); require("express")'
         "#;
