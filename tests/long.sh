@@ -61,6 +61,7 @@ run_long_part() {
             TIDINGS_PREVIOUS=$program step "upgrade from $commit" cluster_soak "${upgrade_filters[@]}"
             [[ $commit != 0c7944ec ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
                 step 'retries and removals during that upgrade' node tests/clients/history/upgrade.mjs
+            [[ $commit != 3fb86e2d ]] || step 'backend libraries with that release' libraries "$program"
             ;;
         chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
         ordering) step '2,000 programs against the ordering model' ordering --seeds 1-20 --jobs 2 ;;
@@ -99,6 +100,14 @@ soak() { nodes "$1" 1 --ignored "${@:2}"; }
 cluster_soak() { tests/isolate "${cargo_test[@]}" --test cluster -- --test-threads 1 --ignored "$@"; }
 
 mobile() { TIDINGS_PACKAGES=$target/npm tests/isolate tests/mobile/run --logs "$target/mobile" "$@" "$daemon"; }
+
+# Usage: libraries PROGRAM
+libraries() {
+    local script
+    for script in api failover crashes; do
+        TIDINGS_BINARY=$1 TIDINGS_PACKAGES=$(realpath "$target/npm") node "tests/clients/libraries/$script.mjs"
+    done
+}
 
 # Usage: check_with TOOLCHAIN CARGO_OPTION... Checks what `cargo test --workspace` compiles.
 check_with() {

@@ -7,22 +7,20 @@
  * | `queue` | what waits, in order, and is repeated until the node has it |
  * | `node` | the node's HTTP API |
  * | `address` | where that is |
+ * | `settings`, `failover`, `diagnosis` | shared with the entry `api` |
  */
 import { randomBytes } from "node:crypto";
 import { EventEmitter } from "node:events";
-import { address, meant, secret } from "./address";
+import { inspect, types } from "node:util";
 import { Node } from "./node";
-import { type Dropped, Queue } from "./queue";
+import { type Dropped, type EventLabel, Queue } from "./queue";
+import { type NodeOptions, readAddresses, readKey } from "./settings";
 import { Target } from "./target";
 
 export type { Dropped, Target };
 
 /** Where the node is, and how much is kept for it. */
-export interface Options {
-  /** The address of its private listener; else `TIDINGS_URL`; else `http://127.0.0.1:8081`. */
-  url?: string;
-  /** An API key with the scope `emit`; else `TIDINGS_API_KEY`. */
-  key?: string;
+export interface Options extends NodeOptions {
   /** A PEM file with the authorities that may vouch for a node at `https://`; else those that Node.js trusts may. */
   ca?: string;
   /** The `application` of the Socket.IO servers whose clients get the events. */
@@ -42,31 +40,32 @@ type Event = "dropped" | "trouble";
 export class Emitter extends Target {
   private readonly listeners = new EventEmitter();
   private readonly queue: Queue;
-  private complaint = "";
+  /** The last reported error of each address. */
+  private readonly complaints = new Map<string, string>();
+  /** Resolves once the latest report is out. */
+  private reported: Promise<void> | undefined;
 
   constructor(options: Options = {}) {
     const newId = ids();
     super((event, fields) => {
+      const label: EventLabel = { event, rooms: [...((fields.rooms ?? []) as string[])] };
+      if (fields.path) label.path = fields.path as string;
       let json: string;
       try {
         json = JSON.stringify({ ...fields, application: options.application, id: newId() });
       } catch (error) {
-        return this.dropped({ event, reason: `cannot encode the event as JSON: ${(error as Error).message}` });
+        return this.dropped({ ...label, reason: `cannot encode the event as JSON: ${(error as Error).message}` });
       }
-      this.queue.push(event, json);
+      this.queue.push(label, json);
     });
-    const { env } = process;
-    const named = meant(options.url) || meant(env.TIDINGS_URL) || "http://127.0.0.1:8081";
-    // Linked servers read the same variable, which names all nodes to them.
-    const url = address(named.split(",")[0] as string);
-    const key = secret(options.key) || secret(env.TIDINGS_API_KEY);
+    const key = readKey(options);
     const listener = {
       dropped: (dropped: Dropped) => this.dropped(dropped),
-      trouble: (error: Error) => this.trouble(error),
-      well: () => void (this.complaint = ""),
+      trouble: (address: string, error: Error) => this.trouble(address, error),
+      well: () => this.complaints.clear(),
     };
-    const node = new Node(url, key, options.ca);
-    this.queue = new Queue(node, listener, options.queue ?? 10_000, options.patience ?? 100_000);
+    const nodes = new Map(readAddresses(options).map((address) => [address, new Node(address, key, options.ca)]));
+    this.queue = new Queue(nodes, listener, options.queue ?? 10_000, options.patience ?? 100_000);
   }
 
   /**
@@ -80,17 +79,20 @@ export class Emitter extends Target {
     return this;
   }
 
-  /** Waits until all that was sent before has arrived or was given up; `false` if the time is over first. */
-  flush(timeout?: number): Promise<boolean> {
-    const flushed = this.queue.flush().then(() => true);
-    if (timeout === undefined) return flushed;
-    return new Promise((resolve) => {
-      const timer = setTimeout(() => resolve(false), timeout);
-      void flushed.then(() => {
+  /**
+   * Waits until each earlier event has arrived or was dropped, and all reports so far are out. Returns `false` on
+   * timeout. `true` does not mean that nothing was dropped.
+   */
+  async flush(timeout?: number): Promise<boolean> {
+    const isFlushed = await new Promise<boolean>((resolve) => {
+      const timer = timeout === undefined ? undefined : setTimeout(() => resolve(false), timeout);
+      void this.queue.flush().then(() => {
         clearTimeout(timer);
         resolve(true);
       });
     });
+    await this.reported;
+    return isFlushed;
   }
 
   /** A user's portfolio has changed: `portfolio:updated`. */
@@ -103,9 +105,9 @@ export class Emitter extends Target {
     return this.call("trade:executed", ["users", userId, "trades", "executed"], trade);
   }
 
-  /** A user's order has failed: `trade:failed`. */
+  /** A user's order has failed: `trade:failed`. The user sees the `name` and `message` of an `Error`. */
   emitTradeFailed(userId: string, error: unknown): true {
-    return this.call("trade:failed", ["users", userId, "trades", "failed"], error);
+    return this.call("trade:failed", ["users", userId, "trades", "failed"], withErrorText(error));
   }
 
   /** A quote for one user: `watchlist:quote`. */
@@ -122,29 +124,45 @@ export class Emitter extends Target {
     try {
       this.take(event, { path: `/api/v1/${steps.map(encodeURIComponent).join("/")}`, data });
     } catch {
-      this.dropped({ event, reason: `${steps.join("/")} contains a lone surrogate` });
+      this.dropped({ event, rooms: [], reason: `${steps.join("/")} contains a lone surrogate` });
     }
     return true;
   }
 
   private dropped(dropped: Dropped): void {
-    this.tell("dropped", dropped, `${dropped.event} was dropped: ${dropped.reason}`);
+    const { event, reason, rooms, path } = dropped;
+    const target = rooms.length > 0 ? `rooms ${inspect(rooms, { maxArrayLength: 5, breakLength: Infinity })}` : path;
+    this.tell("dropped", dropped, `${event} was dropped: ${reason}${target ? ` (${target})` : ""}`);
   }
 
-  private trouble(error: Error): void {
-    if (error.message === this.complaint) return;
-    this.complaint = error.message;
+  private trouble(address: string, error: Error): void {
+    const isReported = [...this.complaints.values()].includes(error.message);
+    this.complaints.set(address, error.message);
+    if (isReported) return;
     this.tell("trouble", error, error.message);
   }
 
   /** Tells listeners, outside of whatever goes on: what they throw is theirs. */
   private tell(name: Event, about: Dropped | Error, warning: string): void {
     // An event that is sent from there must not keep the process from everything else.
-    setImmediate(() => {
-      if (this.listeners.emit(name, about)) return;
-      process.emitWarning(warning, { code: "TIDINGS_EMITTER" });
+    this.reported = new Promise((resolve) => {
+      setImmediate(() => {
+        try {
+          if (!this.listeners.emit(name, about)) process.emitWarning(warning, { code: "TIDINGS_EMITTER" });
+        } finally {
+          // A warning is printed in the next tick.
+          process.nextTick(resolve);
+        }
+      });
     });
   }
+}
+
+/** Adds an error's `name` and `message`, which JSON omits. An error with `toJSON` has chosen its own fields. */
+function withErrorText(error: unknown): unknown {
+  if (!(error instanceof Error || types.isNativeError(error)) || "toJSON" in error) return error;
+  // Deferred to the encoding, which reports a getter that throws.
+  return { toJSON: () => ({ ...error, name: error.name, message: error.message }) };
 }
 
 /** Ids that no other process has. */

@@ -2,9 +2,13 @@ import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { Agent as HttpAgent, request as httpRequest } from "node:http";
 import { Agent as HttpsAgent, request as httpsRequest } from "node:https";
+import { addressHint, describeNetworkError, keyHint } from "./diagnosis";
 
 /** How long a node may take for an answer, in milliseconds. It gives up itself long before. */
 const ANSWER = 20_000;
+
+/** How long an unused connection stays open, so that a discarded emitter holds none. */
+const IDLE_TIMEOUT_MS = 1000;
 
 /** What became of one emit. */
 export interface Result {
@@ -17,6 +21,8 @@ export interface Answer {
   status: number;
   /** One for each emit, if the list was taken. */
   results: Result[] | undefined;
+  /** The error code, unless the response is from a proxy. */
+  code: string;
   /** What it complained of. */
   message: string;
   /** What may be wrong with the address or the key, if it is that. */
@@ -36,12 +42,12 @@ export class Node {
     ca: string | undefined,
   ) {
     this.url = new URL(`${address}/api/v1/emit/batch`);
-    const options = { keepAlive: true, maxSockets: 1 };
+    const options = { keepAlive: true, maxSockets: 1, timeout: IDLE_TIMEOUT_MS };
     this.agent = this.url.protocol === "https:" ? new HttpsAgent({ ...options, ca: ca && authorities(ca) }) : new HttpAgent(options);
   }
 
   /** Sends emits, each as JSON. Fails if there is no answer. */
-  post(emits: string[]): Promise<Answer> {
+  post(emits: string[], connectTimeoutMs: number): Promise<Answer> {
     const body = Buffer.from(`[${emits.join(",")}]`);
     const send = this.url.protocol === "https:" ? httpsRequest : httpRequest;
     const headers = {
@@ -58,13 +64,20 @@ export class Node {
         response.on("end", () => {
           const after = Number(response.headers["retry-after"] ?? 0) * 1000 || 0;
           const status = response.statusCode ?? 0;
-          const body = read(Buffer.concat(parts).toString());
+          const body = read(Buffer.concat(parts).toString(), emits.length);
           resolve({ status, after, ...body, hint: body.results ? "" : this.hint(status, body.message) });
         });
       });
       request.on("timeout", () => request.destroy(new Error("the node did not respond")));
+      request.on("socket", (socket) => {
+        if (!socket.connecting) return;
+        const timer = setTimeout(() => {
+          request.destroy(Object.assign(new Error("the connect timed out"), { code: "ETIMEDOUT", syscall: "connect" }));
+        }, connectTimeoutMs);
+        for (const event of ["connect", "close"]) socket.once(event, () => clearTimeout(timer));
+      });
       request.on("error", (error) => {
-        error.message = `${this.address}: ${why(error)}`;
+        error.message = `${this.address}: ${describeNetworkError(error)}`;
         reject(error);
       });
       request.end(body);
@@ -72,16 +85,9 @@ export class Node {
   }
 
   private hint(status: number, message: string): string {
-    if (status === 401 && /^["']/.test(this.key)) return "remove the quotes around the API key";
     const isElse = status === 404 || (status < 500 && !message);
-    return isElse ? `is ${this.address} its private listener, by default at port 8081?` : "";
+    return keyHint(status, this.key) || (isElse ? addressHint(this.address) : "");
   }
-}
-
-function why(error: Error & { rawPacket?: Buffer }): string {
-  if (error.message.includes("wrong version number")) return "the listener does not use TLS: use http://";
-  // An alert of TLS, where a status was expected.
-  return error.rawPacket?.[0] === 0x15 ? "the listener requires TLS: use https://" : error.message;
 }
 
 function authorities(file: string): string {
@@ -95,12 +101,13 @@ function authorities(file: string): string {
   }
 }
 
-function read(text: string): Pick<Answer, "results" | "message"> {
+function read(text: string, count: number): Pick<Answer, "results" | "code" | "message"> {
   try {
-    const body = JSON.parse(text) as { results?: Result[]; error?: { message: string } };
-    return { results: body.results, message: body.error?.message ?? "" };
+    const { results, error } = JSON.parse(text) as Result & { results?: Result[] };
+    const isComplete = Array.isArray(results) && results.length === count;
+    return { results: isComplete ? results : undefined, code: error?.code ?? "", message: error?.message ?? "" };
   } catch {
     // A proxy answered.
-    return { results: undefined, message: "" };
+    return { results: undefined, code: "", message: "" };
   }
 }

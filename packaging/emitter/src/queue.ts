@@ -1,25 +1,28 @@
+import { isConnectError } from "./diagnosis";
+import { Attempts, classifyCode, type Failure, NodeList } from "./failover";
 import type { Answer, Node, Result } from "./node";
 
 /** Emits in one request, and their bytes; a longer one goes alone. */
 const MOST = { emits: 500, bytes: 256 << 10 };
-
-/** How long to wait before the first and the latest repeat, in milliseconds. */
-const AGAIN = { first: 50, latest: 2000 };
-
-/** What may be tried again: the node, not the emit, is at fault. */
-const PASSING: ReadonlySet<string> = new Set(["unavailable", "draining", "internal", "rate_limited", "timeout"]);
 
 /** An event that was given up. */
 export interface Dropped {
   event: string;
   /** Why. */
   reason: string;
+  /** The event's rooms, with `user:ID` for a user. Empty for a broadcast or a trading route. */
+  rooms: string[];
+  /** The trading route, from which the node derives the room. */
+  path?: string;
 }
+
+/** Identifies an event in a report. */
+export type EventLabel = Omit<Dropped, "reason">;
 
 /** An emit as it waits. */
 interface Waiting {
   nth: number;
-  event: string;
+  label: EventLabel;
   json: string;
   since: number;
 }
@@ -28,7 +31,7 @@ interface Waiting {
 export interface Listener {
   dropped(dropped: Dropped): void;
   /** The node cannot be reached or does not take anything, and why. */
-  trouble(error: Error): void;
+  trouble(address: string, error: Error): void;
   /** It takes emits again. */
   well(): void;
 }
@@ -43,21 +46,25 @@ export class Queue {
   private running = false;
   private most = MOST.emits;
   private flushes: { upTo: number; done: () => void }[] = [];
+  private readonly nodeList: NodeList;
 
   constructor(
-    private readonly node: Node,
+    /** The nodes, by address. */
+    private readonly nodes: ReadonlyMap<string, Node>,
     private readonly listener: Listener,
     /** Emits that may wait. */
     private readonly limit: number,
     /** How long each may, in milliseconds. */
     private readonly patience: number,
-  ) {}
+  ) {
+    this.nodeList = new NodeList([...nodes.keys()]);
+  }
 
-  push(event: string, json: string): void {
+  push(label: EventLabel, json: string): void {
     if (this.waiting.length >= this.limit) {
-      return this.listener.dropped({ event, reason: `${this.limit} events are already queued` });
+      return this.listener.dropped({ ...label, reason: `${this.limit} events are already queued` });
     }
-    this.waiting.push({ nth: (this.count += 1), event, json, since: Date.now() });
+    this.waiting.push({ nth: (this.count += 1), label, json, since: Date.now() });
     if (!this.running) {
       this.running = true;
       // Together with what else is said in this turn.
@@ -74,22 +81,23 @@ export class Queue {
   }
 
   private async run(): Promise<void> {
-    let pause = AGAIN.first;
+    let attempts = new Attempts(this.nodeList);
     for (;;) {
       this.forget();
+      this.tell();
       const emits = this.next();
       if (emits.length === 0) break;
-      const wait = await this.send(emits);
+      const failure = await this.send(emits, attempts);
       this.tell();
-      if (wait === undefined) {
-        pause = AGAIN.first;
+      if (failure) {
+        const delayMs = Math.min(attempts.fail(failure, performance.now()), this.patience);
+        await new Promise((done) => setTimeout(done, delayMs));
       } else {
-        await new Promise((done) => setTimeout(done, Math.max(wait, pause * (0.5 + Math.random() / 2))));
-        pause = Math.min(pause * 2, AGAIN.latest);
+        attempts = new Attempts(this.nodeList);
       }
     }
+    attempts.giveUp();
     this.running = false;
-    this.tell();
   }
 
   /** The first emits that fit into a request. */
@@ -103,17 +111,18 @@ export class Queue {
     return end === -1 ? [...this.waiting] : this.waiting.slice(0, end);
   }
 
-  /** Sends emits, and takes away those that are settled. Answers how long to wait if some are not. */
-  private async send(emits: Waiting[]): Promise<number | undefined> {
+  /** Sends emits, and takes away those that are settled. Returns the failure if some are not. */
+  private async send(emits: Waiting[], { address, timeoutMs }: Attempts): Promise<Failure | undefined> {
     let answer: Answer;
     try {
-      answer = await this.node.post(emits.map(({ json }) => json));
+      answer = await (this.nodes.get(address) as Node).post(emits.map(({ json }) => json), timeoutMs);
     } catch (error) {
-      this.listener.trouble(error as Error);
-      return 0;
+      this.listener.trouble(address, error as Error);
+      const isTimeout = (error as { code?: string }).code === "ETIMEDOUT";
+      return { kind: isConnectError(error) ? "connection_failed" : "no_response", isTimeout };
     }
-    const { results, status, message, hint } = answer;
-    if (results) return this.settle(emits, results, answer.after);
+    const { results, status, code, message, hint } = answer;
+    if (results) return this.settle(emits, results, address);
     // What is no answer of the node's is from a proxy, or from another server at a wrong address.
     if (status === 413 || (status === 400 && message)) {
       if (emits.length > 1) {
@@ -126,17 +135,20 @@ export class Queue {
       return undefined;
     }
     const said = [message, hint].filter((it) => it !== "").join("; ");
-    this.listener.trouble(new Error(`the node answered ${status}${said && `: ${said}`}`));
-    return answer.after;
+    this.listener.trouble(address, new Error(`the node answered ${status}${said && `: ${said}`}`));
+    return { kind: classifyCode(code) ?? (status >= 500 ? "no_response" : "unavailable"), retryAfterMs: answer.after };
   }
 
-  private settle(emits: Waiting[], results: Result[], after: number): number | undefined {
+  private settle(emits: Waiting[], results: Result[], address: string): Failure | undefined {
     this.most = Math.min(this.most * 2, MOST.emits);
     const left: Waiting[] = [];
     let trouble = "";
+    let failure: Failure | undefined;
     emits.forEach((emit, nth) => {
       const error = results[nth]?.error;
-      if (error && PASSING.has(error.code)) {
+      const kind = error && classifyCode(error.code);
+      if (kind) {
+        failure ??= { kind };
         left.push(emit);
         trouble ||= error.message;
       } else if (error) {
@@ -148,8 +160,8 @@ export class Queue {
       this.listener.well();
       return undefined;
     }
-    this.listener.trouble(new Error(trouble));
-    return after;
+    this.listener.trouble(address, new Error(trouble));
+    return failure;
   }
 
   /** Gives up what has waited for too long. */
@@ -160,8 +172,8 @@ export class Queue {
     }
   }
 
-  private drop({ event }: Waiting, reason: string): void {
-    this.listener.dropped({ event, reason });
+  private drop({ label }: Waiting, reason: string): void {
+    this.listener.dropped({ ...label, reason });
   }
 
   private tell(): void {

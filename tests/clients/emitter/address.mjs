@@ -11,8 +11,6 @@ for (const url of process.argv.slice(2)) {
     tidings.on("trouble", (error) => (trouble = error.message)).on("dropped", () => undefined);
     tidings.emit("hello");
     await tidings.flush();
-    // Listeners are told a moment later.
-    await new Promise((done) => setImmediate(done));
     console.log(trouble);
   } catch (error) {
     console.log(error.message);

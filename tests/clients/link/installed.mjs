@@ -4,9 +4,9 @@ import { pathToFileURL } from "node:url";
 
 export const folder = process.env.TIDINGS_PACKAGES ?? new URL("../../../target/npm/", import.meta.url).pathname;
 
-export const installed = (name = "socket.io") => {
+export const installed = (name = "socket.io", entry = "index") => {
   const { resolve } = createRequire(`${folder}/package.json`);
   // What `import … from "@tidings/…"` finds.
-  const module = resolve(`@tidings/${name}/package.json`).replace("package.json", "index.mjs");
+  const module = resolve(`@tidings/${name}/package.json`).replace("package.json", `${entry}.mjs`);
   return import(pathToFileURL(module).href);
 };

@@ -42,6 +42,7 @@ mod halts;
 mod handler;
 mod hooks;
 mod huge_pages;
+mod libraries;
 mod limits;
 mod link;
 mod link_origins;

@@ -3,18 +3,27 @@
 =========  ==================================================================
 module     what it is
 =========  ==================================================================
+`api`      the direct clients
+`hooks`    verification of hook requests
 `target`   whom an event is for
 `encoding` values as JSON
 `emitter`  what is sent, and the calls of a trading application
 `queue`    what waits, in order, and is repeated until the node has it
+`reports`  reports of dropped events and errors
+`shutdown` the last flush at exit
+`failover` where and when to retry
 `node`     the node's HTTP API
 `address`  where that is
 `process`  what no two processes share
 =========  ==================================================================
 """
 
+from .api.async_client import AsyncApi
+from .api.client import Api
+from .api.error import ApiError
 from .emitter import Emitter
-from .queue import Dropped
+from .hooks import HookError, HookEvent, verify_hook
+from .reports import Dropped
 from .target import Target
 
-__all__ = ["Dropped", "Emitter", "Target"]
+__all__ = ["Api", "ApiError", "AsyncApi", "Dropped", "Emitter", "HookError", "HookEvent", "Target", "verify_hook"]

@@ -3,32 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-import atexit
-import logging
 import os
 import secrets
-import ssl
-from collections.abc import Callable, Mapping
+import weakref
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 from urllib.parse import quote
 
-from . import address
+from . import settings
 from .encoding import Encoder, Serializer
 from .node import Node
-from .process import PerProcess, at_end_of_worker, is_without_threads
-from .queue import LENT, Dropped, Listener, Queue
+from .process import PerProcess, is_without_threads
+from .queue import LENT, Queue
+from .reports import Dropped, EventLabel, Reporter, log
 from .target import Target
-
-AT_EXIT = 10.0
-"""Seconds for which the end of the process waits for events that the node has not taken."""
-
-log = logging.getLogger("tidings")
 
 
 class Emitter(Target):
     """Sends events in their order. No call raises or waits, also within asyncio.
 
-    `url` is the address of the node's private listener; else `TIDINGS_URL`; else `http://127.0.0.1:8081`. `key`
+    `url` lists the nodes' private listeners; else `TIDINGS_URL`; else `http://127.0.0.1:8081`. `key`
     is an API key with the scope `emit`; else `TIDINGS_API_KEY`. `ca` is a PEM file with the authorities that may
     vouch for a node at `https://`; else the system's may. Raises `ValueError` if the address or the file is none.
 
@@ -46,7 +40,7 @@ class Emitter(Target):
 
     def __init__(
         self,
-        url: str | None = None,
+        url: str | Sequence[str] | None = None,
         key: str | None = None,
         *,
         ca: str | os.PathLike[str] | None = None,
@@ -57,22 +51,30 @@ class Emitter(Target):
         on_dropped: Callable[[Dropped], None] | None = None,
         on_trouble: Callable[[str], None] | None = None,
     ) -> None:
-        super().__init__(self._push)
-        given = address.meant(url) or address.meant(os.environ.get("TIDINGS_URL")) or "http://127.0.0.1:8081"
-        # Linked servers read the same variable, which names all nodes to them.
-        self._address = address.read(given.split(",")[0])
-        # No header can carry the end of a line. Quotes count for the node, too.
-        self._key = (key or os.environ.get("TIDINGS_API_KEY") or "").strip("\r\n")
-        self._ca = None if ca is None else _readable(os.fspath(ca))
-        self._common_fields = {} if application is None else {"application": application}
-        self._serializer = Serializer(encoder)
-        self._limits = (queue, patience)
-        self._on_dropped = on_dropped or _warn_of_dropped
-        self._on_trouble = on_trouble or log.warning
-        self._complaint = ""
+        addresses, api_key, ca_file = settings.read_addresses(url), settings.read_key(key), settings.read_ca(ca)
+        common_fields = {} if application is None else {"application": application}
+        serializer = self._serializer = Serializer(encoder)
+
+        # Neither function refers to `self`, so that a discarded emitter is finalized at once.
+        def create_queue() -> Queue:
+            _warn_if_without_threads()
+            nodes = {str(address): Node(address, api_key, ca_file) for address in addresses}
+            return Queue(nodes, Reporter(on_dropped, on_trouble), queue, patience)
+
+        def push(event: str, fields: Mapping[str, Any]) -> None:
+            label = EventLabel(event, fields.get("rooms", ()), fields.get("path"))
+            # An id that has nothing from before cannot be another process's, whatever that was copied from.
+            try:
+                text = serializer.dumps({**fields, **common_fields, "id": secrets.token_urlsafe(12)})
+            except Exception as error:  # The application's encoder may raise anything.
+                return queues.get().reporter.report_dropped(label, f"cannot encode the event as JSON: {error}")
+            queues.get().push(label, text)
+
         # Made with the first event, as gevent may have changed by then what it is made of.
-        self._queue = PerProcess(self._begin)
-        atexit.register(self.flush, AT_EXIT)
+        queues = self._queue = PerProcess(create_queue)
+        super().__init__(push)
+        # Targets hold `push` too, and can outlive the emitter.
+        weakref.finalize(push, _discard, weakref.ref(queues)).atexit = False
 
     def flush(self, timeout: float | None = None) -> bool:
         """Waits until all that was sent before has arrived or was given up; false if the time is over first."""
@@ -92,7 +94,12 @@ class Emitter(Target):
         self._call("trade:executed", ("users", user_id, "trades", "executed"), trade)
 
     def emit_trade_failed(self, user_id: str, error: Any) -> None:
-        """A user's order has failed: `trade:failed`."""
+        """A user's order has failed: `trade:failed`. The user sees an exception's class name and message."""
+        if isinstance(error, BaseException):
+            try:
+                self._serializer.dumps(error)
+            except Exception:
+                error = {"name": type(error).__name__, "message": str(error)}
         self._call("trade:failed", ("users", user_id, "trades", "failed"), error)
 
     def emit_watchlist_quote(self, user_id: str, symbol: str, data: Mapping[str, Any]) -> None:
@@ -103,58 +110,21 @@ class Emitter(Target):
         """A quote for all who watch the symbol: `watchlist:quote`."""
         self._call("watchlist:quote", ("quotes", symbol), data)
 
-    def _begin(self) -> Queue:
-        self._complaint = ""
-        at_end_of_worker(lambda: self.flush(AT_EXIT))
-        if is_without_threads():
-            log.warning(
-                "uWSGI runs no threads, so each emit waits for the node, up to %g s, and retries wait for the next "
-                "request: set `enable-threads = true` in its configuration",
-                LENT[0],
-            )
-        node = Node(self._address, self._key, self._ca)
-        listener = Listener(self._dropped, self._trouble, self._well)
-        return Queue(node, listener, *self._limits)
-
     def _call(self, event: str, steps: tuple[str, ...], data: Any) -> None:
         path = "/".join(quote(str(step), safe="", errors="replace") for step in steps)
-        self._push(event, {"path": f"/api/v1/{path}", "data": data})
-
-    def _push(self, event: str, fields: Mapping[str, Any]) -> None:
-        # An id that has nothing from before cannot be another process's, whatever that was copied from.
-        try:
-            text = self._serializer.dumps({**fields, **self._common_fields, "id": secrets.token_urlsafe(12)})
-        except Exception as error:  # The application's encoder may raise anything.
-            return self._dropped(Dropped(event, f"cannot encode the event as JSON: {error}"))
-        self._queue.get().push(event, text)
-
-    def _dropped(self, dropped: Dropped) -> None:
-        _tell(self._on_dropped, dropped)
-
-    def _trouble(self, message: str) -> None:
-        if message != self._complaint:
-            self._complaint = message
-            _tell(self._on_trouble, message)
-
-    def _well(self) -> None:
-        self._complaint = ""
+        self._take(event, {"path": f"/api/v1/{path}", "data": data})
 
 
-def _readable(ca: str) -> str:
-    try:
-        ssl.create_default_context(cafile=ca)
-    except OSError as error:
-        raise ValueError(f"the CA file {ca!r} cannot be used: {error}") from None
-    return ca
+def _discard(reference: weakref.ref[PerProcess[Queue]]) -> None:
+    # Weak, because a listener in the queue may refer to the emitter, which would then never be collected.
+    if (queues := reference()) and (queue := queues.made()):
+        queue.discard()
 
 
-def _warn_of_dropped(dropped: Dropped) -> None:
-    log.warning("%s was dropped: %s", dropped.event, dropped.reason)
-
-
-def _tell(listener: Callable[..., object], about: object) -> None:
-    """Calls a listener of the application; what that raises must not stop what follows."""
-    try:
-        listener(about)
-    except Exception:
-        log.exception("a listener raised an exception")
+def _warn_if_without_threads() -> None:
+    if is_without_threads():
+        log.warning(
+            "uWSGI runs no threads, so each emit waits for the node, up to %g s, and retries wait for the next "
+            "request: set `enable-threads = true` in its configuration",
+            LENT[0],
+        )

@@ -53,4 +53,4 @@ class Serializer:
             return str(value)
         if isinstance(value, Enum):
             return value.value
-        raise TypeError(f"cannot encode a value of type {type(value).__name__}; pass an encoder to the Emitter")
+        raise TypeError(f"cannot encode a value of type {type(value).__name__}; pass an encoder to the constructor")

@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 import json
+import selectors
 import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from http.client import HTTPConnection, HTTPSConnection
 from typing import Any
 
 from .address import Address
+from .diagnosis import address_hint, describe_network_error, key_hint
+from .failover import Failure
 
 ANSWER = 20.0
 """Seconds that a node may take for an answer. It gives up itself long before."""
+
+
+class RequestError(Exception):
+    """A request got no response."""
+
+    def __init__(self, message: str, failure: Failure) -> None:
+        super().__init__(message)
+        self.failure = failure
 
 
 @dataclass(frozen=True)
@@ -22,6 +33,8 @@ class Answer:
     status: int
     results: list[dict[str, Any]] | None
     """One for each emit, if the list was taken."""
+    code: str
+    """The error code, unless the response is from a proxy."""
     message: str
     """What it complained of."""
     hint: str
@@ -41,62 +54,64 @@ class Node:
         self._path = f"{address.path}/api/v1/emit/batch"
         self._headers = {"Authorization": f"Bearer {key}", "Content-Type": "application/json"}
 
-    def post(self, emits: Sequence[str]) -> Answer:
-        """Sends emits, each as JSON. Raises `OSError` if there is no answer."""
-        body = f"[{','.join(emits)}]".encode()
+    def post(self, emits: Sequence[str], connect_timeout: float, timeout: float) -> Answer:
+        """Sends emits, each as JSON. Raises `RequestError` if there is no answer."""
+        is_connected = False
         try:
             if self._connection is None:
                 self._connection = self._connect()
-            # The node ends connections on which nothing was said for a while.
-            if self._connection.sock is not None:
-                try:
-                    return self._answer(self._connection, body)
-                except OSError:
-                    pass
-            return self._answer(self._connection, body)
-        except OSError as error:
-            raise OSError(f"{self._address}: {_why(str(error))}") from error
+            if not _is_reusable(self._connection):
+                self.close()
+                self._connection.timeout = min(connect_timeout, timeout)
+                self._connection.connect()
+            is_connected = True
+            self._connection.sock.settimeout(timeout)
+            return self._answer(self._connection, emits)
+        except Exception as error:
+            self.close()
+            failure = Failure("no_response" if is_connected else "connection_failed", isinstance(error, TimeoutError))
+            raise RequestError(f"{self._address}: {describe_network_error(error)}", failure) from error
+
+    def close(self) -> None:
+        """Closes the connection. The next request opens a new one."""
+        if self._connection is not None:
+            self._connection.close()
 
     def _connect(self) -> HTTPConnection:
         host, port = self._address.host, self._address.port
         if not self._address.is_secure:
-            return HTTPConnection(host, port, timeout=ANSWER)
+            return HTTPConnection(host, port)
         context = ssl.create_default_context(cafile=self._ca)
-        return HTTPSConnection(host, port, timeout=ANSWER, context=context)
+        return HTTPSConnection(host, port, context=context)
 
-    def _answer(self, connection: HTTPConnection, body: bytes) -> Answer:
-        try:
-            connection.request("POST", self._path, body, self._headers)
-            response = connection.getresponse()
-            text = response.read()
-        except (OSError, HTTPException, ValueError) as error:
-            # `ValueError`: the key cannot stand in a header.
-            connection.close()
-            raise OSError(str(error) or type(error).__name__) from error
+    def _answer(self, connection: HTTPConnection, emits: Sequence[str]) -> Answer:
+        connection.request("POST", self._path, f"[{','.join(emits)}]".encode(), self._headers)
+        response = connection.getresponse()
         after = response.headers.get("Retry-After", "")
-        results, message = _read(text)
+        results, code, message = _read(response.read(), len(emits))
         hint = "" if results is not None else self._hint(response.status, message)
-        return Answer(response.status, results, message, hint, float(after) if after.isdigit() else 0.0)
+        return Answer(response.status, results, code, message, hint, float(after) if after.isdigit() else 0.0)
 
     def _hint(self, status: int, message: str) -> str:
-        if status == 401 and self._key[:1] in ("'", '"'):
-            return "remove the quotes around the API key"
-        if status == 404 or (status < 500 and not message):
-            return f"is {self._address} its private listener, by default at port 8081?"
-        return ""
+        is_wrong_address = status == 404 or (status < 500 and not message)
+        return key_hint(status, self._key) or (address_hint(str(self._address)) if is_wrong_address else "")
 
 
-def _why(error: str) -> str:
-    if "WRONG_VERSION_NUMBER" in error:
-        return "the listener does not use TLS: use http://"
-    # An alert of TLS, where a status was expected.
-    return "the listener requires TLS: use https://" if error.startswith("\x15\x03") else error
+def _is_reusable(connection: HTTPConnection) -> bool:
+    """Returns whether an idle connection is open. It becomes readable when the other side closes it."""
+    if connection.sock is None:
+        return False
+    with selectors.DefaultSelector() as selector:
+        selector.register(connection.sock, selectors.EVENT_READ)
+        return not selector.select(0)
 
 
-def _read(text: bytes) -> tuple[list[dict[str, Any]] | None, str]:
+def _read(text: bytes, count: int) -> tuple[list[dict[str, Any]] | None, str, str]:
     try:
         body = json.loads(text)
-        return body.get("results"), body.get("error", {}).get("message", "")
+        results, error = body.get("results"), body.get("error", {})
+        is_complete = isinstance(results, list) and len(results) == count
+        return results if is_complete else None, error.get("code", ""), error.get("message", "")
     except (ValueError, AttributeError):
         # A proxy answered.
-        return None, ""
+        return None, "", ""

@@ -18,7 +18,8 @@ def _forked() -> None:
 
 
 # A process may get the id of one that has ended and made what it inherits.
-os.register_at_fork(after_in_child=_forked)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_forked)
 
 
 class PerProcess(Generic[T]):

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-import random
+import math
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from itertools import islice
 
-from .node import Answer, Node
+from .failover import Attempts, Failure, NodeList, classify_code
+from .node import ANSWER, Answer, Node, RequestError
 from .process import is_to_be_copied, is_without_threads
+from .reports import EventLabel, Reporter, log
+from .shutdown import shutdown
 
 MOST_EMITS = 500
 """Emits in one request."""
@@ -19,40 +22,20 @@ MOST_EMITS = 500
 MOST_BYTES = 256 << 10
 """Their length; a longer emit goes alone."""
 
-AGAIN = (0.05, 2.0)
-"""Seconds before the first and the latest repeat."""
+IDLE_TIMEOUT_SECONDS = 1.0
+"""How long an empty queue keeps its thread and its connections."""
 
 LENT = (0.1, 1.0)
 """Where threads do not run by themselves: seconds that a call gives to the thread, and how long none does after one that
 was in vain."""
 
-PASSING = {"unavailable", "draining", "internal", "rate_limited", "timeout"}
-"""Errors that may be gone the next time: the node, not the emit, is at fault."""
-
-
-@dataclass(frozen=True)
-class Dropped:
-    """An event that was given up."""
-
-    event: str
-    reason: str
-
-
-@dataclass(frozen=True)
-class Listener:
-    """What the queue tells of."""
-
-    dropped: Callable[[Dropped], None]
-    trouble: Callable[[str], None]
-    """The node cannot be reached or does not take anything, and why."""
-    well: Callable[[], None]
-    """It takes emits again."""
+EXIT_REASON = "the process exited before a node confirmed the event"
 
 
 @dataclass(frozen=True)
 class _Waiting:
     nth: int
-    event: str
+    label: EventLabel
     text: str
     since: float
 
@@ -65,9 +48,11 @@ class Queue:
     a flush has heard all.
     """
 
-    def __init__(self, node: Node, listener: Listener, limit: int, patience: float) -> None:
-        self._node = node
-        self._listener = listener
+    def __init__(self, nodes: Mapping[str, Node], reporter: Reporter, limit: int, patience: float) -> None:
+        self.reporter = reporter
+        self._nodes = nodes
+        self._node_list = NodeList(list(nodes))
+        self._shutdown = shutdown.get()
         self._limit = limit
         self._patience = patience
         self._waiting: deque[_Waiting] = deque()
@@ -77,23 +62,39 @@ class Queue:
         self._thread: threading.Thread | None = None
         self._lends_from = 0.0
         self._repeats_at = 0.0
+        self._is_discarded = False
+        # Set at exit. The sender may still be in a request, whose result is then ignored.
+        self._is_abandoned = False
 
-    def push(self, event: str, text: str) -> None:
-        """Takes an emit. Does not wait for the node where threads run."""
+    def push(self, label: EventLabel, text: str) -> None:
+        """Takes an emit. Does not wait for the node where threads run, unless the process is exiting."""
         reason = ""
         with self._changed:
-            if len(self._waiting) >= self._limit:
+            if self._is_abandoned:
+                reason = EXIT_REASON
+            elif len(self._waiting) >= self._limit:
                 reason = f"{self._limit} events are already queued"
-            elif not self._is_running():
+            elif not self._is_running() and threading.main_thread().is_alive():
                 reason = "failed to start the sender thread"
             else:
                 self._count += 1
-                self._waiting.append(_Waiting(self._count, event, text, time.monotonic()))
+                self._waiting.append(_Waiting(self._count, label, text, time.monotonic()))
                 self._changed.notify_all()
                 if is_without_threads() or is_to_be_copied():
                     self._lend()
+            is_last_chance = self._thread is None or self._shutdown.has_run
         if reason:
-            self._listener.dropped(Dropped(event, reason))
+            self.reporter.report_dropped(label, reason)
+        elif is_last_chance:
+            self._finish()
+
+    def discard(self) -> None:
+        """Ends the thread as soon as the queue is empty."""
+        self._is_discarded = True
+        # The garbage collector calls this at any point, so it must not block.
+        if self._changed.acquire(blocking=False):
+            self._changed.notify_all()
+            self._changed.release()
 
     def flush(self, timeout: float | None) -> bool:
         """Waits until all that waits now has arrived or was given up; false if the time is over first."""
@@ -103,6 +104,28 @@ class Queue:
                 return not self._waiting
             up_to = self._count
             return self._changed.wait_for(lambda: not self._waiting or self._waiting[0].nth > up_to, timeout)
+
+    def _finish(self) -> None:
+        """Sends what the exit leaves time for, and reports the rest as dropped."""
+        with self._changed:
+            if threading.current_thread() is self._thread:
+                return
+            # Python 3.12 starts no thread during the exit, so the caller takes its place.
+            sends_here = self._thread is None
+            if sends_here:
+                self._thread = threading.current_thread()
+        if sends_here:
+            self._send_all(time.monotonic() + self._shutdown.remaining_seconds())
+            self._stop()
+        if self.flush(max(self._shutdown.remaining_seconds(), 0)):
+            return
+        with self._changed:
+            self._is_abandoned = True
+            abandoned = list(self._waiting)
+            self._waiting.clear()
+            self._changed.notify_all()
+        for emit in abandoned:
+            _report(self.reporter.report_dropped, emit.label, EXIT_REASON)
 
     def _lend(self) -> None:
         """Waits until the thread has nothing to do for now. It can be in vain only so often."""
@@ -120,25 +143,58 @@ class Queue:
             except RuntimeError:
                 return False
             self._thread = thread
+            self._shutdown.callbacks.add(self._finish)
         return True
 
     def _run(self) -> None:
-        pause = AGAIN[0]
-        while True:
-            with self._changed:
-                self._changed.wait_for(lambda: self._waiting)
+        try:
+            while self._wait_for_emits():
+                self._send_all()
+        except BaseException:
+            # For example, gevent has killed the thread. The next emit starts another.
+            self._stop()
+            raise
+
+    def _wait_for_emits(self) -> bool:
+        """Returns false, and stops, if the queue stays empty."""
+        # A thread that wakes while uWSGI forks would make the worker hang.
+        timeout = None if is_to_be_copied() else IDLE_TIMEOUT_SECONDS
+        with self._changed:
+            self._changed.wait_for(lambda: self._waiting or self._is_discarded, timeout)
+            if self._waiting:
+                return True
+            self._stop()
+            return False
+
+    def _stop(self) -> None:
+        """Closes the connections, and gives up the role of the sender."""
+        with self._changed:
+            self._thread = None
+            if not self._waiting:
+                self._shutdown.callbacks.discard(self._finish)
+            for node in self._nodes.values():
+                node.close()
+
+    def _send_all(self, deadline: float = math.inf) -> None:
+        attempts = Attempts(self._node_list)
+        while (remaining := deadline - time.monotonic()) > 0:
             self._forget()
             emits = self._next()
-            wait = self._send(emits) if emits else None
-            if wait is None:
-                pause = AGAIN[0]
-            else:
-                wait = max(wait, pause * random.uniform(0.5, 1))
+            if not emits:
+                break
+            try:
+                failure = self._send(emits, attempts, min(ANSWER, remaining))
+            except Exception as error:
+                failure = error.failure if isinstance(error, RequestError) else Failure("no_response")
+                _report(self.reporter.report_trouble, attempts.address, str(error))
+            if failure is None:
+                attempts = Attempts(self._node_list)
+            elif wait := min(attempts.fail(failure, time.monotonic()), self._patience, remaining):
                 with self._changed:
                     self._repeats_at = time.monotonic() + wait
                     self._changed.notify_all()
                 time.sleep(wait)
-                pause = min(pause * 2, AGAIN[1])
+        attempts.give_up()
 
     def _next(self) -> list[_Waiting]:
         """The first emits that fit into a request."""
@@ -151,15 +207,12 @@ class Queue:
                 return first[:nth]
         return first
 
-    def _send(self, emits: list[_Waiting]) -> float | None:
-        """Sends emits, and takes away those that are settled. Returns how long to wait if some are not."""
-        try:
-            answer = self._node.post([emit.text for emit in emits])
-        except OSError as error:
-            self._listener.trouble(str(error))
-            return 0.0
+    def _send(self, emits: list[_Waiting], attempts: Attempts, timeout: float) -> Failure | None:
+        """Sends emits, and takes away those that are settled. Returns the failure if some are not."""
+        address = attempts.address
+        answer = self._nodes[address].post([emit.text for emit in emits], attempts.timeout, timeout)
         if answer.results is not None:
-            return self._settle(emits, answer)
+            return self._settle(emits, answer, address)
         # What is no answer of the node's is from a proxy, or from another server at a wrong address.
         if answer.status == 413 or (answer.status == 400 and answer.message):
             if len(emits) > 1:
@@ -170,30 +223,35 @@ class Queue:
                 self._take(1, [])
             return None
         said = "; ".join(it for it in (answer.message, answer.hint) if it)
-        self._listener.trouble(f"the node answered {answer.status}{said and f': {said}'}")
-        return answer.after
+        _report(self.reporter.report_trouble, address, f"the node answered {answer.status}{said and f': {said}'}")
+        kind = classify_code(answer.code) or ("no_response" if answer.status >= 500 else "unavailable")
+        return Failure(kind, retry_after=answer.after)
 
-    def _settle(self, emits: list[_Waiting], answer: Answer) -> float | None:
+    def _settle(self, emits: list[_Waiting], answer: Answer, address: str) -> Failure | None:
         self._most = min(self._most * 2, MOST_EMITS)
         left: list[_Waiting] = []
         trouble = ""
+        failure = None
         for emit, result in zip(emits, answer.results or [], strict=False):
             error = result.get("error")
-            if error and error["code"] in PASSING:
+            if error and (kind := classify_code(error["code"])):
+                failure = failure or Failure(kind)
                 left.append(emit)
                 trouble = trouble or error["message"]
             elif error:
                 self._drop(emit, error["message"])
         if left:
-            self._listener.trouble(trouble)
+            _report(self.reporter.report_trouble, address, trouble)
         else:
-            self._listener.well()
+            self.reporter.clear_trouble()
         self._take(len(emits), left)
-        return answer.after if left else None
+        return failure
 
     def _take(self, count: int, left: list[_Waiting]) -> None:
         """Takes the first away, but for those that are left."""
         with self._changed:
+            if self._is_abandoned:
+                return
             for _ in range(count):
                 self._waiting.popleft()
             self._waiting.extendleft(reversed(left))
@@ -209,4 +267,13 @@ class Queue:
         self._take(len(gone), [])
 
     def _drop(self, emit: _Waiting, reason: str) -> None:
-        self._listener.dropped(Dropped(emit.event, reason))
+        if not self._is_abandoned:
+            _report(self.reporter.report_dropped, emit.label, reason)
+
+
+def _report(report: Callable[..., None], *args: object) -> None:
+    """Reports from the sender, which must survive even a listener's `SystemExit` or `CancelledError`."""
+    try:
+        report(*args)
+    except BaseException:
+        log.exception("a listener raised an exception")

@@ -1,0 +1,5 @@
+// One copy of the classes for both kinds of import, so that `instanceof` works across them.
+import all from "./api.cjs";
+
+export const { Api, ApiError, HookError, verifyHook } = all;
+export default all;

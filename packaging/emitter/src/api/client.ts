@@ -1,0 +1,167 @@
+import { Attempts, NodeList } from "../failover";
+import { type NodeOptions, readAddresses, readKey } from "../settings";
+import { BatchCall, type Call, ConfirmedCall, DeleteSessionCall, EmitCall, SingleCall, SocketActionCall } from "./calls";
+import { ApiError } from "./error";
+import { encodeEmit, encodeJson, encodePath, encodeQuery, type Request } from "./request";
+import { send } from "./transport";
+import type {
+  Accepted,
+  Acknowledged,
+  Affected,
+  AnyEvents,
+  DeletedHistory,
+  DeleteHistoryQuery,
+  Disconnect,
+  Emit,
+  History,
+  HistoryQuery,
+  Members,
+  NewSession,
+  PageQuery,
+  Presence,
+  Session,
+  TradingEmit,
+} from "./types";
+
+const DEFAULT_TIMEOUT_MS = 20_000;
+/** How long a node recognizes a retry by its id. */
+const MAX_TIMEOUT_MS = 120_000;
+/** A retry with less time than this would only make the outcome unknown. */
+const MIN_ATTEMPT_MS = 50;
+
+export interface ApiOptions extends NodeOptions {
+  /** How long a call may take with all its retries, in milliseconds. Defaults to 20,000. */
+  timeout?: number | undefined;
+}
+
+type EmitWithoutAck<Events> = (Emit<Events> & { ack?: undefined }) | TradingEmit;
+
+/** A client of the HTTP API. Each call returns the node's response, or throws an `ApiError`. */
+export class Api<Events = AnyEvents> {
+  private readonly nodes: NodeList;
+  private readonly timeoutMs: number;
+  /** A function, so that logging the client does not show the key. */
+  private readonly key: () => string;
+
+  /** Throws a `TypeError` if an option is invalid. */
+  constructor(options: ApiOptions = {}) {
+    if (typeof options !== "object") throw new TypeError("the options must be an object, such as { url, key }");
+    const key = readKey(options);
+    if (/[^ -~]/.test(key)) throw new TypeError("the API key must consist of printable ASCII characters");
+    this.key = () => key;
+    this.nodes = new NodeList(readAddresses(options));
+    this.timeoutMs = Number(options.timeout ?? DEFAULT_TIMEOUT_MS);
+    if (!(this.timeoutMs >= 1 && this.timeoutMs <= MAX_TIMEOUT_MS)) {
+      throw new TypeError(`timeout must be from 1 to ${MAX_TIMEOUT_MS} milliseconds`);
+    }
+  }
+
+  /** Emits an event. With `ack`, returns the clients' acknowledgements. */
+  emit(emit: EmitWithoutAck<Events>): Promise<Accepted>;
+  emit(emit: Emit<Events> & { ack: object }): Promise<Acknowledged>;
+  emit(emit: Emit<Events> | TradingEmit): Promise<Accepted | Acknowledged>;
+  async emit(emit: unknown): Promise<unknown> {
+    return await this.run(new EmitCall(encodeEmit(emit)));
+  }
+
+  /** Emits up to 1,000 events in order. If any fails, throws an error with the `results` of all. */
+  emitBatch(emits: readonly EmitWithoutAck<Events>[]): Promise<{ results: Accepted[] }>;
+  emitBatch(emits: readonly (Emit<Events> | TradingEmit)[]): Promise<{ results: (Accepted | Acknowledged)[] }>;
+  async emitBatch(emits: unknown): Promise<unknown> {
+    if (!Array.isArray(emits)) throw new ApiError("invalid_params", "a batch must be an array of emits");
+    return await this.run(new BatchCall(emits.map((emit) => new EmitCall(encodeEmit(emit)))));
+  }
+
+  /** Creates a session, or replaces the one with the same `sessionID`. */
+  async createSession(session: NewSession): Promise<Session> {
+    return await this.request({ method: "POST", path: "/sessions", body: encodeJson(session), expects: "sessionID" });
+  }
+
+  async getSession(sessionId: string): Promise<Session> {
+    return await this.request({ method: "GET", path: encodePath`/sessions/${sessionId}`, expects: "sessionID" });
+  }
+
+  /** Ends a session, and disconnects its sockets. */
+  async deleteSession(sessionId: string): Promise<object> {
+    return await this.run(new DeleteSessionCall({ method: "DELETE", path: encodePath`/sessions/${sessionId}` }));
+  }
+
+  /** Ends a user's sessions, revokes their tokens, and disconnects their sockets. */
+  async logOutUser(userId: string): Promise<object> {
+    return await this.run(new ConfirmedCall({ method: "DELETE", path: encodePath`/users/${userId}/sessions` }));
+  }
+
+  /** Revokes the tokens of one device, and disconnects its sockets. */
+  async logOutDevice(userId: string, device: string): Promise<object> {
+    return await this.run(new ConfirmedCall({ method: "DELETE", path: encodePath`/users/${userId}/devices/${device}` }));
+  }
+
+  /** Adds connected sockets to a room. */
+  async join(room: string, members: Members): Promise<Affected> {
+    return await this.run(new SocketActionCall(encodePath`/rooms/${room}/join`, encodeJson(members)));
+  }
+
+  /** Removes sockets from a room, also those that are offline and could recover. */
+  async leave(room: string, members: Members): Promise<Affected> {
+    return await this.run(new SocketActionCall(encodePath`/rooms/${room}/leave`, encodeJson(members)));
+  }
+
+  async disconnectUser(userId: string, options: Disconnect = {}): Promise<Affected> {
+    return await this.run(new SocketActionCall(encodePath`/users/${userId}/disconnect`, encodeJson(options)));
+  }
+
+  async disconnectSocket(socketId: string, options: Disconnect = {}): Promise<Affected> {
+    return await this.run(new SocketActionCall(encodePath`/sockets/${socketId}/disconnect`, encodeJson(options)));
+  }
+
+  /** Returns one page of the users in a room. */
+  async presence(room: string, query: PageQuery = {}): Promise<Presence> {
+    const path = encodePath`/rooms/${room}/presence` + encodeQuery(query);
+    return await this.request({ method: "GET", path, expects: "users" });
+  }
+
+  /** Returns one page of a recoverable room's events. */
+  async history(room: string, query: HistoryQuery = {}): Promise<History<Events>> {
+    const path = encodePath`/rooms/${room}/history` + encodeQuery(query);
+    return await this.request({ method: "GET", path, expects: "events" });
+  }
+
+  /** Deletes a room's stored events and last values. */
+  async deleteHistory(room: string, query: DeleteHistoryQuery = {}): Promise<DeletedHistory> {
+    const path = encodePath`/rooms/${room}/history` + encodeQuery(query);
+    return await this.request({ method: "DELETE", path, expects: "upTo" });
+  }
+
+  private request<Response>(request: Request): Promise<Response> {
+    return this.run(new SingleCall(request));
+  }
+
+  private async run<Response>(call: Call): Promise<Response> {
+    await this.sendWithRetries(call);
+    const result = call.finish();
+    if (result instanceof ApiError) throw result;
+    return result as Response;
+  }
+
+  private async sendWithRetries(call: Call): Promise<void> {
+    const attempts = new Attempts(this.nodes);
+    const deadline = performance.now() + this.timeoutMs;
+    const { ackTimeoutMs } = call;
+    for (let remainingMs = this.timeoutMs; remainingMs > 0; remainingMs = deadline - performance.now()) {
+      const timeoutMs = ackTimeoutMs === undefined ? Math.min(remainingMs, attempts.timeoutMs) : remainingMs + ackTimeoutMs;
+      const outcome = await send(attempts.address, this.key(), call.request, timeoutMs);
+      // A failover must not leave the client at a wrong address for good.
+      if ("error" in outcome && ["invalid_response", "unauthorized"].includes(outcome.error.code)) {
+        this.nodes.moveFrom(attempts.address);
+      }
+      const failure = call.record(outcome);
+      if (!failure) return;
+      const now = performance.now();
+      const delayMs = attempts.fail(failure, now);
+      const mayRetry = ackTimeoutMs === undefined || failure.kind === "connection_failed";
+      if (!mayRetry || now + delayMs + MIN_ATTEMPT_MS > deadline) break;
+      await new Promise((resolve) => setTimeout(resolve, delayMs));
+    }
+    attempts.giveUp();
+  }
+}

@@ -1,0 +1,1 @@
+"""The direct clients of the HTTP API. Only `transport` needs httpx."""

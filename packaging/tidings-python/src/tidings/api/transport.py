@@ -1,0 +1,129 @@
+"""Sends one attempt with httpx.
+
+Its transports are used without a `Client`, which would log paths with session ids, and send the key to `HTTP_PROXY`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+import time
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, closing
+
+from ..diagnosis import describe_network_error
+from ..failover import Failure, FailureKind
+from .error import ApiError
+from .outcome import Attempt, Failed, Outcome, read_response
+
+try:
+    import httpx
+except ImportError as error:
+    raise ImportError("Api and AsyncApi need httpx: install this package with its extra, tidings[api]") from error
+
+LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=20)
+"""A call never waits for another's connection, since that wait would count as the node's timeout."""
+
+SEND_ERRORS = (httpx.HTTPError, httpx.InvalidURL, OSError, UnicodeError)
+
+
+class Transport:
+    """The blocking connections of one process."""
+
+    def __init__(self, key: str, tls: ssl.SSLContext) -> None:
+        self._key = key
+        self._pool = httpx.HTTPTransport(verify=tls, limits=LIMITS)
+
+    def send(self, attempt: Attempt) -> Outcome:
+        exchange = _Exchange(attempt, self._key)
+        try:
+            with closing(self._pool.handle_request(exchange.build_request())) as response:
+                for chunk in response.iter_bytes():
+                    exchange.add_chunk(chunk)
+        except SEND_ERRORS as error:
+            return exchange.fail(error)
+        return exchange.complete(response)
+
+    def close(self) -> None:
+        self._pool.close()
+
+
+class AsyncTransport:
+    """The connections of one process under asyncio. Each belongs to the event loop that opened it."""
+
+    def __init__(self, key: str, tls: ssl.SSLContext) -> None:
+        self._key = key
+        self._tls = tls
+        self._pools: dict[asyncio.AbstractEventLoop, AsyncGenerator[httpx.AsyncHTTPTransport, None]] = {}
+
+    async def send(self, attempt: Attempt) -> Outcome:
+        exchange = _Exchange(attempt, self._key)
+        pool = await self._current_pool()
+        try:
+            async with aclosing(await pool.handle_async_request(exchange.build_request())) as response:
+                async for chunk in response.aiter_bytes():
+                    exchange.add_chunk(chunk)
+        except SEND_ERRORS as error:
+            return exchange.fail(error)
+        return exchange.complete(response)
+
+    async def aclose(self) -> None:
+        if holder := self._pools.pop(asyncio.get_running_loop(), None):
+            await holder.aclose()
+
+    async def _current_pool(self) -> httpx.AsyncHTTPTransport:
+        loop = asyncio.get_running_loop()
+        if loop not in self._pools:
+            for other in list(self._pools):
+                if other.is_closed():
+                    self._pools.pop(other, None)
+            self._pools[loop] = _hold_pool(self._tls)
+        return await anext(self._pools[loop])
+
+
+async def _hold_pool(tls: ssl.SSLContext) -> AsyncGenerator[httpx.AsyncHTTPTransport, None]:
+    """Keeps yielding one pool. asyncio closes a generator, and so the pool, when it is discarded or its loop ends."""
+    async with aclosing(httpx.AsyncHTTPTransport(verify=tls, limits=LIMITS)) as pool:
+        while True:
+            yield pool
+
+
+class _Exchange:
+    """One request and its response."""
+
+    def __init__(self, attempt: Attempt, key: str) -> None:
+        self._attempt = attempt
+        self._key = key
+        self._deadline = time.monotonic() + attempt.timeout
+        self._chunks: list[bytes] = []
+
+    def build_request(self) -> httpx.Request:
+        attempt = self._attempt
+        return httpx.Request(
+            attempt.request.method,
+            f"{attempt.address}/api/v1{attempt.request.path}",
+            headers={"Authorization": f"Bearer {self._key}".strip(), "Content-Type": "application/json"},
+            content=attempt.request.body,
+            extensions={"timeout": httpx.Timeout(attempt.timeout, connect=attempt.connect_timeout).as_dict()},
+        )
+
+    def add_chunk(self, chunk: bytes) -> None:
+        # httpx limits each read, but not their sum.
+        if self._chunks and time.monotonic() > self._deadline:
+            raise httpx.ReadTimeout("the response is too slow")
+        self._chunks.append(chunk)
+
+    def complete(self, response: httpx.Response) -> Outcome:
+        retry_after = response.headers.get("Retry-After", "")
+        return read_response(self._attempt, self._key, response.status_code, retry_after, b"".join(self._chunks))
+
+    def fail(self, error: Exception) -> Failed:
+        if isinstance(error, httpx.InvalidURL):
+            return Failed(ApiError("invalid_params", str(error)))
+        is_timeout = isinstance(error, httpx.TimeoutException)
+        # A host name that cannot be encoded raises `UnicodeError`.
+        is_unsent = isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, UnicodeError))
+        kind: FailureKind = "connection_failed" if is_unsent else "no_response"
+        reason = "the node did not respond in time" if is_timeout else describe_network_error(error)
+        message = f"{self._attempt.address}: {reason}"
+        return Failed(ApiError(kind, message, maybe_applied=not is_unsent), Failure(kind, is_timeout))

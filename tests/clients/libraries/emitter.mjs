@@ -1,0 +1,75 @@
+// What the queued `Emitter` reports, and what it holds while idle.
+import assert from "node:assert/strict";
+import { runInNewContext } from "node:vm";
+import { check, runChecks, sleep, until } from "../lib/check.mjs";
+import { API_KEY, atExit, startNode } from "../lib/node.mjs";
+import { folder } from "../link/installed.mjs";
+import { LANGUAGES, library, pathOf, PYTHON } from "./backends.mjs";
+import { CLOSED_URL, note, pass, run, startProxy, storedNotes } from "./support.mjs";
+
+const node = await startNode(atExit, "");
+const env = { PATH: process.env.PATH, TIDINGS_URL: node.privateUrl, TIDINGS_API_KEY: API_KEY, CLOSED_URL };
+
+check("Python: threads, forks, event loops and the exit", () => run(PYTHON, [pathOf("lifecycle.py")], { env }));
+
+for (const backend of LANGUAGES) {
+  check(`${backend.name}: a drop is reported with its rooms before flush returns`, async () => {
+    const emitter = backend.emitter(node.privateUrl);
+    await emitter.emit(note(["a", ""], 1));
+    const { isFlushed, dropped } = await emitter.flush();
+    assert.deepEqual([isFlushed, dropped.map(({ event, rooms }) => [event, rooms])], [true, [["note", ["a", ""]]]]);
+  });
+
+  check(`${backend.name}: each node's error is reported once`, async () => {
+    const emitter = backend.emitter([CLOSED_URL, `${CLOSED_URL}/other`], { patience: 3000 });
+    await emitter.emit(note("a", 1));
+    const { dropped, trouble } = await emitter.flush();
+    assert.deepEqual([dropped.length, trouble.length], [1, 2]);
+  });
+
+  check(`${backend.name}: a response without a result for each emit is retried`, async (defer) => {
+    const { url } = await startProxy(defer, node, () => [200, { results: [] }], () => [200, { results: "?" }], pass);
+    const [emitter, room] = [backend.emitter(url), `trades:${backend.name}`];
+    await emitter.emit(note(room, 1));
+    await emitter.flush();
+    assert.deepEqual(await storedNotes(node, room), [1]);
+  });
+
+  check(`${backend.name}: an idle connection is closed, but not one that awaits a response`, async (defer) => {
+    let isClosedByEmitter = false;
+    const { url, bodies } = await startProxy(defer, node, ({ request, forward }) => {
+      request.socket.server.keepAliveTimeout = 0;
+      request.socket.once("end", () => (isClosedByEmitter = true));
+      return sleep(1500).then(() => forward());
+    });
+    const emitter = backend.emitter(url);
+    for (const data of [1, 2]) await emitter.emit(note("a", data)).then(() => emitter.flush());
+    assert.equal(bodies.length, 2);
+    await until("the connection is closed", () => isClosedByEmitter);
+  });
+}
+
+check("JavaScript: warnings are printed before flush returns", async () => {
+  for (const [emit, expected] of [['to(["a", ""]).emit("note")', /note was dropped.*'a'/], ['emitQuote("A", 1n)', /JSON.*quotes\/A/]]) {
+    const code = `const it = new (require("@tidings/emitter").Emitter)(); it.${emit}; it.flush().then(() => process.exit());`;
+    assert.match((await run("node", ["--eval", code], { env, cwd: folder })).stderr, expected);
+  }
+});
+
+check("JavaScript: only emitTradeFailed adds an error's name and message", async () => {
+  const emitter = new library.Emitter({ url: node.privateUrl, key: API_KEY });
+  const error = Object.assign(new RangeError("no funds", { cause: "hidden" }), { code: 7 });
+  const custom = Object.assign(new Error("hidden"), { token: "hidden", toJSON: () => "chosen" });
+  for (const it of [error, runInNewContext('new Error("other realm")'), custom, { error }]) emitter.emitTradeFailed("ann", it);
+  emitter.emitTradeExecuted("ann", error);
+  await emitter.flush();
+  assert.deepEqual(await storedNotes(node, "trades:ann"), [
+    { code: 7, name: "RangeError", message: "no funds" },
+    { name: "Error", message: "other realm" },
+    "chosen",
+    { error: { code: 7 } },
+    { code: 7 },
+  ]);
+});
+
+await runChecks();

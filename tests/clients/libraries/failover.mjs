@@ -1,0 +1,121 @@
+// Where `Api` and `Emitter` retry. Proxies in front of one node play several nodes; crashes.mjs has real ones.
+import assert from "node:assert/strict";
+import { check, runChecks } from "../lib/check.mjs";
+import { atExit, startNode } from "../lib/node.mjs";
+import { API_BACKENDS, LANGUAGES } from "./backends.mjs";
+import { CLOSED_URL, CONFIG, errorOf, hang, loseResponse, newRoom, note, pass, refuse, startProxy, storedNotes } from "./support.mjs";
+
+const node = await startNode(atExit, CONFIG);
+const badGateway = ({ forward }) => forward().then(() => [502, "Bad Gateway"]);
+const ACK = { ack: { timeoutMs: 1 } };
+
+/** Starts a faulty and a healthy address. */
+async function startPair(defer, ...faults) {
+  const proxies = [await startProxy(defer, node, ...faults), await startProxy(defer, node)];
+  return { urls: proxies.map(({ url }) => url), counts: () => proxies.map(({ bodies }) => bodies.length) };
+}
+
+const senders = [
+  ...API_BACKENDS.map((backend) => [`${backend.name} Api`, (url) => backend.api(url).emit]),
+  ...LANGUAGES.map((backend) => [`${backend.name} Emitter`, (url) => {
+    const emitter = backend.emitter(url);
+    return (emit) => emitter.emit(emit).then(() => emitter.flush());
+  }]),
+];
+
+// The faults of the first address, and the requests at each address for two emits.
+const CASES = {
+  "stays with a healthy node": [[pass], [2, 0]],
+  "moves after draining": [[refuse("draining"), pass], [1, 2]],
+  "stays after one unavailable": [[refuse("unavailable"), pass], [3, 0]],
+  "stays after one lost response": [[loseResponse, pass], [3, 0]],
+  "moves after two lost responses": [[loseResponse], [2, 2]],
+  "moves after two lost responses on a used connection": [[pass, loseResponse], [3, 1]],
+  "takes a proxy's error for a lost response": [[badGateway], [2, 2]],
+};
+
+for (const backend of API_BACKENDS) {
+  const test = (name, body) => check(`${backend.name} Api ${name}`, body);
+
+  test("leaves a node that hangs", async (defer) => {
+    const { urls, counts } = await startPair(defer, hang);
+    assert.equal((await backend.api(urls).emit(note(newRoom(), 1))).kept, true);
+    assert.deepEqual(counts(), [2, 1]);
+  });
+
+  test("leaves it also if the deadline is too short for a retry", async (defer) => {
+    const api = backend.api((await startPair(defer, hang)).urls, { timeout: 4000 });
+    await assert.rejects(api.emit(note("a", 1)), { code: "no_response", maybeApplied: true });
+    assert.equal((await api.emit(note(newRoom(), 1))).kept, true);
+  });
+
+  test("says whether the event may have been stored", async (defer) => {
+    const room = newRoom();
+    await assert.rejects(backend.api(CLOSED_URL, { timeout: 4000 }).emit(note(room, 0)), { code: "connection_failed", maybeApplied: false });
+    const { url } = await startProxy(defer, node, loseResponse, () => [401, { error: { code: "unauthorized", message: "" } }]);
+    const error = await errorOf(backend.api(url).emit(note(room, 1)));
+    assert.deepEqual([error.code, error.maybeApplied], ["unauthorized", true]);
+    await backend.api(node.privateUrl).emit(note(room, 1, { id: error.id }));
+    assert.deepEqual(await storedNotes(node, room), [1]);
+  });
+
+  test("reports the node's code at the deadline", async (defer) => {
+    const { url } = await startProxy(defer, node, refuse("unavailable"), hang);
+    await assert.rejects(backend.api(url, { timeout: 4000 }).emit(note("a", 1)), { code: "unavailable", status: 503, maybeApplied: true });
+  });
+
+  test("never resends an emit with ack", async (defer) => {
+    for (const fault of [loseResponse, badGateway, refuse("unavailable"), refuse("draining")]) {
+      const { urls, counts } = await startPair(defer, fault);
+      await assert.rejects(backend.api(urls).emit(note("a", 1, ACK)), { maybeApplied: true });
+      await assert.rejects(backend.api(urls).emitBatch([note("a", 1), note("a", 2, ACK)]), { maybeApplied: true });
+      assert.deepEqual(counts(), [2, 0]);
+    }
+    assert.deepEqual((await backend.api([CLOSED_URL, node.privateUrl]).emit(note("a", 1, ACK))).responses, []);
+  });
+
+  test("resends only the failed emits of a batch", async (defer) => {
+    const failSecond = async ({ forward, body }) => {
+      const { results } = JSON.parse((await forward([body[0]]))[1]);
+      return [202, { results: [...results, refuse("unavailable")()[1]] }];
+    };
+    const [{ url, bodies }, room] = [await startProxy(defer, node, failSecond, pass), newRoom()];
+    const { results } = await backend.api(url).emitBatch([note(room, 1), note(room, 2)]);
+    assert.deepEqual(bodies[1], [bodies[0][1]]);
+    assert.deepEqual(results.map(({ id }) => id), bodies[0].map(({ id }) => id));
+  });
+
+  test("ends a session although the first response is lost", async (defer) => {
+    const { url } = await startProxy(defer, node, loseResponse, pass);
+    assert.deepEqual(await backend.api(url).deleteSession((await node.session("ann")).sessionID), {});
+  });
+
+  test("takes no other server's response for success, and moves on", async (defer) => {
+    for (const response of [[200, "<html>"], [200, { ok: true }], [204], [307, "", { location: `${node.privateUrl}/api/v1/emit` }]]) {
+      const api = backend.api((await startPair(defer, () => response)).urls);
+      await assert.rejects(api.emit(note("a", 1)), { code: "invalid_response", status: response[0] });
+      await api.emit(note("a", 1));
+    }
+    const { url } = await startProxy(defer, node, () => [200, "<html>"]);
+    await assert.rejects(backend.api(url).logOutUser("ann"), { code: "invalid_response" });
+  });
+}
+
+for (const [sender, create] of senders) {
+  const emitTwice = async (url) => {
+    const [emit, room] = [create(url), newRoom()];
+    for (const data of [1, 2]) await emit(note(room, data));
+    assert.deepEqual(await storedNotes(node, room), [1, 2]);
+  };
+  for (const [name, [faults, expected]] of Object.entries(CASES)) {
+    check(`${sender} ${name}`, async (defer) => {
+      const { urls, counts } = await startPair(defer, ...faults);
+      await emitTwice(urls);
+      assert.deepEqual(counts(), expected);
+    });
+  }
+  check(`${sender} moves after a failed connect`, () => emitTwice(`${CLOSED_URL}, ${node.privateUrl},`));
+  check(`${sender} moves after lasting unavailable`, async (defer) => emitTwice((await startPair(defer, refuse("unavailable"))).urls));
+}
+
+await runChecks({ concurrency: 24 });

@@ -1,0 +1,186 @@
+"""The Python package across threads, forks, event loops and the exit. emitter.mjs supplies the node."""
+
+import asyncio
+import gc
+import os
+import pickle
+import subprocess
+import sys
+import textwrap
+import threading
+import time
+import unittest
+import uuid
+import weakref
+from decimal import Decimal
+from unittest import mock
+
+from tidings import Api, ApiError, AsyncApi, Emitter
+from tidings.node import Node
+
+
+def usage():
+    return threading.active_count(), len(os.listdir("/proc/self/fd"))
+
+
+class Lifecycle(unittest.TestCase):
+    def setUp(self):
+        self.user = uuid.uuid4()
+        self.room = f"trades:{self.user}"
+        gc.collect()
+        self.until(lambda: threading.active_count() == 1)
+        self.idle = usage()
+
+    def until(self, condition):
+        deadline = time.monotonic() + 20
+        while not condition():
+            self.assertLess(time.monotonic(), deadline, usage())
+            time.sleep(0.01)
+
+    def note(self, data):
+        return {"room": self.room, "event": "note", "data": data}
+
+    def stored(self):
+        with Api() as api:
+            return [event["args"][0] for event in api.history(self.room)["events"]]
+
+    def run_program(self, code):
+        code = f"import atexit, os, sys, threading\nroom = {self.room!r}\n{textwrap.dedent(code)}"
+        result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=40)
+        self.assertEqual(result.returncode, 0, result.stderr)
+        self.assertNotIn("Traceback", result.stderr)
+        return result.stdout + result.stderr
+
+    def test_idle_emitter_releases_its_thread_and_connection(self):
+        emitter = Emitter()
+        for data in range(2):
+            emitter.to(self.room).emit("note", data)
+            self.until(lambda: usage() == self.idle)
+        self.assertEqual(self.stored(), [0, 1])
+
+    @mock.patch("tidings.queue.IDLE_TIMEOUT_SECONDS", 3600)
+    def test_discarded_emitter_sends_its_events_and_does_not_linger(self):
+        for data in range(20):
+            Emitter().to(self.room).emit("note", data)
+        self.until(lambda: usage() == self.idle)
+        self.assertCountEqual(self.stored(), range(20))
+
+    def test_emitter_whose_listener_refers_to_it_is_collected(self):
+        owner = []
+        owner.append(Emitter(on_dropped=owner.append))
+        owner[0].emit("note")
+        reference = weakref.ref(owner[0])
+        del owner
+        self.until(lambda: gc.collect() >= 0 and reference() is None)
+
+    def test_no_exception_ends_sending(self):
+        errors = []
+        emitter = Emitter(on_dropped=sys.exit, on_trouble=errors.append)
+        with self.assertLogs("tidings"):
+            with mock.patch.object(Node, "post", side_effect=LookupError("unknown encoding")):
+                emitter.to("").emit("rejected")
+                self.until(lambda: errors)
+            emitter.to(self.room).emit("note", 1)
+            self.assertTrue(emitter.flush(20))
+        self.assertEqual((errors, self.stored()), (["unknown encoding"], [1]))
+
+    def test_trade_failed_sends_an_exception_as_name_and_message(self):
+        for emitter in [Emitter(), Emitter(encoder=lambda _: "chosen")]:
+            emitter.emit_trade_failed(self.user, ValueError("no funds"))
+            emitter.flush()
+        self.assertEqual(self.stored(), [{"name": "ValueError", "message": "no funds"}, "chosen"])
+
+    def test_exit_reports_abandoned_events(self):
+        output = self.run_program("""
+            import tidings.shutdown
+            tidings.shutdown.EXIT_TIMEOUT_SECONDS = 0.1
+            for name in "ab":
+                tidings.Emitter(os.environ["CLOSED_URL"]).to(room).emit(name)
+        """)
+        for name in "ab":
+            self.assertRegex(output, f"{name} was dropped: the process exited.*{self.room}")
+
+    def test_exit_handlers_can_emit(self):
+        # Python 3.12 refuses new threads at exit: `thread_PyThread_start_new_thread` in Modules/_threadmodule.c.
+        for setup in ["", "threading.Thread.start = mock.Mock(side_effect=RuntimeError)"]:
+            self.run_program(f"""
+                from unittest import mock
+                atexit.register(lambda: target.emit("note", 2))
+                import tidings
+                target = tidings.Emitter().to(room)
+                atexit.register(target.emit, "note", 1)
+                {setup}
+            """)
+        self.assertEqual(self.stored(), [1, 2, 1, 2])
+
+    def test_package_works_without_fork_and_httpx(self):
+        output = self.run_program("""
+            import asyncio, logging, random
+            del os.fork, os.register_at_fork
+            sys.modules["httpx"] = None
+            from tidings import *
+            # A fork during an import in the sender thread would leave the child with half a module.
+            modules = set(sys.modules)
+            emitter = Emitter()
+            emitter.to(room).emit("note", 1)
+            emitter.flush()
+            assert set(sys.modules) == modules, set(sys.modules) - modules
+            try:
+                Api()
+            except ImportError as error:
+                print(error)
+        """)
+        self.assertIn("tidings[api]", output)
+        self.assertEqual(self.stored(), [1])
+
+    def test_forked_processes_get_their_own_responses(self):
+        self.run_program("""
+            import asyncio, tidings
+            api, async_api = tidings.Api(), tidings.AsyncApi()
+            def emit(name):
+                for number in range(10):
+                    note = {"room": room, "event": "note", "data": 0, "id": f"{room} {name} {number}"}
+                    assert api.emit(note)["id"] == note["id"]
+                asyncio.run(async_api.emit({**note, "id": None}))
+            emit("before")
+            for name in "abc":
+                if os.fork() == 0:
+                    sys.exit(emit(name))
+            emit("after")
+            assert [os.wait()[1] for _ in "abc"] == [0, 0, 0]
+        """)
+        self.assertEqual(len(self.stored()), 55)
+
+    def test_apis_close_their_connections(self):
+        shared = AsyncApi()
+        for data in range(2):
+            asyncio.run(shared.emit(self.note(data)))
+        Api().emit(self.note(2))
+        self.assertEqual(usage(), self.idle)
+
+        async def use():
+            before = usage()
+            for data in [3, 4]:
+                async with shared:
+                    await shared.emit(self.note(data))
+                self.assertEqual(usage(), before)
+
+        asyncio.run(use())
+        self.assertEqual(self.stored(), list(range(5)))
+
+    @mock.patch.dict(os.environ, HTTP_PROXY=os.environ["CLOSED_URL"])
+    def test_api_encodes_values_and_logs_no_paths(self):
+        with Api() as api, self.assertNoLogs(level="INFO"):
+            api.emit(self.note(Decimal("1.10")))
+            self.assertEqual(api.presence(self.user)["room"], str(self.user))
+            with self.assertRaisesRegex(ApiError, "invalid_params: cannot encode"):
+                api.emit(self.note(object()))
+        self.assertEqual(self.stored(), ["1.10"])
+
+    def test_error_survives_pickling(self):
+        with Api() as api, self.assertRaises(ApiError) as caught:
+            api.emit({"event": "note"})
+        self.assertEqual(vars(pickle.loads(pickle.dumps(caught.exception))), vars(caught.exception))
+
+
+unittest.main()

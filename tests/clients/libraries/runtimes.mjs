@@ -1,0 +1,84 @@
+// `@tidings/emitter/api` in each runtime, installed from its tarball outside the checkout.
+import assert from "node:assert/strict";
+import { createHmac } from "node:crypto";
+import { copyFileSync, readdirSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { newHost, PORTS, untilListening } from "../lib/addresses.mjs";
+import { check, runChecks } from "../lib/check.mjs";
+import { API_KEY, atExit, createTempDir, spawnChild, startNode } from "../lib/node.mjs";
+import { folder } from "../link/installed.mjs";
+import { pathOf } from "./backends.mjs";
+import { CLOSED_URL, CONFIG, loseResponse, newRoom, note, pass, run, startProxy, storedNotes } from "./support.mjs";
+
+const node = await startNode(atExit, CONFIG);
+const cwd = createTempDir("application-");
+const env = { PATH: `${pathOf("../../node_modules/.bin")}:${process.env.PATH}`, HOME: cwd, TMPDIR: cwd, DO_NOT_TRACK: "1" };
+const runHere = async (program, args, input) => (await run(program, args, { cwd, env: { ...env, INPUT: JSON.stringify(input) } })).stdout;
+const workerHost = newHost();
+
+const IMPORTS = 'import * as library from "@tidings/emitter/api"; import use from "./portable.cjs";';
+const PRINT = "use(library, JSON.parse(process.env.INPUT)).then((result) => void process.stdout.write(JSON.stringify(result)))";
+const FILES = {
+  "package.json": "{}",
+  "main.mjs": IMPORTS + PRINT,
+  "api.test.js": `const library = require("@tidings/emitter/api"), use = require("./portable.cjs"); test("Api", () => ${PRINT}, 50_000);`,
+  "worker.mjs": `${IMPORTS}
+    const shared = new library.Api(${JSON.stringify({ url: node.privateUrl, key: API_KEY })});
+    export default {
+      async fetch(request) {
+        const input = await request.json();
+        return Response.json(await (input.event ? shared.emit(input) : use(library, input)));
+      },
+    };`,
+  // Without Node.js compatibility, and with access to loopback only.
+  "worker.capnp": `using Workerd = import "/workerd/workerd.capnp";
+    const config :Workerd.Config = (
+      services = [
+        (name = "main", worker = (modules = [(name = "main", esModule = embed "worker.js")], compatibilityDate = "2024-01-01")),
+        (name = "internet", network = (allow = ["127.0.0.0/8"]))],
+      sockets = [(name = "http", address = "${workerHost}:${PORTS.public}", http = (), service = "main")]);`,
+};
+for (const [name, content] of Object.entries(FILES)) writeFileSync(join(cwd, name), content);
+copyFileSync(pathOf("portable.cjs"), join(cwd, "portable.cjs"));
+await runHere("npm", ["install", "--offline", "--no-update-notifier", join(folder, readdirSync(folder).find((name) => name.startsWith("tidings-emitter-")))]);
+
+const bundle = (entry, output) => runHere("esbuild", [entry, "--bundle", "--minify", "--platform=neutral", `--outfile=${output}`]);
+await bundle("worker.mjs", "worker.js");
+spawnChild((await import("workerd")).default.default, ["serve", "worker.capnp"], { cwd, env, stdio: "inherit" });
+await untilListening(workerHost, PORTS.public);
+const callWorker = async (input) => (await fetch(`http://${workerHost}:${PORTS.public}`, { method: "POST", body: JSON.stringify(input) })).text();
+
+const RUNTIMES = {
+  "Node.js": (input) => runHere("node", ["main.mjs"], input),
+  Bun: (input) => runHere("bun", ["--no-install", "main.mjs"], input),
+  "an esbuild bundle": (input) => bundle("main.mjs", "bundle.mjs").then(() => runHere("node", ["bundle.mjs"], input)),
+  Jest: (input) => runHere("jest", ["--runInBand"], input),
+  workerd: callWorker,
+};
+
+for (const [name, use] of Object.entries(RUNTIMES)) {
+  check(`Api and verifyHook work in ${name}`, async (defer) => {
+    const [time, body, secret] = [Math.floor(Date.now() / 1000), '{"events":[{"id":"é"}]}', "what both sides know"];
+    const hook = { body, secret, signature: `t=${time},v1=${createHmac("sha256", secret).update(`${time}.${body}`).digest("hex")}` };
+    const lossy = await startProxy(defer, node, pass, loseResponse);
+    const output = await use({ urls: [CLOSED_URL, node.privateUrl], lossyUrl: lossy.url, key: API_KEY, room: newRoom(), hook });
+    assert.deepEqual(JSON.parse(output), {
+      kept: true,
+      stored: ["é"],
+      rejected: [true, "invalid_params", false],
+      lost: [true, "no_response", true],
+      loggedOut: {},
+      events: [{ id: "é" }],
+    });
+    assert.equal(lossy.bodies.length, 2, "the runtime's fetch must not resend an emit with ack");
+  });
+}
+
+check("overlapping requests in workerd share one Api", async () => {
+  const room = newRoom();
+  await Promise.all(Array.from({ length: 30 }, (_, data) => callWorker(note(room, data))));
+  await callWorker(note(room, 30));
+  assert.equal(new Set(await storedNotes(node, room)).size, 31);
+});
+
+await runChecks();
