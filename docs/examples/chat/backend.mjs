@@ -2,7 +2,6 @@
 const MAX_TEXT_LENGTH = 500;
 const MAX_ID_LENGTH = 64;
 const MAX_REMEMBERED_IDS = 100_000;
-const FLUSH_TIMEOUT_MS = 2000;
 
 export const HOOK_EVENTS = ["say"];
 
@@ -10,7 +9,7 @@ const isText = (value, maxLength) => typeof value === "string" && value.trim() &
 const refuse = (code, message) => ({ refuse: { code, message } });
 
 /** @param {import("../lib/main.mjs").Context} context */
-export function start({ hooks, tidings }) {
+export function start({ hooks, tidingsApi }) {
   // Stands in for a table of messages with a unique index on the author and the id.
   const accepted = new Set();
 
@@ -25,11 +24,16 @@ export function start({ hooks, tidings }) {
 
     const key = `${user}:${id}`;
     if (!accepted.has(key)) {
+      try {
+        // With this id, the node ignores a repeat of an emit whose response was lost.
+        await tidingsApi.emit({ id: key, room: "chat:tea", event: "message", data: { author, text, sentAt: Date.now() } });
+      } catch (error) {
+        console.error(`failed to emit a message: ${error.message}`);
+        return refuse(error.code === "invalid_params" ? error.code : "unavailable", "The message was not sent.");
+      }
       accepted.add(key);
       if (accepted.size > MAX_REMEMBERED_IDS) accepted.delete(accepted.values().next().value);
-      tidings.to("chat:tea").emit("message", { author, text, sentAt: Date.now() });
     }
-    const isFlushed = await tidings.flush(FLUSH_TIMEOUT_MS);
-    return isFlushed ? { ack: [{ ok: true }] } : refuse("unavailable", "The message is delayed.");
+    return { ack: [{ ok: true }] };
   };
 }

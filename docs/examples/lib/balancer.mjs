@@ -9,16 +9,15 @@ import { isRunning } from "./nodes.mjs";
 /**
  * Forwards each TCP connection to the running node that has the fewest.
  * @param {Node[]} nodes
- * @param {"public" | "private"} listener
  * @returns {Promise<{ url: string, busiestNode: () => Node }>}
  */
-export async function startBalancer(nodes, listener) {
+export async function startBalancer(nodes) {
   const targets = nodes.map((node) => ({ node, connections: 0 }));
   const running = () => targets.filter(({ node }) => isRunning(node));
   const server = createServer({ noDelay: true }, (client) => {
     const [target] = running().sort((a, b) => a.connections - b.connections);
     if (!target) return client.destroy();
-    const [host, port] = target.node.addresses[listener].split(":");
+    const [host, port] = target.node.addresses.public.split(":");
     const upstream = connect({ host, port: Number(port), noDelay: true });
     target.connections++;
     pipeline(client, upstream, client, () => target.connections--);

@@ -1,11 +1,9 @@
 // A hook, through which the nodes pass the events that pages emit to the backend.
-import { createHmac, timingSafeEqual } from "node:crypto";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { verifyHook } from "@tidings/emitter/api";
 import express from "express";
-
-const MAX_SIGNATURE_AGE_SECONDS = 300;
 
 /** @typedef {Record<string, (user: string, ...args: unknown[]) => Promise<object>>} HookHandlers */
 
@@ -28,16 +26,9 @@ export function configureHook(path, settings) {
 export function serveHook(secret, handlers) {
   const handle = async ({ id, event, user, args }) => ({ id, ...(await handlers[event](user, ...args)) });
   const respond = async (request, response) => {
-    if (!isSigned(secret, request)) return response.sendStatus(401);
-    response.json({ results: await Promise.all(JSON.parse(request.body).events.map(handle)) });
+    // Express responds with 401 if this throws.
+    const events = await verifyHook({ body: request.body, signature: request.get("Tidings-Signature"), secret });
+    response.json({ results: await Promise.all(events.map(handle)) });
   };
   return [express.raw({ type: "*/*", limit: "10mb" }), respond];
-}
-
-/** @param {string} secret @param {express.Request} request @returns {boolean} */
-function isSigned(secret, request) {
-  const [, time, digest] = request.get("Tidings-Signature")?.match(/^t=(\d+),v1=([\da-f]{64})/) ?? [];
-  if (!digest || Math.abs(Date.now() / 1000 - time) > MAX_SIGNATURE_AGE_SECONDS) return false;
-  const expected = createHmac("sha256", secret).update(`${time}.${request.body}`).digest();
-  return timingSafeEqual(Buffer.from(digest, "hex"), expected);
 }

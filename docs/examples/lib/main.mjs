@@ -1,8 +1,9 @@
-// Starts an example: its nodes, their load balancers, and a web server with its backend and page.
+// Starts an example: its nodes, their load balancer, and a web server with its backend and page.
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { fileURLToPath } from "node:url";
 import { Emitter } from "@tidings/emitter";
+import { Api } from "@tidings/emitter/api";
 import { build } from "esbuild";
 import express from "express";
 import { startBalancer } from "./balancer.mjs";
@@ -15,7 +16,8 @@ import { isRunning, startNodes } from "./nodes.mjs";
  * @typedef {object} Context
  * @property {express.Router} api Routes under /api. `response.locals.user` is the caller.
  * @property {import("./hook.mjs").HookHandlers} hooks Takes a handler for each of `HOOK_EVENTS`.
- * @property {Emitter} tidings
+ * @property {Emitter} tidings Queues events.
+ * @property {Api} tidingsApi Waits for the node, but not as long as the node waits for a hook.
  * @property {() => boolean} killNode Kills the node with the most clients, unless one is dead.
  */
 
@@ -42,15 +44,16 @@ async function startExample(name) {
     TIDINGS_AUTH__JWT__SECRET: secret,
     TIDINGS_HTTP__ORIGINS: `${url},http://localhost:${port}`,
   });
-  const publicBalancer = await startBalancer(nodes, "public");
-  const privateBalancer = await startBalancer(nodes, "private");
+  const publicBalancer = await startBalancer(nodes);
+  const privateUrls = nodes.map(({ addresses }) => addresses.private);
 
   const api = express.Router();
   const hooks = {};
   start({
     api,
     hooks,
-    tidings: new Emitter({ url: privateBalancer.url, key }),
+    tidings: new Emitter({ url: privateUrls, key }),
+    tidingsApi: new Api({ url: privateUrls, key, timeout: 2000 }),
     killNode: () => nodes.every(isRunning) && publicBalancer.busiestNode().child.kill("SIGKILL"),
   });
 

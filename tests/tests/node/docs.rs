@@ -25,7 +25,9 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 48] = [
+const TESTED_EXAMPLE_NAMES: [&str; 50] = [
+    "api-node",
+    "api-python",
     "auth-auth0",
     "auth-clerk",
     "auth-client",
@@ -247,7 +249,7 @@ async fn python_linked_server_example_acks_events() {
 async fn emitter_examples_print_documented_output() {
     let node = NodeBuilder::new().start().await;
     let session = node.create_session("alice").await;
-    for name in ["emitter-node", "emitter-python"] {
+    for name in ["api-node", "api-python", "emitter-node", "emitter-python"] {
         let mut example = RunningExample::start(name, &node, &session);
         example.expect_remaining_lines().await;
         example.expect_successful_exit().await;
@@ -374,17 +376,20 @@ impl RunningExample {
             "php" => (PathBuf::from("php"), "example.php"),
             other => panic!("{name} is in {other}, which no test can run"),
         };
-        let packages = match code.text.contains("@tidings/") {
-            true => repo_root().join("target/npm/node_modules"),
-            false => repo_root().join("tests/node_modules"),
-        };
+        let packages = repo_root().join("tests/node_modules");
         assert!(
             packages.is_dir(),
             "no tests/node_modules: run `tests/run --setup` first"
         );
         std::os::unix::fs::symlink(packages, dir.path().join("node_modules"))
             .expect("write to temp dir");
-        fs::write(dir.path().join(file), code.text).expect("write to temp dir");
+        // Node.js also searches the parent directory, so the example finds both sets of packages.
+        let app = dir.path().join("app");
+        fs::create_dir(&app).expect("write to temp dir");
+        let own_packages = repo_root().join("target/npm/node_modules");
+        std::os::unix::fs::symlink(own_packages, app.join("node_modules"))
+            .expect("write to temp dir");
+        fs::write(app.join(file), code.text).expect("write to temp dir");
         let port = env.iter().find(|(name, _)| *name == "PORT");
         let server_args = port.filter(|_| file.ends_with(".php"));
         let server_args =
@@ -393,7 +398,7 @@ impl RunningExample {
             .args(server_args.into_iter().flatten())
             .arg(file)
             .envs(env.iter().copied())
-            .current_dir(dir.path())
+            .current_dir(app)
             .env("GATEWAY", format!("http://{}", node.public_address()))
             .env("API", format!("http://{}", node.private_address()))
             .env("API_KEY", API_KEY)

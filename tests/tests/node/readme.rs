@@ -37,9 +37,14 @@ esac
 const NPM_STUB: &str = r#"
 case "$*" in
     "init --yes") echo '{}' >package.json ;;
-    "install socket.io-client" | "install express") ln -s "$PACKAGES" node_modules ;;
+    "install socket.io-client") ln -s "$PACKAGES" node_modules ;;
     "install socket.io-client jsonwebtoken") ln -s "$PACKAGES" node_modules ;;
-    "install express jsonwebtoken socket.io-client") ln -s "$PACKAGES" node_modules ;;
+    "pack ../tidings/packaging/emitter") touch tidings-emitter-0.3.0.tgz ;;
+    "install express "*"./tidings-emitter-0.3.0.tgz")
+        mkdir node_modules
+        ln -s "$PACKAGES/express" "$PACKAGES/jsonwebtoken" "$PACKAGES/socket.io-client" node_modules
+        ln -s "$MADE/@tidings" node_modules
+        ;;
     "pack ../tidings/packaging/socket.io") touch tidings-socket.io-0.3.0.tgz ;;
     "install express@4 ./tidings-socket.io-0.3.0.tgz")
         mkdir node_modules

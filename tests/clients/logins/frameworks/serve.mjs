@@ -1,11 +1,15 @@
 // What the Express applications share.
 import { mock } from "node:test";
 import express from "express";
+import { folder } from "../../link/installed.mjs";
 
 export const SECRET = "kY3v8Qw1-the-secret-of-a-test-application-Zp6Lr0Xn";
 
+// A data URL cannot import a package by name.
+const code = process.env.MANUAL_CODE?.replace("@tidings/emitter/api", `file://${folder}/node_modules/@tidings/emitter/api.mjs`);
+
 /** The exports of the manual's code for this application. */
-export const manual = await import(`data:text/javascript,${encodeURIComponent(process.env.MANUAL_CODE)}`);
+export const manual = await import(`data:text/javascript,${encodeURIComponent(code)}`);
 
 /** Serves the routes that `addRoutes(app)` adds, and those with which the test controls the application. Prints the URL. */
 export function serve(addRoutes) {
