@@ -53,6 +53,7 @@ for (const backend of API_BACKENDS) {
     assert.deepEqual([error.code, error.maybeApplied], ["invalid_params", true]);
     assert.deepEqual(error.results.map((it) => it.kept ?? [it.code, it.maybeApplied]), [true, ["invalid_params", false], true]);
     assert.deepEqual(await storedNotes(node, room), [1, 3]);
+    await assert.rejects(api.emitBatch([{ path: "/api/v1/nowhere" }]), { code: "not_found", maybeApplied: false });
   });
 
   test("joins, presence, acknowledgements, removals and disconnects", async () => {

@@ -44,7 +44,8 @@ export async function send(address: string, key: string, request: Request, timeo
   const { ok, status, headers } = response;
   const body = status === 204 ? {} : parseObject(text);
   if (ok && body && (!request.expects || request.expects in body)) return { body };
-  const failed = readNodeError(body, keyHint(status, key)) ?? describeForeignResponse(address, status);
+  const nodeError = readNodeError(body, keyHint(status, key));
+  const failed = nodeError && nodeError.error.message !== UNKNOWN_ROUTE ? nodeError : describeForeignResponse(address, status);
   failed.error.status = status;
   if (failed.failure) failed.failure.retryAfterMs = Number(headers.get("retry-after")) * 1000 || 0;
   return failed;
@@ -53,7 +54,7 @@ export async function send(address: string, key: string, request: Request, timeo
 /** Returns the error in a node's response, or in one result of a batch. */
 export function readNodeError(body: Body | undefined, hint = ""): Failed | undefined {
   const { code, message } = Object(body?.error) as Body;
-  if (typeof code !== "string" || message === UNKNOWN_ROUTE) return undefined;
+  if (typeof code !== "string") return undefined;
   const kind = classifyCode(code);
   // These can also end a write that is in progress.
   const maybeApplied = ["unavailable", "draining", "internal"].includes(code);

@@ -49,7 +49,9 @@ def read_response(attempt: Attempt, key: str, status: int, retry_after: str, con
     expects = attempt.request.expects
     if status < 300 and body is not None and (not expects or expects in body):
         return body
-    failed = read_node_error(body or {}, key_hint(status, key)) or _describe_foreign_response(attempt.address, status)
+    failed = read_node_error(body or {}, key_hint(status, key))
+    if failed is None or failed.error.message == UNKNOWN_ROUTE:
+        failed = _describe_foreign_response(attempt.address, status)
     failed.error.status = status
     if failed.failure and retry_after.isdecimal():
         return Failed(failed.error, replace(failed.failure, retry_after=float(retry_after)))
@@ -60,8 +62,6 @@ def read_node_error(body: Body, hint: str = "") -> Failed | None:
     """Returns the error in a node's response, or in one result of a batch."""
     error = body.get("error")
     if not isinstance(error, dict) or not isinstance(code := error.get("code"), str):
-        return None
-    if error.get("message") == UNKNOWN_ROUTE:
         return None
     kind = classify_code(code)
     # These can also end a write that is in progress.
