@@ -71,6 +71,8 @@ export class Node {
       request.on("timeout", () => request.destroy(new Error("the node did not respond")));
       request.on("socket", (socket) => {
         if (!socket.connecting) return;
+        // If a write fails after an early response such as 413, Node.js has already removed its own listener.
+        socket.on("error", () => {});
         const timer = setTimeout(() => {
           request.destroy(Object.assign(new Error("the connect timed out"), { code: "ETIMEDOUT", syscall: "connect" }));
         }, connectTimeoutMs);

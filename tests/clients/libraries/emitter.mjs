@@ -20,6 +20,15 @@ for (const backend of LANGUAGES) {
     assert.deepEqual([isFlushed, dropped.map(({ event, rooms }) => [event, rooms])], [true, [["note", ["a", ""]]]]);
   });
 
+  check(`${backend.name}: an event above the node's body limit is dropped alone`, async () => {
+    const [emitter, room] = [backend.emitter(node.privateUrl, { patience: 20_000 }), `trades:large-${backend.name}`];
+    const large = "x".repeat(11_000_000);
+    for (const data of [large, 1, large, 2]) await emitter.emit(note(room, data));
+    const { dropped } = await emitter.flush();
+    assert.deepEqual(dropped.map(({ reason }) => reason.includes("limits.api_body")), [true, true]);
+    assert.deepEqual(await storedNotes(node, room), [1, 2]);
+  });
+
   check(`${backend.name}: each node's error is reported once`, async () => {
     const emitter = backend.emitter([CLOSED_URL, `${CLOSED_URL}/other`], { patience: 3000 });
     await emitter.emit(note("a", 1));

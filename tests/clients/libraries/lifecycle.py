@@ -12,9 +12,11 @@ import time
 import unittest
 import uuid
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 from unittest import mock
 
+import httpcore
 from tidings import Api, ApiError, AsyncApi, Emitter
 from tidings.node import Node
 
@@ -113,6 +115,39 @@ class Lifecycle(unittest.TestCase):
             """)
         self.assertEqual(self.stored(), [1, 2, 1, 2])
 
+    def test_thread_that_outlives_the_main_thread_keeps_sending(self):
+        # Python 3.12.1 refuses new threads from then on, and a worker has already run its exit handlers.
+        for start in ["main(); threading.Thread.start = mock.Mock(side_effect=RuntimeError)", "worker.start()"]:
+            output = self.run_program(f"""
+                import multiprocessing, tidings.shutdown
+                from unittest import mock
+                emitter = tidings.Emitter()
+                def work():
+                    threading.main_thread().join()
+                    tidings.shutdown.shutdown.get()._deadline = 0  # As if the main thread had ended long ago.
+                    for data in [1, 2]:
+                        emitter.to(room).emit("note", data)
+                    emitter.flush()
+                def main():
+                    tidings.shutdown.shutdown.get()
+                    threading.Thread(target=work).start()
+                worker = multiprocessing.get_context("fork").Process(target=main)
+                {start}
+            """)
+            self.assertNotIn("dropped", output)
+        self.assertEqual(self.stored(), [1, 2, 1, 2])
+
+    def test_destructor_can_emit_while_the_interpreter_ends(self):
+        self.run_program("""
+            import tidings
+            class Job:
+                target = tidings.Emitter().to(room)
+                def __del__(self):
+                    self.target.emit("note", 1)
+            job = Job()
+        """)
+        self.assertEqual(self.stored(), [1])
+
     def test_package_works_without_fork_and_httpx(self):
         output = self.run_program("""
             import asyncio, logging, random
@@ -167,6 +202,39 @@ class Lifecycle(unittest.TestCase):
 
         asyncio.run(use())
         self.assertEqual(self.stored(), list(range(5)))
+
+    def test_concurrent_calls_never_get_the_same_connection(self):
+        barrier, connections = threading.Barrier(2, timeout=20), []
+        handle_request = httpcore.HTTPConnection.handle_request
+
+        def handle_together(connection, request):
+            connections.append(connection)
+            if len(connections) <= 2:
+                barrier.wait()
+            return handle_request(connection, request)
+
+        with Api() as api, ThreadPoolExecutor(2) as threads:
+            api.emit(self.note(0))
+            with mock.patch.object(httpcore.HTTPConnection, "handle_request", handle_together):
+                list(threads.map(api.emit, [self.note(1), self.note(2)]))
+        self.assertIsNot(connections[0], connections[1])
+
+    def test_cancelled_calls_leave_no_connections(self):
+        async def use():
+            api = AsyncApi()
+            await api.presence("a")
+            before = usage()
+            for steps in list(range(30)) * 3:
+                call = asyncio.create_task(api.presence("a"))
+                for _ in range(steps):
+                    await asyncio.sleep(0)
+                call.cancel()
+                await asyncio.wait([call])
+            self.assertEqual((await api.presence("b"))["room"], "b")
+            gc.collect()
+            self.assertEqual(usage(), before)
+
+        asyncio.run(use())
 
     @mock.patch.dict(os.environ, HTTP_PROXY=os.environ["CLOSED_URL"])
     def test_api_encodes_values_and_logs_no_paths(self):

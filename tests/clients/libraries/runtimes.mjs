@@ -61,7 +61,9 @@ for (const [name, use] of Object.entries(RUNTIMES)) {
     const [time, body, secret] = [Math.floor(Date.now() / 1000), '{"events":[{"id":"é"}]}', "what both sides know"];
     const hook = { body, secret, signature: `t=${time},v1=${createHmac("sha256", secret).update(`${time}.${body}`).digest("hex")}` };
     const lossy = await startProxy(defer, node, pass, loseResponse);
-    const output = await use({ urls: [CLOSED_URL, node.privateUrl], lossyUrl: lossy.url, key: API_KEY, room: newRoom(), hook });
+    // workerd resends a DELETE by itself, as docs/emitter-api.md says.
+    const flaky = await startProxy(defer, node, pass, name === "workerd" ? pass : loseResponse, pass);
+    const output = await use({ urls: [CLOSED_URL, node.privateUrl], lossyUrl: lossy.url, flakyUrl: flaky.url, key: API_KEY, room: newRoom(), hook });
     assert.deepEqual(JSON.parse(output), {
       kept: true,
       stored: ["é"],

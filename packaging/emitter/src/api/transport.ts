@@ -29,6 +29,8 @@ export async function send(address: string, key: string, request: Request, timeo
       body: request.body,
       redirect: "manual",
       signal: controller.signal,
+      // Bun silently resends a DELETE that fails on a reused connection, which would hide that it may have been applied.
+      ...(request.method === "DELETE" && { keepalive: false }),
     });
     text = await response.text();
   } catch (cause) {

@@ -6,6 +6,7 @@ import json
 import selectors
 import ssl
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPSConnection
 from typing import Any
@@ -85,7 +86,9 @@ class Node:
         return HTTPSConnection(host, port, context=context)
 
     def _answer(self, connection: HTTPConnection, emits: Sequence[str]) -> Answer:
-        connection.request("POST", self._path, f"[{','.join(emits)}]".encode(), self._headers)
+        # A node rejects an oversized body and closes the connection without reading it all. Its response is still there.
+        with suppress(ConnectionError, ssl.SSLEOFError):
+            connection.request("POST", self._path, f"[{','.join(emits)}]".encode(), self._headers)
         response = connection.getresponse()
         after = response.headers.get("Retry-After", "")
         results, code, message = _read(response.read(), len(emits))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import sys
 import threading
 import time
 from collections import deque
@@ -63,7 +64,7 @@ class Queue:
         self._lends_from = 0.0
         self._repeats_at = 0.0
         self._is_discarded = False
-        # Set at exit. The sender may still be in a request, whose result is then ignored.
+        # Set at exit until the sender stops. It may still be in a request, whose result is then ignored.
         self._is_abandoned = False
 
     def push(self, label: EventLabel, text: str) -> None:
@@ -114,13 +115,17 @@ class Queue:
             sends_here = self._thread is None
             if sends_here:
                 self._thread = threading.current_thread()
+                self._shutdown.callbacks.add(self._finish)
+        if sends_here and threading.current_thread() is not threading.main_thread():
+            # Only the main thread has ended, so there is no deadline.
+            return self._run(idle_timeout=0)
         if sends_here:
             self._send_all(time.monotonic() + self._shutdown.remaining_seconds())
             self._stop()
         if self.flush(max(self._shutdown.remaining_seconds(), 0)):
             return
         with self._changed:
-            self._is_abandoned = True
+            self._is_abandoned = self._thread is not None
             abandoned = list(self._waiting)
             self._waiting.clear()
             self._changed.notify_all()
@@ -137,7 +142,10 @@ class Queue:
     def _is_running(self) -> bool:
         """Starts the thread, unless it is there. That fails at the end of the process."""
         if self._thread is None:
-            thread = threading.Thread(target=self._run, name="tidings", daemon=True)
+            if sys.is_finalizing():
+                # Before Python 3.12, `start` would never return.
+                return False
+            thread = threading.Thread(target=self._run, args=[IDLE_TIMEOUT_SECONDS], name="tidings", daemon=True)
             try:
                 thread.start()
             except RuntimeError:
@@ -146,19 +154,19 @@ class Queue:
             self._shutdown.callbacks.add(self._finish)
         return True
 
-    def _run(self) -> None:
+    def _run(self, idle_timeout: float) -> None:
         try:
-            while self._wait_for_emits():
+            while self._wait_for_emits(idle_timeout):
                 self._send_all()
         except BaseException:
             # For example, gevent has killed the thread. The next emit starts another.
             self._stop()
             raise
 
-    def _wait_for_emits(self) -> bool:
+    def _wait_for_emits(self, idle_timeout: float) -> bool:
         """Returns false, and stops, if the queue stays empty."""
         # A thread that wakes while uWSGI forks would make the worker hang.
-        timeout = None if is_to_be_copied() else IDLE_TIMEOUT_SECONDS
+        timeout = None if is_to_be_copied() else idle_timeout
         with self._changed:
             self._changed.wait_for(lambda: self._waiting or self._is_discarded, timeout)
             if self._waiting:
@@ -170,6 +178,7 @@ class Queue:
         """Closes the connections, and gives up the role of the sender."""
         with self._changed:
             self._thread = None
+            self._is_abandoned = False
             if not self._waiting:
                 self._shutdown.callbacks.discard(self._finish)
             for node in self._nodes.values():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import threading
 import time
 from collections.abc import Callable
 
@@ -22,7 +23,10 @@ class Shutdown:
         self._deadline: float | None = None
 
     def remaining_seconds(self) -> float:
-        """Returns how long the process may still wait. The first call starts the clock."""
+        """Returns how long the caller may still wait. The first call starts the clock."""
+        if threading.current_thread() is not threading.main_thread():
+            # It may outlive the main thread by days, so each of its waits has a limit of its own.
+            return EXIT_TIMEOUT_SECONDS
         if self._deadline is None:
             self._deadline = time.monotonic() + EXIT_TIMEOUT_SECONDS
         return self._deadline - time.monotonic()

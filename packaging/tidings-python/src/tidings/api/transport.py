@@ -1,6 +1,9 @@
 """Sends one attempt with httpx.
 
 Its transports are used without a `Client`, which would log paths with session ids, and send the key to `HTTP_PROXY`.
+
+Each attempt has a pool to itself. A shared pool closes connections that another thread has begun to use, and its work
+grows quadratically with the number of concurrent requests.
 """
 
 from __future__ import annotations
@@ -9,7 +12,7 @@ import asyncio
 import ssl
 import time
 from collections.abc import AsyncGenerator
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, suppress
 
 from ..diagnosis import describe_network_error
 from ..failover import Failure, FailureKind
@@ -21,8 +24,7 @@ try:
 except ImportError as error:
     raise ImportError("Api and AsyncApi need httpx: install this package with its extra, tidings[api]") from error
 
-LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=20)
-"""A call never waits for another's connection, since that wait would count as the node's timeout."""
+MAX_IDLE_POOLS = 20
 
 SEND_ERRORS = (httpx.HTTPError, httpx.InvalidURL, OSError, UnicodeError)
 
@@ -32,20 +34,32 @@ class Transport:
 
     def __init__(self, key: str, tls: ssl.SSLContext) -> None:
         self._key = key
-        self._pool = httpx.HTTPTransport(verify=tls, limits=LIMITS)
+        self._tls = tls
+        self._idle = [httpx.HTTPTransport(verify=tls)]
 
     def send(self, attempt: Attempt) -> Outcome:
         exchange = _Exchange(attempt, self._key)
         try:
-            with closing(self._pool.handle_request(exchange.build_request())) as response:
+            pool = self._idle.pop()
+        except IndexError:
+            pool = httpx.HTTPTransport(verify=self._tls)
+        try:
+            with closing(pool.handle_request(exchange.build_request())) as response:
                 for chunk in response.iter_bytes():
                     exchange.add_chunk(chunk)
         except SEND_ERRORS as error:
             return exchange.fail(error)
+        finally:
+            if len(self._idle) < MAX_IDLE_POOLS:
+                self._idle.append(pool)
+            else:
+                pool.close()
         return exchange.complete(response)
 
     def close(self) -> None:
-        self._pool.close()
+        with suppress(IndexError):
+            while True:
+                self._idle.pop().close()
 
 
 class AsyncTransport:
@@ -54,38 +68,52 @@ class AsyncTransport:
     def __init__(self, key: str, tls: ssl.SSLContext) -> None:
         self._key = key
         self._tls = tls
-        self._pools: dict[asyncio.AbstractEventLoop, AsyncGenerator[httpx.AsyncHTTPTransport, None]] = {}
+        self._pools: dict[asyncio.AbstractEventLoop, AsyncGenerator[list[httpx.AsyncHTTPTransport], None]] = {}
 
     async def send(self, attempt: Attempt) -> Outcome:
         exchange = _Exchange(attempt, self._key)
-        pool = await self._current_pool()
+        idle = await self._idle_pools()
+        pool = idle.pop() if idle else httpx.AsyncHTTPTransport(verify=self._tls)
         try:
             async with aclosing(await pool.handle_async_request(exchange.build_request())) as response:
                 async for chunk in response.aiter_bytes():
                     exchange.add_chunk(chunk)
         except SEND_ERRORS as error:
             return exchange.fail(error)
+        except asyncio.CancelledError:
+            # httpx can be left with a connection that stays busy for good.
+            await pool.aclose()
+            raise
+        finally:
+            if len(idle) < MAX_IDLE_POOLS:
+                idle.append(pool)
+            else:
+                await pool.aclose()
         return exchange.complete(response)
 
     async def aclose(self) -> None:
         if holder := self._pools.pop(asyncio.get_running_loop(), None):
             await holder.aclose()
 
-    async def _current_pool(self) -> httpx.AsyncHTTPTransport:
+    async def _idle_pools(self) -> list[httpx.AsyncHTTPTransport]:
         loop = asyncio.get_running_loop()
         if loop not in self._pools:
             for other in list(self._pools):
                 if other.is_closed():
                     self._pools.pop(other, None)
-            self._pools[loop] = _hold_pool(self._tls)
+            self._pools[loop] = _hold_pools()
         return await anext(self._pools[loop])
 
 
-async def _hold_pool(tls: ssl.SSLContext) -> AsyncGenerator[httpx.AsyncHTTPTransport, None]:
-    """Keeps yielding one pool. asyncio closes a generator, and so the pool, when it is discarded or its loop ends."""
-    async with aclosing(httpx.AsyncHTTPTransport(verify=tls, limits=LIMITS)) as pool:
+async def _hold_pools() -> AsyncGenerator[list[httpx.AsyncHTTPTransport], None]:
+    """Keeps yielding one list. asyncio closes a generator, and so the pools, when it is discarded or its loop ends."""
+    pools: list[httpx.AsyncHTTPTransport] = []
+    try:
         while True:
-            yield pool
+            yield pools
+    finally:
+        while pools:
+            await pools.pop().aclose()
 
 
 class _Exchange:
