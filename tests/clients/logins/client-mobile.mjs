@@ -1,10 +1,11 @@
 // Checks of @tidings/client with cut connections, slow tokens and sleeps. client.mjs runs them.
 import assert from "node:assert/strict";
 import { mock } from "node:test";
-import { WebSocketServer } from "ws";
+import { WebSocket, WebSocketServer } from "ws";
 import { check, collect, once, until } from "../lib/check.mjs";
 import { serveJson } from "../lib/json-server.mjs";
 import { atExit, startNode } from "../lib/node.mjs";
+import { pollingRequest } from "../lib/raw-websocket.mjs";
 import { folder } from "../link/installed.mjs";
 import { hs256, JWT_CONFIG, SECRET } from "./tokens.mjs";
 
@@ -284,3 +285,31 @@ for (const [target, name] of [["document", "visibilitychange"], ["document", "re
     assert.deepEqual([await said, drops.length], [[`user:${name}`], 2]);
   });
 }
+
+check("an upgrade times out only after the download of a poll response", async (defer) => {
+  const own = await startNode(defer, 'auth.mode = "none"\nengine.upgrade_timeout = "2s"\nengine.ping_interval = "5m"');
+  const broadcast = (data) => own.api("POST", "/emit", { broadcast: true, event: "note", data });
+  // For the node, a download lasts until the next poll.
+  async function probeDuringDownload(bytes) {
+    const { sid } = JSON.parse(String((await pollingRequest(own.url)).body).slice(1));
+    const poll = () => pollingRequest(own.url, sid);
+    await pollingRequest(own.url, sid, { body: "40" });
+    await poll();
+    await broadcast("x".repeat(bytes));
+    await poll();
+    const probe = new WebSocket(`${own.url}/socket.io/?EIO=4&transport=websocket&sid=${sid}`);
+    defer(() => probe.terminate());
+    await once(probe.on("open", () => probe.send("2probe")), "message", TIMEOUT_MS);
+    return { probe, poll };
+  }
+  const [slow, finished] = [await probeDuringDownload(5000), await probeDuringDownload(2000)];
+  const brief = await probeDuringDownload(1);
+  await once(brief.probe, "close", TIMEOUT_MS);
+  assert.equal(finished.probe.readyState, WebSocket.OPEN);
+  await Promise.all([once(finished.probe, "close", TIMEOUT_MS), finished.poll()]);
+  assert.equal(slow.probe.readyState, WebSocket.OPEN);
+  const messages = collect(slow.probe, "message");
+  slow.probe.send("5");
+  await broadcast("upgraded");
+  await waitFor(() => String(messages).includes("upgraded"));
+});

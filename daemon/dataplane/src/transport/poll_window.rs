@@ -10,6 +10,9 @@ use super::read_rate::{extrapolate, max_download_time};
 /// Size of a response on a slow or unmeasured link.
 const MIN_RESPONSE_BYTES: usize = 16 << 10;
 
+/// Size up to which a response fits into one TCP segment, and so is as fast as any other reply.
+const SINGLE_SEGMENT_BYTES: usize = 1 << 10;
+
 /// Time that one response should take, including the round trip.
 const TARGET_DOWNLOAD_TIME: Duration = Duration::from_secs(3);
 
@@ -54,6 +57,12 @@ impl PollWindow {
         if elapsed > target || limit >= self.max_bytes(now) || bytes >= MIN_RESPONSE_BYTES {
             self.measured = Some((limit, now));
         }
+    }
+
+    /// Returns whether a response of several segments may still be on its way.
+    pub(crate) fn is_downloading(&self) -> bool {
+        self.in_flight
+            .is_some_and(|(bytes, _)| bytes > SINGLE_SEGMENT_BYTES)
     }
 
     /// Returns when the slowest link has delivered the response in flight, if there is one.

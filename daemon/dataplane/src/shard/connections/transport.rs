@@ -197,6 +197,12 @@ impl ClientTransport {
         self.stream_mut()?.ping_spacing.as_mut()
     }
 
+    /// See [`PollWindow::is_downloading`].
+    pub(super) fn is_downloading(&self) -> bool {
+        let window = self.polling().and_then(|it| it.window.as_deref());
+        window.is_some_and(PollWindow::is_downloading)
+    }
+
     /// Returns until when the client may be busy with its last poll response.
     pub(super) fn download_deadline(&self) -> Option<Instant> {
         self.polling()?.window.as_ref()?.download_deadline()

@@ -1,5 +1,7 @@
 //! Keeps a connection's state machine, timer and transport in step during an upgrade.
 
+use std::time::{Duration, Instant};
+
 use tidings_protocol::frame::Frame;
 
 use super::Connection;
@@ -7,13 +9,18 @@ use crate::shard::{
     connections::ConnectionTable, keys::ConnectionKey, metrics::LocalCounters, timers::Timers,
 };
 
+/// Shortest extension of an upgrade, so that a tiny timeout does not keep the timer busy.
+const MIN_UPGRADE_EXTENSION: Duration = Duration::from_secs(1);
+
 impl Connection {
     /// Counts the upgrade timeout from the end of a download. A client finishes its poll before it
-    /// upgrades, and never polls again if the probe closes meanwhile.
-    pub(crate) fn extend_upgrade_for_download(&mut self) {
-        if let Some(at) = self.transport.download_deadline() {
+    /// upgrades, and never polls again if the probe closes meanwhile. The node cannot see a
+    /// download's progress, so only the heartbeat limits it.
+    pub(crate) fn extend_upgrade_for_download(&mut self, now: Instant) {
+        if self.transport.is_downloading() {
+            let timeout = self.options.timeouts.upgrade_timeout;
             self.state_machine
-                .extend_upgrade(at + self.options.timeouts.upgrade_timeout);
+                .extend_upgrade(now + timeout.max(MIN_UPGRADE_EXTENSION));
         }
     }
 }

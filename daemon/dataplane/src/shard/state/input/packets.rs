@@ -47,7 +47,7 @@ impl ShardState {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        connection.extend_upgrade_for_download();
+        connection.extend_upgrade_for_download(now);
         let actions = connection.handle_expired_timers(now);
         self.apply_state_machine_actions(key, actions);
         self.connections.rearm_timer(key, &mut self.timers);
