@@ -7,14 +7,17 @@
 //! effect is applied and the connection is closed.
 
 mod load;
+mod log_ends;
 
 use std::{any::Any, future::Future, net::IpAddr, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
 pub use load::{LoadCallback, LoadOutcome, LoadRequest, ReplayPermit, RoomState};
+pub use log_ends::LogEnds;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tidings_common::claims::Claims;
+use tidings_history::History;
 use tidings_protocol as protocol;
 use tidings_protocol::{
     engine::RawMessage,
@@ -426,6 +429,7 @@ pub struct SocketContext<'a> {
     /// The handler's own state, which ends with the socket.
     pub state: &'a mut Option<Box<dyn Any>>,
     pub(crate) removal_log: &'a RemovalLog,
+    pub(crate) event_log: &'a History,
 }
 
 impl SocketContext<'_> {

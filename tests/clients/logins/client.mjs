@@ -110,6 +110,54 @@ check("a late listener gets a longer history than the first", async (defer) => {
   await first.next(4);
 });
 
+/** Starts a node whose snapshots of `channel` wait. `nextSnapshot` returns a function that answers one. */
+async function startWithSlowSnapshots(defer, channel) {
+  const pending = [];
+  const url = await serveJson(defer, async (_, body) => {
+    await new Promise((answer) => pending.push(answer));
+    return [200, { results: JSON.parse(body).events.map(({ id }) => ({ id, snapshot: 0 })) }];
+  });
+  const hook = `[[hooks]]\nurl = "${url}"\nsecret = "${SECRET}"\nevents = ["snapshot:${channel}"]\ntimeout = "30s"`;
+  const hooked = await startNode(defer, `${CONFIG}\n${hook}`);
+  return {
+    client: open(defer, "a", {}, hooked),
+    note: (data) => hooked.api("POST", "/emit", { room: "chat:a", event: "note", data }),
+    nextSnapshot: () => until("a snapshot is requested", () => pending.shift(), TIMEOUT_MS),
+  };
+}
+
+check("a late listener's earlier events include those that another room's snapshot holds back", async (defer) => {
+  const { client, note, nextSnapshot } = await startWithSlowSnapshots(defer, "plain");
+  await note(1);
+  const first = watch(client, "chat", { id: "a" }, { last: 1 });
+  await first.next(1, "ready");
+  watch(client, "plain", { id: "a" });
+  const answer = await nextSnapshot();
+  for (const value of [2, 3]) await note(value);
+  const [all, last] = [{ all: true }, { last: 1 }].map((range) => watch(client, "chat", { id: "a" }, range));
+  await all.next(1, 2, 3, "ready");
+  await last.next(3, "ready");
+  await note(4);
+  answer();
+  await Promise.all([first.next(2, 3, 4), all.next(4), last.next(4)]);
+});
+
+check("a late listener's earlier events end where its own snapshot begins", async (defer) => {
+  const { client, note, nextSnapshot } = await startWithSlowSnapshots(defer, "chat");
+  const first = watch(client, "chat", { id: "a" }, { last: 1 });
+  const answerFirst = await nextSnapshot();
+  await note(1);
+  const second = watch(client, "chat", { id: "a" }, { all: true });
+  // This reply shows that the node has the second request.
+  await watch(client, "live", { id: "a" }).next("ready");
+  answerFirst();
+  const answerSecond = await nextSnapshot();
+  await note(2);
+  answerSecond();
+  await first.next("ready", 1, 2);
+  await second.next(1, "ready", 2);
+});
+
 check("a late listener gets the presence", async (defer) => {
   const client = open(defer, "c");
   const [first, second] = [[], []];

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{BoxFuture, SocketContext};
+use super::{BoxFuture, LogEnds, SocketContext};
 use crate::cursor::{range::HistoryRange, slot::LogOffset};
 
 /// The wait for a turn to read earlier events. A refusal holds the time until a retry.
@@ -24,6 +24,9 @@ pub struct LoadRequest {
     /// For each room, the last event that the client has of an interrupted replay. If present, the
     /// events get the marks with which a later request continues.
     pub received: Option<HashMap<Arc<str>, LogOffset>>,
+    /// The ends of a numbered request's earlier events. Without them, those end at the socket's
+    /// own positions.
+    pub log_ends: Option<Box<LogEnds>>,
     /// Whether the acknowledgement has a snapshot, which even last values must follow.
     pub has_snapshot: bool,
     /// Awaited before earlier events are read. The permit is held until they are queued.

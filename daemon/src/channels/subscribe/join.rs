@@ -5,7 +5,7 @@ use std::{collections::HashSet, sync::Arc};
 use tidings_common::rejection_log::{Cause, log_rejection};
 use tidings_config::Channel;
 use tidings_dataplane::{
-    handler::{BoxFuture, Effect, LoadRequest, SocketContext},
+    handler::{BoxFuture, Effect, LoadRequest, LogEnds, SocketContext},
     login::{Grantor, LossReason},
 };
 
@@ -41,15 +41,24 @@ impl ChannelHandler {
         request.ticket = context.request_ticket();
 
         let rooms = request.rooms();
+        if request.starts_listener_with_history() && request.log_ends.is_none() {
+            request.log_ends = Some(Box::new(LogEnds::of_joined_rooms(context, &rooms)));
+        }
         let Some(reading) = self.prepare_snapshot(context, channel, &request) else {
             return self.grant_and_load(context, request, rooms, None);
         };
+        let mut log_ends = request.log_ends.take();
         let suspended = self.suspend(context, request);
         context.push_effect(Effect::ReadAndSendSnapshot {
             buffered_rooms: rooms.clone(),
             read_snapshot: Box::pin(async move {
+                // An event that the snapshot may lack must follow the acknowledgement.
+                if let Some(ends) = &mut log_ends {
+                    ends.read().await;
+                }
                 let snapshot = reading.await;
-                suspended.into_effects(|this, context, request| {
+                suspended.into_effects(|this, context, mut request| {
+                    request.log_ends = log_ends;
                     this.on_snapshot(context, request, snapshot?)
                 })
             }),
@@ -161,12 +170,13 @@ impl ChannelHandler {
         let replay_permit = number
             .and(history)
             .map(|_| self.subscriber(context).batch().replay_permit());
-        let received = request.received.clone();
+        let (received, log_ends) = (request.received.clone(), request.log_ends.clone());
         let suspended = self.suspend(context, request);
         context.push_effect(Effect::Load(LoadRequest {
             rooms: ranges,
             number,
             received,
+            log_ends,
             has_snapshot: snapshot.is_some(),
             replay_permit,
             on_loaded: Box::new(|context, loaded| {

@@ -7,7 +7,11 @@ use std::{
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use tidings_dataplane::{cursor::slot::LogOffset, handler::SocketContext, login::RequestTicket};
+use tidings_dataplane::{
+    cursor::slot::LogOffset,
+    handler::{LogEnds, SocketContext},
+    login::RequestTicket,
+};
 
 use super::ReplyMode;
 use crate::channels::{
@@ -31,6 +35,9 @@ pub(in crate::channels) struct SubscribeRequest {
     pub(super) history: Option<HistoryOption>,
     /// For each room, the last event of an interrupted replay. Present if the client can continue.
     pub(super) received: Option<HashMap<Arc<str>, LogOffset>>,
+    /// The ends of the earlier events. A repeated snapshot keeps them, so that its replay leaves no
+    /// gap after the first.
+    pub(super) log_ends: Option<Box<LogEnds>>,
     /// The removals that the client knows of. Present if the request must undo none.
     pub(super) known_removals: Option<HashSet<Arc<str>>>,
     pub(super) accepted: Vec<Subscription>,
@@ -72,6 +79,7 @@ impl SubscribeRequest {
             is_batched: false,
             history: None,
             received: None,
+            log_ends: None,
             known_removals: None,
             accepted: Vec::new(),
             rejected: Vec::new(),
@@ -80,6 +88,15 @@ impl SubscribeRequest {
             unsubscribed_rooms: HashSet::new(),
             ticket: context.request_ticket(),
         }
+    }
+
+    /// Returns whether this is a numbered request for a new listener's earlier events.
+    pub(super) fn starts_listener_with_history(&self) -> bool {
+        self.number.is_some()
+            && matches!(
+                self.history,
+                Some(HistoryOption::Last(_) | HistoryOption::All)
+            )
     }
 
     /// Reads the event's second argument.

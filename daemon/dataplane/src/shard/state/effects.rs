@@ -84,6 +84,7 @@ impl ShardState {
                     requested_effects: &mut effects,
                     state: &mut state,
                     removal_log: &self.removal_log,
+                    event_log: self.data_plane.recovery_service.event_log(),
                 };
                 catch_unwind(AssertUnwindSafe(|| decide(&mut context)))
             });

@@ -16,7 +16,7 @@ use tidings_protocol::reason::Reason;
 use self::query::{HistoryQuery, RoomRead};
 use crate::{
     cursor::slot::LogOffset,
-    handler::{Effect, LoadOutcome, LoadRequest, ReplayPermit},
+    handler::{Effect, LoadOutcome, LoadRequest, LogEnds, ReplayPermit},
     recovery::catch_up::CatchUp,
     shard::{
         admin::tail,
@@ -34,6 +34,8 @@ struct Load {
     catch_ups: Vec<CatchUp>,
     /// See [`LoadRequest::received`].
     received: Option<HashMap<Arc<str>, LogOffset>>,
+    /// See [`LoadRequest::log_ends`].
+    log_ends: Option<Box<LogEnds>>,
 }
 
 /// Holds back the events of a request's rooms, and spawns `run_load`. The socket must exist.
@@ -46,6 +48,7 @@ pub(in crate::shard::state) fn start_load(
         rooms,
         number,
         received,
+        log_ends,
         has_snapshot,
         replay_permit,
         on_loaded,
@@ -64,6 +67,7 @@ pub(in crate::shard::state) fn start_load(
         rooms: rooms.iter().map(|(room, _)| room.clone()).collect(),
         catch_ups: rooms.into_iter().filter_map(to_catch_up).collect(),
         received,
+        log_ends,
     };
     let (held_rooms, mut turn) = match number {
         Some(_) => (numbered::begin(state, key, &load.rooms, has_snapshot), None),

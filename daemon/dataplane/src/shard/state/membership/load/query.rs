@@ -13,6 +13,7 @@ use crate::{
         range::HistoryRange,
         slot::{LogOffset, Position, slot_of_room},
     },
+    handler::LogEnds,
     recovery::{
         catch_up::{CatchUp, CatchUpLog},
         reader::{CatchUpRead, CatchUpRecipient, ReplayError, ReplayReader, drop_repeated_copies},
@@ -36,6 +37,8 @@ pub(super) struct HistoryQuery {
     namespace: Arc<str>,
     /// Each range, with the position at which the room's new events start.
     starts: Vec<(Position, CatchUp)>,
+    /// Advances `starts` past the events that are still on their way to the socket.
+    log_ends: Option<Box<LogEnds>>,
     /// For each room, the last event that the client has of an interrupted replay.
     received: HashMap<Arc<str>, LogOffset>,
     /// The socket's rooms, including the one named by its id.
@@ -105,6 +108,7 @@ impl HistoryQuery {
                 .cloned()
                 .filter_map(with_start)
                 .collect(),
+            log_ends: load.log_ends.clone(),
             received: load.received.clone().unwrap_or_default(),
             rooms: rooms.chain([&socket.id]).cloned().collect(),
             log: earlier
@@ -116,6 +120,12 @@ impl HistoryQuery {
 
     /// Reads the events, in the order of the rooms. Returns `None` after a transient failure.
     pub(super) async fn read(mut self, plane: Arc<DataPlane>) -> Option<Vec<RoomRead>> {
+        if let Some(ends) = self.log_ends.as_mut().filter(|_| !self.starts.is_empty()) {
+            ends.read().await;
+            for (start, catch_up) in &mut self.starts {
+                *start = ends.advance(&catch_up.room, *start)?;
+            }
+        }
         let reader = plane
             .recovery_service
             .replay_reader(&self.namespace, &plane.memory_budget)
