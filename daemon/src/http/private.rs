@@ -315,6 +315,12 @@ async fn handle_authorized_request(
     if route.operation == Operation::Backup {
         return backup::stream_backup_response(&api).await;
     }
+    if head.headers.contains_key(CANCEL_ON_CLOSE_HEADER) && !route.operation.is_non_streaming_emit()
+    {
+        // A timer fires only after the sockets are polled. hyper then drops this future if the caller
+        // has closed the connection. Emits skip the delay, because their ids prevent a repeat.
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    }
     let work = async move {
         let target = path_params.first().cloned();
         let result = dispatch_operation(&api, route.operation, path_params, &query, id, body).await;
@@ -332,6 +338,10 @@ async fn handle_authorized_request(
     let work = SpawnOnDropFuture::new(AssertUnwindSafe(work).catch_unwind());
     work.await.unwrap_or_else(|_| Err(ApiError::internal()))
 }
+
+/// Marks a request that must not start once its caller has given up. After a pause of this node, it
+/// could undo what the caller has since done at another.
+const CANCEL_ON_CLOSE_HEADER: &str = "tidings-cancel-on-close";
 
 /// Checks that the request's API key has `scope`.
 async fn require_api_key_scope(

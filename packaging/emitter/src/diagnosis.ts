@@ -36,6 +36,7 @@ export function describeNetworkError(error: unknown): string {
 }
 
 export function keyHint(status: number, key: string): string {
+  if (status === 401 && !key) return "set TIDINGS_API_KEY, or pass `key`";
   return status === 401 && /^["']/.test(key) ? "remove the quotes around the API key" : "";
 }
 

@@ -99,7 +99,7 @@ for (const backend of API_BACKENDS) {
   });
 
   test("invalid options are rejected, without showing the key", async () => {
-    for (const options of [{ timeout: 0 }, { timeout: 121_000 }, { key: "top\nsecret" }, { url: "," }, { url: `${node.privateUrl},ftp://a` }]) {
+    for (const options of [{ application: "shop" }, { ca: "/no/such" }, { timeout: 0 }, { timeout: 121_000 }, { key: "top\nsecret" }, { url: "," }, { url: `${node.privateUrl},ftp://a` }]) {
       const { name, message } = await errorOf(backend.api(node.privateUrl, options).emit(note("a")));
       assert.match(name, /TypeError|ValueError/);
       assert.doesNotMatch(message, /secret/);

@@ -11,13 +11,13 @@ from tidings import Api, AsyncApi
 PRIMITIVES = {str: "string", int: "integer", bool: "boolean", NoneType: "null", Any: "any"}
 
 
-def schema_of(hint, omitted=None):
+def schema_of(hint):
     origin, args = get_origin(hint), get_args(hint)
     if is_typeddict(hint):
         properties = {name: schema_of(it) for name, it in get_type_hints(hint).items()}
         return {"type": "object", "properties": properties, "required": list(hint.__required_keys__)}
     if origin in (Union, UnionType):
-        return {"oneOf": [schema_of(it) for it in args if it is not omitted]}
+        return {"oneOf": [schema_of(it) for it in args]}
     if origin is Literal:
         return schema_of(type(args[0]))
     if origin in (dict, Mapping):
@@ -30,7 +30,7 @@ def methods_of(api):
         if not name.startswith("_") and not name.endswith("close"):
             *_, parameter, result = get_type_hints(method).values()
             camel_case = re.sub("_(.)", lambda match: match[1].upper(), name)
-            yield camel_case, {"input": schema_of(parameter, NoneType), "output": schema_of(result)}
+            yield camel_case, {"input": schema_of(parameter), "output": schema_of(result)}
 
 
 print(json.dumps([dict(methods_of(api)) for api in (Api, AsyncApi)]))

@@ -39,7 +39,9 @@ function describedTypes(method) {
 }
 
 function assertMatch(methods) {
-  const lines = ({ input, output }) => [...new Set([...shapeOf(input, "input"), ...shapeOf(output, "output")])].sort();
+  // In a request, null counts as absent.
+  const inputLines = (input) => shapeOf(input, "input").filter((line) => !line.endsWith("null"));
+  const lines = ({ input, output }) => [...new Set([...inputLines(input), ...shapeOf(output, "output")])].sort();
   assert.equal(Object.keys(methods).length, 14);
   for (const [method, types] of Object.entries(methods)) {
     const expected = lines(describedTypes(method)).filter((line) => !(CONFIRMED.test(method) && line.includes("unreachable")));
@@ -79,10 +81,12 @@ check("TypeScript", () => {
   const [untyped] = checker.getExportsOfModule(checker.getSymbolAtLocation(program.getSourceFile(file)));
   const methods = {};
   for (const member of checker.getTypeOfSymbol(untyped).getProperties()) {
-    const signature = checker.getTypeOfSymbol(member).getCallSignatures().at(-1);
-    if (!signature) continue;
-    const input = schemaOf(checker.getTypeOfSymbol(signature.parameters.at(-1)));
-    methods[member.name] = { input, output: schemaOf(checker.getAwaitedType(signature.getReturnType())) };
+    const signatures = checker.getTypeOfSymbol(member).getCallSignatures();
+    if (signatures.length === 0) continue;
+    methods[member.name] = {
+      input: union(signatures.map((it) => checker.getTypeOfSymbol(it.parameters.at(-1)))),
+      output: union(signatures.map((it) => checker.getAwaitedType(it.getReturnType()))),
+    };
   }
   assertMatch(methods);
 });

@@ -46,6 +46,9 @@ export class Api<Events = AnyEvents> {
   /** Throws a `TypeError` if an option is invalid. */
   constructor(options: ApiOptions = {}) {
     if (typeof options !== "object") throw new TypeError("the options must be an object, such as { url, key }");
+    // These are options of `Emitter`. Without the first, a broadcast would reach every application.
+    if ("application" in options) throw new TypeError("Api has no option `application`; pass it in each call");
+    if ("ca" in options) throw new TypeError("Api has no option `ca`; in Node.js, set NODE_EXTRA_CA_CERTS");
     const key = readKey(options);
     if (/[^ -~]/.test(key)) throw new TypeError("the API key must consist of printable ASCII characters");
     this.key = () => key;
@@ -60,6 +63,8 @@ export class Api<Events = AnyEvents> {
   emit(emit: EmitWithoutAck<Events>): Promise<Accepted>;
   emit(emit: Emit<Events> & { ack: object }): Promise<Acknowledged>;
   emit(emit: Emit<Events> | TradingEmit): Promise<Accepted | Acknowledged>;
+  // Never selected. TypeScript explains a mistake by the last overload, which should not be about trading routes.
+  emit(emit: Emit<Events>): Promise<Accepted | Acknowledged>;
   async emit(emit: unknown): Promise<unknown> {
     return await this.run(new EmitCall(encodeEmit(emit)));
   }

@@ -16,7 +16,7 @@ export interface HookRequest {
   /** The header `Tidings-Signature`. */
   signature: string | string[] | null | undefined;
   /** The hook's `secret`. */
-  secret: string;
+  secret: string | undefined;
 }
 
 /** The argument of a `connect` event. */

@@ -25,7 +25,7 @@ export async function send(address: string, key: string, request: Request, timeo
   try {
     response = await fetch(`${address}/api/v1${request.path}`, {
       method: request.method,
-      headers: { authorization: `Bearer ${key}`, "content-type": "application/json" },
+      headers: { authorization: `Bearer ${key}`, "content-type": "application/json", "tidings-cancel-on-close": "true" },
       body: request.body,
       redirect: "manual",
       signal: controller.signal,
@@ -36,7 +36,7 @@ export async function send(address: string, key: string, request: Request, timeo
   } catch (cause) {
     const isTimeout = controller.signal.aborted;
     const kind = isConnectError(cause) ? "connection_failed" : "no_response";
-    const reason = isTimeout ? "the node did not respond in time" : describeNetworkError(cause);
+    const reason = isTimeout ? `the node did not respond within ${Math.round(timeoutMs)} ms` : describeNetworkError(cause);
     const error = new ApiError(kind, `${address}: ${reason}`, { maybeApplied: kind === "no_response" });
     return { error, failure: { kind, isTimeout } };
   } finally {

@@ -116,7 +116,7 @@ export interface PageQuery {
   namespace?: string;
   limit?: number;
   /** The `next` of the previous page. */
-  after?: string;
+  after?: string | null;
 }
 
 export interface Presence extends ClusterResponse {

@@ -11,6 +11,8 @@ def describe_network_error(error: BaseException) -> str:
 
 
 def key_hint(status: int, key: str) -> str:
+    if status == 401 and not key:
+        return "set TIDINGS_API_KEY, or pass `key`"
     return "remove the quotes around the API key" if status == 401 and key.startswith(("'", '"')) else ""
 
 

@@ -22,7 +22,7 @@ from .outcome import Attempt, Failed, Outcome, read_response
 try:
     import httpx
 except ImportError as error:
-    raise ImportError("Api and AsyncApi need httpx: install this package with its extra, tidings[api]") from error
+    raise ImportError("Api and AsyncApi need httpx: run `pip install httpx`, or use the extra tidings[api]") from error
 
 MAX_IDLE_POOLS = 20
 
@@ -130,7 +130,11 @@ class _Exchange:
         return httpx.Request(
             attempt.request.method,
             f"{attempt.address}/api/v1{attempt.request.path}",
-            headers={"Authorization": f"Bearer {self._key}".strip(), "Content-Type": "application/json"},
+            headers={
+                "Authorization": f"Bearer {self._key}".strip(),
+                "Content-Type": "application/json",
+                "Tidings-Cancel-On-Close": "true",
+            },
             content=attempt.request.body,
             extensions={"timeout": httpx.Timeout(attempt.timeout, connect=attempt.connect_timeout).as_dict()},
         )

@@ -17,7 +17,7 @@ class _EmitOptions(_Exclusions, total=False):
     data: Any
     args: Sequence[Any]
     volatile: bool
-    id: str
+    id: str | None
 
 
 class Emit(_EmitOptions):
@@ -117,7 +117,7 @@ class Affected(TypedDict):
 class PageQuery(TypedDict, total=False):
     namespace: str
     limit: int
-    after: str
+    after: str | None
 
 
 class Connection(TypedDict):
