@@ -39,7 +39,9 @@ run_long_part() {
         simulations)
             # One seed takes two seconds here, and at most 50 ms elsewhere.
             step 'simulation of congestion' simulate 50 sim::congestion::
-            step 'other simulations' simulate 20000 sim:: --skip=sim::{invariants_hold_with_,congestion::}
+            step 'other simulations' simulate 20000 sim:: --skip=sim::{invariants_hold_with_,congestion::} \
+                --skip=invariants_hold_through_outages
+            step 'simulation of outages' simulate 2000 invariants_hold_through_outages
             ;;
         unit) step 'long unit and crate tests' tests --tests -- --ignored "${sled_filters[@]/#/--skip=}" ;;
         # The deadlock is a rare race. A hundred rounds are too many for one part, so two parts run fifty each.

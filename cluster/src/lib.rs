@@ -166,9 +166,14 @@ pub trait ApplicationCallbacks: Send + Sync + 'static {
     /// frames wait until the future completes.
     fn deliver_frames<'a>(&'a self, from: &'a Peer, frames: Vec<Bytes>) -> BoxFuture<'a, ()>;
 
-    /// Called when a peer continues its frames on a new link. They may be as old as its grace
-    /// period, and wait until the future completes.
-    fn prepare_for_late_frames<'a>(&'a self, _from: &'a Peer) -> BoxFuture<'a, ()> {
+    /// Called for each link from a peer, which may have taken this node for dead before. The
+    /// link's forwarded and extension frames wait for the future, which is dropped if the link closes.
+    /// Notifying `release_forwards` ends the wait of the forwarded frames sooner.
+    fn prepare_for_frames<'a>(
+        &'a self,
+        _from: &'a Peer,
+        _release_forwards: &'a tokio::sync::Notify,
+    ) -> BoxFuture<'a, ()> {
         Box::pin(async {})
     }
 
@@ -286,6 +291,13 @@ impl Cluster {
         let _ = local_state
             .wait_for(|local_state| local_state.lifecycle != NodeLifecycle::Joining)
             .await;
+    }
+
+    /// Sets whether this node lacks a quorum that it should wait for before it becomes ready. Has no
+    /// effect on a ready node, so call it right after the start: joining takes at least half a second.
+    pub fn set_awaits_quorum(&self, awaits_quorum: bool) {
+        self.core
+            .update_state_machine(|node, now| node.set_awaits_quorum(awaits_quorum, now));
     }
 
     /// Returns why this node has not joined its cluster yet, one sentence for each seed. Empty for
@@ -530,6 +542,11 @@ impl Cluster {
     /// Returns a peer bit mask that selects only `peer`, or 0 if nothing is forwarded to it.
     pub fn mask_of_peer(&self, peer: &str) -> u64 {
         self.core.forward_queues.read().mask_of_peer(peer)
+    }
+
+    /// Returns for how long no frame for `peer` has been dropped, or `None` if they are dropped now.
+    pub fn time_without_forward_gap(&self, peer: &str) -> Option<Duration> {
+        self.core.forward_queues.read().time_without_gap(peer)
     }
 
     /// Returns the names of the linked peers in `mask`.

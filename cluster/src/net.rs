@@ -11,6 +11,7 @@
 //! | `gossip_compression` | PURE: compresses gossip messages |
 //! | `outbound` | a link to a peer: control frames, forwards, gossip, requests |
 //! | `extension` | the streams of the application-defined protocol |
+//! | `frame_gate` | holds back a new link's frames for the application |
 //! | `inbound` | a link from a peer |
 //! | `forward_queues`, `forward_stream` | forwarded frames, which outlast links and short outages |
 //! | `transfer` | requests that copy much data |
@@ -31,6 +32,7 @@ mod extension;
 mod flow;
 mod forward_queues;
 mod forward_stream;
+mod frame_gate;
 mod gossip;
 pub(crate) mod gossip_compression;
 mod hello;

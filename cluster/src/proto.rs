@@ -84,7 +84,7 @@ pub(crate) use hello::{Hello, LinkRejection, PROBE_PROTOCOL_VERSION};
 pub(crate) use interest::{RoomInterestChange, RoomInterestSummary};
 pub(crate) use members::GossipMember;
 pub use members::NodeLifecycle;
-pub use node::GossipFault;
+pub use node::{GossipFault, MIN_VOTERS_TO_AWAIT_QUORUM, QUORUM_WAIT_MS};
 pub(crate) use node::{Node, NodeSettings};
 pub(crate) use paths::{LinkCounters, PathAction, PeerLinkSnapshot, PeerPaths};
 pub(crate) use relay_frame::{RelayBody, RelayFrame, RelayHop};

@@ -15,7 +15,7 @@ use crate::{
     address::{HostPort, can_reach_address_family, connect_udp_socket, resolve_seed},
     aligned_timer,
     net::{ClusterCore, ProbeError, probe_cluster_node},
-    proto::NodeLifecycle,
+    proto::{NodeLifecycle, QUORUM_WAIT_MS},
 };
 
 /// Initial delay between DNS lookups of the seeds, also used after a peer was lost. It doubles with
@@ -163,7 +163,7 @@ async fn report_join_problems(core: &ClusterCore) {
         sleep(FIRST_JOIN_DIAGNOSIS_DELAY).await;
         loop {
             let is_overdue = core.uptime_ms() >= JOIN_GRACE_PERIOD_MS;
-            let problems = diagnose_join_problems(&core.config, is_overdue).await;
+            let problems = diagnose_join_problems(core, is_overdue).await;
             let before = core
                 .cluster_join_problems
                 .send_replace(Arc::new(problems.clone()));
@@ -183,8 +183,9 @@ async fn report_join_problems(core: &ClusterCore) {
 }
 
 /// Returns one sentence for each seed or address on why it has not become a peer. Returns none if
-/// a seed answers and the join is not overdue yet.
-async fn diagnose_join_problems(config: &Config, is_overdue: bool) -> Vec<String> {
+/// a seed answers and the join is not overdue yet. Also records whether a seed rejects the key.
+async fn diagnose_join_problems(core: &ClusterCore, is_overdue: bool) -> Vec<String> {
+    let config = &core.config;
     let own = config.advertised_address;
     let mut problems = Vec::new();
     let mut addresses = BTreeSet::new();
@@ -206,15 +207,33 @@ async fn diagnose_join_problems(config: &Config, is_overdue: bool) -> Vec<String
             false => Err(ProbeError::WrongAddressFamily),
         }
     });
-    for (address, probed) in addresses.iter().zip(join_all(probes).await) {
+    let results = join_all(probes).await;
+    let is_rejected = results
+        .iter()
+        .any(|it| matches!(it, Err(ProbeError::HandshakeFailed(_))));
+    let (awaits_quorum, peers) = core.update_state_machine(|node, now| {
+        node.set_key_rejected(is_rejected, now);
+        (
+            node.is_waiting_for_quorum(now) && now < QUORUM_WAIT_MS,
+            Vec::from_iter(node.peer_addresses()),
+        )
+    });
+    for (address, probed) in addresses.iter().zip(results) {
         problems.push(match probed {
             Ok(_) if !is_overdue => return Vec::new(),
+            Ok(_) if awaits_quorum && peers.contains(address) => continue,
             Ok(_) => format!(
                 "{address} answers, but the nodes are not linked both ways; every node must reach \
                  this one at {own} (cluster.advertise), and no other may have its node.name"
             ),
             Err(error) => format!("{address}: {error}; {}", error.troubleshooting_hint()),
         });
+    }
+    if awaits_quorum && !is_rejected {
+        problems.push(format!(
+            "waiting up to {} s after the start for a quorum; start the other nodes",
+            QUORUM_WAIT_MS / 1000
+        ));
     }
     if problems.is_empty() {
         problems.push("the seeds name only this node so far; waiting for another one".to_owned());

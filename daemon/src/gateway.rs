@@ -555,7 +555,7 @@ impl Gateway {
     /// users and keys. Before it has joined, emits would not be forwarded in either direction.
     pub async fn wait_until_cluster_joined(&self) {
         if let Some(cluster) = self.node.relay.cluster() {
-            cluster.wait_until_ready().await;
+            cluster::wait_until_ready(cluster, self.node.recovery_service.event_log()).await;
             self.node.relay.wait_until_synchronized().await;
             history::wait_until_quorum_member(self.node.recovery_service.event_log()).await;
         }

@@ -8,7 +8,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::HistoryError;
-use crate::slots::{RequestClass, SlotProtocol, SlotRequest};
+use crate::slots::{BatchFailures, RequestClass, SlotProtocol, SlotRequest};
 
 /// Maximum total size of this node's in-flight requests; above it, callers wait (backpressure).
 /// This allows a few thousand appends. More would add latency without raising throughput.
@@ -40,12 +40,13 @@ pub(crate) struct Admission {
 }
 
 /// The progress of appends that a caller submits together. Once one is refused, so are the rest.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct AppendBatch {
     /// Time after which an append is refused instead of waiting.
     pub deadline: Option<Instant>,
     has_started: bool,
     is_refused: bool,
+    pub(crate) failures: BatchFailures,
 }
 
 impl AppendBatch {

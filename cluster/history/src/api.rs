@@ -16,7 +16,7 @@ use super::{
 };
 use crate::slots::{
     Deletion, Entry, MAX_EVENT_BYTES, MAX_ROOM_KEY_BYTES, NodeId, Position, PrivateSessionId,
-    RecoveryRecord, RecoveryRecordOwner, Room, SlotNo, SlotRequest, SlotResponse,
+    RecoveryRecord, RecoveryRecordOwner, RequestOptions, Room, SlotNo, SlotRequest, SlotResponse,
 };
 
 /// Time for which a stopping node waits for the responses to its last requests.
@@ -125,6 +125,10 @@ impl History {
             emit_id,
             payload,
         };
+        let options = RequestOptions {
+            max_read_bytes: None,
+            batch: batch.as_ref().map(|it| it.failures.clone()),
+        };
         let permit = if is_too_large {
             Err(HistoryError::EventTooLarge)
         } else if shared.rejects_writes() && request.retried_room().is_none() {
@@ -139,6 +143,9 @@ impl History {
         let permit = match permit {
             Ok(permit) => permit,
             Err(error) => {
+                if !is_too_large {
+                    options.record_failure(slot);
+                }
                 let mut metrics = self.shared_state.metrics.lock();
                 metrics.requests_rejected += 1;
                 metrics.emits_unavailable += u64::from(error == HistoryError::SlotUnavailable);
@@ -151,7 +158,7 @@ impl History {
         let _ = self.send_to_driver(DriverInput::SlotOwnerRequest {
             slot,
             request,
-            max_read_bytes: None,
+            options,
             responder: to_responder(tx),
             permit,
         });
@@ -457,6 +464,11 @@ impl History {
         rx.await.unwrap_or_default()
     }
 
+    /// Returns whether a quorum of the voters is running, including those that are joining or withdrawn.
+    pub fn has_quorum(&self) -> bool {
+        self.shared_state.has_quorum.load(Relaxed)
+    }
+
     /// Returns the current roster, or an empty one once the node is stopping.
     pub async fn roster_status(&self) -> RosterStatus {
         let (tx, rx) = oneshot::channel();
@@ -528,7 +540,10 @@ impl History {
         self.send_to_driver(DriverInput::SlotOwnerRequest {
             slot,
             request,
-            max_read_bytes,
+            options: RequestOptions {
+                max_read_bytes,
+                batch: None,
+            },
             responder: ResponseSender::SlotResponse(tx),
             permit,
         })?;

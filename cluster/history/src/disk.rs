@@ -79,7 +79,8 @@ pub(super) struct DiskWriteQueue {
     unwritten_membership: Option<Vec<u8>>,
     is_promise_table_dirty: bool,
     queued_fsync_tokens: Vec<WriteToken>,
-    fsync_in_flight: Option<BoxFuture<'static, Vec<WriteToken>>>,
+    /// The running fsync, and the tokens that wait for it.
+    fsync_in_flight: Option<(BoxFuture<'static, ()>, Vec<WriteToken>)>,
 }
 
 impl DiskWriteQueue {
@@ -126,6 +127,16 @@ impl DiskWriteQueue {
         assignment: Option<ReplicaAssignment>,
         token: WriteToken,
     ) {
+        // A resent request must not cost a slow disk another write, which the next step would wait for.
+        if let Some((_, tokens)) = &mut self.fsync_in_flight
+            && !self.is_promise_table_dirty
+            && self.unwritten_membership.is_none()
+            && self
+                .epoch_promise_table
+                .has_slot_promise(slot, promise, assignment.as_ref())
+        {
+            return tokens.push(token);
+        }
         self.epoch_promise_table
             .set_slot_promise(slot, promise, assignment);
         self.is_promise_table_dirty = true;
@@ -195,7 +206,8 @@ impl DiskWriteQueue {
         if self.fsync_in_flight.is_none()
             && (self.is_promise_table_dirty || self.unwritten_membership.is_some())
         {
-            self.fsync_in_flight = Some(self.start_fsync());
+            let tokens = std::mem::take(&mut self.queued_fsync_tokens);
+            self.fsync_in_flight = Some((self.start_fsync(), tokens));
         }
     }
 
@@ -214,12 +226,11 @@ impl DiskWriteQueue {
         })
     }
 
-    fn start_fsync(&mut self) -> BoxFuture<'static, Vec<WriteToken>> {
+    fn start_fsync(&mut self) -> BoxFuture<'static, ()> {
         let roster: Option<Arc<[u8]>> = self.unwritten_membership.take().map(Into::into);
         let table = std::mem::take(&mut self.is_promise_table_dirty)
             .then(|| self.epoch_promise_table.encode().into());
         let table: Option<Arc<[u8]>> = table;
-        let tokens = std::mem::take(&mut self.queued_fsync_tokens);
         let (backend, health) = (self.store.clone(), self.health.clone());
         Box::pin(async move {
             if let Some(roster) = roster {
@@ -229,7 +240,6 @@ impl DiskWriteQueue {
                 retry_with_backoff(&health, 1, || backend.persist_epoch_promises(table.clone()))
                     .await;
             }
-            tokens
         })
     }
 
@@ -243,15 +253,16 @@ impl DiskWriteQueue {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Vec<WriteToken>> {
-        for task in [&mut self.row_write_in_flight, &mut self.fsync_in_flight] {
-            if let Some(future) = task
-                && let Poll::Ready(tokens) = future.as_mut().poll(context)
-            {
-                *task = None;
-                return Poll::Ready(tokens);
-            }
+        if let Some(write) = &mut self.row_write_in_flight
+            && let Poll::Ready(tokens) = write.as_mut().poll(context)
+        {
+            self.row_write_in_flight = None;
+            return Poll::Ready(tokens);
         }
-        Poll::Pending
+        let completed = self
+            .fsync_in_flight
+            .take_if(|(fsync, _)| fsync.as_mut().poll(context).is_ready());
+        completed.map_or(Poll::Pending, |(_, tokens)| Poll::Ready(tokens))
     }
 }
 

@@ -11,7 +11,8 @@ use super::{AppendReceipt, HistoryError};
 use crate::admission::AdmissionPermit;
 use crate::links::InboundBatch;
 use crate::slots::{
-    Deletion, HandoverProgress, NodeId, Position, Room, SlotNo, SlotRequest, SlotResponse,
+    Deletion, HandoverProgress, NodeId, Position, RequestOptions, Room, SlotNo, SlotRequest,
+    SlotResponse,
 };
 
 /// A message to the driver. Inputs that carry a payload hold a permit, which bounds the queue.
@@ -20,8 +21,7 @@ pub(super) enum DriverInput {
     SlotOwnerRequest {
         slot: SlotNo,
         request: SlotRequest,
-        /// Limit on the response to a read, if it is less than a full chunk.
-        max_read_bytes: Option<u32>,
+        options: RequestOptions,
         responder: ResponseSender,
         permit: AdmissionPermit,
     },

@@ -181,6 +181,7 @@ struct SharedHistoryState {
     is_withdrawn: AtomicBool,
     /// Whether packet loss is a reason for that.
     has_packet_loss: AtomicBool,
+    has_quorum: AtomicBool,
 }
 
 impl SharedHistoryState {
@@ -224,6 +225,7 @@ impl History {
             is_store_degraded: AtomicBool::new(false),
             is_withdrawn: AtomicBool::new(false),
             has_packet_loss: AtomicBool::new(false),
+            has_quorum: AtomicBool::new(false),
         });
         let (driver_tx, input_rx) = mpsc::unbounded_channel();
         let (notifier, events) = EventSender::new(shared.delivery_tracker.clone());

@@ -33,6 +33,17 @@ impl Driver {
             }
         }
         self.peers.set_membership(&self.last_stored_membership);
+        self.publish_quorum();
+    }
+
+    pub(super) fn publish_quorum(&self) {
+        let roster = self
+            .peers
+            .roster_status(&self.last_stored_membership, self.cluster_size());
+        // The core omits withdrawn voters, and a provisional roster omits joining nodes.
+        let running_count = roster.voters.iter().filter(|it| it.is_alive).count() as u64;
+        let has_quorum = self.slot_protocol.has_quorum() || running_count >= roster.quorum_size;
+        self.shared_state.has_quorum.store(has_quorum, Relaxed);
     }
 
     /// Switches this node to a new random id, and stores the id before any message is sent under

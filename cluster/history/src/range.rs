@@ -176,7 +176,8 @@ impl LogReader<'_> {
         })
     }
 
-    async fn end_position(&mut self, room: &Room) -> Result<Position, HistoryError> {
+    /// Returns the committed end of the log that holds a room.
+    pub async fn end_position(&mut self, room: &Room) -> Result<Position, HistoryError> {
         let request = SlotRequest::ReadMissedEntries {
             room_start_positions: Vec::new(),
             required_positions: Vec::new(),

@@ -15,8 +15,9 @@
 //! of a failure message is that of an invariant in `docs/recovery.md`.
 //!
 //! The worlds in `elastic` add automatic membership. Those in `operator` also begin standalone,
-//! have damaged journals and hung disks, and must make progress while a minority stays down. All
-//! others behave like a cluster that still has nodes of a version without it.
+//! have damaged journals, slow and hung disks and long outages, and must make progress while a
+//! minority stays down. All others behave like a cluster that still has nodes of a version
+//! without it.
 //!
 //! Swarm runs draw their fault rates from the seed, `scenarios` are scripted step by step, and
 //! `exhaustive` explores all interleavings of small worlds. `congestion` has ordered links of limited

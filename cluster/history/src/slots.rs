@@ -110,7 +110,7 @@ pub(crate) use message::{
 pub(crate) use recover::{ClientRecovery, RecoveryStep};
 pub use recover::{DeliveryCursor, ReconnectOffset};
 pub use requests::RetryStatus;
-pub(crate) use requests::{REQUEST_TIMEOUT_MS, RequestClass};
+pub(crate) use requests::{BatchFailures, REQUEST_TIMEOUT_MS, RequestClass, RequestOptions};
 pub use roster::Membership;
 pub(crate) use roster::{AgreedRoster, IdentityResetCause, RosterId};
 pub(crate) use rules::{EnabledRules, Rule};

@@ -9,7 +9,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -50,6 +50,8 @@ struct PeerQueue {
     log: Mutex<ForwardLog>,
     forwarded_count: AtomicU64,
     dropped_count: AtomicU64,
+    /// The last time at which a frame may have been dropped or skipped.
+    last_gap_at: Mutex<Instant>,
     /// The value of `dropped_count` at the last warning.
     logged_drop_count: u64,
     next_warning_at_ms: u64,
@@ -100,6 +102,7 @@ impl ForwardQueues {
             (queue.peer_bit, queue.is_peer_alive) = (1 << slot, true);
             if queue.is_expired() {
                 queue.state = QueueState::Holding { until_ms };
+                *queue.last_gap_at.get_mut() = Instant::now();
             }
         } else {
             self.last_log_id += 1;
@@ -113,6 +116,7 @@ impl ForwardQueues {
                 log: Mutex::new(ForwardLog::new(self.last_log_id, self.max_queue_bytes)),
                 forwarded_count: AtomicU64::new(0),
                 dropped_count: AtomicU64::new(0),
+                last_gap_at: Mutex::new(Instant::now()),
                 logged_drop_count: 0,
                 next_warning_at_ms: 0,
             });
@@ -241,6 +245,16 @@ impl ForwardQueues {
         self.queue_of_peer(name).map_or(0, |it| it.peer_bit)
     }
 
+    pub(crate) fn time_without_gap(&self, name: &str) -> Option<Duration> {
+        Some(
+            self.queue_of_peer(name)
+                .filter(|it| !it.is_expired())?
+                .last_gap_at
+                .lock()
+                .elapsed(),
+        )
+    }
+
     pub(crate) fn stats_of_peer(&self, name: &str) -> QueueStats {
         let stats = self.queue_of_peer(name).map(|queue| QueueStats {
             forwarded_count: queue.forwarded_count.load(Relaxed),
@@ -324,6 +338,7 @@ impl PeerQueue {
     fn count_drops(&self, count: u64) -> u64 {
         if count > 0 {
             self.dropped_count.fetch_add(count, Relaxed);
+            *self.last_gap_at.lock() = Instant::now();
         }
         count
     }

@@ -152,9 +152,6 @@ async fn deliver_new_frames(
     let progress = core.progress_by_sender.lock().get_or_insert(peer);
     let (mut decoder, mut cursor) = (FrameDecoder::default(), StreamCursor::default());
     while let Some(frames) = decoder.read_frames(&mut stream).await? {
-        if progress.lock().await.is_resumed_by(&cursor) {
-            core.app_callbacks.prepare_for_late_frames(peer).await;
-        }
         // Held during the delivery, because the stream of a replaced link may still be read.
         let mut progress = progress.lock().await;
         for delivery in progress

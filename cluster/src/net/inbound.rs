@@ -13,7 +13,9 @@ use quinn::{Connection, Incoming, RecvStream, SendStream};
 use super::{
     ClientTunnel, ClusterCore, Link,
     endpoint::{INITIAL_BI_STREAMS, MAX_BI_STREAMS},
-    extension, forward_stream, gossip_compression, hello, relay,
+    extension, forward_stream,
+    frame_gate::FrameGate,
+    gossip_compression, hello, relay,
     stream::{
         BULK_REQUEST_STREAM_KIND, BULK_STREAM_PRIORITY, COMPRESSED_GOSSIP_STREAM_KIND,
         CONTROL_STREAM_KIND, EXTENSION_STREAM_KIND, FORWARDED_FRAMES_STREAM_KIND, FrameDecoder,
@@ -132,6 +134,7 @@ async fn read_link_until_lost(
         generation: theirs.generation,
     };
     let tasks = tokio_util::task::TaskTracker::new();
+    let gate = Arc::new(FrameGate::new(connection.clone()));
     let mut streams = INITIAL_BI_STREAMS;
     let error = loop {
         // Both are cancel-safe.
@@ -139,9 +142,9 @@ async fn read_link_until_lost(
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => {
                     let (core, theirs, peer) = (core.clone(), theirs.clone(), peer.clone());
-                    let connection = connection.clone();
+                    let (connection, gate) = (connection.clone(), gate.clone());
                     tasks.spawn(async move {
-                        if let Err(error) = read_uni_stream(&core, id, &theirs, peer, stream).await
+                        if let Err(error) = read_uni_stream(&core, id, &theirs, peer, &gate, stream).await
                             && error.kind() == io::ErrorKind::InvalidData
                         {
                             tracing::warn!(peer = %theirs.node_name, %error, "a peer violated the link protocol; closing its link");
@@ -153,7 +156,7 @@ async fn read_link_until_lost(
             },
             stream = connection.accept_bi() => match stream {
                 Ok((send, receive)) => {
-                    tasks.spawn(handle_bi_stream(core.clone(), peer.clone(), send, receive));
+                    tasks.spawn(handle_bi_stream(core.clone(), peer.clone(), gate.clone(), send, receive));
                     if tasks.len() > streams as usize / 2 && streams < MAX_BI_STREAMS {
                         streams *= 2;
                         connection.set_max_concurrent_bi_streams(streams.into());
@@ -174,10 +177,14 @@ async fn read_uni_stream(
     id: LinkId,
     theirs: &Hello,
     peer: Peer,
+    gate: &FrameGate,
     mut stream: RecvStream,
 ) -> io::Result<()> {
     match read_stream_kind(&mut stream).await? {
         CONTROL_STREAM_KIND => read_control_stream(core, id, stream).await,
+        FORWARDED_FRAMES_STREAM_KIND | EXTENSION_STREAM_KIND if !gate.wait(core, &peer).await => {
+            Ok(())
+        }
         FORWARDED_FRAMES_STREAM_KIND => {
             forward_stream::read_unnumbered_frames(core, &peer, stream).await
         }
@@ -229,11 +236,12 @@ async fn read_gossip(mut stream: RecvStream) -> io::Result<Vec<u8>> {
 async fn handle_bi_stream(
     core: Arc<ClusterCore>,
     peer: Peer,
+    gate: Arc<FrameGate>,
     mut send_stream: SendStream,
     mut recv_stream: RecvStream,
 ) {
     match read_stream_kind(&mut recv_stream).await {
-        Ok(RESUMABLE_FRAMES_STREAM_KIND) => {
+        Ok(RESUMABLE_FRAMES_STREAM_KIND) if gate.wait_for_forwards(&core, &peer).await => {
             forward_stream::read_resumable_frames(&core, &peer, send_stream, recv_stream).await;
         }
         Ok(kind @ (REQUEST_STREAM_KIND | BULK_REQUEST_STREAM_KIND)) => {

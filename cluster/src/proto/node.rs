@@ -5,6 +5,7 @@ mod frames;
 mod gossip;
 mod links;
 mod pause;
+mod quorum_wait;
 mod reconcile;
 mod standby;
 mod status;
@@ -25,6 +26,7 @@ use super::{
 use crate::compat::Capabilities;
 pub use gossip::GossipFault;
 use links::{ConfigConflict, InboundLinkState, OutboundLinkState};
+pub use quorum_wait::{MIN_VOTERS_TO_AWAIT_QUORUM, QUORUM_WAIT_MS};
 
 /// Maximum interval at which the I/O layer calls [`Node::tick`].
 const MAX_TICK_INTERVAL_MS: u64 = 100;
@@ -74,6 +76,9 @@ pub(crate) struct Node {
     unpaused_since_ms: u64,
     /// End of the period after a pause in which no peer is declared dead.
     listening_until_ms: u64,
+    /// Whether this node is a restarted member that sees no quorum of its voters.
+    awaits_quorum: bool,
+    is_key_rejected: bool,
     /// This node's rooms.
     room_interest: LocalRoomInterest,
     announcement_rounds: AnnouncementRounds,
@@ -117,6 +122,8 @@ impl Node {
             lifecycle: NodeLifecycle::Joining,
             unpaused_since_ms: now_ms,
             listening_until_ms: 0,
+            awaits_quorum: false,
+            is_key_rejected: false,
             room_interest: LocalRoomInterest::new(
                 settings.empty_room_retention_ms,
                 RoomAnnouncementLimits::DEFAULT,

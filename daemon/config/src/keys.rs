@@ -504,7 +504,7 @@ settings! {
         /// would remain.
         remove_after: Duration = Duration::from_secs(5 * 60), POSITIVE_DURATION_TYPE;
         /// Whether emits to recoverable rooms fail with 503 when there is no quorum, instead of
-        /// succeeding with `kept: false`.
+        /// succeeding with `kept: false`. Returning clients then wait up to 45 s for a quorum.
         require_quorum: bool = false, BOOLEAN_TYPE;
         /// How long a node treats the silence of other nodes as a short outage. It keeps their live
         /// events, and without a majority answers emits to recoverable rooms with 503. 0 disables

@@ -116,6 +116,8 @@ pub struct Hub {
     ack_id_generator: AckIdGenerator,
     /// Number of emits accepted by this node, excluding those forwarded by peers.
     pub accepted_emit_count: AtomicU64,
+    /// The time of the newest removal that this node has learned of without forwarding it.
+    pub(crate) newest_foreign_removal_ms: AtomicU64,
     conflation_key_hasher: RandomState,
 }
 
@@ -126,6 +128,7 @@ impl Hub {
             shards,
             room_index,
             emit_deduplicator: dedup::EmitDeduplicator::default(),
+            newest_foreign_removal_ms: AtomicU64::new(0),
             order_timeouts: order::OrderTimeouts::default(),
             sender_queues: sender_queues::SenderQueues::default(),
             delivery_watermarks: delivery_watermark::DeliveryWatermarks::default(),

@@ -45,6 +45,7 @@ mod loop_status;
 mod membership;
 pub mod metrics;
 pub(crate) mod moving;
+mod overtaking_commands;
 pub mod polling;
 mod recovery;
 mod rooms;

@@ -5,14 +5,20 @@ mod known_peers;
 use std::{sync::Arc, time::Duration};
 
 use known_peers::KnownPeers;
-use tidings_cluster::{Cluster, Config as ClusterConfig, address::advertised_address};
+use tidings_cluster::{
+    Cluster, Config as ClusterConfig, address::advertised_address,
+    proto::MIN_VOTERS_TO_AWAIT_QUORUM,
+};
 use tidings_common::{
     clock::now_ms,
     version::{self, VERSION},
 };
 use tidings_config::Config;
 use tidings_dataplane::ingress::relay::ClusterRelay;
-use tidings_history::slots::rows;
+use tidings_history::{
+    History,
+    slots::{Membership, rows},
+};
 use tidings_storage::{Store, StoreError};
 
 use super::StartError;
@@ -26,11 +32,13 @@ pub(super) async fn start(
     generation: u64,
     relay: Arc<ClusterRelay>,
 ) -> Result<Option<(Cluster, impl Future<Output = ()> + use<>)>, StartError> {
-    let Some(settings) = build_cluster_config(config, store, generation).await? else {
+    let membership = load_membership(store).await;
+    let Some(settings) = build_cluster_config(config, &membership, generation).await? else {
         return Ok(None);
     };
     let known_peers = KnownPeers::load(store, &settings).await?;
     let cluster = Cluster::start(settings, relay).await?;
+    cluster.set_awaits_quorum(membership.voter_count() >= MIN_VOTERS_TO_AWAIT_QUORUM);
     // Dialed together with the seeds, so that those that are down do not delay readiness.
     cluster.set_remembered_addresses(known_peers.addresses());
     cluster.set_settings_summary(&summarize_channels(&config.channels));
@@ -38,10 +46,27 @@ pub(super) async fn start(
     Ok(Some((cluster, tracking)))
 }
 
+/// Waits until the node has joined. Ends a restarted member's wait for a quorum once it sees one.
+pub(super) async fn wait_until_ready(cluster: &Cluster, history: &History) {
+    while tokio::time::timeout(QUORUM_POLL_INTERVAL, cluster.wait_until_ready())
+        .await
+        .is_err()
+    {
+        // The roster shrinks if the operator forgets the missing nodes.
+        if history.has_quorum()
+            || history.roster_status().await.voters.len() < MIN_VOTERS_TO_AWAIT_QUORUM
+        {
+            cluster.set_awaits_quorum(false);
+        }
+    }
+}
+
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Builds the cluster configuration. Returns `None` for a standalone node.
 async fn build_cluster_config(
     config: &Config,
-    store: &Store,
+    membership: &Membership,
     node_generation: u64,
 ) -> Result<Option<ClusterConfig>, StartError> {
     let settings = &config.cluster;
@@ -67,19 +92,18 @@ async fn build_cluster_config(
         cluster_key,
         seeds: settings.seeds.clone(),
         expected_node_count: settings.size,
-        was_cluster_member: has_had_peers(store).await,
+        was_cluster_member: membership.has_had_peers(),
         empty_room_retention: EMPTY_ROOM_GRACE_PERIOD,
         max_peer_queue_bytes: settings.queue,
         grace_period: settings.grace_period,
     }))
 }
 
-/// Returns whether the stored list of cluster members includes, or ever included, another node. An
-/// unreadable list counts as `false`, so the node starts as a new one.
-async fn has_had_peers(store: &Store) -> bool {
+/// Returns the stored membership. If it is unreadable, the node starts as a new one.
+async fn load_membership(store: &Store) -> Membership {
     let stored = store.get_node_roster().await.ok().flatten();
     let membership = stored.and_then(|bytes| rows::decode_membership(&bytes).ok());
-    membership.is_some_and(|membership| membership.has_had_peers())
+    membership.unwrap_or_default()
 }
 
 /// Time for which peers keep forwarding a room after its last local member leaves, so that a quick

@@ -72,6 +72,8 @@ pub struct RecordPage {
 pub struct MergeOutcome {
     /// Number of records that changed something.
     pub applied_record_count: u64,
+    /// Revocations that were new here, or newer.
+    pub new_revocations: Vec<Revocation>,
     /// Sessions that were revoked.
     pub revoked_sessions: Vec<Session>,
     /// Sessions that replaced one with the same id, live or ended.
@@ -180,6 +182,9 @@ impl IncrementalMerge {
                     let is_new = after.is_none()
                         && before != trees.persisted_tables.digests().table_digests();
                     self.outcome.applied_record_count += u64::from(is_new);
+                    self.outcome
+                        .new_revocations
+                        .extend(is_new.then(|| revocation.clone()));
                     handled += ended.len();
                     ended.iter().for_each(|session| on_change(session, false));
                     self.outcome.revoked_sessions.extend(ended);

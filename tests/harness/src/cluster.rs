@@ -193,6 +193,16 @@ impl RunningCluster {
         self.nodes.push((name, node));
     }
 
+    /// Starts stopped nodes together, because none is ready without the others.
+    pub async fn start_again(&mut self, names: &[&str]) {
+        for name in names {
+            self[*name].start_again_without_waiting();
+        }
+        for name in names {
+            self[*name].wait_until_listening().await;
+        }
+    }
+
     /// Returns the cluster key that all nodes started with.
     pub fn cluster_key(&self) -> &str {
         &self.cluster_key

@@ -291,11 +291,6 @@ async fn restarted_nodes_find_each_other_without_their_seed() {
         cluster[name].terminate_and_wait().await;
         cluster[name].set_config_value("cluster.seeds", seeds.clone());
     }
-    for name in ["b", "c"] {
-        cluster[name].start_again_without_waiting();
-    }
-    for name in ["b", "c"] {
-        cluster[name].wait_until_listening().await;
-    }
+    cluster.start_again(&["b", "c"]).await;
     cluster.wait_for_peer_liveness("b", "c", true).await;
 }

@@ -272,9 +272,7 @@ async fn persisted_counts_are_resynced_after_restart() {
     for name in NODE_NAMES {
         assert!(cluster[name].terminate_and_wait().await.success());
     }
-    for name in NODE_NAMES {
-        cluster[name].start_again().await;
-    }
+    cluster.start_again(&NODE_NAMES).await;
     cluster.wait_until_nodes_synced().await;
     cluster.wait_for_rate_limit_owners().await;
     let mut alice = cluster["b"].connect_as_user("alice").await;

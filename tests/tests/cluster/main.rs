@@ -25,6 +25,7 @@ mod network;
 mod online;
 mod operator;
 mod order;
+mod outages;
 mod packet_loss;
 mod presence;
 mod rebalance;

@@ -11,8 +11,8 @@ use crate::{
     input::{DriverInput, ResponseSender},
     links::{InboundMessage, PeerMessage},
     slots::{
-        ClockReading, REQUEST_TIMEOUT_MS, RequestClass, SlotMessage, SlotNo, SlotRequest,
-        SlotResponse,
+        ClockReading, REQUEST_TIMEOUT_MS, RequestClass, RequestOptions, SlotMessage, SlotNo,
+        SlotRequest, SlotResponse,
     },
 };
 
@@ -48,10 +48,10 @@ impl Driver {
             DriverInput::SlotOwnerRequest {
                 slot,
                 request,
-                max_read_bytes,
+                options,
                 responder: response,
                 permit,
-            } => self.on_request(slot, request, max_read_bytes, response, permit, now),
+            } => self.on_request(slot, request, options, response, permit, now),
             // Like every call, it has already flushed them.
             DriverInput::FlushAppends => {}
             DriverInput::AbandonEvent { slot, room } => {
@@ -178,7 +178,7 @@ impl Driver {
         &mut self,
         slot: SlotNo,
         request: SlotRequest,
-        max_read_bytes: Option<u32>,
+        options: RequestOptions,
         responder: ResponseSender,
         permit: AdmissionPermit,
         now: ClockReading,
@@ -188,6 +188,7 @@ impl Driver {
         self.slot_protocol.hold_emits(is_unwritable);
         let is_rejected = is_unwritable && class != RequestClass::Read && !is_retried;
         if is_rejected || self.close_done_tx.is_some() {
+            options.record_failure(slot);
             return self.reject_request(responder);
         }
         let request_id = self.responders.push(Responder {
@@ -200,14 +201,8 @@ impl Driver {
             self.backlog_permits.add(class, backlog);
         }
         let timeout_ms = REQUEST_TIMEOUT_MS - permit.waited.as_millis() as u64;
-        self.slot_protocol.submit_request_within(
-            timeout_ms,
-            max_read_bytes,
-            request_id,
-            slot,
-            request,
-            now,
-        );
+        self.slot_protocol
+            .submit_request_within(timeout_ms, options, request_id, slot, request, now);
     }
 
     /// Returns whether this node's disk is behind or failing, and no peer stands in for it.

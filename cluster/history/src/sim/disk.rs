@@ -25,6 +25,9 @@ pub(super) struct SimDisk {
     pub(super) membership: Membership,
     /// Memberships whose fsync is in flight, numbered in one sequence with `pending_promise_syncs`.
     pub(super) pending_membership_syncs: Vec<(u64, Membership)>,
+    /// Time that each fsync takes, if the disk is steadily slow.
+    pub(super) fsync_ms: u64,
+    last_durable_write_starts_at_ms: u64,
 }
 
 impl SimDisk {
@@ -47,6 +50,17 @@ impl SimDisk {
 
     pub(super) fn flush_all(&mut self) {
         self.flushed_batch_no = self.first_batch_no + self.volatile_batches.len() as u64;
+    }
+
+    /// Returns how long `fsync_ms` delays a durable write. As in the driver, such writes take turns,
+    /// and each syncs its file and the directory.
+    pub(super) fn schedule_durable_write(&mut self, now_ms: u64) -> u64 {
+        let (starts_at_ms, write_ms) =
+            (&mut self.last_durable_write_starts_at_ms, 2 * self.fsync_ms);
+        if *starts_at_ms < now_ms {
+            *starts_at_ms = now_ms.max(*starts_at_ms + write_ms);
+        }
+        *starts_at_ms + write_ms - now_ms
     }
 
     /// Completes the pending fsyncs up to a number.

@@ -1,96 +1,148 @@
 //! Mutation tests: each disables one rule and expects the simulation to fail.
 //!
-//! Each test names a seed that is known to fail, which keeps it fast. If that seed passes, others
-//! are searched. Some rules need swarm runs; those that need a specific sequence of events are in
-//! `scenarios`.
+//! Each test runs only its seed from `mutant_seeds.txt`. A change to the protocol or the simulation can
+//! make seeds stale; `REFRESH_COMMAND` then searches for new ones. Rules that need a specific sequence
+//! of events are in `scenarios`.
 //!
 //! No failing seed is known for `ReadOnlyUpToFeedPosition`. Later rules cover the failure that
 //! motivated it, and it now appears only to spare clients an unnecessary `recovered: false`.
 //! `JoinAndCursorMustBeInOwnerLog` fails only because disabling it also removes the positions that
 //! `RetryClientAheadOfFeed` checks.
 
-use super::world::SimStats;
+use std::collections::BTreeMap;
+
+use tidings_test_support::sim::run_seeds_in_parallel;
+
+use super::world::World;
 use super::{
     run_with_default_faults, run_with_deletions, run_with_random_faults, run_with_removals,
 };
 use crate::slots::{EnabledRules, Rule};
 
-/// Number of seeds to search if the known seed no longer fails.
+const REFRESH_COMMAND: &str =
+    "UPDATE_GOLDEN=1 cargo test --workspace --lib search_mutant_seeds -- --ignored";
+const SEEDS_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/sim/mutant_seeds.txt");
 const MAX_SEARCH_SEEDS: u64 = 5000;
 
-/// Returns a seed that fails without `rule`, and the failure. Tries `known_seed` first.
-fn find_failing_seed(rule: Rule, known_seed: u64, run: SimulationFn) -> Option<(u64, String)> {
-    let failed = |seed| Some((seed, run(seed, EnabledRules::all_except(rule)).err()?));
-    let seeds = tidings_test_support::sim::env_u64("TIDINGS_SIM_MUTANT_SEEDS", MAX_SEARCH_SEEDS);
-    failed(known_seed).or_else(|| (1..=seeds).find_map(failed))
+/// A test's name, and a function that returns whether a seed fails as expected.
+type Mutant = (&'static str, fn(u64) -> bool);
+
+fn known_seed(name: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(SEEDS_PATH).expect("file exists");
+    text.lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
-type SimulationFn = fn(u64, EnabledRules) -> Result<SimStats, String>;
+fn assert_known_seed_fails(name: &str) {
+    let (_, fails) = MUTANTS.iter().find(|it| it.0 == name).expect("a mutant");
+    assert!(
+        known_seed(name).is_some_and(fails),
+        "the seed of {name} is stale; run: {REFRESH_COMMAND}"
+    );
+}
 
+#[test]
+#[ignore = "takes minutes if seeds are stale; tests/run --long runs it"]
+fn search_mutant_seeds() {
+    let search = |index| {
+        let (name, fails) = MUTANTS[index as usize];
+        let mut seeds = known_seed(name).into_iter().chain(1..=MAX_SEARCH_SEEDS);
+        let seed = seeds.find(|it| fails(*it));
+        println!("{name}: {seed:?}");
+        Ok(BTreeMap::from([(name, seed)]))
+    };
+    let mut seeds =
+        run_seeds_in_parallel(0..MUTANTS.len() as u64, search, |all, one| all.extend(one));
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        let lines = seeds
+            .iter()
+            .filter_map(|(name, seed)| Some(format!("{name} {}\n", (*seed)?)));
+        std::fs::write(SEEDS_PATH, lines.collect::<String>()).expect("write the seeds");
+    }
+    seeds.retain(|_, seed| seed.is_none());
+    assert!(seeds.is_empty(), "no seed fails for {:?}", seeds.keys());
+}
+
+/// Defines a test for each `name: Rule`. A string after the rule is the expected start of the error.
 macro_rules! mutation_tests {
-    ($run:ident: $($name:ident: $rule:ident $known:literal,)*) => {
-        $(
+    ($($run:path => { $($name:ident: $rule:ident $($error:literal)?,)* })*) => {
+        const MUTANTS: &[Mutant] = &[$($(
+            (stringify!($name), |seed| {
+                let result = $run(seed, EnabledRules::all_except(Rule::$rule));
+                result.is_err_and(|it| it.starts_with(concat!($($error)?)))
+            }),
+        )*)*];
+
+        $($(
             #[test]
             fn $name() {
-                let failure = find_failing_seed(Rule::$rule, $known, $run);
-                println!("{:?}: {failure:?}", Rule::$rule);
-                assert!(failure.is_some(), "no seed fails without {:?}", Rule::$rule);
+                assert_known_seed_fails(stringify!($name));
             }
-        )*
+        )*)*
     };
 }
 
 mutation_tests! {
-    run_with_default_faults:
-    promise_is_synced_before_reply: FsyncPromiseBeforeReply 1,
-    lower_epoch_is_rejected: RejectLowerEpoch 3,
-    seal_closes_current_epoch: NewPromiseClosesOldEpoch 9,
-    base_contains_latest_assignment: BaseLogHasAssignedEpoch 12,
-    base_is_served_only_while_promised: ServeLogOnlyToPromisedEpoch 20,
-    install_requires_sealed_quorum: AssignmentNeedsQuorumPromise 319,
-    install_requires_sealed_replica: AssignmentNeedsReplicaPromise 132,
-    assignment_is_installed_only_while_promised: AssignOnlyInPromisedEpoch 1067,
-    quorum_stores_assignment_before_commit: CommitNeedsAssignmentQuorum 690,
-    follower_replicates_only_its_epoch: ReplicateOnlyFollowedEpoch 118,
-    follower_replicates_without_gaps: ReplicateContiguously 21,
-    commit_waits_for_follower: CommitAwaitsFollower 9,
-    follower_flushes_before_ack: FlushBeforeAck 76,
-    divergent_entries_are_truncated: TruncateDivergentEntries 33,
-    unclean_shutdown_discards_logs: DistrustLogsAfterPowerLoss 2,
-    emit_ids_survive_failover: DedupEmitsAcrossEpochs 1,
-    records_are_transferred: TransferRecoveryRecords 46,
-    read_position_must_be_on_branch: ReadPositionMustBeInOwnerLog 18,
-    read_position_must_not_be_trimmed: RejectTrimmedReadPosition 3,
-    read_waits_for_backfill: RejectReadBeforeCompleteLog 127,
-    feed_carries_only_committed_entries: FeedOnlyCommittedEntries 1,
-    feed_resumes_from_its_position: ResumeFeedFromLastPosition 8,
-    feed_detects_missing_messages: DetectMissingFeedMessage 5,
-    former_record_owner_cannot_write: RejectFormerRecordOwner 181,
-    records_are_rewritten_in_new_epoch: RewriteRecordsInNewEpoch 4,
-    cursor_continues_from_presented_offset: ResumeFromClientOffset 33,
-    stale_offset_is_ignored: IgnoreStaleOffset 9,
-    leave_takes_effect_after_record_commit: LeaveRoomAfterRecordCommit 5,
-    record_must_contain_write_named_by_offset: TakeoverRejectsOutdatedRecord 127,
-}
-
-mutation_tests! {
-    run_with_random_faults:
-    owner_stores_pending_entries_on_close: StoreAppendsBeforeClose 327,
-    sealed_replica_must_contain_assignment: ReplicaMustHaveAssignedEpoch 160,
-    read_starts_at_later_of_record_and_cursor: ReadFromLaterOfJoinAndCursor 5,
-    lower_epoch_is_not_followed: FollowOnlyPromisedEpoch 2,
-    record_and_cursor_must_share_branch: JoinAndCursorMustBeInOwnerLog 808,
-    client_must_not_be_ahead_of_feed: RetryClientAheadOfFeed 808,
-    restarted_node_does_not_serve_base: RestartInvalidatesPromise 138,
-    stale_gossip_ends_no_claim: StaleGossipEndsNoClaim 237,
-}
-
-mutation_tests! {
-    run_with_removals:
-    removal_holds_events_until_record_commit: HoldEventsAfterRemoval 25,
-}
-
-mutation_tests! {
-    run_with_deletions:
-    adopted_log_loses_deleted_events: DeleteFromCopiedLog 65,
+    run_with_default_faults => {
+        promise_is_synced_before_reply: FsyncPromiseBeforeReply,
+        lower_epoch_is_rejected: RejectLowerEpoch,
+        seal_closes_current_epoch: NewPromiseClosesOldEpoch,
+        base_contains_latest_assignment: BaseLogHasAssignedEpoch,
+        base_is_served_only_while_promised: ServeLogOnlyToPromisedEpoch,
+        install_requires_sealed_quorum: AssignmentNeedsQuorumPromise,
+        install_requires_sealed_replica: AssignmentNeedsReplicaPromise,
+        assignment_is_installed_only_while_promised: AssignOnlyInPromisedEpoch,
+        quorum_stores_assignment_before_commit: CommitNeedsAssignmentQuorum,
+        follower_replicates_only_its_epoch: ReplicateOnlyFollowedEpoch,
+        follower_replicates_without_gaps: ReplicateContiguously,
+        commit_waits_for_follower: CommitAwaitsFollower,
+        follower_flushes_before_ack: FlushBeforeAck,
+        divergent_entries_are_truncated: TruncateDivergentEntries,
+        unclean_shutdown_discards_logs: DistrustLogsAfterPowerLoss,
+        emit_ids_survive_failover: DedupEmitsAcrossEpochs,
+        records_are_transferred: TransferRecoveryRecords,
+        read_position_must_be_on_branch: ReadPositionMustBeInOwnerLog,
+        read_position_must_not_be_trimmed: RejectTrimmedReadPosition,
+        read_waits_for_backfill: RejectReadBeforeCompleteLog,
+        feed_carries_only_committed_entries: FeedOnlyCommittedEntries,
+        feed_resumes_from_its_position: ResumeFeedFromLastPosition,
+        feed_detects_missing_messages: DetectMissingFeedMessage,
+        records_are_rewritten_in_new_epoch: RewriteRecordsInNewEpoch,
+        cursor_continues_from_presented_offset: ResumeFromClientOffset,
+        stale_offset_is_ignored: IgnoreStaleOffset,
+        leave_takes_effect_after_record_commit: LeaveRoomAfterRecordCommit,
+        record_must_contain_write_named_by_offset: TakeoverRejectsOutdatedRecord,
+    }
+    run_with_random_faults => {
+        owner_stores_pending_entries_on_close: StoreAppendsBeforeClose,
+        sealed_replica_must_contain_assignment: ReplicaMustHaveAssignedEpoch,
+        read_starts_at_later_of_record_and_cursor: ReadFromLaterOfJoinAndCursor,
+        lower_epoch_is_not_followed: FollowOnlyPromisedEpoch,
+        record_and_cursor_must_share_branch: JoinAndCursorMustBeInOwnerLog,
+        client_must_not_be_ahead_of_feed: RetryClientAheadOfFeed,
+        restarted_node_does_not_serve_base: RestartInvalidatesPromise,
+        stale_gossip_ends_no_claim: StaleGossipEndsNoClaim,
+    }
+    run_with_removals => {
+        removal_holds_events_until_record_commit: HoldEventsAfterRemoval,
+    }
+    run_with_deletions => {
+        adopted_log_loses_deleted_events: DeleteFromCopiedLog,
+    }
+    World::run_deployment => {
+        provisional_events_are_tracked: TrackProvisionalEvents "growth: 11",
+        reset_history_is_continued: ContinueResetHistory "power cut: 15",
+        overdue_replica_is_given_up: GiveUpOnOverdueReplica "power cut: 15",
+        reset_follows_lost_epoch: ResetMustFollowLostEpoch "power cut in a partition: 11",
+        journal_with_hole_is_discarded: DistrustLogsAfterPowerLoss "hole in a journal",
+        truncated_journal_is_discarded: DistrustLogsAfterPowerLoss "truncated journal",
+        hung_disk_is_detected: DetectStalledDisk "hung disk: 15",
+        draining_nodes_leave_a_majority: LeaveMajorityBehind "replacement: 15",
+    }
+    World::run_outages => {
+        failover_awaits_slow_disks: AwaitSlowDisks "slow failover: 15",
+        roster_changes_on_slow_disks: ExtendProposalTimeout "slow replacement: 14",
+        first_node_back_awaits_quorum: AwaitRequiredQuorum "staggered start: 19",
+        survivor_awaits_quorum: AwaitRequiredQuorum "lost quorum: 19",
+    }
 }

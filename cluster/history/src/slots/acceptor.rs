@@ -154,19 +154,20 @@ impl SlotReplica {
         context: &mut NodeContext,
     ) {
         let epoch = assignment.epoch;
-        if self.promised_epoch != epoch
+        let is_unpromised = self.promised_epoch != epoch
             && context
                 .enabled_rules
-                .is_enabled(Rule::AssignOnlyInPromisedEpoch)
-        {
-            return;
-        }
+                .is_enabled(Rule::AssignOnlyInPromisedEpoch);
         // Rule *fence*: the next roster change may have read this node's assignments already.
         let is_fenced = self.roster_id_at_last_promise != context.membership.roster_id()
             && context
                 .enabled_rules
                 .is_enabled(Rule::RejectStaleRosterAssignment);
-        if is_fenced || (self.promised_epoch == epoch && self.assignment_epoch() > Some(epoch)) {
+        // The opener would take silence for a slow disk.
+        if is_unpromised
+            || is_fenced
+            || (self.promised_epoch == epoch && self.assignment_epoch() > Some(epoch))
+        {
             let promised_epoch = self.promised_epoch;
             return context.send_message(
                 from,

@@ -15,7 +15,7 @@ use base::BaseLogChoice;
 use tidings_util::backoff::Backoff;
 
 use super::{
-    Action, EpochId, NodeId, SealedLogReport, SlotMessage,
+    Action, EpochId, NodeId, SealedLogReport, SlotMessage, SlotNo,
     context::{NodeContext, WriteContinuation},
     fetch::{FetchProgress, FetchedChunk, LogFetch},
     log::{LogWrite, SnapshotCursor},
@@ -235,7 +235,10 @@ impl SlotReplica {
                 let own = opening.log_reports_by_node.contains_key(&context.node_id);
                 let enough = install::has_quorum_promised(&opening.log_reports_by_node, context)
                     || !(context.has_recently_resumed() || context.is_in_grace_period());
-                if own
+                let is_late = context.now.monotonic_ms >= since_ms + COLLECT_PROMISES_TIMEOUT_MS;
+                if is_late && opening.needs_slow_promise(self.slot, &missing, context) {
+                    self.send_seal_log_requests(context);
+                } else if own
                     && enough
                     && (all
                         || context.have_all_timed_out(
@@ -281,17 +284,18 @@ impl SlotReplica {
                 }
             }
             EpochOpenStage::StoringAssignment => {
-                let voters = opening
-                    .nodes_that_stored_assignment
-                    .iter()
-                    .filter(|it| context.is_voter(**it));
-                let enough = voters.count() as u64
-                    >= install::quorum_size(&opening.log_reports_by_node, context)
+                let stored = opening.nodes_that_stored_assignment.iter();
+                let stored_count = stored.filter(|it| context.is_voter(**it)).count();
+                let quorum = install::quorum_size(&opening.log_reports_by_node, context) as usize;
+                let enough = stored_count >= quorum
                     || !context
                         .enabled_rules
                         .is_enabled(Rule::CommitNeedsAssignmentQuorum);
                 let missing = opening.nodes_without_assignment(context);
-                if enough || context.have_all_timed_out(&missing, since_ms, step_timeout_ms) {
+                if enough
+                    || context.have_all_timed_out(&missing, since_ms, step_timeout_ms)
+                        && stored_count + slow_voters(&missing, since_ms, context).len() < quorum
+                {
                     self.finish_opening_epoch(enough, context);
                 } else {
                     self.send_store_assignment_requests(context);
@@ -328,6 +332,11 @@ impl SlotReplica {
                     opening.base_log_fetch = Some(fetch);
                     self.enter_open_stage(EpochOpenStage::FetchingBaseLog, context);
                 }
+            }
+            BaseLogChoice::Empty { is_reset: true, .. }
+                if !opening.may_store_assignment && context.defers_resets() =>
+            {
+                self.abort_open_attempt(context)
             }
             BaseLogChoice::Empty {
                 end_seq,
@@ -475,6 +484,22 @@ impl EpochOpenAttempt {
             .collect()
     }
 
+    /// Returns whether an epoch without the promises that wait for slow disks would only be opened
+    /// again, to get a quorum or its preferred replicas.
+    fn needs_slow_promise(
+        &self,
+        slot: SlotNo,
+        missing: &[NodeId],
+        context: &mut NodeContext,
+    ) -> bool {
+        let slow = slow_voters(missing, self.stage_started_at_ms, context);
+        let mut replicas = context.preferred_nodes_for_slot(slot).iter().take(2);
+        replicas.any(|it| slow.contains(it))
+            || !slow.is_empty()
+                && context.has_quorum()
+                && !base::is_safe_to_store_assignment(&self.log_reports_by_node, context)
+    }
+
     fn nodes_without_assignment(&self, context: &NodeContext) -> Vec<NodeId> {
         let sealed = install::promisers_with_same_roster(&self.log_reports_by_node, context);
         sealed
@@ -486,4 +511,10 @@ impl EpochOpenAttempt {
         let follower = self.follower.filter(|_| self.is_follower_ready);
         [own].into_iter().chain(follower).collect()
     }
+}
+
+/// Returns the voters among `nodes` that may still be syncing a request from `since_ms`.
+fn slow_voters(nodes: &[NodeId], since_ms: u64, context: &mut NodeContext) -> Vec<NodeId> {
+    let is_slow = |it: &NodeId| context.is_voter(*it) && context.may_await_disk(*it, since_ms);
+    nodes.iter().copied().filter(is_slow).collect()
 }

@@ -3,8 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use tidings_cluster::proto::{MIN_VOTERS_TO_AWAIT_QUORUM, QUORUM_WAIT_MS};
+
 use super::context::NodeContext;
-use super::{ClusterView, NodeId, SlotProtocol};
+use super::{ClusterView, NodeId, Rule, SlotProtocol};
 
 /// Time for which the grace period lasts beyond the return of a quorum. Peers return one by one, and
 /// until then a slot's owner may be missing.
@@ -15,9 +17,13 @@ const REJOIN_TIME_MS: u64 = 3000;
 pub(super) struct Outage {
     /// Nodes that disappeared without notice, each with the end of its grace period.
     silent_nodes: BTreeMap<NodeId, u64>,
-    /// Whether there is no quorum, but would be one with the silent nodes.
+    /// Whether there is no quorum, and the node still waits for one.
     pub(super) awaits_quorum: bool,
     rejoining_until_ms: u64,
+    lacks_quorum: bool,
+    /// End of the longer wait of a node that requires a quorum. It begins with the loss of the quorum,
+    /// or with the node's start.
+    required_quorum_wait_until_ms: u64,
 }
 
 impl NodeContext {
@@ -45,9 +51,26 @@ impl NodeContext {
         if self.outage.awaits_quorum && self.has_quorum() {
             self.outage.rejoining_until_ms = now_ms + REJOIN_TIME_MS;
         }
+        if !self.has_quorum() && !self.outage.lacks_quorum {
+            // A peer that returns just in time is not seen at once.
+            self.outage.required_quorum_wait_until_ms = now_ms + QUORUM_WAIT_MS + REJOIN_TIME_MS;
+        }
+        self.outage.lacks_quorum = !self.has_quorum();
         // With two nodes, no majority can continue elsewhere.
         let size = self.cluster_size();
-        self.outage.awaits_quorum = size > 2 && !self.has_quorum() && voter_count > size / 2;
+        let awaits_silent_nodes = size > 2 && voter_count > size / 2;
+        self.outage.awaits_quorum =
+            self.outage.lacks_quorum && (awaits_silent_nodes || self.defers_resets());
+    }
+
+    /// Returns whether a slot waits for its replicas instead of starting an empty history, which could
+    /// take no emit anyway. This outlasts the quorum's return, because a quorum may lack both replicas.
+    pub(super) fn defers_resets(&self) -> bool {
+        self.settings.requires_quorum
+            && self.settings.grace_period_ms > 0
+            && self.membership.voters.len() >= MIN_VOTERS_TO_AWAIT_QUORUM
+            && self.now.monotonic_ms < self.outage.required_quorum_wait_until_ms
+            && self.enabled_rules.is_enabled(Rule::AwaitRequiredQuorum)
     }
 
     /// Returns whether a node has disappeared so recently that it may be in a short outage.

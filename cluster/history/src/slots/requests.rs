@@ -1,11 +1,17 @@
 //! This node's requests to slot owners, from their submission to a response or their deadline.
 
+mod batch;
 mod send;
 mod table;
 mod window;
 
+use std::collections::BTreeSet;
+
 use super::resend::{Awaited, ResendTimer};
-use super::{Action, ClockReading, NodeId, Room, SlotNo, SlotProtocol, SlotRequest, SlotResponse};
+use super::{
+    Action, ClockReading, NodeId, Room, Rule, SlotNo, SlotProtocol, SlotRequest, SlotResponse,
+};
+pub(crate) use batch::BatchFailures;
 pub(crate) use table::RequestClass;
 pub(super) use table::RequestTable;
 use table::{PendingRequest, Stage, Waiter};
@@ -20,6 +26,24 @@ pub(super) const MAX_RETRY_QUEUE_BYTES: usize = 16 << 20;
 const REFUSED_RETRY_DELAY_MS: u64 = 100;
 /// Remaining time below which a read leaves a busy route's queue, as its response would be late.
 const MIN_READ_TIME_MS: u64 = 1000;
+
+/// What the requester applies to a request, besides its timeout.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RequestOptions {
+    /// Limit on the response to a read, if it is less than a full chunk.
+    pub(crate) max_read_bytes: Option<u32>,
+    /// The batch that an emit belongs to.
+    pub(crate) batch: Option<BatchFailures>,
+}
+
+impl RequestOptions {
+    /// Notes that the request has failed in a way that invites a retry.
+    pub(crate) fn record_failure(&self, slot: SlotNo) {
+        if let Some(batch) = &self.batch {
+            batch.insert(slot);
+        }
+    }
+}
 
 /// The emits that this node retries for their senders.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,7 +67,14 @@ impl SlotProtocol {
         request: SlotRequest,
         now: ClockReading,
     ) {
-        self.submit_request_within(REQUEST_TIMEOUT_MS, None, request_id, slot, request, now);
+        self.submit_request_within(
+            REQUEST_TIMEOUT_MS,
+            RequestOptions::default(),
+            request_id,
+            slot,
+            request,
+            now,
+        );
     }
 
     /// Sends a request to a slot's owner, with retries. [`Action::CompleteRequest`] follows within
@@ -54,7 +85,7 @@ impl SlotProtocol {
     pub(crate) fn submit_request_within(
         &mut self,
         timeout_ms: u64,
-        max_read_bytes: Option<u32>,
+        options: RequestOptions,
         request_id: u64,
         slot: SlotNo,
         mut request: SlotRequest,
@@ -77,13 +108,14 @@ impl SlotProtocol {
                 ..
             }
         );
-        if is_new_record && self.node_context.outage.awaits_quorum {
+        let follows_failure = options.batch.as_ref().is_some_and(|it| it.contains(slot));
+        if follows_failure || is_new_record && self.node_context.outage.awaits_quorum {
             return self.complete_request(request_id, SlotResponse::Unavailable);
         }
         let pending = PendingRequest {
             slot,
             request,
-            max_read_bytes,
+            options,
             waiter: Waiter::Caller(request_id),
             deadline_ms: now.monotonic_ms + timeout_ms,
             stage: Stage::Queued,
@@ -151,12 +183,7 @@ impl SlotProtocol {
     /// Ends the waits that have timed out, and resends the requests that are due.
     pub(super) fn retry_due_requests(&mut self) {
         let now_ms = self.node_context.now.monotonic_ms;
-        let expired = self
-            .requests
-            .pending
-            .iter()
-            .filter(|(_, it)| self.has_expired(it));
-        for id in expired.map(|(id, _)| *id).collect::<Vec<_>>() {
+        for id in self.expired_requests() {
             self.expire_request(id);
         }
         let (requests, context) = (&mut self.requests, &mut self.node_context);
@@ -193,6 +220,27 @@ impl SlotProtocol {
         self.send_queued_requests();
     }
 
+    /// Returns the requests that have timed out, and the emits that follow them in a batch and slot.
+    fn expired_requests(&self) -> Vec<u64> {
+        let fails_rest = self
+            .node_context
+            .enabled_rules
+            .is_enabled(Rule::FailRestOfBatch);
+        let (mut expired, mut failed_batches) = (Vec::new(), BTreeSet::new());
+        for (id, pending) in &self.requests.pending {
+            let batch = pending
+                .options
+                .batch
+                .as_ref()
+                .map(|it| (it.batch_id(), pending.slot));
+            if self.has_expired(pending) || batch.is_some_and(|it| failed_batches.contains(&it)) {
+                expired.push(*id);
+                failed_batches.extend(batch.filter(|_| fails_rest));
+            }
+        }
+        expired
+    }
+
     fn has_expired(&self, pending: &PendingRequest) -> bool {
         let left_ms = pending
             .deadline_ms
@@ -217,6 +265,7 @@ impl SlotProtocol {
             return;
         };
         let waiter = std::mem::replace(&mut pending.waiter, Waiter::Nobody);
+        pending.options.record_failure(pending.slot);
         let mut abandoned = None;
         if let Some(room) = pending.request.retried_room()
             && let Waiter::Caller(request_id) | Waiter::RetryQueue(request_id) = waiter

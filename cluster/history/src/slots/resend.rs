@@ -7,6 +7,7 @@ use tidings_cluster::extension::Priority;
 
 use super::NodeId;
 use super::context::NodeContext;
+use super::rules::Rule;
 
 /// Time without a response after which the peer is pinged, to find out whether a message was lost.
 const LOSS_CHECK_DELAY_MS: u64 = 250;
@@ -17,6 +18,8 @@ const SILENCE_TIMEOUT_MS: u64 = 3000;
 const SILENCE_ROUND_TRIPS: u64 = 4;
 /// Time after which a wait fails even though the peer is working through its backlog.
 const MAX_LAG_MS: u64 = 15_000;
+/// Time for which a response may wait for a slow disk. Its write can queue behind another.
+const SLOW_DISK_TIMEOUT_MS: u64 = 15_000;
 
 /// What the sender of a message waits for.
 #[derive(Clone, Copy, Debug)]
@@ -124,6 +127,22 @@ impl NodeContext {
                     || silence_ms >= SILENCE_TIMEOUT_MS + SILENCE_ROUND_TRIPS * link.round_trip_ms
                     || now_ms >= since_ms + MAX_LAG_MS
             })
+    }
+
+    /// Returns whether a node may still be syncing what it was asked to store at `since_ms`. A peer
+    /// that answers pings is probably waiting for its disk, and a retry would only add a write.
+    pub(super) fn may_await_disk(&mut self, node: NodeId, since_ms: u64) -> bool {
+        let now_ms = self.now.monotonic_ms;
+        let is_responsive = node == self.node_id
+            || self.tracked_link(node).is_some_and(|link| {
+                let stream = &mut link.streams[Priority::Normal as usize];
+                stream.needs_ping = true;
+                stream.delivered_until_ms > since_ms
+                    && now_ms < stream.progress_at_ms + SILENCE_TIMEOUT_MS
+            });
+        is_responsive
+            && now_ms < since_ms + SLOW_DISK_TIMEOUT_MS
+            && self.enabled_rules.is_enabled(Rule::AwaitSlowDisks)
     }
 
     /// Returns whether `timeout_ms` has passed, and [has run out](Self::has_timed_out) for all of

@@ -85,6 +85,11 @@ pub struct Membership {
 }
 
 impl Membership {
+    /// Returns the number of nodes in the roster.
+    pub fn voter_count(&self) -> usize {
+        self.voters.len()
+    }
+
     /// Whether this node has ever been in a cluster with another.
     pub fn has_had_peers(&self) -> bool {
         self.voters.len() > 1 || self.agreed_roster.is_some() || !self.forgotten_nodes.is_empty()

@@ -169,6 +169,16 @@ impl EpochPromiseTable {
         self.0[usize::from(slot)] = (promise, assignment);
     }
 
+    pub(crate) fn has_slot_promise(
+        &self,
+        slot: SlotNo,
+        promise: EpochId,
+        assignment: Option<&ReplicaAssignment>,
+    ) -> bool {
+        let (own_promise, own_assignment) = &self.0[usize::from(slot)];
+        *own_promise == promise && own_assignment.as_ref() == assignment
+    }
+
     /// Encodes the table for storage.
     pub fn encode(&self) -> Vec<u8> {
         encode_row_value(&self.0)

@@ -160,6 +160,14 @@ pub(crate) enum Rule {
     DrainAwaitsRosterRemoval,
     /// The timeouts of an opener grow with the time that the promises took.
     AdaptEpochOpenTimeout,
+    /// An opener waits longer for the disk of a responsive node that it needs.
+    AwaitSlowDisks,
+    /// The timeout of a roster change grows with each round that has timed out.
+    ExtendProposalTimeout,
+    /// A node that accepts no emit without a quorum waits for one before it resets a history.
+    AwaitRequiredQuorum,
+    /// An emit that times out fails the later emits of its batch in the same slot.
+    FailRestOfBatch,
     /// Resends and timeouts wait until a ping shows that a message is no longer on its way.
     TimersAwaitDelivery,
     /// The requests in flight are limited to what the links have recently carried.

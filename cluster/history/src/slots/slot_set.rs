@@ -10,6 +10,10 @@ impl SlotSet {
     pub(super) fn insert(&mut self, slot: SlotNo) {
         self.0[usize::from(slot / 64)] |= 1 << (slot % 64);
     }
+
+    pub(super) fn contains(&self, slot: SlotNo) -> bool {
+        self.0[usize::from(slot / 64)] & (1 << (slot % 64)) != 0
+    }
 }
 
 impl Iterator for SlotSet {

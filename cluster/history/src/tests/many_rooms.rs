@@ -47,8 +47,10 @@ async fn count_round_trips(node: &Node, work: impl AsyncFnOnce(History)) -> usiz
         count += usize::from(!input_rx.is_empty());
         let mut bytes = 0;
         while let Ok(input) = input_rx.try_recv() {
-            if let DriverInput::SlotOwnerRequest { max_read_bytes, .. } = &input {
-                bytes += max_read_bytes.map_or(MAX_CHUNK_BYTES, |it| it as usize);
+            if let DriverInput::SlotOwnerRequest { options, .. } = &input {
+                bytes += options
+                    .max_read_bytes
+                    .map_or(MAX_CHUNK_BYTES, |it| it as usize);
             }
             node.history.send_to_driver(input).unwrap();
         }

@@ -35,11 +35,6 @@ impl StreamCursor {
 }
 
 impl ReceiveProgress {
-    /// Returns whether a stream is about to take over from an earlier one.
-    pub(crate) fn is_resumed_by(&self, cursor: &StreamCursor) -> bool {
-        self.log_id.is_some() && cursor.log_id.is_none() && !cursor.expects_position
-    }
-
     /// Returns what is new in a stream's next frames, or `None` if the stream is malformed.
     pub(crate) fn accept(
         &mut self,

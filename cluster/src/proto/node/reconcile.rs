@@ -207,7 +207,8 @@ impl Node {
         let is_name_conflict =
             |it: &super::ConfigConflict| matches!(it.rejection, LinkRejection::NameTaken { .. });
         let is_free = self.lifecycle == NodeLifecycle::Joining
-            && !self.config_conflicts.iter().any(is_name_conflict);
+            && !self.config_conflicts.iter().any(is_name_conflict)
+            && !self.is_waiting_for_quorum(now_ms);
         if is_free && self.last_tick_at_ms.is_some() && self.has_joined_cluster(now_ms) {
             self.lifecycle = NodeLifecycle::Ready;
             self.actions

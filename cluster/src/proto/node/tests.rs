@@ -383,6 +383,40 @@ fn new_node_without_peers_stays_in_joining_state() {
 }
 
 #[test]
+fn restarted_member_waits_for_a_quorum() {
+    let start = || {
+        let mut node = Node::new(test_settings("a", 1, true), 0);
+        node.set_awaits_quorum(true, 0);
+        tick_until(&mut node, 1, 44_000);
+        assert_eq!(node.lifecycle(), NodeLifecycle::Joining);
+        node
+    };
+    let mut node = start();
+    node.set_awaits_quorum(false, 44_000);
+    node.set_awaits_quorum(true, 44_000);
+    assert_eq!(node.lifecycle(), NodeLifecycle::Ready);
+
+    let mut node = start();
+    tick_until(&mut node, 44_000, 45_200);
+    assert_eq!(node.lifecycle(), NodeLifecycle::Ready);
+
+    let mut node = start();
+    node.set_key_rejected(true, 44_000);
+    tick_until(&mut node, 44_000, 600_000);
+    assert_eq!(node.lifecycle(), NodeLifecycle::Joining);
+    node.set_key_rejected(false, 600_000);
+    assert_eq!(node.lifecycle(), NodeLifecycle::Ready);
+}
+
+#[test]
+fn rejected_key_does_not_hold_back_a_node_that_a_peer_accepts() {
+    let mut node = node_linked_with_b();
+    node.set_awaits_quorum(true, 0);
+    node.set_key_rejected(true, 0);
+    assert!(node.is_waiting_for_quorum(44_999) && !node.is_waiting_for_quorum(45_000));
+}
+
+#[test]
 fn restart_replaces_peer_immediately() {
     let mut node = node_linked_with_b();
     node.on_inbound_hello(LinkId(3), test_hello("b", 11, 2), 0)

@@ -44,8 +44,8 @@ impl LogEnds {
     /// Asks the slots' owners, unless an earlier call has.
     pub async fn read(&mut self) {
         let mut reads = Vec::new();
-        let log = &self.log;
-        for (slot, room) in self.unread.drain() {
+        let readers = self.log.readers(self.unread.len());
+        for (mut log, (slot, room)) in readers.zip(self.unread.drain()) {
             reads.push(async move { (slot, log.end_position(&room).await.ok()) });
         }
         self.positions.extend(join_all(reads).await);

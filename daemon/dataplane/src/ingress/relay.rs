@@ -163,8 +163,12 @@ impl ApplicationCallbacks for ClusterRelay {
         Box::pin(self.apply_forwarded_frames(from, frames))
     }
 
-    fn prepare_for_late_frames<'a>(&'a self, from: &'a Peer) -> BoxFuture<'a, ()> {
-        Box::pin(self.replica.pull_revocations(&from.name))
+    fn prepare_for_frames<'a>(
+        &'a self,
+        from: &'a Peer,
+        release_forwards: &'a tokio::sync::Notify,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(self.replica.prepare_for_events_from(from, release_forwards))
     }
 
     fn on_frames_lost(&self, from: &Peer, topics: &LostTopics) {

@@ -70,6 +70,8 @@ pub struct OrderedSender {
     append_policy: AppendPolicy,
     /// Whether recoverable events of different slots keep their order too, at a round trip each.
     orders_slots: bool,
+    /// Whether this is a batch that began before the node had joined. Its later emits must fail too.
+    is_premature_batch: bool,
     /// The appends in flight that started without the queue.
     appends: Appends,
     /// The clients that a linked server has recently taken out of a room.
@@ -94,6 +96,7 @@ impl OrderedSender {
             node,
             append_policy: AppendPolicy::SenderRetries,
             orders_slots: false,
+            is_premature_batch: false,
             appends: Appends::default(),
             recent_leavers: VecDeque::new(),
             queue: None,
@@ -130,13 +133,14 @@ impl OrderedSender {
         batch.deadline = Some(Instant::now() + BATCH_ADMISSION_TIMEOUT);
         Self {
             append_policy: AppendPolicy::SenderRetriesBatch(batch),
+            is_premature_batch: node.peers.is_joining_cluster(),
             ..Self::new(node)
         }
     }
 
     /// Returns whether an overloaded cluster has refused the batch's first emit.
     pub fn is_batch_refused(&self) -> bool {
-        matches!(self.append_policy, AppendPolicy::SenderRetriesBatch(batch) if batch.is_refused())
+        matches!(&self.append_policy, AppendPolicy::SenderRetriesBatch(batch) if batch.is_refused())
     }
 
     /// Submits an emit.
@@ -145,6 +149,9 @@ impl OrderedSender {
         emit: impl Into<Emit>,
     ) -> Result<Submitted<PendingEmit>, EmitError> {
         let mut planned = self.node.hub.plan_emit(&self.node, emit.into())?;
+        if self.is_premature_batch {
+            return Err(EmitError::NodeJoiningCluster);
+        }
         let is_logged = planned.plan.is_logged();
         let follows_appends = planned.plan.has_live_room() || self.orders_slots;
         let kind = Kind::Emit {
@@ -373,7 +380,11 @@ impl OrderedSender {
 
     async fn enqueue(&mut self, footprint: Footprint, command: Command) {
         let queue = self.queue.get_or_insert_with(|| {
-            Queue::spawn(self.node.clone(), self.append_policy, !self.orders_slots)
+            Queue::spawn(
+                self.node.clone(),
+                self.append_policy.clone(),
+                !self.orders_slots,
+            )
         });
         while let Some(it) = self.appends.pop() {
             let footprint = describe_emit_to(

@@ -65,6 +65,9 @@ struct Join {
     /// The channels that have granted the room. Absent for a backend, and in earlier releases.
     #[serde(default, rename = "by", skip_serializing_if = "Option::is_none")]
     channels: Option<ChannelSetId>,
+    /// The time of the last repeated subscription on this connection, or 0.
+    #[serde(skip)]
+    repeated_ms: u64,
 }
 
 /// A join in a compact record: its room, its time since the connect, whether it is assigned, and
@@ -120,6 +123,7 @@ impl JoinLog {
                     at_ms: self.connected_ms.wrapping_add_signed(delay_ms),
                     is_assigned: is_assigned != 0,
                     channels: ChannelSetId::new(channels),
+                    repeated_ms: 0,
                 };
                 Some((to_name(room)?, join))
             });
@@ -169,6 +173,7 @@ impl JoinLog {
                 at_ms,
                 is_assigned,
                 channels,
+                repeated_ms: 0,
             },
         );
         self.forget_loss(room, grantor);
@@ -188,6 +193,44 @@ impl JoinLog {
         let earlier = join.channels;
         (join.channels, join.is_assigned) = (self.channel_sets.add(earlier, grantor), is_assigned);
         join.channels != earlier
+    }
+
+    /// Notes that a member has been permitted to subscribe again.
+    pub(crate) fn record_repeated_subscription(&mut self, room: &str, at_ms: u64) {
+        if !self.is_pending(room)
+            && let Some(join) = self.joins.get_mut(room)
+        {
+            join.repeated_ms = at_ms;
+        }
+    }
+
+    /// Returns whether the client itself has subscribed to one of its rooms after `at_ms`.
+    pub(crate) fn has_subscribed_after(&self, room: &str, at_ms: u64) -> bool {
+        self.joins
+            .get(room)
+            .is_some_and(|it| it.repeated_ms > at_ms || it.channels.is_some() && it.at_ms > at_ms)
+    }
+
+    /// Turns a subscription that was repeated after a removal into a rejoin, so that no recovery
+    /// applies that removal. Returns whether there was one.
+    pub(crate) fn rejoin_after_removal(&mut self, room: &str, removed_ms: u64) -> bool {
+        let Some(join) = self
+            .joins
+            .get(room)
+            .filter(|it| it.repeated_ms > removed_ms)
+            .cloned()
+        else {
+            return false;
+        };
+        self.record_leave(room, removed_ms, None);
+        self.joins.insert(
+            room.into(),
+            Join {
+                at_ms: join.repeated_ms,
+                ..join
+            },
+        );
+        true
     }
 
     fn forget_loss(&mut self, room: &str, grantor: &Grantor) {
@@ -300,6 +343,16 @@ impl JoinLog {
     pub(crate) fn has_left_since(&self, room: &str, at_ms: u64) -> bool {
         self.ended()
             .any(|it| *it.room == *room && it.left_ms >= at_ms)
+    }
+
+    /// Returns the rooms that the socket has left since `at_ms`, each with the time of its membership.
+    pub(crate) fn rooms_left_since(
+        &self,
+        at_ms: u64,
+    ) -> impl Iterator<Item = (&str, RangeInclusive<u64>)> {
+        self.ended()
+            .filter(move |it| it.left_ms >= at_ms)
+            .map(|it| (&*it.room, it.joined_ms.max(self.connected_ms)..=it.left_ms))
     }
 
     pub(crate) fn has_left_offline(&self, room: &str) -> bool {

@@ -30,6 +30,16 @@ pub(crate) struct SocketCommand {
     pub(crate) period: CommandPeriod,
 }
 
+impl SocketCommand {
+    /// Sorts commands by time. A join that follows a removal is never in the same millisecond.
+    pub(crate) fn order_key(&self) -> (u64, bool) {
+        (
+            self.period.issued_ms,
+            !matches!(self.change, SocketChange::Join(_)),
+        )
+    }
+}
+
 /// Some of the sockets that a command selects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

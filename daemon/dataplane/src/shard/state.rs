@@ -68,6 +68,7 @@ use crate::{
         linked::LinkedServerClients,
         loop_status::EventLoopStatus,
         metrics::{LocalCounters, ShardMetrics},
+        overtaking_commands::OvertakingCommands,
         recovery::RecoveryTracker,
         rooms::{PeerAckBarrier, Rooms},
         sockets::SocketTable,
@@ -91,6 +92,7 @@ pub struct ShardState {
     pub(crate) sockets: SocketTable,
     rooms: Rooms,
     removal_log: RemovalLog,
+    overtaking_commands: OvertakingCommands,
     peer_ack_barrier: PeerAckBarrier,
     pub(super) delivery: DeliveryState,
     pub(super) recovery_tracker: RecoveryTracker,
@@ -122,6 +124,7 @@ impl ShardState {
             sockets: SocketTable::default(),
             rooms: Rooms::default(),
             removal_log: RemovalLog::default(),
+            overtaking_commands: OvertakingCommands::default(),
             peer_ack_barrier: PeerAckBarrier::default(),
             delivery: DeliveryState::new(Instant::now()),
             linked_clients: LinkedServerClients::default(),
@@ -188,6 +191,7 @@ impl ShardState {
     pub(super) fn needs_expiry_sweep(&self) -> bool {
         !self.connections.is_empty()
             || !self.removal_log.is_empty()
+            || !self.overtaking_commands.is_empty()
             || self.sockets.has_ended_sessions()
             || !self.recovery_tracker.multi_room_emit_tracker.is_empty()
     }
@@ -198,6 +202,7 @@ impl ShardState {
         self.connections.closing.expire_final_responses(now);
         self.sockets.expire_ended_sessions(now);
         self.removal_log.sweep();
+        self.overtaking_commands.sweep(now_ms);
         self.recovery_tracker.multi_room_emit_tracker.sweep(now);
         self.write_lasting_skips();
         let servers = &self.data_plane.linked_servers;

@@ -1,9 +1,12 @@
 //! Handlers for single and batch emits.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream::FuturesOrdered};
+use futures_util::{
+    StreamExt,
+    stream::{self, FuturesOrdered},
+};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tidings_dataplane::{
@@ -81,7 +84,7 @@ pub(super) async fn handle_single_emit(
     await_emit_result(api.clone(), stage).await.map(Into::into)
 }
 
-/// Handles a list of emits in order. A failed emit does not stop the others.
+/// Handles a list of emits in order. An invalid emit does not stop the others.
 pub(super) async fn handle_emit_batch(
     api: &Arc<PrivateApi>,
     key: Option<&str>,
@@ -91,27 +94,44 @@ pub(super) async fn handle_emit_batch(
     let items = split_batch(body).inspect_err(ApiError::report_malformed_emit)?;
     let mut pending = FuturesOrdered::new();
     let mut sender = OrderedSender::for_batch(api.node.local_node.clone());
+    let mut results = Vec::new();
     for (index, item) in items.into_iter().enumerate() {
-        pending.push_back(
-            begin_ordered_emit(
-                api,
-                &mut sender,
-                derive_item_idempotency_key(key, index),
-                item.get().as_bytes(),
-            )
-            .await,
+        let (key, body) = (
+            derive_item_idempotency_key(key, index),
+            item.get().as_bytes(),
         );
+        let mut stage = parse_and_start_emit(api, &mut sender, key, body).await;
+        // If an earlier attempt of this emit fails, it is sent from here, and later ones must not pass it.
+        while let EmitStage::AwaitingEmitWithSameKey(command, first) = stage {
+            let mut first = pin!(first.wait());
+            // That attempt may be in this batch, or in one that waits for this one. Both are cancel-safe.
+            let response = loop {
+                tokio::select! {
+                    response = &mut first => break response,
+                    Some(result) = pending.next() => results.push(result),
+                }
+            };
+            stage = match response {
+                Some(response) => {
+                    tail::report_duplicate(&command.request);
+                    EmitStage::Done(Ok(response))
+                }
+                None => start_idempotent_emit(api, &mut sender, *command).await,
+            };
+        }
+        pending.push_back(await_emit_result(api.clone(), stage));
         // Refusing the emits one by one would take the CPU from those that were admitted.
         if index == 0 && sender.is_batch_refused() {
             return Err(ApiError::unavailable("the cluster is overloaded"));
         }
     }
     let mut body = br#"{"results":["#.to_vec();
-    while let Some(outcome) = pending.next().await {
-        write_result_item(&outcome, &mut body);
-        if !pending.is_empty() {
+    let mut results = stream::iter(results).chain(pending).enumerate();
+    while let Some((index, result)) = results.next().await {
+        if index > 0 {
             body.push(b',');
         }
+        write_result_item(&result, &mut body);
     }
     body.extend(b"]}");
     Ok(JsonResponse::new(hyper::StatusCode::ACCEPTED, body))

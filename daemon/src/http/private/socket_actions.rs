@@ -33,7 +33,10 @@ pub(super) async fn disconnect_socket(api: &PrivateApi, id: &str, body: &[u8]) -
         .queries
         .list_sockets(&api.node, SocketSelector::for_socket(id))
         .await;
-    if !found.merged_value.iter().any(|socket| *socket.id == *id) {
+    // Without a quorum, the socket may well be connected to one of the missing nodes.
+    if !found.merged_value.iter().any(|socket| *socket.id == *id)
+        && !api.node.relay().lacks_quorum_for_removals(&api.node).await
+    {
         let stored = api.node.relay().disconnect_offline_socket(&api.node, id);
         stored.await.map_err(AccountError::Store)?;
         return Err(ApiError::not_found("there is no such socket"));

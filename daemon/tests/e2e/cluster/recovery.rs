@@ -131,9 +131,7 @@ async fn committed_events_survive_crash_of_all_nodes() {
     for name in ["a", "b", "c"] {
         cluster[name].force_kill();
     }
-    for name in ["a", "b", "c"] {
-        cluster[name].start_again().await;
-    }
+    cluster.start_again(&["a", "b", "c"]).await;
     cluster.wait_for_slot_owners(&["a", "b", "c"]).await;
     for (user, recovery) in recoveries {
         let mut client = reconnect_with_recovery_token(&cluster["b"], &user, &recovery).await;
@@ -221,12 +219,7 @@ async fn recovery_fails_after_history_is_lost() {
         std::fs::remove_dir_all(cluster[name].data_dir())
             .expect("failed to remove the data directory");
     }
-    for name in ["a", "b"] {
-        cluster[name].start_again_without_waiting();
-    }
-    for name in ["a", "b"] {
-        cluster[name].wait_until_listening().await;
-    }
+    cluster.start_again(&["a", "b"]).await;
     cluster.wait_for_slot_owners(&["a", "b"]).await;
     let mut client = reconnect_with_recovery_token(&cluster["b"], "alice", &recovery).await;
     assert!(!client.is_recovered());

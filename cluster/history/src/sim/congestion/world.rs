@@ -210,7 +210,7 @@ impl World {
                     admitted_bytes += call.request.estimated_bytes();
                     core.submit_request_within(
                         REQUEST_TIMEOUT_MS - waited_ms,
-                        None,
+                        Default::default(),
                         index as u64,
                         call.slot,
                         call.request.clone(),

@@ -15,6 +15,7 @@ impl World {
         for host in 0..self.hosts.len() {
             let it = &mut self.hosts[host];
             it.is_disk_hung = false;
+            it.disk.fsync_ms = 0;
             it.is_draining = it
                 .process
                 .as_ref()

@@ -131,7 +131,8 @@ impl World {
                     promised_epoch,
                     replica_assignment,
                 ));
-                let after = self.random_disk_latency_ms();
+                let after = self.random_disk_latency_ms()
+                    + self.hosts[host].disk.schedule_durable_write(self.now_ms);
                 if self.hosts_with_stalled_disk.contains(&host) {
                     return Ok(());
                 }
@@ -162,7 +163,8 @@ impl World {
                 let disk = &mut self.hosts[host].disk;
                 disk.pending_membership_syncs
                     .push((up_to_fsync_no, *membership));
-                let after = self.random_disk_latency_ms();
+                let after = self.random_disk_latency_ms()
+                    + self.hosts[host].disk.schedule_durable_write(self.now_ms);
                 self.schedule_event(
                     after,
                     Event::FsyncCompletes {

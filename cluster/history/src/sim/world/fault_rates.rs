@@ -62,8 +62,11 @@ pub(in crate::sim) struct FaultRates {
     pub(super) link_outage_ms: u64,
     /// Time for which a node waits for silent voters.
     pub(super) grace_period_ms: u64,
+    pub(super) requires_quorum: bool,
     /// Whether any node runs a version that answers pings.
     pub(super) supports_ping: bool,
+    /// Whether every fourth node runs version 0.1.
+    pub(super) has_old_nodes: bool,
 }
 
 impl Default for FaultRates {
@@ -94,7 +97,9 @@ impl Default for FaultRates {
             remove_dead_voter_after_ms: 300_000,
             link_outage_ms: 6000,
             grace_period_ms: 0,
+            requires_quorum: false,
             supports_ping: true,
+            has_old_nodes: true,
         }
     }
 }

@@ -154,8 +154,7 @@ impl World {
         let mut capabilities = compat::own_capabilities();
         capabilities.retain(|capability| match capability {
             Capability::AgreedRosters => rates.has_automatic_membership,
-            // Every fourth node runs an earlier release.
-            _ if it.id.0.is_multiple_of(4) => false,
+            _ if rates.has_old_nodes && it.id.0.is_multiple_of(4) => false,
             Capability::Ping => rates.supports_ping,
             Capability::EarlyNotify | Capability::LimitedRead | Capability::BoundedBackfill => true,
         });

@@ -8,7 +8,7 @@ use super::{CheckResult, Event, FaultProfile, FaultRates, World};
 use crate::slots::EnabledRules;
 
 /// An incident's name, and a function that causes it. A majority is well when the function returns.
-type Incident = (&'static str, fn(&mut World) -> CheckResult);
+pub(super) type Incident = (&'static str, fn(&mut World) -> CheckResult);
 
 const INCIDENTS: [Incident; 7] = [
     ("power cut", World::cut_power_everywhere),
@@ -26,6 +26,13 @@ const INCIDENTS_PER_RUN: usize = 2;
 impl World {
     /// Grows a deployment and subjects it to incidents. An error starts with the step that failed.
     pub(in crate::sim) fn run_deployment(seed: u64, rules: EnabledRules) -> CheckResult {
+        let mut world = Self::new_deployment(seed, rules);
+        world.run_incident(("growth", Self::grow_from_separate_groups))?;
+        world.run_random_incidents(&INCIDENTS)
+    }
+
+    /// Creates a world whose hosts are stopped, and whose only faults are incidents.
+    pub(super) fn new_deployment(seed: u64, rules: EnabledRules) -> Self {
         let mut rng = SimRng::new(seed);
         let rates = FaultRates {
             has_automatic_membership: true,
@@ -39,14 +46,17 @@ impl World {
             .scheduled_events
             .retain(|_, it| matches!(it, Event::ClientStep(_)));
         world.max_message_delay_ms = world.max_message_delay_ms.min(20);
-        world.run_incident(("growth", Self::grow_from_separate_groups))?;
+        world
+    }
+
+    pub(super) fn run_random_incidents(&mut self, incidents: &[Incident]) -> CheckResult {
         (0..INCIDENTS_PER_RUN).try_for_each(|_| {
-            let incident = *world.rng.pick(&INCIDENTS);
-            world.run_incident(incident)
+            let incident = *self.rng.pick(incidents);
+            self.run_incident(incident)
         })
     }
 
-    fn run_incident(&mut self, (name, cause): Incident) -> CheckResult {
+    pub(super) fn run_incident(&mut self, (name, cause): Incident) -> CheckResult {
         self.trace(|| format!("incident: {name}"));
         self.faults_stopped = false;
         self.run_with_emits(3000)
@@ -62,7 +72,7 @@ impl World {
     }
 
     /// Returns the hosts of the cluster in random order.
-    fn shuffled_hosts(&mut self) -> Vec<usize> {
+    pub(super) fn shuffled_hosts(&mut self) -> Vec<usize> {
         let hosts = (0..self.hosts.len()).filter(|it| !self.hosts[*it].has_left_permanently);
         let mut hosts: Vec<usize> = hosts.collect();
         hosts.sort_by_cached_key(|_| self.rng.next());
@@ -174,7 +184,7 @@ impl World {
         leaving.iter().try_for_each(|_| self.join_new_host())
     }
 
-    fn kill_minority(&mut self) -> CheckResult {
+    pub(super) fn kill_minority(&mut self) -> CheckResult {
         let hosts = self.shuffled_hosts();
         hosts[..(hosts.len() - 1) / 2]
             .iter()

@@ -145,7 +145,7 @@ impl SlotProtocol {
         let window = self.requests.windows.entry(route).or_default();
         let mut charged_bytes = request.estimated_bytes();
         if request.class() == RequestClass::Read {
-            charged_bytes += window.expected_read_bytes(pending.max_read_bytes);
+            charged_bytes += window.expected_read_bytes(pending.options.max_read_bytes);
         }
         window.charge(charged_bytes, context.now.monotonic_ms);
         let queue = &self.requests.queues[usize::from(pending.slot)];
@@ -154,7 +154,7 @@ impl SlotProtocol {
             && queue.in_flight_emit_count > 0
             && supports(Capability::Ping);
         let mut recipient = route.owner;
-        let message = match pending.max_read_bytes {
+        let message = match pending.options.max_read_bytes {
             Some(max_bytes) if supports(Capability::LimitedRead) => SlotMessage::LimitedRead {
                 request_id,
                 max_bytes,

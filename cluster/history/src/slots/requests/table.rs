@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::RetryStatus;
 use super::window::{Route, SendWindow};
+use super::{RequestOptions, RetryStatus};
 use crate::slots::resend::ResendTimer;
 use crate::slots::{RETRIED_ID_PREFIX, Room, SlotNo, SlotRequest};
 
@@ -68,8 +68,7 @@ impl SlotRequest {
 pub(super) struct PendingRequest {
     pub(super) slot: SlotNo,
     pub(super) request: SlotRequest,
-    /// Limit on the response to a read, if it is less than a full chunk.
-    pub(super) max_read_bytes: Option<u32>,
+    pub(super) options: RequestOptions,
     pub(super) waiter: Waiter,
     /// Time at which the waiter gives up.
     pub(super) deadline_ms: u64,

@@ -21,6 +21,8 @@ use super::{AgreedRoster, RosterId};
 
 /// Time after which a proposal is abandoned.
 const PROPOSAL_TIMEOUT_MS: u64 = 5000;
+/// Number of times that the timeout doubles, so that a round can also end on slow disks.
+const MAX_TIMEOUT_DOUBLINGS: u32 = 3;
 /// Maximum random backoff after a rejected proposal.
 const MAX_BACKOFF_MS: u64 = 500;
 /// Delay after the first phase has shown that no change is allowed yet.
@@ -33,6 +35,8 @@ pub(in super::super) struct RosterProposer {
     /// The highest ballot counter that an acceptor has reported.
     highest_ballot_counter: u64,
     retry_at_ms: u64,
+    /// A roster version, and the number of rounds to change it that a live majority has let time out.
+    timeouts: (u32, u32),
 }
 
 impl RosterProposer {
@@ -106,11 +110,21 @@ impl SlotProtocol {
             return;
         };
         let acceptors = Vec::from_iter(round.acceptors.iter().copied());
-        if self.node_context.have_all_timed_out(
-            &acceptors,
-            round.started_at_ms,
-            PROPOSAL_TIMEOUT_MS,
-        ) {
+        let context = &mut self.node_context;
+        let version = context.membership.roster_id().version;
+        let doublings = match self.roster_proposer.timeouts {
+            (of_version, count) if of_version == version => count.min(MAX_TIMEOUT_DOUBLINGS),
+            _ => 0,
+        };
+        let timeout_ms = PROPOSAL_TIMEOUT_MS << doublings;
+        if context.have_all_timed_out(&acceptors, round.started_at_ms, timeout_ms) {
+            if context.has_live_majority()
+                && context
+                    .enabled_rules
+                    .is_enabled(Rule::ExtendProposalTimeout)
+            {
+                self.roster_proposer.timeouts = (version, doublings + 1);
+            }
             self.abandon_paxos_round(0);
         } else {
             self.send_paxos_requests();

@@ -20,9 +20,17 @@ fn read(cluster: &mut TestCluster, at: NodeId, max_bytes: u32) -> Option<SlotRes
         limit: 9,
     };
     let now = cluster.now();
-    cluster
-        .node(at)
-        .submit_request_within(REQUEST_TIMEOUT_MS, Some(max_bytes), 0, 0, request, now);
+    cluster.node(at).submit_request_within(
+        REQUEST_TIMEOUT_MS,
+        RequestOptions {
+            max_read_bytes: Some(max_bytes),
+            batch: None,
+        },
+        0,
+        0,
+        request,
+        now,
+    );
     cluster.run_actions();
     match cluster.unhandled_actions.remove(&at)?.pop()? {
         Action::CompleteRequest { response, .. } => Some(response),

@@ -102,6 +102,96 @@ fn no_wait_for_nodes_that_departed_or_were_forgotten() {
 }
 
 #[test]
+fn required_quorum_is_awaited_for_45_seconds_or_a_longer_grace_period() {
+    for (count, grace_period_ms, wait_ms) in [
+        (3, 10_000, 45_000),
+        (3, 60_000, 59_000),
+        (3, 0, 0),
+        (2, 10_000, 0),
+    ] {
+        let settings = SlotSettings {
+            grace_period_ms,
+            requires_quorum: true,
+            ..test_slot_settings()
+        };
+        let mut cluster = TestCluster::new(count, &settings);
+        cut_off(&mut cluster, 2);
+        let mut has_opened_after = |ms| {
+            cluster.run_for(ms);
+            let mut actions = cluster.unhandled_actions.values().flatten();
+            actions.any(|it| matches!(it, Action::SlotOpenStarted { .. }))
+        };
+        assert!(
+            !has_opened_after(wait_ms) && has_opened_after(5000),
+            "{count} {grace_period_ms}"
+        );
+    }
+}
+
+/// Submits a batch's emits half a second apart, around the end of an outage. Returns which commit.
+fn emit_batch_across_outage(outage_steps: u64, rules: EnabledRules) -> Vec<bool> {
+    let settings = SlotSettings {
+        grace_period_ms: 10_000,
+        ..test_slot_settings()
+    };
+    let mut cluster = TestCluster::with_rules(3, &settings, rules);
+    let mut others = cut_off(&mut cluster, 2);
+    cluster.node(NODE).start_opening_slot(0);
+    let options = RequestOptions {
+        batch: Some(BatchFailures::default()),
+        max_read_bytes: None,
+    };
+    for id in 0..16 {
+        if id == outage_steps {
+            cluster.nodes.append(&mut others);
+            cluster.mark_all_nodes_ready();
+        }
+        let emit = SlotRequest::Emit {
+            room: "a:0".into(),
+            emit_id: id.to_string().into(),
+            payload: Bytes::new(),
+        };
+        let now = cluster.now();
+        cluster.node(NODE).submit_request_within(
+            REQUEST_TIMEOUT_MS,
+            options.clone(),
+            id,
+            0,
+            emit,
+            now,
+        );
+        cluster.run_for(500);
+    }
+    let mut commits = vec![false; 16];
+    for action in cluster.unhandled_actions.remove(&NODE).unwrap() {
+        if let Action::CompleteRequest {
+            request_id,
+            response,
+        } = action
+        {
+            commits[request_id as usize] = matches!(response, SlotResponse::Committed { .. });
+        }
+    }
+    assert!(accepts_emit(&mut cluster), "other senders are not affected");
+    commits
+}
+
+#[test]
+fn no_emit_of_a_batch_overtakes_one_that_has_failed() {
+    let keeps_order = |rules| {
+        (0..10).all(|steps| emit_batch_across_outage(steps, rules).is_sorted_by(|a, b| a >= b))
+    };
+    assert!(keeps_order(EnabledRules::default()));
+    assert!(!keeps_order(EnabledRules::all_except(
+        Rule::FailRestOfBatch
+    )));
+    assert_eq!(
+        emit_batch_across_outage(1, EnabledRules::default()),
+        [true; 16]
+    );
+}
+
+#[test]
 fn emits_are_retried_until_the_quorum_is_back() {
     let (mut cluster, others) = emit_during_outage(5, 1);
     cluster.run_for(20_000);

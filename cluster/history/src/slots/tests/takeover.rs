@@ -69,3 +69,23 @@ fn delayed_takeover_does_not_let_replaced_connection_write() {
         assert_eq!(take_over(&mut cluster, 4).0.opaque_session_data, "current");
     }
 }
+
+#[test]
+fn former_record_owner_cannot_write() {
+    let is_rejected = |rules| {
+        let mut cluster = TestCluster::with_rules(3, &test_slot_settings(), rules);
+        let first = RecoveryRecord {
+            owning_connection: new_recovery_record_owner(cluster.slot_owner(0).unwrap(), 0),
+            ..RecoveryRecord::default()
+        };
+        expect_committed_position(put(&mut cluster, first, None));
+        let (mut late, position) = take_over(&mut cluster, 1);
+        late.version += 1;
+        take_over(&mut cluster, 2);
+        put(&mut cluster, late, Some(position)) == SlotResponse::RecoveryRecordLost
+    };
+    assert!(is_rejected(EnabledRules::default()));
+    assert!(!is_rejected(EnabledRules::all_except(
+        Rule::RejectFormerRecordOwner
+    )));
+}

@@ -58,7 +58,7 @@ impl PlannedEmit {
     }
 
     /// Fails the appends, unless they have started. If the sender cannot retry, its rooms get a gap.
-    pub(crate) fn abandon_appends(&mut self, plane: &DataPlane, policy: AppendPolicy) {
+    pub(crate) fn abandon_appends(&mut self, plane: &DataPlane, policy: &AppendPolicy) {
         if self.commit.is_some() || !self.plan.is_logged() {
             return;
         }
@@ -92,7 +92,7 @@ impl Hub {
 
         let service = &plane.recovery_service;
         let (rooms, prefix) = (&plan.logged_rooms, policy.id_prefix());
-        let older = entries_for_older_peers(&plane.peers, planned, *policy);
+        let older = entries_for_older_peers(&plane.peers, planned, policy);
         let copies = older.is_none().then(|| {
             repeat_n(
                 EntryDraft::for_rooms(emit, rooms, [prefix, id]),

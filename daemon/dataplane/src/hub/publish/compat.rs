@@ -19,7 +19,7 @@ const MAX_ROOMS: usize = 16;
 pub(super) fn entries_for_older_peers(
     peers: &Peers,
     PlannedEmit { emit, plan, id, .. }: &PlannedEmit,
-    policy: AppendPolicy,
+    policy: &AppendPolicy,
 ) -> Option<Vec<EntryDraft>> {
     let is_needed = (2..=MAX_ROOMS).contains(&plan.logged_rooms.len())
         && !plan.has_disputed_room

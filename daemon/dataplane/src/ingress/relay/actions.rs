@@ -3,6 +3,7 @@
 //! An action travels among the forwarded frames, and so keeps its place among the emits. A separate
 //! request fetches each peer's outcome, and enforces a removal whose frame is late or lost.
 
+mod dead_voters;
 mod inbox;
 
 use std::sync::Arc;
@@ -23,8 +24,9 @@ use crate::{
     },
     peers::{capabilities::Capability, frame::tag},
     recovery::commands::{CommandPeriod, StoredCommand},
-    shard::target::{ActionCommand, ActionSource},
+    shard::target::{ActionCommand, ActionSource, SocketAction},
 };
+pub(super) use dead_voters::DeadVoters;
 pub(super) use inbox::ActionInbox;
 
 /// The nodes to which an action is passed on. A server that is linked to several nodes sends a copy
@@ -46,6 +48,22 @@ pub(super) struct PeerAction {
     /// Present if the action also applies to clients that are offline.
     #[serde(rename = "removal")]
     period: Option<CommandPeriod>,
+    /// The time of an action that has no `period`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    issued_ms: Option<u64>,
+    /// In the request for a removal's outcome: the voters that its sender does not ask.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    dead_voters: Vec<Arc<str>>,
+}
+
+/// A peer's response to the request for an action's outcome.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Confirmation {
+    #[serde(flatten)]
+    outcome: ActionOutcome,
+    /// Those of `PeerAction::dead_voters` that are alive for the peer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    disputed_voters: Vec<Arc<str>>,
 }
 
 impl PeerAction {
@@ -67,7 +85,9 @@ pub(crate) async fn start_action(
     let action = PeerAction {
         id: u64::from_ne_bytes(tidings_common::random::bytes()),
         period: is_stored.then(|| local.recovery_service.command_period(now_ms())),
+        issued_ms: (!is_stored).then(now_ms),
         command,
+        dead_voters: Vec::new(),
     };
     let own = start_locally(&local, action.clone()).await;
     let (current_peers, other_peers) = match scope.local_only {
@@ -75,8 +95,24 @@ pub(crate) async fn start_action(
         false => forward(&local, &action, &scope.skip_nodes),
     };
     async move {
-        let request = PeerRequest::ConfirmAction(action.clone());
-        let confirm = async |peer: &str| request_peer(local.peers.cluster()?, peer, &request).await;
+        let is_removal = matches!(
+            action.command.action,
+            SocketAction::Leave(_) | SocketAction::Disconnect { .. }
+        );
+        let dead = match is_removal
+            && action.command.source == ActionSource::Backend
+            && !scope.local_only
+        {
+            true => DeadVoters::find(&local, &[&current_peers[..], &other_peers].concat()).await,
+            false => DeadVoters::default(),
+        };
+        let request = PeerRequest::ConfirmAction(PeerAction {
+            dead_voters: dead.names.clone(),
+            ..action.clone()
+        });
+        let confirm = async |peer: &str| -> Option<Confirmation> {
+            request_peer(local.peers.cluster()?, peer, &request).await
+        };
         let (own, of_current, of_others) = tokio::join!(
             own,
             join_all(current_peers.iter().map(|peer| confirm(peer))),
@@ -87,7 +123,11 @@ pub(crate) async fn start_action(
             .chain(&other_peers)
             .map(|it| &**it)
             .chain([local.node_name()]);
-        let outcomes = of_current.into_iter().chain(of_others).chain([Some(own)]);
+        let outcomes = of_current
+            .iter()
+            .map(|it| Some(it.as_ref()?.outcome))
+            .chain(of_others)
+            .chain([Some(own)]);
         let mut result = ClusterQueryResult::default();
         for (node, outcome) in nodes.zip(outcomes.map(Option::unwrap_or_default)) {
             result.merged_value += outcome.sockets;
@@ -95,6 +135,17 @@ pub(crate) async fn start_action(
                 .unresponsive_peers
                 .extend((!outcome.is_confirmed).then(|| node.into()));
         }
+        let is_disputed = |name: &Arc<str>| {
+            of_current
+                .iter()
+                .flatten()
+                .any(|it| it.disputed_voters.contains(name))
+        };
+        let missing = dead
+            .names
+            .into_iter()
+            .filter(|it| dead.are_needed || is_disputed(it));
+        result.unresponsive_peers.extend(missing);
         if !result.unresponsive_peers.is_empty() {
             result.unresponsive_peers.sort();
             local.hub.order_timeouts.report_with_nodes(
@@ -135,7 +186,11 @@ async fn start_locally(
     let stored = action
         .to_stored_command()
         .map(|it| local.recovery_service.store_commands(vec![it]));
-    let applied = local.hub.start_action(local, action.command).await;
+    let issued_ms = action.period.map(|it| it.issued_ms).or(action.issued_ms);
+    let applied = local
+        .hub
+        .start_action(local, action.command, issued_ms)
+        .await;
     async move {
         let mut outcome = applied.await;
         outcome.is_confirmed &= matches!(OptionFuture::from(stored).await, None | Some(Ok(())));

@@ -113,12 +113,7 @@ impl ClusterRelay {
         if !is_gone || !self.is_quorum(&roster, |it| is_among(&reached, it)) {
             return Err(DeletionError::Unconfirmed);
         }
-        let missing = roster.voters.iter().filter(|it| !is_among(&reached, it));
-        unreachable.extend(missing.map(|it| {
-            it.name
-                .clone()
-                .unwrap_or_else(|| format!("{:016x}", it.id.0).into())
-        }));
+        unreachable.extend(quorum::missing_voters(&roster, |it| is_among(&reached, it)));
         Ok((events.up_to, unreachable))
     }
 

@@ -26,7 +26,7 @@ impl ClusterRelay {
         if let (Some(local), Some(cluster)) = (self.local_node.upgrade(), self.cluster()) {
             tokio::join!(
                 fetch::fetch_queued_rooms(&local, cluster),
-                fetch::refresh_after_gaps(&local, cluster),
+                fetch::refresh_after_gaps(&local, cluster, &self.replica),
                 invalidate::send_invalidations_periodically(&local, cluster),
             );
         }

@@ -8,7 +8,7 @@ use tidings_storage::StoreError;
 
 use super::{
     ClusterRelay,
-    actions::{NodeScope, start_action},
+    actions::{DeadVoters, NodeScope, start_action},
 };
 use crate::{
     event::{BROADCAST_ROOM, RoomClass, RoomName},
@@ -44,6 +44,13 @@ impl ClusterRelay {
                 })
             },
         ));
+    }
+
+    /// Returns whether too many voters are dead for a removal to be confirmed.
+    pub async fn lacks_quorum_for_removals(&self, local: &LocalNode) -> bool {
+        DeadVoters::find(local, &self.peers.live_peer_names())
+            .await
+            .are_needed
     }
 
     /// Keeps an offline socket from recovering, on any node.

@@ -10,6 +10,7 @@
 //! | `push` | sends changes, through a third node if a link is down |
 //! | `pull` | anti-entropy |
 //! | `apply` | merges records, and closes the sockets and clears the caches that they affect |
+//! | `removals` | applies the removals that this node has missed, before later events |
 //!
 //! **Invariant:** a node pulls from each peer when that comes up, and when any peer goes down. A peer that misses
 //! a push is asked to pull until it answers.
@@ -19,6 +20,7 @@ mod members;
 mod message;
 mod pull;
 mod push;
+mod removals;
 
 use std::{
     sync::{
@@ -107,6 +109,7 @@ pub struct Replica {
     /// for other merges. A changed password ends the sessions that are here at that moment, and
     /// must not find those of the new password.
     merge_lock: RwLock<()>,
+    missed_removals: removals::MissedRemovals,
     rows_changed_by_push: AtomicU64,
     rows_changed_by_pull: AtomicU64,
 }
@@ -252,6 +255,7 @@ impl Replica {
             account_observer,
             session_pull_lock: Mutex::default(),
             merge_lock: RwLock::default(),
+            missed_removals: removals::MissedRemovals::new(),
             rows_changed_by_push: AtomicU64::new(0),
             rows_changed_by_pull: AtomicU64::new(0),
         }

@@ -96,7 +96,13 @@ impl SessionLookup {
 
     /// Returns whether a session that no reachable node has can be taken not to exist.
     pub fn is_miss_conclusive(&self) -> bool {
-        self.replicator.is_row_absence_conclusive()
+        // A majority of `cluster.size` may consist of nodes that left the roster before the session began.
+        let has_quorum = || {
+            self.local_node
+                .upgrade()
+                .is_some_and(|it| it.recovery_service.event_log().has_quorum())
+        };
+        self.replicator.is_row_absence_conclusive() && (!self.is_clustered() || has_quorum())
     }
 
     /// Looks up a session locally, then on peers. Returns an expired session if no valid one is

@@ -239,7 +239,7 @@ impl Worker {
     fn abandon_appends(&mut self) {
         for (command, _) in self.schedule.parked_commands() {
             if let Command::Emit(planned, _) = command {
-                planned.abandon_appends(&self.node, self.append_policy);
+                planned.abandon_appends(&self.node, &self.append_policy);
             }
         }
     }

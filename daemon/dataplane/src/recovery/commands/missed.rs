@@ -41,13 +41,7 @@ impl OfflineClient<'_> {
             it.namespace.iter().all(|name| name == self.namespace)
                 && self.join_log.connected_ms() <= it.period.issued_ms
         });
-        // A join that follows a removal is never in the same millisecond.
-        commands.sort_by_key(|it| {
-            (
-                it.period.issued_ms,
-                !matches!(it.change, SocketChange::Join(_)),
-            )
-        });
+        commands.sort_by_key(SocketCommand::order_key);
         let (mut removed, mut exemptions) = (MissedRemovals::new(), Vec::new());
         for command in &commands {
             let at_ms = command.period.issued_ms;

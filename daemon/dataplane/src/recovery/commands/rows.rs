@@ -212,7 +212,8 @@ impl CommandDecoder {
     }
 }
 
-fn decode_subject_row(row: &Revocation) -> Option<SocketCommand> {
+/// Returns `None` for any other row. The change of a large command is only a placeholder.
+pub(crate) fn decode_subject_row(row: &Revocation) -> Option<SocketCommand> {
     let mut json = serde_json::Deserializer::from_str(id_of(row).strip_prefix(SUBJECT_PREFIX)?);
     let subject = Subject::deserialize(&mut json).ok()?;
     let Scope(namespace, room, except, join_ms) = Scope::deserialize(&mut json).ok()?;

@@ -13,7 +13,7 @@ use super::RecoveryService;
 use crate::{cursor::room, event::Emit, recovery::event::LoggedEvent};
 
 /// What happens to an append that the cluster cannot take in time.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) enum AppendPolicy {
     /// It fails, and the sender retries.
     #[default]
@@ -27,11 +27,11 @@ pub(crate) enum AppendPolicy {
 }
 
 impl AppendPolicy {
-    pub(crate) fn is_retried_by_node(self) -> bool {
+    pub(crate) fn is_retried_by_node(&self) -> bool {
         matches!(self, Self::NodeRetries | Self::NodeRetriesAndReports)
     }
 
-    pub(crate) fn id_prefix(self) -> &'static str {
+    pub(crate) fn id_prefix(&self) -> &'static str {
         if self.is_retried_by_node() {
             RETRIED_ID_PREFIX
         } else {
@@ -84,9 +84,11 @@ impl RecoveryService {
     ) -> Vec<AppendResultReceiver> {
         let count = rooms.len();
         let awaits_retries = matches!(policy, AppendPolicy::NodeRetriesAndReports);
-        let mut own_batch = AppendBatch::default();
+        let mut own_batch = None;
         let mut batch = match policy {
-            AppendPolicy::SenderRetries => (count > 1).then_some(&mut own_batch),
+            AppendPolicy::SenderRetries => {
+                (count > 1).then(|| own_batch.insert(AppendBatch::default()))
+            }
             AppendPolicy::SenderRetriesBatch(batch) => Some(batch),
             AppendPolicy::NodeRetries | AppendPolicy::NodeRetriesAndReports => None,
         };

@@ -21,11 +21,15 @@ const RETENTION_MARGIN: Duration = Duration::from_secs(15 * 60);
 pub(super) type CommandWrites = Arc<Mutex<Slab<Vec<StoredCommand>>>>;
 
 impl RecoveryService {
+    /// Returns the time for which a command is kept.
+    pub(crate) fn command_retention_ms(&self) -> u64 {
+        (self.recovery_window + RETENTION_MARGIN).as_millis() as u64
+    }
+
     pub(crate) fn command_period(&self, issued_ms: u64) -> CommandPeriod {
-        let retention_ms = (self.recovery_window + RETENTION_MARGIN).as_millis() as u64;
         CommandPeriod {
             issued_ms,
-            expires_ms: issued_ms.saturating_add(retention_ms),
+            expires_ms: issued_ms.saturating_add(self.command_retention_ms()),
         }
     }
 
@@ -63,7 +67,7 @@ impl RecoveryService {
     }
 
     /// Returns the commands of `subjects`, among others.
-    pub(in crate::recovery) async fn list_socket_commands(
+    pub(crate) async fn list_socket_commands(
         &self,
         subjects: impl Iterator<Item = Subject>,
     ) -> Result<Vec<SocketCommand>, StoreError> {

@@ -39,15 +39,18 @@ impl OwnedRecoveryRecord {
         )
     }
 
-    /// Returns an event name that invalidates the client's offset, or `None` if the last write was
-    /// quorum-committed.
+    /// Returns whether an older version of the record may resurface on another branch, with no node
+    /// left that knows it is outdated. The client's offset must then prove nothing.
+    pub(crate) fn may_resurface_outdated(&self) -> bool {
+        !self.is_quorum_committed
+    }
+
+    /// Returns an event name that invalidates the client's offset.
     ///
-    /// Otherwise an older version of the record may resurface on another branch, with no node left
-    /// that knows it is outdated, so the client's offset must prove nothing. Clients store any
-    /// trailing string of an event as their offset, including the name of an event without
-    /// arguments. The name is unique, because an offset known to be stale would be ignored.
-    pub(crate) fn offset_reset_event_name(&self) -> Option<String> {
-        (!self.is_quorum_committed).then(|| format!("void {}", self.private_session_id))
+    /// Clients store any trailing string of an event as their offset, including the name of an event
+    /// without arguments. The name is unique, because an offset known to be stale would be ignored.
+    pub(crate) fn offset_reset_event_name(&self) -> String {
+        format!("void {}", self.private_session_id)
     }
 
     /// Creates a record that has not been written yet.

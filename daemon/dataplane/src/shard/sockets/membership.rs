@@ -43,6 +43,9 @@ impl Socket {
             && is_rechecked
             && !handler.is_room_permitted(&self.namespace_name, user, login, room, None);
         if !is_new {
+            if !is_backend && *grantor != Grantor::Pending {
+                self.join_log.record_repeated_subscription(room, now_ms());
+            }
             return self.join_log.record_grant(room, grantor, is_assigned);
         }
         if can_recover || is_assigned || !is_backend {

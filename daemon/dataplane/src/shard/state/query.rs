@@ -1,6 +1,7 @@
 //! One shard's part of the queries and actions in [`crate::hub::query`].
 
 mod admin_ui;
+mod missed_removals;
 
 use std::sync::Arc;
 
@@ -65,6 +66,7 @@ impl ShardState {
     pub(crate) fn apply_socket_action(
         &mut self,
         command: &ActionCommand,
+        issued_ms: Option<u64>,
     ) -> (usize, Vec<oneshot::Receiver<()>>) {
         // A subscriber that may still be refused must not get what the room's members get.
         let mut found = self.find_sockets(&command.target, |socket, room| {
@@ -81,7 +83,10 @@ impl ShardState {
         if let SocketAction::Leave(rooms) = &command.action {
             self.cancel_pending_joins(&command.target, rooms);
         }
-        self.apply_action_to_sockets(&found, &command.action);
+        match issued_ms.filter(|_| !self.overtaking_commands.is_empty()) {
+            Some(issued_ms) => self.apply_action_after_outage(&found, &command.action, issued_ms),
+            None => self.apply_action_to_sockets(&found, &command.action),
+        }
         let joined = found.iter().filter(|_| command.action.is_join());
         let commits =
             joined.filter_map(|key| self.sockets.watch_recovery_record_write(*key).flatten());

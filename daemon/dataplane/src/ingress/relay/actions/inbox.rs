@@ -15,7 +15,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{PeerAction, start_locally};
+use super::{Confirmation, PeerAction, dead_voters::find_disputed, start_locally};
 use crate::{
     hub::{
         LocalNode,
@@ -81,6 +81,7 @@ impl ActionInbox {
         peer: &str,
         action: PeerAction,
     ) {
+        note_foreign_removal(local, &action);
         let pairing = self.pair(action.id);
         let mut progress = pairing.progress.lock().await;
         let joins_so_far = self
@@ -99,7 +100,9 @@ impl ActionInbox {
         local: &LocalNode,
         peer: &str,
         action: PeerAction,
-    ) -> ActionOutcome {
+    ) -> Confirmation {
+        note_foreign_removal(local, &action);
+        let (started_at, dead_voters) = (Instant::now(), action.dead_voters.clone());
         let (pairing, is_join) = (self.pair(action.id), action.command.action.is_join());
         let limit = if is_join {
             REQUEST_TIMEOUT
@@ -110,7 +113,7 @@ impl ActionInbox {
         let mut progress = pairing.progress.lock().await;
         let outcome = match std::mem::take(&mut *progress) {
             Progress::Started(outcome) => outcome,
-            _ if is_join => return ActionOutcome::default(),
+            _ if is_join => return Confirmation::default(),
             _ => {
                 local.hub.order_timeouts.report(OrderTimeout::Action);
                 let join_count = self.join_count(peer).load(Relaxed);
@@ -120,7 +123,11 @@ impl ActionInbox {
             }
         };
         drop(progress);
-        outcome.await
+        // In this order, so that a node that returns after the check finds the removal in the store.
+        Confirmation {
+            outcome: outcome.await,
+            disputed_voters: find_disputed(local, &dead_voters, started_at.into()).await,
+        }
     }
 
     fn join_count(&self, peer: &str) -> &AtomicU64 {
@@ -135,5 +142,14 @@ impl ActionInbox {
             unpaired.insert(id, pairing.clone(), PAIRING_BYTES, Instant::now());
             pairing
         })
+    }
+}
+
+fn note_foreign_removal(local: &LocalNode, action: &PeerAction) {
+    if let Some(period) = action.period {
+        local
+            .hub
+            .newest_foreign_removal_ms
+            .fetch_max(period.issued_ms, Relaxed);
     }
 }

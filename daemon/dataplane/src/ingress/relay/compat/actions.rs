@@ -95,7 +95,7 @@ pub(in crate::ingress::relay) async fn respond_to_action(
         action,
         source: ActionSource::Backend,
     };
-    let outcome = local.hub.start_action(local, command).await.await;
+    let outcome = local.hub.start_action(local, command, None).await.await;
     (stored.is_ok() && outcome.is_confirmed).then_some(outcome.sockets)
 }
 
@@ -122,6 +122,7 @@ pub(in crate::ingress::relay) async fn receive_server_action(
                 action,
                 source,
             },
+            None,
         )
         .await;
     if needs_feed {

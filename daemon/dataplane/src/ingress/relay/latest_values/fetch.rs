@@ -1,6 +1,6 @@
 //! Asks peers for values that are newer than this node's, and delivers the newest.
 
-use std::{iter, time::Duration};
+use std::{iter, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use tidings_cluster::{Cluster, extension::Priority};
@@ -13,6 +13,7 @@ use super::{
 use crate::{
     event::RoomClass,
     hub::LocalNode,
+    ingress::relay::Replica,
     ingress::relay::rpc::{PeerRequest, request_transfer},
     peers::{NamespacedRoom, ROOM_ANNOUNCEMENT_ACK_TIMEOUT},
     room_index::LatestValue,
@@ -36,7 +37,11 @@ pub(super) async fn fetch_queued_rooms(local: &LocalNode, cluster: &Cluster) {
 }
 
 /// Fetches the values of all rooms with members whenever some may have been missed.
-pub(super) async fn refresh_after_gaps(local: &LocalNode, cluster: &Cluster) {
+pub(super) async fn refresh_after_gaps(
+    local: &LocalNode,
+    cluster: &Cluster,
+    replica: &Arc<Replica>,
+) {
     let mut backoff = Backoff::new(2 * MIN_REFRESH_PAUSE, MAX_REFRESH_PAUSE);
     loop {
         local
@@ -45,10 +50,21 @@ pub(super) async fn refresh_after_gaps(local: &LocalNode, cluster: &Cluster) {
             .wait_for_refresh_request()
             .await;
         let mut is_complete = true;
-        for rooms in list_conflated_rooms(local)
-            .await
-            .chunks(MAX_ROOMS_PER_REQUEST)
-        {
+        let rooms = list_conflated_rooms(local).await;
+        if !rooms.is_empty() {
+            // A gap in the values may be one in the removals too. A peer that fails here is unlikely to send values.
+            join_all(
+                cluster
+                    .live_peer_names()
+                    .iter()
+                    .map(|it| replica.pull_removals(local, it, None)),
+            )
+            .await;
+            while replica.is_ending_long_outage(local) {
+                tokio::time::sleep(MIN_REFRESH_PAUSE).await;
+            }
+        }
+        for rooms in rooms.chunks(MAX_ROOMS_PER_REQUEST) {
             is_complete &= fetch_values(local, cluster, rooms, Priority::Bulk).await;
         }
         let pause = if is_complete {

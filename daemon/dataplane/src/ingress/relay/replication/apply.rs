@@ -11,6 +11,14 @@ use tidings_storage::{MergeOutcome, ReplicatedRecord};
 use super::{Replica, message::SyncError};
 use crate::{recovery::commands::rows::decode_deletion, shard::target::NewUserByEndedSession};
 
+/// The way in which records have reached this node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RecordSource {
+    Push,
+    /// Anti-entropy, so this node has probably missed the change itself.
+    Pull,
+}
+
 impl Replica {
     /// Applies a peer's push, and forwards it once to the nodes that the peer does not reach.
     pub(super) async fn receive_pushed_records(
@@ -27,11 +35,9 @@ impl Replica {
                 }
             }
         }
-        // A login waits for no disk but that of its own node.
-        let durable = !records
-            .iter()
-            .all(|it| matches!(it, ReplicatedRecord::Session(_)));
-        let merged = self.merge_peer_records(records.to_vec(), durable).await?;
+        let merged = self
+            .merge_peer_records(records.to_vec(), RecordSource::Push)
+            .await?;
         self.rows_changed_by_push
             .fetch_add(merged.applied_record_count, Relaxed);
         Ok(())
@@ -42,7 +48,7 @@ impl Replica {
     pub(super) fn merge_peer_records(
         self: &Arc<Self>,
         records: Vec<ReplicatedRecord>,
-        durable: bool,
+        source: RecordSource,
     ) -> impl Future<Output = Result<MergeOutcome, SyncError>> + use<> {
         let this = self.clone();
         let task = tokio::spawn(async move {
@@ -64,9 +70,29 @@ impl Replica {
                 _ => None,
             });
             let deletions: Vec<_> = deletions.collect();
+            // A login waits for no disk but that of its own node.
+            let durable = source == RecordSource::Pull
+                || !records
+                    .iter()
+                    .all(|it| matches!(it, ReplicatedRecord::Session(_)));
+            let pulled = records.iter().filter_map(|record| match record {
+                ReplicatedRecord::Revocation(it) if source == RecordSource::Pull => {
+                    Some(it.clone())
+                }
+                _ => None,
+            });
+            let pulled: Vec<_> = pulled.collect();
             let merging = this.store().merge_peer_records(records, now_ms(), durable);
             let merged = merging.await;
             if let Some(local) = this.local_node.upgrade() {
+                if source == RecordSource::Pull {
+                    // A merge that has timed out may have stored any of them.
+                    let new = merged.as_ref().map_or(&pulled, |it| &it.new_revocations);
+                    this.missed_removals.add(&local, new);
+                    if merged.is_ok() && !pulled.is_empty() {
+                        this.missed_removals.on_page_stored();
+                    }
+                }
                 deletions.iter().for_each(|it| it.apply(&local));
                 local.hub.disconnect_revoked_logins(&logouts).await;
             }

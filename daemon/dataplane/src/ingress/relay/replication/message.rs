@@ -42,6 +42,8 @@ pub(in crate::ingress::relay) enum SyncRequest {
     /// Asks the receiver to pull from the sender, which is leaving, and to respond once all rows
     /// are stored.
     HandOver,
+    /// Asks the receiver to pull the sender's removals, and to respond once it has applied them.
+    PullRemovals,
     /// Return the digest of each table.
     #[serde(rename = "Summary")]
     GetTableDigests,
@@ -72,6 +74,12 @@ pub(super) enum SyncResponse {
     TableDigests {
         is_synchronized: bool,
         tables: [Digest; 3],
+        /// Whether the responder takes the requester for dead, and so confirms removals without it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_requester_dead: bool,
+        /// The time after which each removal that the responder knows is among its frames for the requester.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        removals_forwarded_after_ms: Option<u64>,
     },
     Digests(Vec<(u64, Digest)>),
     Records(RecordPage),
@@ -187,11 +195,18 @@ impl Replica {
                     self.replicator.require_cluster()?.lifecycle() == NodeLifecycle::Draining;
                 SyncResponse::HandOverComplete { is_leaving }
             }
+            SyncRequest::PullRemovals => {
+                let local = self.local_node.upgrade().ok_or(SyncError::NodeNotRunning)?;
+                self.pull_removals(&local, from, None).await?;
+                SyncResponse::Done
+            }
             SyncRequest::GetTableDigests => {
                 let is_synchronized = self.replicator.members.borrow().is_synchronized;
                 SyncResponse::TableDigests {
+                    is_requester_dead: self.replicator.task_signals(from).is_none(),
                     is_synchronized,
                     tables: store.table_digests().await?,
+                    removals_forwarded_after_ms: self.removals_forwarded_after_ms(from),
                 }
             }
             SyncRequest::GetGroupDigests { table, first_group } => {

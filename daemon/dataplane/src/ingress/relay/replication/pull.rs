@@ -13,12 +13,13 @@ use tidings_storage::{
     Digest, MergeOutcome, RecordPage, ReplicatedRecord, ReplicatedTable, ScanRequest,
     expiry_window_number, window_group_number,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{
-    MAX_BACKOFF, MIN_BACKOFF, RETRY_BACKOFF, Replica,
+    MAX_BACKOFF, RETRY_BACKOFF, Replica,
+    apply::RecordSource,
     members::{PeerTaskSignals, PullOutcome},
-    message::{REQUEST_TIMEOUT, SyncError, SyncRequest, SyncResponse},
+    message::{SyncError, SyncRequest, SyncResponse},
 };
 
 /// Interval between periodic digest comparisons with each peer.
@@ -94,7 +95,9 @@ impl Replica {
         let mut checks = aligned_timer::aligned_interval(DIGEST_CHECK_INTERVAL);
         let mut is_failing = false;
         loop {
-            let progress = match self.pull_from_peer(peer, &mut depth).await {
+            let result = self.pull_from_peer(peer, &mut depth).await;
+            self.on_pull_ended(result.is_ok());
+            let progress = match result {
                 Ok(progress) => progress,
                 Err(SyncError::UnsupportedByPeer) => Some(PullOutcome::ReplicationUnsupported),
                 Err(error) => {
@@ -144,6 +147,7 @@ impl Replica {
         let SyncResponse::TableDigests {
             is_synchronized: is_source,
             tables,
+            ..
         } = self
             .replicator
             .send_sync_request(peer, SyncRequest::GetTableDigests)
@@ -187,27 +191,7 @@ impl Replica {
         store_error.map_or(Ok(is_complete.then_some(progress)), Err)
     }
 
-    /// Applies a peer's revocations, so that the events which it has held do not reach a client that
-    /// was logged out before them. Gives up after `REQUEST_TIMEOUT`.
-    pub(in crate::ingress::relay) async fn pull_revocations(self: &Arc<Self>, peer: &Arc<str>) {
-        let pull = async {
-            let (table, mut scope) = (ReplicatedTable::Revocations, PullScope::Full);
-            // The link to the peer may come up after the one from it.
-            while let Err(SyncError::RequestFailed(_)) = self
-                .pull_table(peer, table, Digest::default(), &mut scope)
-                .await
-            {
-                sleep(MIN_BACKOFF).await;
-            }
-            // Another pull may have stored the rows, and still be closing their sockets.
-            drop(self.merge_lock.write().await);
-        };
-        if timeout(REQUEST_TIMEOUT, pull).await.is_err() {
-            tracing::warn!(%peer, "delivering a peer's late events without having its latest revocations");
-        }
-    }
-
-    async fn pull_table(
+    pub(super) async fn pull_table(
         self: &Arc<Self>,
         peer: &Arc<str>,
         table: ReplicatedTable,
@@ -286,7 +270,7 @@ impl Replica {
         let mut in_flight = VecDeque::new();
         loop {
             let page = self.request_page(peer, &scan).await?;
-            in_flight.push_back(self.merge_peer_records(page.records, true));
+            in_flight.push_back(self.merge_peer_records(page.records, RecordSource::Pull));
             scan.resume_after = page.next_position;
             let allowed = scan
                 .resume_after

@@ -38,6 +38,19 @@ impl ShardState {
         }
     }
 
+    /// Closes every connection, and keeps its sockets from recovering.
+    pub(crate) fn close_all_without_recovery(&mut self) {
+        let keys = self.sockets.keys_matching(|_, _| true);
+        for key in &keys {
+            self.invalidate_offset_if(key.index, |_| true);
+        }
+        for key in keys {
+            if let Some(socket) = self.sockets.get(key) {
+                self.close_connection(socket.connection_key, Reason::Unavailable);
+            }
+        }
+    }
+
     /// Rewrites this shard's records in `slot` after the slot's owner has changed.
     pub(crate) fn rewrite_records_stored_in_slot(&mut self, slot: SlotNo) {
         let is_in = |record: &OwnedRecoveryRecord| record.slot == slot;
@@ -77,12 +90,21 @@ impl ShardState {
     /// Voids a client's offset if its record's last write is not quorum-committed. Returns whether
     /// that was the case.
     fn invalidate_offset_if_uncommitted(&mut self, index: SocketIndex) -> bool {
+        self.invalidate_offset_if(index, OwnedRecoveryRecord::may_resurface_outdated)
+    }
+
+    fn invalidate_offset_if(
+        &mut self,
+        index: SocketIndex,
+        condition: fn(&OwnedRecoveryRecord) -> bool,
+    ) -> bool {
         let Some(socket) = self.sockets.get_by_index(index) else {
             return false;
         };
         let Some(event_name) = socket
             .recovery_record()
-            .and_then(OwnedRecoveryRecord::offset_reset_event_name)
+            .filter(|it| condition(it))
+            .map(OwnedRecoveryRecord::offset_reset_event_name)
         else {
             return false;
         };

@@ -1,0 +1,394 @@
+//! Applies the removals that this node has missed to its connected clients.
+//!
+//! A peer confirms a removal without a node that it takes for dead. It also closes its link to that
+//! node, so its later events come on a new link. Those wait until the peer's removals are applied.
+//! The exception is a peer whose held frames contain all those removals, each in its place.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tidings_cluster::{Peer, proto::MIN_VOTERS_TO_AWAIT_QUORUM};
+use tidings_common::{backoff::Backoff, clock::now_ms};
+use tidings_storage::{ReplicatedTable, Revocation};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, sleep_until},
+};
+
+use super::{
+    MIN_BACKOFF, Replica,
+    message::{SyncError, SyncRequest, SyncResponse},
+    pull::PullScope,
+};
+use crate::{
+    hub::{
+        LocalNode,
+        order::{ORDER_TIMEOUT, OrderTimeout},
+    },
+    recovery::commands::{SocketChange, Subject, rows::decode_subject_row},
+    shard::context::NodePhase,
+};
+
+/// Time for which a live peer's events wait for the next of its removals. Beyond it, a disk has failed.
+const PULL_TIMEOUT: Duration = Duration::from_secs(10);
+const PULL_BACKOFF: Backoff = Backoff::new(MIN_BACKOFF, Duration::from_millis(100));
+
+/// Time within which a new link follows the pull that ends an outage. If none does, only the clock
+/// has jumped.
+const OUTAGE_END_MS: u64 = 30_000;
+
+/// What this node knows of the removals that it has missed.
+pub(super) struct MissedRemovals {
+    /// The subject and time of each command that was pulled and is not applied yet, with its arrival.
+    unapplied: Mutex<HashMap<(Subject, u64), Instant>>,
+    /// Held while commands are applied, so that no event passes them.
+    applying: tokio::sync::Mutex<()>,
+    contact: Mutex<Contact>,
+    /// The number of commands that were pulled, and of those that the peers were asked to pull too.
+    pulled_count: AtomicU64,
+    shared_count: AtomicU64,
+    page_stored: Notify,
+}
+
+/// Tracks the time without a quorum. It uses the wall clock, as the expiry of removals does.
+#[derive(Clone, Copy)]
+struct Contact {
+    last_pull_at_ms: u64,
+    long_outage_ended_at_ms: Option<u64>,
+}
+
+impl MissedRemovals {
+    pub(super) fn new() -> Self {
+        Self {
+            unapplied: Mutex::default(),
+            applying: tokio::sync::Mutex::default(),
+            pulled_count: AtomicU64::new(0),
+            shared_count: AtomicU64::new(0),
+            page_stored: Notify::new(),
+            contact: Mutex::new(Contact {
+                last_pull_at_ms: now_ms(),
+                long_outage_ended_at_ms: None,
+            }),
+        }
+    }
+
+    pub(super) fn add(&self, local: &LocalNode, rows: &[Revocation]) {
+        if may_have_clients(local) {
+            let commands = rows.iter().filter_map(decode_subject_row);
+            let keys =
+                commands.filter_map(|mut it| Some((it.subjects.pop()?, it.period.issued_ms)));
+            let keys = Vec::from_iter(keys);
+            self.pulled_count.fetch_add(keys.len() as u64, Relaxed);
+            let newest_ms = keys.iter().map(|it| it.1).max().unwrap_or(0);
+            local
+                .hub
+                .newest_foreign_removal_ms
+                .fetch_max(newest_ms, Relaxed);
+            self.unapplied
+                .lock()
+                .extend(keys.into_iter().map(|it| (it, Instant::now())));
+        }
+    }
+
+    /// Notes that a pull makes progress, even if another pull has stored the same rows first.
+    pub(super) fn on_page_stored(&self) {
+        self.page_stored.notify_waiters();
+    }
+
+    /// Makes all clients start over if removals are known to be missing, as any may be among the removed.
+    async fn on_pull_timeout(&self, local: &LocalNode, peer: &Peer, has_begun: bool) {
+        local.hub.order_timeouts.report(OrderTimeout::Emit);
+        if !has_begun && self.unapplied.lock().is_empty() {
+            tracing::warn!(peer = %peer.name, "delivering a peer's events without having its latest removals");
+        } else {
+            tracing::warn!(peer = %peer.name, "timed out storing missed removals; this node's clients must reconnect without recovery");
+            local
+                .hub
+                .query_shards(|state| state.close_all_without_recovery())
+                .await;
+        }
+    }
+
+    /// Prepares the shards for the frames of the unapplied commands. Returns the time of the oldest.
+    async fn announce(&self, local: &LocalNode) -> Option<u64> {
+        let times_ms = Vec::from_iter(self.unapplied.lock().keys().map(|it| it.1));
+        let newest_ms = *times_ms.iter().max()?;
+        let expires_ms = now_ms() + local.recovery_service.command_retention_ms();
+        local
+            .hub
+            .query_shards(move |state| state.expect_late_actions(newest_ms, expires_ms))
+            .await;
+        times_ms.into_iter().min()
+    }
+
+    /// Cancel-safe: what is not applied stays for the next call.
+    async fn apply(&self, local: &LocalNode) -> Result<(), SyncError> {
+        let _applying = self.applying.lock().await;
+        let missed = self.unapplied.lock().clone();
+        let Some(pulled_at) = missed.values().max() else {
+            return Ok(());
+        };
+        // A removal whose frame is still on its way keeps its place among the events.
+        sleep_until(*pulled_at + ORDER_TIMEOUT).await;
+        self.announce(local).await;
+        let subjects: HashSet<_> = missed.keys().map(|(subject, _)| subject.clone()).collect();
+        let mut commands = local
+            .recovery_service
+            .list_socket_commands(subjects.into_iter())
+            .await?;
+        // A join that this node has already applied can still follow a removal that it has missed.
+        commands.retain(|it| {
+            let is_missed =
+                |subject: &Subject| missed.contains_key(&(subject.clone(), it.period.issued_ms));
+            matches!(it.change, SocketChange::Join(_)) || it.subjects.iter().any(is_missed)
+        });
+        commands.sort_by_key(|it| it.order_key());
+        let commands: Arc<[_]> = commands.into();
+        let effects = local
+            .hub
+            .query_shards(move |state| state.apply_missed_removals(&commands))
+            .await;
+        if effects.contains(&true) {
+            // The removal may have overtaken earlier events.
+            local.hub.order_timeouts.report(OrderTimeout::Action);
+        }
+        self.unapplied
+            .lock()
+            .retain(|it, _| !missed.contains_key(it));
+        Ok(())
+    }
+}
+
+impl Contact {
+    fn record_pull(&mut self, now_ms: u64, retention_ms: u64) {
+        if now_ms.saturating_sub(std::mem::replace(&mut self.last_pull_at_ms, now_ms))
+            > retention_ms
+        {
+            self.long_outage_ended_at_ms = Some(now_ms);
+        }
+    }
+
+    /// Returns `true` once for an outage in which removals may have expired.
+    fn take_long_outage(&mut self, now_ms: u64, retention_ms: u64) -> bool {
+        if now_ms.saturating_sub(self.last_pull_at_ms) > retention_ms {
+            self.record_pull(now_ms, retention_ms);
+        }
+        self.long_outage_ended_at_ms
+            .take()
+            .is_some_and(|at_ms| now_ms < at_ms + OUTAGE_END_MS)
+    }
+}
+
+impl Replica {
+    /// Waits until a peer takes this node for alive, and its removals and logouts are applied here.
+    pub(in crate::ingress::relay) async fn prepare_for_events_from(
+        self: &Arc<Self>,
+        peer: &Peer,
+        release_forwards: &Notify,
+    ) {
+        let Some(local) = self.local_node.upgrade().filter(|it| may_have_clients(it)) else {
+            return;
+        };
+        let progress = Notify::new();
+        let mut pull = Box::pin(async {
+            let mut backoff = PULL_BACKOFF;
+            loop {
+                match self
+                    .pull_removals(&local, &peer.name, Some(release_forwards))
+                    .await
+                {
+                    // No events are due before both nodes see each other.
+                    Ok(false) => progress.notify_one(),
+                    Ok(true)
+                    | Err(SyncError::UnsupportedByPeer | SyncError::UnexpectedResponse) => return,
+                    Err(error) => {
+                        tracing::debug!(peer = %peer.name, %error, "failed to pull removals; retrying")
+                    }
+                }
+                sleep(backoff.next_delay()).await;
+            }
+        });
+        let mut has_begun = false;
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut pull => break,
+                () = progress.notified() => {}
+                () = self.missed_removals.page_stored.notified() => has_begun = true,
+                () = sleep(PULL_TIMEOUT) => break self.missed_removals.on_pull_timeout(&local, peer, has_begun).await,
+            }
+        }
+        drop(pull);
+        self.reset_clients_after_long_outage(&local, peer).await;
+        self.share_removals(&local, &peer.name).await;
+    }
+
+    /// Passes pulled removals on to the other peers. One that was cut off together with this node gets
+    /// its events on their old link.
+    async fn share_removals(&self, local: &LocalNode, source: &Arc<str>) {
+        let missed = &self.missed_removals;
+        let count = missed.pulled_count.load(Relaxed);
+        if count > missed.shared_count.load(Relaxed) {
+            let peers = local.peers.live_peer_names();
+            let others = peers.iter().filter(|it| *it != source);
+            let responses = join_all(others.map(|it| {
+                self.replicator
+                    .send_sync_request(it, SyncRequest::PullRemovals)
+            }))
+            .await;
+            if responses.iter().any(Result::is_err) {
+                local.hub.order_timeouts.report(OrderTimeout::Emit);
+            }
+            missed.shared_count.fetch_max(count, Relaxed);
+        }
+    }
+
+    /// Returns whether this node's clients may be about to be reset, and so must be sent nothing.
+    pub(in crate::ingress::relay) fn is_ending_long_outage(&self, local: &LocalNode) -> bool {
+        let mut contact = *self.missed_removals.contact.lock();
+        contact.take_long_outage(now_ms(), local.recovery_service.command_retention_ms())
+            || self.missed_removals.applying.try_lock().is_err()
+    }
+
+    /// Pulls and applies a peer's removals and logouts. Returns `false` if either node takes the other
+    /// for dead.
+    pub(in crate::ingress::relay) async fn pull_removals(
+        self: &Arc<Self>,
+        local: &LocalNode,
+        peer: &Arc<str>,
+        release_forwards: Option<&Notify>,
+    ) -> Result<bool, SyncError> {
+        if self.replicator.task_signals(peer).is_none() {
+            return Ok(false);
+        }
+        let response = self
+            .replicator
+            .send_sync_request(peer, SyncRequest::GetTableDigests)
+            .await?;
+        let SyncResponse::TableDigests {
+            tables,
+            is_requester_dead,
+            removals_forwarded_after_ms,
+            ..
+        } = response
+        else {
+            return Err(SyncError::UnexpectedResponse);
+        };
+        let table = ReplicatedTable::Revocations;
+        let theirs = tables[table as usize];
+        if theirs.row_count > 0 && theirs != self.store().table_digests().await?[table as usize] {
+            self.pull_table(peer, table, theirs, &mut PullScope::Full)
+                .await?;
+        }
+        // Another pull may have stored the rows, and still be closing their sockets.
+        drop(self.merge_lock.write().await);
+        if is_requester_dead && release_forwards.is_some() {
+            // Its link asks again, while the held frames can still keep their order.
+            return Ok(false);
+        }
+        let oldest_ms = self.missed_removals.announce(local).await;
+        if oldest_ms
+            .zip(removals_forwarded_after_ms)
+            .is_some_and(|(oldest, after)| oldest > after)
+        {
+            release_forwards.inspect(|it| it.notify_one());
+        }
+        self.missed_removals.apply(local).await?;
+        Ok(!is_requester_dead)
+    }
+
+    pub(super) fn removals_forwarded_after_ms(&self, peer: &str) -> Option<u64> {
+        let local = self.local_node.upgrade()?;
+        let without_gap = local.peers.cluster()?.time_without_forward_gap(peer)?;
+        let last_gap_ms = now_ms().saturating_sub(without_gap.as_millis() as u64);
+        Some(last_gap_ms.max(local.hub.newest_foreign_removal_ms.load(Relaxed)))
+    }
+
+    /// Applies the removals that anti-entropy has found, such as those of a node that has crashed.
+    pub(super) fn on_pull_ended(self: &Arc<Self>, has_succeeded: bool) {
+        let Some(local) = self.local_node.upgrade() else {
+            return;
+        };
+        let recovery = &local.recovery_service;
+        if has_succeeded && recovery.event_log().has_quorum() {
+            self.missed_removals
+                .contact
+                .lock()
+                .record_pull(now_ms(), recovery.command_retention_ms());
+        }
+        if !self.missed_removals.unapplied.lock().is_empty() {
+            let this = self.clone();
+            tokio::spawn(async move {
+                if let Err(error) = this.missed_removals.apply(&local).await {
+                    tracing::warn!(%error, "failed to apply missed removals; retrying after the next pull");
+                }
+            });
+        }
+    }
+
+    /// Makes all clients start over if removals may have expired while this node was cut off.
+    async fn reset_clients_after_long_outage(&self, local: &LocalNode, peer: &Peer) {
+        let _applying = self.missed_removals.applying.lock().await;
+        let recovery = &local.recovery_service;
+        let voter_count = recovery.event_log().roster_status().await.voters.len();
+        let (now_ms, retention_ms) = (now_ms(), recovery.command_retention_ms());
+        // The only other node cannot have made such a removal if it has started since.
+        let may_have_run_alone = voter_count >= MIN_VOTERS_TO_AWAIT_QUORUM
+            || now_ms.saturating_sub(peer.generation) > retention_ms;
+        let was_cut_off = self
+            .missed_removals
+            .contact
+            .lock()
+            .take_long_outage(now_ms, retention_ms);
+        if was_cut_off && may_have_run_alone && recovery.is_enabled() {
+            tracing::warn!(
+                "this node was cut off for longer than removals are kept; its clients must reconnect without recovery"
+            );
+            local
+                .hub
+                .query_shards(|state| state.close_all_without_recovery())
+                .await;
+        }
+    }
+}
+
+/// A starting node catches up with all shared state before it accepts a client.
+fn may_have_clients(local: &LocalNode) -> bool {
+    local.phase() != NodePhase::Starting
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_outage_is_reported_once_and_a_clock_step_is_not() {
+        const RETENTION_MS: u64 = 100_000;
+        for (pull_at_ms, link_at_ms, expected) in [
+            (0, 100_000, false),
+            (0, 100_001, true),
+            (200_000, 201_000, true),
+            (200_000, 230_000, false),
+        ] {
+            let mut contact = Contact {
+                last_pull_at_ms: 0,
+                long_outage_ended_at_ms: None,
+            };
+            contact.record_pull(pull_at_ms, RETENTION_MS);
+            assert_eq!(
+                contact.take_long_outage(link_at_ms, RETENTION_MS),
+                expected,
+                "{link_at_ms}"
+            );
+            assert!(!contact.take_long_outage(link_at_ms, RETENTION_MS));
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! Outages that outlast the grace period. The scripts start their own nodes.
+
+use tidings_tests::{ClientScript, cases};
+
+cases! {
+    returning_node_applies_missed_removals: run_script("outages/removals.mjs"),
+    cluster_waits_for_its_quorum: run_script("outages/quorum.mjs"),
+}
+
+async fn run_script(file: &str) {
+    ClientScript::javascript(file).run_with_own_nodes().await;
+}
