@@ -3,13 +3,14 @@
 
 gate_parts=(workspace lints clients faults)
 
-# The tests in tests/tests that need namespaces, mounts or ptrace, and so belong to `faults`. `clients` has the others.
+# The tests in tests/tests that need namespaces, mounts, ptrace or a fake clock belong to `faults`, the others to `clients`.
 namespace_filters=(
     address_fallback:: discovery:: elastic:: full_disk:: network:: pages:: readme:: relayed:: storage::
     conflation::value_missed_during_a_partition
     health::{joining_node_with_hung_storage,only_the_minority_of_a_partition}
     membership::{cloned_node,new_nodes_wait,event_lost_in_partition}
     operator::node_with_a_full_disk
+    outages::returning_node
     recovery_soak::partition::
     shared_state::change_is_forwarded_around_broken_link
     systemd::watchdog_
@@ -38,7 +39,9 @@ build_programs() {
     sync
 }
 
-chaos() { tests/isolate tests/chaos/run --logs "$target/chaos" "$@" "$daemon"; }
+chaos() {
+    TIDINGS_PACKAGES=$(realpath "$target/npm") tests/isolate tests/chaos/run --logs "$target/chaos" "$@" "$daemon"
+}
 access() { TIDINGS_PACKAGES=$(realpath "$target/npm") tests/access/run --logs "$target/access" "$@" "$daemon"; }
 ordering() { TIDINGS_PACKAGES=$(realpath "$target/npm") tests/ordering/run --logs "$target/ordering" "$@" "$daemon"; }
 
@@ -82,5 +85,5 @@ run_clients() {
 
 run_faults() {
     step 'tests in namespaces' tests/isolate "${behaviour_tests[@]}" --test-threads "$threads" "${namespace_filters[@]}"
-    step 'chaos test' chaos --seeds 5 --seconds 40
+    step 'chaos test' chaos --seeds 5 --seconds 40 --short
 }

@@ -10,6 +10,8 @@ const SESSION_TTL_SECONDS = 7 * 24 * 3600;
 
 export class Backend {
   clients = [];
+  /** The members of shared rooms, whose timelines explain a failure too. */
+  directClients = [];
   /** All requests to emit: `{ event, machine, sentAt, answeredAt, code, kept }`. */
   requests = [];
   /** The channels that are recoverable on all nodes. */
@@ -19,13 +21,18 @@ export class Backend {
     this.fleet = fleet;
   }
 
-  /** Logs a user in, connects a client and starts emitting to it. */
-  async addUser(userId) {
-    const machine = await this.fleet.route();
+  /** Logs a user in, by default through the load balancer. Returns a client's `auth`. */
+  async createSession(userId, machine) {
+    machine ??= await this.fleet.route();
     const session = { userId, ttl: SESSION_TTL_SECONDS };
     const { code, body } = await machine.request("/api/v1/sessions", session, 30_000);
     if (code !== 201) throw new Error(`failed to create a session: ${code}`);
-    const client = new Client({ userId, sessionID: body.sessionID }, this.fleet);
+    return { userId, sessionID: body.sessionID };
+  }
+
+  /** Logs a user in, connects a client and starts emitting to it. */
+  async addUser(userId) {
+    const client = new Client(await this.createSession(userId), this.fleet);
     this.clients.push(client);
     client.comeOnline();
     Object.keys(EMIT_INTERVAL_MS).forEach((channel) => this.#emitForever(client, channel));

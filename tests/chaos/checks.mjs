@@ -4,10 +4,14 @@
 // 2. Service is steady within 30 s whenever a majority of the nodes is well.
 // 3. A node's health is not `ok` while its service is not steady.
 // 4. The cluster converges after each operation, and an ordinary failover raises no alert about that.
+// 5. A failover ends on slow disks too.
+//
+// `shared_room.mjs` checks removals, and `outages.mjs` what a node does without a quorum.
 import { until } from "../clients/lib/check.mjs";
 import { CONVERGENCE_REASONS, findDivergences } from "./convergence.mjs";
 import { PUBLISHER_CHANNEL, STEADY_CONNECTIONS } from "./publisher.mjs";
 import { inParallel, log, now, POLL_INTERVAL_MS, sleep } from "./support.mjs";
+import { WORKER_CHANNEL } from "./workers.mjs";
 
 const STEADY_TIMEOUT_MS = 30_000;
 /** Time without any disturbance that counts as steady service. */
@@ -15,6 +19,8 @@ const STEADY_WINDOW_MS = 4000;
 /** Time that an event has to arrive in steady service. */
 const DELIVERY_MS = 1000;
 const REPLICATION_TIMEOUT_MS = 60_000;
+/** Below the 100 s after which an emitter gives up. */
+const SLOW_FAILOVER_TIMEOUT_MS = 80_000;
 const AUDIT_TIMEOUT_MS = 10_000;
 /** Of four periods of poor service, health has two to notice, and must report it in the third. */
 const HEALTH_PERIOD_MS = 2500;
@@ -25,6 +31,7 @@ const SLOT_COUNT = 256;
 const listProblems = (problems) => problems.filter(Boolean).slice(0, 5).join("; ");
 
 export class Checks {
+  #violations = new Set();
   #replicatedAt = 0;
   /** The events that may be lost silently. */
   #excused = new Set();
@@ -33,6 +40,16 @@ export class Checks {
     this.fleet = fleet;
     this.backend = backend;
     this.publisher = publisher;
+  }
+
+  /** Notes a violation but lets the operation go on, so that one fault does not hide another. */
+  report(violation) {
+    if (!this.#violations.has(violation)) log(`FAILED: ${violation}`);
+    this.#violations.add(violation);
+  }
+
+  expectNoViolation() {
+    if (this.#violations.size > 0) throw new Error(listProblems([...this.#violations]));
   }
 
   /**
@@ -64,7 +81,7 @@ export class Checks {
     };
     const isPublished = (event) => event.acceptedAt < startedAt && !this.#excused.has(event);
     const audit = ([channel, { emitted, received }]) =>
-      channel === PUBLISHER_CHANNEL
+      [PUBLISHER_CHANNEL, WORKER_CHANNEL].includes(channel)
         ? comparePublishedEvents(emitted.filter(isPublished), received)
         : compareEvents(emitted.filter(isOwed), received);
     await expectNoProblem("no silent loss", AUDIT_TIMEOUT_MS, () =>
@@ -164,6 +181,18 @@ export class Checks {
     }
   }
 
+  /** Check 5, right after a crash: an event is kept again for each client. */
+  async expectFailoverToEnd() {
+    const startedAt = now();
+    await expectNoProblem("the failover ends", SLOW_FAILOVER_TIMEOUT_MS, () => {
+      const { clients, requests } = this.backend;
+      const kept = requests.filter((it) => it.kept && it.sentAt > startedAt);
+      const waiting = clients.length - new Set(kept.map(({ event }) => event.client)).size;
+      return waiting > 0 && `no emit was kept for ${waiting} of ${clients.length} clients`;
+    });
+    log(`  the failover ends after ${((now() - startedAt) / 1000).toFixed(1)} s`);
+  }
+
   /** Waits until the cluster tolerates another failure, as a careful operator does. */
   async waitUntilReplicated() {
     const { machines, isClustered } = this.fleet;
@@ -195,8 +224,8 @@ function expectNoProblem(what, timeoutMs, findProblem) {
 }
 
 /**
- * Like `compareEvents`, for the publisher's events. They are ordered per connection, and a crash of
- * the accepting node may lose a connection's last ones.
+ * Like `compareEvents`, for the publisher's and the workers' events. They are ordered per connection.
+ * A crash of the accepting node may lose the publisher's last ones, which therefore have a `boot`.
  */
 function comparePublishedEvents(owed, received) {
   const positions = new Map(received.map((payload, index) => [payload, index]));
@@ -205,7 +234,7 @@ function comparePublishedEvents(owed, received) {
   const nextPositions = new Map();
   for (const { payload, connection, machine, boot } of owed.toReversed()) {
     const [position, next] = [positions.get(payload), nextPositions.get(connection)];
-    const mayBeLost = boot.hasCrashed && next === undefined;
+    const mayBeLost = boot?.hasCrashed && next === undefined;
     if (position === undefined && !mayBeLost) return `${payload} from ${machine} is missing`;
     if (position > next) return `${payload} from ${machine} is out of order`;
     nextPositions.set(connection, position);

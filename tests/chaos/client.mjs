@@ -2,7 +2,7 @@
 import { io } from "socket.io-client";
 import { now, sleep, withTime } from "./support.mjs";
 
-const CHANNELS = ["trades", "orders", "alerts"];
+const CHANNELS = ["trades", "orders", "alerts", "jobs"];
 const RETRY_DELAY_MS = 300;
 const TIMEOUT_MS = 5000;
 const CONNECT_PACKET = 0;
@@ -80,6 +80,8 @@ export class Client {
     this.machine = machine;
     this.socket.io.uri = `http://${machine.address}:8080`;
     this.socket.connect();
+    // Leaves a paused node quickly, whatever its `ping_timeout`.
+    this.socket.io.engine.once("handshake", (handshake) => (handshake.pingTimeout = TIMEOUT_MS));
   }
 
   #onConnect() {

@@ -1,6 +1,14 @@
-// A node's file system, which can fill up and be damaged.
+// A node's file system, which can be slow, fill up and be damaged.
 import { execFileSync } from "node:child_process";
 import fs from "node:fs";
+import { fileURLToPath } from "node:url";
+
+export const SLOW_SYNC_LIBRARY = "/run/slow_sync.so";
+
+export function buildSlowSyncLibrary() {
+  const source = fileURLToPath(new URL("slow_sync.c", import.meta.url));
+  execFileSync("cc", ["-shared", "-fPIC", "-o", SLOW_SYNC_LIBRARY, source, "-ldl"]);
+}
 
 export class Disk {
   constructor(mountPoint) {
@@ -8,6 +16,13 @@ export class Disk {
     execFileSync("mount", ["-t", "tmpfs", "-o", "size=160m,mode=755", "tmpfs", mountPoint]);
     this.mountPoint = mountPoint;
     this.dataDir = `${mountPoint}/data`;
+    this.syncDelayFile = `${mountPoint}.sync-delay`;
+    this.setSyncDelay(0);
+  }
+
+  setSyncDelay(delayMs) {
+    fs.writeFileSync(`${this.syncDelayFile}.new`, `${delayMs}\n`);
+    fs.renameSync(`${this.syncDelayFile}.new`, this.syncDelayFile);
   }
 
   /** The journal's segment to which the node appends. */

@@ -1,11 +1,13 @@
 // The machines, their settings, the network between them and the load balancer in front of them.
 import { execFileSync } from "node:child_process";
 import { until } from "../clients/lib/check.mjs";
+import { buildSlowSyncLibrary } from "./disk.mjs";
 import { Machine } from "./machine.mjs";
 import { execute, inParallel, sleep } from "./support.mjs";
 
 /** `cluster.size`. */
 export const MIN_CLUSTER_SIZE = 3;
+export const MAX_CLUSTER_SIZE = 5;
 const PROBE_INTERVAL_MS = 500;
 const ROUTE_INTERVAL_MS = 100;
 
@@ -13,6 +15,10 @@ export class Fleet {
   machines = [];
   /** Whether nodes get a `[cluster]` section at their next start. */
   isClustered = false;
+  /** `cluster.require_quorum`. */
+  requiresQuorum = false;
+  /** `engine.ping_timeout`. After a longer pause, a node closes its connections. */
+  pingTimeout = "5s";
   /** The class that the channel `orders` gets at a node's next start. */
   ordersClass = "live";
   /** The number of addresses by which the seeds lead to each machine. */
@@ -24,6 +30,7 @@ export class Fleet {
     execFileSync("ip", ["link", "set", "lo", "up"]);
     // libfaketime names shared memory after process ids, which are the same in every seed.
     for (const dir of ["/run", "/dev/shm"]) execFileSync("mount", ["-t", "tmpfs", "tmpfs", dir]);
+    buildSlowSyncLibrary();
     this.program = program;
     this.logDir = logDir;
     this.random = random;
@@ -107,16 +114,20 @@ export class Fleet {
       listen = "${clusterAddress}"
       advertise = "${addresses[0]}"
       seeds = ${JSON.stringify(this.machines.flatMap((machine) => machine.addresses))}
+      require_quorum = ${this.requiresQuorum}
       size = ${MIN_CLUSTER_SIZE}`;
     return `
       node = { name = "${name}", data_dir = "${disk.dataDir}", shards = 2 }
       listen = { public = "${address}:8080", private = "${address}:8081", redis = "${address}:6379" }
-      engine = { ping_interval = "2s", ping_timeout = "5s" }
+      engine = { ping_interval = "2s", ping_timeout = "${this.pingTimeout}" }
       limits = { connections_per_minute_per_ip = 100000 }
       drain = { spread = "500ms" }
       recovery = { window = "10m" }
       channels.trades = { rooms = ["trades:{user}"], class = "recoverable" }
       channels.alerts = { rooms = ["alerts:{user}"], class = "recoverable" }
+      channels.jobs = { rooms = ["jobs:{user}"], class = "recoverable" }
+      channels.board = { rooms = ["board:{id}"], class = "recoverable" }
+      channels.lobby = { rooms = ["lobby:{id}"], class = "live" }
       channels.orders = { rooms = ["orders:{user}"], class = "${this.ordersClass}" }
       ${this.isClustered ? cluster : ""}`;
   }

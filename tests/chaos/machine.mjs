@@ -7,7 +7,7 @@ import http from "node:http";
 import { json } from "node:stream/consumers";
 import { until } from "../clients/lib/check.mjs";
 import { findTool } from "../clients/lib/tools.mjs";
-import { Disk } from "./disk.mjs";
+import { Disk, SLOW_SYNC_LIBRARY } from "./disk.mjs";
 import { execute, log, now, POLL_INTERVAL_MS, withTime } from "./support.mjs";
 
 export const API_KEY = "chaos0test0api0key0123456789abcdefghij";
@@ -30,7 +30,7 @@ export class Machine {
   /** Whether the node may exit by itself, and is then restarted as by systemd. */
   mayExit = false;
   isReady = false;
-  /** The results of all health probes: `{ at, status, reasons }`. */
+  /** The results of all health probes: `{ sentAt, at, code, status, reasons }`. */
   probes = [];
   /** The node's latest process: `{ hasCrashed }`. */
   boot;
@@ -65,7 +65,8 @@ export class Machine {
 
   start(settings) {
     fs.writeFileSync(this.env.TIDINGS_CONFIG, settings);
-    const serve = ["env", `LD_PRELOAD=${findTool("lib/libfaketimeMT.so.1")}`, this.program, "serve"];
+    const libraries = [findTool("lib/libfaketimeMT.so.1"), SLOW_SYNC_LIBRARY];
+    const serve = ["env", `LD_PRELOAD=${libraries.join(":")}`, this.program, "serve"];
     const args = ["--mount", "sh", "-c", WITH_BOOT_ID, `${this.dir}/boot_id`, ...serve];
     this.boot = { hasCrashed: false };
     this.#process = spawn("unshare", args, {
@@ -73,6 +74,7 @@ export class Machine {
       env: {
         ...this.env,
         TIDINGS_API_KEY: API_KEY,
+        SYNC_DELAY_FILE: this.disk.syncDelayFile,
         FAKETIME_TIMESTAMP_FILE: `${this.dir}/clock`,
         FAKETIME_CACHE_DURATION: "1",
         FAKETIME_DONT_FAKE_MONOTONIC: "1",
@@ -133,9 +135,10 @@ export class Machine {
   }
 
   async probe() {
+    const sentAt = now();
     const { code, body } = await this.request("/health/ready", undefined, PROBE_TIMEOUT_MS);
     this.isReady = code === 200;
-    this.probes.push({ at: now(), status: body.status, reasons: body.reasons ?? [] });
+    this.probes.push({ sentAt, at: now(), code, status: body.status, reasons: body.reasons ?? [] });
     const health = [code, body.status, ...(body.reasons ?? [])].join(" ");
     if (health !== this.health) fs.writeSync(this.logFile, withTime(`health probe: ${health}\n`));
     this.health = health;

@@ -1,12 +1,12 @@
 // What an operator does or suffers. An operation begins and ends with all nodes well. It returns
-// `LOSSLESS` if the documentation promises that all clients recover.
+// one of `outcomes.mjs` if the documentation promises that clients recover.
 import { HttpBatch, LinkedServer, RedisEmitter } from "./connections.mjs";
 import * as faults from "./faults.mjs";
-import { MIN_CLUSTER_SIZE } from "./fleet.mjs";
+import { MAX_CLUSTER_SIZE, MIN_CLUSTER_SIZE } from "./fleet.mjs";
+import * as outages from "./outages.mjs";
+import { LOSSLESS } from "./outcomes.mjs";
 import { inParallel, log, sample, sleep } from "./support.mjs";
 
-export const LOSSLESS = Symbol("lossless");
-const MAX_CLUSTER_SIZE = 5;
 /** Long enough for the check of health to judge a fault. */
 const LONG_FAULT_MS = 11_000;
 /** Long enough for a node without a majority to outlast `cluster.grace_period` and open slots. */
@@ -37,6 +37,11 @@ export const OPERATIONS = {
   overlap: { standalone: 0, clustered: 3, run: twoFaults },
   burst: { standalone: 0, clustered: 4, run: burst },
   outage: { standalone: 0, clustered: 4, run: shortOutage },
+  slow: { standalone: 0, clustered: 4, isLong: true, run: outages.slowFailover },
+  removal: { standalone: 0, clustered: 3, isLong: true, run: outages.removeDuringOutage },
+  quorum: { standalone: 0, clustered: 3, isLong: true, run: outages.loseQuorum },
+  stagger: { standalone: 0, clustered: 3, isLong: true, run: outages.staggerStarts },
+  stale: { standalone: 0, clustered: 1, isLong: true, run: outages.startStaleNodesFirst },
 };
 
 /** Takes a standalone node to a cluster of three. */
@@ -187,7 +192,10 @@ async function endure(context, chosenFaults) {
   }
   if (random.chance(0.6)) {
     const isMajorityWell = 2 * machines.length < fleet.machines.length;
-    const steady = isMajorityWell && checks.expectSteady({ mayNotKeep: machines.length > 1 });
+    const mayNotKeep = machines.length > 1;
+    // `require_quorum` refuses the emits that would not be kept.
+    const mayRefuse = mayNotKeep && fleet.requiresQuorum;
+    const steady = isMajorityWell && !mayRefuse && checks.expectSteady({ mayNotKeep });
     const isCutOff = machines.some((machine) => machine.isCutOff);
     await Promise.all([steady, sleep(isCutOff ? LONG_CUT_OFF_MS : LONG_FAULT_MS)]);
   }

@@ -6,11 +6,15 @@ import { Backend } from "./backend.mjs";
 import { Checks } from "./checks.mjs";
 import { Fleet, MIN_CLUSTER_SIZE } from "./fleet.mjs";
 import { Network } from "./network.mjs";
-import { LOSSLESS, OPERATIONS } from "./operations.mjs";
+import { OPERATIONS } from "./operations.mjs";
+import { HISTORY_KEPT, LOSSLESS } from "./outcomes.mjs";
 import { Publisher } from "./publisher.mjs";
 import { log, now, sample, sleep } from "./support.mjs";
+import { Workers } from "./workers.mjs";
 
 const USER_COUNT = 24;
+/** The other users show losses that a `recovered: false` for a published event would hide. */
+const PUBLISHER_USER_COUNT = USER_COUNT / 2;
 
 const { seed, program, emulator, seconds, operations, dir } = JSON.parse(process.argv[2]);
 const random = new Random(seed);
@@ -18,23 +22,28 @@ const random = new Random(seed);
 const fleet = new Fleet(program, dir, new Random(-seed), new Network(emulator, seed));
 const backend = new Backend(fleet);
 const publisher = new Publisher(fleet);
+const workers = new Workers(backend.clients);
 const checks = new Checks(fleet, backend, publisher);
 
-const sumOfClients = (field) => backend.clients.reduce((sum, client) => sum + client[field], 0);
+const sumOfClients = (field, clients = backend.clients) => clients.reduce((sum, it) => sum + it[field], 0);
+const countResets = () => sumOfClients("failedRecoveries", backend.clients.slice(PUBLISHER_USER_COUNT));
 const isPossible = (shape) => operations.some((name) => OPERATIONS[name][shape] > 0);
 
 async function setUp() {
   const shape = random.pick(["standalone", "clustered"].filter(isPossible));
   fleet.isClustered = shape === "clustered";
+  fleet.requiresQuorum = seed % 2 === 0;
+  // With the default heartbeat, a connection can survive a pause of this length.
+  if (seed % 4 >= 2) fleet.pingTimeout = "45s";
   fleet.addressCount = random.pick([1, 1, 2]);
   const machines = fleet.add(fleet.isClustered ? MIN_CLUSTER_SIZE + random.pick([0, 0, 1, 2]) : 1);
   log(`seed ${seed} begins with ${machines}; addresses per node: ${fleet.addressCount}`);
+  log(`  require_quorum is ${fleet.requiresQuorum}, and ping_timeout ${fleet.pingTimeout}`);
   fleet.network.drawProfile(random);
   await fleet.start(...machines);
   await checks.waitUntilReplicated();
   for (let user = 0; user < USER_COUNT; user += 1) await backend.addUser(`u${seed}-${user}`);
-  // The others show losses that a `recovered: false` for one of these events would hide.
-  publisher.start(backend.clients.slice(0, USER_COUNT / 2));
+  publisher.start(backend.clients.slice(0, PUBLISHER_USER_COUNT));
   await checks.expectSteady();
 }
 
@@ -51,13 +60,14 @@ async function runOperation(name) {
   const startedAt = now();
   if (random.chance(0.5)) fleet.network.drawProfile(random);
   const failedBefore = sumOfClients("failedRecoveries");
+  const resetsBefore = countResets();
   const away = sample(random, backend.clients, USER_COUNT / 2);
   away.forEach((client) => client.goAway());
   const returnEarly = (it) => setTimeout(() => it.comeOnline(), random.integer(2000, 12_000));
   const timers = away.slice(0, away.length / 3).map(returnEarly);
   await sleep(random.integer(1500, 2000));
 
-  const outcome = await OPERATIONS[name].run({ fleet, backend, publisher, checks, random });
+  const outcome = await OPERATIONS[name].run({ fleet, backend, publisher, workers, checks, random });
 
   // The others return last, so that they read from the repaired nodes too.
   await Promise.all([checks.expectSteady(), checks.waitUntilReplicated()]);
@@ -72,6 +82,8 @@ async function runOperation(name) {
   const failed = sumOfClients("failedRecoveries") - failedBefore;
   if (failed > 0) log(`  ${failed} times recovered: false`);
   if (failed > 0 && outcome === LOSSLESS) throw new Error("all clients should have recovered");
+  if (countResets() > resetsBefore && outcome === HISTORY_KEPT) checks.report("the outage should have reset no history");
+  checks.expectNoViolation();
 }
 
 // Exiting ends the nodes too, because this is the first process of its namespace.
@@ -79,7 +91,7 @@ process.on("SIGINT", () => process.exit(130));
 process.on("uncaughtException", (error) => {
   log(`FAILED: ${error.constructor === Error ? error.message : error.stack}`);
   for (const machine of fleet.machines) log(`  health of ${machine}: ${machine.health}`);
-  for (const { name, timeline } of backend.clients) {
+  for (const { name, timeline } of [...backend.clients, ...backend.directClients]) {
     fs.writeFileSync(`${dir}/${name}.log`, `${timeline.join("\n")}\n`);
   }
   process.exit(1);
