@@ -30,6 +30,8 @@ pub const API_KEY: &str = "test-key-with-all-scopes";
 
 /// Time allowed until a node listens. A debug build on a busy machine is slow.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which a restarted member waits for its peers before it serves alone.
+const QUORUM_WAIT: Duration = Duration::from_secs(45);
 
 /// Builder for a test node. By default it listens on free ports, stores its data in a temporary
 /// directory, and drains quickly.
@@ -626,7 +628,8 @@ impl RunningNode {
     /// Starts the stopped node on the same ports and data, and waits until it listens.
     pub async fn start_again(&mut self) {
         self.start_again_without_waiting();
-        self.wait_until_listening().await;
+        self.wait_until_listening_within(START_TIMEOUT + QUORUM_WAIT)
+            .await;
     }
 
     /// Starts the stopped node again without waiting for it to listen. For nodes with empty data
@@ -641,10 +644,14 @@ impl RunningNode {
 
     /// Waits until the node listens, after [`NodeBuilder::start_without_waiting`].
     pub async fn wait_until_listening(&mut self) {
+        self.wait_until_listening_within(START_TIMEOUT).await;
+    }
+
+    async fn wait_until_listening_within(&mut self, timeout: Duration) {
         let path = self.builder.listen_addresses_file_path();
         let listening = self
             .process
-            .wait_for_log_match("listening.json", START_TIMEOUT, |_| {
+            .wait_for_log_match("listening.json", timeout, |_| {
                 serde_json::from_slice::<Value>(&fs::read(&path).ok()?).ok()
             })
             .await;
