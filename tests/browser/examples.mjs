@@ -5,10 +5,10 @@ import { once } from "node:events";
 import { cpSync, existsSync, mkdirSync, readFileSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { build } from "esbuild";
 import { generate } from "../../docs/examples/answer/model.mjs";
 import { until } from "../clients/lib/check.mjs";
 import { spawnChild } from "../clients/lib/node.mjs";
+import { folder as packages } from "../clients/link/installed.mjs";
 import { openBrowser } from "./chromium.mjs";
 
 /** @typedef {import("playwright-core").Page} Page */
@@ -32,18 +32,16 @@ const GATED_MODEL = `
   }`;
 
 /** Copies the examples, and provides their dependencies from this checkout instead of a registry. */
-async function install() {
+function install() {
   const source = join(ROOT, "docs/examples");
   cpSync(source, COPY, { recursive: true, filter: (path) => basename(path) !== "node_modules" });
-  mkdirSync(join(COPY, "node_modules"));
+  mkdirSync(join(COPY, "node_modules/@tidings"), { recursive: true });
   writeFileSync(join(COPY, "node_modules/.package-lock.json"), "{}");
   const manifest = (directory) => JSON.parse(readFileSync(join(directory, "package.json"), "utf8"));
   for (const [name, version] of Object.entries(manifest(source).dependencies)) {
     const target = join(COPY, "node_modules", name);
     if (version.startsWith("file:")) {
-      const entryPoints = [join(source, version.slice("file:".length), "src/index.ts")];
-      await build({ entryPoints, outdir: target, bundle: true, platform: "node", packages: "external" });
-      writeFileSync(join(target, "package.json"), '{ "main": "index.js" }');
+      symlinkSync(join(packages, "node_modules", name), target);
     } else {
       symlinkSync(join(ROOT, "tests/node_modules", name), target);
       assert.equal(manifest(target).version, version, `the examples pin the tested version of ${name}`);
@@ -233,7 +231,7 @@ async function test(context, scenario) {
   console.log(`ok      ${scenario.name}`);
 }
 
-await install();
+install();
 const { context, closeBrowser } = await openBrowser();
 context.setDefaultTimeout(TIMEOUT_MS);
 try {
