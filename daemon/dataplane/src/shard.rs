@@ -14,6 +14,7 @@
 //! | `lagging_rooms` | `LaggingRooms` | rooms whose emitters must slow down |
 //! | `metrics` | `ShardMetrics` | counters, and flags that other threads read |
 //! | `timers` | `Timers` | PURE: the timer queue |
+//! | `overtaking_commands` | `OvertakingCommands` | PURE: commands that were fetched after an outage |
 //! | `loop_status` | `EventLoopStatus` | whether the event loop must be woken |
 //! | `rooms` | `Rooms` | room members, and the interest barrier |
 //! | `connections` | `ConnectionTable` | transports, outboxes, protocol state and teardown |
