@@ -27,7 +27,7 @@ const REFUSED_RETRY_DELAY_MS: u64 = 100;
 /// Remaining time below which a read leaves a busy route's queue, as its response would be late.
 const MIN_READ_TIME_MS: u64 = 1000;
 
-/// What the requester applies to a request, besides its timeout.
+/// Options of a request, besides its timeout.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestOptions {
     /// Limit on the response to a read, if it is less than a full chunk.

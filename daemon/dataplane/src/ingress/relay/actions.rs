@@ -61,7 +61,7 @@ pub(super) struct PeerAction {
 pub(super) struct Confirmation {
     #[serde(flatten)]
     outcome: ActionOutcome,
-    /// Those of `PeerAction::dead_voters` that are alive for the peer.
+    /// The voters in `PeerAction::dead_voters` that are alive for the peer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     disputed_voters: Vec<Arc<str>>,
 }

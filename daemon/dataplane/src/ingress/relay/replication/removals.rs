@@ -45,7 +45,7 @@ const PULL_BACKOFF: Backoff = Backoff::new(MIN_BACKOFF, Duration::from_millis(10
 /// has jumped.
 const OUTAGE_END_MS: u64 = 30_000;
 
-/// What this node knows of the removals that it has missed.
+/// The removals that this node has missed, and its progress in applying them.
 pub(super) struct MissedRemovals {
     /// The subject and time of each command that was pulled and is not applied yet, with its arrival.
     unapplied: Mutex<HashMap<(Subject, u64), Instant>>,
