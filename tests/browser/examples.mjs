@@ -168,6 +168,28 @@ async function answer({ open, stdin }) {
     await waitForTexts(tab, "#progress", "2000 pieces, done");
     assert.equal(await tab.textContent("#answer"), pieces.join(""));
   }
+  await answerWithoutProof(second);
+}
+
+/** Reloads a finished answer with `complete: false`, as from an old node. @param {Page} page */
+async function answerWithoutProof(page) {
+  const incomplete = "A part of this answer is not available.";
+  let lostEvents;
+  await page.routeWebSocket(/socket\.io/, (client) => {
+    client.connectToServer().onMessage((packet) => {
+      if (!lostEvents?.test(packet)) client.send(packet.replace('"complete":true', '"complete":false'));
+    });
+  });
+  for (const [lost, progress, alert] of [
+    [undefined, "2000 pieces, done", ""],
+    [/"piece","7 "/, "1999 pieces, done", incomplete],
+    [/\["(start|piece|done)"/, "", incomplete],
+  ]) {
+    lostEvents = lost;
+    await page.reload();
+    await waitForTexts(page, "[role=alert], #progress", alert, progress);
+  }
+  await page.close();
 }
 
 /** @param {Example} example */

@@ -5,13 +5,20 @@ import { generate } from "./model.mjs";
 export const NODE_COUNT = 3;
 
 /** @param {import("../lib/main.mjs").Context} context */
-export function start({ api, tidings, killNode }) {
+export function start({ api, tidings, tidingsApi, killNode }) {
   api.post("/answers", async (_, response) => {
     const id = randomUUID();
+    const room = `answer:${response.locals.user}:${id}`;
+    let number = 0;
+    try {
+      // On an old node, a page would take an empty room for an expired answer.
+      await tidingsApi.emit({ room, event: "start", data: number++ });
+    } catch (error) {
+      return response.status(503).send(`The answer could not start: ${error.message}`);
+    }
     response.status(202).send(id);
-    const room = tidings.to(`answer:${response.locals.user}:${id}`);
-    for await (const text of generate()) room.emit("piece", text);
-    room.emit("done");
+    for await (const text of generate()) tidings.to(room).emit("piece", text, number++);
+    tidings.to(room).emit("done", number);
   });
 
   api.post("/kill", (_, response) => {

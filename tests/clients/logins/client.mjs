@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { isDeepStrictEqual } from "node:util";
 import { Server } from "socket.io";
+import { startOldNode } from "../lib/age.mjs";
 import { check, collect, runChecks, until } from "../lib/check.mjs";
 import { roomsOf, takeOffline } from "../lib/clients.mjs";
 import { serveJson } from "../lib/json-server.mjs";
@@ -67,10 +68,10 @@ async function emit(room, ...values) {
 const waitForRooms = ({ socket }, rooms) => waitForEqual(() => socket.connected && roomsOf(node, socket), rooms);
 
 /** Ends the socket so that it cannot recover, runs `action`, and connects again. */
-async function whileGone({ socket }, action) {
+async function whileGone({ socket }, action, at = node) {
   const path = `/api/v1/sockets/${socket.id}`;
   socket.disconnect();
-  await waitForEqual(async () => (await node.request("GET", path)).status, 404);
+  await waitForEqual(async () => (await at.request("GET", path)).status, 404);
   await action();
   socket.connect();
 }
@@ -235,6 +236,19 @@ check("without a recovery, the history fills the gap or the listener is reset", 
   await chat.next(2, 3, 4, 5, 6);
   await short.next("reset", 4, 5, 6, "incomplete");
   await plain.next("reset", "ready");
+});
+
+check("an old node gives no proof for a new room, but fills its gaps without a reset", async (defer) => {
+  const old = await startOldNode(defer, CONFIG, ["old"]);
+  await old.emit("chat:old", 1);
+  const client = open(defer, "old", {}, old);
+  const [chat, empty] = [watch(client, "chat", { id: "old" }, { all: true }), watch(client, "inbox", {}, { last: 5 })];
+  await chat.next(1, "incomplete");
+  await empty.next("incomplete");
+  await whileGone(client, () => Promise.all([old.emit("chat:old", 2), old.emit("inbox:old", 3)]), old);
+  await chat.next(2);
+  await empty.next(3);
+  await waitForEqual(() => client.status, "live");
 });
 
 for (const [id, hook] of [["request", "onAnyOutgoing"], ["acknowledgement", "onAny"]]) {

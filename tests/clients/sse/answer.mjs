@@ -1,8 +1,12 @@
 // The readers of docs/sse.md show a whole answer, or report that it is incomplete.
 import assert from "node:assert/strict";
+import { symlinkSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { startOldNode } from "../lib/age.mjs";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { docExample } from "../lib/manual.mjs";
-import { API_KEY, startNode } from "../lib/node.mjs";
+import { API_KEY, createTempDir, startNode } from "../lib/node.mjs";
+import { folder as packages } from "../link/installed.mjs";
 import { Reader } from "./readers.mjs";
 import { requestStream } from "./stream.mjs";
 
@@ -60,6 +64,57 @@ check("an answer without its end is reported", async (defer) => {
   await expectCalls(readers, [["reload"], ["token", 0]]);
   await node.api("DELETE", `/sessions/${token}`);
   await expectCalls(readers, [["reload"], ["token", 0], ["incomplete"]]);
+});
+
+const [FIRST, SECOND, DONE, INCOMPLETE] = [["token", "Good", 0], ["token", " day", 1], ["done", 2], ["incomplete"]];
+/** What a reader shows at an old node. Each answer consists of the events among these calls. */
+const OLD_NODE_CALLS = {
+  whole: [FIRST, ["notice", "no part of the answer"], SECOND, DONE],
+  "no-start": [INCOMPLETE, SECOND, DONE],
+  gap: [FIRST, INCOMPLETE, DONE],
+  unnumbered: [INCOMPLETE, ["token", 0], ["done"]],
+  empty: [INCOMPLETE],
+};
+const PRIVATE_SETTINGS = SETTINGS.replace('["chat:{id}"]', '["chat:{user}:{id}"]');
+
+check("at an old node, only the numbers prove an answer", async (defer) => {
+  const users = ["slow", ...Object.keys(OLD_NODE_CALLS)];
+  const node = await startOldNode(defer, PRIVATE_SETTINGS, users.map((user) => `${user}:tea`));
+  const emit = (user, [event, ...args]) => node.api("POST", "/emit", { room: `chat:${user}:tea`, event, args });
+  const expectAnswer = async (user, calls) => {
+    for (const call of calls) if (call !== INCOMPLETE) await emit(user, call);
+    const readers = await startReaders(defer, { node, token: (await node.session(user)).sessionID });
+    await expectCalls(readers, [["reload"], ...calls]);
+    return readers;
+  };
+  // This answer pauses for longer than the readers of the empty one wait.
+  const slowReaders = await expectAnswer("slow", [FIRST]);
+  await Promise.all(Object.entries(OLD_NODE_CALLS).map(([user, calls]) => expectAnswer(user, calls)));
+  await node.restart();
+  for (const event of [SECOND, DONE]) await emit("slow", event);
+  await expectCalls(slowReaders, [["reload"], FIRST, SECOND, DONE]);
+});
+
+check("a token that never reached the node is reported", async (defer) => {
+  const readers = await startReaders(defer, await startWithEvents(defer, SETTINGS, [FIRST, DONE]));
+  await expectCalls(readers, [["reload"], FIRST, INCOMPLETE, DONE]);
+});
+
+check("the backend numbers the events, and stores the first before it returns the id", async (defer) => {
+  const node = await startNode(defer, PRIVATE_SETTINGS);
+  const dir = createTempDir("backend-");
+  symlinkSync(join(packages, "node_modules"), join(dir, "node_modules"));
+  writeFileSync(join(dir, "backend.mjs"), docExample("sse.md", "sse-backend"));
+  Object.assign(process.env, { TIDINGS_URL: node.privateUrl, TIDINGS_API_KEY: API_KEY });
+  const { startAnswer } = await import(join(dir, "backend.mjs"));
+  let produceToken;
+  const id = await startAnswer("ann", [new Promise((resolve) => (produceToken = resolve))]);
+  const read = async () => (await node.api("GET", `/rooms/chat:ann:${id}/history`)).events.map((it) => [it.event, ...it.args]);
+  assert.deepEqual(await read(), [["token", "", 0]]);
+  produceToken("Hello");
+  await until("the answer ends", async () => (await read()).length === 3, WAIT_TIMEOUT_MS);
+  assert.deepEqual(await read(), [["token", "", 0], ["token", "Hello", 1], DONE]);
+  await assert.rejects(startAnswer("x".repeat(5000), []), { code: "invalid_params" });
 });
 
 await runChecks();

@@ -25,7 +25,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 50] = [
+const TESTED_EXAMPLE_NAMES: [&str; 51] = [
     "api-node",
     "api-python",
     "auth-auth0",
@@ -69,6 +69,7 @@ const TESTED_EXAMPLE_NAMES: [&str; 50] = [
     "quick-start-settings",
     "react",
     "recovery",
+    "sse-backend",
     "sse-browser",
     "sse-fetch",
     "sse-python",
