@@ -6,7 +6,7 @@ mod tails;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use proptest::collection::vec;
@@ -21,6 +21,9 @@ use super::{
 use crate::health::StorageHealth;
 
 type RowMap = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
+
+/// The rows after each record, by the segment file and the offset at which the record ends.
+type StatesByEnd = BTreeMap<(PathBuf, u64), RowMap>;
 
 /// The writes of one journal record, each with its table, key and new value.
 type WriteBatch = Vec<(u8, u8, Option<Vec<u8>>)>;
@@ -124,7 +127,7 @@ fn open_journal(dir: &Path, mode: RecoveryMode) -> Result<TestJournal<HistoryInd
 }
 
 /// Returns the segment files, oldest first.
-fn list_segment_files(dir: &Path) -> Vec<std::path::PathBuf> {
+fn list_segment_files(dir: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(dir.join("j")).unwrap();
     let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
     files.sort();
@@ -157,7 +160,7 @@ proptest! {
         }
     }
 
-    /// Wherever the last segment is truncated, each record is either complete or absent.
+    /// Wherever the last segment is truncated, exactly the records before the cut remain.
     #[test]
     fn crash_leaves_a_prefix_of_records(
         changes in vec(arb_write_batch(), 1..30),
@@ -166,13 +169,14 @@ proptest! {
         let (dir, _journal, states) = journal_with_changes(&changes);
         let last = list_segment_files(dir.path()).pop().unwrap();
         let length = fs::metadata(&last).unwrap().len();
-        truncate_file(&last, at.index(length as usize + 1) as u64);
+        let at = at.index(length as usize + 1) as u64;
+        truncate_file(&last, at);
         let found = read_live_rows(&mut open_journal(dir.path(), RecoveryMode::ProcessCrash).unwrap());
-        assert!(states.contains(&found));
+        assert_eq!(found, state_before(&states, &last, at));
         assert_eq!(read_live_rows(&mut open_journal(dir.path(), RecoveryMode::ProcessCrash).unwrap()), found);
     }
 
-    /// Zeroing a tail of one of the last two segments leaves an earlier consistent state.
+    /// Zeroing a tail of one of the last two segments leaves exactly the records before it.
     #[test]
     fn power_loss_drops_only_the_tail(
         changes in vec(arb_write_batch(), 30..80),
@@ -183,11 +187,23 @@ proptest! {
         let file = &files[files.len().saturating_sub(2)];
         let mut bytes = fs::read(file).unwrap();
         let at = at.index(bytes.len());
+        // Bytes that are zero already stay intact.
+        let first_changed = (at..bytes.len()).find(|at| bytes[*at] != 0);
+        let expected = match first_changed {
+            Some(at) => state_before(&states, file, at as u64),
+            None => states.last_key_value().unwrap().1.clone(),
+        };
         bytes[at..].fill(0);
         fs::write(file, bytes).unwrap();
         let found = read_live_rows(&mut open_journal(dir.path(), RecoveryMode::PowerLoss).unwrap());
-        assert!(states.contains(&found));
+        assert_eq!(found, expected);
     }
+}
+
+/// Returns the rows after all records that precede byte `offset` of `file`.
+fn state_before(states: &StatesByEnd, file: &Path, offset: u64) -> RowMap {
+    let last = states.range(..=(file.to_owned(), offset)).next_back();
+    last.map(|(_, rows)| rows.clone()).unwrap_or_default()
 }
 
 fn truncate_file(path: &Path, length: u64) {
@@ -198,14 +214,15 @@ fn truncate_file(path: &Path, length: u64) {
 /// Writes `changes` to a new journal. Also returns the expected rows after each change.
 fn journal_with_changes(
     changes: &[WriteBatch],
-) -> (tempfile::TempDir, TestJournal<HistoryIndex>, Vec<RowMap>) {
+) -> (tempfile::TempDir, TestJournal<HistoryIndex>, StatesByEnd) {
     let (dir, mut journal) = new_journal();
-    let mut states = vec![RowMap::new()];
+    let (mut states, mut rows) = (StatesByEnd::new(), RowMap::new());
     for change in changes {
         commit_to_journal(&mut journal, change);
-        let mut next = states.last().unwrap().clone();
-        apply_to_model(&mut next, change);
-        states.push(next);
+        apply_to_model(&mut rows, change);
+        let file = journal.segment_path(journal.active_segment.number);
+        let end = journal.active_segment.size_bytes + journal.write_buffer.len() as u64;
+        states.insert((file, end), rows.clone());
     }
     journal.flush().unwrap();
     (dir, journal, states)
@@ -222,7 +239,7 @@ fn journal_with_overwritten_rows() -> (tempfile::TempDir, TestJournal<HistoryInd
         )]
     });
     let (dir, journal, mut states) = journal_with_changes(&changes.collect::<Vec<_>>());
-    (dir, journal, states.pop().unwrap())
+    (dir, journal, states.pop_last().unwrap().1)
 }
 
 #[test]
@@ -289,16 +306,19 @@ fn corruption_is_reported_and_salvaged() {
 
 #[test]
 fn missing_segment_is_corruption() {
-    let (dir, journal, _) = journal_with_overwritten_rows();
+    let (dir, journal, map) = journal_with_overwritten_rows();
     journal.close();
     let all = list_segment_files(dir.path());
     let check = || {
         let opened = open_journal(dir.path(), RecoveryMode::PowerLoss);
         assert!(matches!(opened, Err(LoadError::Corrupt(_))));
-        open_journal(dir.path(), RecoveryMode::Salvage).unwrap();
+        let mut journal = open_journal(dir.path(), RecoveryMode::Salvage).unwrap();
+        let rows = read_live_rows(&mut journal);
+        journal.close();
+        rows
     };
     fs::remove_file(&all[3]).unwrap();
-    check();
+    assert_eq!(check(), map, "the segment had only dead rows");
     fs::remove_dir_all(dir.path().join("j")).unwrap();
-    check();
+    assert_eq!(check(), RowMap::new());
 }

@@ -14,7 +14,11 @@ use crate::harness::{TempStoreDir, durable_log_batch, file_name};
 
 const LOG_ENTRY_COUNT: u64 = 3_000;
 
-/// Creates a closed store with `LOG_ENTRY_COUNT` log entries.
+const SLED_ROW_COUNT: u8 = 30;
+const SLED_ROW_BYTES: usize = 3_000;
+
+/// Creates a closed store with `LOG_ENTRY_COUNT` entries in the journal, and `SLED_ROW_COUNT` rows
+/// in sled.
 async fn create_populated_store_dir() -> TempStoreDir {
     let (dir, store) = TempStoreDir::with_open_store();
     for from in (0..LOG_ENTRY_COUNT).step_by(100) {
@@ -23,6 +27,10 @@ async fn create_populated_store_dir() -> TempStoreDir {
             .commit_history_batch(durable_log_batch(put.collect()))
             .await
             .unwrap();
+    }
+    for row in 0..SLED_ROW_COUNT {
+        let value = vec![row; SLED_ROW_BYTES];
+        store.put_metadata(&row.to_string(), value).await.unwrap();
     }
     store.close().await.unwrap();
     // Sled writes a snapshot on open if the log has advanced since the last one.
@@ -34,11 +42,19 @@ async fn count_log_entries(store: &Store) -> u64 {
     store.load_history().await.unwrap().entries.len() as u64
 }
 
+async fn assert_has_all_rows(store: &Store) {
+    assert_eq!(count_log_entries(store).await, LOG_ENTRY_COUNT);
+    for row in 0..SLED_ROW_COUNT {
+        let value = store.get_metadata(&row.to_string()).await.unwrap();
+        assert!(value == Some(vec![row; SLED_ROW_BYTES]), "row {row}");
+    }
+}
+
 /// Opens the store, asserts that it has all rows, and closes it. Returns the path of the quarantine
 /// copy if the store was rebuilt.
 async fn reopen_and_verify(dir: &TempStoreDir) -> Option<PathBuf> {
     let (store, report) = dir.try_open_store().unwrap();
-    assert_eq!(count_log_entries(&store).await, LOG_ENTRY_COUNT);
+    assert_has_all_rows(&store).await;
     store.close().await.unwrap();
     report.corrupt_copy_path
 }
@@ -187,17 +203,14 @@ async fn corrupt_sled_log_page_never_loses_rows_silently() {
 
         let mut opening = ChildProcess::start("open", &dir.path());
         let output = opening.next_message().unwrap();
-        if output.contains("is damaged") || output.contains("rebuilt: Some") {
+        if output.contains("is damaged") || output.contains("corrupt_copy_path: Some") {
             assert_eq!(dir.quarantine_copies().len(), 1);
         } else {
             assert!(output.starts_with("OpenReport"), "{output}");
             let rows = opening.next_message().unwrap();
-            assert!(
-                rows == format!("rows {LOG_ENTRY_COUNT}")
-                    || rows.starts_with("Failed")
-                    || rows == "Stalled",
-                "{rows}"
-            );
+            assert_eq!(rows, format!("rows {LOG_ENTRY_COUNT}"));
+            opening.kill();
+            assert_eq!(reopen_and_verify(&dir).await, None);
         }
     }
 }
@@ -269,7 +282,7 @@ async fn corrupt_sled_conf_is_rewritten() {
 }
 
 /// Truncates sled's log file. Whether that loses rows depends on how much of its last segment sled
-/// had used, so both a successful open and a corruption error are accepted.
+/// had used, so the store must either have all rows or report the damage.
 #[tokio::test]
 async fn truncated_sled_log_opens_or_fails_with_corruption_error() {
     let dir = create_populated_store_dir().await;
@@ -277,8 +290,11 @@ async fn truncated_sled_log_opens_or_fails_with_corruption_error() {
     let len = fs::metadata(&log).unwrap().len() - (300 << 10);
     truncate_file(&log, len);
     match dir.try_open_store() {
-        Ok((store, _)) => {
-            assert!(count_log_entries(&store).await <= LOG_ENTRY_COUNT);
+        Ok((store, report)) => {
+            match report.corrupt_copy_path {
+                None => assert_has_all_rows(&store).await,
+                Some(_) => assert_eq!(count_log_entries(&store).await, LOG_ENTRY_COUNT),
+            }
             store
                 .put_metadata("still", b"writable".to_vec())
                 .await

@@ -37,14 +37,20 @@ async fn acknowledged_writes_survive_being_killed() {
 #[tokio::test]
 async fn history_batch_stays_atomic_when_process_is_killed() {
     let dir = TempStoreDir::new();
+    let mut kept = 0;
     for _ in 0..KILL_COUNT {
         let mut writer = ChildProcess::start("write batches", &dir.path());
-        for _ in 0..3 {
-            writer.next_message().unwrap();
-        }
+        let mut batch_starts = std::iter::from_fn(|| writer.next_message());
+        let flushed: usize = batch_starts.nth(2).unwrap().parse().unwrap();
         writer.kill();
         let store = dir.open_store();
         let entries = store.load_history().await.unwrap().entries;
+        assert!(entries.len() >= flushed, "{} of {flushed}", entries.len());
+        assert!(
+            flushed >= kept + 2 * ENTRIES_PER_BATCH,
+            "a restart lost entries"
+        );
+        kept = entries.len();
         assert_eq!(
             entries.len() % ENTRIES_PER_BATCH,
             0,

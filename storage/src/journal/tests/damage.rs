@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::{
     ENTRIES_TABLE_ID, HistoryIndex, LoadError, RecoveryMode, TestJournal, commit_to_journal,
-    list_segment_files, new_journal, open_journal, truncate_file,
+    list_segment_files, new_journal, open_journal, read_live_rows, truncate_file,
 };
 use crate::journal::record::MAGIC;
 
@@ -31,6 +31,14 @@ fn closed_journal_with_three_segments() -> tempfile::TempDir {
     journal.close();
     assert_eq!(list_segment_files(dir.path()).len(), 3);
     dir
+}
+
+/// Asserts that the journal opens with the values of these records, in the order of their keys.
+fn assert_recovers(dir: &Path, mode: RecoveryMode, numbers: [u8; 4]) {
+    let mut journal = open_journal(dir, mode).unwrap();
+    let values: Vec<_> = read_live_rows(&mut journal).into_values().collect();
+    assert_eq!(values, numbers.map(|it| vec![it; 200]));
+    journal.close();
 }
 
 fn assert_corrupt(dir: &Path, damage: &str) {
@@ -60,19 +68,23 @@ fn flipped_bit_or_truncation_is_detected_at_any_offset() {
         }
         fs::write(&file, intact).unwrap();
     }
-    open_journal(dir.path(), RecoveryMode::CleanClose).unwrap();
+    assert_recovers(dir.path(), RecoveryMode::CleanClose, [20, 21, 18, 19]);
 }
 
 #[test]
 fn any_missing_segment_is_detected_once() {
-    for index in 0..3 {
+    for (index, kept) in [
+        (0, [20, 21, 18, 19]),
+        (1, [20, 21, 6, 7]),
+        (2, [16, 17, 18, 19]),
+    ] {
         let dir = closed_journal_with_three_segments();
         fs::remove_file(&list_segment_files(dir.path())[index]).unwrap();
         assert_corrupt(dir.path(), &format!("segment {index}"));
         let mut journal = open_journal(dir.path(), RecoveryMode::Salvage).unwrap();
         journal.start_recording_extent().unwrap();
         journal.close();
-        open_journal(dir.path(), RecoveryMode::CleanClose).unwrap();
+        assert_recovers(dir.path(), RecoveryMode::CleanClose, kept);
     }
 }
 
@@ -82,7 +94,7 @@ fn torn_write_is_tolerated_only_after_a_crash() {
     let last = list_segment_files(dir.path()).pop().unwrap();
     truncate_file(&last, fs::metadata(&last).unwrap().len() + 3);
     assert!(open_journal(dir.path(), RecoveryMode::CleanClose).is_err());
-    open_journal(dir.path(), RecoveryMode::ProcessCrash).unwrap();
+    assert_recovers(dir.path(), RecoveryMode::ProcessCrash, [20, 21, 18, 19]);
 }
 
 #[test]
@@ -91,14 +103,14 @@ fn compaction_is_not_mistaken_for_damage() {
     while journal.compact_step_if_needed().unwrap() {}
     journal.close();
     for mode in VERIFYING_MODES {
-        open_journal(dir.path(), mode).unwrap().close();
+        assert_recovers(dir.path(), mode, [96, 97, 98, 99]);
     }
     // After a downgrade, the extent is no longer recorded.
     let mut journal = open_journal(dir.path(), RecoveryMode::CleanClose).unwrap();
     append_records(&mut journal, 100);
     while journal.compact_step_if_needed().unwrap() {}
     journal.close();
-    open_journal(dir.path(), RecoveryMode::CleanClose).unwrap();
+    assert_recovers(dir.path(), RecoveryMode::CleanClose, [96, 97, 98, 99]);
 }
 
 #[test]
