@@ -11,6 +11,7 @@
 //! | `compact` | compaction: moves live rows forward, then deletes the oldest segment |
 //! | `erase` | finds the segments that hold deleted events |
 //! | `rewrite` | replaces such a segment with a copy that lacks them |
+//! | `sweep` | schedules the erasure of all dead events |
 //! | `syncer` | background fsync, removals and rewrites |
 //! | `index` | the history tables' index of value positions |
 //!
@@ -31,6 +32,7 @@ mod record;
 mod rewrite;
 mod scan;
 pub(crate) mod scrub;
+mod sweep;
 pub(crate) mod syncer;
 mod tails;
 #[cfg(test)]
@@ -46,6 +48,7 @@ use std::{
 };
 
 use compact::Compaction;
+pub(crate) use erase::RoomOfWriteFn;
 pub(crate) use load::{LoadError, RecoveryMode};
 pub(crate) use record::RowWrite;
 use record::{MAGIC, TAILS_TABLE_ID, TailRef};
@@ -112,6 +115,8 @@ pub(crate) struct Journal<R> {
     write_buffer: Vec<u8>,
     compaction: Option<Compaction>,
     erasure: erase::Erasure,
+    /// `None` until [`Journal::enable_sweeps`].
+    sweep_schedule: Option<sweep::SweepSchedule>,
     /// Bytes written since the last compaction step.
     bytes_since_compaction_step: u64,
     file_syncer: FileSyncer,
@@ -176,6 +181,7 @@ impl<R: JournalIndex> Journal<R> {
             write_buffer: Vec::new(),
             compaction: None,
             erasure: erase::Erasure::default(),
+            sweep_schedule: None,
             bytes_since_compaction_step: 0,
             file_syncer,
         }

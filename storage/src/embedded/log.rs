@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use triomphe::Arc;
 
-use super::trees::StoreTables;
+use super::trees::{StoreTables, unix_seconds};
 use crate::{
     codec::{
         ROW_FORMAT_VERSION, RowReader, check_key_length, check_value_length, corrupt_row_error,
     },
     error::StoreError,
     journal::{
-        RowWrite,
+        RoomOfWriteFn, RowWrite,
         index::{ENTRIES_TABLE_ID, EntryKey, STATE_TABLE_ID, entry_key},
     },
 };
@@ -96,13 +96,23 @@ pub(crate) fn request_erasure(
     rooms: Vec<Bytes>,
     room_of: fn(&[u8]) -> Option<&[u8]>,
 ) {
-    trees.history_journal.request_erasure(
-        rooms,
-        Box::new(move |write| {
-            let value = write.value.filter(|_| write.table_id == ENTRIES_TABLE_ID)?;
-            room_of(value.strip_prefix(&[ROW_FORMAT_VERSION])?)
-        }),
-    );
+    trees
+        .history_journal
+        .request_erasure(rooms, room_of_write(room_of));
+}
+
+/// Has the replaced and removed entries of all rooms erased periodically.
+pub(crate) fn enable_sweeps(trees: &mut StoreTables, room_of: fn(&[u8]) -> Option<&[u8]>) {
+    trees
+        .history_journal
+        .enable_sweeps(room_of_write(room_of), unix_seconds());
+}
+
+fn room_of_write(room_of: fn(&[u8]) -> Option<&[u8]>) -> RoomOfWriteFn {
+    std::sync::Arc::new(move |write| {
+        let value = write.value.filter(|_| write.table_id == ENTRIES_TABLE_ID)?;
+        room_of(value.strip_prefix(&[ROW_FORMAT_VERSION])?)
+    })
 }
 
 /// Reads the whole log, in order.

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use sled::Db;
 use tokio::sync::oneshot;
@@ -102,8 +102,11 @@ impl StoreTables {
         has_disk_space: bool,
     ) -> Result<Option<Duration>, StoreError> {
         let has_more = has_disk_space && self.persisted_tables.run_write_behind_step();
+        let now = Instant::now();
+        self.history_journal
+            .request_sweep_if_due(now, unix_seconds());
         let erasure_delay = match has_disk_space && self.history_journal.has_pending_erasure() {
-            true => self.history_journal.erase_step(Instant::now())?,
+            true => self.history_journal.erase_step(now)?,
             false => None,
         };
         Ok(match self.history_journal.compact_step_if_needed()? {
@@ -243,4 +246,9 @@ impl StoreTables {
             .history_journal
             .read_whole_value(position, length as usize, tail)?)
     }
+}
+
+/// Returns the wall-clock time, by which sweeps are scheduled.
+pub(super) fn unix_seconds() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::record::MAGIC;
 use super::rewrite::SegmentRewrite;
 use super::scan::{ScanResult, SegmentScanner, damaged_segment_error};
+use super::sweep::SweepMarker;
 use super::{Journal, JournalIndex, MAX_SEGMENT_BYTES, RowWrite, Segment};
 
 /// Average rate at which repeated rounds rewrite segments, unless `MAX_PAUSE_SECONDS` raises it.
@@ -34,7 +35,7 @@ const REWRITE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the room whose data a write holds, if any. The write must have a value that is not
 /// empty, and belong to a table whose keys all have one length. The value lacks its tail.
-pub(crate) type RoomOfWriteFn = Box<dyn Fn(RowWrite<'_>) -> Option<&[u8]> + Send>;
+pub(crate) type RoomOfWriteFn = Arc<dyn Fn(RowWrite<'_>) -> Option<&[u8]> + Send + Sync>;
 
 /// The requested and the running erasure.
 #[derive(Default)]
@@ -51,6 +52,8 @@ pub(super) struct Erasure {
 /// The rooms whose dead rows are to be erased.
 struct Request {
     rooms: HashSet<Bytes>,
+    /// Set for a sweep, which covers all rooms.
+    sweep: Option<SweepMarker>,
     room_of: RoomOfWriteFn,
 }
 
@@ -75,6 +78,19 @@ struct SegmentSearch {
 }
 
 impl Erasure {
+    /// Extends the next round to all rooms.
+    pub(super) fn request_sweep(&mut self, marker: SweepMarker, room_of: RoomOfWriteFn) {
+        self.next_request(room_of).sweep = Some(marker);
+    }
+
+    fn next_request(&mut self, room_of: RoomOfWriteFn) -> &mut Request {
+        self.request.get_or_insert_with(|| Request {
+            rooms: HashSet::new(),
+            sweep: None,
+            room_of,
+        })
+    }
+
     pub(super) fn forget_segment(&mut self, number: u32) {
         self.room_hashes_by_segment.remove(&number);
         if let Some(round) = &mut self.round {
@@ -96,11 +112,7 @@ impl<R: JournalIndex> Journal<R> {
     /// Has the dead rows of `rooms` erased in the next round. All calls must pass the same
     /// `room_of`.
     pub(crate) fn request_erasure(&mut self, rooms: Vec<Bytes>, room_of: RoomOfWriteFn) {
-        let request = self.erasure.request.get_or_insert_with(|| Request {
-            rooms: HashSet::new(),
-            room_of,
-        });
-        request.rooms.extend(rooms);
+        self.erasure.next_request(room_of).rooms.extend(rooms);
     }
 
     /// Returns whether an erasure is requested or running.
@@ -151,6 +163,9 @@ impl<R: JournalIndex> Journal<R> {
         } else {
             let seconds = (round.rewritten_bytes / BYTES_PER_SECOND).clamp(1, MAX_PAUSE_SECONDS);
             self.erasure.paused_until = Some(round.started_at + Duration::from_secs(seconds));
+            if let Some(marker) = round.request.sweep {
+                self.file_syncer.queue_sweep_marker(marker);
+            }
             return Ok(None);
         }
         Ok(Some(round))
@@ -164,7 +179,7 @@ impl<R: JournalIndex> Journal<R> {
         else {
             return Ok(None);
         };
-        if !self.erasure.may_have_rooms(number, &request.rooms) {
+        if request.sweep.is_none() && !self.erasure.may_have_rooms(number, &request.rooms) {
             return Ok(None);
         }
         let path = self.segment_path(number);
@@ -197,7 +212,8 @@ impl<R: JournalIndex> Journal<R> {
                 let Some(room) = (request.room_of)(write) else {
                     continue;
                 };
-                if request.rooms.contains(room) && !self.index.row_index.is_live(write, position) {
+                let is_requested = request.sweep.is_some() || request.rooms.contains(room);
+                if is_requested && !self.index.row_index.is_live(write, position) {
                     search.value_offsets.push(position.offset);
                     search.value_offsets.extend(tail_offset);
                 } else {

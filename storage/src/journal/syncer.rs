@@ -20,6 +20,7 @@ use tidings_util::files::sync_parent_dir;
 use tokio::sync::oneshot;
 
 use super::rewrite::SegmentRewrite;
+use super::sweep::SweepMarker;
 use crate::health::StorageHealth;
 
 /// Interval between syncs, which bounds the data lost in a power loss.
@@ -38,6 +39,7 @@ enum SyncTask {
     SyncParentDir(PathBuf),
     RemoveFile(PathBuf),
     RewriteSegment(SegmentRewrite),
+    WriteSweepMarker(SweepMarker),
     /// Reports that all earlier tasks are done.
     Barrier(oneshot::Sender<()>),
 }
@@ -101,6 +103,11 @@ impl FileSyncer {
         self.submit(SyncTask::RewriteSegment(rewrite));
     }
 
+    /// Has a sweep recorded after all earlier rewrites and removals.
+    pub(super) fn queue_sweep_marker(&self, marker: SweepMarker) {
+        self.submit(SyncTask::WriteSweepMarker(marker));
+    }
+
     /// Has all earlier tasks run without delay. The receiver gets a value once they have succeeded.
     pub(super) fn queue_barrier(&self) -> oneshot::Receiver<()> {
         let (done_tx, done_rx) = oneshot::channel();
@@ -147,6 +154,10 @@ fn execute_task(task: SyncTask) -> io::Result<()> {
         }
         SyncTask::SyncParentDir(path) => sync_parent_dir(&path),
         SyncTask::RewriteSegment(rewrite) => rewrite.run(),
+        SyncTask::WriteSweepMarker(marker) => {
+            marker.write();
+            Ok(())
+        }
         SyncTask::Barrier(done_tx) => {
             let _ = done_tx.send(());
             Ok(())

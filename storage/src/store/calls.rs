@@ -330,6 +330,18 @@ impl Store {
         })
     }
 
+    /// Has the replaced and removed entries of all rooms erased twice a day, until the store is
+    /// closed. `room_of` is the same as for [`Store::erase_dead_history_entries`].
+    pub fn enable_history_sweeps(
+        &self,
+        room_of: fn(&[u8]) -> Option<&[u8]>,
+    ) -> StoreFuture<'_, ()> {
+        self.run_read_call(move |ctx| {
+            log::enable_sweeps(ctx.tables, room_of);
+            Ok(())
+        })
+    }
+
     /// Waits until the history and the writes of all finished durable calls would survive a power
     /// loss.
     pub fn sync_to_disk(&self) -> StoreFuture<'_, ()> {

@@ -42,6 +42,7 @@ pub async fn load_history(store: &Store, report: &OpenReport) -> Result<StoredHi
     let table = use_fallback_if_corrupt(store.get_slot_table().await, vec![0])?;
     let roster = use_fallback_if_corrupt(store.get_node_roster().await, vec![0])?;
     let dump = store.load_history().await?;
+    store.enable_history_sweeps(rows::room_of_payload).await?;
     // Earlier releases stored the id at once, but the files only when the node joined its cluster.
     let was_used = !(dump.entries.is_empty() && dump.state_rows.is_empty())
         || (id.is_some() && (table.is_some() || roster.is_some()));

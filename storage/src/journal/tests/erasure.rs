@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use super::*;
+use crate::journal::RoomOfWriteFn;
 use crate::journal::rewrite::UNFINISHED_COPY_NAME;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -55,14 +56,33 @@ impl Fixture {
     }
 
     fn request(&mut self, room: u8) {
+        let room_of = self.room_of();
+        self.journal
+            .request_erasure(vec![vec![room].into()], room_of);
+    }
+
+    /// Restarts at `hour` of the wall clock. Returns with a sweep requested if one is due.
+    fn restart_at(mut self, hour: u64) -> Self {
+        self = self.reopen();
+        let room_of = self.room_of();
+        self.journal.enable_sweeps(room_of, hour * 3600);
+        self.run_schedule_at(hour);
+        self
+    }
+
+    fn run_schedule_at(&mut self, hour: u64) {
+        self.journal.request_sweep_if_due(self.now, hour * 3600);
+        assert!(!self.journal.has_pending_erasure(), "expiry comes first");
+        self.now += MINUTE;
+        self.journal.request_sweep_if_due(self.now, hour * 3600);
+    }
+
+    fn room_of(&self) -> RoomOfWriteFn {
         let count = self.searched_writes.clone();
-        self.journal.request_erasure(
-            vec![vec![room].into()],
-            Box::new(move |write| {
-                count.fetch_add(1, Relaxed);
-                write.value?.get(..1)
-            }),
-        );
+        Arc::new(move |write| {
+            count.fetch_add(1, Relaxed);
+            write.value?.get(..1)
+        })
     }
 
     /// Advances the clock, and runs a round if one is due. Returns the number of writes it read.
@@ -200,4 +220,62 @@ fn erasure_is_complete_wherever_compaction_is() {
         }
         assert!(!fixture.reopen().is_on_disk(b'a'));
     }
+}
+
+#[test]
+fn sweeps_rewrite_only_files_with_dead_rows() {
+    let mut fixture = Fixture::new(0).restart_at(0);
+    fixture.put(200, b'a');
+    (0..50).for_each(|key| fixture.put(key, b'x'));
+    fixture.put(201, b'b');
+    for (hour, removed_key, rewrites) in [(12, Some(201), 1), (24, Some(200), 1), (36, None, 0)] {
+        if let Some(key) = removed_key {
+            fixture.write(key, None);
+        }
+        let paths = list_segment_files(fixture.dir.path());
+        let files: Vec<_> = paths.iter().map(|it| fs::File::open(it).unwrap()).collect();
+        let size = fixture.journal.total_bytes();
+        fixture.run_schedule_at(hour);
+        fixture.erase_after(MINUTE);
+        fixture
+            .journal
+            .start_sync()
+            .unwrap()
+            .blocking_recv()
+            .unwrap();
+        let replaced = files
+            .iter()
+            .filter(|it| it.metadata().unwrap().nlink() == 0);
+        assert_eq!(replaced.count(), rewrites);
+        assert!(removed_key.is_some() || fixture.journal.total_bytes() == size);
+    }
+    let fixture = fixture.reopen();
+    assert!(!fixture.is_on_disk(b'a') && !fixture.is_on_disk(b'b'));
+}
+
+#[test]
+fn restarts_neither_postpone_nor_repeat_sweeps() {
+    let mut fixture = Fixture::new(0).restart_at(100);
+    fixture.put(0, b'x');
+    let mut swept_at = Vec::new();
+    // The clock is set back after hour 900.
+    for hour in [104, 108, 112, 116, 120, 124, 900, 130, 134] {
+        fixture = fixture.restart_at(hour);
+        if fixture.erase_after(MINUTE) > 0 {
+            swept_at.push(hour);
+        }
+    }
+    assert_eq!(swept_at, [112, 124, 900, 130]);
+}
+
+#[test]
+fn journal_without_a_finished_sweep_is_swept_at_startup() {
+    let mut fixture = Fixture::new(1);
+    fixture.write(0, None);
+    fixture = fixture.restart_at(1);
+    assert!(fixture.journal.erase_step(fixture.now).unwrap().is_some());
+    fixture = fixture.restart_at(1);
+    assert!(fixture.is_on_disk(b'x'));
+    fixture.erase_after(MINUTE);
+    assert!(!fixture.reopen().is_on_disk(b'x'));
 }

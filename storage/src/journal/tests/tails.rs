@@ -44,7 +44,7 @@ impl Fixture {
         let rooms = vec![vec![number].into()];
         self.journal.request_erasure(
             rooms,
-            Box::new(|write| write.value.filter(|_| write.table_id == ENTRIES_TABLE_ID)),
+            Arc::new(|write| write.value.filter(|_| write.table_id == ENTRIES_TABLE_ID)),
         );
         self.now += Duration::from_secs(60);
         while let Some(delay) = self.journal.erase_step(self.now).unwrap() {
