@@ -26,6 +26,7 @@
 //! | `sled/synced` | the length up to which sled's log and blobs are synced |
 //! | `history/` | the room history, in numbered segment files |
 //! | `history.extent` | the segments in use and their size |
+//! | `history.swept` | the time up to which removed payloads are erased from the segments |
 //! | `upgrading/`, `upgraded/` | an old store being migrated to the current format |
 //! | `slots` | the slot table, replaced atomically |
 //! | `roster` | the cluster's roster of nodes, replaced atomically |
@@ -73,5 +74,5 @@ pub use embedded::sessions::{EXPIRED_SESSION_RETENTION_MS, Session};
 pub use embedded::users::User;
 pub use error::{OpenError, StoreError};
 pub use inspect::{StoreInspection, inspect_store};
-pub use open::{OpenReport, StoreConfig};
+pub use open::{OpenReport, StoreConfig, sled_memory::preallocate_sled_histograms};
 pub use store::{Health, Store, StoreStats, replication::SYNC_STATE_METADATA_KEY};

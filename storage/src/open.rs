@@ -17,6 +17,7 @@ mod attempt;
 pub(crate) mod lock;
 mod quarantine;
 mod sled_check;
+pub(crate) mod sled_memory;
 mod upgrade;
 
 use std::{

@@ -14,6 +14,7 @@ use super::{
     lock::{LOCK_RETRY_DELAY, SLED_LOCK_TIMEOUT, StoreLock, wait_for_sled_unlock},
     recv_with_stall_timeout,
     sled_check::SledCheck,
+    sled_memory::reserve_spacers,
     upgrade::{self, UpgradeError},
 };
 use crate::{
@@ -177,11 +178,13 @@ fn open_and_load(
     progress: &dyn Fn(),
 ) -> Result<LoadedStore, OpenAttemptError> {
     let health = Arc::new(StorageHealth::new(config.min_free_disk_bytes));
+    let spacers = reserve_spacers();
     check_sled_files(files, expected.recovery_mode, &|| {
         // A full channel already shows progress.
         let _ = progress_tx.try_send(OpenProgress::CheckAdvanced);
     })?;
     let mut db = open_sled(files)?;
+    drop(spacers);
     // The receiver is gone only after a timeout.
     let _ = progress_tx.send(OpenProgress::SledOpened);
     let format = meta::read_format_version(&db)?;
