@@ -125,6 +125,10 @@ causes! {
     RejectedByApplication: "rejected a client: the application does not accept its login", "auth.forward";
     /// The client's token could not be verified.
     KeysUnavailable: "cannot verify a token without its issuer's key; the client will retry", "auth.jwt";
+    /// The client's token is dated later than this node's clock.
+    TokenNotYetValid:
+        "cannot accept a token from the future yet; check the clocks of this node and the issuer",
+        "auth.jwt.leeway";
     /// The application could not be asked about a client.
     ApplicationUnavailable: "cannot ask the application about a client's login", "auth.forward";
     /// A user's id is outside the configured rule.

@@ -38,6 +38,10 @@ pub(crate) const MAX_TOKEN_BYTES: usize = 32 << 10;
 /// Maximum number of keys that are tried for a token without a `kid`.
 const MAX_KEYS_TRIED: usize = 4;
 
+/// Maximum time by which a token can be ahead because of a wrong clock: 100 years. That covers a
+/// clock that starts in 1970, but not a claim in milliseconds.
+const MAX_CLOCK_ERROR_MS: u64 = 36_525 * 86_400_000;
+
 /// Claims in which libraries name a token's kind: Flask-JWT-Extended, Simple JWT, Keycloak and others.
 const TOKEN_KIND_CLAIMS: [&str; 5] = ["type", "token_type", "typ", "token_use", "tokenType"];
 
@@ -66,8 +70,13 @@ pub(crate) enum TokenError {
     WrongType,
     #[error("the token's claim {0} is missing or has a value that is not allowed")]
     InvalidClaim(String),
-    #[error("the token is not valid yet")]
-    NotYetValid,
+    /// A clock may be wrong for the moment, so the client should retry.
+    #[error("the token is not valid yet: it is {ahead_secs} s ahead of this machine's clock")]
+    NotYetValid { ahead_secs: u64 },
+    #[error(
+        "the token is not valid yet: it is over 100 years ahead; iat and nbf must be in seconds"
+    )]
+    TooFarAhead,
     #[error("the token has expired")]
     Expired,
     #[error("the user has logged out since the token was issued")]
@@ -317,8 +326,14 @@ impl Issuer {
         let (issued_ms, not_before_ms, expiry_ms) = (time("iat")?, time("nbf")?, time("exp")?);
         let leeway_ms = settings.leeway.as_millis() as u64;
         // A token from the future would outlast a logout.
-        if issued_ms.max(not_before_ms) > Some(now_ms + leeway_ms) {
-            return Err(TokenError::NotYetValid);
+        let valid_from_ms = issued_ms.max(not_before_ms).unwrap_or(0);
+        let ahead_ms = valid_from_ms.saturating_sub(now_ms);
+        if ahead_ms > MAX_CLOCK_ERROR_MS {
+            return Err(TokenError::TooFarAhead);
+        }
+        if ahead_ms > leeway_ms {
+            let ahead_secs = ahead_ms.div_ceil(1000);
+            return Err(TokenError::NotYetValid { ahead_secs });
         }
         let expires_at_ms = expiry_ms.map(|at| at.saturating_add(leeway_ms));
         if expires_at_ms.is_some_and(|at| at <= now_ms) {
@@ -395,8 +410,9 @@ fn better_outcome(
     second: Result<VerifiedToken, TokenError>,
 ) -> Result<VerifiedToken, TokenError> {
     let rank = |outcome: &Result<_, TokenError>| match outcome {
-        Ok(_) => 3,
-        Err(TokenError::KeysUnavailable(_)) => 2,
+        Ok(_) => 4,
+        Err(TokenError::KeysUnavailable(_)) => 3,
+        Err(TokenError::NotYetValid { .. }) => 2,
         Err(error) if error.is_key_mismatch() => 0,
         Err(_) => 1,
     };

@@ -428,6 +428,10 @@ impl Logins {
                     log_rejection(Cause::KeysUnavailable, || reason);
                     return AuthError::Unavailable;
                 }
+                TokenError::NotYetValid { .. } => {
+                    log_rejection(Cause::TokenNotYetValid, || error.to_string());
+                    return AuthError::Unavailable;
+                }
                 TokenError::Expired => RejectionCode::ExpiredToken,
                 TokenError::Revoked | TokenError::UnknownAge => RejectionCode::RevokedToken,
                 _ => RejectionCode::InvalidToken,

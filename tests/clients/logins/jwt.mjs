@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { EncryptJWT, SignJWT } from "jose";
 import { check, collect, latencyLimit, once, runChecks, until } from "../lib/check.mjs";
-import { connectClient, reconnect, roomsOf, subscribe, takeOffline, tryLogin, userOf } from "../lib/clients.mjs";
+import { connectClient, createClient, reconnect, roomsOf, subscribe, takeOffline, tryLogin, userOf } from "../lib/clients.mjs";
 import { docExample } from "../lib/manual.mjs";
 import { Node, spawnChild, startCluster, startNode } from "../lib/node.mjs";
 import { createKey, hs256, JWT_CONFIG, nowSeconds, SECRET, startIssuer } from "./tokens.mjs";
@@ -183,12 +183,42 @@ check("each rule of RFC 8725 rejects a token", async (defer) => {
     "RFC 7797: an unencoded payload": assemble({ alg: "HS256", crit: ["b64"], b64: false }, own),
     "RFC 7519, 4: a claim twice": assemble({ alg: "HS256" }, '{"iss":"secret","sub":"ann","sub":"bob"}'),
     "RFC 7519, 4.1.4: exp as text": assemble({ alg: "HS256" }, { ...own, exp: "1" }),
-    "RFC 7519, 4.1.5: not valid yet": await changed({ nbf: nowSeconds() + 600 }),
+    "RFC 7519, 4.1.5: nbf in milliseconds": await changed({ nbf: Date.now() }),
     "too large": await changed({ padding: "x".repeat(40_000) }),
   };
   for (const [rule, auth] of Object.entries(invalid)) assert.equal(await tryLogin(node, auth), "!invalid_token", rule);
   assert.equal(await tryLogin(node, await changed({ exp: nowSeconds() - 31 })), "!expired_token");
   assert.equal(strangers.fetches, 0);
+});
+
+check("a token from the future is refused only until its time has come", async (defer) => {
+  // The second table rejects these tokens for good, which must not hide the first one's verdict.
+  const table = JWT_CONFIG.replace("[auth.jwt]", "[[auth.jwt]]");
+  const node = await startNode(defer, `${table}cookie = "jwt"\n${table}audience = "other"\n`);
+  const socket = await connectClient(node, hs256(ANN));
+  for (const claim of ["iat", "nbf"]) {
+    for (const { time, code, sseStatus } of [
+      { time: nowSeconds() + 600, code: "unavailable", sseStatus: 200 },
+      { time: Date.now(), code: "invalid_token", sseStatus: 401 },
+    ]) {
+      const auth = hs256({ ...ANN, [claim]: time });
+      assert.equal(await tryLogin(node, auth), `!${code}`);
+      assert.equal((await socket.emitWithAck("auth:refresh", auth)).error.code, code);
+      const stream = await fetch(`${node.url}/events?token=${auth.token}`);
+      assert.equal(stream.status, sseStatus);
+      assert.match(await stream.text(), new RegExp(code));
+      for (const [other, outcome] of [
+        ["x", `!${code}`],
+        [hs256({ sub: "bob" }).token, "bob"],
+      ]) {
+        assert.equal(await tryLogin(node, {}, { extraHeaders: { cookie: `jwt=${auth.token}; jwt=${other}` } }), outcome);
+      }
+    }
+  }
+  await until("the log says how far ahead it is", () => /(5\d\d|600) s ahead/.test(node.log));
+  const early = hs256({ ...ANN, iat: nowSeconds() + 1 });
+  const clients = ["websocket", "polling"].map((it) => createClient(node, early, { reconnection: true, transports: [it] }));
+  await until("the clients have retried", () => clients.every((it) => it.connected));
 });
 
 check("weak keys, and key sets that any application's token would pass, stop the node", async (defer) => {
@@ -294,6 +324,8 @@ check("token check explains a rejection, and the log has no token", async (defer
     [hs256({ id: 7, aud: "shop" }), 1, /claim sub is missing[^]*set auth.jwt.user_claim/],
     [hs256(claims, { expiresIn: -60 }), 1, /has expired[^]*exp is 20/],
     [await createKey("ES256").sign(claims), 1, /algorithm is not allowed[^]*public key/],
+    [hs256(claims, { notBefore: 600 }), 1, /rejected[^]*\d+ s ahead[^]*nbf is 20/],
+    [hs256({ ...claims, iat: Date.now() }), 1, /must be in seconds/],
     [revoked, 1, /logged out/],
     [{ token: "an-opaque-token-of-some-provider" }, 1, /not a signed JWT/],
   ];

@@ -38,9 +38,24 @@ fn leeway_applies_to_both_ends_of_a_lifetime() {
         sign(r#"{"sub":1,"nbf":100,"exp":200.5}"#),
     );
     let error_at = |now_ms| verify(&verifier, &token, now_ms).err();
-    assert_eq!(error_at(94_999), Some(TokenError::NotYetValid));
+    assert_eq!(
+        error_at(94_999),
+        Some(TokenError::NotYetValid { ahead_secs: 6 })
+    );
     assert_eq!((error_at(95_000), error_at(205_499)), (None, None));
     assert_eq!(error_at(205_500), Some(TokenError::Expired));
+}
+
+#[test]
+fn wrong_clock_explains_at_most_100_years() {
+    let verifier = verifier(JwtSettings::default());
+    let ahead_secs = 3_155_760_000;
+    for claim in ["iat", "nbf"] {
+        let token = sign(&format!(r#"{{"sub":1,"{claim}":{}}}"#, ahead_secs + 1));
+        let error_at = |now_ms| verify(&verifier, &token, now_ms).err();
+        assert_eq!(error_at(999), Some(TokenError::TooFarAhead));
+        assert_eq!(error_at(1000), Some(TokenError::NotYetValid { ahead_secs }));
+    }
 }
 
 #[test]
