@@ -38,10 +38,8 @@ use socket_activation::SystemdActivatedSockets;
 use tidings_common::{
     files::ignore_not_found,
     log_line::escape,
-    reloadable::Reloadable,
     stderr,
     stop_signals::StopSignals,
-    tls::ServerCert,
     version::{self, VERSION},
 };
 use tidings_config::{AuthMode, Config, LogFormat};
@@ -141,17 +139,28 @@ async fn run_node(
     for warning in config.warnings() {
         tracing::warn!("{warning}");
     }
-    let mut accounts = None;
+    let mut parts = None;
     let gateway = gateway::build_gateway(&config, TestOptions::default(), async |foundation| {
+        // The store is locked by now, and the history has not started: each start costs an epoch.
+        let bound = bind_listeners(&config, activated).await;
+        let bound = bound.map_err(|error| error.to_string())?;
         let (opened, logins, application) =
             build_application(&config, foundation, demo.is_some()).await?;
-        accounts = Some((opened, logins));
+        parts = Some((opened, logins, bound));
         Ok(application)
     })
     .await?;
-    let (accounts, logins) = accounts.expect("a built gateway has opened its accounts");
+    let (accounts, logins, mut bound) = parts.expect("a built gateway has opened its accounts");
     gateway.spawn_until_shutdown(logins.clone().refresh_key_sets());
-    let bound = bind_listeners(&config, &gateway, activated).await?;
+    let _ = gateway.node().public_addr.set(bound.addresses.public);
+    let quic = match bound.quic_socket.take().zip(config.listen.quic) {
+        Some((socket, address)) => {
+            let (node, files) = (gateway.node().clone(), gateway::client_fd_limit());
+            let quic = WebTransportListener::new(node, socket, files).await;
+            Some(quic.map_err(quic_error_mapper(address))?)
+        }
+        None => None,
+    };
     let created = accounts
         .api_keys()
         .create_local_server_key(&config.node.data_dir);
@@ -173,7 +182,7 @@ async fn run_node(
             .map_err(StartError::ApplicationSetup)?;
     }
     let mut listening = bound.addresses.clone();
-    let (mut public, redis, quic) = bound.start_private_listeners(&gateway, &api);
+    let (mut public, redis) = bound.start_private_listeners(&config, &gateway, &api);
     if let Some(config_file) = served {
         let reloader = ConfigReloader {
             running_config: config.clone(),
@@ -368,16 +377,13 @@ struct BoundListeners {
     public_listeners: Vec<TcpListener>,
     private_listeners: Vec<TcpListener>,
     redis_listeners: RedisListeners,
-    webtransport: Option<WebTransportListener>,
+    quic_socket: Option<UdpSocket>,
     admin_socket: UnixListener,
-    /// Certificate of the private listener, if it uses TLS.
-    private_listener_certificate: Option<Reloadable<ServerCert>>,
     addresses: ListenAddresses,
 }
 
 async fn bind_listeners(
     config: &Config,
-    gateway: &Gateway,
     activated: SystemdActivatedSockets,
 ) -> Result<BoundListeners, StartError> {
     let (public, private) = (config.listen.public, config.listen.private);
@@ -391,8 +397,13 @@ async fn bind_listeners(
             .await?;
     let redis_listeners = RedisListeners::bind(config).await?;
     let [redis, pubsub] = redis_listeners.addresses();
-    let webtransport = match config.listen.quic {
-        Some(address) => Some(bind_quic(address, activated.quic_socket, gateway).await?),
+    let quic_socket = match config.listen.quic {
+        Some(address) => {
+            let socket = activated
+                .quic_socket
+                .map_or_else(|| UdpSocket::bind(address), Ok);
+            Some(socket.map_err(quic_error_mapper(address))?)
+        }
         None if activated.quic_socket.is_some() => {
             let reason = "listen.quic is not set".to_owned();
             let name = "quic".to_owned();
@@ -410,21 +421,16 @@ async fn bind_listeners(
         private: address(&private_listeners, config.listen.private),
         redis,
         pubsub,
-        quic: webtransport
-            .as_ref()
-            .and_then(|quic| quic.local_address().ok()),
+        quic: quic_socket.as_ref().and_then(|quic| quic.local_addr().ok()),
         cluster: None,
         socket_activated_listeners: names,
     };
-    let _ = gateway.node().public_addr.set(addresses.public);
-    let tls = gateway.node().certificate.server_cert.clone();
     Ok(BoundListeners {
         public_listeners,
         private_listeners,
         redis_listeners,
-        webtransport,
+        quic_socket,
         admin_socket,
-        private_listener_certificate: tls.filter(|_| config.private_listener_uses_tls()),
         addresses,
     })
 }
@@ -446,21 +452,13 @@ async fn inherit_or_bind_tcp_listeners(
     })
 }
 
-/// Starts WebTransport on the socket inherited from systemd, or else on `address`.
-async fn bind_quic(
-    address: SocketAddr,
-    activated: Option<UdpSocket>,
-    gateway: &Gateway,
-) -> Result<WebTransportListener, StartError> {
-    let error = |source| StartError::BindListener {
+/// Returns a function that wraps an I/O error of the WebTransport listener.
+fn quic_error_mapper(address: SocketAddr) -> impl Fn(io::Error) -> StartError {
+    move |source| StartError::BindListener {
         setting_name: "listen.quic",
         address,
         source,
-    };
-    let socket = activated.map_or_else(|| UdpSocket::bind(address), Ok);
-    let (node, files) = (gateway.node().clone(), gateway::client_fd_limit());
-    let quic = WebTransportListener::new(node, socket.map_err(error)?, files);
-    quic.await.map_err(error)
+    }
 }
 
 /// Binds the admin socket. File permissions are its only access control.
@@ -479,29 +477,24 @@ fn bind_admin_socket(config: &Config) -> Result<UnixListener, StartError> {
 }
 
 impl BoundListeners {
-    /// Starts the private API and the admin socket. Returns the public, Redis and QUIC listeners.
+    /// Starts the private API and the admin socket. Returns the public and Redis listeners.
     fn start_private_listeners(
         self,
+        config: &Config,
         gateway: &Gateway,
         api: &Arc<PrivateApi>,
-    ) -> (
-        Vec<TcpListener>,
-        RedisListeners,
-        Option<WebTransportListener>,
-    ) {
+    ) -> (Vec<TcpListener>, RedisListeners) {
+        let tls = gateway.node().certificate.server_cert.clone();
+        let tls = tls.filter(|_| config.private_listener_uses_tls());
         for private in self.private_listeners {
-            let (api, tls) = (api.clone(), self.private_listener_certificate.clone());
+            let (api, tls) = (api.clone(), tls.clone());
             gateway.spawn_graceful_shutdown_task(api.serve(private, tls, gateway.shutdown_token()));
         }
         gateway.spawn_graceful_shutdown_task(
             api.clone()
                 .serve_admin_socket(self.admin_socket, gateway.shutdown_token()),
         );
-        (
-            self.public_listeners,
-            self.redis_listeners,
-            self.webtransport,
-        )
+        (self.public_listeners, self.redis_listeners)
     }
 }
 

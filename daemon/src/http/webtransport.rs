@@ -13,7 +13,7 @@ mod session;
 use std::{
     fmt::Write as _,
     io,
-    net::{SocketAddr, UdpSocket},
+    net::UdpSocket,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -157,11 +157,6 @@ impl WebTransportListener {
             fd_limit,
             client_tasks: TaskTracker::new(),
         })
-    }
-
-    /// Returns the local address.
-    pub(crate) fn local_address(&self) -> io::Result<SocketAddr> {
-        self.endpoint.local_addr()
     }
 
     /// Accepts clients until `shutdown` is cancelled.
