@@ -201,6 +201,8 @@ pub struct Gateway {
     node: Arc<Node>,
     rate_limits: RateLimiter,
     store: Store,
+    /// Whether the store is from an earlier run, whose clients may return.
+    is_restart: bool,
     shard_threads: Vec<JoinHandle<()>>,
     tasks: TaskTracker,
     /// Task that delivers committed events of recoverable rooms to the shards. Ends when the
@@ -370,10 +372,6 @@ where
         application.public_routes,
     );
     node.recovery_service
-        .reconnect_limit_exemptions()
-        .load_reconnect_deadline(&store)
-        .await?;
-    node.recovery_service
         .record_room_classes(&*plane.client_handler, now_ms())
         .await?;
     relay.replicate_unrecorded_changes(&node);
@@ -484,6 +482,7 @@ where
         node,
         rate_limits,
         store,
+        is_restart: !report.is_newly_created,
         shard_threads: threads,
         tasks,
         history_delivery_task,
@@ -563,6 +562,12 @@ impl Gateway {
 
     /// Marks the node as ready for clients.
     pub fn mark_ready(&self) {
+        if self.is_restart {
+            let recovery = &self.node.recovery_service;
+            recovery
+                .reconnect_limit_exemptions()
+                .exempt_orphaned_clients(recovery.recovery_window());
+        }
         self.node.advance_phase(NodePhase::Ready);
     }
 }

@@ -53,6 +53,7 @@ impl Gateway {
             node,
             rate_limits,
             store,
+            is_restart: _,
             shard_threads,
             tasks,
             history_delivery_task,

@@ -12,7 +12,6 @@ use tidings_dataplane::{
     event::EmitRequest,
     ingress::sender::OrderedSender,
     limits::{RateLimiter, SYNC_INTERVAL},
-    recovery::reconnect_allowance::ReconnectLimitExemptions,
     shard::jobs::{Job, MAX_CONCURRENT_JOBS},
 };
 use tidings_storage::{Store, StoreError};
@@ -26,10 +25,6 @@ const RATE_COUNTER_SAVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval at which the connection count is published to peers.
 const LOAD_REPORT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Interval at which a node with clients persists the deadline until which they may exceed the
-/// connection rate limit to reconnect after a restart.
-const RECONNECT_GRACE_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval between checks for unchanged rate limit counters that are due to be resent to peers.
 const RATE_COUNTER_RESEND_INTERVAL: Duration = Duration::from_secs(1);
@@ -111,7 +106,6 @@ pub(super) async fn run_housekeeping(
     let mut counters = aligned_timer::aligned_interval(RATE_COUNTER_SAVE_INTERVAL);
     let mut sweep = aligned_timer::aligned_interval(EXPIRY_SWEEP_INTERVAL);
     let mut load = aligned_timer::aligned_interval(LOAD_REPORT_INTERVAL);
-    let mut allowance_saved_at: Option<Instant> = None;
     loop {
         // All branches are cancel-safe: a missed tick fires on the next iteration.
         tokio::select! {
@@ -125,13 +119,8 @@ pub(super) async fn run_housekeeping(
             _ = load.tick() => {
                 rejection_log::log_suppressed_rejections();
                 tidings_common::tail::expire_watches(std::time::Instant::now());
-                let connections = node.connection_count();
                 if let Some(cluster) = node.relay.cluster() {
-                    cluster.set_client_count(connections);
-                }
-                if connections > 0 && allowance_saved_at.is_none_or(|at| at.elapsed() >= RECONNECT_GRACE_SAVE_INTERVAL) {
-                    allowance_saved_at = Some(Instant::now());
-                    persist_reconnect_allowance(&node, &store).await;
+                    cluster.set_client_count(node.connection_count());
                 }
             }
             _ = sweep.tick() => {
@@ -142,18 +131,6 @@ pub(super) async fn run_housekeeping(
                 }
             }
         }
-    }
-}
-
-async fn persist_reconnect_allowance(node: &Node, store: &Store) {
-    let window = node.recovery_service.recovery_window();
-    match ReconnectLimitExemptions::persist_reconnect_deadline(store, window).await {
-        Ok(()) => tracing::trace!("persisted the reconnect allowance"),
-        Err(error) => tracing::warn!(
-            %error,
-            "failed to persist the reconnect allowance; after a restart, this node's clients may \
-             be rate limited"
-        ),
     }
 }
 

@@ -5,6 +5,7 @@ mod access;
 mod api;
 mod backup;
 mod cluster;
+mod disk_writes;
 mod drain;
 mod emit_api;
 mod history_deletion;

@@ -320,7 +320,6 @@ mod connections {
                 let client = node.connect_client(&session).await;
                 office.push((session, client));
             }
-            node.wait_for_log("persisted the reconnect allowance").await;
             // Otherwise, a killed node would forget the connections and allow ten more. The first
             // save may have begun before the last connection.
             let saves = node.count_in_log("persisted rate limit counters");

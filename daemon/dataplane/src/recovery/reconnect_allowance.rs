@@ -3,16 +3,12 @@
 use std::{
     collections::{HashMap, VecDeque},
     net::IpAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
+    sync::Arc,
+    time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
 use tidings_common::{clock::now_ms, expiring_map::shrink_if_sparse};
-use tidings_storage::{Store, StoreError};
 
 /// Recoveries per user and minute that do not count against the address's limit.
 const LIMIT_EXEMPT_RECOVERIES_PER_MINUTE: u32 = 30;
@@ -21,16 +17,12 @@ const LIMIT_EXEMPT_RECOVERIES_PER_MINUTE: u32 = 30;
 const MAX_TRACKED_ADDRESSES: usize = 100_000;
 const MAX_RECONNECTS_PER_ADDRESS: usize = 1000;
 
-/// Key, among the store's counters, of the time until which this run's clients may reconnect to the
-/// next run.
-const RECONNECT_DEADLINE_KEY: &[u8] = b"n";
-
 /// Tracks the disconnected clients that may reconnect beyond their address's limit.
 #[derive(Debug, Default)]
 pub struct ReconnectLimitExemptions {
     /// Time until which clients of a previous run or a lost node may arrive. Their number and
-    /// addresses are unknown.
-    orphaned_client_deadline_ms: AtomicU64,
+    /// addresses are unknown. Monotonic, because the wall clock is often set just after a boot.
+    orphaned_client_deadline: Mutex<Option<Instant>>,
     /// Number of reconnect attempts per address by clients of a previous run or a lost node.
     orphaned_client_attempts_by_ip: Mutex<HashMap<IpAddr, usize>>,
     /// The current minute, and each user's recoveries in it.
@@ -66,36 +58,14 @@ impl ReconnectLimitExemptions {
         }
     }
 
-    /// Allows reconnects from unknown clients within `window`, after a peer went down.
-    pub(crate) fn exempt_orphaned_clients(&self, window: Duration) {
-        let until = now_ms() + window.as_millis() as u64;
-        self.orphaned_client_deadline_ms.fetch_max(until, Relaxed);
+    /// Allows reconnects from unknown clients within `window`, after a restart or a peer's loss.
+    pub fn exempt_orphaned_clients(&self, window: Duration) {
+        *self.orphaned_client_deadline.lock() = Some(Instant::now() + window);
     }
 
-    /// Persists a deadline until which the next run expects this run's clients, even after a crash.
-    pub async fn persist_reconnect_deadline(
-        store: &Store,
-        window: Duration,
-    ) -> Result<(), StoreError> {
-        let until = now_ms() + window.as_millis() as u64;
-        let row = (
-            RECONNECT_DEADLINE_KEY.to_vec(),
-            until.to_be_bytes().to_vec(),
-            until,
-        );
-        store.save_counters(vec![row]).await
-    }
-
-    /// Loads the deadline that the previous run persisted.
-    pub async fn load_reconnect_deadline(&self, store: &Store) -> Result<(), StoreError> {
-        let counters = store.list_counters().await?;
-        let row = counters
-            .iter()
-            .find(|(key, _)| key == RECONNECT_DEADLINE_KEY);
-        let until = row.and_then(|(_, value)| value.as_slice().try_into().ok());
-        let until = until.map_or(0, u64::from_be_bytes);
-        self.orphaned_client_deadline_ms.fetch_max(until, Relaxed);
-        Ok(())
+    fn expects_orphaned_clients(&self) -> bool {
+        let deadline = *self.orphaned_client_deadline.lock();
+        deadline.is_some_and(|it| Instant::now() < it)
     }
 
     /// Uses up one allowance for `ip`, and returns whether there was one. Each lost connection
@@ -105,7 +75,7 @@ impl ReconnectLimitExemptions {
     }
 
     fn try_exempt_orphaned_client(&self, ip: IpAddr) -> bool {
-        if self.orphaned_client_deadline_ms.load(Relaxed) <= now_ms() {
+        if !self.expects_orphaned_clients() {
             return false;
         }
         let mut unknown_attempts = self.orphaned_client_attempts_by_ip.lock();
@@ -145,7 +115,7 @@ impl ReconnectLimitExemptions {
             recoveries.1 = HashMap::new();
         }
         drop(recoveries);
-        if self.orphaned_client_deadline_ms.load(Relaxed) <= now {
+        if !self.expects_orphaned_clients() {
             *self.orphaned_client_attempts_by_ip.lock() = HashMap::new();
         }
     }
@@ -153,8 +123,6 @@ impl ReconnectLimitExemptions {
 
 #[cfg(test)]
 mod tests {
-    use tidings_storage::StoreConfig;
-
     use super::*;
 
     const CLIENT_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
@@ -173,25 +141,11 @@ mod tests {
         assert!(allowance.try_use_exemption(CLIENT_IP) && !allowance.try_use_exemption(CLIENT_IP));
     }
 
-    #[tokio::test]
-    async fn reconnect_exemption_survives_restart_within_recovery_window() {
-        let dir = tempfile::tempdir().unwrap();
-        let (store, _) = Store::open(StoreConfig::new(dir.path().join("store"))).unwrap();
-        for (window, expects) in [
-            (None, false),
-            (Some(Duration::ZERO), false),
-            (Some(RECOVERY_WINDOW), true),
-        ] {
-            if let Some(window) = window {
-                ReconnectLimitExemptions::persist_reconnect_deadline(&store, window)
-                    .await
-                    .unwrap();
-            }
-            let next = ReconnectLimitExemptions::default();
-            next.load_reconnect_deadline(&store).await.unwrap();
-            assert_eq!(next.try_use_exemption(CLIENT_IP), expects, "{window:?}");
-        }
-        store.close().await.unwrap();
+    #[test]
+    fn exemption_of_orphaned_clients_ends_with_its_window() {
+        let allowance = ReconnectLimitExemptions::default();
+        allowance.exempt_orphaned_clients(Duration::ZERO);
+        assert!(!allowance.try_use_exemption(CLIENT_IP));
     }
 
     #[test]

@@ -68,13 +68,11 @@ async fn tokens_and_sessions_log_in_but_an_id_does_not() {
 async fn retries_with_an_expired_token_do_not_lock_out_the_address() {
     let mut node = node_with_tokens()
         .with_setting("limits.connections_per_minute_per_ip", 2)
-        .with_setting("log.level", "info,tidings::gateway=trace")
         .start()
         .await;
     let query = format!("token={}", sign_token());
     let bob = Stream::open(&node, &query).await;
     let stale = format!("token={}&resume={}", sign_token_until(1), bob.id);
-    node.wait_for_log("persisted the reconnect allowance").await;
     node.restart().await;
     for _ in 0..3 {
         Stream::get(&node, &stale, &[])

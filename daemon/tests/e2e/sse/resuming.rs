@@ -31,7 +31,6 @@ async fn cut_after_any_event_loses_and_repeats_nothing() {
 async fn streams_beyond_the_default_limit_resume_after_a_crash() {
     let mut node = open_node()
         .with_setting("limits.connections_per_minute_per_ip", 10)
-        .with_setting("log.level", "info,tidings::gateway=trace")
         .start()
         .await;
     let mut streams = Vec::new();
@@ -39,7 +38,6 @@ async fn streams_beyond_the_default_limit_resume_after_a_crash() {
         streams.push(Stream::open(&node, BOB).await);
     }
     node.emit_to_room("news", "missed", 0).await;
-    node.wait_for_log("persisted the reconnect allowance").await;
     node.restart().await;
     node.force_kill();
     node.start_again().await;
