@@ -60,7 +60,9 @@ pub use backup::{
     restore, verify_backup,
 };
 pub use embedded::accounts::{AccountChange, AccountRecord, AccountTable};
-pub use embedded::digests::{Digest, ReplicatedTable, expiry_window_number, window_group_number};
+pub use embedded::digests::{
+    Digest, ReplicatedTable, WINDOWS_PER_GROUP, expiry_window_number, window_group_number,
+};
 pub use embedded::expiry::SweepStats;
 pub use embedded::keys::ApiKey;
 pub use embedded::log::{HistoryLogBatch, HistoryLogDump};

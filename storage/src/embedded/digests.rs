@@ -19,6 +19,9 @@ pub(super) const LOG2_EXPIRY_WINDOW_MS: u32 = 16;
 /// Base-2 logarithm of the number of expiry windows in a group.
 const LOG2_WINDOWS_PER_GROUP: u32 = 8;
 
+/// Number of expiry windows in a group.
+pub const WINDOWS_PER_GROUP: u64 = 1 << LOG2_WINDOWS_PER_GROUP;
+
 /// The expiry window that holds all rows that never expire.
 const WINDOW_FOR_NON_EXPIRING_ROWS: u64 = expiry_window_number(u64::MAX);
 

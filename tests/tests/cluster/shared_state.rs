@@ -4,12 +4,14 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-use tidings_storage::{ReplicatedRecord, SYNC_STATE_METADATA_KEY, Session, Store, StoreConfig};
+use tidings_storage::{
+    ReplicatedRecord, Revocation, SYNC_STATE_METADATA_KEY, Session, Store, StoreConfig,
+};
 use tidings_tests::raw_http::Response;
 use tidings_tests::sio::{ConnectFailure, DisconnectKind};
 use tidings_tests::{
-    ClusterBuilder, DEFAULT_TIMEOUT, RawHttpClient, RunningCluster, RunningNode, VirtualNetwork,
-    check_latency, eventually,
+    ClusterBuilder, DEFAULT_TIMEOUT, LinkProfile, RawHttpClient, RunningCluster, RunningNode,
+    VirtualNetwork, check_latency, eventually,
 };
 
 const PASSWORD: &str = "correct horse battery";
@@ -347,6 +349,52 @@ async fn new_node_is_ready_only_after_full_session_sync() {
     new.force_kill();
     let (store, _) = Store::open(config(&new)).expect("failed to open the store");
     assert_eq!(store.table_digests().await, Ok(expected));
+    store.close().await.expect("failed to close the store");
+}
+
+/// With a round trip for each day's rows, the node would not get ready for minutes.
+#[tokio::test]
+async fn rows_that_expire_over_years_are_copied_across_a_distant_link() {
+    let cluster = ClusterBuilder::with_nodes(["a", "b"]);
+    let (mut cluster, network) = cluster.start_on_emulated_network().await;
+    cluster["a"].force_kill();
+    cluster["b"].force_kill();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let now_ms = now.expect("clock is before 1970").as_millis() as u64;
+    // More groups of expiry windows than one response lists.
+    let records = (1..=1100).flat_map(|day| {
+        let expires_ms = now_ms + day * 86_400_000;
+        [
+            ReplicatedRecord::Revocation(Revocation {
+                session_id: None,
+                user: format!("user-{day}"),
+                revoked_ms: now_ms,
+                expires_ms,
+            }),
+            ReplicatedRecord::Session(Session {
+                id: format!("session-{day}"),
+                user: "ann".to_owned(),
+                created_ms: now_ms,
+                expires_ms,
+                claims: None,
+            }),
+        ]
+    });
+    let config = |node: &RunningNode| StoreConfig::new(node.data_dir().join("store"));
+    let (store, _) = Store::open(config(&cluster["a"])).expect("failed to open the store");
+    let merged = store
+        .merge_peer_records(records.collect(), now_ms, false)
+        .await;
+    assert_eq!(merged.expect("failed to merge").applied_record_count, 2200);
+    let expected = store.table_digests().await.expect("failed to read digests");
+    store.close().await.expect("failed to close the store");
+
+    network.set_all_links(LinkProfile::default().with_rtt_ms(40));
+    cluster.start_again(&["a", "b"]).await;
+    cluster["b"].force_kill();
+    let (store, _) = Store::open(config(&cluster["b"])).expect("failed to open the store");
+    let copied = store.table_digests().await.expect("failed to read digests");
+    assert_eq!(copied[1..], expected[1..]);
     store.close().await.expect("failed to close the store");
 }
 

@@ -7,11 +7,12 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::try_join_all;
 use tidings_cluster::aligned_timer;
 use tidings_common::clock::now_ms;
 use tidings_storage::{
     Digest, MergeOutcome, RecordPage, ReplicatedRecord, ReplicatedTable, ScanRequest,
-    expiry_window_number, window_group_number,
+    WINDOWS_PER_GROUP, expiry_window_number, window_group_number,
 };
 use tokio::time::sleep;
 
@@ -28,6 +29,12 @@ const DIGEST_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of missing rows at which the whole table is pulled instead of single windows. Its rows
 /// then come in the order in which they are stored, so that far fewer writes are needed.
 const BULK_PULL_THRESHOLD_ROWS: u64 = 20_000;
+
+/// Maximum number of groups whose window digests are requested at the same time.
+const MAX_GROUPS_PER_BATCH: usize = 128;
+
+/// Maximum number of windows in one scan. Peers of all releases ignore further ones.
+const MAX_WINDOWS_PER_SCAN: usize = 1024;
 
 /// Maximum number of pages that are being stored while the next is fetched.
 const MAX_PAGES_IN_FLIGHT: usize = 2;
@@ -218,29 +225,45 @@ impl Replica {
             let Some(next) = next.filter(|next| *next > first_group) else {
                 return Ok(());
             };
-            for (group, _) in differing_digests(
-                theirs,
-                store.list_window_group_digests(table, first_group).await?,
-            ) {
-                let request = SyncRequest::GetWindowDigests { table, group };
-                let theirs = self.request_digests(peer, request).await?;
-                let windows: Vec<u64> = differing_digests(
-                    theirs,
-                    store.list_expiry_window_digests(table, group).await?,
-                )
-                .filter(|(window, _)| *window >= first_window)
-                .filter(|(window, digest)| {
-                    depth.should_pull_expiry_window((table, *window, *digest))
-                })
-                .map(|(window, _)| window)
-                .collect();
-                if !windows.is_empty() {
-                    self.fetch_and_merge_rows(peer, table, Some(windows))
+            let ours = store.list_window_group_digests(table, first_group).await?;
+            for groups in batch_groups(differing_digests(theirs, ours)) {
+                let comparisons = groups
+                    .into_iter()
+                    .map(|group| self.find_differing_windows(peer, table, group));
+                let windows: Vec<u64> = try_join_all(comparisons)
+                    .await?
+                    .into_iter()
+                    .flatten()
+                    .filter(|(window, _)| *window >= first_window)
+                    .filter(|(window, digest)| {
+                        depth.should_pull_expiry_window((table, *window, *digest))
+                    })
+                    .map(|(window, _)| window)
+                    .collect();
+                // The groups may have grown since they were listed.
+                for windows in windows.chunks(MAX_WINDOWS_PER_SCAN) {
+                    self.fetch_and_merge_rows(peer, table, Some(windows.to_vec()))
                         .await?;
                 }
             }
             first_group = next;
         }
+    }
+
+    /// Returns the peer's digests of the windows in `group` that differ from this node's.
+    async fn find_differing_windows(
+        &self,
+        peer: &str,
+        table: ReplicatedTable,
+        group: u64,
+    ) -> Result<Vec<(u64, Digest)>, SyncError> {
+        let request = SyncRequest::GetWindowDigests { table, group };
+        let theirs = self.request_digests(peer, request).await?;
+        let ours = self
+            .store()
+            .list_expiry_window_digests(table, group)
+            .await?;
+        Ok(differing_digests(theirs, ours).collect())
     }
 
     async fn request_digests(
@@ -322,6 +345,29 @@ impl Replica {
     }
 }
 
+/// Splits groups into batches that are compared in one round trip and fetched in one scan. The
+/// limit on windows also lets a slow link carry a batch's digests before their requests time out.
+fn batch_groups(groups: impl Iterator<Item = (u64, Digest)>) -> Vec<Vec<u64>> {
+    let mut batches: Vec<Vec<u64>> = Vec::new();
+    let mut batch_windows = 0;
+    for (group, digest) in groups {
+        let windows = digest.row_count.min(WINDOWS_PER_GROUP) as usize;
+        batch_windows += windows;
+        match batches.last_mut() {
+            Some(batch)
+                if batch.len() < MAX_GROUPS_PER_BATCH && batch_windows <= MAX_WINDOWS_PER_SCAN =>
+            {
+                batch.push(group)
+            }
+            _ => {
+                batches.push(vec![group]);
+                batch_windows = windows;
+            }
+        }
+    }
+    batches
+}
+
 /// Returns those of a peer's digests that this node does not have. Both lists are in ascending
 /// order.
 fn differing_digests(
@@ -337,6 +383,15 @@ fn differing_digests(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn batches_hold_many_sparse_groups_or_few_dense_ones() {
+        for (row_count, batch_count) in [(1, 3), (100, 37), (1_000_000, 92)] {
+            let batches = batch_groups((0..365).map(|it| (it, Digest { hash: 0, row_count })));
+            assert_eq!(batches.len(), batch_count);
+            assert_eq!(batches.concat(), Vec::from_iter(0..365));
+        }
+    }
 
     #[test]
     fn periodic_check_pulls_differing_rows_only_after_they_stop_changing() {
