@@ -21,7 +21,7 @@ http {
   map $http_upgrade $connection_upgrade { default upgrade; '' ''; }
   upstream nodes {
     ${method ? `${method};` : ""}
-    ${nodes.map((node) => `server ${node.addresses.public};`).join(" ")}
+    ${nodes.map((node) => `server ${node.addresses.public} max_fails=0;`).join(" ")}
     keepalive 64;
   }
   server {
