@@ -8,7 +8,9 @@ from sandbox import GATEWAY, GATEWAY_V6
 from support import CHART, helm, run, tool, wait_for
 
 URL = "https://127.0.0.1:6443"
-CONTROLLERS = "deployment,replicaset,statefulset,endpointslice,serviceaccount,disruption,garbagecollector"
+CONTROLLERS = (
+    "deployment,replicaset,statefulset,endpointslice,serviceaccount,disruption,garbagecollector,pvc-protection"
+)
 
 
 class ControlPlane:

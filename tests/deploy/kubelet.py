@@ -5,15 +5,20 @@ Follows kubernetes.io/docs/concepts/workloads/pods/pod-lifecycle, as far as the 
 
 import base64
 import os
+import subprocess
 import threading
 import time
 from datetime import datetime, timezone
 
 import requests
 from sandbox import Sandbox
+from support import ROOT
 
 ENTRYPOINT = ["/usr/bin/tidings"]
 POLL_INTERVAL = 0.25
+# The commit of 0.2.0, whose program `tests/run --long` builds. Any other image runs TIDINGS.
+RELEASED_COMMIT = "3fb86e2d"
+RELEASED_IMAGES = {"tidings:0.2.0": ROOT / f".tools/tidings-{RELEASED_COMMIT}"}
 
 
 def container_env(container, pod_ip, read_secret):
@@ -29,6 +34,12 @@ def container_env(container, pod_ip, read_secret):
         else:
             env[name] = variable["value"]
     return env
+
+
+def downward_files(volume, metadata):
+    """Returns the contents of a downward API volume of annotations, by file name."""
+    fields = {f"metadata.annotations['{key}']": value for key, value in metadata["annotations"].items()}
+    return {item["path"]: fields[item["fieldRef"]["fieldPath"]] for item in volume["downwardAPI"]["items"]}
 
 
 def service_variables(services):
@@ -98,7 +109,8 @@ class Pod(threading.Thread):
     def __init__(self, kubelet, manifest):
         super().__init__(name=manifest["metadata"]["name"], daemon=True)
         self.kubelet, self.api, self.spec = kubelet, kubelet.api, manifest["spec"]
-        self.uid = manifest["metadata"]["uid"]
+        self.metadata = manifest["metadata"]
+        self.uid = self.metadata["uid"]
         self.path = self.api.path("v1", "pods", self.name)
         [self.container] = self.spec["containers"]
         self.deleted = threading.Event()
@@ -112,36 +124,58 @@ class Pod(threading.Thread):
         self.sandbox.disconnect()
         self.deleted.set()
 
+    def check_settings(self):
+        """Refreshes the mounted files as a restart would, and returns the result of `tidings check`."""
+        for volume in self.spec["volumes"]:
+            self._prepare_volume(volume)
+        return self.sandbox.exec(*ENTRYPOINT, "check")
+
     def run(self):
         try:
             self.api.request("POST", f"{self.path}/binding", {
                 "metadata": {"name": self.name},
                 "target": {"kind": "Node", "name": "machine"},
             })
-            self._start_container()
+            for container in self.spec.get("initContainers", []):
+                self._run_init_container(container)
+            self._start_container(self.container)
             self._report(ready=False)
             self._probe_until_deleted()
             self._terminate()
         except Exception as error:
             self.kubelet.failures.append(f"{self.name}: {error!r}")
 
-    def _start_container(self):
+    def _run_init_container(self, container):
+        self._start_container(container)
+        while self.sandbox.process.poll() is None:
+            assert not self.deleted.wait(POLL_INTERVAL), f"deleted during {container['name']}"
+        assert self.sandbox.process.returncode == 0, f"{container['name']} failed"
+
+    def _start_container(self, container):
         env = {"HOSTNAME": self.name}
         if self.spec["enableServiceLinks"] or self.kubelet.service_links:
             env |= service_variables(self.api.list("v1", "services"))
-        env |= container_env(self.container, self.sandbox.address, lambda name: self.api.get("v1", "secrets", name))
+        env |= container_env(container, self.sandbox.address, lambda name: self.api.get("v1", "secrets", name))
         volumes = {volume["name"]: self._prepare_volume(volume) for volume in self.spec["volumes"]}
-        mounts = {mount["mountPath"]: volumes[mount["name"]] for mount in self.container["volumeMounts"]}
-        command = self.container.get("command", ENTRYPOINT) + self.container["args"]
+        mounts = {mount["mountPath"]: volumes[mount["name"]] for mount in container["volumeMounts"]}
+        if program := RELEASED_IMAGES.get(container["image"]):
+            mounts[ENTRYPOINT[0]] = program
+        command = container.get("command", ENTRYPOINT) + container["args"]
+        stdin = subprocess.PIPE if container.get("stdin") else subprocess.DEVNULL
         security = self.spec["securityContext"]
-        self.sandbox.start(command, env, mounts, security["runAsUser"], security["runAsGroup"])
+        self.sandbox.start(command, env, mounts, security["runAsUser"], security["runAsGroup"], stdin)
 
     def _prepare_volume(self, volume):
-        name = volume.get("persistentVolumeClaim", {}).get("claimName", f"{self.uid}-{volume['name']}")
+        name = f"{self.uid}-{volume['name']}"
+        if claim := volume.get("persistentVolumeClaim"):
+            name = self.api.get("v1", "persistentvolumeclaims", claim["claimName"])["metadata"]["uid"]
         folder = self.kubelet.test.folder / name
         folder.mkdir(exist_ok=True)
         if "configMap" in volume:
             for file, text in self.api.get("v1", "configmaps", volume["configMap"]["name"])["data"].items():
+                (folder / file).write_text(text)
+        elif "downwardAPI" in volume:
+            for file, text in downward_files(volume, self.metadata).items():
                 (folder / file).write_text(text)
         else:
             os.chown(folder, 0, self.spec["securityContext"]["fsGroup"])

@@ -45,10 +45,10 @@ class SandboxTest(unittest.TestCase):
                 print(f"\n--- {log.name}", *log.read_text().splitlines()[-25:], sep="\n")
             raise
 
-    def spawn(self, name, *command):
+    def spawn(self, name, *command, stdin=subprocess.DEVNULL):
         """Starts a process that is killed at the end of the test."""
         with open(self.folder / f"{name}.log", "a") as log:
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            process = subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log)
         self.addCleanup(process.wait)
         self.addCleanup(process.kill)
         return process
@@ -93,7 +93,7 @@ class Sandbox:
             server = thread.submit(self._bind_resolver).result()
         threading.Thread(target=self._serve_dns, args=[server], daemon=True).start()
 
-    def start(self, command, env, mounts, user=8080, group=8080):
+    def start(self, command, env, mounts, user=8080, group=8080, stdin=subprocess.DEVNULL):
         """Runs `command` as process 1. `mounts` maps paths to the only writable files and folders."""
         # The root holds what the released image does, and the libraries of a debug build.
         libraries = {path: path for path in ["/lib", "/lib64"] if os.path.exists(path)}
@@ -117,13 +117,14 @@ class Sandbox:
             self.hostname,
             *["nsenter", f"--net=/run/netns/{self.namespace}", "unshare", "--mount", "--uts", "--pid", "--kill-child"],
             *["sh", "-ec", "\n".join(shlex.join(map(str, line)) for line in script)],
+            stdin=stdin,
         )
         wait_for("the container's process", lambda: self._children() or self.process.poll() is not None)
 
-    def exec(self, *command):
+    def exec(self, *command, text=True, input=None):
         """Runs another command in the running container, with the same user and variables."""
         enter = ["nsenter", "--all", "--target", str(self._children()[0].pid)]
-        return subprocess.run([*enter, *self.exec_prefix, *command], capture_output=True, text=True)
+        return subprocess.run([*enter, *self.exec_prefix, *command], capture_output=True, text=text, input=input)
 
     def stop(self, grace_period):
         """Sends SIGTERM, and SIGKILL after the grace period. Returns the exit code."""

@@ -6,7 +6,7 @@ import unittest
 from pathlib import Path
 
 import yaml
-from kubelet import container_env
+from kubelet import container_env, downward_files
 from support import ALL_FEATURES, CHART, ROOT, TIDINGS, helm, run
 
 
@@ -29,6 +29,11 @@ def variables(objects):
     return container_env(pod(objects)["containers"][0], "127.0.0.1", lambda name: objects["Secret", name])
 
 
+def settings_file(objects):
+    [volume] = [item for item in pod(objects)["volumes"] if item["name"] == "config"]
+    return downward_files(volume, workload(objects)["spec"]["template"]["metadata"])["tidings.toml"]
+
+
 class Chart(unittest.TestCase):
     def test_lint_passes(self):
         for values in [{}, ALL_FEATURES, {"persistence": {"enabled": False}, "existingSecret": "mine"}]:
@@ -45,9 +50,21 @@ class Chart(unittest.TestCase):
             objects = render(values)
             with self.subTest(values), tempfile.TemporaryDirectory() as folder:
                 config = Path(folder, "tidings.toml")
-                config.write_text(objects["ConfigMap", "tidings"]["data"]["tidings.toml"])
+                config.write_text(settings_file(objects))
                 env = variables(objects) | {"TIDINGS_CONFIG": config, "TIDINGS_NODE__DATA_DIR": folder}
                 run(TIDINGS, "check", env=env)
+
+    def test_pods_carry_their_own_settings(self):
+        for config in ["", "  # <ü> &\r\n---\n[http]\n\torigins = ['a\\b', \"{{ c }}\"]\n\n"]:
+            self.assertEqual(settings_file(render({"config": config})), config)
+
+    def test_releases_differ_in_label_and_not_in_name(self):
+        for release, label in [("tidings", "live/tidings"), ("staging", "live/staging-tidings")]:
+            env = variables(render(release=release))
+            self.assertEqual(env["TIDINGS_CLUSTER__LABEL"], label)
+            self.assertNotIn("TIDINGS_CLUSTER__NAME", env)
+        for tag, has_label in [("0.2.0", False), ("v0.2", False), ("0.20.0", True), (1234, True)]:
+            self.assertEqual("TIDINGS_CLUSTER__LABEL" in variables(render({"image": {"tag": tag}})), has_label, tag)
 
     def test_pods_can_find_each_other_before_they_are_ready(self):
         objects = render()
@@ -117,9 +134,7 @@ class Chart(unittest.TestCase):
         self.assertEqual({item["secretKeyRef"]["name"] for item in sources if "secretKeyRef" in item}, {"mine"})
 
     def test_optional_objects_refer_to_the_right_ones(self):
-        self.assertEqual(
-            {kind for kind, _ in render()}, {"ConfigMap", "Secret", "Service", "StatefulSet", "PodDisruptionBudget"}
-        )
+        self.assertEqual({kind for kind, _ in render()}, {"Secret", "Service", "StatefulSet", "PodDisruptionBudget"})
         objects = render(ALL_FEATURES)
         self.assertNotIn("replicas", workload(objects)["spec"])
         target = objects["HorizontalPodAutoscaler", "tidings"]["spec"]["scaleTargetRef"]

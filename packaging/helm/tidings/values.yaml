@@ -35,7 +35,8 @@ existingSecret: ""
 
 # Contents of tidings.toml. The variables that the chart sets override it: node.data_dir,
 # listen.public, listen.private, listen.insecure_private, drain.deadline, auth.api_key, and
-# key, seeds, size and advertise of [cluster].
+# key, label, seeds, size and advertise of [cluster]. Whoever can read the pods can read it, so pass
+# secrets through env. With three or more pods, set require_quorum = true in [cluster].
 config: ""
 # Extra environment variables. Each is a plain value or has a valueFrom:
 #   TIDINGS_HTTP__ORIGINS: https://app.example
@@ -62,9 +63,13 @@ persistence:
   # true: a StatefulSet with a volume per pod. false: a Deployment whose pods start empty and copy
   # their state from the others. Cannot be changed after installation.
   enabled: true
+  # The size and the class cannot be changed after installation either.
   size: 4Gi
   # Empty means the cluster's default class.
   storageClass: ""
+
+# Makes each pod wait for a backup before it starts. See docs/kubernetes.md, Restoring a backup.
+restore: false
 
 # Service for clients.
 service:

@@ -13,6 +13,10 @@ TIDINGS_LISTEN__PUBSUB: "{{ $host }}:6380"
 TIDINGS_LISTEN__INSECURE_PRIVATE: "true"
 TIDINGS_DRAIN__DEADLINE: {{ int .Values.drain.deadlineSeconds }}s
 TIDINGS_CLUSTER__SEEDS: {{ include "tidings.fullname" . }}-headless.{{ .Release.Namespace }}.svc:7946
+{{- if not (regexMatch `^v?0\.[12]($|[.-])` (toString .Values.image.tag)) }}
+# Unlike a cluster.name, a label can be added to a running cluster. Nodes before 0.3.0 reject the setting.
+TIDINGS_CLUSTER__LABEL: {{ .Release.Namespace }}/{{ include "tidings.fullname" . }}
+{{- end }}
 TIDINGS_CLUSTER__SIZE: {{ include "tidings.clusterSize" . | quote }}
 TIDINGS_CLUSTER__ADVERTISE:
   valueFrom: { fieldRef: { fieldPath: status.podIP } }
@@ -28,7 +32,8 @@ TIDINGS_HTTP__CLIENT_IP_HEADER: {{ .Values.clientIpHeader | quote }}
 {{- end }}
 {{- end }}
 
-{{- define "tidings.pod" -}}
+{{/* Fields that the node's container shares with the one that restores a backup. */}}
+{{- define "tidings.container" -}}
 {{- $env := include "tidings.env" . | fromYaml }}
 {{- range $name, $value := .Values.env }}
   {{- if hasKey $env $name }}
@@ -36,13 +41,45 @@ TIDINGS_HTTP__CLIENT_IP_HEADER: {{ .Values.clientIpHeader | quote }}
   {{- end }}
   {{- $_ := set $env $name $value }}
 {{- end }}
+{{- with .Values.image }}
+{{- $tag := .tag | default $.Chart.AppVersion | toJson | trimAll "\"" }}
+image: "{{ .repository }}{{ if .digest }}@{{ .digest }}{{ else }}:{{ $tag }}{{ end }}"
+imagePullPolicy: {{ .pullPolicy }}
+{{- end }}
+env:
+  {{- range $name, $value := $env }}
+  - name: {{ $name | quote }}
+    {{- if kindIs "map" $value }}
+    {{- toYaml $value | nindent 4 }}
+    {{- else }}
+    {{- /* toJson prints a million as 1000000, where quote alone prints 1e+06. */}}
+    value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
+    {{- end }}
+  {{- end }}
+terminationMessagePolicy: FallbackToLogsOnError
+volumeMounts:
+  - { name: data, mountPath: /var/lib/tidings }
+  - { name: config, mountPath: /etc/tidings, readOnly: true }
+  {{- with .Values.extraVolumeMounts }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- range $key := list "envFrom" "resources" "securityContext" }}
+{{- with get $.Values $key }}
+{{ dict $key . | toYaml }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "tidings.pod" -}}
 {{- $delay := semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version | ternary (int .Values.drain.delaySeconds) 0 -}}
 metadata:
   labels:
     {{- merge (include "tidings.selectorLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 4 }}
   annotations:
-    # Restarts the pods when the file or a secret given in the values changes.
-    checksum/config: {{ list .Values.config .Values.secrets | toJson | sha256sum | quote }}
+    # Each pod keeps the settings of its own revision, so a mistake cannot reach the older ones.
+    tidings/config: {{ .Values.config | default "" | toJson }}
+    # Restarts the pods when a secret given in the values changes.
+    checksum/secrets: {{ .Values.secrets | toJson | sha256sum | quote }}
     {{- with .Values.podAnnotations }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
@@ -71,24 +108,19 @@ spec:
               matchLabels:
                 {{- include "tidings.selectorLabels" . | nindent 16 }}
   {{- end }}
+  {{- if .Values.restore }}
+  initContainers:
+    - name: restore
+      args: [restore, --sessions, keep, "-"]
+      # The input ends with that of the first `kubectl attach`.
+      stdin: true
+      stdinOnce: true
+      {{- include "tidings.container" . | trim | nindent 6 }}
+  {{- end }}
   containers:
     - name: tidings
-      {{- with .Values.image }}
-      {{- $tag := .tag | default $.Chart.AppVersion | toJson | trimAll "\"" }}
-      image: "{{ .repository }}{{ if .digest }}@{{ .digest }}{{ else }}:{{ $tag }}{{ end }}"
-      imagePullPolicy: {{ .pullPolicy }}
-      {{- end }}
       args: [serve]
-      env:
-        {{- range $name, $value := $env }}
-        - name: {{ $name | quote }}
-          {{- if kindIs "map" $value }}
-          {{- toYaml $value | nindent 10 }}
-          {{- else }}
-          {{- /* toJson prints a million as 1000000, where quote alone prints 1e+06. */}}
-          value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
-          {{- end }}
-        {{- end }}
+      {{- include "tidings.container" . | trim | nindent 6 }}
       ports:
         - { name: http, containerPort: 8080, protocol: TCP }
         - { name: api, containerPort: 8081, protocol: TCP }
@@ -96,7 +128,7 @@ spec:
         - { name: pubsub, containerPort: 6380, protocol: TCP }
         {{- end }}
         - { name: cluster, containerPort: 7946, protocol: UDP }
-      {{- range $key := list "envFrom" "startupProbe" "readinessProbe" "livenessProbe" "resources" "securityContext" }}
+      {{- range $key := list "startupProbe" "readinessProbe" "livenessProbe" }}
       {{- with get $.Values $key }}
       {{- dict $key . | toYaml | nindent 6 }}
       {{- end }}
@@ -106,16 +138,12 @@ spec:
         preStop:
           sleep: { seconds: {{ $delay }} }
       {{- end }}
-      terminationMessagePolicy: FallbackToLogsOnError
-      volumeMounts:
-        - { name: data, mountPath: /var/lib/tidings }
-        - { name: config, mountPath: /etc/tidings, readOnly: true }
-        {{- with .Values.extraVolumeMounts }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
   volumes:
     - name: config
-      configMap: { name: {{ include "tidings.fullname" . }} }
+      downwardAPI:
+        items:
+          - path: tidings.toml
+            fieldRef: { fieldPath: "metadata.annotations['tidings/config']" }
     {{- if not .Values.persistence.enabled }}
     - name: data
       emptyDir: {}
