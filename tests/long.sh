@@ -5,7 +5,7 @@
 # a72c3f7a resends on timers and has no grace period, and 0c7944ec does not list its capabilities. 3fb86e2d is 0.2.0.
 long_parts=(
     builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
-    balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d chaos
+    balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d aged chaos
     differential differential-redis latency ordering access mobile openapi deploy systemd
 )
 
@@ -64,6 +64,12 @@ run_long_part() {
             [[ $commit != 0c7944ec ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
                 step 'retries and removals during that upgrade' node tests/clients/history/upgrade.mjs
             [[ $commit != 3fb86e2d ]] || step 'backend libraries with that release' libraries "$program"
+            ;;
+        aged)
+            local program=$root/.tools/tidings-3fb86e2d
+            step 'build of 3fb86e2d' earlier_program 3fb86e2d "$program"
+            TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon step 'upgrade of nodes that 0.2.0 has aged' \
+                node tests/clients/history/upgrade-aged.mjs
             ;;
         chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
         ordering) step '2,000 programs against the ordering model' ordering --seeds 1-20 --jobs 2 ;;

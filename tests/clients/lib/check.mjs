@@ -13,7 +13,7 @@ export function check(name, body, { when = true } = {}) {
 }
 
 /** Runs every declared check, prints the results and ends the process. */
-export async function runChecks({ concurrency = CONCURRENT } = {}) {
+export async function runChecks({ concurrency = CONCURRENT, deadlineMs = DEADLINE_MS } = {}) {
   const only = process.env.ONLY;
   const queue = checks.filter(({ name }) => !only || name.includes(only));
   const failures = [];
@@ -22,7 +22,7 @@ export async function runChecks({ concurrency = CONCURRENT } = {}) {
     for (let next = queue.shift(); next; next = queue.shift()) {
       const began = Date.now();
       try {
-        await withDeadline(next.body);
+        await withDeadline(next.body, deadlineMs);
         console.log(`ok      ${next.name} (${Date.now() - began} ms)`);
       } catch (error) {
         failures.push(next.name);
@@ -36,12 +36,12 @@ export async function runChecks({ concurrency = CONCURRENT } = {}) {
   process.exit(failures.length || total === 0 ? 1 : 0);
 }
 
-async function withDeadline(body) {
+async function withDeadline(body, deadlineMs) {
   const cleanups = [];
   let timer;
   try {
     const tooLate = new Promise((_, reject) => {
-      timer = setTimeout(() => reject(new Error(`not done in ${DEADLINE_MS} ms`)), DEADLINE_MS);
+      timer = setTimeout(() => reject(new Error(`not done in ${deadlineMs} ms`)), deadlineMs);
     });
     await Promise.race([body((cleanup) => cleanups.push(cleanup)), tooLate]);
   } finally {
