@@ -1,5 +1,6 @@
 // The machines, their settings, the network between them and the load balancer in front of them.
 import { execFileSync } from "node:child_process";
+import { ARCHIVE_CHANNELS } from "../clients/lib/archive.mjs";
 import { until } from "../clients/lib/check.mjs";
 import { buildSlowSyncLibrary } from "./disk.mjs";
 import { Machine } from "./machine.mjs";
@@ -129,6 +130,7 @@ export class Fleet {
       channels.board = { rooms = ["board:{id}"], class = "recoverable" }
       channels.lobby = { rooms = ["lobby:{id}"], class = "live" }
       channels.orders = { rooms = ["orders:{user}"], class = "${this.ordersClass}" }
+      ${ARCHIVE_CHANNELS}
       ${this.isClustered ? cluster : ""}`;
   }
 }

@@ -4,7 +4,7 @@ import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import fs from "node:fs";
 import http from "node:http";
-import { json } from "node:stream/consumers";
+import { json, text } from "node:stream/consumers";
 import { until } from "../clients/lib/check.mjs";
 import { findTool } from "../clients/lib/tools.mjs";
 import { Disk, SLOW_SYNC_LIBRARY } from "./disk.mjs";
@@ -17,6 +17,7 @@ const PROBE_TIMEOUT_MS = 1500;
 const READY_TIMEOUT_MS = 30_000;
 /** `RestartSec=` of the systemd unit. */
 const RESTART_DELAY_MS = 2000;
+const LOSS_COUNTERS = /^tidings_(?:history_cuts_total|evictions_total\{item="event"\}) (\d+)$/gm;
 const WITH_BOOT_ID = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"';
 
 // `fetch` would take more processor time than the nodes do.
@@ -32,7 +33,7 @@ export class Machine {
   isReady = false;
   /** The results of all health probes: `{ sentAt, at, code, status, reasons }`. */
   probes = [];
-  /** The node's latest process: `{ hasCrashed }`. */
+  /** The node's latest process: `{ hasCrashed, lossCount }`. */
   boot;
   #process;
   #lastPort = 7946;
@@ -68,7 +69,7 @@ export class Machine {
     const libraries = [findTool("lib/libfaketimeMT.so.1"), SLOW_SYNC_LIBRARY];
     const serve = ["env", `LD_PRELOAD=${libraries.join(":")}`, this.program, "serve"];
     const args = ["--mount", "sh", "-c", WITH_BOOT_ID, `${this.dir}/boot_id`, ...serve];
-    this.boot = { hasCrashed: false };
+    this.boot = { hasCrashed: false, lossCount: 0 };
     this.#process = spawn("unshare", args, {
       stdio: ["ignore", this.logFile, this.logFile],
       env: {
@@ -144,20 +145,39 @@ export class Machine {
     this.health = health;
   }
 
+  /** Returns whether the node's process has counted a reset history or an evicted event since the last call. */
+  async takeLossReport() {
+    const metrics = await text(await this.#send("GET", "/metrics"));
+    const count = [...metrics.matchAll(LOSS_COUNTERS)].reduce((sum, [, value]) => sum + Number(value), 0);
+    const hasRisen = count > this.boot.lossCount;
+    this.boot.lossCount = count;
+    return hasRisen;
+  }
+
+  /** Calls the API, and returns the body of a successful response. */
+  async api(method, path) {
+    const response = await this.#send(method, `/api/v1${path}`);
+    if (response.statusCode >= 300) throw new Error(`${this} answered ${method} ${path} with ${await text(response)}`);
+    return json(response);
+  }
+
   /** Calls the private listener. `code` is the HTTP status, or else the name of a network error. */
-  async request(path, body, timeoutMs = REQUEST_TIMEOUT_MS) {
+  async request(path, body, timeoutMs) {
     try {
-      const response = await new Promise((resolve, reject) => {
-        const method = body ? "POST" : "GET";
-        const headers = { authorization: `Bearer ${API_KEY}` };
-        const options = { host: this.address, port: 8081, path, method, headers, agent };
-        const request = http.request(options, resolve).on("error", reject);
-        request.setTimeout(timeoutMs, () => request.destroy(new Error("timeout")));
-        request.end(JSON.stringify(body));
-      });
+      const response = await this.#send(body ? "POST" : "GET", path, body, timeoutMs);
       return { code: response.statusCode, headers: response.headers, body: await json(response) };
     } catch (error) {
       return { code: error.code ?? error.message, body: {} };
     }
+  }
+
+  #send(method, path, body, timeoutMs = REQUEST_TIMEOUT_MS) {
+    return new Promise((resolve, reject) => {
+      const headers = { authorization: `Bearer ${API_KEY}` };
+      const options = { host: this.address, port: 8081, path, method, headers, agent };
+      const request = http.request(options, resolve).on("error", reject);
+      request.setTimeout(timeoutMs, () => request.destroy(new Error("timeout")));
+      request.end(JSON.stringify(body));
+    });
   }
 }

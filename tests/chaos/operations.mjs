@@ -170,10 +170,11 @@ async function shortOutage({ fleet, random }) {
 }
 
 function oneFault(fault, outcome) {
-  return async (context) => {
+  const run = async (context) => {
     await endure(context, [fault]);
     return outcome;
   };
+  return Object.assign(run, { isOneFault: true });
 }
 
 function twoFaults(context) {

@@ -2,10 +2,13 @@
 // parameters, but not the timing of the processes.
 import fs from "node:fs";
 import { Random } from "../clients/differential/random.mjs";
+import { idInSlot } from "../clients/lib/age.mjs";
+import { ARCHIVE_SLOTS, copyStore } from "../clients/lib/archive.mjs";
 import { Backend } from "./backend.mjs";
 import { Checks } from "./checks.mjs";
 import { Fleet, MIN_CLUSTER_SIZE } from "./fleet.mjs";
 import { Network } from "./network.mjs";
+import { OldEvents } from "./old_events.mjs";
 import { OPERATIONS } from "./operations.mjs";
 import { HISTORY_KEPT, LOSSLESS } from "./outcomes.mjs";
 import { Publisher } from "./publisher.mjs";
@@ -16,7 +19,7 @@ const USER_COUNT = 24;
 /** The other users show losses that a `recovered: false` for a published event would hide. */
 const PUBLISHER_USER_COUNT = USER_COUNT / 2;
 
-const { seed, program, emulator, seconds, operations, dir } = JSON.parse(process.argv[2]);
+const { seed, program, emulator, seconds, operations, dir, oldStore } = JSON.parse(process.argv[2]);
 const random = new Random(seed);
 // The load balancer has a source of its own, because its number of draws depends on timing.
 const fleet = new Fleet(program, dir, new Random(-seed), new Network(emulator, seed));
@@ -24,10 +27,17 @@ const backend = new Backend(fleet);
 const publisher = new Publisher(fleet);
 const workers = new Workers(backend.clients);
 const checks = new Checks(fleet, backend, publisher);
+const oldEvents = oldStore && new OldEvents(fleet, checks);
 
 const sumOfClients = (field, clients = backend.clients) => clients.reduce((sum, it) => sum + it[field], 0);
 const countResets = () => sumOfClients("failedRecoveries", backend.clients.slice(PUBLISHER_USER_COUNT));
 const isPossible = (shape) => operations.some((name) => OPERATIONS[name][shape] > 0);
+
+/** Returns a user's id. In an old seed, every other user's rooms are in a slot that has forgotten rooms. */
+function userId(number) {
+  const id = `u${seed}-${number}`;
+  return oldStore && number % 2 === 0 ? idInSlot(ARCHIVE_SLOTS[number / 2], id) : id;
+}
 
 async function setUp() {
   const shape = random.pick(["standalone", "clustered"].filter(isPossible));
@@ -40,9 +50,17 @@ async function setUp() {
   log(`seed ${seed} begins with ${machines}; addresses per node: ${fleet.addressCount}`);
   log(`  require_quorum is ${fleet.requiresQuorum}, and ping_timeout ${fleet.pingTimeout}`);
   fleet.network.drawProfile(random);
-  await fleet.start(...machines);
+  if (oldStore) {
+    log(`  ${machines[0]} has an old store`);
+    copyStore(oldStore, machines[0].disk.dataDir);
+    // The others could form a new cluster without it.
+    await fleet.start(...machines.slice(0, 2));
+  }
+  await fleet.start(...machines.filter((machine) => !machine.boot));
   await checks.waitUntilReplicated();
-  for (let user = 0; user < USER_COUNT; user += 1) await backend.addUser(`u${seed}-${user}`);
+  await oldEvents?.audit({ mayLose: false });
+  checks.expectNoViolation();
+  for (let user = 0; user < USER_COUNT; user += 1) await backend.addUser(userId(user));
   publisher.start(backend.clients.slice(0, PUBLISHER_USER_COUNT));
   await checks.expectSteady();
 }
@@ -59,6 +77,7 @@ async function runOperation(name) {
   log(name);
   const startedAt = now();
   if (random.chance(0.5)) fleet.network.drawProfile(random);
+  await oldEvents?.deleteOne(random);
   const failedBefore = sumOfClients("failedRecoveries");
   const resetsBefore = countResets();
   const away = sample(random, backend.clients, USER_COUNT / 2);
@@ -77,6 +96,8 @@ async function runOperation(name) {
   await checks.waitUntilReplicated();
   await checks.expectConverged(startedAt);
   if (outcome === LOSSLESS) checks.expectNoConvergenceAlert(startedAt);
+  const isSurvivable = fleet.isClustered ? OPERATIONS[name].run.isOneFault : name === "blackout";
+  await oldEvents?.audit({ mayLose: !outcome && !isSurvivable, isLossKnown: name === "restore" });
   fleet.machines.forEach((machine) => (machine.mayExit = false));
 
   const failed = sumOfClients("failedRecoveries") - failedBefore;
