@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import time
@@ -12,6 +13,7 @@ CHART = ROOT / "packaging/helm/tidings"
 COMPOSE_FILE = ROOT / "packaging/compose/compose.yaml"
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 TIDINGS = Path(os.environ.get("TIDINGS", TARGET / "debug/tidings")).resolve()
+PACKAGES = Path(os.environ.get("TIDINGS_PACKAGES", TARGET / "npm")).resolve()
 
 # Turns on every optional object of the chart.
 ALL_FEATURES = {
@@ -41,9 +43,16 @@ ALL_FEATURES = {
 def tool(name, package=None):
     """Returns the path of a program that `tests/run` has installed."""
     folder = ROOT / ".tools" / (package or name)
-    path = shutil.which(name, path=f"{folder}/bin:{folder}/usr/sbin:/usr/sbin")
+    path = shutil.which(name, path=f"{folder}/bin:{folder}/usr/sbin:{folder}/usr/bin:/usr/sbin:/usr/bin")
     assert path, f"{name} is missing: see `tests/run --setup` and tests/install-conda-tools"
     return path
+
+
+def code_block(page, text):
+    """Returns the only code block of a page of the manual that contains `text`."""
+    blocks = re.findall(r"^```.*?\n(.*?)^```", (ROOT / "docs" / page).read_text(), re.MULTILINE | re.DOTALL)
+    [block] = [block for block in blocks if text in block]
+    return block
 
 
 def run(*command, **options):

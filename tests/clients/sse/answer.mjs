@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { openBrowser } from "../../browser/chromium.mjs";
 import { startOldNode } from "../lib/age.mjs";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { docExample } from "../lib/manual.mjs";
@@ -116,5 +117,28 @@ check("the backend numbers the events, and stores the first before it returns th
   assert.deepEqual(await read(), [["token", "", 0], ["token", "Hello", 1], DONE]);
   await assert.rejects(startAnswer("x".repeat(5000), []), { code: "invalid_params" });
 });
+
+for (const name of ["chromium", "fetch-in-chromium"]) {
+  check(`${name} frees its connection in the back/forward cache, and resumes`, async (defer) => {
+    const reader = await new Reader(defer, name).listen();
+    const settings = SETTINGS.replace("https://app.example", reader.url);
+    const { node, token } = await startWithEvents(defer, settings, [["token", "first"]]);
+    Object.assign(reader, { nodeUrl: node.url, token });
+    const { context, closeBrowser } = await openBrowser();
+    defer(closeBrowser);
+    const page = await context.newPage();
+    await page.goto(reader.url);
+    await expectCalls([reader], [["reload"], ["token", "first"]]);
+
+    // The headless shell has no such cache, so the test sends its events, and holds back retries.
+    await page.route("**/token", (route) => route.abort());
+    await page.evaluate('dispatchEvent(new Event("pagehide"))');
+    await until("the stream ends", async () => (await node.api("GET", "/sockets")).sockets.length === 0);
+    await node.api("POST", "/emit", { room: "chat:tea", event: "token", data: "second" });
+    await page.unroute("**/token");
+    await page.evaluate('dispatchEvent(new Event("pageshow"))');
+    await expectCalls([reader], [["reload"], ["token", "first"], ["token", "second"]]);
+  });
+}
 
 await runChecks();

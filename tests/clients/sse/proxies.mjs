@@ -4,9 +4,10 @@ import { execFileSync } from "node:child_process";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import WebSocket from "ws";
 import { untilListening } from "../lib/addresses.mjs";
-import { check, runChecks, until } from "../lib/check.mjs";
-import { createTempDir, spawnChild, startNode } from "../lib/node.mjs";
+import { check, once, runChecks, until } from "../lib/check.mjs";
+import { API_KEY, createTempDir, spawnChild, startNode } from "../lib/node.mjs";
 
 const PORT = 8443;
 const MANUAL = readFileSync(new URL("../../../docs/proxies.md", import.meta.url), "utf8");
@@ -21,14 +22,26 @@ function findServer(name, directory) {
   return existsSync(unpacked) ? unpacked : name;
 }
 
+function configureNginx(home, servers) {
+  const paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((it) => `${it}_temp_path temp;`).join(" ");
+  writeFileSync(join(home, "nginx.conf"), `daemon off; master_process off; pid nginx.pid; events {} http { access_log off; ${paths} ${servers} }`);
+  return [findServer("nginx", "sbin"), ["-p", home, "-c", "nginx.conf", "-e", "stderr"]];
+}
+
+const renderNginxSite = (node, port) =>
+  readExample("nginx", node).replace("listen 443", `listen ${node.host}:${port}`).replaceAll("/etc/ssl/live.example.com", "site");
+
 /** Each writes its configuration to `home`, and returns its program and arguments. */
 const PROXIES = {
-  nginx(home, node) {
-    const site = readExample("nginx", node).replace("listen 443", `listen ${node.host}:${PORT}`).replaceAll("/etc/ssl/live.example.com", "site");
-    const paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((it) => `${it}_temp_path temp;`).join(" ");
-    writeFileSync(join(home, "nginx.conf"), `daemon off; master_process off; pid nginx.pid; events {} http { access_log off; ${paths} ${site} }`);
-    return [findServer("nginx", "sbin"), ["-p", home, "-c", "nginx.conf", "-e", "stderr"]];
-  },
+  nginx: (home, node) => configureNginx(home, renderNginxSite(node, PORT)),
+
+  "nginx behind an nginx that buffers": (home, node) => configureNginx(home, `${renderNginxSite(node, PORT + 1)}
+    server {
+      listen ${node.host}:${PORT} ssl http2;
+      ssl_certificate site.pem;
+      ssl_certificate_key site.key;
+      location / { proxy_pass https://${node.host}:${PORT + 1}; proxy_http_version 1.1; }
+    }`),
 
   caddy(home, node) {
     const site = readExample("caddyfile", node).replace("live.example.com {", `:${PORT} {\nbind ${node.host}\ntls site.pem site.key`);
@@ -68,7 +81,23 @@ for (const [name, configure] of Object.entries(PROXIES)) {
       reader.kill();
       await until("the stream ends at the node", async () => (await countStreams()) === 0);
     }
+
+    const probe = run(defer, home, "curl", ["-sS", "--cacert", "site.pem", `https://${node.host}:${PORT}/health/ready`]);
+    await once(probe, "close");
+    assert.equal(JSON.parse(probe.output).status, (await (await fetch(`${node.url}/health/ready`)).json()).status);
   });
 }
+
+check("a server can link through the API's proxy", async (defer) => {
+  const node = await startNode(defer, SETTINGS, { hasFixedPorts: true });
+  const home = createTempDir("proxy-");
+  const [map] = MANUAL.match(/^map [^}]*}/m);
+  const location = MANUAL.match(/^location \/api\/[^}]*}/m)[0].replace("http://127.0.0.1:8081", node.privateUrl);
+  run(defer, home, ...configureNginx(home, `${map} server { listen ${node.host}:${PORT}; ${location} }`));
+  await untilListening(node.host, PORT);
+  const link = new WebSocket(`ws://${node.host}:${PORT}/api/v1/link`, { headers: { authorization: `Bearer ${API_KEY}` } });
+  defer(() => link.terminate());
+  await once(link, "open");
+});
 
 await runChecks();
