@@ -7,6 +7,7 @@
 //! - [`socket`]: Socket.IO packets, events, acknowledgements and binary placeholders
 //! - [`reason`]: transports and disconnect reasons
 //! - `poll_response`, `poll_body`: responses to long-polling requests
+//! - [`request_stamp`]: recognition of repeated long-polling requests
 //!
 //! **Invariant:** JSON from a client is validated but never re-serialized. It is relayed verbatim,
 //! so key order, number formatting and whitespace are preserved.
@@ -23,6 +24,7 @@ mod lenient_base64;
 pub mod poll_body;
 pub mod poll_response;
 pub mod reason;
+pub mod request_stamp;
 pub mod socket;
 
 pub use frame::Frame;

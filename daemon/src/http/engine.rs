@@ -30,6 +30,7 @@ use tidings_dataplane::{
 use tidings_protocol::{
     poll_response::{PollResponse, PostResponse, Rejection},
     reason::Transport,
+    request_stamp::RequestStamp,
 };
 use tokio::sync::oneshot;
 
@@ -107,6 +108,8 @@ struct EngineIoQuery {
     protocol_version: Option<String>,
     transport: Option<String>,
     sid: Option<String>,
+    /// The `t` parameter, if it identifies the request.
+    stamp: Option<RequestStamp>,
     wants_state_recovery: bool,
     /// Result of the linked server's admission check, for a handshake.
     admission_headers: AdmissionHeaders,
@@ -126,6 +129,7 @@ impl EngineIoQuery {
                 "transport" => parsed.transport = Some(value.into_owned()),
                 // As in Engine.IO, an empty one means none.
                 "sid" if !value.is_empty() => parsed.sid = Some(value.into_owned()),
+                "t" => parsed.stamp = RequestStamp::parse(&value, now_ms()),
                 "recovery" => parsed.wants_state_recovery = value != "0",
                 _ => {}
             }
@@ -242,7 +246,7 @@ async fn dispatch_request(
         return Ok(response.map(PublicBody::Full));
     }
     if let Some(sid) = query.sid {
-        return serve_existing_connection(ctx, client, transport, sid, request).await;
+        return serve_existing_connection(ctx, client, transport, sid, query.stamp, request).await;
     }
     validate_handshake(client, &query, transport, Transport::Polling, &request)?;
     let handshake = Arc::new(build_handshake(ctx, client, &query, &request));
@@ -260,7 +264,8 @@ async fn dispatch_request(
             rate_limit_class,
             None,
         );
-        state.register_long_poll(key, reply_tx);
+        // No stamp: a script may use one URL for the handshake and another for all its polls.
+        state.register_long_poll(key, None, reply_tx);
         let cookie = options
             .sid_cookie
             .as_ref()
@@ -437,6 +442,7 @@ async fn serve_existing_connection(
     client: &ClientInfo,
     transport: Transport,
     sid: String,
+    stamp: Option<RequestStamp>,
     request: Request<Incoming>,
 ) -> Result<Response<PublicBody>, Rejection> {
     let node = &ctx.listener_state.node;
@@ -452,12 +458,14 @@ async fn serve_existing_connection(
                     ctx.shard
                         .state
                         .borrow_mut()
-                        .handle_long_poll(&sid, reply_tx);
+                        .handle_long_poll(&sid, stamp, reply_tx);
                     node.wait_for_poll_response(owner, sid, response).await
                 }
-                ConnectionLocation::Local(owner) => node.route_long_poll_to_shard(owner, sid).await,
+                ConnectionLocation::Local(owner) => {
+                    node.route_long_poll_to_shard(owner, sid, stamp).await
+                }
                 ConnectionLocation::Remote(boot) => {
-                    let proxied = node.relay.client_proxy.proxy_poll(boot, &sid);
+                    let proxied = node.relay.client_proxy.proxy_poll(boot, &sid, stamp);
                     let proxied = ctx.shard.run_until_cancelled_by_drain(proxied).await;
                     proxied.unwrap_or(PollResponse::Rejected(Rejection::ShuttingDown))
                 }
@@ -487,15 +495,18 @@ async fn serve_existing_connection(
                     let (reply_tx, response) = oneshot::channel();
                     let state = &ctx.shard.state;
                     state.borrow_mut().run_step_and_flush(|state| {
-                        state.handle_post_request(&sid, body, reply_tx)
+                        state.handle_post_request(&sid, stamp, body, reply_tx)
                     });
                     polling::wait_for_post_response(response).await
                 }
                 ConnectionLocation::Local(owner) => {
-                    node.route_post_to_shard(owner, sid, body).await
+                    node.route_post_to_shard(owner, sid, stamp, body).await
                 }
                 ConnectionLocation::Remote(boot) => {
-                    node.relay.client_proxy.proxy_post(boot, &sid, body).await
+                    node.relay
+                        .client_proxy
+                        .proxy_post(boot, &sid, stamp, body)
+                        .await
                 }
             })
         }

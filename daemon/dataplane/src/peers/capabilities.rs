@@ -28,6 +28,8 @@ pub(crate) enum Capability {
     UserPages,
     /// Delivers events between clients itself, also to the clients of a forwarding server.
     DirectClientEvents,
+    /// Takes proxied polls and POSTs with their stamps.
+    RequestStamps,
     /// Any capability of a later release.
     #[serde(other)]
     Unknown,
@@ -35,7 +37,7 @@ pub(crate) enum Capability {
 
 impl Capability {
     /// The capabilities of this release.
-    pub(crate) const OWN: [Self; 11] = [
+    pub(crate) const OWN: [Self; 12] = [
         Self::Replication,
         Self::Summaries,
         Self::ServerLists,
@@ -47,6 +49,7 @@ impl Capability {
         Self::SharedValues,
         Self::UserPages,
         Self::DirectClientEvents,
+        Self::RequestStamps,
     ];
 }
 

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tidings_protocol::{
     poll_response::{PollResponse, PostResponse},
     reason::Transport,
+    request_stamp::RequestStamp,
 };
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -63,6 +64,8 @@ pub enum Command {
     HandleLongPoll {
         /// Engine.IO session id.
         sid: Arc<str>,
+        /// Identifies the request, so that a repeat is recognized.
+        stamp: Option<RequestStamp>,
         /// Receives the response once there are packets to send.
         response_tx: oneshot::Sender<PollResponse>,
     },
@@ -75,6 +78,8 @@ pub enum Command {
     HandleHttpPost {
         /// Engine.IO session id.
         sid: Arc<str>,
+        /// Identifies the request, so that a repeat is recognized.
+        stamp: Option<RequestStamp>,
         /// The encoded packets.
         body: Bytes,
         /// Receives the response.

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidings_protocol::poll_response::{PollResponse, PostResponse, Rejection};
+use tidings_protocol::{
+    poll_response::{PollResponse, PostResponse, Rejection},
+    request_stamp::RequestStamp,
+};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -28,10 +31,16 @@ impl DataPlane {
 
     /// Sends a long poll to shard `owner` and waits for the response. Drop the future when the
     /// client disconnects.
-    pub async fn route_long_poll_to_shard(&self, owner: usize, sid: Arc<str>) -> PollResponse {
+    pub async fn route_long_poll_to_shard(
+        &self,
+        owner: usize,
+        sid: Arc<str>,
+        stamp: Option<RequestStamp>,
+    ) -> PollResponse {
         let (response_tx, response) = oneshot::channel();
         let poll = Command::HandleLongPoll {
             sid: sid.clone(),
+            stamp,
             response_tx,
         };
         let _ = self.shards[owner].mailbox.send(poll).await;
@@ -65,11 +74,13 @@ impl DataPlane {
         &self,
         owner: usize,
         sid: Arc<str>,
+        stamp: Option<RequestStamp>,
         body: Bytes,
     ) -> PostResponse {
         let (response_tx, response) = oneshot::channel();
         let post = Command::HandleHttpPost {
             sid,
+            stamp,
             body,
             response_tx,
         };

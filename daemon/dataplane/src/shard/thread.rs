@@ -353,9 +353,11 @@ impl Shard {
                 drop(state);
                 self.attach_upgrade_websocket(&sid, transport, *websocket);
             }
-            Command::HandleLongPoll { sid, response_tx } => {
-                state.handle_long_poll(&sid, response_tx)
-            }
+            Command::HandleLongPoll {
+                sid,
+                stamp,
+                response_tx,
+            } => state.handle_long_poll(&sid, stamp, response_tx),
             Command::PollAborted { sid } => {
                 if let Some(key) = state.connections.find_with_aborted_poll(&sid) {
                     state.close_connection(key, Reason::TransportClose);
@@ -363,9 +365,10 @@ impl Shard {
             }
             Command::HandleHttpPost {
                 sid,
+                stamp,
                 body,
                 response_tx,
-            } => state.handle_post_request(&sid, body, response_tx),
+            } => state.handle_post_request(&sid, stamp, body, response_tx),
             Command::DeliverEmit(emit, _permit) => state.batch_or_deliver_emit(&emit),
             Command::ApplyHandlerEffects { socket, effects } => {
                 state.apply_effects(socket, effects)

@@ -19,6 +19,7 @@ use tidings_protocol::{
     poll_body::PollBody,
     poll_response::{PollResponse, PostResponse, Rejection},
     reason::Transport,
+    request_stamp::RequestStamp,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -37,7 +38,10 @@ use crate::{
     byte_permits::BytePermits,
     hub::LocalNode,
     ids::NodeBootHash,
-    peers::Peers,
+    peers::{
+        Peers,
+        capabilities::{Capability, Support},
+    },
     shard::{
         command::{Command, ShardHandle},
         metrics::OpenStreamGuard,
@@ -151,8 +155,13 @@ impl ClientProxy {
 
     /// Proxies a long-poll request to the node that holds the connection. Drop the future when the
     /// client disconnects, which notifies that node.
-    pub async fn proxy_poll(&self, boot: NodeBootHash, sid: &str) -> PollResponse {
-        match self.proxy_request(boot, sid, None).await {
+    pub async fn proxy_poll(
+        &self,
+        boot: NodeBootHash,
+        sid: &str,
+        stamp: Option<RequestStamp>,
+    ) -> PollResponse {
+        match self.proxy_request(boot, sid, stamp, None).await {
             Ok(body) => {
                 let body = MemoryUse::ClientQueues.charge_buffer(body.into());
                 PollResponse::Packets(PollBody::from_encoded(body), None)
@@ -162,8 +171,14 @@ impl ClientProxy {
     }
 
     /// Proxies a POST.
-    pub async fn proxy_post(&self, boot: NodeBootHash, sid: &str, body: Bytes) -> PostResponse {
-        match self.proxy_request(boot, sid, Some(body)).await {
+    pub async fn proxy_post(
+        &self,
+        boot: NodeBootHash,
+        sid: &str,
+        stamp: Option<RequestStamp>,
+        body: Bytes,
+    ) -> PostResponse {
+        match self.proxy_request(boot, sid, stamp, Some(body)).await {
             Ok(_) => PostResponse::ok_with_written_signal().0,
             Err(rejection) => PostResponse::Rejected(rejection),
         }
@@ -173,6 +188,7 @@ impl ClientProxy {
         &self,
         boot: NodeBootHash,
         sid: &str,
+        stamp: Option<RequestStamp>,
         post_body: Option<Bytes>,
     ) -> Result<Bytes, Rejection> {
         let (Some(cluster), Some(holder)) =
@@ -182,7 +198,17 @@ impl ClientProxy {
         };
         self.counters.requests_sent.fetch_add(1, Relaxed);
         let sid = sid.to_owned();
-        let request = ProxiedRequest { sid, post_body }.encode();
+        let support = self
+            .peers
+            .table()
+            .support(&holder, Capability::RequestStamps);
+        let stamp = stamp.filter(|_| support == Support::Yes);
+        let request = ProxiedRequest {
+            sid,
+            stamp,
+            post_body,
+        }
+        .encode();
         let response = cluster.proxy_client_request(&holder, request).await.ok();
         let response = response.and_then(|response| decode_response(&response));
         response.unwrap_or_else(|| Err(self.rejection_for_unreachable_peer(boot)))
@@ -366,11 +392,17 @@ async fn serve_proxied_request(
     let shard = local.local_shard_of_sid(&request.sid)?;
     let sid = Arc::from(request.sid);
     match request.post_body {
-        None => match local.route_long_poll_to_shard(shard, sid).await {
+        None => match local
+            .route_long_poll_to_shard(shard, sid, request.stamp)
+            .await
+        {
             PollResponse::Packets(body, _) => Ok(body),
             PollResponse::Rejected(rejection) => Err(rejection),
         },
-        Some(body) => match local.route_post_to_shard(shard, sid, body).await {
+        Some(body) => match local
+            .route_post_to_shard(shard, sid, request.stamp, body)
+            .await
+        {
             PostResponse::Ok(_) => Ok(PollBody::new(Vec::new())),
             PostResponse::Rejected(rejection) => Err(rejection),
         },

@@ -16,6 +16,7 @@ use tidings_protocol::{
     engine,
     poll_body::PollBody,
     poll_response::{PollResponse, PostResponseWrittenReceiver},
+    request_stamp::RepeatDetector,
 };
 use tokio::sync::oneshot;
 
@@ -60,6 +61,15 @@ struct Polling {
     probe: Option<Box<UpgradeProbe>>,
     /// Created with the first response, so that other transports do not pay for it.
     window: Option<Box<PollWindow>>,
+    /// Created with the first request that has a stamp.
+    repeats: Option<Box<RepeatDetectors>>,
+}
+
+/// One detector per method, because polls and POSTs run side by side.
+#[derive(Default)]
+struct RepeatDetectors {
+    polls: RepeatDetector,
+    posts: RepeatDetector,
 }
 
 /// A WebSocket that is probing for an upgrade, with its own outbox.

@@ -7,6 +7,7 @@ use tidings_common::rejection_log::{Cause, log_rejection};
 use tidings_protocol::{
     poll_response::{PollResponse, PostResponse, Rejection},
     reason::{Reason, Transport},
+    request_stamp::RequestStamp,
 };
 use tokio::sync::oneshot;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
@@ -48,6 +49,11 @@ impl RequestError {
         }
     }
 
+    fn repeated() -> Self {
+        tracing::debug!("closing a connection, because a browser or proxy repeated its request");
+        Self::fatal(Rejection::BadRequest, Reason::TransportError)
+    }
+
     fn fatal(rejection: Rejection, reason: Reason) -> Self {
         Self {
             rejection,
@@ -58,7 +64,10 @@ impl RequestError {
 
 impl Connection {
     /// Checks whether the client may send a long poll now.
-    pub(crate) fn validate_poll(&self) -> Result<(), RequestError> {
+    pub(crate) fn validate_poll(
+        &mut self,
+        stamp: Option<RequestStamp>,
+    ) -> Result<(), RequestError> {
         if self.transport() != Transport::Polling {
             return Err(RequestError::rejected(Rejection::BadRequest));
         }
@@ -68,6 +77,10 @@ impl Connection {
                 Rejection::OverlappingPoll,
                 Reason::TransportError,
             ));
+        }
+        if stamp.is_some_and(|it| !self.transport.try_record_poll(it)) {
+            // The last response was lost. Later events would hide that gap from recovery.
+            return Err(RequestError::repeated());
         }
         Ok(())
     }
@@ -85,7 +98,8 @@ impl Connection {
 
     /// Validates a POST, and returns its body as UTF-8.
     pub(crate) fn validate_post(
-        &self,
+        &mut self,
+        stamp: Option<RequestStamp>,
         body: Bytes,
         counters: &mut LocalCounters,
     ) -> Result<Utf8Bytes, RequestError> {
@@ -106,6 +120,9 @@ impl Connection {
                 Rejection::OverlappingPoll,
                 Reason::TransportError,
             ));
+        }
+        if stamp.is_some_and(|it| !self.transport.try_record_post(it)) {
+            return Err(RequestError::repeated());
         }
         counters.bytes_in += body.len() as u64;
         Utf8Bytes::try_from(body)

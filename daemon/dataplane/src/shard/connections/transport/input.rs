@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tidings_protocol::{
     poll_response::{PollResponse, PostResponse, PostResponseWrittenReceiver, Rejection},
     reason::Reason,
+    request_stamp::RequestStamp,
 };
 use tokio::sync::oneshot;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
@@ -218,6 +219,18 @@ impl ClientTransport {
                 window.on_poll(ping_timeout, Instant::now());
             }
         }
+    }
+
+    /// Records the stamp of a poll. Returns `false` if it repeats the previous poll.
+    pub(crate) fn try_record_poll(&mut self, stamp: RequestStamp) -> bool {
+        self.polling_mut()
+            .is_none_or(|it| it.repeats.get_or_insert_default().polls.try_record(stamp))
+    }
+
+    /// Records the stamp of a POST. Returns `false` if it repeats the previous POST.
+    pub(crate) fn try_record_post(&mut self, stamp: RequestStamp) -> bool {
+        self.polling_mut()
+            .is_none_or(|it| it.repeats.get_or_insert_default().posts.try_record(stamp))
     }
 
     /// Answers the pending poll, if any, as if the connection were already gone.

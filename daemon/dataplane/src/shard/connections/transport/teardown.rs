@@ -6,6 +6,7 @@ use tidings_protocol::{
     engine,
     poll_response::{PollResponse, Rejection},
     reason::Reason,
+    request_stamp::{RepeatDetector, RequestStamp},
 };
 use tokio::sync::oneshot;
 
@@ -48,6 +49,7 @@ struct FinalPollResponses {
     outbox: Outbox,
     limits: ResponseLimits,
     window: Box<PollWindow>,
+    repeats: RepeatDetector,
     /// The response that ends the connection. It is separate, because clients process a close
     /// before the packets next to it, and would miss the reason.
     last: Option<PollResponse>,
@@ -131,13 +133,15 @@ impl ClosingTransports {
             None => {}
         }
         let window = polling.window.unwrap_or_default();
-        self.shut_down_polling(polling.pending_poll, window, connection, reason);
+        let repeats = polling.repeats.map(|it| it.polls).unwrap_or_default();
+        self.shut_down_polling(polling.pending_poll, window, repeats, connection, reason);
     }
 
     fn shut_down_polling(
         &mut self,
         pending_poll: Option<oneshot::Sender<PollResponse>>,
         window: Box<PollWindow>,
+        repeats: RepeatDetector,
         mut connection: ClosedConnection,
         reason: Reason,
     ) {
@@ -168,6 +172,7 @@ impl ClosingTransports {
             outbox: connection.outbox,
             limits: connection.response_limits,
             window,
+            repeats,
             last,
             expires_at: Instant::now() + FINAL_POLL_RESPONSE_TTL,
         };
@@ -182,8 +187,17 @@ impl ClosingTransports {
     }
 
     /// Takes the next final response of a closed polling connection.
-    pub(crate) fn take_final_poll_response(&mut self, sid: &str) -> Option<PollResponse> {
+    pub(crate) fn take_final_poll_response(
+        &mut self,
+        sid: &str,
+        stamp: Option<RequestStamp>,
+    ) -> Option<PollResponse> {
         let pending = self.final_poll_responses_by_sid.get_mut(sid)?;
+        if stamp.is_some_and(|it| !pending.repeats.try_record(it)) {
+            // The client must not get the packets that follow a lost response.
+            self.final_poll_responses_by_sid.remove(sid);
+            return None;
+        }
         let response = pending.take_next();
         pending.expires_at = Instant::now() + FINAL_POLL_RESPONSE_TTL;
         if pending.is_empty() {

@@ -7,6 +7,7 @@ use tidings_protocol::{
     engine,
     poll_response::{PollResponse, PostResponse, Rejection},
     reason::{Reason, Transport},
+    request_stamp::RequestStamp,
 };
 use tokio::sync::oneshot;
 
@@ -21,25 +22,38 @@ const MAX_POST_PACKETS_PER_TURN: usize = 1000;
 
 impl ShardState {
     /// Handles a long poll, which is answered once there are packets to send.
-    pub fn handle_long_poll(&mut self, sid: &str, reply: oneshot::Sender<PollResponse>) {
+    pub fn handle_long_poll(
+        &mut self,
+        sid: &str,
+        stamp: Option<RequestStamp>,
+        reply: oneshot::Sender<PollResponse>,
+    ) {
         // The poll may arrive before an overdue timer has closed its connection.
         if let Some(key) = self.connections.find_by_sid(sid) {
             self.handle_connection_timers(key, Instant::now());
         }
         let Some(key) = self.connections.find_by_sid(sid) else {
-            let response = self.connections.closing.take_final_poll_response(sid);
+            let response = self
+                .connections
+                .closing
+                .take_final_poll_response(sid, stamp);
             let _ = reply.send(response.unwrap_or(PollResponse::Rejected(Rejection::UnknownSid)));
             return;
         };
-        self.register_long_poll(key, reply);
+        self.register_long_poll(key, stamp, reply);
     }
 
     /// Registers a long poll on an existing connection.
-    pub fn register_long_poll(&mut self, key: ConnectionKey, reply: oneshot::Sender<PollResponse>) {
+    pub fn register_long_poll(
+        &mut self,
+        key: ConnectionKey,
+        stamp: Option<RequestStamp>,
+        reply: oneshot::Sender<PollResponse>,
+    ) {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        if let Err(error) = connection.validate_poll() {
+        if let Err(error) = connection.validate_poll(stamp) {
             let _ = reply.send(PollResponse::Rejected(error.rejection));
             if let Some(reason) = error.close_reason {
                 self.close_connection(key, reason);
@@ -58,13 +72,16 @@ impl ShardState {
     pub fn handle_post_request(
         &mut self,
         sid: &str,
+        stamp: Option<RequestStamp>,
         body: Bytes,
         response_tx: oneshot::Sender<PostResponse>,
     ) {
-        let Some((key, connection)) = self.connections.get_by_sid(sid) else {
+        let key = self.connections.find_by_sid(sid);
+        let Some((key, connection)) = key.zip(key.and_then(|it| self.connections.get_mut(it)))
+        else {
             return drop(response_tx.send(PostResponse::Rejected(Rejection::UnknownSid)));
         };
-        let body = match connection.validate_post(body, &mut self.counters) {
+        let body = match connection.validate_post(stamp, body, &mut self.counters) {
             Ok(body) => body,
             Err(error) => {
                 if let Some(reason) = error.close_reason {
