@@ -354,17 +354,17 @@ async fn require_api_key_scope(
         .require_scope(scope)?)
 }
 
+/// Returns the request's API key. Other schemes, such as a proxy's `Basic`, are not for the node.
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    parse_bearer_token(headers.get(AUTHORIZATION)?.to_str().ok()?)
+}
+
 /// Verifies the request's API key and returns its caller.
 async fn authenticate_api_key(
     api: &PrivateApi,
     headers: &HeaderMap,
 ) -> Result<ApiCaller, ApiKeyError> {
-    let header = headers
-        .get(AUTHORIZATION)
-        .and_then(|header| header.to_str().ok());
-    let token = header
-        .and_then(parse_bearer_token)
-        .ok_or(ApiKeyError::Unauthorized)?;
+    let token = bearer_token(headers).ok_or(ApiKeyError::Unauthorized)?;
     api.accounts.api_keys().verify(token, now_ms()).await
 }
 

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use hyper::{
     HeaderMap, Method,
-    header::{AUTHORIZATION, HOST, ORIGIN},
+    header::{HOST, ORIGIN},
     http::request::Parts,
 };
 use tidings_common::{clock::now_ms, cookies};
@@ -57,7 +57,7 @@ pub(super) async fn authorize_request(
         return Ok(Principal::ApiClient);
     };
     let cookie = admin_session_token(api, &head.headers, peer);
-    let (None, Some(token)) = (head.headers.get(AUTHORIZATION), cookie) else {
+    let (None, Some(token)) = (super::bearer_token(&head.headers), cookie) else {
         super::require_api_key_scope(api, scope, &head.headers).await?;
         return Ok(Principal::ApiClient);
     };
