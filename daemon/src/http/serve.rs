@@ -53,9 +53,10 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// HTTP.
 const FIRST_HEADER_READ_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time allowed for the head of each later request. Longer than the minute for which proxies keep
-/// idle connections, so that the node never closes one just as a request is sent on it.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+/// Time allowed for the head of each later request. Longer than proxies keep idle connections
+/// (nginx 60 s, Traefik 90 s, Caddy 120 s), so that the node never closes one just as a request is
+/// sent on it.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(130);
 
 /// Typical memory of hyper's buffers and state for one connection.
 const HTTP_CONNECTION_BYTES: usize = 20 << 10;

@@ -19,11 +19,8 @@ use super::{PrivateApi, authorize::CallerConnection, fast_path, response::Respon
 use crate::{
     accept_limit::{ConnectionPermit, accept_loop},
     auth::admin_rpc::BACKUP_PATH,
-    http::{admin, first_request::PrefixedStream},
+    http::{admin, first_request::PrefixedStream, serve::IDLE_TIMEOUT},
 };
-
-/// Time allowed for a request head to arrive. Also the idle timeout of a keep-alive connection.
-const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Time allowed for the TLS handshake.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,7 +86,7 @@ impl PrivateApi {
         let limits = fast_path::ConnectionLimits {
             max_header_bytes: self.max_header_bytes,
             max_body_bytes: self.max_body_bytes,
-            idle_timeout: HEADER_READ_TIMEOUT,
+            idle_timeout: IDLE_TIMEOUT,
             shutdown_grace_period: SHUTDOWN_GRACE_PERIOD,
         };
         let Some((io, _permit)) = fast_path::serve(&self, stream, permit, limits, shutdown).await
@@ -180,7 +177,7 @@ async fn serve_with_hyper(
     let mut hyper_connection = pin!(
         http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(HEADER_READ_TIMEOUT)
+            .header_read_timeout(IDLE_TIMEOUT)
             .max_buf_size(READ_BUFFER_BYTES.max(header_limit))
             .serve_connection(TokioIo::new(io), service)
             .with_upgrades()
