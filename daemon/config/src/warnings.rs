@@ -65,6 +65,12 @@ impl Config {
             "admin_ui.mode is \"development\": anyone who logs in to the Admin UI can see all \
              event payloads",
         );
+        warn(
+            !self.acme.domains.is_empty() && self.cluster.key.is_some(),
+            "acme.domains is set in a cluster: nodes share neither challenges nor certificates, so \
+             orders can fail for a name that leads to several nodes; use [tls] or a TLS proxy for \
+             such a name",
+        );
         warnings.extend(super::logins::login_warnings(self));
         warnings.extend(self.access_warnings());
         warnings.extend(self.presence_interval_warnings());
