@@ -28,13 +28,13 @@ impl Capabilities {
         self.0 & capability as u8 != 0
     }
 
-    /// Returns the byte that ends a hello, if it needs one.
+    /// Returns the byte that follows the address in a hello, if it needs one.
     pub(crate) fn encode(self) -> Option<u8> {
         (self != Self::NONE).then_some(self.0)
     }
 
-    /// Decodes the end of a hello, which is empty in the earliest releases.
-    pub(crate) fn decode(bytes: &[u8]) -> Self {
-        bytes.first().copied().map_or(Self::NONE, Self)
+    /// Decodes the byte that follows the address in a hello. The earliest releases send none.
+    pub(crate) fn decode(byte: Option<u8>) -> Self {
+        byte.map_or(Self::NONE, Self)
     }
 }

@@ -83,6 +83,8 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 pub struct Config {
     /// The cluster's name. Nodes of other clusters are rejected.
     pub cluster_name: String,
+    /// Tells apart clusters with the same name and key. An empty label matches any other.
+    pub cluster_label: String,
     /// This node's name, a host name that must be unique in the cluster.
     pub node_name: Arc<str>,
     /// Generation of this node, which must increase with every restart.

@@ -193,6 +193,7 @@ impl ClusterCore {
         let settings = NodeSettings {
             name: config.node_name.clone(),
             cluster_name: config.cluster_name.clone(),
+            cluster_label: config.cluster_label.clone(),
             generation: config.node_generation,
             address: config.advertised_address,
             empty_room_retention_ms: config.empty_room_retention.as_millis() as u64,

@@ -201,9 +201,10 @@ async fn diagnose_join_problems(core: &ClusterCore, is_overdue: bool) -> Vec<Str
             Err(error) => problems.push(format!("the seed name {seed} does not resolve: {error}")),
         }
     }
+    let (name, label) = (&config.cluster_name, &config.cluster_label);
     let probes = addresses.iter().map(async |address| {
         match can_reach_address_family(config.listen_address, own, *address) {
-            true => probe_cluster_node(&config.cluster_key, &config.cluster_name, *address).await,
+            true => probe_cluster_node(&config.cluster_key, name, label, *address).await,
             false => Err(ProbeError::WrongAddressFamily),
         }
     });
@@ -273,6 +274,7 @@ mod tests {
         ] {
             let config = Config {
                 cluster_name: "test".into(),
+                cluster_label: String::new(),
                 node_name: "a".into(),
                 node_generation: 1,
                 program_version: String::new(),

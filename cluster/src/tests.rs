@@ -6,6 +6,7 @@ async fn start_node(name: &str, key: &str, seeds: Vec<String>) -> Cluster {
     let address = SocketAddr::from(([127, 0, 0, 1], 0));
     let config = Config {
         cluster_name: "test".into(),
+        cluster_label: String::new(),
         node_name: name.into(),
         node_generation: 1,
         program_version: String::new(),

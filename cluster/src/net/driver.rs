@@ -149,8 +149,8 @@ fn execute_action(core: &Arc<ClusterCore>, action: Action) {
         }),
         Action::ReportConfigConflict { address, rejection } => {
             tracing::error!(node = %core.config.node_name, by = %address, why = %rejection,
-                "another node rejected this one; if this persists, check cluster.name, node.name \
-                 and the nodes' versions");
+                "another node rejected this one; if this persists, check cluster.name, node.name, \
+                 cluster.label and the nodes' versions");
         }
     }
 }

@@ -126,7 +126,10 @@ fn encode_hello(hello: &Hello) -> Bytes {
     bytes.put_length_prefixed::<u16>(hello.node_name.as_bytes());
     bytes.put_u64(hello.generation);
     bytes.put_length_prefixed::<u16>(hello.address.to_string());
-    bytes.extend(hello.capabilities.encode());
+    if let Some(flags) = hello.capabilities.encode() {
+        bytes.put_u8(flags);
+        bytes.put_length_prefixed::<u16>(&hello.cluster_label);
+    }
     bytes.freeze()
 }
 
@@ -138,7 +141,11 @@ fn decode_hello(buf: &mut Bytes) -> Option<Hello> {
         node_name: buf.take_string::<u16>()?.into(),
         generation: buf.try_get_u64().ok()?,
         address: buf.take_string::<u16>()?.parse().ok()?,
-        capabilities: Capabilities::decode(buf),
+        capabilities: Capabilities::decode(buf.try_get_u8().ok()),
+        cluster_label: match buf.has_remaining() {
+            true => buf.take_string::<u16>()?,
+            false => String::new(),
+        },
     })
 }
 
@@ -199,6 +206,7 @@ mod tests {
         fn decoding_uses_bounded_memory(
             bytes in with_random_mutations(("[a-z]{0,20}", "[a-z]{0,20}").prop_map(|(cluster_name, name)| encode_hello(&Hello {
                 cluster_name,
+                cluster_label: String::new(),
                 protocol_version: 1,
                 node_name: name.into(),
                 generation: 1,
@@ -218,6 +226,7 @@ mod tests {
     fn hello_round_trips() {
         let hello = Hello {
             cluster_name: "tidings".into(),
+            cluster_label: "live".into(),
             protocol_version: 1,
             node_name: "gw-1".into(),
             generation: 1_800_000_000_000,
@@ -226,7 +235,12 @@ mod tests {
         };
         let mut buf = encode_hello(&hello);
         assert_eq!(decode_hello(&mut buf.clone()).unwrap(), hello);
-        let without_flags = buf.len() - 1;
+        let without_label = buf.strip_suffix(b"\0\x04live").unwrap().len();
+        let unlabeled = decode_hello(&mut buf.slice(..without_label)).unwrap();
+        assert_eq!(unlabeled.capabilities, Capabilities::OWN);
+        assert_eq!(unlabeled.cluster_label, "");
+        assert_eq!(decode_hello(&mut buf.slice(..buf.len() - 1)), None);
+        let without_flags = without_label - 1;
         let earlier_release = decode_hello(&mut buf.slice(..without_flags)).unwrap();
         assert_eq!(earlier_release.capabilities, Capabilities::NONE);
         for len in 0..without_flags {
@@ -262,6 +276,7 @@ mod tests {
         let holder_address = "10.0.0.1:7".parse().unwrap();
         let hello = Hello {
             cluster_name: "c".into(),
+            cluster_label: String::new(),
             protocol_version: 3,
             node_name: "gw".into(),
             generation: 258,

@@ -95,7 +95,9 @@ impl ProbeError {
             Self::ClockSkew => {
                 "synchronize the clocks of all nodes: timedatectl set-ntp true, or chrony"
             }
-            Self::WrongCluster => "cluster.name must be the same on all nodes",
+            Self::WrongCluster => {
+                "cluster.name must be the same on all nodes, as must cluster.label"
+            }
         }
     }
 }
@@ -129,6 +131,7 @@ fn is_caused_by_clock_skew(error: &ConnectionError) -> bool {
 pub async fn probe_cluster_node(
     key: &ClusterKey,
     cluster: &str,
+    label: &str,
     target: SocketAddr,
 ) -> Result<ProbeResponse, ProbeError> {
     let identity = TlsIdentity::new(key.clone(), PROBE_NODE_NAME).map_err(StartError::from)?;
@@ -148,11 +151,12 @@ pub async fn probe_cluster_node(
         })?;
     let own = Hello {
         cluster_name: cluster.to_owned(),
+        cluster_label: label.to_owned(),
         protocol_version: PROBE_PROTOCOL_VERSION,
         node_name: Arc::from(PROBE_NODE_NAME),
         generation: 0,
         address: any,
-        capabilities: Capabilities::NONE,
+        capabilities: Capabilities::OWN,
     };
     let response = hello::exchange_hellos(&connection, &own).await;
     if connection

@@ -13,6 +13,7 @@ pub(crate) fn test_settings(name: &str, port: u16, has_seeds: bool) -> NodeSetti
     NodeSettings {
         name: name.into(),
         cluster_name: "test".into(),
+        cluster_label: String::new(),
         generation: 10,
         address: test_address(port),
         empty_room_retention_ms: 100,
@@ -24,6 +25,7 @@ pub(crate) fn test_settings(name: &str, port: u16, has_seeds: bool) -> NodeSetti
 pub(crate) fn test_hello(name: &str, generation: u64, port: u16) -> Hello {
     Hello {
         cluster_name: "test".into(),
+        cluster_label: String::new(),
         protocol_version: PROTOCOL_VERSION,
         node_name: name.into(),
         generation,

@@ -17,6 +17,8 @@ pub(crate) const PROBE_PROTOCOL_VERSION: u32 = 0;
 pub(crate) struct Hello {
     /// The cluster's name. Nodes of other clusters are rejected.
     pub cluster_name: String,
+    /// The cluster's label. It is empty if the sender has none, or runs a release before 0.3.0.
+    pub cluster_label: String,
     /// The sender's [`PROTOCOL_VERSION`].
     pub protocol_version: u32,
     /// The node's name, stable across restarts.
@@ -29,6 +31,13 @@ pub(crate) struct Hello {
 }
 
 impl Hello {
+    /// Returns whether the sender may be a member of this cluster. A missing label matches any, so
+    /// that a running cluster can get its label one node at a time.
+    pub(crate) fn matches_cluster(&self, name: &str, label: &str) -> bool {
+        let is_label_missing = self.cluster_label.is_empty() || label.is_empty();
+        self.cluster_name == name && (is_label_missing || self.cluster_label == label)
+    }
+
     /// Returns whether the node that sent this hello has a capability.
     pub(crate) fn supports(&self, capability: Capability) -> bool {
         self.capabilities.contains(capability)

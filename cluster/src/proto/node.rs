@@ -43,6 +43,7 @@ pub(crate) struct NodeSettings {
     /// The node's name, stable across restarts.
     pub name: Arc<str>,
     pub cluster_name: String,
+    pub cluster_label: String,
     /// Generation of this node, which must increase with every restart.
     pub generation: u64,
     /// The node's advertised address.
@@ -175,6 +176,7 @@ impl Node {
     pub(crate) fn local_hello_message(&self) -> Hello {
         Hello {
             cluster_name: self.settings.cluster_name.clone(),
+            cluster_label: self.settings.cluster_label.clone(),
             protocol_version: PROTOCOL_VERSION,
             node_name: self.settings.name.clone(),
             generation: self.settings.generation,

@@ -487,6 +487,9 @@ settings! {
         key: Option<ClusterKeySource> = None, CLUSTER_KEY_TYPE, secret;
         /// Name of the cluster. Nodes with a different cluster name are rejected.
         name: String = "tidings".into(), ASCII_NAME_TYPE;
+        /// Keeps apart clusters that share a key and a name. Nodes with different labels are
+        /// rejected. A node without a label matches any, so a rolling restart can add one.
+        label: String = String::new(), OPTIONAL_ASCII_NAME_TYPE;
         /// UDP address on which other nodes connect to this one. The default accepts IPv4 and IPv6.
         listen: SocketAddr = SocketAddr::from((Ipv6Addr::UNSPECIFIED, DEFAULT_PORT)), SOCKET_ADDRESS_TYPE;
         /// Address at which other nodes reach this one. Defaults to the address of cluster.listen,

@@ -84,6 +84,7 @@ async fn build_cluster_config(
     .map_err(|error| StartError::ApplicationSetup(error.to_string()))?;
     Ok(Some(ClusterConfig {
         cluster_name: settings.name.clone(),
+        cluster_label: settings.label.clone(),
         node_name: config.node.name.as_str().into(),
         node_generation,
         program_version: version::join_commit(VERSION, version::commit()),

@@ -122,6 +122,7 @@ async fn start_mute_peer(cluster: &RunningCluster) -> Cluster {
     let (address, status) = (free_address(), cluster["a"].cluster_status().await);
     let config = Config {
         cluster_name: status["name"].as_str().expect("a name").into(),
+        cluster_label: String::new(),
         node_name: "mute".into(),
         node_generation: 1,
         program_version: String::new(),

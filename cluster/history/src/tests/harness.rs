@@ -235,6 +235,7 @@ impl Host {
         let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
         let config = Config {
             cluster_name: "test".into(),
+            cluster_label: String::new(),
             node_name: format!("node{}", self.id.0).into(),
             node_generation: self.boot_number + 1,
             program_version: String::new(),

@@ -233,7 +233,7 @@ impl Node {
     /// Checks whether a link with the node that sent `hello` is allowed, in either direction.
     fn validate_hello(&self, hello: &Hello) -> Result<(), LinkRejection> {
         let own = &self.settings;
-        if hello.cluster_name != own.cluster_name {
+        if !hello.matches_cluster(&own.cluster_name, &own.cluster_label) {
             return Err(LinkRejection::WrongCluster);
         }
         if hello.protocol_version != PROTOCOL_VERSION {

@@ -103,6 +103,7 @@ impl SimWorld {
         let settings = NodeSettings {
             name: it.name.clone(),
             cluster_name: "sim".into(),
+            cluster_label: String::new(),
             generation: it.generation,
             address: it.address,
             empty_room_retention_ms: EMPTY_ROOM_RETENTION_MS,

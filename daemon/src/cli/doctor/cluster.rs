@@ -106,7 +106,8 @@ async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
     let clocks = peers.map(async |peer| {
         let (name, address) = (&peer.name, peer.address.parse().ok()?);
         let started_at = now_unix_secs();
-        let reached = probe_cluster_node(key, &context.config.cluster.name, address).await;
+        let settings = &context.config.cluster;
+        let reached = probe_cluster_node(key, &settings.name, &settings.label, address).await;
         let probed_at = started_at..=now_unix_secs();
         let is_skewed = match &reached {
             Ok(response) => clock_skew_secs(response, &probed_at) > 0,
@@ -232,7 +233,7 @@ async fn check_seed_node(context: &CheckContext, key: &ClusterKey, seed: &str) -
         let started_at = now_unix_secs();
         let reached =
             match own.is_none_or(|own| can_reach_address_family(cluster.listen, own, address)) {
-                true => probe_cluster_node(key, &cluster.name, address).await,
+                true => probe_cluster_node(key, &cluster.name, &cluster.label, address).await,
                 false => Err(ProbeError::WrongAddressFamily),
             };
         assess_probe(seed, address, &reached, &(started_at..=now_unix_secs()))
