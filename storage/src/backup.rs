@@ -24,7 +24,7 @@ mod scan;
 #[cfg(test)]
 mod tests;
 
-pub use decode::{BackupError, verify_backup};
+pub use decode::{BackupError, verify_backup, verify_backup_stream};
 pub use format::{BackupInfo, BackupSummary};
 pub use online::Backup;
 pub use restore::{RestoreError, RestoreOptions, RestoreReport, restore};

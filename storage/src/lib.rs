@@ -57,7 +57,7 @@ mod store;
 
 pub use backup::{
     Backup, BackupError, BackupInfo, BackupSummary, RestoreError, RestoreOptions, RestoreReport,
-    restore, verify_backup,
+    restore, verify_backup, verify_backup_stream,
 };
 pub use embedded::accounts::{AccountChange, AccountRecord, AccountTable};
 pub use embedded::digests::{

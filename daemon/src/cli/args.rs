@@ -100,7 +100,8 @@ pub(super) enum Command {
     Cluster(ClusterCommand),
     /// Back up the node's data to a single file; works whether or not the node is running
     Backup {
-        /// Backup file to write; an existing backup is replaced only once the new one is complete
+        /// Backup file to write, or - for standard output; an existing backup is replaced only once
+        /// the new one is complete
         file: PathBuf,
         #[command(flatten)]
         target: TargetNodeArgs,
@@ -184,7 +185,7 @@ pub(super) struct TailArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
-    /// Backup file to restore
+    /// Backup file to restore, or - for standard input
     pub(super) file: PathBuf,
     /// Only verify that the backup is intact, without restoring it
     #[arg(long)]

@@ -3,7 +3,8 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::{self, Read, Write},
+    io::{self, BufRead, IsTerminal, Read, Write},
+    os::fd::AsFd,
     path::{Path, PathBuf},
 };
 
@@ -12,7 +13,7 @@ use tidings_common::files::{self, ignore_not_found};
 use tidings_config::Config;
 use tidings_storage::{
     BackupError, BackupInfo, BackupSummary, RestoreError, RestoreOptions, RestoreReport,
-    restore as refill, verify_backup,
+    restore as refill, verify_backup, verify_backup_stream,
 };
 
 use super::{
@@ -25,6 +26,10 @@ use crate::{auth::accounts::format_rfc3339, backup};
 
 /// Magic bytes at the start of every backup file.
 const BACKUP_MAGIC: &[u8] = b"tidings-backup ";
+/// File name that stands for standard input or output.
+const STANDARD_STREAM: &str = "-";
+/// File in the data directory that holds standard input during a restore, which reads it twice.
+const SPOOL_FILE_NAME: &str = "restore.partial";
 
 /// Error from `tidings backup` or `tidings restore`.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +43,9 @@ pub(super) enum BackupCommandError {
     /// The destination exists and is not a backup.
     #[error("{} exists and is not a backup; refusing to overwrite it", .0.display())]
     DestinationNotABackup(PathBuf),
+    /// Standard input or output is a terminal, which would corrupt the backup and show its secrets.
+    #[error("a backup cannot pass through a terminal; redirect it, and allocate no TTY (-t)")]
+    Terminal,
     /// The backup is incomplete or corrupt.
     #[error("the backup {} cannot be used: {error}", file.display())]
     Corrupt {
@@ -100,7 +108,12 @@ impl BackupCommandError {
 
 /// Runs `tidings backup` and returns its output.
 pub(super) fn create_backup(file: &Path, target: &TargetNodeArgs) -> Result<String, CliError> {
-    let (header, contents) = write_backup_file(&admin::TargetNode::resolve(target)?, file)?;
+    let node = admin::TargetNode::resolve(target)?;
+    if is_standard_stream(file) {
+        write_backup_to_stdout(&node)?;
+        return Ok(String::new());
+    }
+    let (header, contents) = write_backup_file(&node, file)?;
     Ok(admin::format_output(
         target,
         &describe_backup(file, &header, &contents),
@@ -112,6 +125,19 @@ pub(super) fn create_backup(file: &Path, target: &TargetNodeArgs) -> Result<Stri
             )
         },
     ))
+}
+
+fn is_standard_stream(file: &Path) -> bool {
+    file.as_os_str() == STANDARD_STREAM
+}
+
+fn write_backup_to_stdout(node: &admin::TargetNode) -> Result<(), BackupCommandError> {
+    if io::stdout().is_terminal() {
+        return Err(BackupCommandError::Terminal);
+    }
+    let stdout = io::stdout().as_fd().try_clone_to_owned();
+    let mut out = File::from(stdout.map_err(AdminError::WriteBackup)?);
+    Ok(admin::write_backup(node, &mut out)?)
 }
 
 /// Writes and verifies a backup, then atomically replaces `file`. On error, `file` is unchanged.
@@ -169,12 +195,18 @@ fn check_overwritable(file: &Path) -> Result<(), BackupCommandError> {
 /// Runs `tidings restore`, or only verifies the backup with `--check`, and returns the output.
 pub(super) fn restore_backup(command: &RestoreArgs) -> Result<String, CliError> {
     let (file, target) = (&command.file, &command.target);
+    if is_standard_stream(file) && io::stdin().is_terminal() {
+        return Err(BackupCommandError::Terminal.into());
+    }
     if command.check {
-        let (header, contents) =
-            verify_backup(file).map_err(|error| BackupCommandError::Corrupt {
-                file: file.clone(),
-                error,
-            })?;
+        let verified = match is_standard_stream(file) {
+            true => verify_backup_stream(io::stdin()),
+            false => verify_backup(file),
+        };
+        let (header, contents) = verified.map_err(|error| BackupCommandError::Corrupt {
+            file: file.clone(),
+            error,
+        })?;
         let report = describe_backup(file, &header, &contents);
         return Ok(admin::format_output(target, &report, |report| {
             format!(
@@ -230,10 +262,27 @@ fn restore_into_data_dir(
         include_sessions,
         metadata_keys_to_skip: &[backup::NODE_ID_KEY],
     };
-    let restored = refill(file, &config.node.store_dir(), choice).map_err(broken)?;
+    let restore = |source: &Path| refill(source, &config.node.store_dir(), choice);
+    let restored = match is_standard_stream(file) {
+        true => with_spooled_stdin(dir, restore).map_err(failed)?,
+        false => restore(file),
+    };
+    let restored = restored.map_err(broken)?;
     // Written last, because these files can be recreated if they are lost.
     backup::restore_acme_files(dir, &restored.extra_files).map_err(failed)?;
     Ok(restored)
+}
+
+/// Copies standard input to a file in `dir`, calls `read` with its path, and removes the file.
+fn with_spooled_stdin<T>(dir: &Path, read: impl FnOnce(&Path) -> T) -> io::Result<T> {
+    let mut stdin = io::stdin().lock();
+    // A process that is killed while it waits for input must leave the directory empty.
+    stdin.fill_buf()?;
+    let path = dir.join(SPOOL_FILE_NAME);
+    let mut spool = files::create_private_file(&path)?;
+    let result = io::copy(&mut stdin, &mut spool).map(|_| read(&path));
+    fs::remove_file(&path)?;
+    result
 }
 
 /// Creates the data directory if needed, and checks that it is empty and has a suitable owner.

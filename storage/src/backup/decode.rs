@@ -58,7 +58,12 @@ pub(super) struct Decoder<R> {
 
 /// Verifies a whole backup file, and returns its header and a summary of its contents.
 pub fn verify_backup(path: &Path) -> Result<(BackupInfo, BackupSummary), BackupError> {
-    let mut decoder = Decoder::new(BufReader::new(File::open(path)?))?;
+    verify_backup_stream(File::open(path)?)
+}
+
+/// Verifies the backup that `input` yields, like [`verify_backup`].
+pub fn verify_backup_stream(input: impl Read) -> Result<(BackupInfo, BackupSummary), BackupError> {
+    let mut decoder = Decoder::new(BufReader::new(input))?;
     while decoder.next_block()?.is_some() {}
     Ok((decoder.backup_info, decoder.contents_summary))
 }
