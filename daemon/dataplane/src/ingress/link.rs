@@ -6,6 +6,7 @@
 //! | `wire` | PURE: the MessagePack encoding |
 //! | `read_buffer` | frees the read buffer after a large message |
 //! | `subscriptions` | the rooms that a server has subscribed to |
+//! | `takeover` | hands namespaces over when a server links to a peer |
 //! | `roster` | tells a server of the application's other servers, and of a drain |
 //! | `commands` | passes a server's requests to its sender |
 //! | `receipt` | tells a server whether its emit is stored |
@@ -21,6 +22,7 @@ mod receipt;
 mod roster;
 mod streams;
 mod subscriptions;
+mod takeover;
 mod wire;
 
 use std::{
@@ -68,6 +70,7 @@ use crate::{
     },
 };
 pub use streams::StreamConnection;
+pub use takeover::{catch_up_with_peer_takeover, follow_peer_takeover};
 pub use wire::{HelloMessage, PublicEndpoint};
 use wire::{LinkedServerRequest, PROTOCOL_VERSION, ReadyMessage};
 
@@ -224,7 +227,7 @@ impl ServerLink {
             Ok(handshake) => handshake,
             Err(reason) => {
                 drop(handshake_guard);
-                if !matches!(reason, CloseReason::NodeDraining) {
+                if !matches!(reason, CloseReason::NodeDraining | CloseReason::ServerLeft) {
                     tracing::warn!(why = %reason, "link handshake failed");
                 }
                 let _ = timeout(
@@ -382,6 +385,8 @@ async fn read_ready_message<S: AsyncRead + AsyncWrite + Unpin>(
         let message = incoming.next().await.ok_or(CloseReason::ConnectionEnded)?;
         let bytes = match message {
             Ok(Message::Binary(bytes)) => bytes,
+            // The server is already linked through another of this node's addresses.
+            Ok(Message::Close(_)) => return Err(CloseReason::ServerLeft),
             Ok(_) => continue,
             Err(tungstenite::Error::Capacity(error)) => {
                 return Err(CloseReason::ProtocolError(error.to_string()));

@@ -20,6 +20,10 @@ const API_KEY_FILE_HEADER: &str = "tidings-key-file";
 /// Request header that asks for a stream connection instead of a link.
 const STREAMS_HEADER: &str = "tidings-streams";
 
+/// Response header with the node's name. Behind a load balancer, it tells a server whether its
+/// stream connection has reached the node of its link.
+const NODE_NAME_HEADER: &str = "tidings-node";
+
 /// Interval at which a link's API key is rechecked, so that revoking it closes the link.
 const API_KEY_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -32,11 +36,14 @@ pub(super) fn accept_linked_server_websocket(
 ) -> Result<Response, ApiError> {
     let accepted = upgrade::is_websocket_upgrade(&head.headers)
         .then(|| upgrade::build_handshake_response(&head.headers));
-    let Some(accepted) = accepted.flatten() else {
+    let Some(mut accepted) = accepted.flatten() else {
         return Err(ApiError::invalid_params(
             "this route requires a WebSocket upgrade; see docs/link.md",
         ));
     };
+    if let Ok(name) = HeaderValue::from_str(api.node.node_name()) {
+        accepted.headers_mut().insert(NODE_NAME_HEADER, name);
+    }
     tokio::spawn(async move {
         let headers = head.headers.clone();
         let Ok(upgraded) = hyper::upgrade::on(Request::from_parts(head, ())).await else {

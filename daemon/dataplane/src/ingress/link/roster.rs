@@ -66,10 +66,12 @@ impl DirectoryEntry {
             application: info.application_name.clone(),
             id: info.id.clone(),
         };
-        self.node
-            .peers
-            .server_directory
-            .update(|it| it.set_link(self.server.local_id, listed, self.is_listed));
+        self.node.peers.server_directory.update(|it| {
+            it.set_link(self.server.local_id, listed, self.is_listed);
+            if !info.is_adapter {
+                it.mark_serving(self.server.local_id);
+            }
+        });
     }
 
     /// Lets this node's drain continue.

@@ -35,6 +35,10 @@ pub(crate) struct ServerList {
     pub(crate) version: u64,
     /// The server of each link by its node-local id, unless it responds to no requests.
     links: BTreeMap<u64, Option<ListedServer>>,
+    /// The links whose servers handle the node's namespaces, which adapters do not. Absent from
+    /// the lists of 0.2.0.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    serving_links: BTreeSet<u64>,
     /// Whether the node is closing these links because it stops.
     is_final: bool,
     /// Whether the node has stopped waiting for the cluster to start.
@@ -105,9 +109,16 @@ impl DirectoryState {
         self.local.version += 1;
     }
 
+    /// Records that a link's server handles this node's namespaces.
+    pub(crate) fn mark_serving(&mut self, link_id: u64) {
+        self.local.serving_links.insert(link_id);
+        self.local.version += 1;
+    }
+
     pub(crate) fn remove_link(&mut self, link_id: u64) {
         if !self.local.is_final {
             self.local.links.remove(&link_id);
+            self.local.serving_links.remove(&link_id);
             self.local.version += 1;
         }
     }
@@ -204,6 +215,12 @@ impl DirectoryState {
         self.links().next().is_some()
     }
 
+    /// Returns whether a linked server handles the namespaces of any peer.
+    pub(crate) fn has_served_peer(&self) -> bool {
+        let mut lists = self.peers.values().filter_map(|entry| entry.list.as_ref());
+        lists.any(|list| !list.serving_links.is_empty())
+    }
+
     /// Returns whether a peer has closed its links, and its clients before them.
     pub(crate) fn is_peer_stopping(&self, name: &str) -> bool {
         let list = self.peers.get(name).and_then(|entry| entry.list.as_ref());
@@ -238,7 +255,8 @@ impl DirectoryState {
         2 * (self.peers.len() + 1) < self.cluster_size
     }
 
-    fn awaits_list(&self) -> bool {
+    /// Returns whether a peer has yet to report its links.
+    pub(crate) fn awaits_list(&self) -> bool {
         self.peers
             .values()
             .any(|it| it.list.is_none() && !it.is_legacy)
