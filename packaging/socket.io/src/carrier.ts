@@ -3,22 +3,28 @@ import { isIP, type Server, type Socket } from "node:net";
 import { checkServerIdentity, type ConnectionOptions, createSecureContext } from "node:tls";
 import { onward, type Peer, plain, type Trusts, trustsOf } from "./forwarding";
 import type { Link } from "./link";
+import { hostOf } from "./link-group";
 import { Multiplexer } from "./multiplexer";
 import type { Options } from "./options";
 import { originHeaders } from "./origin";
 import { search } from "./request";
-import { UpstreamPool } from "./upstream";
+import { Stream } from "./stream";
+import { type Channel, UpstreamPool } from "./upstream";
 import type { Hello } from "./words";
 
-/** The connections to a node. */
-interface Connections {
-  pool: UpstreamPool;
-  /** For WebSockets, if the node supports streams. */
-  multiplexer: Multiplexer | undefined;
+/** Opens channels to one node. */
+interface Channels {
+  /** Returns a channel for a request, which may have served others. */
+  acquire(): Channel;
+  /** Returns a new channel. */
+  connect(): Channel;
+  /** Closes each connection once it is idle. */
+  close(): void;
 }
 
 /** How a request goes to a node. */
-export interface Route extends Connections {
+export interface Route {
+  channels: Channels;
   path: string;
   headers: OutgoingHttpHeaders;
   /** Who asks, if that is the client itself and no proxy in front; the address is written as Node does. */
@@ -27,8 +33,8 @@ export interface Route extends Connections {
 
 /** Carries requests to a node, which is told who asks. */
 export class Carrier {
-  /** The connections of each link, and the greeting that they were made for. */
-  private readonly connections = new Map<Link, Connections & { node: Hello }>();
+  /** The channels of each link, until it goes down. */
+  private readonly channels = new Map<Link, Channels>();
 
   /** `ca` are the authorities by which nodes are known; `failed` hears why requests cannot be carried. */
   constructor(
@@ -37,8 +43,8 @@ export class Carrier {
   ) {}
 
   close(): void {
-    this.connections.forEach(closeWhenIdle);
-    this.connections.clear();
+    for (const channels of this.channels.values()) channels.close();
+    this.channels.clear();
   }
 
   /**
@@ -51,12 +57,10 @@ export class Carrier {
     if (!node || !peer) return undefined;
     const isTrusted = (trusts ?? trustsOf(node.public))(peer);
     const headers = onward(request.headers, peer, node.public, isTrusted);
-    const { pool, multiplexer } = this.connectionsOf(link, node);
     // HTTP/1.0 clients may omit it.
     headers.host ??= "localhost";
     return {
-      pool,
-      multiplexer,
+      channels: this.channelsOf(link, node),
       // As Engine.IO, which takes all that begins with its path.
       path: node.public.path + search(request.url ?? ""),
       headers: Object.assign(headers, originHeaders(request, node.protocol)),
@@ -64,16 +68,25 @@ export class Carrier {
     };
   }
 
-  private connectionsOf(link: Link, node: Hello): Connections {
-    const known = this.connections.get(link);
-    if (known?.node === node) return known;
-    if (known) closeWhenIdle(known);
-    const host = new URL(link.url).hostname.replace(/^\[|\]$/g, "");
+  private channelsOf(link: Link, node: Hello): Channels {
+    const known = this.channels.get(link);
+    if (known) return known;
+    const channels = node.streams ? this.createStreams(link, node) : this.createPool(link, node);
+    this.channels.set(link, channels);
+    link.once("down", () => this.channels.delete(link) && channels.close());
+    return channels;
+  }
+
+  private createStreams(link: Link, node: Hello): Channels {
+    const multiplexer = new Multiplexer((listener) => link.connectStreams(listener), this.failed, node.node);
+    const connect = (): Channel => new Stream(multiplexer);
+    return { acquire: connect, connect, close: () => multiplexer.close() };
+  }
+
+  private createPool(link: Link, node: Hello): Channels {
+    const host = hostOf(link.url);
     const { port, secure, name } = node.public;
-    const pool = new UpstreamPool({ host, port, tls: secure ? this.known(name ?? host) : undefined }, this.failed);
-    const multiplexer = node.streams ? new Multiplexer((listener) => link.connectStreams(listener), this.failed) : undefined;
-    this.connections.set(link, { node, pool, multiplexer });
-    return { pool, multiplexer };
+    return new UpstreamPool({ host: link.address, port, tls: secure ? this.known(name ?? host) : undefined }, this.failed);
   }
 
   /** How a node is known: its certificate is for the name that clients use, not for that of its private side. */
@@ -85,11 +98,6 @@ export class Carrier {
       checkServerIdentity: (_host, certificate) => checkServerIdentity(name, certificate),
     };
   }
-}
-
-function closeWhenIdle({ pool, multiplexer }: Connections): void {
-  pool.close();
-  multiplexer?.close();
 }
 
 /** Who asks; nobody if they have gone. */

@@ -5,7 +5,7 @@ import { refusalOf } from "./admission";
 import type { Engine } from "./engine";
 import type { ClientRequest } from "./request";
 import { parseHeaders, type ResponseHead } from "./response-parser";
-import { type Channel, formatHeaders, type Receiver, type Sink, type Source, type Upstream } from "./upstream";
+import { type Channel, formatHeaders, type Receiver, type Sink, type Source } from "./upstream";
 
 /** Response headers that describe the connection to the node. The client's connection has its own. */
 const CONNECTION_HEADERS = ["connection", "keep-alive", "transfer-encoding"] as const;
@@ -29,7 +29,7 @@ export interface ExchangeOwner {
 }
 
 /** What both kinds of exchange have in common. */
-export abstract class Exchange<C extends Channel = Channel> implements Receiver {
+export abstract class Exchange implements Receiver {
   /** Whether the node was asked to close the session, and so will end this exchange. */
   isClosing = false;
   protected status = 0;
@@ -40,7 +40,7 @@ export abstract class Exchange<C extends Channel = Channel> implements Receiver 
   constructor(
     protected readonly owner: ExchangeOwner,
     protected readonly request: ClientRequest,
-    readonly upstream: C,
+    readonly upstream: Channel,
     readonly client: Duplex,
     readonly session: SessionKey,
   ) {}
@@ -93,13 +93,13 @@ export abstract class Exchange<C extends Channel = Channel> implements Receiver 
 }
 
 /** A polling request. */
-export class PollExchange extends Exchange<Upstream> {
+export class PollExchange extends Exchange {
   private isRequestSent = false;
 
   constructor(
     owner: ExchangeOwner,
     request: ClientRequest,
-    upstream: Upstream,
+    upstream: Channel,
     session: SessionKey,
     private readonly response: ServerResponse,
   ) {
@@ -113,10 +113,10 @@ export class PollExchange extends Exchange<Upstream> {
     if (isChunked) Object.assign(headers, { "transfer-encoding": "chunked", "content-length": undefined });
     this.response.on("close", () => this.destroy());
     this.isRequestSent = length === 0;
-    if (!this.isRequestSent) {
+    if (!this.isRequestSent && upstream.socket.cork) {
       // A small body has arrived with the head, and leaves with it.
       upstream.socket.cork();
-      setImmediate(() => upstream.socket.uncork());
+      setImmediate(() => upstream.socket.uncork?.());
     }
     upstream.send(request.method ?? "GET", path, headers, this);
     if (!this.isRequestSent) this.sendBody(length);
@@ -169,7 +169,7 @@ export class PollExchange extends Exchange<Upstream> {
       if (this.isFinished) return;
       // A middleware has consumed a part of the body. The node must not wait for it.
       if (length !== undefined && remaining > 0) return void socket.end();
-      if (length === undefined) socket.write("0\r\n\r\n");
+      if (length === undefined) socket.write(Buffer.from("0\r\n\r\n"));
       this.isRequestSent = true;
     };
     if (request.readableEnded) return onEnd();

@@ -15,8 +15,8 @@ import { WriteQueue } from "./write-queue";
 /** How long to wait before the first and the latest try to be linked again, in milliseconds. */
 const AGAIN = { first: 50, latest: 500 };
 
-/** Delay after a node has rejected the key, in milliseconds. */
-const REJECTED_RETRY_DELAY_MS = 2000;
+/** Delay after a failure that is unlikely to end soon, such as a rejected key, in milliseconds. */
+const SLOW_RETRY_DELAY_MS = 2000;
 
 /** How long a node may be silent, which says something every 2.5 s. */
 const SILENCE = 12_000;
@@ -58,6 +58,15 @@ interface Events {
   failed: [Error];
 }
 
+/** What the links of one server share. */
+export interface LinkContext {
+  identity: Identity;
+  ca: TidingsOptions["ca"];
+  order?: LinkOrder;
+  /** Returns the link that the server already has to a node. */
+  findLinkTo?(node: Hello): Link | undefined;
+}
+
 /** The way to one node, made again whenever it breaks. */
 export class Link extends EventEmitter<Events> {
   /** What the node said of itself, while it is there. */
@@ -68,6 +77,13 @@ export class Link extends EventEmitter<Events> {
   isDraining = false;
   /** Whether another link to the same address has replaced this one, which therefore does not reconnect. */
   isReplaced = false;
+  /** Whether the link has ever been up. */
+  hasLinked = false;
+  /** The latest failure since a node last sent `hello`. */
+  lastError: Error | undefined;
+  /** The link that already leads to this address's node. While there is one, this link stays disconnected. */
+  standbyFor: Link | undefined;
+  private readonly identity: Identity;
   /** Present if emits on this connection can be resent. */
   changes: UnconfirmedChanges | undefined;
   private isPaused = false;
@@ -99,11 +115,16 @@ export class Link extends EventEmitter<Events> {
 
   constructor(
     readonly url: string,
-    private readonly identity: Identity,
-    private readonly ca: TidingsOptions["ca"],
-    private readonly order?: LinkOrder,
+    /** The IP address for all of the link's connections. TLS and `Host` use the name in `url`. */
+    readonly address: string,
+    private readonly context: LinkContext,
   ) {
     super();
+    this.identity = context.identity;
+  }
+
+  get isStandby(): boolean {
+    return this.standbyFor !== undefined;
   }
 
   /** The protocol that is spoken with the node; 0 while it is not there. */
@@ -128,7 +149,13 @@ export class Link extends EventEmitter<Events> {
 
   /** Where the node is, without what of its address may be a secret. */
   private get place(): string {
-    return new URL(this.url).origin;
+    const { origin } = new URL(this.url);
+    return this.hasLinked && !origin.includes(this.address) ? `${origin} (${this.address})` : origin;
+  }
+
+  /** Identifies the link's destination among the servers of this process. */
+  private get destination(): string {
+    return `${this.url} ${this.address}`;
   }
 
   /** Begins to be linked, now and whenever the link is lost. */
@@ -137,25 +164,38 @@ export class Link extends EventEmitter<Events> {
     this.ask(this.identity.key);
   }
 
-  /** Opens a stream connection to the node, with the link's key. */
-  connectStreams(listener: Listener): WebSocket {
-    const headers = { ...this.credentials, "tidings-streams": "1" };
-    return new WebSocket(this.endpoint, { headers, ca: this.ca }, listener);
+  /** Connects a standby again, because the link for which it stands by is draining or down. */
+  endStandby(): void {
+    if (this.closed) return;
+    this.standbyFor = undefined;
+    this.identity.linked.delete(this.destination);
+    this.open();
   }
 
-  private get endpoint(): URL {
-    return new URL("api/v1/link", this.url.endsWith("/") ? this.url : `${this.url}/`);
+  /** Waits longer than usual after the attempt that is just failing. */
+  delayRetry(): void {
+    this.pause = SLOW_RETRY_DELAY_MS;
+  }
+
+  /** Opens a stream connection to the node, with the link's key. */
+  connectStreams(listener: Listener): WebSocket {
+    return this.connect({ ...this.credentials, "tidings-streams": "1" }, listener);
+  }
+
+  private connect(headers: Record<string, string>, listener: Listener): WebSocket {
+    const endpoint = new URL("api/v1/link", this.url.endsWith("/") ? this.url : `${this.url}/`);
+    return new WebSocket(endpoint, { address: this.address, headers, ca: this.context.ca }, listener);
   }
 
   /** Asks the node for a link, with this key. */
   private ask(key: string): void {
     this.credentials = key ? { authorization: `Bearer ${key}` } : {};
-    const socket: WebSocket = new WebSocket(this.endpoint, { headers: this.credentials, ca: this.ca }, {
+    const socket: WebSocket = this.connect(this.credentials, {
       stream: (stream) => this.hold(stream),
       refused: (response) => void this.refused(socket, key, response),
       failed: (error) => this.fail(socket, this.unreached(error)),
-      pinged: () => this.heard(),
-      message: (bytes) => this.received(bytes),
+      pinged: () => socket === this.socket && this.heard(),
+      message: (bytes) => socket === this.socket && this.received(bytes),
       closed: (code, reason) => this.lost(socket, code, reason),
     });
     this.socket = socket;
@@ -167,7 +207,7 @@ export class Link extends EventEmitter<Events> {
   say(word: ToNode): void {
     // It was queued before the node was known. Servers then apply the change themselves.
     if (!this.hasSubscriptions && "action" in word) return;
-    const conditions = this.order?.track(this, word);
+    const conditions = this.context.order?.track(this, word);
     if (conditions?.length) this.conditions.set(word, Promise.all(conditions));
     this.changes?.track(word);
     this.out.push(word);
@@ -259,7 +299,7 @@ export class Link extends EventEmitter<Events> {
       this.flushAll();
     }
     this.node = undefined;
-    this.identity.linked.delete(this.url);
+    if (!this.isReplaced) this.identity.linked.delete(this.destination);
     this.resolveSyncs();
     this.socket?.close();
     return new Promise((resolve) => (node && stream ? stream.once("close", () => resolve()) : resolve()));
@@ -299,6 +339,9 @@ export class Link extends EventEmitter<Events> {
     this.isSilent = false;
     for (const word of read(message)) {
       if (word.hello) {
+        this.lastError = undefined;
+        this.standbyFor = this.context.findLinkTo?.(word.hello);
+        if (this.standbyFor) return this.standBy();
         this.greeted(word.hello);
         continue;
       }
@@ -330,12 +373,22 @@ export class Link extends EventEmitter<Events> {
     this.dealt = 0;
   }
 
+  /** Leaves before `ready`, so that the node never counts a second link. */
+  private standBy(): void {
+    clearTimeout(this.silence);
+    this.hasLinked = false;
+    this.identity.linked.add(this.destination);
+    this.socket?.close();
+    this.socket = undefined;
+  }
+
   private greeted(node: Hello): void {
     const { id, name, nodes, application, survive, judges, delivers, timeout, options } = this.identity;
     const path = pathOf(nodes, this.identity);
-    const waits = this.identity.takes && isEarly(nodes, this.identity, this.url);
+    const waits = this.identity.takes && isEarly(nodes, this.identity, this.destination);
     const takes = this.identity.takes && !waits;
-    this.identity.linked.add(this.url);
+    this.identity.linked.add(this.destination);
+    this.hasLinked = true;
     this.out = [];
     this.outLength = 0;
     this.dealt = 0;
@@ -359,7 +412,7 @@ export class Link extends EventEmitter<Events> {
 
   /** Takes clients a turn after the server that others of them are for. */
   private takeLater(node: Hello, latest = Date.now() + TURNS): void {
-    const waits = Date.now() < latest && isEarly(this.identity.nodes, this.identity, this.url);
+    const waits = Date.now() < latest && isEarly(this.identity.nodes, this.identity, this.destination);
     const next = (): void => {
       if (this.node !== node) return;
       if (waits) this.takeLater(node, latest);
@@ -379,19 +432,21 @@ export class Link extends EventEmitter<Events> {
   }
 
   private fail(socket: WebSocket, error: Error): void {
-    if (socket === this.socket && !this.closed) this.emit("failed", error);
+    if (socket !== this.socket || this.closed) return;
+    this.lastError = error;
+    this.emit("failed", error);
   }
 
   private lost(socket: WebSocket, code: number, reason: string): void {
     if (socket !== this.socket) return;
     clearTimeout(this.silence);
     this.writes.clear();
-    this.order?.forget(this);
+    this.context.order?.forget(this);
     const wasLinked = this.node !== undefined;
     this.node = undefined;
     if (reason) this.fail(socket, new Error(`${this.place}: ${reason} (${code})`));
     if (wasLinked) {
-      if (!this.isReplaced) this.identity.linked.delete(this.url);
+      if (!this.isReplaced) this.identity.linked.delete(this.destination);
       this.resolveSyncs();
       this.emit("down");
     }
@@ -413,7 +468,7 @@ export class Link extends EventEmitter<Events> {
       why += `; or ${(error as Error).message}`;
     }
     this.fail(socket, new Error(why));
-    if (statusCode < 500) this.pause = REJECTED_RETRY_DELAY_MS;
+    if (statusCode < 500) this.delayRetry();
     this.lost(socket, BROKEN, "");
   }
 
@@ -432,7 +487,8 @@ export class Link extends EventEmitter<Events> {
   private unreached(error: NodeJS.ErrnoException): Error {
     if (error.code?.startsWith("HPE_")) return new Error(`${this.place} does not speak HTTP${this.advice(400)}`);
     if (error.code !== "ECONNREFUSED") return error;
-    return new Error(`nothing listens at ${this.place}. Start the node, or set TIDINGS_URL=… to its private address`);
+    const message = `nothing listens at ${this.place}. Start the node, or set TIDINGS_URL=… to its private address`;
+    return Object.assign(new Error(message), { syscall: error.syscall });
   }
 }
 

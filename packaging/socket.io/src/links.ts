@@ -4,6 +4,7 @@ import { hostname } from "node:os";
 import { type AckListener, AckRequests } from "./ack-requests";
 import { claim, give, rise, sit } from "./applications";
 import { type Identity, Link } from "./link";
+import { hasDnsName, LinkGroup } from "./link-group";
 import { LinkOrder } from "./link-order";
 import type { NodeOptions } from "./node-options";
 import { OfflineQueue } from "./offline-queue";
@@ -11,7 +12,7 @@ import type { TidingsOptions } from "./options";
 import { PrimaryLink } from "./primary-link";
 import { Rejoin } from "./rejoin";
 import { UnconfirmedEmits } from "./unconfirmed-emits";
-import { ADAPTER_PATH, type ClusterMessage, type Emit, type FromNode, type Part, type Reach, type Roster, type ToNode } from "./words";
+import { ADAPTER_PATH, type ClusterMessage, type Emit, type FromNode, type Hello, type Part, type Reach, type Roster, type ToNode } from "./words";
 
 /** Time after a node's graceful stop in which its absence is no error, as long as there is another link. */
 const RESTART_GRACE_MS = 60_000;
@@ -40,10 +41,12 @@ export class Links extends EventEmitter<Events> {
   isClosed = false;
   /** Whether there has been no link yet, and some first attempt is still running. */
   isStarting = true;
-  private all: Link[];
+  private groups: LinkGroup[] = [];
+  /** The links of all groups. */
+  private all: Link[] = [];
   private readonly order = new LinkOrder();
-  private readonly failedAtStart = new Set<Link>();
-  /** When the node at each URL last announced a graceful stop. */
+  private readonly failedAtStart = new Set<string>();
+  /** When a node at each URL last announced a graceful stop. */
   private readonly drainTimes = new Map<string, number>();
   readonly ackRequests = new AckRequests();
   readonly unconfirmed = new UnconfirmedEmits(this.id, (error) => this.emit("dropped", error));
@@ -51,7 +54,7 @@ export class Links extends EventEmitter<Events> {
   private readonly rejoin = new Rejoin(() => this.applyRoster());
   private readonly primaryLink = new PrimaryLink({
     findUsable: () => this.linked.find((link) => !link.isDraining),
-    replace: (link) => this.replace(link),
+    replace: (link) => this.groups.find(({ links }) => links.includes(link))?.replace(link),
     subscribe: (link) => this.emit("subscribe", link),
     onChanged: (isSeamless) => this.onPrimaryChanged(isSeamless),
     onSenderChanged: (link) => this.unconfirmed.resendOn(link),
@@ -81,13 +84,14 @@ export class Links extends EventEmitter<Events> {
     const seat = { nodes: urls.join(" "), isApart: false, linked: new Set<string>() };
     this.identity = { id: this.id, name, key, ...part, ...seat, judges: false, options: {} };
     this.claim();
-    this.all = urls.map((url) => this.createLink(url));
   }
 
   open(): void {
     this.isClosed = false;
     this.claim();
-    for (const link of this.all) link.open();
+    this.all = [];
+    this.groups = this.urls.map((url) => this.createGroup(url));
+    for (const group of this.groups) group.open();
   }
 
   /** Resolves when the nodes have read everything that was sent. */
@@ -99,8 +103,7 @@ export class Links extends EventEmitter<Events> {
     this.rejoin.cancel();
     this.sendQueued();
     this.isClosed = true;
-    this.closing = Promise.all([this.closing, ...this.all.map((link) => link.close())]);
-    this.all = this.all.filter((link) => !link.isReplaced);
+    this.closing = Promise.all([this.closing, ...this.groups.map((group) => group.close())]);
     this.ackRequests.clear();
     this.unconfirmed.close();
     this.primaryLink.close();
@@ -224,7 +227,7 @@ export class Links extends EventEmitter<Events> {
   /** From here on the process may end though there are links. */
   release(): void {
     this.isReleased = true;
-    for (const link of this.all) link.release();
+    for (const group of this.groups) group.release();
   }
 
   /** The links to nodes that are there. */
@@ -276,33 +279,46 @@ export class Links extends EventEmitter<Events> {
     return this.linked.filter((link) => link !== sender && !link.isDraining);
   }
 
-  private createLink(url: string): Link {
-    const link = new Link(url, this.identity, this.ca, this.urls.length > 1 ? this.order : undefined);
-    if (this.isReleased) link.release();
+  private createGroup(url: string): LinkGroup {
+    const group = new LinkGroup(url, {
+      createLink: (address) => this.createLink(url, address),
+      onChanged: () => (this.all = this.groups.flatMap(({ links }) => links)),
+      onFailed: (error) => this.onFailed(url, error),
+    });
+    if (this.isReleased) group.release();
+    return group;
+  }
+
+  private createLink(url: string, address: string): Link {
+    const order = this.urls.length > 1 || hasDnsName(url) ? this.order : undefined;
+    const link = new Link(url, address, { identity: this.identity, ca: this.ca, order, findLinkTo: (node) => this.findLinkTo(node) });
     link.on("opening", () => this.primaryLink.onOpening(link));
     link.on("up", () => this.emit("up", link));
     link.on("down", () => this.down(link));
-    link.on("failed", (error) => {
-      if (this.isStarting && this.failedAtStart.add(link).size === this.all.length) {
-        this.isStarting = false;
-        this.rejoin.onOutage();
-      }
-      const isRestarting = performance.now() - (this.drainTimes.get(url) ?? -Infinity) < RESTART_GRACE_MS;
-      if (!isRestarting || !this.primary) this.emit("failed", error);
-    });
     return link.on("word", (word) => this.heard(link, word));
   }
 
-  private replace(old: Link): Link {
-    const link = this.createLink(old.url);
-    old.isReplaced = true;
-    this.all.unshift(link);
-    link.open();
-    return link;
+  private findLinkTo(hello: Hello): Link | undefined {
+    // Names are unique in a cluster. Standalone nodes of one machine differ only in their ports.
+    return this.all.find(({ node, isDraining }) => !isDraining && node?.node === hello.node && node.public.port === hello.public.port);
+  }
+
+  private standbysFor(link: Link): Link[] {
+    return this.all.filter(({ standbyFor }) => standbyFor === link);
+  }
+
+  private onFailed(url: string, error: Error): void {
+    this.failedAtStart.add(url);
+    if (this.isStarting && this.urls.every((it) => this.failedAtStart.has(it))) {
+      this.isStarting = false;
+      this.rejoin.onOutage();
+    }
+    const isRestarting = performance.now() - (this.drainTimes.get(url) ?? -Infinity) < RESTART_GRACE_MS;
+    if (!isRestarting || !this.primary) this.emit("failed", error);
   }
 
   private down(link: Link): void {
-    if (link.isReplaced) this.all = this.all.filter((other) => other !== link);
+    for (const standby of this.standbysFor(link)) standby.endStandby();
     this.unconfirmed.onDown(link);
     this.primaryLink.onDown(link);
     if (this.primaryLink.sender) this.unconfirmed.resendOn(this.primaryLink.sender);
@@ -339,12 +355,16 @@ export class Links extends EventEmitter<Events> {
   private sendAfterClose(): Promise<unknown> {
     const identity = { ...this.identity, takes: false, judges: false, roster: false, linked: new Set<string>() };
     return (this.closing = this.closing.then(async () => {
-      if (this.isClosed && !this.queue.isEmpty) await this.queue.sendOnce(this.urls.map((url) => new Link(url, identity, this.ca)));
+      if (this.isClosed && !this.queue.isEmpty) await this.queue.sendOnce(this.urls, { identity, ca: this.ca });
     }));
   }
 
   private heard(link: Link, word: FromNode): void {
-    if (word.drain) this.drainTimes.set(link.url, performance.now());
+    if (word.drain) {
+      const standbys = this.standbysFor(link);
+      for (const { url } of [link, ...standbys]) this.drainTimes.set(url, performance.now());
+      for (const standby of standbys) standby.endStandby();
+    }
     if (word.event ?? word.relay ?? word.action ?? word.lost) this.primaryLink.receive(link, word);
     else if (word.count ?? word.ack) this.ackRequests.receive(word);
     else if (word.stored) this.unconfirmed.onStored(link, word.stored.id, word.stored.error);

@@ -1,6 +1,6 @@
 /**
- * The stream connection to a node, which all proxied WebSockets share (docs/link.md). A socket for each of them would
- * cost more CPU than Engine.IO's whole handshake.
+ * The stream connection to a node, which all proxied requests and WebSockets share (docs/link.md). It needs nothing of
+ * the public listener, and a socket for each WebSocket would cost more CPU than Engine.IO's whole handshake.
  */
 import { BINARY, frame, HEAD } from "./frames";
 import type { Listener, WebSocket } from "./websocket";
@@ -26,6 +26,9 @@ const EXIT_READ_INTERVAL_MS = 0.5;
 
 /** The WebSocket close code for a protocol violation. */
 const PROTOCOL_ERROR = 1002;
+
+/** Maximum number of times that a load balancer is asked again for the link's node. Any node is accepted after that. */
+const MAX_REDIALS = 32;
 
 /** Receives the frames of one stream. */
 export interface StreamListener {
@@ -59,6 +62,8 @@ export class Multiplexer {
   constructor(
     private readonly connect: (listener: Listener) => WebSocket,
     readonly onError: (error: Error) => void,
+    /** The name of the link's node. */
+    private readonly nodeName?: string,
   ) {}
 
   /** Opens a stream and returns its id. */
@@ -127,9 +132,12 @@ export class Multiplexer {
     this.socket?.send(frame(BINARY, bytes, at));
   };
 
-  private socketListener(): Listener {
+  private socketListener(redialCount = 0): Listener {
+    let isOtherNode = false;
     return {
-      opened: () => {
+      opened: ({ "tidings-node": name = this.nodeName }) => {
+        isOtherNode = name !== this.nodeName && redialCount < MAX_REDIALS;
+        if (isOtherNode) return this.socket?.terminate();
         this.isConnected = true;
         this.flush();
       },
@@ -143,7 +151,9 @@ export class Multiplexer {
       message: (bytes) => this.received(bytes),
       closed: (code, reason) => {
         if (code === PROTOCOL_ERROR) this.onError(new Error(`the node closed the stream connection: ${reason}`));
-        this.lost();
+        // Nothing was sent to the other node, so no request is repeated.
+        if (isOtherNode && this.streams.size > 0) this.socket = this.connect(this.socketListener(redialCount + 1));
+        else this.lost();
       },
     };
   }

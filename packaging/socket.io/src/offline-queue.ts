@@ -1,5 +1,6 @@
 import { addExitHook, removeExitHook } from "./drain";
-import { type Link, packetLength } from "./link";
+import { Link, type LinkContext, packetLength } from "./link";
+import { LinkGroup } from "./link-group";
 import type { ClusterMessage } from "./words";
 
 const MAX_QUEUE_BYTES = 16 << 20;
@@ -48,23 +49,28 @@ export class OfflineQueue {
     return messages;
   }
 
-  /** Opens `links`, sends all messages on the first that is up, and closes them again. */
-  async sendOnce(links: Link[]): Promise<void> {
+  /** Links to `urls`, sends all messages on the first link that is up, and closes the links again. */
+  async sendOnce(urls: string[], context: LinkContext): Promise<void> {
+    const groups: LinkGroup[] = [];
     let timer: NodeJS.Timeout | undefined;
     let reason = "no node has responded";
     const link = await new Promise<Link | undefined>((resolve) => {
       timer = setTimeout(resolve, LINK_WAIT_MS, undefined);
-      for (const it of links) {
-        it.on("up", () => resolve(it)).on("failed", (error) => (reason = error.message));
-        it.open();
+      for (const url of urls) {
+        const createLink = (address: string): Link => {
+          const created = new Link(url, address, context);
+          return created.on("up", () => resolve(created));
+        };
+        groups.push(new LinkGroup(url, { createLink, onFailed: (error) => (reason = error.message) }));
       }
+      for (const group of groups) group.open();
     });
     clearTimeout(timer);
     const messages = this.take();
     for (const message of messages) link?.say(message);
     await link?.sync();
     if (!link?.node && messages.length > 0) this.report(`dropped ${messages.length} messages of a closed server: ${reason}`);
-    await Promise.all(links.map((it) => it.close()));
+    await Promise.all(groups.map((group) => group.close()));
   }
 
   // `process.emitWarning` needs the event loop.

@@ -5,7 +5,7 @@ import { address, meant, secret } from "./address";
 export interface TidingsOptions {
   /**
    * The address of the node's HTTP API, or those of several nodes. `TIDINGS_URL` if it is not given, with
-   * commas between several; else `http://127.0.0.1:8081`.
+   * commas between several; else `http://127.0.0.1:8081`. A DNS name stands for all of its addresses.
    */
   tidings?: string | string[];
   /** An API key with the scope `backend`. `TIDINGS_API_KEY` if it is not given. */

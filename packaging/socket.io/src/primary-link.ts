@@ -18,7 +18,7 @@ export interface PrimaryLinkOwner {
   /** Returns a link that is up and not draining. */
   findUsable(): Link | undefined;
   /** Opens another link to the same address, behind which a load balancer may have other nodes. */
-  replace(link: Link): Link;
+  replace(link: Link): Link | undefined;
   /** Sends all subscriptions on a link. */
   subscribe(link: Link): void;
   /** The primary link has changed. Unless `isSeamless`, messages may have been lost. */
@@ -127,7 +127,7 @@ export class PrimaryLink {
   private waitForReplacement(old: Link): Promise<void> {
     const retryUntil = performance.now() + REPLACEMENT_RETRY_MS;
     return new Promise((resolve) => {
-      this.owner.replace(old).on("failed", () => performance.now() >= retryUntil && resolve());
+      this.owner.replace(old)?.on("failed", () => performance.now() >= retryUntil && resolve());
       this.endReplacementWait = resolve;
       setTimeout(resolve, REPLACEMENT_TIMEOUT_MS).unref();
     });

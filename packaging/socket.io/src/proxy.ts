@@ -11,7 +11,6 @@ import type { Cors } from "./internals";
 import type { Options } from "./options";
 import { enforceCors } from "./origin";
 import { asked, type ClientRequest } from "./request";
-import { Stream } from "./stream";
 
 /** How long somebody else may take to answer an upgrade that is not ours, as with Engine.IO. */
 const OTHERS = 1000;
@@ -90,7 +89,7 @@ export class Proxy {
       reject: (refusal) => refuse(response, refusal),
       unavailable: () => response.writeHead(503, { "retry-after": "1", connection: "close" }).end(),
       serveInProcess: () => this.engine.inProcess.handleRequest(request, response),
-      relay: ({ pool }, session) => new PollExchange(this, request, pool.acquire(), session, response),
+      relay: ({ channels }, session) => new PollExchange(this, request, channels.acquire(), session, response),
     };
     const admitted = (refusal?: Refusal): void => {
       if (refusal) outcomes.reject(refusal);
@@ -111,10 +110,7 @@ export class Proxy {
       reject: (refusal) => end(refusedUpgrade(refusal)),
       unavailable: () => end("HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\n\r\n"),
       serveInProcess: () => this.engine.inProcess.handleUpgrade(request, socket, head, headers()),
-      relay: ({ pool, multiplexer }, session) => {
-        const upstream = multiplexer ? new Stream(multiplexer) : pool.connect();
-        return new TunnelExchange(this, request, upstream, session, socket, head, headers());
-      },
+      relay: ({ channels }, session) => new TunnelExchange(this, request, channels.connect(), session, socket, head, headers()),
     };
     const admitted = (refusal?: Refusal): void => {
       if (refusal) return outcomes.reject(refusal);

@@ -1,4 +1,4 @@
-/** One proxied WebSocket on the stream connection, with flow control in both directions. */
+/** One proxied request or WebSocket on the stream connection, with flow control in both directions. */
 import type { OutgoingHttpHeaders } from "node:http";
 import { CREDIT, DATA, END, type Multiplexer, type StreamListener } from "./multiplexer";
 import { ResponseParser } from "./response-parser";
@@ -69,6 +69,11 @@ export class Stream implements Channel, StreamListener {
     const { held } = this;
     this.held = undefined;
     if (held) this.deliver(Buffer.from(held, "latin1"));
+  }
+
+  /** A stream serves one request. A reused one could be closed by the node just as the next request is sent. */
+  release(): void {
+    this.destroy();
   }
 
   destroy(): void {

@@ -1,5 +1,5 @@
 /**
- * Connections to a node's public listener, for proxied requests. They are plain sockets, because `http.request` costs
+ * Connections to a node's public listener, if it has no streams. They are plain sockets, because `http.request` costs
  * about as much CPU as Engine.IO's whole handshake and cannot be read while the process exits.
  */
 import type { OutgoingHttpHeaders } from "node:http";
@@ -44,6 +44,8 @@ export interface Sink {
   write(part: Buffer): boolean;
   once(event: "drain", listener: () => void): unknown;
   end(): unknown;
+  cork?(): void;
+  uncork?(): void;
 }
 
 /** Takes one request to a node: a connection, or a stream of the stream connection. */
@@ -51,6 +53,8 @@ export interface Channel {
   readonly socket: Source & Sink;
   /** Sends the head of a request. What follows it is written to `socket`. */
   send(method: string, path: string, headers: OutgoingHttpHeaders, receiver: Receiver): void;
+  /** Gives the channel up after a complete request and response. */
+  release(): void;
   /** Closes the channel without notifying the receiver. */
   destroy(): void;
   /** Processes the bytes that have arrived, without the event loop. Returns whether more can follow. */

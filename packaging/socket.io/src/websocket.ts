@@ -1,5 +1,5 @@
 import { createHash, randomBytes } from "node:crypto";
-import { type ClientRequest, type IncomingMessage, request as plain } from "node:http";
+import { type ClientRequest, type IncomingHttpHeaders, type IncomingMessage, request as plain } from "node:http";
 import { request as secure } from "node:https";
 import type { Socket } from "node:net";
 import { singleUse } from "./agent";
@@ -22,7 +22,7 @@ export interface Listener {
   /** There is a connection, which may not be made yet. */
   stream?(stream: Socket): void;
   /** Frames can be sent from now on. */
-  opened?(): void;
+  opened?(headers: IncomingHttpHeaders): void;
   /** The answer is no upgrade. */
   refused(response: IncomingMessage): void;
   /** It cannot be made, or the server has broken the protocol. */
@@ -48,13 +48,15 @@ export class WebSocket {
 
   constructor(
     url: URL,
-    { headers, ca }: { headers: Record<string, string>; ca: TidingsOptions["ca"] },
+    { address, headers, ca }: { address?: string; headers: Record<string, string>; ca: TidingsOptions["ca"] },
     private readonly listener: Listener,
   ) {
     const key = randomBytes(16).toString("base64");
     const upgrade = { connection: "Upgrade", upgrade: "websocket", "sec-websocket-version": "13", "sec-websocket-key": key };
     const ask = url.protocol === "https:" ? secure : plain;
-    this.request = ask(url, { agent: singleUse(url.protocol), ca, headers: { ...headers, ...upgrade } })
+    // The agent takes the name for SNI and for the certificate check from `Host`.
+    const options = { agent: singleUse(url.protocol), ca, headers: { host: url.host, ...headers, ...upgrade } };
+    this.request = ask(url, address ? { ...options, hostname: address } : options)
       .on("socket", (stream) => listener.stream?.(stream))
       .on("upgrade", (response, stream, ahead) => this.upgraded(key, response, stream, ahead))
       .on("response", (response) => {
@@ -123,7 +125,7 @@ export class WebSocket {
     if (ahead.length > 0) stream.unshift(ahead);
     stream.setNoDelay().on("data", (chunk: Buffer) => this.received(chunk));
     if (!this.isReferenced) stream.unref();
-    this.listener.opened?.();
+    this.listener.opened?.(headers);
   }
 
   private received(chunk: Buffer): void {

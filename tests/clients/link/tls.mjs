@@ -37,16 +37,15 @@ const open = async (options) => {
   return { status: answer.status, errors, target };
 };
 
-// It is known by the name in its certificate, not by the address of its private side.
+// Streams bypass the public listener, so its certificate need not be known.
 const known = await open({ tidings: url, ca });
 assert.deepEqual([known.status, known.errors], [200, []]);
 const websocket = new WebSocket(`${known.target}websocket`);
 assert.match(String((await once(websocket, "message"))[0]), /^0\{"sid"/);
 const unknown = await open({ tidings: url });
-assert.equal(unknown.status, 502);
-assert.match(unknown.errors.join(), /option ca/);
+assert.deepEqual([unknown.status, unknown.errors], [200, []]);
 
-// Somebody else at the port of a node, with a certificate for another name.
+// Somebody else at the port of a node without streams, with a certificate for another name.
 let seen = 0;
 const other = https({ cert: readFileSync(chain), key: readFileSync(key) }, (request, response) => {
   seen += 1;
@@ -63,6 +62,9 @@ for (const [name, status] of [["live.example.com", 502], [undefined, 200], ["loc
   const tidings = `http://127.0.0.1:${node.address().port}`;
   const before = seen;
   assert.equal((await open({ tidings, key: "any", ca })).status, status, name);
+  const withoutCa = await open({ tidings, key: "any" });
+  assert.equal(withoutCa.status, 502);
+  assert.match(withoutCa.errors.join(), /option ca/);
   assert.equal(seen - before, status === 200 ? 1 : 0);
 }
 process.exit(0);

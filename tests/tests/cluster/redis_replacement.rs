@@ -23,6 +23,7 @@ cases! {
     servers_lose_nothing_silently_when_they_or_nodes_stop: run("adapter/outages.mjs", &[]),
     rolling_restart_loses_no_broadcast: run("adapter/restarts.mjs", &[]),
     recoverable_events_survive_their_links_and_nodes: run("history/senders.mjs", &[]),
+    one_name_links_a_server_to_every_node: run("link/one-name.mjs", &[]),
     applications_stay_apart: run("adapter/applications.mjs", &[]),
     three_processes_behave_as_on_redis: run("differential/processes/main.mjs", &["--count=6"]),
 }

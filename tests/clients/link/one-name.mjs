@@ -1,0 +1,235 @@
+// One DNS name links a server to every node, whatever their public listeners are like:
+//   node link/one-name.mjs
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import dns from "node:dns";
+import { readFileSync } from "node:fs";
+import https from "node:https";
+import net from "node:net";
+import { io as connect } from "socket.io-client";
+import { connectClient, eventsUntilEnd, startServer, WAYS } from "../adapter/support.mjs";
+import { newHost, PORTS } from "../lib/addresses.mjs";
+import { check, collect, once, runChecks, until } from "../lib/check.mjs";
+import { API_KEY, createTempDir, Node, startCluster, startNode } from "../lib/node.mjs";
+
+process.env.TIDINGS_API_KEY = API_KEY;
+const FIXED = { hasFixedPorts: true };
+
+const records = new Map();
+const systemLookup = dns.lookup;
+dns.lookup = (host, options, callback) => {
+  const record = records.get(host);
+  if (!record) return systemLookup(host, options, callback);
+  record.lookupCount += 1;
+  const found = record.addresses.map((address) => ({ address, family: net.isIP(address) }));
+  if (found.length === 0) return setImmediate(callback, new Error(`getaddrinfo ENOTFOUND ${host}`));
+  return setImmediate(callback, null, ...(options.all ? [found] : [found[0].address, found[0].family]));
+};
+
+/** Returns a new DNS name, whose `addresses` can be changed. */
+function createName(addresses) {
+  const host = `nodes-${records.size}.test`;
+  records.set(host, { host, addresses, lookupCount: 0, url: `http://${host}:${PORTS.private}` });
+  return records.get(host);
+}
+
+function changeName(name, addresses) {
+  Object.assign(name, { addresses, lookupCount: 0 });
+  return until("the next lookup", () => name.lookupCount > 0);
+}
+
+/** Listens at the private port of a new address, and returns that address. */
+async function listen(defer, server) {
+  const host = newHost();
+  await once(server.listen(PORTS.private, host), "listening");
+  defer(() => server.close());
+  return host;
+}
+
+/** Starts a TCP balancer that passes connections to the nodes' private listeners in turn. */
+async function startBalancer(defer, nodes) {
+  const balancer = { sockets: [], fromNodes: "" };
+  const server = net.createServer((near) => {
+    const index = balancer.sockets.push(near) - 1;
+    const far = net.connect(PORTS.private, nodes[index % nodes.length].host);
+    near.pipe(far).pipe(near);
+    near.on("error", () => {}).on("close", () => far.destroy());
+    far.on("error", () => near.destroy()).on("data", (bytes) => (balancer.fromNodes += bytes.toString("latin1")));
+  });
+  balancer.stop = () => server.close() && balancer.sockets.forEach((socket) => socket.destroy());
+  return Object.assign(balancer, { host: await listen(defer, server) });
+}
+
+const untilLinked = (nodes) => Promise.all(nodes.map((node) => until("one link", async () => (await node.metric("backends")) === 1)));
+
+/** Checks that clients of both transports at `url` reach the server, and get its broadcast once. */
+async function assertServes(defer, server, url = server.url) {
+  for (const transport of ["polling", "websocket"]) {
+    const peer = await connectClient(defer, { ...server, url }, { transports: [transport] });
+    peer.socket.on("echo", (text, ack) => ack(text));
+    // Larger than a stream's window.
+    const text = "x".repeat(300_000);
+    assert.equal(await peer.client.emitWithAck("echo", text), text);
+    server.io.emit("news", 1);
+    assert.deepEqual(await eventsUntilEnd(server, peer), [["news", 1]]);
+    peer.client.close();
+  }
+}
+
+for (const way of WAYS) {
+  check(`${way}: links follow the name, and outlast their records`, async (defer) => {
+    const nodes = await startCluster(defer, 3, "", FIXED);
+    const name = createName([nodes[0].host, nodes[1].host]);
+    const server = await startServer(defer, way, { tidings: name.url });
+    const links = collect(server.events, "linked");
+    await untilLinked(nodes.slice(0, 2));
+    await changeName(name, [nodes[2].host]);
+    await untilLinked(nodes);
+    await changeName(name, []);
+    await assertServes(defer, server);
+    if (way === "server") for (const node of nodes) await assertServes(defer, server, node.url);
+    await untilLinked(nodes);
+    assert.deepEqual([links.length, server.errors], [3, []]);
+  });
+
+  check(`${way}: two addresses of a node make one link, and the second takes over`, async (defer) => {
+    const node = await startNode(defer, "", FIXED);
+    const routes = [await startBalancer(defer, [node]), await startBalancer(defer, [node])];
+    const name = createName(routes.map(({ host }) => host));
+    const server = await startServer(defer, way, { tidings: name.url });
+    await server.linked;
+    const spare = await until("one connection ends", () => routes.find(({ sockets }) => sockets[0]?.destroyed));
+    await assertServes(defer, server);
+    assert.deepEqual([await node.metric("backends"), spare.sockets.length, server.errors], [1, 1, []]);
+    routes.find((route) => route !== spare).stop();
+    await once(server.events, "linked");
+    await assertServes(defer, server);
+    assert.doesNotMatch(node.log, /handshake failed/);
+  });
+
+  check(`${way}: unbound and silent addresses cause no error`, async (defer) => {
+    const node = await startNode(defer, "", FIXED);
+    const name = createName([await listen(defer, net.createServer()), newHost(), node.host]);
+    const server = await startServer(defer, way, { tidings: name.url });
+    await server.linked;
+    await assertServes(defer, server);
+    assert.deepEqual(server.errors, []);
+  });
+
+  check(`${way}: a name that does not work is reported, and links once it does`, async (defer) => {
+    const node = await startNode(defer, "", FIXED);
+    const name = createName([]);
+    const server = await startServer(defer, way, { tidings: name.url });
+    await until("the lookup fails", () => /ENOTFOUND/.test(server.errors));
+    name.addresses = [newHost(), newHost()];
+    await until("both addresses fail", () => /nothing listens/.test(server.errors));
+    name.addresses = [node.host];
+    await server.linked;
+  });
+}
+
+check("an unbound address does not hide a wrong key", async (defer) => {
+  const node = await startNode(defer, "", FIXED);
+  const server = await startServer(defer, "server", { tidings: createName([newHost(), node.host]).url, key: "wrong" });
+  assert.match(await until("an error", () => server.errors[0]), /answered 401/);
+});
+
+check("an address that has left DNS is not dialed after its link ends", async (defer) => {
+  const node = await startNode(defer, "", FIXED);
+  const old = await startBalancer(defer, [node]);
+  const name = createName([old.host]);
+  const server = await startServer(defer, "server", { tidings: name.url });
+  await server.linked;
+  await changeName(name, [node.host]);
+  old.sockets[0].destroy();
+  await once(server.events, "linked");
+  await changeName(name, [node.host]);
+  assert.equal(old.sockets.length, 1);
+});
+
+check("TLS and Host keep the name", async (defer) => {
+  const [name, otherName, cwd] = [createName([]), createName([]), createTempDir("tls-")];
+  const request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -keyout key -out cert -addext";
+  execFileSync("openssl", [...request.split(" "), `subjectAltName=DNS:${name.host}`], { cwd, stdio: "pipe" });
+  const [key, cert] = ["key", "cert"].map((file) => readFileSync(`${cwd}/${file}`));
+  const seen = [];
+  const node = https.createServer({ key, cert }, ({ headers, socket }) => seen.push([headers.host, socket.servername]));
+  name.addresses = otherName.addresses = [await listen(defer, node)];
+  const link = ({ url }) => startServer(defer, "server", { tidings: url.replace("http", "https"), ca: cert });
+  await link(name);
+  assert.deepEqual(await until("a request", () => seen[0]), [`${name.host}:${PORTS.private}`, name.host]);
+  const { errors } = await link(otherName);
+  assert.match(await until("an error", () => errors[0]), /does not match certificate/);
+});
+
+check("behind a balancer, clients are proxied to the node of the link", async (defer) => {
+  const balancer = await startBalancer(defer, await startCluster(defer, 3, "", FIXED));
+  const server = await startServer(defer, "server", { tidings: createName([balancer.host]).url });
+  await assertServes(defer, server);
+  assert.deepEqual(server.errors, []);
+});
+
+check("a balancer's name beside the nodes' name adds no link, and a stop causes no error", async (defer) => {
+  const nodes = await startCluster(defer, 2, "", FIXED);
+  const names = [createName([(await startBalancer(defer, nodes)).host]), createName(nodes.map(({ host }) => host))];
+  const server = await startServer(defer, "server", { tidings: names.map(({ url }) => url) });
+  await untilLinked(nodes);
+  for (const { url } of [server, ...nodes]) await assertServes(defer, server, url);
+  await nodes[0].stop();
+  await assertServes(defer, server);
+  assert.deepEqual([await nodes[1].metric("backends"), server.errors], [1, []]);
+});
+
+for (const [listener, env] of Object.entries({
+  "has another address": { TIDINGS_LISTEN__PUBLIC: `${newHost()}:0` },
+  "expects the PROXY protocol": { TIDINGS_HTTP__PROXY_PROTOCOL: "true", TIDINGS_HTTP__TRUSTED_PROXIES: "127.0.0.0/8" },
+})) {
+  check(`clients are served if the public listener ${listener}`, async (defer) => {
+    const node = await new Node(defer, "", { env }).start();
+    await assertServes(defer, await startServer(defer, "server", { tidings: node.privateUrl }));
+  });
+}
+
+check("a poll keeps its query, and fails with its connection instead of being repeated", async (defer) => {
+  const balancer = await startBalancer(defer, [await startNode(defer, "", FIXED)]);
+  const server = await startServer(defer, "server", { tidings: createName([balancer.host]).url });
+  const url = `${server.url}/socket.io/?EIO=4&transport=polling`;
+  const { sid } = JSON.parse((await (await fetch(`${url}&t=first123`)).text()).slice(1));
+  await (await fetch(`${url}&sid=${sid}`, { method: "POST", body: "40" })).text();
+  await until("the node reports the query", () => balancer.fromNodes.includes("&t=first123"));
+  const streamConnection = balancer.sockets[1];
+  // Other frames are much shorter than a request.
+  streamConnection.on("data", (bytes) => bytes.length > 100 && streamConnection.destroy());
+  assert.equal((await fetch(`${url}&t=second12&sid=${sid}`)).status, 502);
+  assert.equal(balancer.sockets.length, 2);
+});
+
+/** Returns a client of `node` once its first attempt has failed. `active` tells whether it will retry. */
+async function failToConnect(defer, node) {
+  const client = connect(node.url, { forceNew: true, transports: ["websocket"], reconnectionDelay: 50, reconnectionDelayMax: 100 });
+  defer(() => client.close());
+  await new Promise((resolve) => client.once("connect_error", resolve).io.once("close", resolve));
+  return client;
+}
+
+check("a node without a link makes clients retry while a peer has a Server, but not an adapter", async (defer) => {
+  const config = "[link]\npatience = '1s'";
+  const nodes = await startCluster(defer, 2, config, FIXED);
+  const name = createName([nodes[0].host]);
+  await (await startServer(defer, "adapter", { tidings: nodes[0].privateUrl, application: "other" })).linked;
+  assert.equal((await failToConnect(defer, nodes[1])).active, false);
+
+  await startServer(defer, "server", { tidings: name.url });
+  await until("the peer learns of the link", () => nodes[1].log.includes("a server has linked"));
+  const added = new Node(defer, config, FIXED);
+  added.joinCluster(2, nodes);
+  // The added node's client retries from before the node is ready.
+  const clients = await Promise.all([nodes[1], added].map((node) => failToConnect(defer, node)));
+  await added.start();
+  await until("the client waits for a server", async () => (await added.metric("backend_clients_waiting")) > 0, 30_000);
+  assert.deepEqual(clients.map(({ active }) => active), [true, true]);
+  name.addresses = [...nodes, added].map(({ host }) => host);
+  await until("both clients connect", () => clients.every(({ connected }) => connected));
+});
+
+await runChecks({ concurrency: 3 });
