@@ -6,7 +6,7 @@
 long_parts=(
     builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
     balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d aged chaos
-    differential differential-redis latency ordering access mobile openapi deploy systemd
+    differential differential-redis latency ordering access mobile openapi deploy recipes systemd
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -85,6 +85,10 @@ run_long_part() {
             ;;
         latency) step 'latency limits' bench/latency ;;
         deploy) step 'rollouts with Helm and Compose' as_root env TIDINGS="$daemon" tests/deploy/long ;;
+        recipes)
+            step 'routine events with nginx, Caddy, Compose and the chart' \
+                as_root env TIDINGS="$daemon" TIDINGS_PACKAGES="$target/npm" tests/deploy/long -p 'routine_*.py'
+            ;;
         systemd)
             local commit=0c7944ec packages=$target/systemd/packages
             local program=$root/.tools/tidings-$commit

@@ -13,7 +13,7 @@ part_needs() {
         macos | msrv) groups=("$1") ;;
         clients) groups=(packages services programs helm) ;;
         node | trading | balancer | differential* | ordering | access) groups=(packages services programs) ;;
-        deploy) groups=(packages services programs namespaces root helm kubernetes) ;;
+        deploy | recipes) groups=(packages services programs namespaces root helm kubernetes) ;;
         mobile) groups=(packages programs namespaces tun) ;;
         openapi) groups=(packages programs openapi) ;;
         systemd) groups=(packages programs root machine) ;;

@@ -2,6 +2,7 @@
 
 import json
 import secrets
+from pathlib import Path
 
 import requests
 from sandbox import GATEWAY, GATEWAY_V6
@@ -74,12 +75,15 @@ class ControlPlane:
             "status": {"addresses": [{"type": "InternalIP", "address": gateway}]},
         })
         run("ip", "-6" if self.ipv6 else "-4", "route", "add", "default", "dev", "bridge0")
+        # Pods reach services through this namespace. Masquerading brings the replies back through it.
+        Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
         self.test.addCleanup(run, "nft", "flush", "ruleset")
         self.test.spawn(
             "kube-proxy",
             tool("kube-proxy", "kube-apiserver"),
             f"--kubeconfig={self.kubeconfig}",
             "--proxy-mode=nftables",
+            "--masquerade-all",
             "--hostname-override=machine",
             f"--bind-address={gateway}",
             # These would change settings of the whole machine.

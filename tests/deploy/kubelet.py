@@ -12,7 +12,7 @@ from datetime import datetime, timezone
 
 import requests
 from sandbox import Sandbox
-from support import ROOT
+from support import ROOT, wait_for
 
 ENTRYPOINT = ["/usr/bin/tidings"]
 POLL_INTERVAL = 0.25
@@ -76,6 +76,7 @@ class Kubelet:
     def __init__(self, test, api, ipv6=False, service_links=False):
         self.test, self.api, self.ipv6, self.service_links = test, api, ipv6, service_links
         self.pods = {}
+        self.cluster_ips = {}
         self.failures = []
         self.stopped = threading.Event()
         thread = threading.Thread(target=self._watch, daemon=True)
@@ -84,11 +85,19 @@ class Kubelet:
         test.addCleanup(self.stopped.set)
 
     def resolve(self, name):
-        """Resolves a headless service to its ready endpoints, as the Kubernetes DNS specification says."""
+        """Resolves a service to its address, or a headless one to its ready endpoints, as Kubernetes' DNS does."""
         service, _, domain = name.partition(".")
         if domain != f"{self.api.namespace}.svc.cluster.local" or self.stopped.is_set():
             return []
-        return self.api.endpoints(service)
+        if service not in self.cluster_ips:
+            services = self.api.list("v1", "services")
+            self.cluster_ips = {it["metadata"]["name"]: it["spec"]["clusterIP"] for it in services}
+        address = self.cluster_ips.get(service, "None")
+        return self.api.endpoints(service) if address == "None" else [address]
+
+    def create_sandbox(self, hostname):
+        search = f"{self.api.namespace}.svc.cluster.local svc.cluster.local cluster.local"
+        return Sandbox(self.test, hostname, self.resolve, search, self.ipv6)
 
     def _watch(self):
         while not self.stopped.wait(POLL_INTERVAL):
@@ -114,15 +123,22 @@ class Pod(threading.Thread):
         self.path = self.api.path("v1", "pods", self.name)
         [self.container] = self.spec["containers"]
         self.deleted = threading.Event()
+        self.crashed = threading.Event()
         self.abandoned = False
-        search = f"{self.api.namespace}.svc.cluster.local svc.cluster.local cluster.local"
-        self.sandbox = Sandbox(kubelet.test, self.name, kubelet.resolve, search, kubelet.ipv6)
+        self.ready = False
+        self.sandbox = kubelet.create_sandbox(self.name)
 
     def abandon(self):
         """Ends the pod as a failure of its machine would: no signal, and no packet leaves."""
         self.abandoned = True
         self.sandbox.disconnect()
         self.deleted.set()
+
+    def crash(self):
+        """Kills the container, which restarts in the same pod. Returns once it is ready again."""
+        self.crashed.set()
+        wait_for("the restart", lambda: not self.crashed.is_set())
+        wait_for("the restarted container", lambda: self.ready)
 
     def check_settings(self):
         """Refreshes the mounted files as a restart would, and returns the result of `tidings check`."""
@@ -138,12 +154,19 @@ class Pod(threading.Thread):
             })
             for container in self.spec.get("initContainers", []):
                 self._run_init_container(container)
-            self._start_container(self.container)
-            self._report(ready=False)
-            self._probe_until_deleted()
+            self._run_container()
+            while self.crashed.is_set():
+                self.sandbox.kill()
+                self._run_container()
             self._terminate()
         except Exception as error:
             self.kubelet.failures.append(f"{self.name}: {error!r}")
+
+    def _run_container(self):
+        self._start_container(self.container)
+        self._report(ready=False)
+        self.crashed.clear()
+        self._probe_until_stopped()
 
     def _run_init_container(self, container):
         self._start_container(container)
@@ -182,20 +205,18 @@ class Pod(threading.Thread):
             folder.chmod(0o2775)
         return folder
 
-    def _probe_until_deleted(self):
+    def _probe_until_stopped(self):
         startup, readiness, liveness = (
             Probe(self.container, kind, self.sandbox.address) for kind in ["startup", "readiness", "liveness"]
         )
-        ready = False
-        while not self.deleted.wait(POLL_INTERVAL):
+        while not self.deleted.wait(POLL_INTERVAL) and not self.crashed.is_set():
             assert self.sandbox.process.poll() is None, f"exited with {self.sandbox.process.returncode}"
             if not startup.passing:
                 assert startup.poll() is not False, "the startup probe failed"
                 continue
             assert liveness.poll() is not False, "the liveness probe failed"
-            if bool(readiness.poll()) != ready:
-                ready = not ready
-                self._report(ready)
+            if bool(readiness.poll()) != self.ready:
+                self._report(not self.ready)
 
     def _terminate(self):
         if self.abandoned:
@@ -210,6 +231,7 @@ class Pod(threading.Thread):
             self.api.request("DELETE", self.path, {"gracePeriodSeconds": 0})
 
     def _report(self, ready):
+        self.ready = ready
         now = datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
         self.api.request("PATCH", f"{self.path}/status", {"status": {
             "phase": "Running",

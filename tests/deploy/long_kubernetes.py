@@ -66,7 +66,7 @@ class ApiServer(SandboxTest):
         self.api.upgrade({"replicaCount": 1})
 
 
-class Rollouts(SandboxTest):
+class ChartTest(SandboxTest):
     def install(self, values, ipv6=False, service_links=False):
         self.api = ControlPlane(self, ipv6)
         self.api.add_machine()
@@ -95,10 +95,12 @@ class Rollouts(SandboxTest):
 
     def replace_all_pods(self):
         before = self.running_pods()
-        self.upgrade({"config": f"# {secrets.token_hex(4)}\n"})
+        self.upgrade({"config": self.values.get("config", "") + f"# {secrets.token_hex(4)}\n"})
         self.assertFalse(set(before) & set(self.running_pods()))
 
-    def traffic(self):
+    def access(self):
+        """Returns the URLs for clients and for the API, and the API key."""
+
         def url(service):
             spec = self.api.get("v1", "services", service)["spec"]
             return f"http://{authority(spec['clusterIP'], spec['ports'][0]['port'])}"
@@ -106,7 +108,12 @@ class Rollouts(SandboxTest):
         secret = self.api.get("v1", "secrets", self.values.get("existingSecret", "tidings"))
         self.assertEqual(requests.get(f"{url('tidings')}/health/ready", timeout=30).status_code, 200)
         key = base64.b64decode(secret["data"]["api-key"]).decode()
-        return lossless_traffic(self, url("tidings"), url("tidings-api"), key)
+        return url("tidings"), url("tidings-api"), key
+
+
+class Rollouts(ChartTest):
+    def traffic(self):
+        return lossless_traffic(self, *self.access())
 
     def test_with_volumes(self):
         self.install({})

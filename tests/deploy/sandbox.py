@@ -136,7 +136,9 @@ class Sandbox:
             return self.kill()
 
     def kill(self):
-        self.process.kill()
+        """Returns once the container's sockets are closed."""
+        for process in self._children() or [self.process]:
+            process.kill()
         return self.process.wait()
 
     def disconnect(self):

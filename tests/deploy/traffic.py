@@ -11,14 +11,26 @@ SETTINGS = {"TIDINGS_LIMITS__CONNECTIONS_PER_MINUTE_PER_IP": "0"}
 
 
 @contextmanager
-def lossless_traffic(test, client_url, api_url, api_key):
-    """Fails the test if an event is lost or a session rejected, or if no client had to reconnect."""
-    command = ["node", Path(__file__).with_name("traffic.mjs"), client_url, api_url]
+def lossless_traffic(test, client_url, api_url, api_key, application_url=""):
+    """Fails the test if an event is lost or a session rejected, or if no client had to reconnect.
+
+    Yields a function that fails the test unless all clients are back, with all events, within 30 s.
+    """
+
+    def expect_return(event):
+        print(event, file=process.stdin, flush=True)
+        result = json.loads(process.stdout.readline())
+        print(result, flush=True)
+        test.assertEqual(result["away"], {}, f"after {event}")
+
+    # One process stands for all devices, so it must not wait for the servers' CPU.
+    command = ["nice", "-n", "-10", "node", Path(__file__).with_name("traffic.mjs")]
+    command += [client_url, api_url, application_url]
     env = os.environ | {"TIDINGS_API_KEY": api_key}
     with subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         try:
             test.assertEqual(process.stdout.readline(), "ready\n")
-            yield
+            yield expect_return
             output, _ = process.communicate(timeout=300)
         finally:
             process.kill()
