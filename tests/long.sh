@@ -84,7 +84,10 @@ run_long_part() {
                 node tests/clients/differential/processes/main.mjs --count 2000
             ;;
         latency) step 'latency limits' bench/latency ;;
-        deploy) step 'rollouts with Helm and Compose' as_root env TIDINGS="$daemon" tests/deploy/long ;;
+        deploy)
+            step 'build of 3fb86e2d' earlier_program 3fb86e2d "$root/.tools/tidings-3fb86e2d"
+            step 'rollouts with Helm and Compose' as_root env TIDINGS="$daemon" tests/deploy/long
+            ;;
         recipes)
             step 'routine events with nginx, Caddy, Compose and the chart' \
                 as_root env TIDINGS="$daemon" TIDINGS_PACKAGES="$target/npm" tests/deploy/long -p 'routine_*.py'
