@@ -23,6 +23,8 @@ pub(crate) enum Capability {
     /// `SlotMessage::BoundedBackfillRequest`. A node without it may send up to a chunk of entries
     /// that the requester already has.
     BoundedBackfill,
+    /// `SlotMessage::UnprovenEventsRequest`. A node without it is asked once it is upgraded.
+    UnprovenEvents,
 }
 
 /// The capabilities of one node.
@@ -35,12 +37,13 @@ pub(crate) const ROSTER_ID_KEY: &str = "roster";
 pub(crate) const HANDOVER_IDLE_TIMEOUT_MS: u64 = 1000;
 
 /// Each capability with the gossip key whose presence announces it.
-const GOSSIP_KEYS: [(Capability, &str); 5] = [
+const GOSSIP_KEYS: [(Capability, &str); 6] = [
     (Capability::AgreedRosters, ROSTER_ID_KEY),
     (Capability::EarlyNotify, "ahead"),
     (Capability::Ping, "ping"),
     (Capability::LimitedRead, "reads"),
     (Capability::BoundedBackfill, "backfill"),
+    (Capability::UnprovenEvents, "unproven"),
 ];
 
 /// Returns the capabilities of this release.

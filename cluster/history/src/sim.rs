@@ -91,6 +91,15 @@ fn invariants_hold_with_deletions() {
 }
 
 #[test]
+fn invariants_hold_in_aged_worlds() {
+    run_seeds_in_parallel(
+        seed_range(16),
+        |seed| World::run_aged(seed, EnabledRules::default()),
+        SimStats::add,
+    );
+}
+
+#[test]
 fn invariants_hold_with_removals() {
     run_seeds_in_parallel(
         seed_range(100),

@@ -137,7 +137,10 @@ export class Node {
     this.child = this.spawn(["serve"], { stdio: this.#stdio });
     for (const stream of [this.child.stdout, this.child.stderr]) stream?.on("data", (chunk) => (this.log += chunk));
     const addresses = await this.#waitWhileRunning("the node listens", () => existsSync(file) && readFileSync(file, "utf8"));
+    // A standalone start keeps the fixed address for a later cluster.
+    const fixed = this.host && { cluster: this.addresses.cluster };
     Object.assign(this.addresses, JSON.parse(addresses));
+    this.addresses.cluster ??= fixed?.cluster;
     return this;
   }
 

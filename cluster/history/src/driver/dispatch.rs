@@ -154,6 +154,7 @@ impl Driver {
                     | SlotMessage::FollowRequest { .. }
                     | SlotMessage::FetchLogResponse { .. }
                     | SlotMessage::BackfillResponse { .. }
+                    | SlotMessage::UnprovenEventsResponse { .. }
                     | SlotMessage::ReplicateEntries { .. }
                     | SlotMessage::EarlyNotify { .. }
                     | SlotMessage::ConfirmEvents { .. }

@@ -139,6 +139,9 @@ mutation_tests! {
         hung_disk_is_detected: DetectStalledDisk "hung disk: 15",
         draining_nodes_leave_a_majority: LeaveMajorityBehind "replacement: 15",
     }
+    World::run_aged => {
+        unproven_events_are_copied: CopyUnprovenEvents "20",
+    }
     World::run_outages => {
         failover_awaits_slow_disks: AwaitSlowDisks "slow failover: 15",
         roster_changes_on_slow_disks: ExtendProposalTimeout "slow replacement: 14",

@@ -6,7 +6,9 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::slots::{Entry, EntryBody, EpochChain, EpochId, NodeId, Position, Room};
+use crate::slots::{
+    Entry, EntryBody, EpochChain, EpochId, MAX_CHAIN_EPOCHS, NodeId, Position, Room,
+};
 
 /// An entry that an owner wrote.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,8 +182,7 @@ impl Oracle {
                     let first = full.0.first().and_then(|it| self.epochs.get(&it.0));
                     if let Some(first) = first {
                         let mut older = first.epoch_chain.clone();
-                        older.0.pop();
-                        older.0.append(&mut full.0);
+                        older.0.extend(&full.0[1..]);
                         older
                     } else {
                         full
@@ -300,6 +301,24 @@ impl Oracle {
     pub(super) fn is_committed(&self, position: Position) -> bool {
         let up_to = self.committed_seq_by_epoch.get(&position.epoch);
         up_to.is_some_and(|up_to| position.seq <= *up_to)
+    }
+
+    /// Returns the position at which an entry was written, if `EpochChain::epoch_for_seq` has named
+    /// it by a much later epoch.
+    pub(super) fn resolve_old_position(&self, position: Position) -> Position {
+        let newest_first = self
+            .epoch_chain(position.epoch)
+            .into_iter()
+            .flat_map(|it| it.0.iter().rev());
+        match newest_first
+            .enumerate()
+            .find(|(_, (_, start))| *start <= position.seq)
+        {
+            Some((age, &(epoch, _))) if age >= MAX_CHAIN_EPOCHS / 2 => {
+                Position { epoch, ..position }
+            }
+            _ => position,
+        }
     }
 
     pub(super) fn entry_at(&self, position: Position) -> Option<&WrittenEntry> {

@@ -1,5 +1,6 @@
 //! The simulated cluster: its nodes, the network between them, and the event queue.
 
+mod age;
 mod check;
 mod clients;
 mod convergence;
@@ -244,6 +245,7 @@ impl World {
 
     fn slot_settings(&self, host: usize) -> SlotSettings {
         let tight = self.fault_profile == FaultProfile::TightLogLimits;
+        let is_aged = self.fault_rates.is_aged;
         SlotSettings {
             slot_count: SLOT_COUNT,
             cluster_size: self.hosts[host].cluster_size as u64,
@@ -253,7 +255,7 @@ impl World {
             recovery_window_ms: RECOVERY_WINDOW_MS,
             log_limits: LogLimits {
                 emit_id_ttl_ms: if tight { 3000 } else { EMIT_ID_TTL_MS },
-                max_trim_watermarks: if tight { 2 } else { 1000 },
+                max_trim_watermarks: if tight || is_aged { 2 } else { 1000 },
                 // A single node that is short of memory forgets ids early.
                 max_memory_bytes: if tight && self.hosts[host].cluster_size > 1 {
                     6000
@@ -262,6 +264,7 @@ impl World {
                 },
             },
             room_limits: RoomLimitsFn::new(move |room| match (tight, &room[..]) {
+                _ if is_aged => age::room_limits(room),
                 (true, b"b:0" | b"b:1") => TIGHT_ROOM_LIMITS[1],
                 (true, _) => TIGHT_ROOM_LIMITS[0],
                 _ => RoomLimits {
@@ -269,7 +272,7 @@ impl World {
                     ..RoomLimits::UNLIMITED
                 },
             }),
-            max_chunk_entries: if tight { 3 } else { 20 },
+            max_chunk_entries: if tight || is_aged { 3 } else { 20 },
             max_chunk_bytes: if tight { 400 } else { 4000 },
         }
     }
@@ -308,6 +311,7 @@ impl World {
         let took_ms = since_ms + CONVERGENCE_TIMEOUT_MS - deadline_ms;
         self.stats.max_convergence_ms = self.stats.max_convergence_ms.max(took_ms);
         self.check_committed_events_readable()?;
+        self.check_retained_events_served()?;
         self.check_lost_events_reported()
     }
 

@@ -1,13 +1,18 @@
 //! Backfill: fetches a log's older entries in the background, newest first, from nodes that have
 //! them.
+//!
+//! Each source is first asked for complete ranges, which lower `complete_above_seq`. Once it has no
+//! more of those, it is asked for its events below that bound (rule *unproven*).
+
+mod serve;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::chunk::ChunkBudget;
 use super::context::NodeContext;
 use super::replica::{ReplicaRole, SlotReplica};
 use super::resend::{Awaited, ResendTimer};
-use super::{EpochChain, NodeId, SlotMessage, SlotNo, SlotProtocol};
+use super::rules::Rule;
+use super::{NodeId, Position, SlotMessage, SlotNo, SlotProtocol};
 use crate::compat::Capability;
 
 /// Maximum number of slots with a request in flight, which bounds the bytes in flight.
@@ -21,7 +26,7 @@ const PROBE_INTERVAL_MS: u64 = 2000;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Backfill {
     /// Nodes that may have the missing entries. The first is being asked.
-    source_nodes: VecDeque<NodeId>,
+    sources: VecDeque<Source>,
     /// Timer of the request in flight, if there is one.
     resend_timer: Option<ResendTimer>,
     /// End of the wait for sources that seem dead, which may be in a short outage.
@@ -30,6 +35,13 @@ pub(super) struct Backfill {
     pub(super) is_awaited: bool,
     /// Each subscriber's latest `FeedOpen` that needs them.
     pub(super) waiting_feeds: BTreeMap<NodeId, SlotMessage>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Source {
+    node: NodeId,
+    /// End of the range that remains to be compared, once the node has no more complete ranges.
+    unproven_up_to_seq: Option<u64>,
 }
 
 impl SlotProtocol {
@@ -98,15 +110,42 @@ impl SlotReplica {
         }
     }
 
+    /// Returns whether only entries that have yet to arrive can put a position on this branch.
+    pub(super) fn needs_backfill_to_verify(&self, position: Position) -> bool {
+        self.backfill.is_some() && self.log.epoch_chain.may_have_dropped(position.epoch)
+    }
+
     pub(super) fn cancel_backfill(&mut self) {
         self.backfill = None;
         self.absent_backfill_sources.clear();
+        self.outdated_backfill_sources.clear();
+    }
+
+    /// Stops asking for complete ranges, because compaction would only raise the bound again.
+    pub(super) fn limit_backfill_to_unproven_events(&mut self) {
+        if let Some(backfill) = &mut self.backfill {
+            if backfill
+                .sources
+                .front()
+                .is_some_and(|it| it.unproven_up_to_seq.is_none())
+            {
+                backfill.resend_timer = None;
+            }
+            for source in &mut backfill.sources {
+                source
+                    .unproven_up_to_seq
+                    .get_or_insert(self.log.exact_above_seq());
+            }
+        }
     }
 
     fn add_backfill_sources(&mut self, sources: impl IntoIterator<Item = NodeId>) {
-        for source in sources {
+        for node in sources {
             let backfill = self.backfill.get_or_insert_default();
-            backfill.source_nodes.push_back(source);
+            backfill.sources.push_back(Source {
+                node,
+                unproven_up_to_seq: None,
+            });
         }
     }
 
@@ -115,10 +154,17 @@ impl SlotReplica {
     fn probe_absent_sources(&mut self, context: &mut NodeContext) {
         let now_ms = context.now.monotonic_ms;
         let lacks_entries =
-            self.log.complete_above_seq > 0 && !matches!(self.role, ReplicaRole::None);
+            self.log.exact_above_seq() > 0 && !matches!(self.role, ReplicaRole::None);
         if !lacks_entries || now_ms < self.next_backfill_probe_ms {
             return;
         }
+        self.outdated_backfill_sources.retain(|node| {
+            let is_upgraded = context.supports(*node, Capability::UnprovenEvents);
+            if is_upgraded {
+                self.absent_backfill_sources.insert(*node);
+            }
+            !is_upgraded
+        });
         for &source in &self.absent_backfill_sources {
             if context.is_node_alive(source) {
                 context.send_message(source, self.slot, self.backfill_request(0));
@@ -140,10 +186,10 @@ impl SlotReplica {
         self.probe_absent_sources(context);
         if let Some(backfill) = &mut self.backfill
             && let (Some(timer), Some(&source)) =
-                (&mut backfill.resend_timer, backfill.source_nodes.front())
-            && timer.poll(source, Awaited::BulkResponse, context)
+                (&mut backfill.resend_timer, backfill.sources.front())
+            && timer.poll(source.node, Awaited::BulkResponse, context)
         {
-            let is_alive = context.is_node_alive(source);
+            let is_alive = context.is_node_alive(source.node);
             if is_alive && timer.resend_count() < MAX_ATTEMPTS_PER_SOURCE {
                 return self.request_backfill(context);
             }
@@ -153,11 +199,11 @@ impl SlotReplica {
                     < *backfill
                         .gives_up_at_ms
                         .get_or_insert(now_ms + context.settings.grace_period_ms);
-            backfill.source_nodes.pop_front();
+            backfill.sources.pop_front();
             if may_respond_later {
-                backfill.source_nodes.push_back(source);
+                backfill.sources.push_back(source);
             } else {
-                self.absent_backfill_sources.insert(source);
+                self.absent_backfill_sources.insert(source.node);
             }
             backfill.resend_timer = None;
         }
@@ -165,12 +211,27 @@ impl SlotReplica {
     }
 
     fn end_backfill_if_done(&mut self) {
-        let is_complete = self.log.complete_above_seq == 0;
+        let is_complete = self.log.exact_above_seq() == 0;
         self.backfill
-            .take_if(|it| is_complete || it.source_nodes.is_empty());
+            .take_if(|it| is_complete || it.sources.is_empty());
+    }
+
+    /// Sets aside the sources that cannot send their unproven events until they are upgraded.
+    fn defer_outdated_sources(&mut self, context: &NodeContext) {
+        while let Some(backfill) = &mut self.backfill
+            && let Some(&source) = backfill.sources.front()
+            && source.unproven_up_to_seq.is_some()
+            && context.is_node_alive(source.node)
+            && !context.supports(source.node, Capability::UnprovenEvents)
+        {
+            backfill.sources.pop_front();
+            backfill.resend_timer = None;
+            self.outdated_backfill_sources.insert(source.node);
+        }
     }
 
     fn request_backfill(&mut self, context: &mut NodeContext) {
+        self.defer_outdated_sources(context);
         self.end_backfill_if_done();
         let Some(backfill) = &mut self.backfill else {
             return;
@@ -178,10 +239,16 @@ impl SlotReplica {
         backfill
             .resend_timer
             .get_or_insert(ResendTimer::start(context));
-        let source = backfill.source_nodes[0];
+        let source = backfill.sources[0];
         let up_to_seq = self.log.complete_above_seq;
-        let message = match self.log.older_complete_range {
-            Some((_, after_seq)) if context.supports(source, Capability::BoundedBackfill) => {
+        let message = match (source.unproven_up_to_seq, self.log.older_complete_range) {
+            (Some(seq), _) => SlotMessage::UnprovenEventsRequest {
+                epoch_chain: self.log.epoch_chain.clone(),
+                inventory: self.log.inventory(seq, context.settings.max_chunk_entries),
+            },
+            (_, Some((_, after_seq)))
+                if context.supports(source.node, Capability::BoundedBackfill) =>
+            {
                 SlotMessage::BoundedBackfillRequest {
                     epoch_chain: self.log.epoch_chain.clone(),
                     end_seq: self.log.end_seq,
@@ -191,62 +258,7 @@ impl SlotReplica {
             }
             _ => self.backfill_request(up_to_seq),
         };
-        context.send_message(source, self.slot, message);
-    }
-
-    pub(super) fn on_backfill_request(
-        &mut self,
-        from: NodeId,
-        chain: &EpochChain,
-        end: u64,
-        after_seq: u64,
-        up_to_seq: u64,
-        context: &mut NodeContext,
-    ) {
-        let Some(epoch) = chain.last_epoch() else {
-            return;
-        };
-        let common = self
-            .log
-            .epoch_chain
-            .common_prefix_end(self.log.end_seq, chain, end);
-        let known = self
-            .log
-            .complete_range_start(up_to_seq)
-            .map(|start| start.max(after_seq))
-            .filter(|start| *start < up_to_seq && common.is_some_and(|it| it >= up_to_seq));
-        let message = if let Some(from) = known {
-            let mut budget = ChunkBudget::new(&context.settings);
-            // Watermarks are not chunked: their number is bounded, and all of them apply to the
-            // entries sent.
-            let (mut trim_watermarks, size) = self.log.trim_watermarks_above(from);
-            budget.reserve_bytes(size);
-            let (after_seq, entries) = self
-                .log
-                .newest_entries_within_budget(from, up_to_seq, budget);
-            // Beyond the common prefix, the requester has other events under the same numbers.
-            for (_, watermark) in &mut trim_watermarks {
-                *watermark = common.unwrap_or(0).min(*watermark);
-            }
-            trim_watermarks.retain(|(_, watermark)| *watermark > after_seq);
-            SlotMessage::BackfillResponse {
-                epoch,
-                after_seq,
-                up_to_seq,
-                entries,
-                trim_watermarks,
-            }
-        } else {
-            let (entries, trim_watermarks) = (Vec::new(), Vec::new());
-            SlotMessage::BackfillResponse {
-                epoch,
-                after_seq: up_to_seq,
-                up_to_seq,
-                entries,
-                trim_watermarks,
-            }
-        };
-        context.send_message(from, self.slot, message);
+        context.send_message(source.node, self.slot, message);
     }
 
     fn add_backfill_chunk(
@@ -255,33 +267,49 @@ impl SlotReplica {
         response: SlotMessage,
         context: &mut NodeContext,
     ) {
-        let SlotMessage::BackfillResponse {
-            epoch,
-            after_seq,
-            up_to_seq,
-            entries,
-            trim_watermarks,
-        } = response
-        else {
-            return;
-        };
         let Some(backfill) = &mut self.backfill else {
             return;
         };
-        let is_late = self.log.epoch_chain.last_epoch() != Some(epoch)
-            || up_to_seq != self.log.complete_above_seq;
-        if is_late || backfill.source_nodes.front() != Some(&from) {
+        let Some(source) = backfill.sources.front_mut().filter(|it| it.node == from) else {
             return;
-        }
-        let mut writes = Vec::new();
-        if self
-            .log
-            .apply_backfill(after_seq, up_to_seq, entries, trim_watermarks, &mut writes)
-        {
+        };
+        let (log, mut writes) = (&mut self.log, Vec::new());
+        let own_epoch = log.epoch_chain.last_epoch();
+        let has_more = match response {
+            SlotMessage::BackfillResponse {
+                epoch,
+                after_seq,
+                up_to_seq,
+                entries,
+                trim_watermarks,
+            } if own_epoch == Some(epoch)
+                && up_to_seq == log.complete_above_seq
+                && source.unproven_up_to_seq.is_none() =>
+            {
+                log.apply_backfill(after_seq, up_to_seq, entries, trim_watermarks, &mut writes)
+            }
+            SlotMessage::UnprovenEventsResponse { epoch, diff }
+                if own_epoch == Some(epoch)
+                    && source.unproven_up_to_seq == Some(diff.up_to_seq) =>
+            {
+                if context.enabled_rules.is_enabled(Rule::CopyUnprovenEvents) {
+                    log.apply_diff(&diff, &mut writes);
+                }
+                source.unproven_up_to_seq = Some(diff.after_seq.min(log.exact_above_seq()));
+                diff.after_seq > 0
+            }
+            // A late response.
+            _ => return,
+        };
+        if has_more {
             // A later outage gets a grace period of its own.
             backfill.gives_up_at_ms = None;
+        } else if source.unproven_up_to_seq.is_none() && log.may_lack_events() {
+            // The other sources may still have complete ranges.
+            source.unproven_up_to_seq = Some(log.exact_above_seq());
+            backfill.sources.rotate_left(1);
         } else {
-            backfill.source_nodes.pop_front();
+            backfill.sources.pop_front();
         }
         (backfill.resend_timer, backfill.is_awaited) = (None, false);
         self.deletions.recheck_all();

@@ -2,7 +2,7 @@
 
 use super::{EpochId, Position};
 
-/// Maximum number of epochs in a chain. Positions in older epochs can no longer be verified.
+/// Maximum number of epochs in a chain.
 pub(crate) const MAX_CHAIN_EPOCHS: usize = 256;
 
 /// The epochs of one branch, each with its first sequence number. The last epoch may still be open.
@@ -31,10 +31,24 @@ impl EpochChain {
     }
 
     /// Appends an epoch that starts at `start`, and drops the oldest beyond `MAX_CHAIN_EPOCHS`.
+    ///
+    /// The next epoch inherits the dropped one's start, unless that would hide a loss.
     pub(crate) fn push_epoch(&mut self, epoch: EpochId, start: u64) {
         self.0.push((epoch, start));
-        let excess = self.0.len().saturating_sub(MAX_CHAIN_EPOCHS);
-        self.0.drain(..excess);
+        while self.0.len() > MAX_CHAIN_EPOCHS {
+            let (dropped, dropped_start) = self.0.remove(0);
+            let is_loss = dropped.loss_time_ms(self.0[0].0).is_some();
+            self.0[0].1 = if is_loss { self.0[1].1 } else { dropped_start };
+        }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.0.len() >= MAX_CHAIN_EPOCHS
+    }
+
+    /// Returns whether an epoch is too old for the chain to tell if it is on this branch.
+    pub(super) fn may_have_dropped(&self, epoch: EpochId) -> bool {
+        self.is_full() && epoch < self.0[0].0
     }
 
     /// Returns whether the last epoch is an [`EpochId::loss_marker`].
@@ -56,8 +70,7 @@ impl EpochChain {
         })
     }
 
-    /// Returns the first sequence number of the oldest epoch in the chain. Nothing below it can be
-    /// requested.
+    /// Returns the sequence number from which the chain knows of every loss.
     pub(crate) fn lowest_seq(&self) -> u64 {
         self.0.first().map_or(0, |(_, start)| *start)
     }
@@ -199,6 +212,18 @@ mod tests {
             !chain.contains_position(position_at(1, 0), 100)
                 && chain.contains_position(position_at(2, 1), 100)
         );
-        assert_eq!((chain.0.len(), chain.lowest_seq()), (MAX_CHAIN_EPOCHS, 2));
+        assert_eq!((chain.0.len(), chain.lowest_seq()), (MAX_CHAIN_EPOCHS, 1));
+    }
+
+    #[test]
+    fn chain_starts_after_a_loss_that_it_has_dropped() {
+        let mut chain = chain_from_epochs(&[(1, 1)]);
+        chain.push_epoch(epoch_id(1).loss_marker(5000).unwrap(), 10);
+        for counter in 2..2 * MAX_CHAIN_EPOCHS as u64 {
+            chain.push_epoch(epoch_id(counter), 98 + counter);
+            let knows_loss = chain.losses_after(0).count() == 1;
+            assert_eq!(chain.lowest_seq(), if knows_loss { 1 } else { 100 });
+        }
+        assert_eq!(chain.lowest_seq(), 100);
     }
 }

@@ -10,7 +10,7 @@ use super::context::NodeContext;
 use super::log::SlotLog;
 use super::replica::{ReplicaRole, SlotReplica};
 use super::rows::EntryRow;
-use super::{LogWrite, MAX_CHAIN_EPOCHS, Position, Room, SlotNo, SlotProtocol};
+use super::{LogWrite, Position, Room, SlotNo, SlotProtocol, SlotResponse};
 
 /// Interval at which expired deletions are forgotten.
 const SWEEP_INTERVAL_MS: u64 = 60_000;
@@ -45,8 +45,7 @@ impl Deletion {
     /// Returns the sequence number of the last deleted event that `log` still has.
     fn last_seq_in(&self, log: &SlotLog, room: &Room) -> Option<u64> {
         let is_on_branch = log.epoch_chain.contains_position(self.up_to, log.end_seq);
-        // A full chain may have forgotten the epoch.
-        let is_off_branch = !is_on_branch && log.epoch_chain.0.len() < MAX_CHAIN_EPOCHS;
+        let is_off_branch = !is_on_branch && !log.epoch_chain.may_have_dropped(self.up_to.epoch);
         let end = if is_off_branch && self.is_whole_room {
             log.end_seq
         } else {
@@ -124,7 +123,16 @@ impl SlotReplica {
         up_to: Option<Position>,
         context: &mut NodeContext,
     ) {
-        if up_to.is_some_and(|it| !self.log.epoch_chain.contains_position(it, self.log.end_seq)) {
+        if up_to.is_some_and(|it| self.needs_backfill_to_verify(it)) {
+            let response = SlotResponse::NotOwner;
+            return context.send_response(
+                requester.node,
+                self.slot,
+                requester.request_id,
+                response,
+            );
+        }
+        if up_to.is_some_and(|it| !self.log.contains_position(it, self.log.end_seq)) {
             let response = ResponseAfterCommit::HistoryUnavailable;
             return self.reject_after_barrier_commit(requester, response, context);
         }

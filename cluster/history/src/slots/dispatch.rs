@@ -30,6 +30,7 @@ impl SlotProtocol {
             SlotMessage::FetchLogRequest { .. }
                 | SlotMessage::BackfillRequest { .. }
                 | SlotMessage::BoundedBackfillRequest { .. }
+                | SlotMessage::UnprovenEventsRequest { .. }
         ) {
             self.record_fetch_served();
         }
@@ -118,7 +119,12 @@ impl SlotProtocol {
                     context,
                 );
             }
-            response @ SlotMessage::BackfillResponse { .. } => {
+            SlotMessage::UnprovenEventsRequest {
+                epoch_chain,
+                inventory,
+            } => replica.on_unproven_events_request(from, &epoch_chain, &inventory, context),
+            response @ (SlotMessage::BackfillResponse { .. }
+            | SlotMessage::UnprovenEventsResponse { .. }) => {
                 self.on_backfill_response(from, slot, response)
             }
             SlotMessage::OwnerHeartbeat { slot_epochs } => {

@@ -43,6 +43,7 @@ impl ClusterView {
                             Capability::Ping,
                             Capability::LimitedRead,
                             Capability::BoundedBackfill,
+                            Capability::UnprovenEvents,
                         ]
                         .into(),
                     )
@@ -161,6 +162,26 @@ impl SlotProtocol {
         let log = &self.replicas[usize::from(slot)].log;
         let events = log.read_room(room, 0, owned.map_or(u64::MAX, |(.., commit)| commit));
         events.map(|(seq, row)| row.to_stub(seq).position).collect()
+    }
+
+    /// Returns the positions of a room's events as a reader gets them from the owner, page by page.
+    pub(crate) fn read_all_pages(
+        &self,
+        slot: SlotNo,
+        room: &super::Room,
+    ) -> Result<Vec<super::Position>, super::SlotResponse> {
+        let (replica, mut positions) = (&self.replicas[usize::from(slot)], Vec::new());
+        loop {
+            match replica.read_room(room, positions.last().copied(), 2, &self.node_context) {
+                super::SlotResponse::Entries { entries, .. } if entries.is_empty() => {
+                    return Ok(positions);
+                }
+                super::SlotResponse::Entries { entries, .. } => {
+                    positions.extend(entries.iter().map(|it| it.position))
+                }
+                other => return Err(other),
+            }
+        }
     }
 
     pub(crate) fn room_trim_watermark(&self, slot: SlotNo, room: &super::Room) -> u64 {

@@ -18,6 +18,7 @@ mod rooms;
 mod stored;
 mod stubs;
 mod trim;
+mod unproven;
 mod watermarks;
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ pub(super) use eviction_order::{Evictable, EvictionThresholds, Victim};
 pub use rooms::{RoomLimits, RoomLimitsFn};
 pub(crate) use stored::{LogWrite, StoredLog};
 pub use trim::LogLimits;
+pub(crate) use unproven::{EventDiff, EventInventory};
 
 use entries::EntryTable;
 use records::RecordTable;
@@ -44,8 +46,11 @@ pub(super) struct SlotLog {
     pub epoch_chain: EpochChain,
     /// Entries by sequence number. Trimmed entries may be missing.
     pub(super) entries: EntryTable,
-    /// Sequence number above which the log is complete, apart from `trim_watermarks`.
+    /// Sequence number above which the log is known to be complete, apart from `trim_watermarks`.
+    /// Events below it are served and copied too, but others may be missing among them.
     pub complete_above_seq: u64,
+    /// Lower end of the exact range, if that reaches below `complete_above_seq`; see `unproven.rs`.
+    exact_bound: Option<u64>,
     /// Highest sequence number.
     pub end_seq: u64,
     /// A second complete range `(low, high]` below `complete_above_seq`, which backfill may join up
@@ -69,8 +74,8 @@ pub(crate) enum PositionError {
     /// Entries after the position have been trimmed.
     #[error("entries after the position have been trimmed")]
     Trimmed,
-    /// Entries after the position have not been backfilled to this node yet.
-    #[error("entries after the position have not been backfilled yet")]
+    /// Entries after the position have not been backfilled yet, or their room may be forgotten.
+    #[error("entries after the position may be missing")]
     NotBackfilled,
 }
 
@@ -106,6 +111,36 @@ impl SlotLog {
         Some(row.to_stub(seq))
     }
 
+    /// Returns whether a position is on this branch, given that the log is readable up to `end`.
+    /// Entries name their epochs, so they vouch for those that the chain has dropped.
+    pub(super) fn contains_position(&self, position: Position, end: u64) -> bool {
+        if !self.epoch_chain.may_have_dropped(position.epoch) {
+            return self.epoch_chain.contains_position(position, end);
+        }
+        let rows = self.entries.range(position.seq.saturating_sub(1), end);
+        let mut epochs = rows.map(|(_, row)| row.epoch());
+        epochs.find(|it| *it >= position.epoch) == Some(position.epoch)
+    }
+
+    /// Returns the sequence number up to which the chain may have forgotten a loss.
+    fn seq_before_chain(&self) -> u64 {
+        self.epoch_chain
+            .lowest_seq()
+            .saturating_sub(1)
+            .min(self.end_seq)
+    }
+
+    fn has_payload(&self, seq: u64) -> bool {
+        self.entries
+            .get(seq)
+            .is_some_and(|row| row.readable_event().is_some())
+    }
+
+    /// Returns whether a room has an event at or below `seq`.
+    pub(super) fn has_event_up_to(&self, room: &Room, seq: u64) -> bool {
+        self.read_room(room, 0, seq).next().is_some()
+    }
+
     /// Checks that all of a room's entries between `position` and `commit` are readable.
     pub(super) fn check_readable_from(
         &self,
@@ -114,20 +149,20 @@ impl SlotLog {
         commit: u64,
         wall_ms: u64,
     ) -> Result<(), PositionError> {
-        if !self.epoch_chain.contains_position(position, commit) {
+        if !self.contains_position(position, commit) {
             return Err(PositionError::OnDivergedBranch);
         }
         if position.seq < self.trim_watermarks.get(room) {
             return Err(PositionError::Trimmed);
         }
-        if position.seq < self.complete_above_seq
+        if position.seq < self.complete_above_seq.max(self.seq_before_chain())
             && position.seq < self.room_complete_above_seq(room)
         {
             return Err(PositionError::NotBackfilled);
         }
         // A loss that precedes all of a room's events leaves no hole among them.
         if let Some(lost_seq) = self.first_loss_after(room, position, wall_ms)
-            && self.read_room(room, 0, lost_seq).next().is_none()
+            && !self.has_event_up_to(room, lost_seq)
         {
             return Err(PositionError::Trimmed);
         }
@@ -139,6 +174,7 @@ impl SlotLog {
         let checkpointed = self.checkpointed_above_seq(room).unwrap_or(u64::MAX);
         self.complete_above_seq
             .min(checkpointed)
+            .max(self.seq_before_chain())
             .max(self.trim_watermarks.get(room))
     }
 
@@ -173,7 +209,7 @@ impl SlotLog {
             wall_ms.saturating_sub(loss.at_ms) <= limits.retention_ms
                 || position.epoch <= loss.marker
                 || self.trim_watermarks.get(room) > 0
-                || self.read_room(room, 0, loss.seq).next().is_some()
+                || self.has_event_up_to(room, loss.seq)
         });
         losses.map(|loss| loss.seq).min()
     }

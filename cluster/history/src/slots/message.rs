@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidings_cluster::extension::Priority;
 
-use super::log::{LogSnapshot, SnapshotCursor};
+use super::log::{EventDiff, EventInventory, LogSnapshot, SnapshotCursor};
 use super::ping::Ping;
 use super::rows::NumberedRow;
 use super::{
@@ -211,6 +211,17 @@ pub(crate) enum SlotMessage {
         /// Trim watermarks of the rooms.
         trim_watermarks: Vec<(Room, u64)>,
     },
+    /// Requests the events that the sender lacks in a range that is not known to be complete.
+    UnprovenEventsRequest {
+        epoch_chain: EpochChain,
+        inventory: EventInventory,
+    },
+    /// Response to an `UnprovenEventsRequest`.
+    UnprovenEventsResponse {
+        /// Latest epoch of the requester's branch.
+        epoch: EpochId,
+        diff: EventDiff,
+    },
     /// A request for the slot's owner.
     Request {
         /// The requester's id for the request.
@@ -345,7 +356,7 @@ impl SlotMessage {
     /// Returns the stream that carries this message.
     pub(crate) fn priority(&self) -> Priority {
         match self {
-            Self::BackfillResponse { .. } => Priority::Bulk,
+            Self::BackfillResponse { .. } | Self::UnprovenEventsResponse { .. } => Priority::Bulk,
             Self::Pong { ping, .. } => ping.pong_priority(),
             _ => Priority::Normal,
         }

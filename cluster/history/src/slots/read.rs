@@ -79,14 +79,11 @@ impl SlotReplica {
             return SlotResponse::NotOwner;
         }
         let mut all = rooms.iter().map(|(_, after)| after).chain(required);
-        if all.any(|position| self.is_awaiting_follower_ack(*position))
-            || self.is_awaiting_follower_ack(up_to)
-        {
+        if all.any(|position| self.is_undecided(*position)) || self.is_undecided(up_to) {
             return SlotResponse::NotOwner;
         }
         let is_on_branch = |position: &Position| {
             self.log
-                .epoch_chain
                 .contains_position(*position, owner_state.commit_seq)
         };
         if !(is_on_branch(&up_to) && required.iter().all(is_on_branch))
@@ -125,7 +122,7 @@ impl SlotReplica {
         }
     }
 
-    /// Reads one page of a room's committed entries.
+    /// Reads one page of a room's committed entries, without proving that none is missing.
     pub(super) fn read_room(
         &self,
         room: &Room,
@@ -140,7 +137,7 @@ impl SlotReplica {
             epoch: owner_state.epoch,
             seq: owner_state.commit_seq,
         };
-        if after.is_some_and(|after| self.is_awaiting_follower_ack(after)) {
+        if after.is_some_and(|after| self.is_undecided(after)) {
             return SlotResponse::NotOwner;
         }
         let wall_ms = context.now.wall_clock_ms;
@@ -154,10 +151,16 @@ impl SlotReplica {
             None if self.backfill.is_some() && self.log.complete_above_seq > 0 => {
                 return SlotResponse::NotOwner;
             }
-            None => self.log.room_complete_above_seq(room),
+            None => 0,
             Some((after, Ok(()))) => after.seq,
             Some((_, Err(PositionError::NotBackfilled))) if self.backfill.is_some() => {
                 return SlotResponse::NotOwner;
+            }
+            // A room is trimmed from its start, so it still has what follows one of its events.
+            Some((after, Err(PositionError::NotBackfilled)))
+                if self.log.has_event_up_to(room, after.seq) =>
+            {
+                after.seq
             }
             Some(_) => return SlotResponse::InvalidRequest,
         };
@@ -168,6 +171,11 @@ impl SlotReplica {
             entries,
             read_up_to,
         }
+    }
+
+    /// Returns whether a reader must retry, because this node cannot judge a position yet.
+    fn is_undecided(&self, position: Position) -> bool {
+        self.is_awaiting_follower_ack(position) || self.needs_backfill_to_verify(position)
     }
 
     /// Returns whether a position is appended but not committed here. The follower may have issued

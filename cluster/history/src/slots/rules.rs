@@ -69,6 +69,8 @@ pub(crate) enum Rule {
     RejectTrimmedReadPosition,
     /// A node applies the deletions that it knows to a log that it adopts.
     DeleteFromCopiedLog,
+    /// A backfill also copies the events below the complete part of the log.
+    CopyUnprovenEvents,
     /// A read position must be within the complete part of the log.
     RejectReadBeforeCompleteLog,
     /// Feeds carry only committed entries.

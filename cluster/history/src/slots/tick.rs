@@ -83,8 +83,7 @@ impl SlotReplica {
         self.log
             .compact_trim_watermarks(request.limits, &mut writes);
         if self.log.complete_above_seq > complete_above_seq {
-            // Anything older would only be compacted again.
-            self.cancel_backfill();
+            self.limit_backfill_to_unproven_events();
         }
         context.store_log_writes(self.slot, writes, None);
     }

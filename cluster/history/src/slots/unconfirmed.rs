@@ -260,11 +260,10 @@ impl SlotReplica {
             _ => return,
         };
         events.retain(|(room, position)| {
-            if self
-                .log
-                .epoch_chain
-                .contains_position(*position, self.log.end_seq)
-            {
+            if self.needs_backfill_to_verify(*position) {
+                return false;
+            }
+            if self.log.contains_position(*position, self.log.end_seq) {
                 return position.seq <= commit;
             }
             let emit_id = gap_marker_id(*position);

@@ -62,6 +62,8 @@ kinds! {
         38 => OrderedRequest { request_id, previous_request_id, request },
         39 => LimitedRead { request_id, max_bytes, request },
         40 => BoundedBackfillRequest { epoch_chain, end_seq, after_seq, up_to_seq },
+        41 => UnprovenEventsRequest { epoch_chain, inventory },
+        42 => UnprovenEventsResponse { epoch, diff },
     }
     SlotRequest {
         1 => Emit { room, emit_id, payload },

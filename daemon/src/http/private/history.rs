@@ -222,7 +222,7 @@ async fn read_newest_first(
     })
 }
 
-/// Returns whether an accepted event is known to be missing from the range that a page covers.
+/// Returns whether an accepted event may be missing from the range that a page covers.
 async fn has_gap(
     log: &History,
     room: &Room,
@@ -241,8 +241,13 @@ async fn has_gap(
         .map(|it| it.position)
         .min()
         .unwrap_or(up_to);
-    Ok(!log.is_range_complete(room, (oldest, up_to)).await?
-        && log.is_range_complete(room, (oldest, oldest)).await?)
+    if log.is_range_complete(room, (oldest, up_to)).await? {
+        return Ok(false);
+    }
+    match log.read_room_page(room.clone(), Some(oldest), 1).await {
+        Err(HistoryError::InvalidRequest) => Ok(false),
+        page => page.map(|_| true),
+    }
 }
 
 fn to_api_error(error: HistoryError) -> ApiError {

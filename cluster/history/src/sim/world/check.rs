@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::{CheckResult, SLOT_COUNT, World};
-use crate::slots::{EpochChain, EpochId, NodeId, Position, SlotMessage, SlotNo};
+use crate::slots::{EpochChain, EpochId, MAX_CHAIN_EPOCHS, NodeId, Position, SlotMessage, SlotNo};
 
 /// Allowance for the parts of a message that are not chunked: a chain, watermarks, a large record.
 const MESSAGE_OVERHEAD_BYTES: usize = 2500;
+const FULL_CHAIN_BYTES: usize = MAX_CHAIN_EPOCHS * size_of::<(EpochId, u64)>();
 
 impl World {
     /// Checks that an outgoing message is small enough, round-trips through the codec, and reports
@@ -18,7 +19,9 @@ impl World {
         message: &SlotMessage,
     ) -> CheckResult {
         let bytes = message.encode(slot);
-        let max_bytes = self.slot_settings(host).max_chunk_bytes + MESSAGE_OVERHEAD_BYTES;
+        let max_bytes = self.slot_settings(host).max_chunk_bytes
+            + MESSAGE_OVERHEAD_BYTES
+            + usize::from(self.fault_rates.is_aged) * FULL_CHAIN_BYTES;
         if bytes.len() > max_bytes {
             return Err(format!(
                 "message of {} bytes is too large: {message:?}",

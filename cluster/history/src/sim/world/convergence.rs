@@ -69,6 +69,7 @@ impl World {
                 let holds = peek.owned_epoch.is_some() || peek.followed_epoch.is_some();
                 following.extend(peek.followed_epoch.map(|epoch| (host.id, epoch)));
                 let lacks = self.fault_profile == FaultProfile::SingleFault
+                    && !self.fault_rates.is_aged
                     && peek.complete_above_seq > self.lowest_available_seq(slot, &peek.epoch_chain);
                 if holds && (peek.is_backfilling || lacks) {
                     return Err(format!("slot {slot}: {:?} is still backfilling", host.id));
@@ -161,7 +162,11 @@ impl World {
                         .room_trim_watermark(slot, room)
                         .max(peek.complete_above_seq);
                     let single_fault = self.fault_profile == FaultProfile::SingleFault;
-                    let trimmed = if single_fault { 0 } else { trimmed };
+                    let trimmed = if single_fault && !self.fault_rates.is_aged {
+                        0
+                    } else {
+                        trimmed
+                    };
                     if position.seq > trimmed && !readable.contains(&position.seq) {
                         return Err(format!(
                             "7: {position:?} is unreadable on {chain:?}, which is complete above \

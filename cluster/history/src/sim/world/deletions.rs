@@ -24,6 +24,14 @@ struct Tombstone {
     positions: BTreeSet<Position>,
 }
 
+impl Deletions {
+    pub(super) fn includes(&self, room: &Room, position: Position) -> bool {
+        self.tombstones
+            .iter()
+            .any(|it| it.room == *room && it.positions.contains(&position))
+    }
+}
+
 impl World {
     /// Sometimes requests a deletion at a host, and sometimes brings it the tombstones that it lacks.
     pub(super) fn step_deletions(&mut self, host: usize) -> CheckResult {

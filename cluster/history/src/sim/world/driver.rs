@@ -296,11 +296,12 @@ impl World {
                 ..
             } => {
                 self.stats.emitted += 1;
+                let oracle = &self.slot_oracles[usize::from(emit.slot)];
+                let position = oracle.resolve_old_position(position);
                 if self.fault_rates.has_automatic_membership {
                     self.acknowledged_emits
                         .push((emit.clone(), position, quorum_committed));
                 }
-                let oracle = &self.slot_oracles[usize::from(emit.slot)];
                 let written = oracle.entry_at(position);
                 if written.is_none_or(|it| (&it.room, &it.emit_id) != (&Some(emit.room), &emit.id))
                 {

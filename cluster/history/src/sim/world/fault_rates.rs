@@ -67,6 +67,8 @@ pub(in crate::sim) struct FaultRates {
     pub(super) supports_ping: bool,
     /// Whether every fourth node runs version 0.1.
     pub(super) has_old_nodes: bool,
+    /// Whether the world begins with full epoch chains and forgotten rooms.
+    pub(super) is_aged: bool,
 }
 
 impl Default for FaultRates {
@@ -100,6 +102,7 @@ impl Default for FaultRates {
             requires_quorum: false,
             supports_ping: true,
             has_old_nodes: true,
+            is_aged: false,
         }
     }
 }

@@ -156,7 +156,10 @@ impl World {
             Capability::AgreedRosters => rates.has_automatic_membership,
             _ if rates.has_old_nodes && it.id.0.is_multiple_of(4) => false,
             Capability::Ping => rates.supports_ping,
-            Capability::EarlyNotify | Capability::LimitedRead | Capability::BoundedBackfill => true,
+            Capability::EarlyNotify
+            | Capability::LimitedRead
+            | Capability::BoundedBackfill
+            | Capability::UnprovenEvents => true,
         });
         let state = NodeGossipState {
             id: it.id,

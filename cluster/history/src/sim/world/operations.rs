@@ -23,6 +23,9 @@ impl World {
         if self.fault_rates.has_deletions {
             self.step_deletions(host)?;
         }
+        if self.fault_rates.is_aged && self.rng.true_with_percent_chance(10) {
+            self.emit_to_short_lived_room(host)?;
+        }
         // A draining node already counts as one fault, so its departure is the only change allowed
         // next.
         let draining = (0..self.hosts.len()).find(|it| self.hosts[*it].is_draining);

@@ -25,6 +25,9 @@ impl SlotLog {
         if truncate_divergent {
             self.truncate(same, writes);
         }
+        if same < self.complete_above_seq || same < snapshot.payloads_above_seq {
+            self.set_exact_bound(None, writes);
+        }
         let own = clip_range(self.complete_above_seq, self.end_seq.min(same), same);
         let older_range = self
             .older_complete_range
@@ -58,6 +61,7 @@ impl SlotLog {
     /// sequence number used so far.
     pub(in super::super) fn reset_history(&mut self, end: u64, writes: &mut Vec<LogWrite>) {
         self.truncate(0, writes);
+        self.set_exact_bound(None, writes);
         self.older_complete_range = None;
         self.replace_recovery_records(BTreeMap::new(), writes);
         (self.epoch_chain, self.complete_above_seq, self.end_seq) =
@@ -69,7 +73,7 @@ impl SlotLog {
         ]);
     }
 
-    /// Discards all records except the checkpoint, without which old events may be unreadable.
+    /// Discards all records except the checkpoint, which keeps old positions valid.
     pub(in super::super) fn discard_client_records(&mut self, writes: &mut Vec<LogWrite>) {
         let records = self.recovery_records.iter();
         let checkpoint = records
@@ -103,23 +107,23 @@ impl SlotLog {
         }
         for entry in entries {
             let seq = entry.position.seq;
-            let has_payload = self
-                .entries
-                .get(seq)
-                .and_then(EntryRow::readable_event)
-                .is_some();
-            if low < seq && seq <= self.complete_above_seq && !has_payload {
+            if low < seq && seq <= self.complete_above_seq && !self.has_payload(seq) {
                 self.adopt_entry(&entry, writes);
             }
         }
         self.raise_trim_watermarks(watermarks, writes);
         self.complete_above_seq = low;
         self.merge_older_complete_range();
+        self.set_exact_bound(
+            self.exact_bound
+                .filter(|seq| *seq < self.complete_above_seq),
+            writes,
+        );
         writes.push(LogWrite::SetCompleteAboveSeq(self.complete_above_seq));
         true
     }
 
-    fn adopt_entry(&mut self, entry: &Entry, writes: &mut Vec<LogWrite>) {
+    pub(super) fn adopt_entry(&mut self, entry: &Entry, writes: &mut Vec<LogWrite>) {
         let seq = entry.position.seq;
         let mut row = EntryRow::encode(entry);
         if self.is_trimmed(seq, &row) {

@@ -110,19 +110,11 @@ impl SlotLog {
             return None;
         }
         let listed = &rooms[rooms.binary_search_by(|it| it.name.cmp(room)).ok()?];
-        let is_gone = |seq: &&u64| {
-            self.entries
-                .get(**seq)
-                .and_then(|row| row.readable_event())
-                .is_none()
-        };
-        Some(
-            *listed
-                .event_seqs
-                .iter()
-                .rfind(is_gone)
-                .unwrap_or(&listed.after_seq),
-        )
+        let last_gone = listed
+            .event_seqs
+            .iter()
+            .rfind(|seq| !self.has_payload(**seq));
+        Some(*last_gone.unwrap_or(&listed.after_seq))
     }
 
     /// Returns the entry with a new checkpoint, if a merge of watermarks may soon pass the current

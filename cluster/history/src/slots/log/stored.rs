@@ -6,6 +6,10 @@ use super::super::rows::{EntryRow, NumberedRow, PayloadPool, RecordRow};
 use super::super::{EpochChain, EpochId, PrivateSessionId, Room, StoredRecoveryRecord};
 use super::{EntryTable, RoomLimitsFn, SlotLog};
 
+/// Name of the watermark that stores `SlotLog::exact_bound`, plus one. Every room's key has a NUL.
+/// Version 0.2 would not keep the bound up to date, and drops this watermark as obsolete.
+const EXACT_BOUND_NAME: &[u8] = b"exact-bound";
+
 /// A change to a slot's stored log.
 ///
 /// The writes of one action are stored atomically, and actions are stored in order. After a crash
@@ -35,6 +39,12 @@ pub(crate) enum LogWrite {
     SetUnconfirmedEvent(Room, EpochId, Option<u64>),
     /// Erase a room's replaced and removed events from the files, after this action's writes.
     EraseDeadEvents(Room),
+}
+
+impl LogWrite {
+    pub(super) fn set_exact_bound(bound: Option<u64>) -> Self {
+        Self::SetTrimWatermark(EXACT_BOUND_NAME.into(), bound.map_or(0, |seq| seq + 1))
+    }
 }
 
 /// A slot's log as loaded from the store: the result of its [`LogWrite`]s.
@@ -67,7 +77,11 @@ impl SlotLog {
             ..Self::default()
         };
         for (room, seq) in stored.trim_watermarks {
-            log.trim_watermarks.set(&room, seq);
+            if room == EXACT_BOUND_NAME {
+                log.exact_bound = seq.checked_sub(1);
+            } else {
+                log.trim_watermarks.set(&room, seq);
+            }
         }
         for (pid, row) in stored.recovery_records {
             log.recovery_records.set(&pid, Some(row));

@@ -193,6 +193,7 @@ impl TestLog {
         events.retain(|it| matches!(it.body, EntryBody::Event { .. }));
         assert_eq!(all_entries(&loaded), events);
         assert_eq!(loaded.trim_watermarks, self.log.trim_watermarks);
+        assert_eq!(loaded.exact_above_seq(), self.log.exact_above_seq());
         assert_eq!(loaded.recovery_records, self.log.recovery_records);
         assert_eq!(known_id_count(&loaded), known_id_count(&self.log));
         assert_eq!(

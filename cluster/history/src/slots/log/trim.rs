@@ -169,8 +169,8 @@ impl SlotLog {
         writes.push(LogWrite::SetTrimWatermark(room, seq));
     }
 
-    /// Compacts the watermarks. Those below the oldest epoch in the chain are dropped, as no
-    /// position there is valid. If too many remain, the lowest are merged into
+    /// Compacts the watermarks. Those below the start of the chain are dropped, as nothing
+    /// can be proved there. If too many remain, the lowest are merged into
     /// `complete_above_seq`.
     pub(in super::super) fn compact_trim_watermarks(
         &mut self,
@@ -179,12 +179,13 @@ impl SlotLog {
     ) {
         self.has_new_watermarks = false;
         let excess_up_to = self.trim_watermarks.excess_up_to(limits);
-        let before_chain = self
-            .epoch_chain
-            .lowest_seq()
-            .saturating_sub(1)
-            .min(self.end_seq);
-        let from = self.complete_above_seq.max(before_chain).max(excess_up_to);
+        let from = self
+            .complete_above_seq
+            .max(self.seq_before_chain())
+            .max(excess_up_to);
+        if from > self.complete_above_seq {
+            self.set_exact_bound(Some(self.exact_above_seq()), writes);
+        }
         if from > self.complete_above_seq || excess_up_to > 0 {
             self.complete_above_seq = from;
             self.older_complete_range = None;

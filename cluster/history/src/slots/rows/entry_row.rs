@@ -159,6 +159,14 @@ impl EntryRow {
         self.0.head().len() + self.shared_len()
     }
 
+    pub(in crate::slots) fn epoch(&self) -> EpochId {
+        let mut header = &self.0.head()[EPOCH_OFFSET..];
+        EpochId {
+            counter: header.get_u64(),
+            random_tiebreaker: header.get_u64(),
+        }
+    }
+
     pub(in crate::slots) fn appended_at_ms(&self) -> u64 {
         (&self.0.head()[APPEND_TIME_OFFSET..]).get_u64()
     }
@@ -216,11 +224,7 @@ impl EntryRow {
                 }
             }
         };
-        let mut fields = &self.0.head()[EPOCH_OFFSET..];
-        let epoch = EpochId {
-            counter: fields.get_u64(),
-            random_tiebreaker: fields.get_u64(),
-        };
+        let epoch = self.epoch();
         Arc::new(Entry {
             position: Position { epoch, seq },
             appended_at_ms: self.appended_at_ms(),

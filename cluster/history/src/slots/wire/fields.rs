@@ -10,6 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tidings_codec::{Decode, Encode};
 
 use crate::slots::ids::MAX_SEQ;
+use crate::slots::log::{EventDiff, EventInventory};
 use crate::slots::message::{HeldSlot, HeldSlotsReport, RosterPaxosPromise};
 use crate::slots::ping::Ping;
 use crate::slots::{
@@ -309,6 +310,8 @@ fields! {
     RecoveryRecord 42 { owning_connection, version, room_positions, previous_session_offset, disconnected_at_ms, opaque_session_data }
     StoredRecoveryRecord 50 { record, last_write_seq }
     Entry 38 { position, appended_at_ms, body }
+    EventDiff 32 { after_seq, up_to_seq, exact_above_seq, missing, trimmed_seqs }
+    EventInventory 24 { after_seq, up_to_seq, event_seqs, trim_watermarks }
     SealedLogReport 30 { assignment, epoch_chain, end_seq, complete_above_seq, may_have_lost_entries, quorum_basis }
     AgreedRoster 28 { id, cluster_created_at_ms, voters, epoch_counter_floor }
     RosterPaxosPromise 17 { accepted_proposal, voters, replica_assignments, highest_epoch_counter }
