@@ -53,11 +53,12 @@ function connectDevices(user, index) {
   ];
 }
 
-const createUser = async (userId) => ({ ...(await post("/sessions", { userId })), emitted: 0 });
+const createUser = async (userId) => ({ ...(await post("/sessions", { userId })), emitted: 0, kept: [] });
 const createUsers = (prefix) => Promise.all(Array.from({ length: USERS }, (_, n) => createUser(`${prefix}-${n}`)));
 const emit = (userId, number) =>
   post("/emit", { room: `trades:${userId}`, event: "numbered", data: number, id: `${userId}-${number}` });
 const sum = (items, count) => items.reduce((total, item) => total + count(item), 0);
+const countMissing = ({ user, received }) => user.kept.filter((number) => !received.includes(number)).length;
 
 function countByState(clients) {
   const counts = {};
@@ -71,13 +72,13 @@ function explain(clients) {
   }
 }
 
-/** Waits until each client has all events, including a future one, which proves that its connection works. */
+/** Waits until each client has all kept events, including a future one, which proves that its connection works. */
 async function awaitReturn(clients) {
   const startedAt = Date.now();
   const away = new Set(clients);
   await Promise.allSettled(clients.map(async (client) => {
-    const count = client.user.emitted + 2; // one may be in flight
-    const hasReturned = () => new Set(client.received).size >= count && client.isServed();
+    const count = client.user.kept.length + 2; // one may be in flight
+    const hasReturned = () => client.user.kept.length >= count && !countMissing(client) && client.isServed();
     await until("the client returns", hasReturned, RETURN_TIMEOUT_MS, RETRY_DELAY_MS);
     if (Date.now() - startedAt <= RETURN_TIMEOUT_MS) away.delete(client);
   }));
@@ -103,20 +104,23 @@ let notKept = 0;
 const emitters = users.map(async (user, index) => {
   await sleep((EMIT_INTERVAL_MS * index) / USERS);
   for (; running; await sleep(EMIT_INTERVAL_MS)) {
-    if (!(await emit(user.userId, user.emitted)).kept) notKept++;
+    if ((await emit(user.userId, user.emitted)).kept) user.kept.push(user.emitted);
+    else notKept++;
     user.emitted++;
   }
 });
 console.log("ready");
 
 for await (const after of createInterface(process.stdin)) {
-  console.log(JSON.stringify({ after, ...(await awaitReturn(clients)) }));
+  console.log(JSON.stringify({ after, ...(await awaitReturn(clients)), notKept }));
+  // After a crash or while all nodes stop, a node may say that it has not kept an event.
+  notKept = 0;
 }
 running = false;
 await Promise.all(emitters);
 const returning = offlineUsers.map((user) => new SocketClient(clientUrl, user));
 const everyone = [...clients, ...returning];
-const isComplete = (client) => client.connected && client.received.length >= client.user.emitted;
+const isComplete = (client) => client.connected && !countMissing(client);
 const isSettled = () => everyone.every((client) => isComplete(client) || client.errors.length);
 // After a timeout, the report says what is missing.
 await until("all clients have their events", isSettled, TIMEOUT_MS).catch(() => {});
@@ -128,7 +132,7 @@ console.log(
     recovered: sum(clients, (client) => client.recovered),
     problems: {
       notKept,
-      lost: sum(clients, (client) => client.user.emitted - new Set(client.received).size),
+      lost: sum(clients, countMissing),
       repeatedOrReordered: sum(clients, ({ received }) => received.filter((n, i) => n <= received[i - 1]).length),
       notRecovered: sum(clients, (client) => client.notRecovered),
       disconnected: sum(everyone, (client) => !client.connected),

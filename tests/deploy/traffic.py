@@ -14,7 +14,7 @@ SETTINGS = {"TIDINGS_LIMITS__CONNECTIONS_PER_MINUTE_PER_IP": "0"}
 def lossless_traffic(test, client_url, api_url, api_key, application_url=""):
     """Fails the test if an event is lost or a session rejected, or if no client had to reconnect.
 
-    Yields a function that fails the test unless all clients are back, with all events, within 30 s.
+    Yields a function that fails the test unless all clients are back, with all kept events, within 30 s.
     """
 
     def expect_return(event):
