@@ -50,6 +50,8 @@ interface PendingFrame {
 /** Connects when the first stream is opened, and again for the next stream after a loss. */
 export class Multiplexer {
   private socket: WebSocket | undefined;
+  /** Connections to other nodes. They stay open during redials, or a least-connections balancer would repeat its choice. */
+  private readonly misrouted: WebSocket[] = [];
   private isConnected = false;
   private readonly streams = new Map<number, StreamListener>();
   private lastId = 0;
@@ -132,12 +134,13 @@ export class Multiplexer {
     this.socket?.send(frame(BINARY, bytes, at));
   };
 
-  private socketListener(redialCount = 0): Listener {
+  private socketListener(): Listener {
     let isOtherNode = false;
     return {
       opened: ({ "tidings-node": name = this.nodeName }) => {
-        isOtherNode = name !== this.nodeName && redialCount < MAX_REDIALS;
-        if (isOtherNode) return this.socket?.terminate();
+        isOtherNode = name !== this.nodeName && this.misrouted.length < MAX_REDIALS;
+        if (isOtherNode) return this.redial();
+        this.closeMisrouted();
         this.isConnected = true;
         this.flush();
       },
@@ -150,12 +153,22 @@ export class Multiplexer {
       },
       message: (bytes) => this.received(bytes),
       closed: (code, reason) => {
+        if (isOtherNode) return;
         if (code === PROTOCOL_ERROR) this.onError(new Error(`the node closed the stream connection: ${reason}`));
-        // Nothing was sent to the other node, so no request is repeated.
-        if (isOtherNode && this.streams.size > 0) this.socket = this.connect(this.socketListener(redialCount + 1));
-        else this.lost();
+        this.lost();
       },
     };
+  }
+
+  /** Nothing was sent to the other node, so no request is repeated. */
+  private redial(): void {
+    if (this.socket) this.misrouted.push(this.socket);
+    if (this.streams.size > 0) this.socket = this.connect(this.socketListener());
+    else this.lost();
+  }
+
+  private closeMisrouted(): void {
+    for (const socket of this.misrouted.splice(0)) socket.terminate();
   }
 
   private received(bytes: Buffer): void {
@@ -181,6 +194,7 @@ export class Multiplexer {
   }
 
   private lost(): void {
+    this.closeMisrouted();
     const streams = [...this.streams.values()];
     this.streams.clear();
     this.socket = undefined;

@@ -2,12 +2,14 @@ import type { IncomingMessage, Server as HttpServer, ServerResponse } from "node
 import type { Duplex } from "node:stream";
 import { forbidden, isHandshake, type Refusal, refuse, refusedUpgrade, unsent } from "./admission";
 import { Carrier, type Route } from "./carrier";
+import { Connection } from "./connection";
 import { Drain, drainBeforeExit } from "./drain";
 import type { Engine } from "./engine";
 import { type Exchange, PollExchange, type SessionKey, TunnelExchange } from "./exchange";
 import { type Trusts, trusts } from "./forwarding";
 import { REQUEST } from "./handshakes";
 import type { Cors } from "./internals";
+import type { Link } from "./link";
 import type { Options } from "./options";
 import { enforceCors } from "./origin";
 import { asked, type ClientRequest } from "./request";
@@ -156,10 +158,10 @@ export class Proxy {
   /** Passes an admitted request to a node or to the in-process server, unless it `isAbandoned`. */
   private dispatch(request: ClientRequest, rules: PortRules, to: Outcomes, isAbandoned: () => boolean, mayWait = true): void {
     if (isAbandoned()) return;
-    const { inProcess, links } = this.engine;
+    const { inProcess } = this.engine;
     const feature = inProcess.featureFor(request);
     if (inProcess.owns(request) || (feature && inProcess.permits(feature))) return to.serveInProcess();
-    const link = links.linked.find(({ isDraining }) => !isDraining);
+    const link = this.chooseLink(request);
     if (!link && mayWait) return this.engine.whenLinked(() => this.dispatch(request, rules, to, isAbandoned, false));
     const route = link && this.carrier.route(request, link, rules.trusts);
     if (!route) return to.unavailable();
@@ -172,6 +174,13 @@ export class Proxy {
     this.exchanges.add(exchange);
     this.hold(exchange.client);
     exchange.start(route.path, route.headers);
+  }
+
+  /** Prefers the node that holds the session, so that the client does not depend on a second one. */
+  private chooseLink({ _query: { sid = "" } }: ClientRequest): Link | undefined {
+    const usable = this.engine.links.linked.filter(({ isDraining }) => !isDraining);
+    const client = this.engine.clients[sid];
+    return client instanceof Connection && usable.includes(client.link) ? client.link : usable.at(0);
   }
 
   /** Adds the headers by which the node assigns a client to this server, and this server recognises it. */

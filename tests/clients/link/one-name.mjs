@@ -46,12 +46,17 @@ async function listen(defer, server) {
   return host;
 }
 
-/** Starts a TCP balancer that passes connections to the nodes' private listeners in turn. */
-async function startBalancer(defer, nodes) {
-  const balancer = { sockets: [], fromNodes: "" };
+const roundRobin = (openCounts, nth) => nth % openCounts.length;
+const leastConnections = (openCounts) => openCounts.indexOf(Math.min(...openCounts));
+
+/** Starts a TCP balancer that passes each connection to the private listener of the node that `policy` chooses. */
+async function startBalancer(defer, nodes, policy = roundRobin) {
+  const balancer = { sockets: [], fromNodes: "", openCounts: nodes.map(() => 0) };
   const server = net.createServer((near) => {
-    const index = balancer.sockets.push(near) - 1;
-    const far = net.connect(PORTS.private, nodes[index % nodes.length].host);
+    const index = policy(balancer.openCounts, balancer.sockets.push(near) - 1);
+    balancer.openCounts[index] += 1;
+    near.on("end", () => near.destroy()).on("close", () => (balancer.openCounts[index] -= 1));
+    const far = net.connect(PORTS.private, nodes[index].host);
     near.pipe(far).pipe(near);
     near.on("error", () => {}).on("close", () => far.destroy());
     far.on("error", () => near.destroy()).on("data", (bytes) => (balancer.fromNodes += bytes.toString("latin1")));
@@ -163,10 +168,31 @@ check("TLS and Host keep the name", async (defer) => {
 });
 
 check("behind a balancer, clients are proxied to the node of the link", async (defer) => {
-  const balancer = await startBalancer(defer, await startCluster(defer, 3, "", FIXED));
-  const server = await startServer(defer, "server", { tidings: createName([balancer.host]).url });
-  await assertServes(defer, server);
-  assert.deepEqual(server.errors, []);
+  const nodes = await startCluster(defer, 3, "", FIXED);
+  for (const policy of [roundRobin, leastConnections]) {
+    const balancer = await startBalancer(defer, nodes, policy);
+    const server = await startServer(defer, "server", { tidings: createName([balancer.host]).url });
+    await assertServes(defer, server);
+    assert.deepEqual(server.errors, []);
+    await until("the connections to other nodes close", () => balancer.openCounts.join() === "2,0,0");
+    await server.io.close();
+  }
+});
+
+check("a polling client outlasts the crash of a node that has linked later", async (defer) => {
+  const nodes = await startCluster(defer, 2, "", FIXED);
+  await nodes[0].stop();
+  const server = await startServer(defer, "server", { tidings: createName(nodes.map(({ host }) => host)).url });
+  const peer = await connectClient(defer, server, { transports: ["polling"] });
+  await nodes[0].start();
+  await untilLinked(nodes);
+  await eventsUntilEnd(server, peer);
+  // The next poll is under way once a later POST has arrived.
+  peer.client.emit("posted");
+  await once(peer.socket, "posted");
+  await nodes[0].stop("SIGKILL");
+  await eventsUntilEnd(server, peer);
+  assert.ok(peer.client.connected);
 });
 
 check("a balancer's name beside the nodes' name adds no link, and a stop causes no error", async (defer) => {
