@@ -54,6 +54,7 @@ run_long_part() {
         churn) step 'replacement of many nodes' cluster_soak "${churn_filters[@]}" ;;
         balancer)
             TIDINGS_CLUSTERED=1 step 'protocol tests on three nodes' nodes node "$threads" engine_io:: socket_io::
+            TIDINGS_BINARY=$daemon step 'idle connections of proxies' node tests/clients/behind-proxy.mjs --long
             ;;
         rebalance) step 'growth to six nodes behind nginx' cluster_soak "${rebalance_filters[@]}" ;;
         upgrade-*)
@@ -64,6 +65,8 @@ run_long_part() {
             [[ $commit != 0c7944ec ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
                 step 'retries and removals during that upgrade' node tests/clients/history/upgrade.mjs
             [[ $commit != 3fb86e2d ]] || step 'backend libraries with that release' libraries "$program"
+            [[ $commit != 3fb86e2d ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
+                step 'repeated polls with that release' node tests/clients/repeated-polls.mjs
             ;;
         aged)
             local program=$root/.tools/tidings-3fb86e2d
