@@ -58,6 +58,7 @@ const createUsers = (prefix) => Promise.all(Array.from({ length: USERS }, (_, n)
 const emit = (userId, number) =>
   post("/emit", { room: `trades:${userId}`, event: "numbered", data: number, id: `${userId}-${number}` });
 const sum = (items, count) => items.reduce((total, item) => total + count(item), 0);
+const countRepeated = ({ received }) => received.filter((n, i) => n <= received[i - 1]).length;
 const countMissing = ({ user, received }) => user.kept.filter((number) => !received.includes(number)).length;
 
 function countByState(clients) {
@@ -124,7 +125,7 @@ const isComplete = (client) => client.connected && !countMissing(client);
 const isSettled = () => everyone.every((client) => isComplete(client) || client.errors.length);
 // After a timeout, the report says what is missing.
 await until("all clients have their events", isSettled, TIMEOUT_MS).catch(() => {});
-explain(clients.filter((client) => client.notRecovered));
+explain(clients.filter((client) => client.notRecovered || countRepeated(client)));
 
 console.log(
   JSON.stringify({
@@ -133,7 +134,7 @@ console.log(
     problems: {
       notKept,
       lost: sum(clients, countMissing),
-      repeatedOrReordered: sum(clients, ({ received }) => received.filter((n, i) => n <= received[i - 1]).length),
+      repeatedOrReordered: sum(clients, countRepeated),
       notRecovered: sum(clients, (client) => client.notRecovered),
       disconnected: sum(everyone, (client) => !client.connected),
       rejected: everyone.flatMap((client) => client.errors),
