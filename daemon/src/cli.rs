@@ -156,8 +156,8 @@ fn run_command(command: Command) -> Result<ExitCode, CliError> {
             let hash = passwords::hash_strong_password(&password)?;
             print_output(&format!("{hash}\n"))
         }
-        Command::Doctor(target) => {
-            let (report, is_healthy) = doctor::run(&target)?;
+        Command::Doctor(args) => {
+            let (report, is_healthy) = doctor::run(&args)?;
             print_output(&report)?;
             Ok(if is_healthy {
                 ExitCode::SUCCESS

@@ -4,6 +4,7 @@ use std::{ffi::OsString, num::NonZeroUsize, path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use super::doctor::url::{PublicUrl, parse_origin};
 use crate::auth::keys::Scope;
 
 const HELP_FOOTER: &str = "Getting started:
@@ -76,8 +77,8 @@ pub(super) enum Command {
     /// Manage the TLS certificate obtained through ACME
     #[command(subcommand)]
     Certificate(CertificateCommand),
-    /// Diagnose the node and its host and suggest fixes; exits with an error if there is a problem
-    Doctor(TargetNodeArgs),
+    /// Diagnose the node and its host, or a public URL; exits with an error if there is a problem
+    Doctor(DoctorArgs),
     /// Watch connects, subscriptions, refusals, recoveries and emits on all nodes, until Ctrl-C
     Tail(TailArgs),
     /// Manage users who log in with a password
@@ -274,6 +275,20 @@ pub(super) struct TargetNodeArgs {
     /// Print the result as JSON
     #[arg(long)]
     pub(super) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct DoctorArgs {
+    #[command(flatten)]
+    pub(super) target: TargetNodeArgs,
+    /// Check this public address as a client would, instead of the local node; a path in it
+    /// replaces /socket.io/
+    #[arg(long, value_name = "URL", conflicts_with_all = ["config", "data_dir"])]
+    pub(super) url: Option<PublicUrl>,
+    /// With --url, also check that pages from this origin may connect
+    #[arg(long, requires = "url", conflicts_with_all = ["config", "data_dir"])]
+    #[arg(value_parser = parse_origin)]
+    pub(super) origin: Option<String>,
 }
 
 // Shared by `tidings user` and `tidings admin`.

@@ -5,6 +5,7 @@
 //! | `finding` | PURE: results and their formatting |
 //! | `machine` | open file limit, clock and sysctls |
 //! | `data_dir` | data directory, disk and store |
+//! | `failures` | recent refusals, losses and delays |
 //! | `history` | memory use of recoverable rooms |
 //! | `link` | presence of linked Socket.IO servers |
 //! | `redis` | commands that the Redis listeners have refused |
@@ -14,6 +15,7 @@
 //! | `certificate` | the `[tls]` files or the stored ACME certificate |
 //! | `cluster` | cluster key, seeds, and the peers' clocks and channels |
 //! | `mongo` | MongoDB connectivity and privileges |
+//! | `url` | a public address, from the outside; replaces all other checks |
 //!
 //! All checks are read-only, and every external request has a timeout.
 
@@ -26,13 +28,14 @@ use tidings_config::Config;
 use super::{
     CliError,
     admin::{self, ClientError},
-    args::TargetNodeArgs,
+    args::DoctorArgs,
 };
 use crate::http::{bodies::health::DetailedHealthBody, health::Status};
 
 mod certificate;
 mod cluster;
 mod data_dir;
+mod failures;
 mod finding;
 mod history;
 mod hooks;
@@ -42,6 +45,7 @@ mod machine;
 mod mongo;
 mod ports;
 mod redis;
+pub(super) mod url;
 
 use finding::{Finding, Severity};
 
@@ -99,15 +103,18 @@ fn skipped_check_finding(about: &'static str) -> Finding {
 type BlockingCheck = fn(&CheckContext) -> Vec<Finding>;
 
 /// Runs all checks. Returns the output, and `true` if no problem was found.
-pub(super) fn run(target: &TargetNodeArgs) -> Result<(String, bool), CliError> {
-    let target_node = admin::TargetNode::resolve(target);
+pub(super) fn run(args: &DoctorArgs) -> Result<(String, bool), CliError> {
+    let target = &args.target;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build();
     let runtime = runtime.map_err(admin::AdminError::StartRuntime)?;
     let findings = runtime.block_on(async {
-        match &target_node {
+        if let Some(address) = &args.url {
+            return Box::pin(url::check_url(address, args.origin.as_deref())).await;
+        }
+        match &admin::TargetNode::resolve(target) {
             Ok(target_node) => match target_node.settings() {
                 Ok(config) => run_checks(config.clone()).await,
                 Err(error) => vec![
@@ -169,6 +176,7 @@ async fn run_checks(config: Config) -> Vec<Finding> {
     }
     let access_warnings = context.config.access_warnings().into_iter();
     findings.extend(access_warnings.map(|it| Finding::warning("access", it)));
+    findings.extend(failures::check_recent_failures(&context));
     findings.extend(history::check_history_memory(&context));
     findings.extend(link::check_linked_servers(&context));
     findings.extend(redis::check_refused_commands(&context));

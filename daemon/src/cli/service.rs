@@ -100,6 +100,9 @@ fn should_run_as_service_user(matches: &ArgMatches, user: Option<u32>) -> bool {
         (command, leaf) = (subcommand, next_matches);
     }
     let name = command.get_name();
+    if name == "doctor" && leaf.contains_id("url") {
+        return false;
+    }
     let operates_on_node = command.get_arguments().any(|arg| arg.get_id() == "config");
     #[expect(
         clippy::disallowed_methods,
@@ -152,6 +155,7 @@ mod tests {
             "cluster key",
             "check --config a.toml",
             "user list --data-dir here",
+            "doctor --url https://live.example.com",
             "hash-password",
             "backup today.backup",
             "backup /today.backup",

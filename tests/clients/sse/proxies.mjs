@@ -1,35 +1,15 @@
 // The configurations of docs/proxies.md pass events on at once, and end a stream that its client has closed.
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 import WebSocket from "ws";
 import { untilListening } from "../lib/addresses.mjs";
 import { check, once, runChecks, until } from "../lib/check.mjs";
-import { API_KEY, createTempDir, spawnChild, startNode } from "../lib/node.mjs";
+import { API_KEY, createTempDir, startNode } from "../lib/node.mjs";
+import { configureCaddy, configureNginx, MANUAL, renderCaddySite, renderNginxSite, run } from "../lib/proxies.mjs";
 
 const PORT = 8443;
-const MANUAL = readFileSync(new URL("../../../docs/proxies.md", import.meta.url), "utf8");
 // A ping would make the proxy notice the close, whatever its settings.
 const SETTINGS = 'engine.ping_interval = "5m"\nhttp.trusted_proxies = ["127.0.0.0/8"]\n';
-
-const readExample = (language, node) =>
-  MANUAL.split(`\`\`\`${language}\n`)[1].split("```")[0].replace("127.0.0.1:8080", node.addresses.public);
-
-function findServer(name, directory) {
-  const unpacked = fileURLToPath(new URL(`../../../.tools/${name}/usr/${directory}/${name}`, import.meta.url));
-  return existsSync(unpacked) ? unpacked : name;
-}
-
-function configureNginx(home, servers) {
-  const paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((it) => `${it}_temp_path temp;`).join(" ");
-  writeFileSync(join(home, "nginx.conf"), `daemon off; master_process off; pid nginx.pid; events {} http { access_log off; ${paths} ${servers} }`);
-  return [findServer("nginx", "sbin"), ["-p", home, "-c", "nginx.conf", "-e", "stderr"]];
-}
-
-const renderNginxSite = (node, port) =>
-  readExample("nginx", node).replace("listen 443", `listen ${node.host}:${port}`).replaceAll("/etc/ssl/live.example.com", "site");
 
 /** Each writes its configuration to `home`, and returns its program and arguments. */
 const PROXIES = {
@@ -43,21 +23,8 @@ const PROXIES = {
       location / { proxy_pass https://${node.host}:${PORT + 1}; proxy_http_version 1.1; }
     }`),
 
-  caddy(home, node) {
-    const site = readExample("caddyfile", node).replace("live.example.com {", `:${PORT} {\nbind ${node.host}\ntls site.pem site.key`);
-    writeFileSync(join(home, "Caddyfile"), `{\nadmin off\nauto_https off\n}\n${site}`);
-    return [findServer("caddy", "bin"), ["run"]];
-  },
+  caddy: (home, node) => configureCaddy(home, renderCaddySite(node, PORT)),
 };
-
-/** Starts a program, and collects what it prints in `output`. */
-function run(defer, home, program, args) {
-  const child = spawnChild(program, args, { cwd: home, env: { PATH: process.env.PATH, HOME: home } });
-  defer(() => child.kill("SIGKILL"));
-  child.output = "";
-  for (const stream of [child.stdout, child.stderr]) stream.on("data", (chunk) => (child.output += chunk));
-  return child;
-}
 
 for (const [name, configure] of Object.entries(PROXIES)) {
   check(name, async (defer) => {

@@ -16,6 +16,7 @@ cases! {
     stream_libraries_resume_after_a_cut: run_script("sse/cuts.mjs"),
     stream_reopens_with_the_next_login: run_script("sse/logouts.mjs"),
     proxies_end_closed_streams: run_script("sse/proxies.mjs"),
+    doctor_names_the_missing_proxy_line: run_script("doctor-url.mjs"),
     repeated_polls_lose_nothing: run_script("repeated-polls.mjs"),
     node_works_behind_a_proxy: run_script("behind-proxy.mjs"),
     tail_shows_why_an_event_does_not_arrive: run_script("tail.mjs"),

@@ -14,6 +14,8 @@ pub(super) enum Severity {
     Warning,
     /// Does not work.
     Problem,
+    /// Was not checked.
+    Skipped,
 }
 
 /// Result of one check.
@@ -54,6 +56,10 @@ impl Finding {
         Self::new(topic, Severity::Problem, message)
     }
 
+    pub(super) fn skipped(topic: &'static str, message: impl Into<String>) -> Self {
+        Self::new(topic, Severity::Skipped, message)
+    }
+
     pub(super) fn with_advice(mut self, advice: impl Into<String>) -> Self {
         self.advice = Some(advice.into());
         self
@@ -76,6 +82,7 @@ pub(super) fn format_report(findings: &[Finding]) -> String {
             Severity::Ok => "ok",
             Severity::Warning => "warning",
             Severity::Problem => "problem",
+            Severity::Skipped => "skipped",
         };
         // Messages from other sources may span several lines.
         let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
