@@ -44,13 +44,12 @@ use acme_error::AcmeError;
 use cert_resolver::{CertResolver, ChallengeCertificates};
 use certificate::IssuedCertificate;
 use metrics::AcmeMetrics;
-use rustls::sign::CertifiedKey;
 use schedule::{RetryState, ari::RenewalInfoState};
 use store::AcmeStore;
 use tidings_common::{
     clock::now_ms,
     random,
-    tls::{self, ServerCert, ValidityPeriod},
+    tls::{self, CertificateNames, ServerCert, ValidityPeriod},
 };
 use tidings_config as config;
 use tokio::sync::Notify;
@@ -108,6 +107,18 @@ impl RenewalState {
                 self.retry_state,
                 now,
             ),
+        }
+    }
+
+    /// Logs the remainder of a backoff that began before the node started.
+    fn log_restored_backoff(&self, now: i64) {
+        let failures = self.retry_state.consecutive_failures;
+        let seconds = self.next_attempt_at(now) - now;
+        if failures > 0 && seconds > 0 {
+            tracing::warn!(
+                failures,
+                "the last ACME attempt failed; retrying in {seconds} s or at the next reload"
+            );
         }
     }
 
@@ -171,8 +182,7 @@ impl AcmeManager {
             manual_retry_signal: Notify::new(),
             force_renewal: AtomicBool::new(false),
         }));
-        let served =
-            acme.build_server_cert(stored.map(|stored| (stored.certified_key, stored.validity)))?;
+        let served = acme.build_server_cert(stored)?;
         Ok(Some((acme, served)))
     }
 
@@ -200,6 +210,7 @@ impl AcmeManager {
     /// Runs the renewal loop until the future is dropped.
     pub(crate) async fn run_renewal_loop(self, certificates: Arc<tls::CertificateHolder>) {
         let mut state = self.0.initial_renewal_state.clone();
+        state.log_restored_backoff(now_unix_secs());
         loop {
             let (due, ari_poll_at) = (
                 state.next_attempt_at(now_unix_secs()),
@@ -316,16 +327,12 @@ impl AcmeManager {
         };
         let issued =
             order::poll_order(settings, store, challenge_certificates, metrics, order).await?;
-        let Some(IssuedCertificate {
-            certified_key,
-            validity,
-            ..
-        }) = issued
-        else {
+        let Some(issued) = issued else {
             metrics.clear_last_error();
             return Ok(());
         };
-        certificates.install(self.build_server_cert(Some((certified_key, validity)))?);
+        let validity = issued.validity;
+        certificates.install(self.build_server_cert(Some(issued))?);
         let (expires, renewal) = (validity.not_after, schedule::default_renewal_at(validity));
         tracing::info!(
             domains = ?settings.domains, expires, renewal,
@@ -381,13 +388,34 @@ impl AcmeManager {
         }
     }
 
+    /// Builds the TLS configuration. A certificate for none of the configured domains is still
+    /// served to the clients of its own names, but health and metrics count it as missing.
     fn build_server_cert(
         &self,
-        certificate: Option<(Arc<CertifiedKey>, ValidityPeriod)>,
+        certificate: Option<IssuedCertificate>,
     ) -> Result<ServerCert, rustls::Error> {
-        let (pair, lifetime) = certificate.unzip();
+        let domains = &self.0.settings.domains;
+        let lifetime = match &certificate {
+            Some(it) if it.covers_any_domain(domains) => Some(it.validity),
+            Some(it) => {
+                let names = it.names.to_string();
+                tracing::warn!(
+                    names,
+                    ?domains,
+                    "the certificate covers none of acme.domains"
+                );
+                None
+            }
+            None => None,
+        };
+        let (pair, names) = certificate.map(|it| (it.certified_key, it.names)).unzip();
         let resolver = CertResolver::new(pair, self.0.challenge_certificates.clone());
-        ServerCert::with_resolver(Arc::new(resolver), ACME_TLS_ALPN, lifetime)
+        ServerCert::with_resolver(
+            Arc::new(resolver),
+            ACME_TLS_ALPN,
+            lifetime,
+            names.unwrap_or_default(),
+        )
     }
 
     /// Persists the retry state, so that a restart loop cannot hammer the CA.
@@ -414,6 +442,8 @@ impl AcmeManager {
 pub(crate) struct StoredAcmeStatus {
     /// Validity of the stored certificate.
     pub(crate) certificate_validity: Option<ValidityPeriod>,
+    /// Names of the stored certificate.
+    pub(crate) certificate_names: Option<CertificateNames>,
     /// Number of consecutive failed attempts.
     pub(crate) consecutive_failures: u32,
     /// The pending order, if any.
@@ -428,16 +458,14 @@ pub(crate) fn read_stored_status(
     data_dir: &Path,
 ) -> StoredAcmeStatus {
     let store = AcmeStore::new(data_dir.join(backup::ACME_DIR));
-    let (certificate_validity, certificate_error) = match store.load_certificate() {
-        Ok(stored_status) => (
-            stored_status.map(|stored_status| stored_status.validity),
-            None,
-        ),
+    let (stored, certificate_error) = match store.load_certificate() {
+        Ok(stored) => (stored, None),
         Err(error) => (None, Some(error.to_string())),
     };
     let order = store.load_order(settings.directory.expose(), &settings.domains);
     StoredAcmeStatus {
-        certificate_validity,
+        certificate_validity: stored.as_ref().map(|it| it.validity),
+        certificate_names: stored.map(|it| it.names),
         consecutive_failures: store
             .load_retry_state(settings.directory.expose(), &settings.domains)
             .consecutive_failures,

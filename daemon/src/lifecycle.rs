@@ -220,7 +220,7 @@ async fn run_node(
         &config,
         &api.refused_redis_commands,
     );
-    gateway.node().certificate.warn_if_invalid();
+    gateway.node().certificate.log_current();
     spawn_mongo_change_streams(&config, &gateway);
     // Started only now, because the CA validates through the public listener.
     if let Some(acme) = gateway.node().acme_client.clone() {

@@ -1,9 +1,9 @@
 //! TLS configuration for the listeners, with certificates from PEM files or from an ACME CA.
 
 mod certificate;
+mod names;
 
 use std::{
-    net::IpAddr,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{
@@ -18,11 +18,10 @@ use rustls::{
     server::{ResolvesServerCert, WantsServerCert},
 };
 use tokio_rustls::TlsAcceptor;
-use x509_parser::{
-    certificate::X509Certificate, extensions::GeneralName, public_key::PublicKey, x509::X509Version,
-};
+use x509_parser::{certificate::X509Certificate, public_key::PublicKey, x509::X509Version};
 
 pub use certificate::CertificateHolder;
+pub use names::CertificateNames;
 
 use crate::{
     pem::{self, PemError},
@@ -112,10 +111,11 @@ impl ValidityPeriod {
 pub struct ServerCert {
     /// TLS acceptor that presents this certificate.
     pub tls_acceptor: TlsAcceptor,
-    /// Validity period. `None` if there is no certificate yet, or it could not be parsed.
+    /// Validity period. `None` if there is no certificate for any of `acme.domains` yet, or it
+    /// could not be parsed.
     pub validity: Option<ValidityPeriod>,
-    /// A host name or IP address that the certificate covers. Only set for certificates from files.
-    pub subject_alt_name: Option<String>,
+    /// Names that the certificate covers.
+    pub names: CertificateNames,
     /// Fingerprints of the certificate and key files at load time, for detecting renewals.
     pub file_fingerprints: CertFileFingerprints,
 }
@@ -127,13 +127,14 @@ impl ServerCert {
         resolver: Arc<dyn ResolvesServerCert>,
         protocol: &[u8],
         validity: Option<ValidityPeriod>,
+        names: CertificateNames,
     ) -> Result<Self, rustls::Error> {
         let mut config = server_config_builder()?.with_cert_resolver(resolver);
         config.alpn_protocols = vec![ALPN_HTTP1.to_vec(), protocol.to_vec()];
         Ok(Self {
             tls_acceptor: TlsAcceptor::from(Arc::new(config)),
             validity,
-            subject_alt_name: None,
+            names,
             file_fingerprints: CertFileFingerprints::NONE,
         })
     }
@@ -277,7 +278,7 @@ pub fn load_server_cert(tls: Option<&TlsPaths>) -> Result<Option<ServerCert>, Tl
         (
             leaf.version,
             ValidityPeriod::from_certificate(&leaf),
-            subject_alt_name(&leaf),
+            CertificateNames::from_certificate(&leaf),
         )
     });
     if let Some((version, ..)) = &leaf
@@ -285,7 +286,7 @@ pub fn load_server_cert(tls: Option<&TlsPaths>) -> Result<Option<ServerCert>, Tl
     {
         return Err(TlsError::UnsupportedX509Version(version.0 + 1));
     }
-    let (validity, name) = leaf.map(|(_, validity, name)| (validity, name)).unzip();
+    let (validity, names) = leaf.map(|(_, validity, names)| (validity, names)).unzip();
     let key = pem::read(&tls.key)
         .and_then(|text| pem::parse_private_key(&text))
         .map_err(|error| file("tls.key", &tls.key, error))?;
@@ -300,30 +301,9 @@ pub fn load_server_cert(tls: Option<&TlsPaths>) -> Result<Option<ServerCert>, Tl
     Ok(Some(ServerCert {
         tls_acceptor,
         validity,
-        subject_alt_name: name.flatten(),
+        names: names.unwrap_or_default(),
         file_fingerprints,
     }))
-}
-
-/// Returns a DNS name that the certificate covers, or else an IP address. A wildcard is replaced
-/// with a concrete label.
-fn subject_alt_name(certificate: &X509Certificate<'_>) -> Option<String> {
-    let names = certificate.subject_alternative_name().ok()??;
-    let names = || names.value.general_names.iter();
-    let host = names().find_map(|name| match name {
-        GeneralName::DNSName(name) => Some(name.replacen('*', "tidings", 1)),
-        _ => None,
-    });
-    host.or_else(|| {
-        names().find_map(|name| match name {
-            GeneralName::IPAddress(ip) => {
-                let v4 = <[u8; 4]>::try_from(*ip).map(IpAddr::from);
-                let ip = v4.or_else(|_| <[u8; 16]>::try_from(*ip).map(IpAddr::from));
-                ip.ok().map(|ip| ip.to_string())
-            }
-            _ => None,
-        })
-    })
 }
 
 /// Returns the cryptography for TLS.

@@ -14,12 +14,14 @@
 //! | `changed_values` | conflated rooms whose older values peers must drop |
 //! | `room_classes` | PURE: which rooms are recoverable on peers |
 //! | `clock` | the time that nodes agree on |
+//! | `clock_offset` | PURE: how far a peer's system clock is from this node's |
 //! | `server_directory` | the linked servers of all nodes |
 //! | `sequence` | numbers what is sent to linked servers |
 
 pub(crate) mod capabilities;
 pub(crate) mod changed_values;
 mod clock;
+pub mod clock_offset;
 mod commits;
 mod first_members;
 mod flush;
@@ -54,6 +56,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{cursor::room, ids::NodeBootHash};
 use capabilities::{Capability, Support};
 pub use clock::ClusterClock;
+use clock_offset::ClockOffset;
 use commits::UnsentCommits;
 use first_members::LatestValueFetchQueue;
 pub(crate) use first_members::NamespacedRoom;
@@ -240,6 +243,28 @@ impl Peers {
             .update(name, recoverable_rooms, forwarding_epoch, now_ms())
         {
             self.latest_value_fetch_queue.request_refresh();
+        }
+    }
+
+    /// Returns the offset of a live peer's system clock, if the peer has reported its time.
+    pub fn clock_offset(&self, name: &str) -> Option<ClockOffset> {
+        self.table().clock_offset(name)
+    }
+
+    /// Records the offset of a peer's clock, and logs when it leaves or enters the supported range.
+    pub(crate) fn record_clock_offset(&self, peer: &str, offset: ClockOffset) {
+        let previous = self.table_mut().replace_clock_offset(peer, offset);
+        match (
+            previous.is_some_and(ClockOffset::is_excessive),
+            offset.is_excessive(),
+        ) {
+            (false, true) => tracing::warn!(
+                peer,
+                "a peer's clock is {offset}, which can undo logouts and removals; synchronize the \
+                 clocks of all nodes"
+            ),
+            (true, false) => tracing::info!(peer, "a peer's clock is in the supported range again"),
+            _ => {}
         }
     }
 

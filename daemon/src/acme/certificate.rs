@@ -4,8 +4,7 @@ use std::{io, sync::Arc};
 
 use rustls::{pki_types::CertificateDer, sign::CertifiedKey};
 use sha2::{Digest, Sha256};
-use tidings_common::tls::ValidityPeriod;
-use x509_parser::extensions::GeneralName;
+use tidings_common::tls::{CertificateNames, ValidityPeriod};
 
 /// A parsed certificate chain and key, ready to be served.
 pub(super) struct IssuedCertificate {
@@ -13,7 +12,7 @@ pub(super) struct IssuedCertificate {
     pub(super) validity: ValidityPeriod,
     /// ACME directory URL of the issuing CA.
     pub(super) ca_directory_url: String,
-    domains: Vec<String>,
+    pub(super) names: CertificateNames,
 }
 
 /// Error from loading a certificate.
@@ -35,14 +34,14 @@ impl IssuedCertificate {
         let chain = tidings_common::pem::parse_certificates(pem)?;
         let key = tidings_common::pem::parse_private_key(pem)?;
         let leaf = chain.first().ok_or(CertificateError::Malformed)?;
-        let (validity, domains) =
-            parse_validity_and_domains(leaf).ok_or(CertificateError::Malformed)?;
+        let (validity, names) =
+            parse_validity_and_names(leaf).ok_or(CertificateError::Malformed)?;
         let pair = CertifiedKey::from_der(chain, key, &tidings_common::tls::crypto_provider())?;
         Ok(Self {
             certified_key: Arc::new(pair),
             validity,
             ca_directory_url: directory.to_owned(),
-            domains,
+            names,
         })
     }
 
@@ -63,36 +62,23 @@ impl IssuedCertificate {
 
     /// Returns whether the certificate covers at least one of `domains`.
     pub(super) fn covers_any_domain(&self, domains: &[String]) -> bool {
-        domains.iter().any(|domain| self.covers_domain(domain))
+        domains.iter().any(|domain| self.names.covers(domain))
     }
 
     /// Returns whether the certificate covers all of `domains`.
     pub(super) fn covers_all_domains(&self, domains: &[String]) -> bool {
-        domains.iter().all(|domain| self.covers_domain(domain))
-    }
-
-    fn covers_domain(&self, domain: &str) -> bool {
-        let names = &mut self.domains.iter();
-        names.any(|name| name.eq_ignore_ascii_case(domain))
+        domains.iter().all(|domain| self.names.covers(domain))
     }
 }
 
-/// Extracts the validity period and the DNS names from a certificate.
-fn parse_validity_and_domains(
+/// Extracts the validity period and the names from a certificate.
+fn parse_validity_and_names(
     certificate: &CertificateDer<'_>,
-) -> Option<(ValidityPeriod, Vec<String>)> {
+) -> Option<(ValidityPeriod, CertificateNames)> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let lifetime = ValidityPeriod::from_certificate(&parsed);
-    let names = parsed.subject_alternative_name().ok()??;
-    let domains = names
-        .value
-        .general_names
-        .iter()
-        .filter_map(|name| match name {
-            GeneralName::DNSName(name) => Some((*name).to_owned()),
-            _ => None,
-        });
-    Some((lifetime, domains.collect()))
+    let names = CertificateNames::from_certificate(&parsed);
+    names.first_host().is_some().then_some((lifetime, names))
 }
 
 /// Concatenates a PEM chain and key, normalizing the line endings and blank lines that vary by CA.

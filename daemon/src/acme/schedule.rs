@@ -44,9 +44,16 @@ pub(super) const MAX_BACKOFF_SECS: i64 = RETRY_BACKOFF_SECS[RETRY_BACKOFF_SECS.l
     * (BACKOFF_JITTER_DIVISOR + 1)
     / BACKOFF_JITTER_DIVISOR;
 
-/// Returns the default renewal time: two thirds into the lifetime, as Let's Encrypt recommends.
+/// Lifetime below which a certificate counts as short-lived.
+const SHORT_LIFETIME_SECS: i64 = 10 * SECS_PER_DAY;
+
+/// Returns the default renewal time: two thirds into the lifetime, or halfway through a short one,
+/// as Let's Encrypt recommends.
 pub(super) fn default_renewal_at(lifetime: ValidityPeriod) -> i64 {
-    lifetime.not_after - third_of_lifetime_secs(lifetime)
+    match lifetime.not_after - lifetime.not_before {
+        secs if secs < SHORT_LIFETIME_SECS => lifetime.not_after - secs / 2,
+        _ => lifetime.not_after - third_of_lifetime_secs(lifetime),
+    }
 }
 
 fn third_of_lifetime_secs(lifetime: ValidityPeriod) -> i64 {
@@ -119,33 +126,26 @@ pub(super) fn next_attempt_at(
     state: RetryState,
     now: i64,
 ) -> i64 {
-    // Capped, so that setting the clock back cannot cause a wait of years.
-    let retry = state.next_attempt_at.min(now + MAX_BACKOFF_SECS);
+    // A failed renewal is retried even if it is not due, because an operator may have forced it.
+    if state.consecutive_failures > 0 {
+        // Capped, so that setting the clock back cannot cause a wait of years.
+        return state.next_attempt_at.min(now + MAX_BACKOFF_SECS);
+    }
     let Some(lifetime) = certificate else {
-        return if state.consecutive_failures == 0 {
-            now
-        } else {
-            retry
-        };
+        return now;
     };
     let Some(at) = advice.renew_at else {
-        let earliest = match state.consecutive_failures {
-            0 => state
-                .next_attempt_at
-                .min(now + third_of_lifetime_secs(lifetime)),
-            _ => retry,
-        };
+        let earliest = state
+            .next_attempt_at
+            .min(now + third_of_lifetime_secs(lifetime));
         return default_renewal_at(lifetime).max(earliest);
     };
     // Whatever the CA suggests, reserve the last tenth of the lifetime for retries.
     let last = lifetime.not_after - (lifetime.not_after - lifetime.not_before) / 10;
-    let earliest = match state.consecutive_failures {
+    let earliest = match state.was_rapid_renewal {
         // If the CA wants every new certificate renewed at once, renew at most once a day.
-        0 if state.was_rapid_renewal => {
-            state.last_issued_at.min(now) + rapid_renewal_cooldown_secs(lifetime)
-        }
-        0 => 0,
-        _ => retry,
+        true => state.last_issued_at.min(now) + rapid_renewal_cooldown_secs(lifetime),
+        false => 0,
     };
     at.min(last).max(earliest)
 }

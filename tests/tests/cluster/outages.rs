@@ -7,6 +7,7 @@ cases! {
     returning_node_and_quiet_node_erase_old_payloads: run_script("history/erasure.mjs"),
     cluster_waits_for_its_quorum: run_script("outages/quorum.mjs"),
     reused_address_does_not_merge_clusters: run_script("outages/reused-address.mjs"),
+    clock_offset_is_reported: run_script("outages/clocks.mjs"),
 }
 
 async fn run_script(file: &str) {

@@ -1,6 +1,6 @@
 //! The node's current TLS certificate, which is replaced on renewal.
 
-use super::{CertificateMetrics, ServerCert};
+use super::{CertificateMetrics, CertificateNames, ServerCert};
 use crate::{clock::now_ms, reloadable::Reloadable};
 
 /// The node's current server certificate and its metrics.
@@ -11,6 +11,9 @@ pub struct CertificateHolder {
     pub metrics: CertificateMetrics,
     /// Whether the certificate comes from an ACME CA, and so may not have been issued yet.
     is_acme_managed: bool,
+    /// Names of the last certificate that dropped none. A repeated reload therefore hides no loss,
+    /// and undoing a mistake does not count as one.
+    expected_names: Reloadable<CertificateNames>,
 }
 
 impl CertificateHolder {
@@ -20,7 +23,9 @@ impl CertificateHolder {
         if current.as_ref().is_some_and(|it| it.validity.is_some()) {
             metrics.record_renewal();
         }
+        let names = current.as_ref().map(|it| it.names.clone());
         Self {
+            expected_names: Reloadable::new(names.unwrap_or_default()),
             server_cert: current.map(Reloadable::new),
             metrics,
             is_acme_managed,
@@ -31,13 +36,46 @@ impl CertificateHolder {
     pub fn install(&self, renewed: ServerCert) {
         if let Some(current) = &self.server_cert {
             self.metrics.record_renewal();
+            let dropped = current.load().names.missing_from(&renewed.names);
+            if !dropped.is_empty() {
+                tracing::warn!(
+                    ?dropped,
+                    "the new certificate drops names: clients that use them cannot connect"
+                );
+            }
+            // With ACME, the settings say which names are wanted.
+            if self.is_acme_managed
+                || self
+                    .expected_names
+                    .load()
+                    .missing_from(&renewed.names)
+                    .is_empty()
+            {
+                self.expected_names.replace(renewed.names.clone());
+            }
             current.replace(renewed);
-            self.warn_if_invalid();
+            self.log_current();
         }
     }
 
-    /// Logs a warning if there is no currently valid certificate.
-    pub fn warn_if_invalid(&self) {
+    /// Returns the names that reloads have dropped since startup, and that are still not covered.
+    pub fn dropped_names(&self) -> Vec<String> {
+        let Some(current) = &self.server_cert else {
+            return Vec::new();
+        };
+        self.expected_names
+            .load()
+            .missing_from(&current.load().names)
+    }
+
+    /// Logs the names of the certificate, and a warning if there is no currently valid one.
+    pub fn log_current(&self) {
+        if let Some(current) = self.server_cert.as_ref().map(Reloadable::load_full)
+            && let Some(validity) = current.validity
+        {
+            let (names, expires) = (current.names.to_string(), validity.not_after);
+            tracing::info!(names, expires, "serving a TLS certificate");
+        }
         if self.is_missing_or_invalid() {
             tracing::warn!("no currently valid certificate: clients cannot connect over TLS");
         }

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     capabilities::{Capability, Support},
+    clock_offset::ClockOffset,
     room_classes::{PeerRoomClasses, RoomPattern},
 };
 use crate::ids::{NodeBootHash, NodeNameHash, node_boot_hash, node_name_hash};
@@ -31,6 +32,8 @@ struct PeerEntry {
     /// The peer's last reported `Cluster::forwarding_epoch` for this node.
     forwarding_epoch: Option<(u64, u64)>,
     capabilities: BTreeMap<Capability, Support>,
+    /// The latest measurement of the peer's system clock.
+    clock_offset: Option<ClockOffset>,
     /// Cancelled when gossip reports the peer as down. The connections to the peer notice that much
     /// later.
     cancelled_when_down: CancellationToken,
@@ -65,6 +68,7 @@ impl PeerTable {
             boot_hash: node_boot_hash(&peer.name, peer.generation),
             forwarding_epoch: None,
             capabilities: BTreeMap::new(),
+            clock_offset: None,
             cancelled_when_down: token.clone(),
         };
         self.by_name.insert(peer.name, entry);
@@ -97,6 +101,22 @@ impl PeerTable {
             self.room_classes.set_peer(name, patterns, now_ms);
         }
         std::mem::replace(&mut entry.forwarding_epoch, forwarding_epoch) != forwarding_epoch
+    }
+
+    pub(super) fn clock_offset(&self, name: &str) -> Option<ClockOffset> {
+        self.by_name
+            .get(name)
+            .filter(|it| it.is_alive())?
+            .clock_offset
+    }
+
+    /// Stores the offset of a peer's clock, and returns the previous one.
+    pub(super) fn replace_clock_offset(
+        &mut self,
+        name: &str,
+        offset: ClockOffset,
+    ) -> Option<ClockOffset> {
+        self.by_name.get_mut(name)?.clock_offset.replace(offset)
     }
 
     pub(crate) fn record_support(&mut self, name: &str, capability: Capability, support: Support) {

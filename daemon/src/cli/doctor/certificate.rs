@@ -2,7 +2,7 @@
 
 use std::{os::unix::fs::MetadataExt, path::Path};
 
-use tidings_common::tls::{self, TlsError, ValidityPeriod};
+use tidings_common::tls::{self, CertificateNames, TlsError, ValidityPeriod};
 use tidings_config::TlsPaths;
 
 use super::{CheckContext, Finding};
@@ -13,18 +13,30 @@ use crate::{
 
 const CHECK_LABEL: &str = "certificate";
 
+const ACME_ADVICE: &str = "the CA must be able to reach this node on port 443 of every name in \
+     acme.domains; see the log for the cause, fix it and run tidings reload";
+
 pub(super) fn check_certificate(context: &CheckContext) -> Vec<Finding> {
     let config = &context.config;
     if let Some(files) = &config.tls {
-        return check_tls_files(files, context.now_unix_secs);
+        let mut findings = check_tls_files(files, context.now_unix_secs);
+        findings.extend(check_dropped_names(context));
+        return findings;
     }
     if !config.acme.domains.is_empty() {
         let stored = read_stored_status(&config.acme, &config.node.data_dir);
-        return vec![assess_acme_status(
-            &stored,
-            context.node_probe.is_running(),
-            context.now_unix_secs,
-        )];
+        let is_running = context.node_probe.is_running();
+        let status = assess_acme_status(&stored, is_running, context.now_unix_secs);
+        let Some(names) = &stored.certificate_names else {
+            return vec![status];
+        };
+        let mut findings = vec![with_names(status, names)];
+        findings.extend(assess_acme_coverage(
+            names,
+            &config.acme.domains,
+            is_running,
+        ));
+        return findings;
     }
     vec![Finding::ok(
         CHECK_LABEL,
@@ -32,16 +44,59 @@ pub(super) fn check_certificate(context: &CheckContext) -> Vec<Finding> {
     )]
 }
 
+fn with_names(mut finding: Finding, names: &CertificateNames) -> Finding {
+    finding.message = format!("{}; names: {names}", finding.message);
+    finding
+}
+
+fn check_dropped_names(context: &CheckContext) -> Option<Finding> {
+    let certificate = context.node_probe.health_report()?.certificate.as_ref()?;
+    if certificate.dropped_names.is_empty() {
+        return None;
+    }
+    let names = certificate.dropped_names.join(", ");
+    let message = format!("a reload dropped {}", names.escape_debug());
+    Some(Finding::warning(CHECK_LABEL, message).with_advice(
+        "clients that use a dropped name cannot connect; check what writes tls.cert, such as a \
+         Certbot hook; if the change is intended, the next restart clears this warning",
+    ))
+}
+
+/// Reports the configured `domains` that the stored certificate does not cover.
+fn assess_acme_coverage(
+    names: &CertificateNames,
+    domains: &[String],
+    is_running: bool,
+) -> Option<Finding> {
+    let missing: Vec<&str> = domains
+        .iter()
+        .map(String::as_str)
+        .filter(|it| !names.covers(it))
+        .collect();
+    if missing.is_empty() {
+        return None;
+    }
+    let (covers_none, missing) = (missing.len() == domains.len(), missing.join(", "));
+    let message = match covers_none {
+        true => format!("covers none of acme.domains ({missing})"),
+        false => format!("does not cover {missing} of acme.domains"),
+    };
+    let finding = match covers_none && is_running {
+        true => Finding::problem(CHECK_LABEL, message),
+        false => Finding::warning(CHECK_LABEL, message),
+    };
+    Some(finding.with_advice(format!(
+        "the node orders a new one when it starts with these settings; {ACME_ADVICE}"
+    )))
+}
+
 fn check_tls_files(files: &TlsPaths, now: i64) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.push(match tls::load_server_cert(Some(files)) {
         Ok(served) => {
-            let lifetime = served.and_then(|served| served.validity);
-            assess_certificate_expiry(
-                lifetime,
-                now,
-                "renew the certificate; the node picks up new files automatically",
-            )
+            let (lifetime, names) = served.map(|it| (it.validity, it.names)).unwrap_or_default();
+            let advice = "renew the certificate; the node picks up new files automatically";
+            with_names(assess_certificate_expiry(lifetime, now, advice), &names)
         }
         Err(error) => {
             let advice = match error {
@@ -114,8 +169,7 @@ fn assess_certificate_expiry(lifetime: Option<ValidityPeriod>, now: i64, advice:
 }
 
 fn assess_acme_status(stored: &StoredAcmeStatus, is_running: bool, now: i64) -> Finding {
-    let advice = "the CA must be able to reach this node on port 443 of every name in acme.domains; see \
-         the log for the cause, fix it and run tidings reload";
+    let advice = ACME_ADVICE;
     if let Some(error) = &stored.certificate_error {
         let message = format!("the stored ACME certificate cannot be used: {error}");
         return Finding::warning(CHECK_LABEL, message).with_advice("the node will order a new one");
@@ -196,6 +250,7 @@ mod tests {
                 consecutive_failures,
                 pending_order: None,
                 certificate_error: None,
+                certificate_names: None,
             };
             assess_acme_status(&stored, is_running, 10 * SECS_PER_DAY).severity
         };
@@ -228,6 +283,7 @@ mod tests {
                     has_validated_domains,
                 }),
                 certificate_error: None,
+                certificate_names: None,
             };
             assess_acme_status(&stored, true, 10 * SECS_PER_DAY)
         };

@@ -13,6 +13,7 @@ use tidings_cluster::{
 };
 use tidings_common::clock::now_ms;
 use tidings_config::ClusterKeySource;
+use tidings_dataplane::peers::clock_offset::ClockOffset;
 
 use super::{CheckContext, Finding};
 use crate::{
@@ -34,7 +35,7 @@ const FRESH_CERT_MAX_AGE_SECS: i64 = 1;
 /// Maximum age of any other certificate.
 const CERT_RENEWAL_SECS: i64 = 8 * 3600;
 
-/// Largest clock difference to a peer that is tolerated without a warning.
+/// Largest clock difference that is tolerated when it is estimated from a peer's certificate.
 const MAX_CLOCK_SKEW_SECS: i64 = 5;
 
 pub(super) async fn check_cluster(context: &CheckContext) -> Vec<Finding> {
@@ -105,6 +106,11 @@ async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
     let peers = status.peers.iter().flatten();
     let clocks = peers.map(async |peer| {
         let (name, address) = (&peer.name, peer.address.parse().ok()?);
+        if let Some(offset) = peer.clock_offset_ms.map(ClockOffset)
+            && offset.is_excessive()
+        {
+            return Some(clock_offset_finding(name, offset));
+        }
         let started_at = now_unix_secs();
         let settings = &context.config.cluster;
         let reached = probe_cluster_node(key, &settings.name, &settings.label, address).await;
@@ -119,6 +125,13 @@ async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
         .chain(assess_links(&status))
         .chain(join_all(clocks).await.into_iter().flatten())
         .collect()
+}
+
+fn clock_offset_finding(peer: &str, offset: ClockOffset) -> Finding {
+    let message = format!(
+        "{peer}: its clock differs from this one ({offset}), which can undo logouts and removals"
+    );
+    Finding::warning(CHECK_LABEL, message).with_advice(ProbeError::ClockSkew.troubleshooting_hint())
 }
 
 /// Reports the round trip and loss of each link.

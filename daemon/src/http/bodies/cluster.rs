@@ -92,6 +92,8 @@ pub(crate) struct PeerBody {
     pub(crate) packet_loss: Option<f64>,
     #[serde(rename = "highPacketLoss")]
     pub(crate) has_high_loss: bool,
+    /// Time by which the peer's clock is at least ahead, or behind if negative.
+    pub(crate) clock_offset_ms: Option<i64>,
     pub(crate) sent_bytes: u64,
     pub(crate) forwarded: u64,
     pub(crate) forwarded_bytes: u64,

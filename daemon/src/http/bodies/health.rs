@@ -39,7 +39,6 @@ pub(crate) struct DetailedHealthBody {
     pub(crate) recovery: RecoveryBody,
     #[serde(skip_deserializing)]
     pub(crate) memory: MemoryBody,
-    #[serde(skip_deserializing)]
     pub(crate) certificate: Option<CertificateBody>,
     #[serde(skip_deserializing)]
     pub(crate) mongodb: Option<MongoBody>,
@@ -102,13 +101,17 @@ pub(crate) struct MemoryBody {
 }
 
 /// The TLS certificate that clients get.
-#[derive(Serialize)]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub(crate) struct CertificateBody {
     pub(crate) starts: Option<String>,
     pub(crate) expires: Option<String>,
     #[serde(rename = "shown")]
     pub(crate) installed: u64,
     pub(crate) failed: u64,
+    /// Names that a reload has dropped.
+    pub(crate) dropped_names: Vec<String>,
+    #[serde(skip_deserializing)]
     pub(crate) acme: Option<AcmeBody>,
 }
 

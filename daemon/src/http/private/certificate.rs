@@ -19,6 +19,7 @@ pub(super) fn status_body(node: &Node) -> Option<CertificateBody> {
         expires: validity.and_then(|it| format_time(it.not_after)),
         installed,
         failed,
+        dropped_names: node.certificate.dropped_names(),
         acme: node.acme_client.as_ref().map(acme_status_body),
     })
 }

@@ -5,7 +5,7 @@ use tidings_common::{
     prometheus::MetricsPage,
     version::{self, VERSION},
 };
-use tidings_dataplane::ingress::relay::ReplicationMetrics;
+use tidings_dataplane::{ingress::relay::ReplicationMetrics, peers::clock_offset::ClockOffset};
 
 use super::{
     PrivateApi,
@@ -46,7 +46,7 @@ pub(crate) async fn status_body(node: &Node) -> ClusterBody {
     let peers = status
         .peers
         .iter()
-        .map(|peer| peer_body(peer, &status))
+        .map(|peer| peer_body(node, peer, &status))
         .collect();
     let proxied = node.relay().client_proxy.stats();
     let membership = MembershipBody {
@@ -132,6 +132,12 @@ pub(super) fn write_metrics(node: &Node, status: &Status, page: &mut MetricsPage
         help,
         node.peers.announcement_ack_timeout_count() as f64,
     );
+    let name = "cluster_clock_offset_seconds";
+    let help = "Largest absolute offset between this node's clock and that of a live peer.";
+    let peers = status.peers.iter();
+    let offsets = peers.filter_map(|it| node.peers.clock_offset(&it.name));
+    let largest = offsets.map(ClockOffset::abs_secs).fold(0.0, f64::max);
+    page.add_metric(name, help, largest);
     let name = "cluster_rebalanced_clients_total";
     let help = "Connections that this node closed to even out the cluster.";
     page.add_metric(name, help, node.relay().rebalancer.closed_count() as f64);
@@ -158,7 +164,7 @@ pub(super) fn write_metrics(node: &Node, status: &Status, page: &mut MetricsPage
     }
 }
 
-fn peer_body(peer: &PeerStatus, status: &Status) -> PeerBody {
+fn peer_body(node: &Node, peer: &PeerStatus, status: &Status) -> PeerBody {
     let state = match peer.has_announced_shutdown {
         true => CLEANLY_STOPPED_PEER_STATE,
         false => peer.lifecycle.name(),
@@ -194,6 +200,7 @@ fn peer_body(peer: &PeerStatus, status: &Status) -> PeerBody {
         has_high_round_trip: peer.link_quality.has_high_round_trip,
         packet_loss: peer.link_quality.packet_loss,
         has_high_loss: peer.link_quality.has_high_loss,
+        clock_offset_ms: node.peers.clock_offset(&peer.name).map(|it| it.0),
         sent_bytes: peer.sent_bytes,
         forwarded: peer.forwarded_frames,
         forwarded_bytes: peer.forwarded_bytes,

@@ -117,12 +117,12 @@ pub(super) fn add_api_key_file_header(
 fn public_endpoint(api: &PrivateApi) -> PublicEndpoint {
     let (node, access) = (&api.node, api.access_policy.load());
     let server_cert = node.certificate.server_cert.as_ref();
-    let name = server_cert.and_then(|server_cert| server_cert.load().subject_alt_name.clone());
+    let name = server_cert.and_then(|server_cert| server_cert.load().names.first_host());
     PublicEndpoint {
         port: node.public_addr.get().map_or(0, |address| address.port()),
         path: api.socket_io_path.clone(),
         secure: server_cert.is_some(),
-        certificate_host_name: name.or_else(|| api.acme_domain.clone()),
+        certificate_host_name: api.acme_domain.clone().or(name),
         trusted_proxies: access
             .trusted_proxies
             .networks

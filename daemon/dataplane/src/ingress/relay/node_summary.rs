@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     hub::LocalNode,
-    peers::{capabilities::Capability, room_classes::RoomPattern},
+    peers::{capabilities::Capability, clock_offset::ClockOffset, room_classes::RoomPattern},
 };
 
 /// Interval between checks for a change to report.
@@ -39,6 +39,9 @@ const LOSS_DETECTION_MARGIN: Duration = Duration::from_secs(300);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct NodeSummary {
     clock_ns: u64,
+    /// The sender's Unix time. Absent from 0.2.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    system_time_ms: Option<u64>,
     recoverable: Option<Vec<RoomPattern>>,
     formerly_recoverable: Vec<(RoomPattern, u64)>,
     /// See `Cluster::forwarding_epoch`.
@@ -73,12 +76,18 @@ impl ClusterRelay {
             return last_sent;
         }
         let request = PeerRequest::ExchangeSummaries(summary.clone());
+        let sent_at_ms = now_ms();
         let response = self
             .cluster()?
             .request_peer(peer, encode_json(&request), REQUEST_TIMEOUT)
             .await
             .ok()?;
-        let response = decode_response(&self.peers, peer, Capability::Summaries, &response).ok()?;
+        let response: NodeSummary =
+            decode_response(&self.peers, peer, Capability::Summaries, &response).ok()?;
+        if let Some(peer_ms) = response.system_time_ms {
+            let offset = ClockOffset::measure(sent_at_ms, peer_ms, now_ms());
+            self.peers.record_clock_offset(peer, offset);
+        }
         apply_summary(&local, peer, response);
         Some((summary, Instant::now()))
     }
@@ -112,6 +121,7 @@ pub(super) fn build_summary(local: &LocalNode, peer: &str) -> NodeSummary {
             .cluster()
             .and_then(|it| it.forwarding_epoch(peer)),
         clock_ns: local.peers.clock.now_ns(),
+        system_time_ms: Some(now_ms()),
         capabilities: CapabilityReport::own(),
     }
 }

@@ -17,6 +17,7 @@ use crate::{
     cursor::{Cursor, progress::CatchUpProgress, room},
     handler::ApplicationHandler,
     memory_budget::MemoryBudget,
+    peers::clock_offset::MAX_CLOCK_SKEW_MS,
     recovery::{
         catch_up::CatchUp,
         metrics::AttemptResult,
@@ -28,9 +29,6 @@ use crate::{
         },
     },
 };
-
-/// The difference between the clocks of two nodes that a recovery allows for.
-const MAX_CLOCK_SKEW_MS: u64 = 1000;
 
 /// Estimated memory of a received copy in a replay that waits for its shard.
 const RECEIVED_COPY_BYTES: usize = 224;
