@@ -64,13 +64,15 @@ export interface LinkContext {
   ca: TidingsOptions["ca"];
   order?: LinkOrder;
   /** Returns the link that the server already has to a node. */
-  findLinkTo?(node: Hello): Link | undefined;
+  findLinkTo?(node: Hello, instance: string | undefined): Link | undefined;
 }
 
 /** The way to one node, made again whenever it breaks. */
 export class Link extends EventEmitter<Events> {
   /** What the node said of itself, while it is there. */
   node: Hello | undefined;
+  /** Identifies the process at the other end. Nodes of 0.2.0 send none. */
+  instance: string | undefined;
   /** The latest `servers` of this connection. */
   roster: Roster | undefined;
   /** Whether the node has sent `drain` on this connection. */
@@ -192,6 +194,7 @@ export class Link extends EventEmitter<Events> {
     this.credentials = key ? { authorization: `Bearer ${key}` } : {};
     const socket: WebSocket = this.connect(this.credentials, {
       stream: (stream) => this.hold(stream),
+      opened: (headers) => (this.instance = headers["tidings-instance"]?.toString()),
       refused: (response) => void this.refused(socket, key, response),
       failed: (error) => this.fail(socket, this.unreached(error)),
       pinged: () => socket === this.socket && this.heard(),
@@ -340,7 +343,7 @@ export class Link extends EventEmitter<Events> {
     for (const word of read(message)) {
       if (word.hello) {
         this.lastError = undefined;
-        this.standbyFor = this.context.findLinkTo?.(word.hello);
+        this.standbyFor = this.context.findLinkTo?.(word.hello, this.instance);
         if (this.standbyFor) return this.standBy();
         this.greeted(word.hello);
         continue;

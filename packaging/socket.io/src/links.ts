@@ -291,16 +291,17 @@ export class Links extends EventEmitter<Events> {
 
   private createLink(url: string, address: string): Link {
     const order = this.urls.length > 1 || hasDnsName(url) ? this.order : undefined;
-    const link = new Link(url, address, { identity: this.identity, ca: this.ca, order, findLinkTo: (node) => this.findLinkTo(node) });
+    const link = new Link(url, address, { identity: this.identity, ca: this.ca, order, findLinkTo: this.findLinkTo.bind(this) });
     link.on("opening", () => this.primaryLink.onOpening(link));
     link.on("up", () => this.emit("up", link));
     link.on("down", () => this.down(link));
     return link.on("word", (word) => this.heard(link, word));
   }
 
-  private findLinkTo(hello: Hello): Link | undefined {
-    // Names are unique in a cluster. Standalone nodes of one machine differ only in their ports.
-    return this.all.find(({ node, isDraining }) => !isDraining && node?.node === hello.node && node.public.port === hello.public.port);
+  private findLinkTo(hello: Hello, instance: string | undefined): Link | undefined {
+    // Nodes without an instance id differ in their names, or on one machine in their ports.
+    const candidates = this.all.filter((link) => !link.isDraining && link.instance === instance);
+    return candidates.find(({ node }) => node?.node === hello.node && node.public.port === hello.public.port);
   }
 
   private standbysFor(link: Link): Link[] {

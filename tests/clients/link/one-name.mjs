@@ -112,6 +112,12 @@ for (const way of WAYS) {
     assert.doesNotMatch(node.log, /handshake failed/);
   });
 
+  check(`${way}: standalone nodes with the same name and ports get a link each`, async (defer) => {
+    const nodes = [await startNode(defer, "", FIXED), await startNode(defer, "", FIXED)];
+    await startServer(defer, way, { tidings: createName(nodes.map(({ host }) => host)).url });
+    await untilLinked(nodes);
+  });
+
   check(`${way}: unbound and silent addresses cause no error`, async (defer) => {
     const node = await startNode(defer, "", FIXED);
     const name = createName([await listen(defer, net.createServer()), newHost(), node.host]);

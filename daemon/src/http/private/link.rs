@@ -1,6 +1,10 @@
 //! Upgrades an API request to a linked server's link or stream connection.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use hyper::{HeaderMap, Request, header::HeaderValue, http::request::Parts};
 use tidings_dataplane::ingress::link::{
@@ -24,6 +28,11 @@ const STREAMS_HEADER: &str = "tidings-streams";
 /// stream connection has reached the node of its link.
 const NODE_NAME_HEADER: &str = "tidings-node";
 
+/// Response header that identifies this process, because standalone nodes can share a name.
+const INSTANCE_HEADER: &str = "tidings-instance";
+static INSTANCE_ID: LazyLock<u64> =
+    LazyLock::new(|| u64::from_be_bytes(tidings_common::random::bytes()));
+
 /// Interval at which a link's API key is rechecked, so that revoking it closes the link.
 const API_KEY_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -44,6 +53,8 @@ pub(super) fn accept_linked_server_websocket(
     if let Ok(name) = HeaderValue::from_str(api.node.node_name()) {
         accepted.headers_mut().insert(NODE_NAME_HEADER, name);
     }
+    let instance = HeaderValue::from(*INSTANCE_ID);
+    accepted.headers_mut().insert(INSTANCE_HEADER, instance);
     tokio::spawn(async move {
         let headers = head.headers.clone();
         let Ok(upgraded) = hyper::upgrade::on(Request::from_parts(head, ())).await else {
