@@ -22,6 +22,7 @@
 //! | `linked` | namespaces handled by linked servers |
 //! | `hook_calls` | forwards events to hooks, and asks them for snapshots |
 //! | `reply` | PURE: replies to clients |
+//! | `metrics` | counts subscriptions by outcome |
 //! | `tail` | reports refusals to `tidings tail` |
 
 mod access;
@@ -30,6 +31,7 @@ mod client_events;
 mod history;
 mod hook_calls;
 mod linked;
+pub(crate) mod metrics;
 mod params;
 mod rate_limit;
 mod renewal;
@@ -69,6 +71,7 @@ use tidings_dataplane::{
 use tidings_protocol::reason::Reason;
 use unsubscribe::LEAVE_EVENT_NAME;
 
+use self::metrics::SUBSCRIPTIONS;
 use crate::{auth::logins::Logins, hooks::Hooks};
 
 /// Maximum size of an unknown event's name in its error message.
@@ -174,6 +177,7 @@ impl ChannelHandler {
             } else if let Some(channel) = name.strip_prefix("subscribe:") {
                 return self
                     .subscribe(context, channel, event, batch)
+                    .inspect_err(|error| SUBSCRIPTIONS.record_error(channel, error))
                     .map(|()| EventOutcome::Deferred);
             }
         }
@@ -189,10 +193,14 @@ impl ChannelHandler {
             }
         }
         let name = truncate_utf8(name, MAX_ECHOED_NAME_BYTES);
-        Err(EventError::new(
+        let error = EventError::new(
             "unknown_event",
             format!("there is no event {name:?}; see the configured channels"),
-        ))
+        );
+        if let Some(channel) = name.strip_prefix("subscribe:") {
+            SUBSCRIPTIONS.record_error(channel, &error);
+        }
+        Err(error)
     }
 }
 

@@ -78,7 +78,7 @@ impl Driver {
             Action::EmitDeduplicated { room, emit_id } => self
                 .event_sender
                 .send_event(HistoryEvent::EmitDeduplicated { room, emit_id }),
-            Action::GapMarkerAppended { .. } => self.shared_state.metrics.lock().gaps_appended += 1,
+            Action::GapMarkerAppended { .. } => self.shared_state.metrics.record_gap(),
             Action::SlotOpenStarted { slot, .. } => {
                 self.ownership_tracker.record_open_started(slot, now_ms)
             }
@@ -91,7 +91,11 @@ impl Driver {
                 replica_set,
                 quorum_committed,
                 was_history_reset,
+                commits_reset,
             } => {
+                if commits_reset {
+                    self.shared_state.metrics.record_committed_reset();
+                }
                 self.shared_state.metrics.lock().history_resets += u64::from(was_history_reset);
                 let (owned, metrics) = (
                     (replica_set.len(), quorum_committed),

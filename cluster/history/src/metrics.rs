@@ -1,6 +1,6 @@
 //! Status and metrics of recoverable rooms.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -58,6 +58,10 @@ pub struct HistoryStats {
     pub slot_opens_aborted: u64,
     /// Epochs that started without the slot's earlier history.
     pub history_resets: u64,
+    /// Resets that a quorum has made final.
+    pub committed_resets: u64,
+    /// Time of the latest committed reset or gap.
+    pub last_loss_at: Option<Instant>,
     /// Gaps that were appended here for events that were lost with a branch.
     pub gaps_appended: u64,
     /// Rooms with events that were accepted here without a quorum and are not confirmed yet.
@@ -121,6 +125,18 @@ pub(super) struct SharedStats(Mutex<HistoryStats>);
 impl SharedStats {
     pub(super) fn lock(&self) -> MutexGuard<'_, HistoryStats> {
         self.0.lock()
+    }
+
+    pub(super) fn record_committed_reset(&self) {
+        let mut stats = self.lock();
+        stats.committed_resets += 1;
+        stats.last_loss_at = Some(Instant::now());
+    }
+
+    pub(super) fn record_gap(&self) {
+        let mut stats = self.lock();
+        stats.gaps_appended += 1;
+        stats.last_loss_at = Some(Instant::now());
     }
 }
 

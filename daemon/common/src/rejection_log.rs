@@ -1,4 +1,4 @@
-//! Throttled logging of rejected clients.
+//! Counting and throttled logging of rejected clients.
 //!
 //! A client learns little about why it was rejected, and a web page often nothing, so the log has
 //! to explain it. Each cause gets at most one line a minute, with an example and the relevant
@@ -7,7 +7,12 @@
 //! Examples may contain addresses, users and origins, but never a token, cookie, payload or full
 //! URL.
 
-use std::{cell::LazyCell, net::IpAddr};
+use std::{
+    cell::LazyCell,
+    net::IpAddr,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 
 use crate::{
     clock::now_ms,
@@ -28,7 +33,8 @@ macro_rules! causes {
         const CAUSES: [Cause; [$($setting),+].len()] = [$(Cause::$cause),+];
 
         impl Cause {
-            fn words(self) -> (&'static str, &'static str) {
+            /// Returns the log message and the relevant setting.
+            pub fn words(self) -> (&'static str, &'static str) {
                 match self {
                     $(Self::$cause => ($what, $setting),)+
                 }
@@ -154,7 +160,63 @@ causes! {
 static THROTTLES_BY_CAUSE: [LogThrottle; CAUSES.len()] =
     [const { LogThrottle::new() }; CAUSES.len()];
 
+static COUNTERS_BY_CAUSE: [RejectionCounter; CAUSES.len()] =
+    [const { RejectionCounter::new() }; CAUSES.len()];
+
+/// The causes that turn a client away before it can log in, each with its metric label.
+pub const HANDSHAKE_CAUSES: [(Cause, &str); 10] = [
+    (Cause::ConnectionLimit, "connection_limit"),
+    (Cause::ConnectionRate, "address_rate"),
+    (Cause::SharedAddressRate, "private_address_rate"),
+    (Cause::Origin, "origin"),
+    (Cause::Scheme, "scheme"),
+    (Cause::MissingProxyHeader, "missing_proxy_header"),
+    (Cause::UnexpectedProxyHeader, "unexpected_proxy_header"),
+    (Cause::Path, "path"),
+    (Cause::Transport, "transport"),
+    (Cause::Version, "version"),
+];
+
+/// The number of rejections of one kind, and the time of the latest.
+#[derive(Debug, Default)]
+pub struct RejectionCounter {
+    count: AtomicU64,
+    last_at_ms: AtomicU64,
+}
+
+impl RejectionCounter {
+    /// Creates a counter at zero.
+    pub const fn new() -> Self {
+        Self {
+            count: AtomicU64::new(0),
+            last_at_ms: AtomicU64::new(0),
+        }
+    }
+
+    /// Counts a rejection.
+    pub fn record(&self) {
+        self.last_at_ms.store(now_ms(), Relaxed);
+        self.count.fetch_add(1, Relaxed);
+    }
+
+    /// Returns the number of rejections since startup.
+    pub fn count(&self) -> u64 {
+        self.count.load(Relaxed)
+    }
+
+    /// Returns the time since the latest rejection, if there was one.
+    pub fn time_since_last(&self) -> Option<Duration> {
+        let at_ms = self.last_at_ms.load(Relaxed);
+        (at_ms > 0).then(|| Duration::from_millis(now_ms().saturating_sub(at_ms)))
+    }
+}
+
 impl Cause {
+    /// Returns this process's counter for the cause.
+    pub fn counter(self) -> &'static RejectionCounter {
+        &COUNTERS_BY_CAUSE[self as usize]
+    }
+
     /// Returns whether `tidings tail` needs a line for this cause. The others refuse nothing, or are
     /// reported where the socket is known.
     fn needs_tail_line(self) -> bool {
@@ -182,6 +244,7 @@ impl Cause {
 /// Counts a rejection and logs it, subject to throttling. `example` describes the client and is
 /// called only when needed.
 pub fn log_rejection(cause: Cause, example: impl FnOnce() -> String) {
+    cause.counter().record();
     let example = LazyCell::new(example);
     // The client has no user yet, so it may be the one that a watcher waits for.
     tail::record(

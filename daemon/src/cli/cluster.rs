@@ -172,7 +172,8 @@ fn format_status(response: &ClusterBody) -> String {
         ],
         &rows,
     );
-    for warning in describe_unsupported_links(response) {
+    let missing = describe_missing_nodes(response).into_iter();
+    for warning in missing.chain(describe_unsupported_links(response)) {
         output += &format!("warning: {warning}\n");
     }
     for difference in describe_differing_channels(response) {
@@ -224,6 +225,20 @@ fn yes_or_no(value: bool) -> String {
 
 pub(super) fn format_percentage(share: f64) -> String {
     format!("{:.1} %", share * 100.0)
+}
+
+/// Returns a sentence about the missing nodes, with the ids that `tidings cluster forget` takes.
+pub(super) fn describe_missing_nodes(status: &ClusterBody) -> Option<String> {
+    let missing = status.missing.as_ref().filter(|it| it.count > 0)?;
+    let mut sentence = format!(
+        "the cluster lacks {} of its {} nodes",
+        missing.count, missing.expected
+    );
+    for member in &missing.members {
+        let name = member.name.as_deref().unwrap_or("a member");
+        sentence += &format!("; {name} (id {}) is away", member.id);
+    }
+    Some(sentence)
 }
 
 /// Returns a sentence for each loss or round trip that is outside the supported range.

@@ -25,6 +25,7 @@
 //! | `overview` | data for the admin page's dashboard |
 //! | `tail` | live activity, for admins only |
 //! | `status`, `certificate` | detailed health and metrics; those of TLS |
+//! | `failures` | what has recently failed for clients and applications |
 //! | `memory`, `process` | status and metrics of the memory budget; `process_*` metrics |
 //! | `metrics` | PURE: tables of metric definitions |
 //! | `reload` | reloading the settings |
@@ -44,6 +45,7 @@ mod emit;
 mod emit_command;
 mod emit_response;
 mod error;
+mod failures;
 mod fast_path;
 mod fields;
 mod history;
@@ -197,8 +199,16 @@ async fn serve_request(
         return file;
     }
     let has_no_key = !head.headers.contains_key(AUTHORIZATION);
+    let mut is_health_check = false;
     let result = match route_and_authorize(&api, &head, peer).await {
         Ok(admitted) => {
+            is_health_check = matches!(
+                admitted.route.operation,
+                Operation::Health
+                    | Operation::HealthReady
+                    | Operation::HealthLive
+                    | Operation::HealthDetailed
+            );
             handle_authorized_request(api.clone(), admitted, head, body, shutdown).await
         }
         Err(error) => {
@@ -210,7 +220,10 @@ async fn serve_request(
     if has_no_key && response.status() == hyper::StatusCode::UNAUTHORIZED {
         link::add_api_key_file_header(&api, peer, response.headers_mut());
     }
-    api.metrics.record_response(response.status());
+    // A health check that reports an unready node has not failed.
+    if !(is_health_check && response.status() == hyper::StatusCode::SERVICE_UNAVAILABLE) {
+        api.metrics.record_response(response.status(), !has_no_key);
+    }
     response
 }
 

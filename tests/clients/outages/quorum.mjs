@@ -52,7 +52,7 @@ check("a survivor stays ready, resets no history, and keeps the order of retried
   for (const room of ROOMS) {
     assert.deepEqual((await node.api("GET", `/rooms/${room}/history`)).events.map(({ args }) => args[0][1]), [1, 2, 3]);
   }
-  assert.equal(await node.metric("history_cuts_total"), 0);
+  assert.equal(await node.metric("history_resets_total"), 0);
   await until("all events arrive", () => ann.notes.length === 3 * ROOMS.length, TIMEOUT_MS);
 });
 

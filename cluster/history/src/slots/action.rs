@@ -62,6 +62,9 @@ pub(crate) enum Action {
         quorum_committed: bool,
         /// Whether the epoch starts without the slot's earlier history, or without its end.
         was_history_reset: bool,
+        /// For metrics: whether the epoch makes a reset final. A reset without a quorum is undone if
+        /// a replica returns, and is otherwise committed by a later epoch.
+        commits_reset: bool,
     },
     /// For metrics: this node's epoch of a slot has lost its quorum and is no longer
     /// quorum-committed.

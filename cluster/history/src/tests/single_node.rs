@@ -162,6 +162,7 @@ async fn recovery_is_rejected_after_unclean_shutdown() {
     let again = node.emit("trades:u1", "a").await;
     assert!(again.position.seq > receipt.position.seq);
     assert!(node.history.stats().history_resets > 0);
+    assert!(node.history.stats().committed_resets > 0);
     let recovered = node
         .history
         .recover_client(&record, ReconnectOffset::Absent, false, &mut |_, entry| {

@@ -13,6 +13,7 @@ use tidings_dataplane::{
 use super::{StepResult, SubscribeRequest, find_channel};
 use crate::channels::{
     ChannelHandler,
+    metrics::SUBSCRIPTIONS,
     params::EventError,
     reply::{SubscribeReply, error_event, error_reply, serialize_with_extra_field, to_raw_json},
     snapshot::SnapshotReplyField,
@@ -123,6 +124,7 @@ impl ChannelHandler {
             Some((name, snapshot)) => serialize_with_extra_field(&reply, name, &snapshot),
             None => to_raw_json(&reply),
         };
+        SUBSCRIPTIONS.record_accepted();
         request
             .reply_mode
             .send(context, &request.channel_name, reply);
@@ -144,6 +146,7 @@ impl ReplyMode {
         channel_name: &str,
         error: &EventError,
     ) {
+        SUBSCRIPTIONS.record_error(channel_name, error);
         tail::report_refusal(
             &context.socket,
             &format!("subscribe:{channel_name}"),
@@ -179,6 +182,7 @@ fn refuse_replay(
     let Some(id) = request.reply_mode.ack_id() else {
         return Err(error);
     };
+    SUBSCRIPTIONS.record_error(&request.channel_name, &error);
     context.ack(
         id,
         to_raw_json(&json!({ "ok": false, "error": error, "rooms": request.rooms() })),

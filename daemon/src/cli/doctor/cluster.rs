@@ -20,7 +20,10 @@ use crate::{
     auth::admin_rpc::CLUSTER_STATUS_PATH,
     cli::{
         admin,
-        cluster::{describe_differing_channels, describe_unsupported_links, format_percentage},
+        cluster::{
+            describe_differing_channels, describe_missing_nodes, describe_unsupported_links,
+            format_percentage,
+        },
     },
     gateway::ListenAddresses,
     http::bodies::{cluster::ClusterBody, health::DetailedHealthBody},
@@ -96,6 +99,10 @@ async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
             return vec![Finding::warning(CHECK_LABEL, message).with_advice("see the node's log")];
         }
     };
+    let missing = describe_missing_nodes(&status).map(|message| {
+        Finding::warning(CHECK_LABEL, message)
+            .with_advice("start or replace the missing nodes, or lower cluster.size")
+    });
     let channels = describe_differing_channels(&status)
         .into_iter()
         .map(|difference| {
@@ -122,6 +129,7 @@ async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
         is_skewed.then(|| assess_probe(name, address, &reached, &probed_at))
     });
     channels
+        .chain(missing)
         .chain(assess_links(&status))
         .chain(join_all(clocks).await.into_iter().flatten())
         .collect()
@@ -173,7 +181,8 @@ fn assess_health_report(report: &DetailedHealthBody) -> Vec<Finding> {
                 CHECK_LABEL,
                 "the node is cut off from the majority of its cluster",
             )
-            .with_advice("start or replace the missing nodes, repair the network between them, or lower cluster.size"),
+            .with_advice("start the missing nodes, repair the network, or lower cluster.size; if their disks are \
+                 lost, run tidings cluster forget; see docs/cluster.md, Forgetting a node"),
         ),
         "events_not_kept" => Some(
             Finding::problem(CHECK_LABEL, "recoverable events are not being committed")

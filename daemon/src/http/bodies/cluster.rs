@@ -20,6 +20,8 @@ pub(crate) struct ClusterBody {
     pub(crate) node: OwnNodeBody,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) peers: Option<Vec<PeerBody>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) missing: Option<MissingNodesBody>,
     #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
     pub(crate) totals: Option<TrafficTotalsBody>,
     #[serde(
@@ -28,6 +30,25 @@ pub(crate) struct ClusterBody {
         skip_deserializing
     )]
     pub(crate) proxied: Option<ProxiedTrafficBody>,
+}
+
+/// The nodes that are expected but not alive.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct MissingNodesBody {
+    pub(crate) count: u64,
+    /// `cluster.size`, or the size of the roster if that is greater.
+    pub(crate) expected: u64,
+    /// The missing nodes that are in the roster. The others have left it, or never joined.
+    pub(crate) members: Vec<MissingMemberBody>,
+}
+
+/// A member of the roster that is not alive.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct MissingMemberBody {
+    pub(crate) id: String,
+    pub(crate) name: Option<Arc<str>>,
 }
 
 /// The responding node.

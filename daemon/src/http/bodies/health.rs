@@ -47,6 +47,15 @@ pub(crate) struct DetailedHealthBody {
     pub(crate) hooks: Option<Vec<HookBody>>,
     pub(crate) open_files: OpenFilesBody,
     pub(crate) refused_redis_commands: Vec<RefusedCommandBody>,
+    pub(crate) recent_failures: Vec<FailureBody>,
+}
+
+/// Something that has recently failed for clients or applications.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct FailureBody {
+    pub(crate) message: String,
+    pub(crate) remedy: String,
 }
 
 /// The health of the embedded store.

@@ -16,8 +16,8 @@ use super::{
 use crate::{
     channels::summary::differing_channels,
     http::bodies::cluster::{
-        CLEANLY_STOPPED_PEER_STATE, ClusterBody, MembershipBody, OwnNodeBody, PeerBody,
-        ProxiedTrafficBody, TrafficTotalsBody,
+        CLEANLY_STOPPED_PEER_STATE, ClusterBody, MembershipBody, MissingMemberBody,
+        MissingNodesBody, OwnNodeBody, PeerBody, ProxiedTrafficBody, TrafficTotalsBody,
     },
     node::Node,
 };
@@ -43,6 +43,7 @@ pub(crate) async fn status_body(node: &Node) -> ClusterBody {
         };
     };
     let status = cluster.status().await;
+    let missing = find_missing_nodes(node, &status).await;
     let peers = status
         .peers
         .iter()
@@ -64,6 +65,7 @@ pub(crate) async fn status_body(node: &Node) -> ClusterBody {
         name: Some(status.cluster_name),
         node: own,
         peers: Some(peers),
+        missing: Some(missing),
         totals: Some(traffic_totals_body(&status.traffic_totals)),
         proxied: Some(ProxiedTrafficBody {
             requests_out: proxied.requests_sent,
@@ -71,6 +73,26 @@ pub(crate) async fn status_body(node: &Node) -> ClusterBody {
             websockets_out: proxied.outbound_tunnels,
             websockets_in: proxied.inbound_tunnels,
         }),
+    }
+}
+
+/// Compares the live nodes with `cluster.size` and with the roster, which outlasts gossip's memory of
+/// a dead node.
+pub(super) async fn find_missing_nodes(node: &Node, status: &Status) -> MissingNodesBody {
+    let roster = node.recovery_service.event_log().roster_status().await;
+    let away = roster.voters.iter().filter(|it| !it.is_alive);
+    let members: Vec<_> = away
+        .map(|it| MissingMemberBody {
+            id: super::slots::format_node_id(it.id),
+            name: it.name.clone(),
+        })
+        .collect();
+    let live_count = 1 + status.peers.iter().filter(|it| it.is_alive).count() as u64;
+    let shortfall = roster.cluster_size.saturating_sub(live_count);
+    MissingNodesBody {
+        count: shortfall.max(members.len() as u64),
+        expected: roster.cluster_size,
+        members,
     }
 }
 
@@ -122,7 +144,15 @@ const PEER_METRICS: [MetricDef<PeerStatus>; 9] = metric_defs! {
 };
 
 /// Adds the cluster metrics to `page`.
-pub(super) fn write_metrics(node: &Node, status: &Status, page: &mut MetricsPage) {
+pub(super) fn write_metrics(
+    node: &Node,
+    status: &Status,
+    missing_count: u64,
+    page: &mut MetricsPage,
+) {
+    let help =
+        "Nodes that cluster.size or the roster expects, but that this node does not see alive.";
+    page.add_metric("cluster_missing_nodes", help, missing_count as f64);
     metrics::write_metrics(&status.traffic_totals, &CLUSTER_COUNTER_METRICS, page);
     metrics::write_metrics(&node.relay().replica.metrics(), &REPLICATION_METRICS, page);
     let name = "cluster_unacknowledged_total";

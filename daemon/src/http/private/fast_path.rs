@@ -79,7 +79,7 @@ impl EmitHandler for Arc<PrivateApi> {
     }
 
     fn record_response(&self, status: StatusCode) {
-        self.metrics.record_response(status);
+        self.metrics.record_response(status, true);
     }
 }
 

@@ -91,7 +91,7 @@ fn slot_body(slot: &SlotStatus) -> SlotBody {
 }
 
 /// Formats a node id for display.
-fn format_node_id(NodeId(id): NodeId) -> String {
+pub(super) fn format_node_id(NodeId(id): NodeId) -> String {
     format!("{id:016x}")
 }
 
@@ -125,11 +125,13 @@ pub(in crate::http) async fn remove_cluster_member(api: &PrivateApi, id: &str) -
     ))
 }
 
-const HISTORY_METRICS: [MetricDef<HistoryStats>; 21] = metric_defs! {
+const HISTORY_METRICS: [MetricDef<HistoryStats>; 22] = metric_defs! {
     "history_opens_total" = |it| it.slots_opened as f64, "Slots that this node took ownership of.";
     "history_aborted_total" = |it| it.slot_opens_aborted as f64, "Failed attempts to take ownership of a slot.";
-    "history_cuts_total" = |it| it.history_resets as f64,
-        "Slots whose history was reset, losing earlier events; clients were notified.";
+    "history_cuts_total" = |it| it.committed_resets as f64,
+        "Slots whose history was reset for good, losing earlier events; clients were notified.";
+    "history_resets_total" = |it| it.history_resets as f64,
+        "Slots opened without their history. Unlike a cut, this is undone if a replica returns.";
     "history_rooms_cut_total" = |it| it.room_feeds_interrupted as f64,
         "Rooms whose clients on this node had to resynchronize.";
     "history_gaps_total" = |it| it.gaps_appended as f64,

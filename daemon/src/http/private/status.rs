@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 use tidings_common::{
     histogram::HistogramSnapshot,
     prometheus::{self, MetricsPage},
+    rejection_log::{HANDSHAKE_CAUSES, RejectionCounter},
     version::{self, VERSION},
 };
 use tidings_dataplane::hub::order::OrderTimeout;
@@ -28,6 +29,7 @@ use super::{
     response::JsonResponse,
 };
 use crate::{
+    channels::metrics::SUBSCRIPTIONS,
     http::{
         bodies::health::{
             ConnectionsBody, DetailedHealthBody, HealthBody, OpenFilesBody, RecoveryBody,
@@ -67,11 +69,16 @@ pub(super) struct ApiMetrics {
     emits_accepted: AtomicU64,
     /// Number of emits that were rejected or failed.
     emits_rejected: AtomicU64,
+    /// Requests that presented an invalid key.
+    pub(super) refused_keys: RejectionCounter,
 }
 
 impl ApiMetrics {
     /// Counts a response.
-    pub(super) fn record_response(&self, status: StatusCode) {
+    pub(super) fn record_response(&self, status: StatusCode, has_key: bool) {
+        if has_key && status == StatusCode::UNAUTHORIZED {
+            self.refused_keys.record();
+        }
         let class = usize::from(status.as_u16() / 100);
         if let Some(count) = self.responses_by_status_class.get(class) {
             count.fetch_add(1, Relaxed);
@@ -101,7 +108,7 @@ impl ApiMetrics {
     }
 
     fn write_metrics(&self, page: &mut MetricsPage) {
-        let help = "Responses of the private API, by status class.";
+        let help = "Responses of the private API, by status class, except a health check's 503.";
         let requests = self
             .responses_by_status_class()
             .into_iter()
@@ -109,6 +116,12 @@ impl ApiMetrics {
             .skip(2);
         let requests = requests.map(|(class, count)| ([format!("{class}xx")], count as f64));
         page.add_family("api_requests_total", help, ["status"], requests);
+        let help = "Requests to the private API that presented an invalid key.";
+        page.add_metric(
+            "api_keys_refused_total",
+            help,
+            self.refused_keys.count() as f64,
+        );
         let help = "Emits through the private API, including retries.";
         let emits = [
             ("accepted", &self.emits_accepted),
@@ -173,6 +186,7 @@ pub(in crate::http) async fn detailed_health_body(
         linked_servers: super::linked_servers::status_body(api),
         hooks: super::hooks::status_body(api),
         open_files: open_files_body().await,
+        recent_failures: super::failures::recent_failures(api),
         refused_redis_commands: api.refused_redis_commands.status_body(),
     };
     (body, report.current_status)
@@ -182,7 +196,11 @@ pub(in crate::http) async fn detailed_health_body(
 pub(super) async fn get_metrics(api: &Arc<PrivateApi>) -> JsonResponse {
     let usage = super::slots::history_event_count_and_bytes(&api.node).await;
     let cluster = match api.node.relay().cluster() {
-        Some(cluster) => Some(cluster.status().await),
+        Some(cluster) => {
+            let status = cluster.status().await;
+            let missing = super::cluster::find_missing_nodes(&api.node, &status).await;
+            Some((status, missing.count))
+        }
         None => None,
     };
     let uptime = api.node.uptime();
@@ -200,8 +218,8 @@ pub(super) async fn get_metrics(api: &Arc<PrivateApi>) -> JsonResponse {
         super::memory::write_metrics(node, page);
         super::certificate::write_metrics(node, page);
         super::slots::write_metrics(node, usage, page);
-        if let Some(status) = cluster {
-            super::cluster::write_metrics(node, &status, page);
+        if let Some((status, missing_count)) = cluster {
+            super::cluster::write_metrics(node, &status, missing_count, page);
         }
         super::mongo::write_metrics(node, page);
         super::linked_servers::write_metrics(&api, page);
@@ -243,6 +261,11 @@ fn write_client_metrics(node: &Node, page: &mut MetricsPage) {
     let connects =
         ConnectOutcome::ALL.map(|it| ([it.name()], sum(&|load| load.connects_by_outcome(it))));
     page.add_family("connects_total", help, ["outcome"], connects);
+    let help =
+        "Clients turned away before they could log in. The log names the setting for each cause.";
+    let refused = HANDSHAKE_CAUSES.map(|(cause, label)| ([label], cause.counter().count() as f64));
+    page.add_family("handshakes_refused_total", help, ["cause"], refused);
+    SUBSCRIPTIONS.write_metrics(page);
     let closes = Reason::ALL.into_iter().map(|reason| {
         let name = reason.name().replace(' ', "_");
         ([name], sum(&|load| load.closes_by_reason(reason)))

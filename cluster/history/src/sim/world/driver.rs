@@ -192,6 +192,7 @@ impl World {
                 replica_set,
                 quorum_committed,
                 was_history_reset,
+                ..
             } => {
                 self.stats.epochs_opened += 1;
                 self.stats.epochs_with_quorum += u64::from(quorum_committed);

@@ -32,6 +32,11 @@ fn latest_assignment(reports: &LogReportsByNode) -> Option<&ReplicaAssignment> {
     assignments.max_by_key(|assignment| assignment.epoch)
 }
 
+/// Returns whether a log has been reset since the slot's latest assignment.
+pub(super) fn lacks_assigned_epoch(chain: &EpochChain, reports: &LogReportsByNode) -> bool {
+    latest_assignment(reports).is_some_and(|it| !chain.contains_epoch(it.epoch))
+}
+
 /// Returns whether a node is neither a voter nor alive, or was forgotten.
 fn is_removed(node: NodeId, context: &NodeContext) -> bool {
     (!context.is_voter(node) && !context.is_node_alive(node))

@@ -76,12 +76,18 @@ impl SlotReplica {
             return self.abort_open_attempt(context);
         }
         let replica_set = opening.replica_set(context.node_id);
+        let is_reset = opening.resets_history
+            || super::base::lacks_assigned_epoch(
+                &self.log.epoch_chain,
+                &opening.log_reports_by_node,
+            );
         context.queued_actions.push(Action::SlotOpened {
             slot: self.slot,
             epoch: opening.epoch,
             replica_set: replica_set.clone(),
             quorum_committed,
             was_history_reset: opening.resets_history,
+            commits_reset: quorum_committed && is_reset,
         });
         context.newly_opened_slots.push(self.slot);
         self.peer_ownership_claims.remove(&context.node_id);
