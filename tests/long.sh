@@ -6,7 +6,7 @@
 long_parts=(
     builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
     balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d aged chaos
-    differential differential-redis latency ordering access mobile openapi deploy recipes systemd
+    differential differential-redis latency ordering access mobile openapi alerts deploy recipes systemd
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -79,6 +79,7 @@ run_long_part() {
         access) step '1,000 seeds against the access model' access --seeds 1-1000 --jobs 2 ;;
         mobile) step '84 phones on slow links' mobile --seeds 1-84 ;;
         openapi) TIDINGS_BINARY=$daemon step 'client generators and Schemathesis' node tests/openapi/main.mjs ;;
+        alerts) TIDINGS_BINARY=$daemon step 'incidents against the alert rules' node tests/alerts/main.mjs ;;
         differential)
             DIFFERENTIAL_PROGRAMS=2000 step '2,000 programs against Socket.IO' nodes node 1 differential::random
             ;;

@@ -12,7 +12,7 @@ part_needs() {
         lints) groups=(packages linters) ;;
         macos | msrv) groups=("$1") ;;
         clients) groups=(packages services programs helm) ;;
-        node | trading | balancer | differential* | ordering | access) groups=(packages services programs) ;;
+        node | trading | balancer | differential* | ordering | access | alerts) groups=(packages services programs) ;;
         deploy | recipes) groups=(packages services programs namespaces root helm kubernetes) ;;
         mobile) groups=(packages programs namespaces tun) ;;
         openapi) groups=(packages programs openapi) ;;

@@ -10,6 +10,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
           action: "Check that the node is running (systemctl status tidings) and read the end of its log."
+      - alert: TidingsNoNodes
+        expr: absent(up{job="tidings"})
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus finds no Tidings node"
+          action: "Start the nodes; in Kubernetes, kubectl describe pod says why one is pending. If they are running, scrape them under the job name tidings."
+      - alert: TidingsNodesMissing
+        expr: tidings_cluster_missing_nodes > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster of {{ $labels.instance }} lacks {{ $value }} of its nodes"
+          action: "Run tidings cluster status. Start or replace the missing nodes, or lower cluster.size."
       - alert: TidingsStorageDegraded
         expr: tidings_storage_health < 2
         for: 1m
@@ -32,16 +46,49 @@ groups:
           action: "Free disk space."
       - alert: TidingsClientsRefused
         expr: |
-          sum by (instance) (rate(tidings_connects_total{outcome!="accepted"}[5m]))
-            > 0.2 * sum by (instance) (rate(tidings_connects_total[5m])) and
-          sum by (instance) (rate(tidings_connects_total[5m])) > 1
+          sum without (outcome, cause) (rate(tidings_connects_total{outcome!="accepted"}[5m]) or rate(tidings_handshakes_refused_total[5m]))
+            > 0.2 * (sum without (outcome, cause) (rate(tidings_connects_total[5m]) or rate(tidings_handshakes_refused_total[5m])) > 1)
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "More than 20 % of connection attempts to {{ $labels.instance }} are rejected"
-          action: "Check the outcome label of tidings_connects_total: refused means invalid sessions; put_off means limits or storage problems."
+          action: "tidings doctor and the log name the cause and its setting. In tidings_connects_total, refused means invalid sessions; put_off means limits or storage problems."
+      - alert: TidingsNodeFull
+        expr: rate(tidings_handshakes_refused_total{cause="connection_limit"}[5m]) > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is at its connection limit and turns new clients away"
+          action: "Raise limits.connections, or add a node. tidings doctor checks the limit on open files."
+      - alert: TidingsProxyNotTrusted
+        expr: |
+          rate(tidings_handshakes_refused_total{cause=~"scheme|private_address_rate|.*_proxy_header"}[5m])
+            > ignoring (cause, outcome) group_left 0.05 * rate(tidings_connects_total{outcome="accepted"}[5m])
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} turns away clients that seem to come through a proxy: {{ $labels.cause }}"
+          action: "Run tidings doctor. List the proxy in http.trusted_proxies. It must send X-Forwarded-For and X-Forwarded-Proto, or the PROXY header if http.proxy_protocol is set."
+      - alert: TidingsSubscriptionsFail
+        expr: |
+          sum without (outcome) (rate(tidings_subscriptions_total{outcome="failed"}[5m]))
+            > 0.01 * sum without (outcome) (rate(tidings_subscriptions_total[5m]))
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "More than 1 % of subscriptions on {{ $labels.instance }} fail"
+          action: "tidings doctor names the channel, and tidings tail shows the error. Check the channel's hook or snapshot, and limits.memory."
+      - alert: TidingsSubscriptionsRefused
+        expr: |
+          sum without (outcome) (rate(tidings_subscriptions_total{outcome="refused"}[5m]))
+            > 0.5 * (sum without (outcome) (rate(tidings_subscriptions_total[5m])) > 0.1)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Most subscriptions on {{ $labels.instance }} are refused"
+          action: "tidings tail shows why. Compare the clients' requests and claims with [channels] and [limits]."
       - alert: TidingsSlowReaders
-        expr: sum by (instance) (rate(tidings_slow_readers_total[5m])) > 1
+        expr: sum without (shard) (rate(tidings_slow_readers_total[5m])) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -56,7 +103,7 @@ groups:
           action: "The shard has more work than one core can handle. Add nodes or cores, or emit less."
       - alert: TidingsSlowToWrite
         expr: |
-          histogram_quantile(0.99, sum by (instance, le) (rate(tidings_emit_write_seconds_bucket[5m]))) > 0.25
+          histogram_quantile(0.99, rate(tidings_emit_write_seconds_bucket[5m])) > 0.25
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -64,15 +111,24 @@ groups:
           action: "The shards are overloaded. Check tidings_mailbox_commands and CPU usage. Add nodes or cores, or emit less."
       - alert: TidingsApiFails
         expr: |
-          sum by (instance) (rate(tidings_api_requests_total{status="5xx"}[5m]))
-            > 0.05 * sum by (instance) (rate(tidings_api_requests_total[5m]))
+          sum without (status) (rate(tidings_api_requests_total{status="5xx"}[5m]))
+            > 0.05 * sum without (status) (rate(tidings_api_requests_total[5m]))
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "More than 5 % of API requests to {{ $labels.instance }} fail"
           action: "Check the log and the storage health."
+      - alert: TidingsApiKeyRefused
+        expr: rate(tidings_api_keys_refused_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps rejecting API requests for their key"
+          action: "An application uses a wrong or revoked key, so its events are not sent. Give it a current one; see tidings key list."
       - alert: TidingsHandlerPanics
-        expr: increase(tidings_handler_panics_total[15m]) > 0
+        expr: |
+          increase(tidings_handler_panics_total[15m]) > 0
+            or (tidings_handler_panics_total > 0 and ignoring (shard) tidings_uptime_seconds < 900)
         labels: { severity: warning }
         annotations:
           summary: "A handler on {{ $labels.instance }} panicked"
@@ -92,7 +148,7 @@ groups:
         for: 15m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has no certificate: clients cannot connect over TLS"
+          summary: "{{ $labels.instance }} has no certificate for its domains: clients cannot connect over TLS"
           action: "Make sure that the CA can reach port 443 of every name in acme.domains. `certificate` in GET /api/health/detailed says why none was issued."
       - alert: TidingsCertificateNotYet
         expr: tidings_tls_certificate_starts_seconds > time()
@@ -120,7 +176,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} cannot reach a majority of its cluster: recoverable events are not stored"
-          action: "Run tidings cluster status. Start or replace the missing nodes, or repair the network. Restarting this node does not help."
+          action: "Run tidings cluster status. Start the missing nodes, or repair the network; restarting this node does not help. If their disks are lost, run tidings cluster forget; see docs/cluster.md, Forgetting a node."
       - alert: TidingsEventsNotKept
         expr: |
           tidings_health_reason{reason="events_not_kept"} == 1
@@ -144,12 +200,23 @@ groups:
         annotations:
           summary: "{{ $value }} slots of {{ $labels.instance }} are under-replicated: another failure may lose events"
           action: "Run tidings cluster slots. Restart or replace the missing nodes."
+      # `increase` misses what a node counted before its first scrape, so any count fires on a young node.
       - alert: TidingsHistoryCut
-        expr: increase(tidings_history_cuts_total[15m]) > 0 and tidings_uptime_seconds > 900
+        expr: |
+          increase(tidings_history_cuts_total[15m]) > 0
+            or (tidings_history_cuts_total > 0 and tidings_uptime_seconds < 900)
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} reset the history of some slots: affected clients are told that recovery failed"
-          action: "All replicas of these slots were lost or could not be trusted; see docs/cluster.md, Recoverable rooms."
+          action: "All replicas of these slots were lost, or lost power. Check the nodes' disks and logs, and emit again what clients still need; see docs/cluster.md, Recoverable rooms."
+      - alert: TidingsEventsLost
+        expr: |
+          increase(tidings_history_gaps_total[15m]) > 0
+            or (tidings_history_gaps_total > 0 and tidings_uptime_seconds < 900)
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} told the clients of some rooms that events were lost"
+          action: "A node accepted them without a majority, or gave up storing them; the logs say which. cluster.require_quorum prevents the former; see docs/cluster.md, Partitions."
       - alert: TidingsHistoryFull
         expr: tidings_recovery_bytes > 0.9 * tidings_recovery_limit_bytes
         labels: { severity: warning }
@@ -216,6 +283,13 @@ groups:
         annotations:
           summary: "The network from {{ $labels.instance }} to {{ $labels.peer }} is outside the supported range"
           action: "Run tidings cluster status for the packet loss and round trip; see docs/trouble.md, A slow or lossy network."
+      - alert: TidingsClocksDiffer
+        expr: tidings_cluster_clock_offset_seconds > 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from a peer's by {{ $value | humanizeDuration }}: logouts may be undone"
+          action: "tidings doctor names the peer. Synchronize all nodes with timedatectl set-ntp true or chrony; see docs/trouble.md, Clocks differ."
       - alert: TidingsPeerDrops
         expr: increase(tidings_cluster_dropped_total[5m]) > 0
         labels: { severity: warning }
@@ -230,22 +304,31 @@ groups:
           summary: "MongoDB is degraded for {{ $labels.instance }}: clients with uncached sessions are told to retry"
           action: "GET /api/health/detailed gives the cause; see docs/mongodb.md, When MongoDB is in trouble."
       - alert: TidingsChangesMissed
-        expr: increase(tidings_mongodb_stream_lost_total[1h]) > 0
+        expr: |
+          increase(tidings_mongodb_stream_lost_total[1h]) > 0
+            or (tidings_mongodb_stream_lost_total > 0 and ignoring (stream) tidings_uptime_seconds < 3600)
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} missed changes on the change stream {{ $labels.stream }}"
           action: "No node read the stream for longer than MongoDB's oplog covers. Increase the oplog size."
+      - alert: TidingsChangesLate
+        expr: tidings_mongodb_stream_lag_seconds > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The change stream {{ $labels.stream }} on {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
+          action: "Run tidings doctor, and check the log and MongoDB's load. Changes are missed once the lag exceeds what the oplog covers."
       - alert: TidingsBrokerFails
         expr: |
-          sum by (instance) (increase(tidings_trader_broker_requests_total{outcome="failed"}[10m]))
-            > 0.05 * sum by (instance) (increase(tidings_trader_broker_requests_total[10m]))
+          sum without (outcome) (increase(tidings_trader_broker_requests_total{outcome="failed"}[10m]))
+            > 0.05 * sum without (outcome) (increase(tidings_trader_broker_requests_total[10m]))
         for: 5m
         labels: { severity: critical }
         annotations:
           summary: "More than 5 % of broker requests from {{ $labels.instance }} fail"
           action: "GET /api/health/detailed on tidings-trader shows the affected account; see docs/brokers.md. No order is duplicated in the meantime."
       - alert: TidingsOrdersSlow
-        expr: histogram_quantile(0.95, sum by (instance, le) (rate(tidings_trader_order_seconds_bucket[10m]))) > 3
+        expr: histogram_quantile(0.95, rate(tidings_trader_order_seconds_bucket[10m])) > 3
         for: 5m
         labels: { severity: warning }
         annotations:

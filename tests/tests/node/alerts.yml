@@ -7,7 +7,7 @@ tests:
   - name: a healthy node
     interval: 1m
     input_series:
-      - { series: 'up{job="tidings", instance="a"}', values: '1x90' }
+      - &up { series: 'up{job="tidings", instance="a"}', values: '1x200' }
       - { series: 'tidings_uptime_seconds{instance="a"}', values: '0+60x90' }
       - { series: 'tidings_storage_health{instance="a"}', values: '2x90' }
       - { series: 'tidings_trader_broker_requests_total{instance="t", outcome="answered"}', values: '0+600x90' }
@@ -52,6 +52,7 @@ tests:
   - name: clients that wait for a server
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_backends{instance="a"}', values: '0x10' }
       - { series: 'tidings_backend_clients_waiting{instance="a"}', values: '2x10' }
     promql_expr_test:
@@ -69,6 +70,7 @@ tests:
   - name: a hook that does not answer
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_hook_up{instance="a", url="https://app/hook"}', values: '0x10' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -101,6 +103,7 @@ tests:
   - name: storage on a full disk
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_storage_health{instance="a"}', values: '1x10' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -117,6 +120,7 @@ tests:
   - name: a node in a restart loop
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_uptime_seconds{instance="a"}', values: '900 20 15 10+60x10' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -133,6 +137,7 @@ tests:
   - name: a nearly full disk
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_storage_free_bytes{instance="a"}', values: '500000000x10' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -149,6 +154,7 @@ tests:
   - name: half of the clients are refused
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_connects_total{instance="a", outcome="accepted"}', values: '0+60x15' }
       - { series: 'tidings_connects_total{instance="a", outcome="refused"}', values: '0+60x15' }
     promql_expr_test:
@@ -162,10 +168,11 @@ tests:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
               summary: "More than 20 % of connection attempts to a are rejected"
-              action: "Check the outcome label of tidings_connects_total: refused means invalid sessions; put_off means limits or storage problems."
+              action: "tidings doctor and the log name the cause and its setting. In tidings_connects_total, refused means invalid sessions; put_off means limits or storage problems."
   - name: slow readers
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_slow_readers_total{instance="a", shard="0"}', values: '0+120x15' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -182,6 +189,7 @@ tests:
   - name: a full mailbox
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_mailbox_commands{instance="a", shard="0"}', values: '1000x10' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -198,6 +206,7 @@ tests:
   - name: slow writes
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_emit_write_seconds_bucket{instance="a", le="0.1"}', values: '0+50x15' }
       - { series: 'tidings_emit_write_seconds_bucket{instance="a", le="1"}', values: '0+100x15' }
       - { series: 'tidings_emit_write_seconds_bucket{instance="a", le="+Inf"}', values: '0+100x15' }
@@ -216,6 +225,7 @@ tests:
   - name: an API that fails
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_api_requests_total{instance="a", status="2xx"}', values: '0+90x15' }
       - { series: 'tidings_api_requests_total{instance="a", status="5xx"}', values: '0+10x15' }
     promql_expr_test:
@@ -233,6 +243,7 @@ tests:
   - name: a panic in a handler
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_handler_panics_total{instance="a", shard="0"}', values: '0x5 1x5' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -249,6 +260,7 @@ tests:
   - name: a certificate with five days left
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_tls_certificate_starts_seconds{instance="a"}', values: '-7344000x90' }
       - { series: 'tidings_tls_certificate_expires_seconds{instance="a"}', values: '432000x90' }
     promql_expr_test:
@@ -266,6 +278,7 @@ tests:
   - name: an expired certificate
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_tls_certificate_starts_seconds{instance="a"}', values: '-7948800x90' }
       - { series: 'tidings_tls_certificate_expires_seconds{instance="a"}', values: '60x90' }
     alert_rule_test:
@@ -279,6 +292,7 @@ tests:
   - name: a new one-day certificate
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_tls_certificate_starts_seconds{instance="a"}', values: '0x90' }
       - { series: 'tidings_tls_certificate_expires_seconds{instance="a"}', values: '86400x90' }
     promql_expr_test:
@@ -288,6 +302,7 @@ tests:
   - name: no certificate yet
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_tls_certificate_expires_seconds{instance="a"}', values: '0x90' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -299,11 +314,12 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "a has no certificate: clients cannot connect over TLS"
+              summary: "a has no certificate for its domains: clients cannot connect over TLS"
               action: "Make sure that the CA can reach port 443 of every name in acme.domains. `certificate` in GET /api/health/detailed says why none was issued."
   - name: a certificate that is not valid yet
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_tls_certificate_starts_seconds{instance="a"}', values: '86400x10' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -320,6 +336,7 @@ tests:
   - name: unusable certificate files
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_tls_files_unusable{instance="a"}', values: '0x5 1x170' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -336,6 +353,7 @@ tests:
   - name: repeated ACME failures
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_acme_failures{instance="a"}', values: '3x10' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -352,6 +370,7 @@ tests:
   - name: under-replicated slots
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_history_under_copied_slots{instance="a"}', values: '4x10' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -368,6 +387,7 @@ tests:
   - name: a node without a quorum
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_health_reason{instance="a", reason="no_quorum"}', values: '0 1x10' }
       - { series: 'tidings_health_reason{instance="a", reason="events_not_kept"}', values: '0 1x10' }
     promql_expr_test:
@@ -381,10 +401,11 @@ tests:
           - exp_labels: { instance: a, reason: no_quorum, severity: critical }
             exp_annotations:
               summary: "a cannot reach a majority of its cluster: recoverable events are not stored"
-              action: "Run tidings cluster status. Start or replace the missing nodes, or repair the network. Restarting this node does not help."
+              action: "Run tidings cluster status. Start the missing nodes, or repair the network; restarting this node does not help. If their disks are lost, run tidings cluster forget; see docs/cluster.md, Forgetting a node."
   - name: slots without exactly one owner
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_health_reason{instance="a", reason="slots_unsettled"}', values: '0 1' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -401,6 +422,7 @@ tests:
   - name: stuck gossip
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_health_reason{instance="a", reason="gossip_stuck"}', values: '0 1' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -417,6 +439,7 @@ tests:
   - name: a node that cannot be dialed
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_health_reason{instance="a", reason="address_unreachable"}', values: '0 1' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -433,6 +456,7 @@ tests:
   - name: a node that cannot store events
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_health_reason{instance="a", reason="events_not_kept"}', values: '0 1x10' }
       - { series: 'tidings_health_reason{instance="a", reason="no_quorum"}', values: '0x11' }
     promql_expr_test:
@@ -450,6 +474,7 @@ tests:
   - name: a node that has not joined
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_health_reason{instance="a", reason="not_joined"}', values: '0 1x10' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -466,6 +491,7 @@ tests:
   - name: the brief faults of a rolling replacement
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_health_reason{instance="a", reason="not_joined"}', values: '1 1 0x8' }
       - { series: 'tidings_health_reason{instance="a", reason="no_quorum"}', values: '0 0 1 0 1 0x5' }
       - { series: 'tidings_health_reason{instance="a", reason="events_not_kept"}', values: '0 0 1 0 1 0 1 0x3' }
@@ -476,6 +502,7 @@ tests:
   - name: a history reset
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_history_cuts_total{instance="a"}', values: '0x5 2x5' }
       - { series: 'tidings_uptime_seconds{instance="a"}', values: '7000+60x10' }
     promql_expr_test:
@@ -489,10 +516,11 @@ tests:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
               summary: "a reset the history of some slots: affected clients are told that recovery failed"
-              action: "All replicas of these slots were lost or could not be trusted; see docs/cluster.md, Recoverable rooms."
+              action: "All replicas of these slots were lost, or lost power. Check the nodes' disks and logs, and emit again what clients still need; see docs/cluster.md, Recoverable rooms."
   - name: a history that is nearly full
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_recovery_bytes{instance="a"}', values: '61000000x10' }
       - { series: 'tidings_recovery_limit_bytes{instance="a"}', values: '67108864x10' }
     promql_expr_test:
@@ -510,6 +538,7 @@ tests:
   - name: a node that sheds load
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_memory_shed_total{instance="a", action="close_client"}', values: '0x5 40x5' }
       - { series: 'tidings_memory_shed_total{instance="a", action="reject_emit"}', values: '0x11' }
     promql_expr_test:
@@ -527,6 +556,7 @@ tests:
   - name: a live peer without a link
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_cluster_peer_alive{instance="a", peer="b"}', values: '1x10' }
       - { series: 'tidings_cluster_peer_linked{instance="a", peer="b"}', values: '0x10' }
       - { series: 'tidings_cluster_peer_in_step{instance="a", peer="b"}', values: '1x10' }
@@ -545,6 +575,7 @@ tests:
   - name: a peer behind a relay
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_cluster_peer_relayed{instance="a", peer="b"}', values: '1x10' }
       - { series: 'tidings_cluster_peer_relayed{instance="a", peer="c"}', values: '0x10' }
     promql_expr_test:
@@ -562,6 +593,7 @@ tests:
   - name: a peer on a bad network
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_cluster_peer_network_degraded{instance="a", peer="b"}', values: '1x10' }
       - { series: 'tidings_cluster_peer_network_degraded{instance="a", peer="c"}', values: '0x6 1x3' }
     promql_expr_test:
@@ -579,6 +611,7 @@ tests:
   - name: a peer that is too slow
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_cluster_dropped_total{instance="a"}', values: '0x5 9x5' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -595,6 +628,7 @@ tests:
   - name: degraded MongoDB
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_mongodb_health{instance="a"}', values: '1x10' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -611,6 +645,7 @@ tests:
   - name: changes that were missed
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_mongodb_stream_lost_total{instance="a", stream="s"}', values: '0x5 1x5' }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -627,6 +662,7 @@ tests:
   - name: a broker that does not answer
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_trader_broker_requests_total{instance="t", outcome="answered"}', values: '0+90x20' }
       - { series: 'tidings_trader_broker_requests_total{instance="t", outcome="failed"}', values: '0+10x20' }
     promql_expr_test:
@@ -644,6 +680,7 @@ tests:
   - name: orders that wait
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_trader_order_seconds_bucket{instance="t", le="3"}', values: '0+90x20' }
       - { series: 'tidings_trader_order_seconds_bucket{instance="t", le="10"}', values: '0+100x20' }
       - { series: 'tidings_trader_order_seconds_bucket{instance="t", le="+Inf"}', values: '0+100x20' }
@@ -662,6 +699,7 @@ tests:
   - name: refused orders
     interval: 1m
     input_series:
+      - *up
       - { series: 'tidings_trader_order_seconds_count{instance="t"}', values: '0+10x20' }
       - { series: 'tidings_trader_orders_refused_total{instance="t"}', values: '0+1x20' }
     promql_expr_test:
@@ -676,3 +714,175 @@ tests:
             exp_annotations:
               summary: "More than 5 % of orders on t were refused in the last hour"
               action: "Run tidings-trader why ORDER to see the broker's reason."
+  - name: no targets
+    interval: 1m
+    input_series:
+      - { series: 'up{job="tidings", instance="a"}', values: '1x3 stale' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="TidingsNoNodes"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TidingsNoNodes
+        exp_alerts:
+          - exp_labels: { severity: critical, job: tidings }
+            exp_annotations:
+              summary: "Prometheus finds no Tidings node"
+              action: "Start the nodes; in Kubernetes, kubectl describe pod says why one is pending. If they are running, scrape them under the job name tidings."
+  - name: a missing node
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tidings_cluster_missing_nodes{instance="a"}', values: '1x15' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="TidingsNodesMissing"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TidingsNodesMissing
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: "The cluster of a lacks 1 of its nodes"
+              action: "Run tidings cluster status. Start or replace the missing nodes, or lower cluster.size."
+  - name: a full node
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tidings_handshakes_refused_total{instance="a", cause="connection_limit"}', values: '0+1x15' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="TidingsNodeFull"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TidingsNodeFull
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical, cause: connection_limit }
+            exp_annotations:
+              summary: "a is at its connection limit and turns new clients away"
+              action: "Raise limits.connections, or add a node. tidings doctor checks the limit on open files."
+  - name: a proxy that is not trusted
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tidings_handshakes_refused_total{instance="a", cause="scheme"}', values: '0+1x15' }
+      - { series: 'tidings_connects_total{instance="a", outcome="accepted"}', values: '0x15' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="TidingsProxyNotTrusted"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TidingsProxyNotTrusted
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning, cause: scheme }
+            exp_annotations:
+              summary: "a turns away clients that seem to come through a proxy: scheme"
+              action: "Run tidings doctor. List the proxy in http.trusted_proxies. It must send X-Forwarded-For and X-Forwarded-Proto, or the PROXY header if http.proxy_protocol is set."
+  - name: subscriptions that fail
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tidings_subscriptions_total{instance="a", pod="p", outcome="failed"}', values: '0+2x15' }
+      - { series: 'tidings_subscriptions_total{instance="a", pod="p", outcome="accepted"}', values: '0+98x15' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="TidingsSubscriptionsFail"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TidingsSubscriptionsFail
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical, pod: p }
+            exp_annotations:
+              summary: "More than 1 % of subscriptions on a fail"
+              action: "tidings doctor names the channel, and tidings tail shows the error. Check the channel's hook or snapshot, and limits.memory."
+  - name: subscriptions that are refused
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tidings_subscriptions_total{instance="a", outcome="refused"}', values: '0+60x15' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="TidingsSubscriptionsRefused"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TidingsSubscriptionsRefused
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: "Most subscriptions on a are refused"
+              action: "tidings tail shows why. Compare the clients' requests and claims with [channels] and [limits]."
+  - name: a wrong API key
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tidings_api_keys_refused_total{instance="a"}', values: '0+1x15' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="TidingsApiKeyRefused"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TidingsApiKeyRefused
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: "a keeps rejecting API requests for their key"
+              action: "An application uses a wrong or revoked key, so its events are not sent. Give it a current one; see tidings key list."
+  - name: events lost before the first scrape
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tidings_history_gaps_total{instance="a"}', values: '2x15' }
+      - { series: 'tidings_uptime_seconds{instance="a"}', values: '10+60x15' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="TidingsEventsLost"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TidingsEventsLost
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical }
+            exp_annotations:
+              summary: "a told the clients of some rooms that events were lost"
+              action: "A node accepted them without a majority, or gave up storing them; the logs say which. cluster.require_quorum prevents the former; see docs/cluster.md, Partitions."
+  - name: clocks that differ
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tidings_cluster_clock_offset_seconds{instance="a"}', values: '5x15' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="TidingsClocksDiffer"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TidingsClocksDiffer
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: "The clock of a differs from a peer's by 5s: logouts may be undone"
+              action: "tidings doctor names the peer. Synchronize all nodes with timedatectl set-ntp true or chrony; see docs/trouble.md, Clocks differ."
+  - name: a change stream that is behind
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tidings_mongodb_stream_lag_seconds{instance="a", stream="s"}', values: '90x15' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="TidingsChangesLate"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TidingsChangesLate
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning, stream: s }
+            exp_annotations:
+              summary: "The change stream s on a is 1m 30s behind"
+              action: "Run tidings doctor, and check the log and MongoDB's load. Changes are missed once the lag exceeds what the oplog covers."
