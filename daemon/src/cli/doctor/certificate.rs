@@ -128,7 +128,11 @@ fn world_accessible_mode(path: &Path) -> Option<u32> {
     (mode & 0o007 != 0).then_some(mode)
 }
 
-fn assess_certificate_expiry(lifetime: Option<ValidityPeriod>, now: i64, advice: &str) -> Finding {
+pub(super) fn assess_certificate_expiry(
+    lifetime: Option<ValidityPeriod>,
+    now: i64,
+    advice: &str,
+) -> Finding {
     let format_time = |seconds: i64| {
         let seconds = u64::try_from(seconds).unwrap_or_default();
         format_rfc3339(seconds.saturating_mul(1000))
