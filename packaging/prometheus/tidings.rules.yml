@@ -17,8 +17,9 @@ groups:
         annotations:
           summary: "Prometheus finds no Tidings node"
           action: "Start the nodes; in Kubernetes, kubectl describe pod says why one is pending. If they are running, scrape them under the job name tidings."
+      # The range keeps one failed scrape from restarting the wait.
       - alert: TidingsNodesMissing
-        expr: tidings_cluster_missing_nodes > 0
+        expr: last_over_time(tidings_cluster_missing_nodes[2m]) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -44,15 +45,18 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free; writes stop at 64 MiB"
           action: "Free disk space."
+      # The second half covers a quiet node that accepts nobody, for the causes without an alert of their own.
       - alert: TidingsClientsRefused
         expr: |
           sum without (outcome, cause) (rate(tidings_connects_total{outcome!="accepted"}[5m]) or rate(tidings_handshakes_refused_total[5m]))
             > 0.2 * (sum without (outcome, cause) (rate(tidings_connects_total[5m]) or rate(tidings_handshakes_refused_total[5m])) > 1)
+          or (sum without (cause) (rate(tidings_handshakes_refused_total{cause=~"origin|path|transport|version"}[5m])) > 0.1
+            and ignoring (outcome) rate(tidings_connects_total{outcome="accepted"}[5m]) == 0)
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "More than 20 % of connection attempts to {{ $labels.instance }} are rejected"
-          action: "tidings doctor and the log name the cause and its setting. In tidings_connects_total, refused means invalid sessions; put_off means limits or storage problems."
+          action: "The log names the cause and its setting; tidings doctor shows only refused handshakes. In tidings_connects_total, refused means invalid sessions; put_off means limits or storage problems."
       - alert: TidingsNodeFull
         expr: rate(tidings_handshakes_refused_total{cause="connection_limit"}[5m]) > 0
         for: 10m
@@ -60,6 +64,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is at its connection limit and turns new clients away"
           action: "Raise limits.connections, or add a node. tidings doctor checks the limit on open files."
+      # A node reserves 256 files for itself.
+      - alert: TidingsOutOfFiles
+        expr: process_open_fds{job="tidings"} >= process_max_fds - 256
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is running out of open files: at the limit it closes new connections"
+          action: "Raise the limit with LimitNOFILE= or ulimit -Hn and restart the node, or add a node; see docs/limits.md, Open files."
       - alert: TidingsProxyNotTrusted
         expr: |
           rate(tidings_handshakes_refused_total{cause=~"scheme|private_address_rate|.*_proxy_header"}[5m])
@@ -224,7 +236,9 @@ groups:
           summary: "The event history on {{ $labels.instance }} uses {{ $value | humanize1024 }}B, over 90 % of recovery.memory"
           action: "Raise recovery.memory. At the limit the largest rooms lose events, so recovery can fail even for clients that reconnect in time."
       - alert: TidingsMemoryShedding
-        expr: increase(tidings_memory_shed_total[10m]) > 0
+        expr: |
+          increase(tidings_memory_shed_total[10m]) > 0
+            or (tidings_memory_shed_total > 0 and ignoring (action) tidings_uptime_seconds < 600)
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is near limits.memory and sheds load: {{ $labels.action }}"

@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";
+import { resolve } from "node:path";
 import { check } from "../clients/lib/check.mjs";
 import { connectClient, subscribe } from "../clients/lib/clients.mjs";
 import { serveJson } from "../clients/lib/json-server.mjs";
@@ -36,6 +37,25 @@ check("a node is at its connection limit", async (defer) => {
   await assertTrafficFires(node, 1, () => handshake(node), ["NodeFull"]);
   await assertTrafficFires(node, 70, () => handshake(node), ["NodeFull", "ClientsRefused"]);
   await assertDoctorFinds(node, /warning +failures .*connection limit.*limits\.connections/);
+});
+
+check("a node is at its limit on open files", async (defer) => {
+  const node = new Node(defer, CHAT_CONFIG);
+  const spawn = node.spawn.bind(node);
+  // The node reserves 256 files, which leaves 100 for clients.
+  node.program = "/usr/bin/prlimit";
+  node.spawn = (args, options) => spawn(["--nofile=356", resolve(process.env.TIDINGS_BINARY ?? ""), ...args], options);
+  await node.start();
+  await assertTrafficFires(node, 0, () => handshake(node), []);
+  for (let id = 0; id < 100; id++) await connectClient(node, await node.session(`user-${id}`));
+  await assertTrafficFires(node, 1, () => assert.rejects(handshake(node)), ["OutOfFiles"]);
+  await assertDoctorFinds(node, /open files +the limit is 356/);
+});
+
+check("a quiet node refuses the origin of every client", async (defer) => {
+  const node = await startNode(defer, CHAT_CONFIG);
+  await assertTrafficFires(node, 10, () => handshake(node, { origin: "https://app.test" }), ["ClientsRefused"]);
+  await assertDoctorFinds(node, /warning +failures .*http\.origins/);
 });
 
 check("a proxy that terminates TLS is not trusted", async (defer) => {

@@ -12,7 +12,7 @@ import { createTempDir, spawnChild } from "../clients/lib/node.mjs";
 
 const RULES = fileURLToPath(new URL("../../packaging/prometheus/tidings.rules.yml", import.meta.url));
 const UNPACKED_PROMTOOL = fileURLToPath(new URL("../../.tools/promtool/usr/bin/promtool", import.meta.url));
-const USED_METRICS = new Set(readFileSync(RULES, "utf8").match(/\b(up|tidings_\w+)\b/g));
+const USED_METRICS = new Set(readFileSync(RULES, "utf8").match(/\b(up|process_\w+|tidings_\w+)\b/g));
 /** Longer than every `for` but that of an expiring certificate. */
 const HOLD_MINUTES = 18;
 const SCRAPE_TIMEOUT_MS = 5000;

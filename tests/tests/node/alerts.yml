@@ -168,7 +168,7 @@ tests:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
               summary: "More than 20 % of connection attempts to a are rejected"
-              action: "tidings doctor and the log name the cause and its setting. In tidings_connects_total, refused means invalid sessions; put_off means limits or storage problems."
+              action: "The log names the cause and its setting; tidings doctor shows only refused handshakes. In tidings_connects_total, refused means invalid sessions; put_off means limits or storage problems."
   - name: slow readers
     interval: 1m
     input_series:
@@ -886,3 +886,52 @@ tests:
             exp_annotations:
               summary: "The change stream s on a is 1m 30s behind"
               action: "Run tidings doctor, and check the log and MongoDB's load. Changes are missed once the lag exceeds what the oplog covers."
+  - name: a missing node and a failed scrape
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tidings_cluster_missing_nodes{instance="a"}', values: '1x6 stale 1x7' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="TidingsNodesMissing"}', value: 1 }]
+  - name: shedding before the first scrape
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tidings_memory_shed_total{instance="a", action="close_client"}', values: '9x15' }
+      - { series: 'tidings_uptime_seconds{instance="a"}', values: '10+60x15' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{ labels: '{alertname="TidingsMemoryShedding"}', value: 1 }]
+  - name: of two quiet nodes, one accepts nobody
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tidings_handshakes_refused_total{instance="a", cause="origin"}', values: '0+10x15' }
+      - { series: 'tidings_connects_total{instance="a", outcome="accepted"}', values: '0x15' }
+      - { series: 'tidings_handshakes_refused_total{instance="b", cause="origin"}', values: '0+10x15' }
+      - { series: 'tidings_connects_total{instance="b", outcome="accepted"}', values: '0+1x15' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="TidingsClientsRefused"}', value: 1 }]
+  - name: a node that has only its reserved files left
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'process_open_fds{job="tidings", instance="a"}', values: '800x15' }
+      - { series: 'process_max_fds{job="tidings", instance="a"}', values: '1024x15' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="TidingsOutOfFiles"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TidingsOutOfFiles
+        exp_alerts:
+          - exp_labels: { job: tidings, instance: a, severity: critical }
+            exp_annotations:
+              summary: "a is running out of open files: at the limit it closes new connections"
+              action: "Raise the limit with LimitNOFILE= or ulimit -Hn and restart the node, or add a node; see docs/limits.md, Open files."
