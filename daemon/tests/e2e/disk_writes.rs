@@ -14,11 +14,11 @@ const QUIET_PERIOD: Duration = Duration::from_secs(7);
 
 fn modification_times(dir: &Path) -> BTreeMap<PathBuf, SystemTime> {
     let mut times = BTreeMap::new();
-    for entry in dir.read_dir().unwrap().flatten() {
+    for entry in dir.read_dir().expect("a directory").flatten() {
         if entry.path().is_dir() {
             times.extend(modification_times(&entry.path()));
         } else if let Ok(metadata) = entry.metadata() {
-            times.insert(entry.path(), metadata.modified().unwrap());
+            times.insert(entry.path(), metadata.modified().expect("a timestamp"));
         }
     }
     times
