@@ -46,13 +46,13 @@ const UNRELIABLE = {
 const [stampOf] = Object.values(UNIQUE);
 
 /** Opens a connection at `holder` without a library. Its first poll and POST have `firstStamp`. */
-async function openRaw(holder, firstStamp) {
+async function openRaw(holder, firstStamp, handshakeStamp = "Opening") {
   let path = "/socket.io/?EIO=4&transport=polling";
   const send = async (node, stamp, body) => {
     const response = await fetch(node.url + path + (stamp ? `&t=${stamp}` : ""), { method: body ? "POST" : "GET", body });
     return { status: response.status, body: await response.text() };
   };
-  const sid = JSON.parse((await send(holder, "Opening")).body.slice(1)).sid;
+  const sid = JSON.parse((await send(holder, handshakeStamp)).body.slice(1)).sid;
   path += `&sid=${sid}`;
   await send(holder, firstStamp, `40${JSON.stringify(await holder.session("ann"))}`);
   const [, id] = (await send(holder, firstStamp)).body.match(/"sid":"(.+?)"/);
@@ -131,9 +131,14 @@ for (const [route, entry] of Object.entries({ holder, peer })) {
     });
   }
 
+  check(`a repeated first poll at the ${route} ends the connection`, async () => {
+    const client = await openRaw(holder, stampOf(0));
+    assert.equal(await client.GET(entry, stampOf(0)), 400);
+  });
+
   check(`other libraries stay connected at the ${route}`, async () => {
     for (const [library, stamp] of Object.entries(UNRELIABLE)) {
-      const client = await openRaw(holder, stamp(0));
+      const client = await openRaw(holder, stamp(0), stamp(9));
       for (const t of [0, 1, 1].map(stamp)) {
         assert.deepEqual([await client.GET(entry, t), await client.POST(entry, t)], [200, 200], library);
       }

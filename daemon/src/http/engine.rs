@@ -264,8 +264,8 @@ async fn dispatch_request(
             rate_limit_class,
             None,
         );
-        // No stamp: a script may use one URL for the handshake and another for all its polls.
-        state.register_long_poll(key, None, reply_tx);
+        // The handshake counts, so that the first poll, with the reply to CONNECT, is protected.
+        state.register_long_poll(key, query.stamp, reply_tx);
         let cookie = options
             .sid_cookie
             .as_ref()
