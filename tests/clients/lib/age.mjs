@@ -48,7 +48,14 @@ export async function emitKept(node, emits) {
 export async function forgetRooms(node, slots) {
   const newRoom = (slot) => `finished:${idInSlot(slot, randomUUID().padEnd(FINISHED_ID_LENGTH, "x"))}`;
   const readHistory = (room) => node.api("GET", `/rooms/${room}/history`);
-  const batches = slots.map((slot) => Array.from({ length: FINISHED_ROOMS_PER_SLOT }, () => ({ room: newRoom(slot) })));
+  // One search serves all slots, because it blocks the event loop.
+  const batches = slots.map(() => []);
+  const prefix = randomUUID().padEnd(FINISHED_ID_LENGTH, "x");
+  for (let suffix = 0; batches.some((it) => it.length < FINISHED_ROOMS_PER_SLOT); suffix += 1) {
+    const slot = slotOf(`${prefix}-${suffix}`);
+    const batch = batches.find((it, index) => slots[index] === slot && it.length < FINISHED_ROOMS_PER_SLOT);
+    batch?.push({ room: `finished:${prefix}-${suffix}` });
+  }
   for (const batch of batches) await emitKept(node, batch);
   for (const [index, slot] of slots.entries()) {
     const hasExpired = async () => (await readHistory(batches[index].at(-1).room)).events.length === 0;

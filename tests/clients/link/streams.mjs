@@ -57,9 +57,11 @@ assert.ok(slow.messages.every((message, count) => message === `42["part",${count
 
 // The node disconnects it if it never reads again.
 slow.client.pause();
+// docs/limits.md, "Bursts and slow readers". A fast machine reaches `limits.backlog` sooner.
+const STALL_TIMEOUT_MS = 25_000;
 const EMIT_INTERVAL_MS = 5;
 const emitWhileConnected = () => !slow.socket.connected || void slow.socket.emit("part", 0, PART);
-await until("the slow client is disconnected", emitWhileConnected, WAIT_TIMEOUT_MS, EMIT_INTERVAL_MS);
+await until("the slow client is disconnected", emitWhileConnected, STALL_TIMEOUT_MS + WAIT_TIMEOUT_MS, EMIT_INTERVAL_MS);
 await assertEchoes(healthy, ["c"]);
 slow.client.terminate();
 

@@ -131,7 +131,8 @@ check("key sets follow redirects, but not to HTTP, and have a size limit", async
     [`${secure}/?to=`, /too many redirects/],
     [`${secure}/?padding=2000000`, /length limit/],
   ]) {
-    assert.match(await checkToken(defer, url, { SSL_CERT_FILE }), expected, url);
+    const output = await checkToken(defer, url, { SSL_CERT_FILE });
+    assert.match(output, expected, `${url}: ${output}`);
   }
 });
 
@@ -174,4 +175,5 @@ check("a hook's Retry-After holds for later events too", async (defer) => {
   assert.ok(hook.times[1] - hook.times[0] >= 3990, String(hook.times));
 });
 
-await runChecks();
+// This process is also the issuer, which must respond within 5 s. A check with 100 clients would delay it.
+await runChecks({ concurrency: 1 });

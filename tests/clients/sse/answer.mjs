@@ -6,7 +6,7 @@ import { openBrowser } from "../../browser/chromium.mjs";
 import { startOldNode } from "../lib/age.mjs";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { docExample } from "../lib/manual.mjs";
-import { API_KEY, createTempDir, startNode } from "../lib/node.mjs";
+import { API_KEY, atExit, createTempDir, startNode } from "../lib/node.mjs";
 import { folder as packages } from "../link/installed.mjs";
 import { Reader } from "./readers.mjs";
 import { requestStream } from "./stream.mjs";
@@ -78,9 +78,12 @@ const OLD_NODE_CALLS = {
 };
 const PRIVATE_SETTINGS = SETTINGS.replace('["chat:{id}"]', '["chat:{user}:{id}"]');
 
+// Aging would stall the requests of concurrent checks.
+const oldIds = ["slow", ...Object.keys(OLD_NODE_CALLS)].map((user) => `${user}:tea`);
+const oldNode = await startOldNode(atExit, PRIVATE_SETTINGS, oldIds);
+
 check("at an old node, only the numbers prove an answer", async (defer) => {
-  const users = ["slow", ...Object.keys(OLD_NODE_CALLS)];
-  const node = await startOldNode(defer, PRIVATE_SETTINGS, users.map((user) => `${user}:tea`));
+  const node = oldNode;
   const emit = (user, [event, ...args]) => node.api("POST", "/emit", { room: `chat:${user}:tea`, event, args });
   const expectAnswer = async (user, calls) => {
     for (const call of calls) if (call !== INCOMPLETE) await emit(user, call);
