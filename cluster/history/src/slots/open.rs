@@ -420,11 +420,15 @@ impl SlotReplica {
         writes.push(LogWrite::SetEpochChain(self.log.epoch_chain.clone()));
         let candidates =
             super::rank_nodes_for_slot(self.slot, opening.log_reports_by_node.keys().copied());
-        let eligible = context.eligible_slot_holders();
-        let ready = |node: &NodeId| eligible.contains(node);
+        let mut eligible = context.eligible_slot_holders();
+        if eligible.is_empty() {
+            // All nodes are draining. Without a follower, this one would deliver events that only it
+            // has, and the nodes that restart first would continue without them.
+            eligible.extend(candidates.iter().filter(|node| context.is_voter(**node)));
+        }
         opening.follower = candidates
             .into_iter()
-            .find(|node| *node != context.node_id && ready(node));
+            .find(|node| *node != context.node_id && eligible.contains(node));
         let sources = opening.log_reports_by_node.keys().copied();
         let sources: Vec<_> = sources.filter(|node| *node != context.node_id).collect();
         self.restart_backfill(sources, context);

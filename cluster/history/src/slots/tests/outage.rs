@@ -1,6 +1,6 @@
 //! The grace period after the loss of the quorum, and the emits that a node retries meanwhile.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -125,6 +125,33 @@ fn required_quorum_is_awaited_for_45_seconds_or_a_longer_grace_period() {
             !has_opened_after(wait_ms) && has_opened_after(5000),
             "{count} {grace_period_ms}"
         );
+    }
+}
+
+#[test]
+fn event_during_the_drain_of_all_nodes_outlasts_its_owner() {
+    for (count, requires_quorum) in [(4, true), (3, true), (3, false)] {
+        let settings = SlotSettings {
+            grace_period_ms: 10_000,
+            requires_quorum,
+            ..test_slot_settings()
+        };
+        let mut cluster = TestCluster::new(count, &settings);
+        let ranked = rank_nodes_for_slot(0, cluster.nodes.keys().copied());
+        let (owner, follower, other) = (ranked[0], ranked[1], ranked[2]);
+        cluster.join_room(other, 0, "a:0");
+        let first_to_stop = cluster.nodes.remove_entry(&follower);
+        cluster.set_ready_nodes(&BTreeSet::new());
+        let response = cluster.emit_event(other, "a:0", 1, Bytes::new());
+
+        cluster.nodes.remove(&owner);
+        heal(&mut cluster, first_to_stop.into_iter().collect());
+        let retried = cluster.emit_event(other, "a:0", 1, Bytes::new());
+        let actions = &cluster.unhandled_actions[&other];
+        let is_interruption = |it: &Action| matches!(it, Action::InterruptRoomFeed { .. });
+        assert!(!actions.iter().any(is_interruption), "{actions:?}");
+        assert!(matches!(retried, SlotResponse::Committed { .. }));
+        assert_eq!(response, retried);
     }
 }
 
