@@ -10,6 +10,7 @@ const TIME = '2026-01-02T03:04:05.000Z';
 const TRADE = { tradeId: 't', orderId: 'o', symbol: 'AAPL', side: 'buy', quantity: 2, time: TIME };
 const POSITION = { symbol: 'AAPL', quantity: 2, value: 381, change: 1 };
 const QUOTE = { symbol: 'AAPL', price: 190.5, change: 1, changePercent: 1, volume: 9, time: TIME };
+const UNAVAILABLE = { ok: false, error: { code: 'unavailable', retryAfter: 1 } };
 
 /** A well-formed payload for each event that the page handles. */
 const PAYLOADS = {
@@ -86,7 +87,7 @@ export async function checkPayloads(loggedIn) {
 
 /**
  * Loads the dashboard in `page`. It receives only the events of the returned function, so that the
- * demo's own do not overwrite them.
+ * demo's own do not overwrite them. Its subscription to trades fails until the page has said so.
  * @param {Page} page
  * @param {Page} loggedIn
  * @returns {Promise<Emit>}
@@ -94,15 +95,24 @@ export async function checkPayloads(loggedIn) {
 async function openDashboard(page, loggedIn) {
   /** @type {import('playwright-core').WebSocketRoute} */
   let client;
+  let isAvailable = false;
   await page.routeWebSocket(/socket\.io/, (route) => {
     client = route;
-    route.connectToServer().onMessage((packet) => {
+    const server = route.connectToServer();
+    route.onMessage((packet) => {
+      const [, ackId] = String(packet).match(/^42(\d+)\["subscribe:trades"/) ?? [];
+      if (ackId && !isAvailable) route.send(`43${ackId}${JSON.stringify([UNAVAILABLE])}`);
+      else server.send(packet);
+    });
+    server.onMessage((packet) => {
       if (!String(packet).startsWith('42')) route.send(packet);
     });
   });
   const session = await loggedIn.evaluate(() => sessionStorage.getItem('tidings.session'));
   await page.addInitScript((value) => sessionStorage.setItem('tidings.session', value), session);
   await page.goto(new URL('?transport=websocket', loggedIn.url()).href);
+  await page.locator('#connection', { hasText: 'Subscribing…' }).waitFor();
+  isAvailable = true;
   await page.locator('#connection[data-state="live"]').waitFor();
   return (packet) => client.send(`42${JSON.stringify(packet)}`);
 }

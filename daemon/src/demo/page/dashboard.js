@@ -97,10 +97,12 @@ export class Dashboard {
     if (this.#wasLive && !recovered) this.#trades.mayHaveMissed();
     if (recovered) await this.#leave();
     if (!this.#client.connected) return;
-    if (!recovered || !this.#isSubscribed) await this.#subscribeAll();
+    const isIntact = recovered && this.#isSubscribed;
+    if (!isIntact) await this.#subscribeAll();
     if (!this.#client.connected) return;
-    if (!this.#wasLive) this.#showState('live', 'Live');
-    else if (recovered) this.#showNews('recovered', 'Live, nothing missed');
+    if (!this.#isSubscribed) this.#showState('connecting', 'Subscribing…');
+    else if (!this.#wasLive) this.#showState('live', 'Live');
+    else if (isIntact) this.#showNews('recovered', 'Live, nothing missed');
     else this.#showNews('refreshed', 'Live, refreshed');
     this.#wasLive = true;
     this.#orders.refresh();
@@ -130,7 +132,14 @@ export class Dashboard {
   #subscribeLater(error) {
     toast('error', 'Not everything is subscribed', format.sentence(error));
     const wait = (error.retryAfter ?? RETRY_S) * 1000;
-    this.#again = setTimeout(() => this.#client.connected && this.#subscribeAll(), wait);
+    this.#again = setTimeout(() => this.#client.connected && this.#retrySubscriptions(), wait);
+  }
+
+  async #retrySubscriptions() {
+    await this.#subscribeAll();
+    if (!this.#isSubscribed) return;
+    this.#trades.mayHaveMissed();
+    this.#showState('live', 'Live');
   }
 
   async #leave() {
