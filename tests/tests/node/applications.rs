@@ -24,5 +24,6 @@ cases! {
     responses_match_the_openapi_description: run_script("openapi.mjs"),
     channels_conflate_per_event_and_warn: run_script("everyday/channels.mjs"),
     emitters_reach_only_their_recipients: run_script("everyday/backends.mjs"),
+    documented_clients_retry_subscriptions: run_script("everyday/subscription-retries.mjs"),
     examples_work_in_chromium: run_script("browser/examples.mjs"),
 }
