@@ -2,21 +2,25 @@
 // ONLY selects an example, and SCREENSHOTS is a directory for a picture of each.
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { cpSync, existsSync, mkdirSync, readFileSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
-import { basename, join } from "node:path";
-import { fileURLToPath } from "node:url";
+import { existsSync, renameSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { generate } from "../../docs/examples/answer/model.mjs";
 import { until } from "../clients/lib/check.mjs";
 import { spawnChild } from "../clients/lib/node.mjs";
-import { folder as packages } from "../clients/link/installed.mjs";
+import { findTool } from "../clients/lib/tools.mjs";
 import { openBrowser } from "./chromium.mjs";
+import { installExamples, TIMEOUT_MS, waitForTexts } from "./example-support.mjs";
+import { portfolio } from "./portfolio.mjs";
 
 /** @typedef {import("playwright-core").Page} Page */
-/** @typedef {{ open: (path?: string) => Promise<Page>, stdin: import("node:stream").Writable }} Example */
+/**
+ * @typedef {object} Example
+ * @property {(path?: string, status?: string) => Promise<Page>} open
+ * @property {import("node:stream").Writable} stdin
+ * @property {string} log The output of its start.
+ */
 
-const TIMEOUT_MS = 60_000;
-const ROOT = fileURLToPath(new URL("../..", import.meta.url));
-const COPY = join(process.env.TIDINGS_SUITE, "examples");
+const COPY = installExamples();
 
 // Pauses at each count of pieces from standard input, so that the answer cannot outrun a slow browser.
 const GATED_MODEL = `
@@ -30,38 +34,6 @@ const GATED_MODEL = `
       yield piece;
     }
   }`;
-
-/** Copies the examples, and provides their dependencies from this checkout instead of a registry. */
-function install() {
-  const source = join(ROOT, "docs/examples");
-  cpSync(source, COPY, { recursive: true, filter: (path) => basename(path) !== "node_modules" });
-  mkdirSync(join(COPY, "node_modules/@tidings"), { recursive: true });
-  writeFileSync(join(COPY, "node_modules/.package-lock.json"), "{}");
-  const manifest = (directory) => JSON.parse(readFileSync(join(directory, "package.json"), "utf8"));
-  for (const [name, version] of Object.entries(manifest(source).dependencies)) {
-    const target = join(COPY, "node_modules", name);
-    if (version.startsWith("file:")) {
-      symlinkSync(join(packages, "node_modules", name), target);
-    } else {
-      symlinkSync(join(ROOT, "tests/node_modules", name), target);
-      assert.equal(manifest(target).version, version, `the examples pin the tested version of ${name}`);
-    }
-  }
-  renameSync(join(COPY, "answer/model.mjs"), join(COPY, "answer/original-model.mjs"));
-  writeFileSync(join(COPY, "answer/model.mjs"), GATED_MODEL);
-}
-
-/** @param {Page} page @param {string} selector @param {...string} texts The text of each match. */
-async function waitForTexts(page, selector, ...texts) {
-  const matches = ([selector, expected]) =>
-    JSON.stringify([...document.querySelectorAll(selector)].map((found) => found.textContent)) === expected;
-  try {
-    await page.waitForFunction(matches, [selector, JSON.stringify(texts)], { polling: 50 });
-  } catch (error) {
-    assert.deepEqual(await page.locator(selector).allTextContents(), texts);
-    throw error;
-  }
-}
 
 /** @param {Example} example */
 async function chat({ open }) {
@@ -215,7 +187,7 @@ async function dashboard({ open }) {
  * @param {(example: Example) => Promise<void>} scenario
  */
 async function test(context, scenario) {
-  const env = { ...process.env, PORT: "0", TMPDIR: process.env.TIDINGS_SUITE };
+  const env = { ...process.env, PORT: "0", TMPDIR: process.env.TIDINGS_SUITE, MONGOD: findTool("mongod/bin/mongod") };
   // SIGTERM lets the example stop its nodes. `sh` is needed where the copy is on a noexec mount.
   const child = spawnChild("sh", [join(COPY, "run"), scenario.name], { env, killSignal: "SIGTERM" });
   const closed = once(child, "close");
@@ -227,14 +199,14 @@ async function test(context, scenario) {
       assert.equal(child.exitCode, null);
       return log.match(/^Open (\S+) /m)?.[1];
     }, TIMEOUT_MS);
-    const open = async (path = "/") => {
+    const open = async (path = "/", status = "live") => {
       const page = await context.newPage();
       pages.push(page.on("pageerror", (error) => errors.push(error)));
       await page.goto(new URL(path, url).href);
-      await waitForTexts(page, "[role=status]", "live");
+      await waitForTexts(page, "[role=status]", status);
       return page;
     };
-    await scenario({ open, stdin: child.stdin });
+    await scenario({ open, stdin: child.stdin, log });
     assert.deepEqual(errors, []);
     const remaining = pages.filter((page) => !page.isClosed());
     for (const page of remaining) assert.equal(await page.textContent("[role=alert]"), "");
@@ -253,11 +225,12 @@ async function test(context, scenario) {
   console.log(`ok      ${scenario.name}`);
 }
 
-install();
+renameSync(join(COPY, "answer/model.mjs"), join(COPY, "answer/original-model.mjs"));
+writeFileSync(join(COPY, "answer/model.mjs"), GATED_MODEL);
 const { context, closeBrowser } = await openBrowser();
 context.setDefaultTimeout(TIMEOUT_MS);
 try {
-  for (const scenario of [chat, notifications, answer, dashboard]) {
+  for (const scenario of [chat, notifications, answer, dashboard, portfolio]) {
     if (scenario.name.includes(process.env.ONLY ?? "")) await test(context, scenario);
   }
 } finally {

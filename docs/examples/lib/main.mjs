@@ -4,12 +4,12 @@ import { once } from "node:events";
 import { fileURLToPath } from "node:url";
 import { Emitter } from "@tidings/emitter";
 import { Api } from "@tidings/emitter/api";
-import { build } from "esbuild";
 import express from "express";
 import { startBalancer } from "./balancer.mjs";
 import { configureHook, serveHook } from "./hook.mjs";
 import { demoLogin } from "./login.mjs";
 import { isRunning, startNodes } from "./nodes.mjs";
+import { servePage } from "./page.mjs";
 
 /**
  * What an example's backend receives.
@@ -21,20 +21,45 @@ import { isRunning, startNodes } from "./nodes.mjs";
  * @property {() => boolean} killNode Kills the node with the most clients, unless one is dead.
  */
 
-const EXAMPLES = ["chat", "notifications", "answer", "dashboard"];
+const EXAMPLES = ["chat", "notifications", "answer", "dashboard", "portfolio"];
 
 /** @param {string} relative @returns {string} */
 const pathOf = (relative) => fileURLToPath(new URL(relative, import.meta.url));
 
+/** @typedef {{ app: express.Express, url: string, origins: string }} Site */
+
 /** @param {string} name @returns {Promise<string>} The page's URL. */
 async function startExample(name) {
-  const { start, NODE_COUNT = 1, HOOK_EVENTS } = await import(`../${name}/backend.mjs`);
   const app = express();
   const server = app.listen(Number(process.env.PORT ?? 3000), "127.0.0.1");
   await once(server, "listening");
   const { port } = server.address();
   const url = `http://127.0.0.1:${port}`;
+  const site = { app, url, origins: `${url},http://localhost:${port}` };
+  const gateway = await (name === "portfolio" ? startPortfolio(site) : startWithDemoLogin(site, name));
+  app.use(await servePage(name, gateway));
+  return url;
+}
 
+/** @param {Site} site @returns {Promise<string>} The node's public URL. */
+async function startPortfolio({ app, origins }) {
+  const { startMongod } = await import("./mongod.mjs");
+  const { createApi } = await import("../portfolio/backend.mjs");
+  const [key, databaseUrl] = [randomUUID(), await startMongod()];
+  const [{ addresses }] = await startNodes(1, {
+    TIDINGS_CONFIG: pathOf("../portfolio/tidings.toml"),
+    TIDINGS_API_KEY: key,
+    TIDINGS_HTTP__ORIGINS: origins,
+    DATABASE_URL: databaseUrl,
+  });
+  const tidings = new Emitter({ url: addresses.private, key });
+  app.use("/api", await createApi({ databaseUrl, sessionSecret: randomUUID(), tidings }));
+  return `http://${addresses.public}`;
+}
+
+/** @param {Site} site @param {string} name @returns {Promise<string>} The nodes' public URL. */
+async function startWithDemoLogin({ app, url, origins }, name) {
+  const { start, NODE_COUNT = 1, HOOK_EVENTS } = await import(`../${name}/backend.mjs`);
   const [key, secret] = [randomUUID(), randomUUID()];
   const config = pathOf(`../${name}/tidings.toml`);
   const hook = { url: `${url}/hook`, secret: randomUUID(), events: HOOK_EVENTS };
@@ -42,7 +67,7 @@ async function startExample(name) {
     TIDINGS_CONFIG: HOOK_EVENTS ? configureHook(config, hook) : config,
     TIDINGS_API_KEY: key,
     TIDINGS_AUTH__JWT__SECRET: secret,
-    TIDINGS_HTTP__ORIGINS: `${url},http://localhost:${port}`,
+    TIDINGS_HTTP__ORIGINS: origins,
   });
   const publicBalancer = await startBalancer(nodes);
   const privateUrls = nodes.map(({ addresses }) => addresses.private);
@@ -57,18 +82,9 @@ async function startExample(name) {
     killNode: () => nodes.every(isRunning) && publicBalancer.busiestNode().child.kill("SIGKILL"),
   });
 
-  const { outputFiles } = await build({
-    entryPoints: [pathOf(`../${name}/page/main.js`)],
-    define: { "import.meta.env.GATEWAY": JSON.stringify(publicBalancer.url) },
-    bundle: true,
-    format: "esm",
-    write: false,
-  });
-  app.get("/main.js", (_, response) => response.type("js").send(outputFiles[0].text));
   app.post("/hook", serveHook(hook.secret, hooks));
   app.use("/api", express.json(), demoLogin(secret), api);
-  app.use(express.static(pathOf(`../${name}/page`)), express.static(pathOf("page")));
-  return url;
+  return publicBalancer.url;
 }
 
 // Without a handler, a signal would skip the "exit" event, which stops the nodes.

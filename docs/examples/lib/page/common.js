@@ -1,5 +1,8 @@
-// What all pages share: the user, the client, requests to the backend, and DOM helpers.
+// What the pages with the demo login share: the user, the client, requests to the backend, and DOM helpers.
 import { connect } from "@tidings/client";
+import { $, showError, showStatus } from "./dom.js";
+
+export * from "./dom.js";
 
 export const user = new URLSearchParams(location.search).get("user") ?? "ann";
 
@@ -9,15 +12,8 @@ export const client = connect(import.meta.env.GATEWAY, {
   transports: ["websocket"],
 });
 
-client.onStatus((status) => {
-  Object.assign($("[role=status]"), { textContent: status, className: status });
-});
+client.onStatus(showStatus);
 client.socket.on("connect", () => $("[role=alert]").replaceChildren());
-addEventListener("click", () => $("[role=alert]").replaceChildren());
-addEventListener("unhandledrejection", (event) => {
-  event.preventDefault();
-  showError(event.reason);
-});
 
 /** @param {string} path @param {object} [body] @returns {Promise<string>} The response's body. */
 export async function post(path, body = {}) {
@@ -28,26 +24,4 @@ export async function post(path, body = {}) {
   });
   if (!response.ok) throw new Error(await response.text());
   return response.text();
-}
-
-/** @param {string} selector @returns {HTMLElement} */
-export function $(selector) {
-  return document.querySelector(selector);
-}
-
-/** @param {string} tag @param {...(Node | string)} children @returns {HTMLElement} */
-export function element(tag, ...children) {
-  const created = document.createElement(tag);
-  created.append(...children);
-  return created;
-}
-
-/** @param {number} epochMs @returns {HTMLElement} */
-export function timestamp(epochMs) {
-  return element("time", new Date(epochMs).toLocaleTimeString());
-}
-
-/** @param {{ message: string }} error */
-export function showError({ message }) {
-  $("[role=alert]").textContent = message;
 }

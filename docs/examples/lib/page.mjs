@@ -1,0 +1,26 @@
+// A stand-in for your front end's build.
+import { fileURLToPath } from "node:url";
+import { build } from "esbuild";
+import express from "express";
+
+/** @param {string} relative @returns {string} */
+const pathOf = (relative) => fileURLToPath(new URL(relative, import.meta.url));
+
+/**
+ * Bundles an example's page, and returns the routes that serve it.
+ * @param {string} name
+ * @param {string} gateway The nodes' public URL.
+ * @returns {Promise<express.Router>}
+ */
+export async function servePage(name, gateway) {
+  const { outputFiles } = await build({
+    entryPoints: [pathOf(`../${name}/page/main.js`)],
+    define: { "import.meta.env.GATEWAY": JSON.stringify(gateway) },
+    bundle: true,
+    format: "esm",
+    write: false,
+  });
+  const router = express.Router();
+  router.get("/main.js", (_, response) => response.type("js").send(outputFiles[0].text));
+  return router.use(express.static(pathOf(`../${name}/page`)), express.static(pathOf("page")));
+}
