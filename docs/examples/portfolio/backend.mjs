@@ -50,7 +50,10 @@ export async function createApi({ databaseUrl, sessionSecret, tidings }) {
   return api.use(handleError);
 }
 
-/** Selects the `fields` of tidings.toml, which apply only to snapshots. @param {import("./accounts.mjs").Trade} trade */
+/**
+ * Selects the same `fields` as tidings.toml, which applies them only to snapshots.
+ * @param {import("./accounts.mjs").Trade} trade
+ */
 function publicTrade({ _id, symbol, side, quantity, priceCents, status, reason }) {
   return { _id: _id.toHexString(), symbol, side, quantity, priceCents, status, reason };
 }

@@ -19,7 +19,10 @@ export function followAccount(auth, onLogout) {
 
   // A connected page is not up to date until all its subscriptions are.
   const subscriptions = [];
-  const onStatus = () => showStatus([client, ...subscriptions].find(({ status }) => status !== "live")?.status ?? "live");
+  const onStatus = () => {
+    const statuses = [client, ...subscriptions].map(({ status }) => status);
+    showStatus(statuses.find((status) => status !== "live") ?? "live");
+  };
   client.onStatus(onStatus);
   subscriptions.push(
     client.subscribe("portfolio", {}, { ...portfolioHandlers(), onStatus }),
@@ -29,7 +32,9 @@ export function followAccount(auth, onLogout) {
   );
 
   // A quote for one user belongs to no subscription, so it comes without rooms.
-  client.socket.on("watchlist:quote", (quote, source) => source?.$rooms || showRequestedQuote(quote));
+  client.socket.on("watchlist:quote", (quote, source) => {
+    if (!source?.$rooms) showRequestedQuote(quote);
+  });
   // A session that the node never accepted is no logout, but an error to show.
   client.socket.once("connect", () => client.onStatus((status) => status === "logged out" && onLogout()));
 }
