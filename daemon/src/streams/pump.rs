@@ -45,8 +45,8 @@ const CHANGE_QUEUE_CAPACITY: usize = 64;
 
 const MAX_IN_FLIGHT_EMITS: usize = 64;
 
-/// Delays between retries of a failed emit.
-const EMIT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// Delays between retries of a failed emit or write.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// Retry interval for a MongoDB without change streams.
 const NO_CHANGE_STREAMS_RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -136,6 +136,21 @@ impl StreamContext {
         }
     }
 
+    /// Returns the `_id` of the stream's lease document.
+    pub(super) fn lease_id(&self) -> String {
+        format!("stream:{}", self.settings.name)
+    }
+
+    /// Stores a new stream's position before it counts as open. If the lease ended before the first
+    /// checkpoint, the next reader would otherwise start at the present again, and skip changes.
+    async fn save_start_position(&self, start: &ResumePoint) {
+        let (lease, mut backoff) = (self.lease_id(), RETRY_BACKOFF);
+        // Health reports the errors.
+        while self.mongo.save_start_position(&lease, start).await.is_err() {
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+
     /// Converts a changed document into an emit request, or returns the reason for skipping it.
     fn build_emit_request(
         &self,
@@ -213,7 +228,7 @@ impl StreamContext {
         request: EmitRequest,
         lease_deadline: watch::Receiver<Instant>,
     ) {
-        let mut backoff = EMIT_BACKOFF;
+        let mut backoff = RETRY_BACKOFF;
         loop {
             // Do not emit past the lease: another node may hold it, and this task will be stopped
             // soon.
@@ -263,6 +278,7 @@ impl ChangeForwarder {
         let stop_reading_signal = CancellationToken::new();
         let mut task = JoinSet::new();
         let finishing = stop_reading_signal.clone();
+        let starts_now = token.is_none();
         task.spawn(async move {
             let read = async {
                 match context
@@ -271,6 +287,15 @@ impl ChangeForwarder {
                     .await
                 {
                     Ok(changes) => {
+                        if starts_now && let Some(resume_token) = changes.start_position() {
+                            context.save_start_position(&resume_token).await;
+                            let started = LeaseInput::ChangesProcessed {
+                                stream_generation,
+                                resume_token,
+                                change_count: 0,
+                            };
+                            let _ = inputs.send(started).await;
+                        }
                         let mut pulling = JoinSet::new();
                         let (sender, steps) = mpsc::channel(CHANGE_QUEUE_CAPACITY);
                         pulling.spawn(read_changes(changes, sender));

@@ -165,7 +165,7 @@ impl LeaseActionRunner {
     }
 
     fn execute_action(&mut self, action: LeaseAction<ResumePoint>) {
-        let stream = format!("stream:{}", self.context.settings.name);
+        let stream = self.context.lease_id();
         let mongo = self.context.mongo.clone();
         match action {
             LeaseAction::ReadLease => self.spawn_lease_request(async move {

@@ -7,6 +7,7 @@
 //! | `health` | PURE: which operations are failing, and since when |
 //! | `metrics` | operation counters |
 //! | `changes`, `lease` | change streams, and the leases of their readers |
+//! | `change_cursor` | reads a change stream's batches, and resumes after transient errors |
 //! | `filter` | PURE: filter values, and local matching of documents |
 //! | `find` | queries for snapshots |
 //! | `indexes` | index management and the schema version |
@@ -23,6 +24,7 @@
 //! while the server is scanning for it. An unreachable, slow or failing MongoDB delays only its
 //! callers, and only until that deadline.
 
+mod change_cursor;
 mod changes;
 mod driver_error;
 mod error;

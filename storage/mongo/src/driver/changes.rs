@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use mongodb::bson::{Bson, Document, RawBsonRef, RawDocumentBuf, Timestamp, doc};
-use mongodb::change_stream::ChangeStream;
-use mongodb::change_stream::event::{ChangeStreamEvent, OperationType};
-use mongodb::options::FullDocumentType;
+use mongodb::change_stream::event::OperationType;
 
+use super::change_cursor::{ChangeCursor, ChangeQuery, RawChange, StartPosition};
 use super::{
     ChangeEvent, ChangeReadOutcome, ChangeStreamError, Mongo, MongoError, MongoFuture,
     READ_CHANGES_OPERATION_NAME, ResumePoint, WatchSpec, filter, primary_read_preference, to_json,
@@ -19,7 +18,8 @@ use super::{
 const MAX_AWAIT_TIME: Duration = Duration::from_millis(500);
 
 /// Error codes after which a change stream cannot resume: the changes after its token are gone, the
-/// token is from another deployment, or the next change exceeds MongoDB's size limit.
+/// token is invalid, or the next change exceeds MongoDB's size limit. A token from another
+/// deployment can pass without an error.
 const HISTORY_LOST_ERROR_CODES: [i32; 5] = [136, 260, 280, 286, 10334];
 
 /// Error code of a standalone server, which has no change streams.
@@ -28,10 +28,6 @@ const NO_REPLICA_SET_ERROR_CODE: i32 = 40573;
 /// Error code for a resume token whose own change is not in the stream.
 const RESUME_TOKEN_NOT_FOUND_CODE: i32 = 280;
 
-/// Maximum changes in one response from the server. While a backlog is read, the resume point
-/// advances after each response.
-const BATCH_SIZE: u32 = 1000;
-
 /// Maximum number of times that a change stream's timeout is doubled on retries. With the default
 /// timeout, a retry waits for about three minutes at most.
 const MAX_TIMEOUT_DOUBLINGS: u32 = 6;
@@ -39,8 +35,6 @@ const MAX_TIMEOUT_DOUBLINGS: u32 = 6;
 /// Maximum size of a change's document and resume token together. MongoDB fails the stream at an
 /// event above 16 MiB + 16 KiB (`BSONObjMaxInternalSize`), which leaves 2 KiB for other fields.
 const MAX_CHANGE_BYTES: i32 = (16 << 20) + (14 << 10);
-
-type ChangeCursor = ChangeStream<ChangeStreamEvent<RawDocumentBuf>>;
 
 /// An open change stream.
 pub struct ChangeReader {
@@ -57,12 +51,6 @@ struct StreamOpener {
     /// Number of earlier attempts to read from the same resume token; 0 once the stream has
     /// advanced.
     retry_count: u32,
-}
-
-enum StartPosition {
-    Now,
-    AfterResumePoint(ResumePoint),
-    AtClusterTime(Timestamp),
 }
 
 /// The document of a change event.
@@ -148,20 +136,13 @@ impl StreamOpener {
     async fn open(&self, start: StartPosition) -> Result<ChangeCursor, MongoError> {
         self.await_while_server_is_working(async {
             let database = self.mongo.database().await?;
-            let collection = database.collection::<RawDocumentBuf>(&self.watch_spec.collection);
-            let watching = collection
-                .watch()
-                .pipeline(self.watch_spec.pipeline())
-                .full_document(FullDocumentType::UpdateLookup)
-                .max_await_time(MAX_AWAIT_TIME)
-                .batch_size(BATCH_SIZE)
-                .selection_criteria(primary_read_preference());
-            let watching = match start {
-                StartPosition::Now => watching,
-                StartPosition::AfterResumePoint(ResumePoint(token)) => watching.start_after(token),
-                StartPosition::AtClusterTime(time) => watching.start_at_operation_time(time),
+            let query = ChangeQuery {
+                collection: database.collection(&self.watch_spec.collection),
+                options: doc! { "fullDocument": "updateLookup" },
+                pipeline: self.watch_spec.pipeline().into(),
+                max_await_time: MAX_AWAIT_TIME,
             };
-            Ok(watching.await?)
+            Ok(ChangeCursor::open(query, start).await?)
         })
         .await
     }
@@ -202,8 +183,7 @@ impl StreamOpener {
     /// Returns whether the server lists a read of the watched collection that has run for longer
     /// than an idle stream waits.
     ///
-    /// Every user may list its own operations. This stream's own cannot be singled out, because the
-    /// driver puts `comment` into the pipeline stage.
+    /// Every user may list its own operations.
     async fn is_read_running_on_server(&self) -> Result<bool, MongoError> {
         let admin = self.mongo.database().await?.client().database("admin");
         let name = &self.watch_spec.collection;
@@ -222,6 +202,13 @@ impl StreamOpener {
 }
 
 impl ChangeReader {
+    /// Returns the earliest known position of a stream that has just been opened.
+    pub fn start_position(&self) -> Option<ResumePoint> {
+        self.cursor
+            .resume_point()
+            .or_else(|| self.cursor.peek_resume_point())
+    }
+
     /// Reads the next change, or the stream's progress if there is none. Not cancel-safe: if the
     /// future is dropped, the stream must be dropped too.
     pub fn next<'a>(&'a mut self) -> MongoFuture<'a, ChangeReadOutcome, ChangeStreamError> {
@@ -231,10 +218,11 @@ impl ChangeReader {
                 .mongo
                 .record_outcome(READ_CHANGES_OPERATION_NAME, next.as_ref().map(|_| ()));
             let Some(event) = next.map_err(to_stream_error)? else {
-                let token = self.cursor.resume_token();
-                return Ok(token.map_or(ChangeReadOutcome::Idle, |token| {
-                    ChangeReadOutcome::ResumePointAdvanced(ResumePoint(token))
-                }));
+                let point = self.cursor.resume_point();
+                return Ok(point.map_or(
+                    ChangeReadOutcome::Idle,
+                    ChangeReadOutcome::ResumePointAdvanced,
+                ));
             };
             let resume_point = ResumePoint(event.id);
             let is_too_large = event.full_document.as_ref().is_some_and(|it| it.is_empty());
@@ -259,9 +247,7 @@ impl ChangeReader {
         })
     }
 
-    async fn next_event(
-        &mut self,
-    ) -> Result<Option<ChangeStreamEvent<RawDocumentBuf>>, MongoError> {
+    async fn next_event(&mut self) -> Result<Option<RawChange>, MongoError> {
         let next = async { Ok(self.cursor.next_if_any().await?) };
         let next = self.stream_opener.await_while_server_is_working(next).await;
         if let Some(time) = self

@@ -62,6 +62,24 @@ impl Mongo {
         Box::pin(operation)
     }
 
+    /// Stores the position at which a new stream starts. Has no effect if the lease has a position.
+    pub fn save_start_position<'a>(
+        &'a self,
+        stream: &'a str,
+        start: &'a ResumePoint,
+    ) -> MongoFuture<'a, ()> {
+        let operation = self.run_priority_operation("start a stream", move |database| async move {
+            let rows = database.collection::<Document>(LEASES_COLLECTION);
+            let unstarted = doc! { "_id": stream, "token": { "$exists": false } };
+            let token = mongodb::bson::serialize_to_bson(start)?;
+            rows.update_one(unstarted, doc! { "$set": { "token": token } })
+                .write_concern(WriteConcern::majority())
+                .await?;
+            Ok(())
+        });
+        Box::pin(operation)
+    }
+
     /// Renews or releases a lease. Returns `false` if another node has claimed it since.
     pub fn renew_lease<'a>(
         &'a self,

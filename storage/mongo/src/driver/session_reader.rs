@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use mongodb::bson::raw::RawDocumentBuf;
 use mongodb::bson::{Bson, Document, doc};
-use mongodb::change_stream::ChangeStream;
-use mongodb::change_stream::event::{ChangeStreamEvent, OperationType, UpdateDescription};
+use mongodb::change_stream::event::{OperationType, UpdateDescription};
 
+use super::change_cursor::{ChangeCursor, ChangeQuery, RawChange, StartPosition};
 use super::session::{MalformedSession, SessionFormat, SessionSummary, StoredSession};
 use super::{
     Mongo, MongoError, MongoFuture, MongoSessionError, ResumePoint, SessionChange,
@@ -129,20 +129,17 @@ impl MongoSessions {
                 // Omit full documents: most changes concern users who are not connected to this
                 // node.
                 let fields = doc! { "$project": { "fullDocument": 0 } };
-                let watch = sessions
-                    .watch()
-                    .pipeline([fields])
-                    .max_await_time(MAX_AWAIT_TIME)
-                    .selection_criteria(primary_read_preference());
-                let opened = match after.clone() {
-                    Some(ResumePoint(token)) => watch.resume_after(token).await,
-                    None => watch.await,
+                let query = ChangeQuery {
+                    collection: sessions,
+                    options: Document::new(),
+                    pipeline: vec![fields],
+                    max_await_time: MAX_AWAIT_TIME,
                 };
-                Ok(opened?)
+                let start = after.map_or(StartPosition::Now, StartPosition::AfterResumePoint);
+                Ok(ChangeCursor::open(query, start).await?)
             };
             let stream = with_timeout(timeout, open).await?;
             Ok(SessionStream {
-                resume_point: stream.resume_token().map(ResumePoint).or(after),
                 stream,
                 timeout: MAX_AWAIT_TIME + timeout,
             })
@@ -169,8 +166,7 @@ impl From<MongoError> for SessionWatchError {
 
 /// An open change stream of the sessions collection.
 pub struct SessionStream {
-    stream: ChangeStream<ChangeStreamEvent<Document>>,
-    resume_point: Option<ResumePoint>,
+    stream: ChangeCursor,
     timeout: Duration,
 }
 
@@ -182,11 +178,6 @@ impl SessionStream {
         Box::pin(async move {
             let next = async { Ok(self.stream.next_if_any().await?) };
             let event = with_timeout(self.timeout, next).await?;
-            self.resume_point = self
-                .stream
-                .resume_token()
-                .map(ResumePoint)
-                .or(self.resume_point.take());
             let Some(event) = event else {
                 // The stream ends when its collection is dropped, and cannot be resumed from there.
                 return match self.stream.is_alive() {
@@ -200,12 +191,12 @@ impl SessionStream {
 
     /// Returns the current resume point.
     pub fn resume_point(&self) -> Option<ResumePoint> {
-        self.resume_point.clone()
+        self.stream.resume_point()
     }
 }
 
 /// Converts a change event, or returns `None` if it is irrelevant.
-fn to_session_change(event: ChangeStreamEvent<Document>) -> Option<SessionChange> {
+fn to_session_change(event: RawChange) -> Option<SessionChange> {
     use OperationType::{Delete, Drop, DropDatabase, Insert, Invalidate, Rename, Replace, Update};
     let key = event.document_key.as_ref().and_then(|key| key.get("_id"));
     let id = key.and_then(Bson::as_str).map(str::to_owned);

@@ -101,6 +101,7 @@ never! {
         fn list_indexes(&self, _: &str) -> MongoFuture<Vec<Index>>;
         fn is_majority_lagging(&self) -> bool;
         fn renew_lease(&self, _: &str, _: LeaseUpdate) -> MongoFuture<bool>;
+        fn save_start_position(&self, _: &str, _: &ResumePoint) -> MongoFuture<()>;
         fn read_lease(&self, _: &str) -> MongoFuture<LeaseDocument>;
         fn create_index(&self, _: &str, _: &Index) -> MongoFuture<()>;
         fn check_collection_readable(&self, _: &str) -> MongoFuture<()>;
@@ -114,6 +115,7 @@ never! {
     }
 
     impl ChangeReader {
+        fn start_position(&self) -> Option<ResumePoint>;
         fn next(&mut self) -> MongoFuture<ChangeReadOutcome, ChangeStreamError>;
     }
 
