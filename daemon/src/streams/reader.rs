@@ -283,6 +283,7 @@ impl<T: Clone> LeaseStateMachine<T> {
             processed_change_count: lease.processed_change_count,
             resume_token: lease.resume_token,
             has_unsaved_resume_token: false,
+            needs_checkpoint: false,
             unsaved_history_loss_count: 0,
             in_flight_history_loss_count: 0,
             pending_renewal_sent_at: None,
@@ -317,6 +318,7 @@ impl<T: Clone> LeaseStateMachine<T> {
             WriteOutcome::Unknown => {
                 // Resend the checkpoint after a short delay.
                 held.has_unsaved_resume_token = held.resume_token.is_some();
+                held.needs_checkpoint = held.has_unsaved_resume_token;
                 held.retry_write_at = now + self.timing.checkpoint_interval;
             }
         }
@@ -338,6 +340,7 @@ impl<T: Clone> LeaseStateMachine<T> {
                 resume_token,
                 change_count,
             } if is_current(stream_generation) => {
+                held.needs_checkpoint |= change_count > 0 || held.resume_token.is_none();
                 held.resume_token = Some(resume_token);
                 held.processed_change_count += change_count;
                 held.has_unsaved_resume_token = true;
@@ -423,6 +426,33 @@ mod tests {
                 ..
             })]
         )
+    }
+
+    #[test]
+    fn progress_without_changes_waits_for_the_ordinary_renewal() {
+        let (mut reader, claimed) = machine_with_pending_claim();
+        reader.handle_input(claimed, 0);
+        let (timing, mut now) = (LeaseTiming::default(), 0);
+        for (resume_token, change_count, delay) in [
+            (1, 0, timing.checkpoint_interval),
+            (2, 0, timing.renew_interval),
+            (3, 1, timing.checkpoint_interval),
+        ] {
+            let progress = LeaseInput::ChangesProcessed {
+                stream_generation: 1,
+                resume_token,
+                change_count,
+            };
+            reader.handle_input(progress, now);
+            now += delay;
+            assert_eq!(reader.next_deadline(), Some(now));
+            let actions = reader.handle_input(LeaseInput::Tick, now);
+            let [LeaseAction::RenewLease(renewal)] = &actions[..] else {
+                panic!("expected a renewal, got {actions:?}");
+            };
+            assert_eq!(renewal.resume_token, Some(resume_token));
+            reader.handle_input(LeaseInput::RenewalResult(WriteOutcome::Applied(())), now);
+        }
     }
 
     #[test]

@@ -15,6 +15,9 @@ pub(super) struct HeldLease<T> {
     pub(super) resume_token: Option<T>,
     /// Whether the resume token has changed since it was last written to the lease.
     pub(super) has_unsaved_resume_token: bool,
+    /// Whether the resume token is written ahead of the next ordinary renewal. Progress without a
+    /// change does not count, because each write to the lease advances the token again.
+    pub(super) needs_checkpoint: bool,
     /// Number of gaps (runs of missed changes) that have not been recorded in the lease yet.
     pub(super) unsaved_history_loss_count: i64,
     /// Number of unsaved gaps (runs of missed changes) that the in-flight renewal records.
@@ -49,7 +52,7 @@ impl<T: Clone> HeldLease<T> {
     pub(super) fn next_renewal_at(&self, timing: &LeaseTiming) -> MonotonicMillis {
         let due = match self {
             _ if self.should_release() => self.last_write_at,
-            _ if self.has_unsaved_resume_token || self.unsaved_history_loss_count > 0 => {
+            _ if self.needs_checkpoint || self.unsaved_history_loss_count > 0 => {
                 self.last_write_at + timing.checkpoint_interval
             }
             _ => self.last_write_at + timing.renew_interval,
@@ -65,6 +68,7 @@ impl<T: Clone> HeldLease<T> {
     /// Builds the next renewal and marks its contents as in flight.
     pub(super) fn begin_renewal(&mut self) -> LeaseRenewal<T> {
         let is_token_dirty = std::mem::take(&mut self.has_unsaved_resume_token);
+        self.needs_checkpoint = false;
         self.in_flight_history_loss_count = self.unsaved_history_loss_count;
         self.is_releasing = self.should_release();
         LeaseRenewal {
