@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, HashSet},
     sync::Arc,
-    time::Duration,
 };
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -162,8 +161,7 @@ impl SnapshotQueries {
             .buffered(MAX_CONCURRENT_READS)
             .try_collect::<Vec<_>>();
         // Each query has its own timeout; this one bounds the total.
-        let deadline: Duration = mongo.timeout() * 2;
-        let all = tokio::time::timeout(deadline, all)
+        let all = tokio::time::timeout(mongo.timeout_with_queue(), all)
             .await
             .map_err(|_| snapshot_unavailable_error())??;
         if all.iter().map(|(_, text)| text.len()).sum::<usize>() > reader.max_bytes {

@@ -329,6 +329,11 @@ impl Mongo {
         self.0.config.timeout
     }
 
+    /// Returns the longest time that an operation takes, including its wait in the queue.
+    pub fn timeout_with_queue(&self) -> Duration {
+        self.timeout() * (QUEUE_TIMEOUT_MULTIPLIER + 1)
+    }
+
     /// Shuts the driver down before the program exits. Otherwise the driver would clean up in the
     /// background, and panic if the runtime is dropped meanwhile.
     pub fn close(self) -> BoxFuture<'static, ()> {

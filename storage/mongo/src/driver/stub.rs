@@ -110,6 +110,7 @@ never! {
         fn set_schema_version(&self, _: i64, _: &str) -> MongoFuture<()>;
         fn find_distinct_strings(&self, _: &str, _: &FindQuery, _: &str) -> MongoFuture<Vec<String>, FindError>;
         fn timeout(&self) -> Duration;
+        fn timeout_with_queue(&self) -> Duration;
         fn record_failure(&self, _: &str, _: &str) -> ();
         fn run_health_pings(&self) -> BoxFuture<'static, ()>;
     }
