@@ -9,6 +9,7 @@
 //! | `reader`, `reader/` | PURE: lease and checkpoint state machine |
 //! | `run` | drives the state machine against MongoDB and the clock |
 //! | `pump` | emits a stream's changes in order |
+//! | `selection` | PURE: which changes are sent, and under which event names |
 //! | `read_ahead` | limits the bytes that wait to be emitted |
 //! | `metrics` | counters for health checks and metrics |
 
@@ -17,6 +18,7 @@ mod pump;
 mod read_ahead;
 mod reader;
 mod run;
+mod selection;
 #[cfg(test)]
 mod sim;
 

@@ -5,7 +5,7 @@ mod reference;
 
 use super::{
     ChangeStreamSettings, Channel, Config, ForwardAuthSettings, Hook, JwtSettings, ParamRule,
-    SnapshotQuery, StoredList,
+    SnapshotQuery, StoredList, StreamEvent,
     channels::{CHANNEL_PARAM_KEYS, NAMESPACE_KEYS},
     keys::{ConfigKey, SECTIONS},
 };
@@ -45,6 +45,9 @@ const FORWARD_AUTH_HELP: &str =
 const STREAMS_HELP: &str = "Streams: turn changes in MongoDB into events. Add one [[mongodb.streams]] table for each \
      stream. Requires a replica set. In a cluster, each stream is read by one node at a time.";
 
+const STREAM_EVENTS_HELP: &str = "Event names for particular changes of a stream. The first entry that matches a change names \
+     its event.";
+
 const HOOKS_HELP: &str = "Hooks: application URLs that are notified of clients and reply to their events. Add one \
      [[hooks]] table for each URL.";
 
@@ -76,6 +79,8 @@ pub fn render_annotated_default_config() -> String {
     out.text.push('\n');
     out.write_comment(STREAMS_HELP);
     out.write_key_help_comments("  ", ChangeStreamSettings::KEYS);
+    out.write_comment(&format!("  events: {STREAM_EVENTS_HELP}"));
+    out.write_key_help_comments("    ", StreamEvent::KEYS);
     out.text.push('\n');
     out.write_comment(HOOKS_HELP);
     out.write_key_help_comments("  ", Hook::KEYS);
@@ -254,6 +259,7 @@ mod golden {
             list_key_paths("channels.*.snapshot", SnapshotQuery::KEYS),
             list_key_paths("channels.*.stored", StoredList::KEYS),
             list_key_paths("mongodb.streams[]", ChangeStreamSettings::KEYS),
+            list_key_paths("mongodb.streams[].events[]", StreamEvent::KEYS),
             list_key_paths("hooks[]", Hook::KEYS),
         ];
         assert_matches_golden_file("settings", &sections.chain(tables).collect::<String>());

@@ -84,7 +84,7 @@ pub use room_access::{AccessRules, Applicant, Approval};
 pub use snapshot::{FilterCondition, FilterValue, SnapshotQuery, SortField};
 pub use source::SettingSource;
 pub use stored::StoredList;
-pub use streams::ChangeStreamSettings;
+pub use streams::{ChangeStreamSettings, StreamEvent};
 pub use summary::summarize_config;
 pub use tidings_common::secret::Secret;
 pub use url::RedactedUrl;

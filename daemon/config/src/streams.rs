@@ -19,7 +19,8 @@ settings! {
         operations: Vec<String> = vec!["insert".into()], CHANGE_OPERATION_LIST_TYPE;
         /// Conditions that the document must meet after the change. Variables are not allowed.
         filter: Vec<FilterCondition> = Vec::new(), FILTER_CONDITION_LIST_TYPE;
-        /// Name of the event sent to clients.
+        /// Name of the event for changes that match no entry of `events`. Without it, they are not
+        /// sent. Required if there are no `events`.
         event: String = String::new(), EVENT_NAME_TYPE;
         /// Room to which the event is sent. {FIELD} is replaced by a field of the document, {a.b}
         /// by a nested field.
@@ -28,6 +29,28 @@ settings! {
         namespace: String = MAIN_NAMESPACE.into(), NAMESPACE_NAME_TYPE;
         /// Document fields to send. If empty, all fields are sent.
         fields: Vec<String> = Vec::new(), TOP_LEVEL_FIELD_LIST_TYPE;
+    } and {
+        /// Event names for particular changes. The first match applies.
+        events: Vec<StreamEvent> = Vec::new();
+    }
+}
+
+settings! {
+    /// An event name for some of a stream's changes.
+    StreamEvent {
+        /// Name of the event sent to clients.
+        name: String = String::new(), EVENT_NAME_TYPE;
+        /// Operations that match, out of the stream's. If unset, all of those match.
+        operations: Vec<String> = Vec::new(), CHANGE_OPERATION_LIST_TYPE;
+        /// Conditions that the document must meet, besides the stream's. Variables are not allowed.
+        filter: Vec<FilterCondition> = Vec::new(), FILTER_CONDITION_LIST_TYPE;
+    }
+}
+
+impl ChangeStreamSettings {
+    /// Returns the event name for changes that match no entry of `events`.
+    pub fn default_event_name(&self) -> Option<&str> {
+        (!self.event.is_empty()).then_some(self.event.as_str())
     }
 }
 
@@ -48,8 +71,11 @@ pub(super) fn validate_mongodb_streams(config: &Config, problems: &mut ProblemCo
                 value_type::COLLECTION_NAME_TYPE.allowed_values,
             );
         }
-        if stream.event.is_empty() {
+        if stream.event.is_empty() && stream.events.is_empty() {
             missing("event", value_type::EVENT_NAME_TYPE.allowed_values);
+        }
+        if stream.events.iter().any(|event| event.name.is_empty()) {
+            missing("events.name", value_type::EVENT_NAME_TYPE.allowed_values);
         }
         if stream.room.is_none() {
             missing(
@@ -69,13 +95,8 @@ pub(super) fn validate_mongodb_streams(config: &Config, problems: &mut ProblemCo
             let others = ["namespaces", "namespaces.name"];
             problems.add_conflict(key, quoted(&stream.namespace), &others, message);
         }
-        let mut filter = stream.filter.iter();
-        if let Some(condition) = filter.find(|it| it.variables().next().is_some()) {
-            let message =
-                "must not contain variables, because a stream is not read for a particular user";
-            let value = quoted(&condition.to_string());
-            problems.add_conflict("mongodb.streams.filter", value, &[], message);
-        }
+        reject_variables("mongodb.streams.filter", &stream.filter, problems);
+        validate_events(stream, problems);
         if let Some(field) = stream.fields.iter().find(|field| field.contains('.')) {
             let message = "must be a top-level field of the document";
             problems.add_conflict("mongodb.streams.fields", quoted(field), &[], message);
@@ -85,5 +106,59 @@ pub(super) fn validate_mongodb_streams(config: &Config, problems: &mut ProblemCo
         let message = "requires mongodb.uri";
         let others = ["mongodb.uri", "mongodb.uri_file"];
         problems.add_conflict("mongodb.streams", "[…]", &others, message);
+    }
+}
+
+fn validate_events(stream: &ChangeStreamSettings, problems: &mut ProblemCollector) {
+    for event in &stream.events {
+        reject_variables("mongodb.streams.events.filter", &event.filter, problems);
+        let mut operations = event.operations.iter();
+        if let Some(unwatched) = operations.find(|it| !stream.operations.contains(it)) {
+            problems.add_conflict(
+                "mongodb.streams.events.operations",
+                format!("{unwatched:?}"),
+                &["mongodb.streams.operations"],
+                format!(
+                    "must also be in the operations of the stream {}",
+                    stream.name
+                ),
+            );
+        }
+    }
+}
+
+fn reject_variables(key: &str, filter: &[FilterCondition], problems: &mut ProblemCollector) {
+    if let Some(condition) = filter.iter().find(|it| it.variables().next().is_some()) {
+        let message =
+            "must not contain variables, because a stream is not read for a particular user";
+        problems.add_conflict(key, format!("{:?}", condition.to_string()), &[], message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_events_are_rejected() {
+        for (line, expected) in [
+            ("events = []", "mongodb.streams.event = "),
+            ("events = ['e']", "[[mongodb.streams.events]]"),
+            ("events = [{}]", "mongodb.streams.events.name"),
+            ("events = [{ name = 'connect' }]", "not reserved"),
+            ("events = [{ name = 'e', room = 'r' }]", "events.room"),
+            ("events = [{ name = 'e', filter = ['a={b}'] }]", "variables"),
+            (
+                "events = [{ name = 'e', operations = ['update'] }]",
+                "must also be in the operations",
+            ),
+        ] {
+            let text = format!(
+                "[mongodb]\nuri = 'mongodb://db/app'
+                 [[mongodb.streams]]\nname = 's'\ncollection = 'c'\nroom = 'r'\n{line}"
+            );
+            let error = Config::from_toml_and_env(&text, &Default::default()).unwrap_err();
+            assert!(error.to_string().contains(expected), "{line}: {error}");
+        }
     }
 }

@@ -114,12 +114,14 @@ fn describe_mongodb(config: &Config) -> Vec<String> {
     )];
     lines.extend(mongodb.streams.iter().map(|stream| {
         let room = stream.room.as_ref().map(RoomTemplate::to_string);
+        let events = stream.events.iter().map(|event| event.name.as_str());
+        let events: Vec<_> = events.chain(stream.default_event_name()).collect();
         format!(
             "stream {}: {} on {} emits {} to {}",
             stream.name,
             stream.operations.join(", "),
             stream.collection,
-            stream.event,
+            events.join(" or "),
             room.unwrap_or_default()
         )
     }));

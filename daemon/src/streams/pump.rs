@@ -38,7 +38,12 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{StreamMetrics, read_ahead::ReadAheadBudget, reader::LeaseInput};
+use super::{
+    StreamMetrics,
+    read_ahead::ReadAheadBudget,
+    reader::LeaseInput,
+    selection::{build_watch_spec, choose_event_name},
+};
 
 /// Capacity of the queue between the task that reads changes and the task that emits them.
 const CHANGE_QUEUE_CAPACITY: usize = 64;
@@ -117,15 +122,7 @@ impl StreamContext {
         settings: ChangeStreamSettings,
         metrics: Arc<StreamMetrics>,
     ) -> Self {
-        let filter = settings
-            .filter
-            .iter()
-            .map(|it| it.substitute_variables(|_| String::new()));
-        let watch_spec = WatchSpec {
-            collection: settings.collection.clone(),
-            operation_types: settings.operations.clone(),
-            filter: filter.collect(),
-        };
+        let watch_spec = build_watch_spec(&settings);
         Self {
             local_node,
             mongo,
@@ -156,6 +153,7 @@ impl StreamContext {
         &self,
         token: &ResumePoint,
         row: &ChangedDocument,
+        event_name: &str,
     ) -> Result<EmitRequest, &'static str> {
         let template = self
             .settings
@@ -181,7 +179,7 @@ impl StreamContext {
             rooms: vec![room],
             excluded_rooms: Vec::new(),
             event: Event {
-                name: self.settings.event.clone(),
+                name: event_name.to_owned(),
                 args: vec![arg],
                 attachments: Vec::new(),
             },
@@ -408,7 +406,7 @@ async fn emit_changes_until_exit(
             step = steps.recv(), if has_capacity => match step {
                 Some((Ok(ChangeReadOutcome::Change(change)), permit)) => match change_to_emit_request(context, change) {
                     Ok((token, request)) => waiting = Some((token, request, permit)),
-                    Err(token) => queue_resume_token_only((token, 1), &mut in_flight, &mut rooms),
+                    Err(progress) => queue_resume_token_only(progress, &mut in_flight, &mut rooms),
                 },
                 Some((Ok(ChangeReadOutcome::ResumePointAdvanced(token)), _)) if passed.as_ref() != Some(&token) => {
                     passed = Some(token.clone());
@@ -460,24 +458,29 @@ fn queue_resume_token_only(
     in_flight.push_back(Box::pin(std::future::ready(done)));
 }
 
-/// Converts a change into an emit request. If it must be skipped, returns its token as the error.
+/// Converts a change into an emit request. If there is none, returns its token and the number of
+/// skipped changes as the error.
 fn change_to_emit_request(
     context: &StreamContext,
     change: ChangeEvent,
-) -> Result<(ResumePoint, EmitRequest), ResumePoint> {
+) -> Result<(ResumePoint, EmitRequest), (ResumePoint, i64)> {
     let ChangeEvent {
         resume_point,
+        operation_type,
         document,
     } = change;
     let request = match &document {
-        Some(row) => context.build_emit_request(&resume_point, row),
+        Some(row) => match choose_event_name(&context.settings, operation_type, row) {
+            Some(name) => context.build_emit_request(&resume_point, row, name),
+            None => return Err((resume_point, 0)),
+        },
         None => Err("the document was deleted before it was read, or its change exceeds 16 MB"),
     };
     match request {
         Ok(request) => Ok((resume_point, request)),
         Err(reason) => {
             context.record_skipped_change(reason);
-            Err(resume_point)
+            Err((resume_point, 1))
         }
     }
 }

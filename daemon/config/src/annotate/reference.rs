@@ -29,12 +29,10 @@ const PLAIN_FORMATS: [&str; 4] = [
 ];
 
 /// Keys whose declared default is only a placeholder, by table.
-const REQUIRED_KEYS: [(&str, &[&str]); 7] = [
+const REQUIRED_KEYS: [(&str, &[&str]); 8] = [
     ("[auth.forward]", &["url"]),
-    (
-        "[[mongodb.streams]]",
-        &["name", "collection", "event", "room"],
-    ),
+    ("[[mongodb.streams]]", &["name", "collection", "room"]),
+    ("[[mongodb.streams.events]]", &["name"]),
     ("[[hooks]]", &["url", "events"]),
     ("[[namespaces]]", &["name"]),
     ("[channels.NAME]", &["rooms"]),
@@ -74,6 +72,12 @@ fn settings_page_is_current() {
             STREAMS_HELP,
             ChangeStreamSettings::KEYS,
             &ChangeStreamSettings::default(),
+        ),
+        render_table(
+            "[[mongodb.streams.events]]",
+            STREAM_EVENTS_HELP,
+            StreamEvent::KEYS,
+            &StreamEvent::default(),
         ),
         render_table("[[hooks]]", HOOKS_HELP, Hook::KEYS, &Hook::default()),
         render_table(

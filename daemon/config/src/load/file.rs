@@ -5,7 +5,7 @@ use toml::{Table, Value};
 use super::{
     super::{
         ChangeStreamSettings, ForwardAuthSettings, Hook, JwtSettings, Namespace, SnapshotQuery,
-        StoredList,
+        StoredList, StreamEvent,
         channels::{CHANNEL_PARAM_KEYS, Channel, NAMESPACE_KEYS, is_valid_channel_name},
         keys::{ConfigKey, SECTIONS},
         problem,
@@ -93,15 +93,29 @@ impl ConfigLoader {
     }
 
     fn apply_mongodb_streams(&mut self, value: &Value) {
+        for table in self.require_table_array("mongodb", "streams", "mongodb.streams", value) {
+            let stream = self.parse_stream(table);
+            self.config.mongodb.streams.push(stream);
+        }
+    }
+
+    fn parse_stream(&mut self, table: &Value) -> ChangeStreamSettings {
         let path = "mongodb.streams";
-        let streams: Vec<ChangeStreamSettings> = self.parse_table_array(
-            "mongodb",
-            "streams",
-            path,
-            value,
-            ChangeStreamSettings::KEYS,
-        );
-        self.config.mongodb.streams.extend(streams);
+        let mut stream = ChangeStreamSettings::default();
+        for (key, value) in self.require_table(path, table).into_iter().flatten() {
+            if key == "events" {
+                let events = "mongodb.streams.events";
+                stream.events = self.parse_table_array(path, key, events, value, StreamEvent::KEYS);
+                continue;
+            }
+            let location = SettingLocation {
+                sibling_keys: &["events"],
+                ..file_setting_location(path, key)
+            };
+            let (keys, raw) = (ChangeStreamSettings::KEYS, RawSetting::TomlValue(value));
+            parse_and_assign_setting(&mut stream, keys, location, raw, &mut self.problems);
+        }
+        stream
     }
 
     fn apply_hooks(&mut self, value: &Value) {
@@ -118,13 +132,7 @@ impl ConfigLoader {
         value: &Value,
         keys: &[ConfigKey<T>],
     ) -> Vec<T> {
-        let items = value.as_array();
-        let Some(items) = items.filter(|items| items.iter().all(Value::is_table)) else {
-            let message = format!("must be an array of tables, written as [[{path}]]");
-            self.problems
-                .add_error(file_setting_location(section, name).into_problem(None, message));
-            return Vec::new();
-        };
+        let items = self.require_table_array(section, name, path, value);
         let read = |item| {
             let mut one = T::default();
             self.apply_table_entries(&mut one, keys, path, item);
@@ -216,6 +224,23 @@ impl ConfigLoader {
             let param = draft.params.entry(name.clone()).or_default();
             self.apply_table_entries(param, &CHANNEL_PARAM_KEYS, &format!("{path}.{name}"), value);
         }
+    }
+
+    fn require_table_array<'v>(
+        &mut self,
+        section: &str,
+        name: &str,
+        path: &str,
+        value: &'v Value,
+    ) -> &'v [Value] {
+        let items = value.as_array();
+        let Some(items) = items.filter(|items| items.iter().all(Value::is_table)) else {
+            let message = format!("must be an array of tables, written as [[{path}]]");
+            self.problems
+                .add_error(file_setting_location(section, name).into_problem(None, message));
+            return &[];
+        };
+        items
     }
 
     fn require_table<'v>(&mut self, path: &str, value: &'v Value) -> Option<&'v Table> {

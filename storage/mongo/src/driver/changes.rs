@@ -9,7 +9,7 @@ use mongodb::change_stream::event::OperationType;
 
 use super::change_cursor::{ChangeCursor, ChangeQuery, RawChange, StartPosition};
 use super::{
-    ChangeEvent, ChangeReadOutcome, ChangeStreamError, Mongo, MongoError, MongoFuture,
+    ChangeEvent, ChangeReadOutcome, ChangeStreamError, FieldValue, Mongo, MongoError, MongoFuture,
     READ_CHANGES_OPERATION_NAME, ResumePoint, WatchSpec, filter, primary_read_preference, to_json,
     with_timeout,
 };
@@ -77,15 +77,8 @@ impl WatchSpec {
 
     /// Returns whether `document` matches the filter. A deleted document matches only an empty
     /// filter.
-    fn matches_filter(&self, document: Option<&RawDocumentBuf>) -> bool {
-        self.filter.iter().all(|(path, value)| {
-            let has = |expected: &Bson| {
-                document.is_some_and(|it| {
-                    filter::matches_at_path(RawBsonRef::Document(it), Some(path), expected)
-                })
-            };
-            value.matching_bson_values().iter().any(has)
-        })
+    fn matches_filter(&self, document: Option<&ChangedDocument>) -> bool {
+        document.map_or(self.filter.is_empty(), |it| it.matches(&self.filter))
     }
 }
 
@@ -225,25 +218,27 @@ impl ChangeReader {
                 ));
             };
             let resume_point = ResumePoint(event.id);
-            let is_too_large = event.full_document.as_ref().is_some_and(|it| it.is_empty());
-            Ok(match event.operation_type {
-                OperationType::Invalidate => ChangeReadOutcome::Invalidated(resume_point),
-                _ if is_too_large => ChangeReadOutcome::Change(ChangeEvent {
-                    resume_point,
-                    document: None,
-                }),
-                _ if !self
-                    .stream_opener
-                    .watch_spec
-                    .matches_filter(event.full_document.as_ref()) =>
-                {
-                    ChangeReadOutcome::ResumePointAdvanced(resume_point)
+            let operation_type = match event.operation_type {
+                OperationType::Insert => "insert",
+                OperationType::Update => "update",
+                OperationType::Replace => "replace",
+                OperationType::Invalidate => {
+                    return Ok(ChangeReadOutcome::Invalidated(resume_point));
                 }
-                _ => ChangeReadOutcome::Change(ChangeEvent {
-                    resume_point,
-                    document: event.full_document.map(ChangedDocument),
-                }),
-            })
+                // The pipeline admits no other operation.
+                _ => return Ok(ChangeReadOutcome::ResumePointAdvanced(resume_point)),
+            };
+            let mut document = event.full_document.map(ChangedDocument);
+            let is_too_large = document.take_if(|it| it.0.is_empty()).is_some();
+            let watch_spec = &self.stream_opener.watch_spec;
+            if !is_too_large && !watch_spec.matches_filter(document.as_ref()) {
+                return Ok(ChangeReadOutcome::ResumePointAdvanced(resume_point));
+            }
+            Ok(ChangeReadOutcome::Change(ChangeEvent {
+                resume_point,
+                operation_type,
+                document,
+            }))
         })
     }
 
@@ -298,6 +293,16 @@ impl ResumePoint {
 }
 
 impl ChangedDocument {
+    /// Returns whether each field in `conditions` has its value.
+    pub fn matches(&self, conditions: &[(String, FieldValue)]) -> bool {
+        conditions.iter().all(|(path, value)| {
+            let has = |expected: &Bson| {
+                filter::matches_at_path(RawBsonRef::Document(&self.0), Some(path), expected)
+            };
+            value.matching_bson_values().iter().any(has)
+        })
+    }
+
     /// Returns the document's size as BSON.
     pub fn size_bytes(&self) -> usize {
         self.0.as_bytes().len()

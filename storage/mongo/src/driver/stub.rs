@@ -126,6 +126,7 @@ never! {
     }
 
     impl ChangedDocument {
+        fn matches(&self, _: &[(String, FieldValue)]) -> bool;
         fn size_bytes(&self) -> usize;
         fn to_json(&self, _: &[String]) -> Option<String>;
         fn field_as_string(&self, _: &str) -> Option<String>;

@@ -96,6 +96,8 @@ pub enum ChangeReadOutcome {
 pub struct ChangeEvent {
     /// Resume point after this change.
     pub resume_point: ResumePoint,
+    /// The operation, by its name in [`WatchSpec::operation_types`].
+    pub operation_type: &'static str,
     /// The document after the change, or `None` if it was deleted meanwhile or is too large.
     pub document: Option<ChangedDocument>,
 }

@@ -30,6 +30,7 @@ name = "portfolios"
 collection = "portfolios"
 operations = ["insert", "update", "replace"]
 event = "portfolio:updated"
+events = [{ name = "portfolio:closed", operations = ["insert"], filter = ["status=closed"] }]
 room = "portfolio:{owner.id}"
 "#;
 
@@ -120,6 +121,27 @@ async fn changes_are_emitted_to_rooms_named_by_documents() {
     );
     assert_eq!(event.args[0]["owner"]["id"], "alice");
     alice.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
+}
+
+#[tokio::test]
+async fn event_name_depends_on_operation_and_filter() {
+    let mongo = Mongod::new_database_on_shared_server().await;
+    let database = mongo.database();
+    let node = build_node_with_change_streams(mongo.uri()).start().await;
+    wait_until_change_streams_run(&node, &database).await;
+    let mut alice = connect_and_subscribe_alice(&node).await;
+    let portfolio = |status: &str| doc! { "owner": { "id": "alice" }, "status": status };
+    insert_documents(&database, "portfolios", ["open", "closed"].map(portfolio)).await;
+    let portfolios = database.collection::<Document>("portfolios");
+    let replaced = portfolios.replace_one(portfolio("open"), portfolio("closed"));
+    replaced.await.expect("MongoDB writes");
+    for (name, status) in [
+        ("portfolio:updated", "open"),
+        ("portfolio:closed", "closed"),
+        ("portfolio:updated", "closed"),
+    ] {
+        assert_eq!(alice.expect_event(name).await.args[0]["status"], status);
+    }
 }
 
 #[tokio::test]
