@@ -333,7 +333,21 @@ fn describe_channels(config: &Config) -> Vec<String> {
                 .chain(access)
                 .chain(data)
         })
+        .chain(describe_removed_built_in_channels(config))
         .collect()
+}
+
+fn describe_removed_built_in_channels(config: &Config) -> Option<String> {
+    let names = super::defaults::built_in_channels().into_keys();
+    let removed: Vec<_> = names
+        .filter(|it| !config.channels.contains_key(it))
+        .collect();
+    (!removed.is_empty()).then(|| {
+        format!(
+            "[channels] removes these built-in channels: {}",
+            removed.join(", ")
+        )
+    })
 }
 
 /// Describes who may subscribe to a channel, and what its members may send.
@@ -553,6 +567,14 @@ mod tests {
                 "stream s: insert, update on c emits e to r:{userId}\n",
             ],
         );
+    }
+
+    #[test]
+    fn names_the_built_in_channels_that_the_file_removes() {
+        let text = "[channels.trades]\nrooms = ['r']";
+        let config = Config::from_toml_and_env(text, &Default::default()).unwrap();
+        assert_summary_contains(&config, &["built-in channels: portfolio, watchlist\n"]);
+        assert!(!summarize_config(&Config::default()).contains("removes"));
     }
 
     #[test]

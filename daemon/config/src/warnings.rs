@@ -1,5 +1,7 @@
 //! Warnings about settings that are valid but risky.
 
+mod mongodb;
+
 use std::net::SocketAddr;
 
 use super::{
@@ -75,6 +77,8 @@ impl Config {
         warnings.extend(self.access_warnings());
         warnings.extend(self.presence_interval_warnings());
         warnings.extend(self.channel_window_warnings());
+        warnings.extend(mongodb::whole_document_warnings(self));
+        warnings.extend(mongodb::shared_room_warnings(&self.mongodb.streams));
         warnings
     }
 
