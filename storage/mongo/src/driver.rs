@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `types` | PURE: request and result types |
 //! | `error`, `driver_error` | errors, and classification of the driver's errors |
+//! | `error_text` | PURE: shortens the driver's messages |
 //! | `health` | PURE: which operations are failing, and since when |
 //! | `metrics` | operation counters |
 //! | `changes`, `lease` | change streams, and the leases of their readers |
@@ -28,6 +29,7 @@ mod change_cursor;
 mod changes;
 mod driver_error;
 mod error;
+mod error_text;
 mod filter;
 mod find;
 mod health;
@@ -75,6 +77,7 @@ pub use types::{
 };
 pub use uri::{UriError, parse_uri, tls_file_paths, uri_warnings};
 
+use error::ErrorDetail;
 use health::HealthTracker;
 
 /// Reason why MongoDB is unavailable in a build without the driver; `None` in this build.
@@ -182,13 +185,13 @@ impl Mongo {
             return self.reject_as_busy();
         };
         let timeout = self.timeout();
-        let queue = match tokio::time::timeout(timeout, self.client()).await {
-            Ok(Ok(client)) => &client.queue,
-            Ok(Err(error)) => {
+        let client = tokio::time::timeout(timeout, self.client()).await;
+        let queue = match client.unwrap_or_else(|_| Err(self.timeout_error())) {
+            Ok(client) => &client.queue,
+            Err(error) => {
                 self.record_outcome(operation, Err(&error));
                 return Err(error);
             }
-            Err(_) => return self.reject_as_busy(),
         };
         let Some(permit) = queue
             .acquire_unless_stalled(timeout, timeout * QUEUE_TIMEOUT_MULTIPLIER)
@@ -232,9 +235,20 @@ impl Mongo {
     {
         let task = async { Ok(work(self.database().await?).await?) };
         let done = tokio::time::timeout(self.timeout(), task).await;
-        let outcome = done.unwrap_or(Err(MongoError::Timeout(self.timeout())));
+        let outcome = done.unwrap_or_else(|_| Err(self.timeout_error()));
         self.record_outcome(operation, outcome.as_ref().map(|_| ()));
         outcome
+    }
+
+    fn timeout_error(&self) -> MongoError {
+        let timeout = self.timeout();
+        if self.0.client.initialized() || !self.0.config.uri.starts_with("mongodb+srv:") {
+            return MongoError::Timeout(timeout);
+        }
+        MongoError::Unreachable(ErrorDetail {
+            message: format!("DNS resolution took longer than {timeout:?}"),
+            code: None,
+        })
     }
 
     /// Rejects an operation because of overload. Health is unaffected: the operations in flight
@@ -437,7 +451,8 @@ async fn create_client(config: &MongoConfig) -> Result<(Client, usize), MongoErr
     // Slightly below our own timeout, so that the driver can still report which server it could not
     // reach.
     let timeout = config.timeout * 3 / 4;
-    options.server_selection_timeout.get_or_insert(timeout);
+    let selection_timeout = options.server_selection_timeout.unwrap_or(timeout);
+    options.server_selection_timeout = Some(selection_timeout.min(timeout));
     options.connect_timeout.get_or_insert(timeout);
     options.heartbeat_freq.get_or_insert(HEARTBEAT_INTERVAL);
     let pool = match options.max_pool_size.unwrap_or(DEFAULT_POOL_SIZE) {

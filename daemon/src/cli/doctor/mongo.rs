@@ -1,6 +1,8 @@
 //! Checks that MongoDB is reachable and grants the privileges that the configuration needs.
 //! Read-only.
 
+mod connection;
+
 use std::collections::BTreeSet;
 
 use tidings_config::{Config, FilterCondition};
@@ -8,6 +10,7 @@ use tidings_mongo::{LEASES_COLLECTION, Mongo, MongoError, Privileges};
 
 use super::{CheckContext, Finding};
 use crate::gateway;
+use connection::connection_error_finding;
 
 const CHECK_LABEL: &str = "mongodb";
 
@@ -171,19 +174,6 @@ fn document_fields_used_by_config(config: &Config) -> BTreeSet<(&str, &str, Stri
         }
     }
     fields
-}
-
-fn connection_error_finding(error: &MongoError) -> Finding {
-    let advice = match error {
-        MongoError::AccessDenied(_) => {
-            "check the user name, password and authSource in mongodb.uri"
-        }
-        _ => {
-            "check that MongoDB is running, that mongodb.uri is correct and that no firewall \
-             blocks it; mongodb.timeout limits the wait"
-        }
-    };
-    Finding::problem(CHECK_LABEL, error.to_string()).with_advice(advice)
 }
 
 /// Reports clock skew to the server. `now_ms` was sampled before the other checks, so it may be

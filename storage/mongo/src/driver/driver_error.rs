@@ -3,6 +3,7 @@
 use mongodb::error::{Error, ErrorKind, WriteFailure};
 
 use super::error::{ErrorDetail, MongoError};
+use super::error_text::{shorten, summarize_topology};
 
 /// Error codes of a server that is shutting down or starting up.
 const SERVER_RESTARTING_ERROR_CODES: [i32; 5] = [91, 189, 11600, 11602, 13436];
@@ -36,24 +37,20 @@ impl From<Error> for MongoError {
             _ => Self::Failed,
         };
         variant(ErrorDetail {
-            message: truncated_error_message(&error),
+            message: describe_error(&error),
             code: server_error_code(&error),
         })
     }
 }
 
-/// Returns the driver's message, truncated because it may quote whole server responses.
-fn truncated_error_message(error: &Error) -> String {
-    const MAX_CHARS: usize = 200;
-    if matches!(*error.kind, ErrorKind::InvalidTlsConfig { .. }) {
+fn describe_error(error: &Error) -> String {
+    match &*error.kind {
         // The parser's message may quote a private key.
-        return "cannot use tlsCAFile or tlsCertificateKeyFile; run `tidings check` for details"
-            .into();
-    }
-    let text = error.kind.to_string();
-    match text.char_indices().nth(MAX_CHARS) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
+        ErrorKind::InvalidTlsConfig { .. } => {
+            "cannot use tlsCAFile or tlsCertificateKeyFile; run `tidings check` for details".into()
+        }
+        ErrorKind::ServerSelection { message, .. } => summarize_topology(message),
+        kind => shorten(&kind.to_string()),
     }
 }
 
