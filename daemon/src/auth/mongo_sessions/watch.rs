@@ -2,8 +2,8 @@
 //!
 //! On a replica set this uses a change stream. After an error it resumes from the last token; if
 //! that is impossible, the sessions of all connected clients are scanned. The token is kept only in
-//! memory, since a restarted node has no clients. A standalone server has no change streams, so
-//! sessions are polled instead.
+//! memory, since a restarted node has no clients. A standalone server has no change streams, and
+//! those of a sharded cluster are late, so there sessions are polled instead.
 
 use std::{
     collections::{HashMap, HashSet},

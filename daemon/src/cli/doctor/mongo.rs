@@ -53,6 +53,7 @@ async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
     };
     let name = mongo.database_name().to_owned();
     let kind = match server.has_change_streams {
+        true if server.is_sharded => "sharded, so sessions are polled",
         true => "with change streams",
         false => "without change streams, so sessions are polled",
     };
@@ -70,7 +71,8 @@ async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
     ));
     match mongo.privileges().await {
         Ok(privileges) => {
-            let required = required_privileges(config, server.has_change_streams);
+            let watches_sessions = server.has_change_streams && !server.is_sharded;
+            let required = required_privileges(config, watches_sessions);
             findings.extend(check_privileges(mongo, &privileges, &name, &required).await);
         }
         Err(error) => findings.push(connection_error_finding(&error)),
@@ -197,7 +199,7 @@ fn assess_server_clock_skew(now_ms: i64, server_ms: i64) -> Option<Finding> {
     Some(Finding::warning("clock", message).with_advice(advice))
 }
 
-fn required_privileges(config: &Config, has_streams: bool) -> BTreeSet<RequiredPrivilege> {
+fn required_privileges(config: &Config, watches_sessions: bool) -> BTreeSet<RequiredPrivilege> {
     let mongodb = &config.mongodb;
     let mut required_privileges = BTreeSet::new();
     let mut need = |collection: &str, actions: &[&'static str], purpose, is_essential| {
@@ -212,7 +214,7 @@ fn required_privileges(config: &Config, has_streams: bool) -> BTreeSet<RequiredP
     };
     if !mongodb.sessions.is_empty() && config.auth.mode != tidings_config::AuthMode::None {
         need(&mongodb.sessions, &["find"], "logins", true);
-        if has_streams {
+        if watches_sessions {
             need(
                 &mongodb.sessions,
                 &["changeStream"],

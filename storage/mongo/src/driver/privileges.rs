@@ -49,8 +49,8 @@ impl Mongo {
             let local = response.get_datetime("localTime");
             Ok(ServerInfo {
                 server_time_ms: local.map_or(0, |it| it.timestamp_millis()),
-                has_change_streams: response.contains_key("setName")
-                    || response.get_str("msg").is_ok_and(|it| it == "isdbgrid"),
+                has_change_streams: response.contains_key("setName") || is_from_mongos(&response),
+                is_sharded: is_from_mongos(&response),
             })
         })
     }
@@ -81,6 +81,11 @@ impl Mongo {
         });
         Box::pin(operation)
     }
+}
+
+/// Returns whether a response to `hello` or `isMaster` is from the router of a sharded cluster.
+pub(super) fn is_from_mongos(response: &Document) -> bool {
+    response.get_str("msg").is_ok_and(|it| it == "isdbgrid")
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use mongodb::bson::{Bson, Document, doc};
 use mongodb::change_stream::event::{OperationType, UpdateDescription};
 
 use super::change_cursor::{ChangeCursor, ChangeQuery, RawChange, StartPosition};
+use super::privileges::is_from_mongos;
 use super::session::{MalformedSession, SessionFormat, SessionSummary, StoredSession};
 use super::{
     Mongo, MongoError, MongoFuture, MongoSessionError, ResumePoint, SessionChange,
@@ -123,6 +124,17 @@ impl MongoSessions {
     ) -> MongoFuture<'_, SessionStream, SessionWatchError> {
         Box::pin(async move {
             let timeout = self.mongo.timeout();
+            let identify = async {
+                let database = self.mongo.database().await?;
+                // Servers before 4.4.2 lack `hello`.
+                Ok(database.run_command(doc! { "isMaster": 1 }).await?)
+            };
+            let server: Document = with_timeout(timeout, identify).await?;
+            if is_from_mongos(&server) {
+                // A change waits for every shard, and an idle one reports only every ten seconds.
+                let reason = "this MongoDB is sharded, so its change streams can be late";
+                return Err(SessionWatchError::Unsupported(reason.into()));
+            }
             let open = async {
                 let database = self.mongo.database().await?;
                 let sessions = database.collection::<Document>(&self.collection_name);

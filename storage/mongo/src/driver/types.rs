@@ -208,6 +208,8 @@ pub struct ServerInfo {
     pub server_time_ms: i64,
     /// Whether the server supports change streams: it is a replica set member or a `mongos` router.
     pub has_change_streams: bool,
+    /// Whether the server is a `mongos` router.
+    pub is_sharded: bool,
 }
 
 /// Error reading a session from MongoDB.
@@ -224,7 +226,8 @@ pub enum MongoSessionError {
 /// Error watching the sessions collection.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum SessionWatchError {
-    /// The server has no change streams, or the user may not open one. Retrying soon is pointless.
+    /// The server has no timely change streams, or the user may not open one. Retrying soon is
+    /// pointless.
     #[error("{0}")]
     Unsupported(String),
     /// The changes since the resume point are no longer available.
