@@ -26,6 +26,10 @@ const LEASE_DURATION: Duration = Duration::from_secs(6);
 /// Maximum time to wait for another migration.
 const LEASE_WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Timeout of an operation, in multiples of `mongodb.timeout`. That setting suits a client's reads,
+/// whereas a migration creates collections, waits for a majority and should outlast an election.
+const TIMEOUT_MULTIPLIER: u32 = 15;
+
 /// Error from `tidings migrate`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum MigrateError {
@@ -77,7 +81,9 @@ struct RequiredIndex {
 
 /// Creates the missing indexes, or only lists them if `dry_run` is set.
 pub(super) fn run(config: &Config, dry_run: bool) -> Result<String, MigrateError> {
-    let opened = gateway::open_mongo(config);
+    let mut patient = config.clone();
+    patient.mongodb.timeout = config.mongodb.timeout.saturating_mul(TIMEOUT_MULTIPLIER);
+    let opened = gateway::open_mongo(&patient);
     let opened = opened.map_err(|error| MigrateError::InvalidSettings(error.to_string()))?;
     let Some(mongo) = opened else {
         // Not an error: deploy scripts run this command regardless of the configuration.
