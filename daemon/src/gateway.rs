@@ -34,8 +34,8 @@ pub use drain::DrainReport;
 pub(crate) use listening::LISTEN_BACKLOG;
 pub use listening::{ListenAddresses, bind};
 pub(crate) use settings::{
-    RESERVED_FILE_DESCRIPTORS, access_policy, client_fd_limit, raise_open_file_limit,
-    rate_limit_rules,
+    RESERVED_FILE_DESCRIPTORS, access_policy, client_fd_limit, open_mongo_sessions,
+    raise_open_file_limit, rate_limit_rules,
 };
 use settings::{
     create_mongo_session_cache, create_shard_handles, default_connection_options,

@@ -14,7 +14,7 @@
 //! | `ports` | listener addresses |
 //! | `certificate` | the `[tls]` files or the stored ACME certificate |
 //! | `cluster` | cluster key, seeds, and the peers' clocks and channels |
-//! | `mongo` | MongoDB connectivity and privileges |
+//! | `mongo` | MongoDB connectivity, privileges, collections and fields |
 //! | `url` | a public address, from the outside; replaces all other checks |
 //!
 //! All checks are read-only, and every external request has a timeout.

@@ -205,13 +205,9 @@ pub fn open_mongo(config: &Config) -> Result<Option<Mongo>, StartError> {
     opened.map_err(|error| StartError::ApplicationSetup(format!("mongodb.uri: {error}")))
 }
 
-/// Creates the cache of sessions stored in MongoDB, if they are configured and authentication is
+/// Returns the application's sessions in MongoDB, if they are configured and authentication is
 /// enabled.
-pub(super) fn create_mongo_session_cache(
-    config: &Config,
-    mongo: Option<&Mongo>,
-    store: &Store,
-) -> Option<MongoSessionCache> {
+pub(crate) fn open_mongo_sessions(config: &Config, mongo: &Mongo) -> Option<MongoSessions> {
     let (mongodb, session) = (&config.mongodb, &config.session);
     if mongodb.sessions.is_empty() || config.auth.mode == AuthMode::None {
         return None;
@@ -221,10 +217,19 @@ pub(super) fn create_mongo_session_cache(
         document_id_template: session.document_id.clone(),
         cipher: session.secret.as_ref().map(|it| Cipher::new(it.expose())),
     };
-    let sessions = MongoSessions::new(mongo?.clone(), &mongodb.sessions, format);
+    Some(MongoSessions::new(mongo.clone(), &mongodb.sessions, format))
+}
+
+/// Creates the cache of the sessions that [`open_mongo_sessions`] returns.
+pub(super) fn create_mongo_session_cache(
+    config: &Config,
+    mongo: Option<&Mongo>,
+    store: &Store,
+) -> Option<MongoSessionCache> {
+    let sessions = open_mongo_sessions(config, mongo?)?;
     let ages = CacheTtls {
-        with_change_stream: session.cache,
-        without_change_stream: session.recheck,
+        with_change_stream: config.session.cache,
+        without_change_stream: config.session.recheck,
     };
     Some(MongoSessionCache::new(sessions, store.clone(), ages))
 }

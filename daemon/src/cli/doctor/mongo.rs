@@ -1,7 +1,8 @@
-//! Checks that MongoDB is reachable and grants the privileges that the configuration needs.
-//! Read-only.
+//! Checks that MongoDB is reachable, and has the privileges, collections and fields that the
+//! configuration needs. Read-only.
 
 mod connection;
+mod sessions;
 
 use std::collections::BTreeSet;
 
@@ -77,6 +78,8 @@ async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
         }
         Err(error) => findings.push(connection_error_finding(&error)),
     }
+    findings.extend(sessions::check_session_format(config, mongo).await);
+    findings.extend(check_stream_collections(config, mongo).await);
     for (collection, field, key) in document_fields_used_by_config(config) {
         // A collection that cannot be read has already been reported.
         let has = async |field: &str| {
@@ -112,6 +115,23 @@ async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
             let advice = format!(
                 "check {key}: use FIELD=VALUE for a string, ObjectId or number, and \
                  FIELD:bool=VALUE for a boolean"
+            );
+            findings.push(Finding::warning(CHECK_LABEL, message).with_advice(advice));
+        }
+    }
+    findings
+}
+
+/// Reports streams on missing collections, which MongoDB watches without an error.
+async fn check_stream_collections(config: &Config, mongo: &Mongo) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for stream in &config.mongodb.streams {
+        let (database, collection) = (mongo.database_name(), &stream.collection);
+        if matches!(mongo.has_collection(collection).await, Ok(false)) {
+            let message = format!("cannot find the collection {database}.{collection}");
+            let advice = format!(
+                "check the collection of the stream {}, unless the application has yet to create it",
+                stream.name
             );
             findings.push(Finding::warning(CHECK_LABEL, message).with_advice(advice));
         }
@@ -173,6 +193,16 @@ fn document_fields_used_by_config(config: &Config) -> BTreeSet<(&str, &str, Stri
         if let Some(stored) = &channel.stored {
             let key = format!("channels.{name}.stored");
             fields.insert((&*stored.collection, &*stored.field, key));
+        }
+    }
+    for stream in &config.mongodb.streams {
+        for field in stream.room.iter().flat_map(|room| room.variables()) {
+            let key = format!("the room of the stream {}", stream.name);
+            fields.insert((&*stream.collection, field, key));
+        }
+        for field in &stream.fields {
+            let key = format!("the stream {}", stream.name);
+            fields.insert((&*stream.collection, &**field, key));
         }
     }
     fields

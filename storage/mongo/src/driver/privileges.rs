@@ -72,6 +72,23 @@ impl Mongo {
         })
     }
 
+    /// Returns whether a collection exists, and the user has any privilege on it.
+    pub fn has_collection<'a>(&'a self, collection: &'a str) -> MongoFuture<'a, bool> {
+        let operation = self.run_operation("list collections", move |database| async move {
+            // With these two options, the command needs no privilege of its own.
+            let command = doc! {
+                "listCollections": 1, "filter": { "name": collection },
+                "nameOnly": true, "authorizedCollections": true,
+            };
+            let response = database.run_command(command).await?;
+            let found = response
+                .get_document("cursor")
+                .and_then(|it| it.get_array("firstBatch"));
+            Ok(found.is_ok_and(|it| !it.is_empty()))
+        });
+        Box::pin(operation)
+    }
+
     /// Checks that a collection can be read, by querying for an id that does not exist.
     pub fn check_collection_readable<'a>(&'a self, collection: &'a str) -> MongoFuture<'a, ()> {
         let operation = self.run_operation("read a collection", move |database| async move {

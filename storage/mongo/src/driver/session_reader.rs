@@ -22,6 +22,12 @@ const READ_SESSION_OPERATION_NAME: &str = "read a session";
 /// Time that the server waits for a change before it returns an empty batch.
 const MAX_AWAIT_TIME: Duration = Duration::from_secs(1);
 
+/// Number of sessions in a sample. Most may belong to visitors who have not logged in.
+const SAMPLE_SIZE: i64 = 1000;
+
+/// Number of sessions in a sample if each needs a key derivation.
+const ENCRYPTED_SAMPLE_SIZE: i64 = 20;
+
 /// Error code of a standalone server, which has no change streams.
 const NO_REPLICA_SET_ERROR_CODE: i32 = 40573;
 
@@ -115,6 +121,42 @@ impl MongoSessions {
             });
             Ok(named.collect())
         })
+    }
+
+    /// Parses the newest sessions, up to the first that has a user.
+    pub fn sample(&self) -> MongoFuture<'_, Vec<Result<StoredSession, MalformedSession>>> {
+        Box::pin(async move {
+            let limit = match self.format.is_parsing_cpu_heavy() {
+                true => ENCRYPTED_SAMPLE_SIZE,
+                false => SAMPLE_SIZE,
+            };
+            let mut sessions = Vec::new();
+            for document in self.read_newest(limit).await? {
+                let session = self.parse(document).await;
+                let has_user = session.as_ref().is_ok_and(|it| it.user.is_some());
+                sessions.push(session);
+                if has_user {
+                    break;
+                }
+            }
+            Ok(sessions)
+        })
+    }
+
+    async fn read_newest(&self, limit: i64) -> Result<Vec<RawDocumentBuf>, MongoError> {
+        let found = self
+            .mongo
+            .run_operation("sample sessions", |database| async move {
+                let sessions = database.collection::<RawDocumentBuf>(&self.collection_name);
+                // Session ids are random, so `_id` does not tell their age.
+                let find = sessions
+                    .find(doc! {})
+                    .sort(doc! { "$natural": -1 })
+                    .limit(limit);
+                let found = find.selection_criteria(primary_read_preference()).await?;
+                found.try_collect::<Vec<_>>().await
+            });
+        found.await
     }
 
     /// Opens a stream of session changes after a resume point, or from now on.

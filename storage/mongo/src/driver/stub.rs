@@ -28,7 +28,7 @@ pub use types::{
     READ_CHANGES_OPERATION_NAME, ServerInfo, SessionChange, SessionWatchError, WatchSpec,
 };
 
-use session::{SessionFormat, SessionSummary, StoredSession};
+use session::{MalformedSession, SessionFormat, SessionSummary, StoredSession};
 
 pub mod session {
     mod format;
@@ -105,6 +105,7 @@ never! {
         fn read_lease(&self, _: &str) -> MongoFuture<LeaseDocument>;
         fn create_index(&self, _: &str, _: &Index) -> MongoFuture<()>;
         fn check_collection_readable(&self, _: &str) -> MongoFuture<()>;
+        fn has_collection(&self, _: &str) -> MongoFuture<bool>;
         fn schema_version(&self) -> MongoFuture<i64>;
         fn privileges(&self) -> MongoFuture<Privileges>;
         fn set_schema_version(&self, _: i64, _: &str) -> MongoFuture<()>;
@@ -143,6 +144,7 @@ never! {
         fn read_summaries(&self, _: Vec<String>) -> MongoFuture<HashMap<String, SessionSummary>>;
         fn mongo(&self) -> &Mongo;
         fn read_session(&self, _: &str) -> MongoFuture<Option<StoredSession>, MongoSessionError>;
+        fn sample(&self) -> MongoFuture<Vec<Result<StoredSession, MalformedSession>>>;
         fn watch(&self, _: Option<ResumePoint>) -> MongoFuture<SessionStream, SessionWatchError>;
     }
 
