@@ -416,6 +416,10 @@ impl ApplicationHandler for ChannelHandler {
         self.recheck_login(context);
     }
 
+    fn on_shared_session_expired(&self, session: &str) {
+        self.logins.request_expiry_check(session);
+    }
+
     fn on_event_from_peer(&self, event: &str, args: &[Box<RawValue>]) -> Option<Box<RawValue>> {
         self.hooks.handle_peer_query(event, args)
     }

@@ -144,6 +144,10 @@ pub trait ApplicationHandler: Send + Sync + 'static {
     /// Called when a socket's login is due to be checked again.
     fn on_login_recheck_due(&self, _socket: &mut SocketContext<'_>) {}
 
+    /// Called every second while a shared session is past its last known expiry. The handler
+    /// responds with `Hub::resolve_expired_sessions`.
+    fn on_shared_session_expired(&self, _session: &str) {}
+
     /// Called when a client emits an event.
     fn on_client_event(&self, socket: &mut SocketContext<'_>, event: ClientEvent<'_>);
 
@@ -262,6 +266,8 @@ pub struct AdmittedClient {
     pub session_id: Option<Arc<str>>,
     /// Expiry of the session, in Unix milliseconds.
     pub session_expires_at_ms: Option<u64>,
+    /// Whether the application stores the session, so that only it can extend or destroy it.
+    pub is_session_shared: bool,
     /// The claims and lifetime of the login. A guest has no `user`.
     pub login: Option<Box<Login>>,
     /// Rooms to join immediately.

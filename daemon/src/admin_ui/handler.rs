@@ -212,6 +212,10 @@ impl ApplicationHandler for AdminUiHandler {
         self.inner_handler.on_login_recheck_due(context);
     }
 
+    fn on_shared_session_expired(&self, session: &str) {
+        self.inner_handler.on_shared_session_expired(session);
+    }
+
     fn auth_header_names(&self) -> &[String] {
         self.inner_handler.auth_header_names()
     }

@@ -202,6 +202,7 @@ fn admission_until_token_expiry(token: String, expires_ms: u64) -> AdmittedClien
         user: None,
         session_id: Some(token.into()),
         session_expires_at_ms: Some(expires_ms),
+        is_session_shared: false,
         initial_rooms: Vec::new(),
     }
 }

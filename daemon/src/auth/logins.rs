@@ -148,6 +148,11 @@ impl Logins {
             .map_err(AuthError::SessionLookupFailed)
     }
 
+    /// Asks MongoDB in the background whether the application has extended a session.
+    pub(crate) fn request_expiry_check(&self, id: &str) {
+        self.0.sessions.request_expiry_check(id);
+    }
+
     pub(crate) fn user_id_rule(&self) -> &ParamRule {
         &self.0.user_id_rule
     }
@@ -400,6 +405,7 @@ impl Logins {
             user: Some(user),
             session_id: has_session.then_some(identity.session_id),
             session_expires_at_ms: has_session.then_some(identity.session_expires_at_ms),
+            is_session_shared: identity.is_session_shared,
             login: Login::for_session(identity.claims),
             initial_rooms: Vec::new(),
         })

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `singleflight` | deduplicates concurrent reads of a session |
 //! | `refresh_queue` | PURE: changed sessions that must be read again |
+//! | `expiry` | confirms that a session has expired |
 //! | `metrics` | counters and the current watch mode |
 //! | `watch` | detects ended sessions by change stream or by polling |
 //!
@@ -12,6 +13,7 @@
 //! [`CacheTtls::with_change_stream`] while a change stream is open, and for [`CacheTtls::without_change_stream`] otherwise. If a
 //! stale entry cannot be refreshed, it is used until the session itself expires.
 
+mod expiry;
 mod metrics;
 mod refresh_queue;
 mod singleflight;
@@ -36,6 +38,7 @@ use tidings_storage::{CachedMongoSession, Session, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::accounts::is_valid_user_id;
+use expiry::ExpiryChecks;
 pub use metrics::LogoutDetectionMode;
 pub(crate) use metrics::SessionCacheMetrics;
 use refresh_queue::SessionRefreshQueue;
@@ -66,6 +69,7 @@ struct SessionCacheShared {
     /// Ids of recently ended sessions, which the shards refuse to admit.
     recently_ended_sessions: SharedExpiringMap<Arc<str>, ()>,
     refresh_queue: SessionRefreshQueue,
+    expiry_checks: ExpiryChecks,
     /// Channel of updates for the shards. The watcher takes the receiver.
     ///
     /// The channel is unbounded because reads must never block on their consumer. Stream changes
@@ -106,6 +110,7 @@ impl MongoSessionCache {
             update_channel: (tx, Mutex::new(Some(rx))),
             pending_change_permits: Arc::new(Semaphore::new(MAX_PENDING_CHANGES)),
             refresh_queue: SessionRefreshQueue::default(),
+            expiry_checks: ExpiryChecks::default(),
             mongo_sessions,
             store,
             ttls,

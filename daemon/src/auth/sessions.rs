@@ -42,6 +42,8 @@ pub struct Identity {
     pub user_id: Arc<str>,
     /// Session expiry in Unix milliseconds, or `u64::MAX` without a session.
     pub session_expires_at_ms: u64,
+    /// Whether the session is one of the application's in MongoDB.
+    pub is_session_shared: bool,
     /// The session's claims.
     pub claims: Claims,
 }
@@ -184,7 +186,7 @@ impl Authenticator {
                         // The session may have been reassigned to another user.
                         return None;
                     }
-                    return Some(validate_session(Some(session), user.as_deref(), now_ms));
+                    return Some(validate_shared_session(session, user.as_deref(), now_ms));
                 };
                 // Another node may have extended the session.
                 let lookup = sources.session_lookup.as_ref();
@@ -222,7 +224,10 @@ impl Authenticator {
                     .get_or_fetch(&id, credentials.user_id.as_deref())
                     .await
                 {
-                    Ok(Some(session)) => Ok(Some(session)),
+                    Ok(Some(session)) => {
+                        let user = credentials.user_id.as_deref();
+                        return validate_shared_session(session, user, now_ms);
+                    }
                     found => match find_session_in_embedded_store(sources, &id).await {
                         // If the MongoDB lookup failed, it is unknown whether the session exists.
                         Ok(None) => found.map_err(SessionLookupError::Mongo),
@@ -233,6 +238,15 @@ impl Authenticator {
         };
         let session = session.map_err(AuthError::SessionLookupFailed)?;
         validate_session(session, credentials.user_id.as_deref(), now_ms)
+    }
+
+    /// Asks MongoDB in the background whether the application has extended a session.
+    pub(super) fn request_expiry_check(&self, id: &str) {
+        if let AuthenticatorMode::RequireSession(sources) = &*self.0
+            && let Some(mongo) = &sources.mongo_sessions
+        {
+            mongo.request_expiry_check(id);
+        }
     }
 
     /// Returns whether a session that may have been in MongoDB is gone. No stored command records
@@ -386,7 +400,19 @@ fn validate_session(
         session_id: session.id.into(),
         user_id: session.user.into(),
         session_expires_at_ms: session.expires_ms,
+        is_session_shared: false,
         claims: Claims::from_json(session.claims),
+    })
+}
+
+fn validate_shared_session(
+    session: Session,
+    user: Option<&str>,
+    now_ms: u64,
+) -> Result<Identity, AuthError> {
+    Ok(Identity {
+        is_session_shared: true,
+        ..validate_session(Some(session), user, now_ms)?
     })
 }
 
@@ -400,6 +426,7 @@ fn unverified_identity(credentials: &Credentials) -> Identity {
         session_id: "".into(),
         user_id: user.into(),
         session_expires_at_ms: u64::MAX,
+        is_session_shared: false,
         claims: Claims::default(),
     }
 }

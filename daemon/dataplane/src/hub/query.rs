@@ -108,6 +108,18 @@ impl Hub {
             .await;
     }
 
+    /// Extends or disconnects the sockets of shared sessions that seemed to have expired. Each id
+    /// comes with its session, if that is still valid.
+    pub async fn resolve_expired_sessions(&self, sessions: Vec<(String, Option<Session>)>) {
+        let sessions = Arc::new(sessions);
+        self.query_shards(move |state| {
+            for (id, current) in sessions.iter() {
+                state.resolve_expired_session(id, current.as_ref());
+            }
+        })
+        .await;
+    }
+
     /// Gives the sockets of these sessions their new claims.
     pub async fn replace_session_claims(&self, sessions: &[Session]) {
         let claims = |it: &Session| (it.id.clone(), Claims::from_json(it.claims.clone()));

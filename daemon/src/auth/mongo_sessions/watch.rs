@@ -32,7 +32,7 @@ const CHANGE_STREAM_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 const UPDATE_BATCH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Maximum concurrent reads of changed sessions.
-const MAX_CONCURRENT_READS: usize = 64;
+pub(super) const MAX_CONCURRENT_READS: usize = 64;
 
 /// Number of sessions per query during a scan.
 const SCAN_BATCH_SIZE: usize = 1000;
@@ -47,6 +47,7 @@ impl MongoSessionCache {
         tokio::join!(
             self.follow_changes_forever(&hub),
             self.apply_session_updates(&hub, updates),
+            self.run_expiry_checks(&hub),
             self.run_refresh_queue(&hub)
         );
     }
@@ -275,7 +276,16 @@ impl MongoSessionCache {
                         self.0.refresh_queue.enqueue_session(&document);
                     }
                     SessionChange::ExpiryChanged(document, expires_ms) => {
-                        if let Some(sid) = self.update_expiry(&document, expires_ms).await {
+                        let cached = self.cached_session_or_none(&document).await;
+                        if cached
+                            .as_ref()
+                            .is_some_and(|row| expires_ms < row.expires_ms)
+                        {
+                            // A late change may be older than the last read.
+                            self.0.refresh_queue.enqueue_session(&document);
+                        } else if cached.is_some()
+                            && let Some(sid) = self.update_expiry(&document, expires_ms).await
+                        {
                             moved.insert(sid, expires_ms);
                         }
                     }

@@ -43,6 +43,7 @@ fn expected_identity() -> Identity {
         session_id: "good".into(),
         user_id: "ann".into(),
         session_expires_at_ms: NOW_MS + 1,
+        is_session_shared: false,
     }
 }
 

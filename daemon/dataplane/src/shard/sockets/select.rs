@@ -86,6 +86,7 @@ mod tests {
             user: Some(user.into()),
             session: Some(format!("of {user}").into()),
             session_expires_at_ms: None,
+            is_session_shared: false,
             login: None,
             join_log: Default::default(),
             is_recovered: false,

@@ -29,6 +29,8 @@ pub(crate) struct Socket {
     pub(crate) user: Option<Arc<str>>,
     pub(crate) session: Option<Arc<str>>,
     pub(crate) session_expires_at_ms: Option<u64>,
+    /// Whether the application stores the session.
+    pub(crate) is_session_shared: bool,
     pub(crate) login: Option<Box<Login>>,
     pub(crate) join_log: JoinLog,
     pub(crate) is_recovered: bool,

@@ -431,6 +431,7 @@ impl ShardState {
             join_log,
             session: admission.session_id,
             session_expires_at_ms: admission.session_expires_at_ms,
+            is_session_shared: admission.is_session_shared,
             is_recovered: false,
             recovery_state: record
                 .map(|record| Box::new(RecoveryState::with_recovery_record(record))),

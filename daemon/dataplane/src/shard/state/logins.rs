@@ -61,7 +61,7 @@ impl ShardState {
                 continue;
             };
             if has_passed(socket.session_expires_at_ms) {
-                self.disconnect_logged_out_socket(key);
+                self.handle_session_expiry(key, now_ms);
             } else if has_passed(socket.external_login().and_then(|it| it.expires_at_ms)) {
                 self.expire_login(key);
             } else {
