@@ -281,6 +281,9 @@ async fn build_application(
         is_clustered: config.cluster.key.is_some(),
         device_logout_ttl: config.auth.device_logout_ttl,
         has_external_logins: config.auth.has_external_logins(),
+        shared_sessions: mongo
+            .as_ref()
+            .and_then(|it| gateway::open_mongo_sessions(config, it)),
         cluster: Some(cluster.clone()),
         is_node_stopped: false,
     };

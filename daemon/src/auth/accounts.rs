@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `sessions` | creating, listing and revoking sessions |
 //! | `changes` | the single path that stores session changes and notifies sockets and peers |
+//! | `shared_sessions` | logouts of the application's sessions in MongoDB |
 //! | `secrets` | generated cookie secrets |
 //! | `replicated` | side effects of changes made on other nodes |
 //!
@@ -17,6 +18,7 @@ mod changes;
 mod replicated;
 mod secrets;
 mod sessions;
+mod shared_sessions;
 
 use tidings_common::{
     passwords::{PasswordError, PasswordHashingPool},
@@ -33,6 +35,7 @@ use serde::{Deserialize, Serialize};
 pub use sessions::SessionView;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
+use tidings_mongo::MongoSessions;
 use tidings_storage::{AccountTable, SYNC_STATE_METADATA_KEY, Session, Store, StoreError, User};
 use tokio::sync::Mutex;
 
@@ -57,6 +60,8 @@ pub struct AccountOptions {
     /// Whether clients log in with tokens or through the application, which a logout must revoke
     /// without knowing them.
     pub has_external_logins: bool,
+    /// The application's sessions in MongoDB, which a logout cannot destroy.
+    pub shared_sessions: Option<MongoSessions>,
     /// Reaches sockets and peers. `None` when the CLI opens the store without a node.
     pub cluster: Option<ClusterServices>,
     /// Whether the store belongs to a stopped node, whose clients may recover once it starts.
@@ -123,6 +128,7 @@ struct AccountsShared {
     device_logout_ttl: Duration,
     is_clustered: bool,
     has_external_logins: bool,
+    shared_sessions: Option<MongoSessions>,
     cluster: Option<ClusterServices>,
     is_node_stopped: bool,
     /// Makes read-modify-write sequences atomic, and blocks logins while sessions are being
@@ -168,6 +174,7 @@ impl Accounts {
             device_logout_ttl: options.device_logout_ttl,
             is_clustered,
             has_external_logins: options.has_external_logins,
+            shared_sessions: options.shared_sessions,
             cluster: options.cluster,
             is_node_stopped: options.is_node_stopped,
             write_lock: Mutex::new(()),
@@ -256,7 +263,11 @@ impl Accounts {
                 this.0.store.put_user(user, now_ms).await?;
                 this.revoke_user_sessions_in_store(&name, now_ms).await?
             };
-            tokio::join!(this.replicate_user(&name), this.broadcast_revocation(ended)).1
+            tokio::join!(
+                this.replicate_user(&name),
+                this.broadcast_user_revocation(ended)
+            )
+            .1
         })
         .await
     }
@@ -278,7 +289,11 @@ impl Accounts {
                 this.0.store.delete_user(&name, now_ms).await?;
                 ended
             };
-            tokio::join!(this.replicate_user(&name), this.broadcast_revocation(ended)).1
+            tokio::join!(
+                this.replicate_user(&name),
+                this.broadcast_user_revocation(ended)
+            )
+            .1
         })
         .await
     }

@@ -156,11 +156,11 @@ pub(super) fn run_session_command(command: SessionCommand) -> Result<String, Cli
             },
             format_sessions,
         ),
-        SessionCommand::Revoke { id, target } => {
-            run_admin_call_and_format_result(&target, AdminCall::RevokeSession { id }, |response| {
-                format!("revoked the session{}\n", unreachable_nodes_note(response))
-            })
-        }
+        SessionCommand::Revoke { id, target } => run_admin_call_and_format_result(
+            &target,
+            AdminCall::RevokeSession { id },
+            format_session_revocation,
+        ),
     }
 }
 
@@ -460,12 +460,29 @@ fn format_account_change(
 ) -> String {
     let (unreachable, note) = (
         unreachable_nodes_note(&response.body),
-        outdated_peers_note(response, kind.name()),
+        outdated_peers_note(response, kind.name()) + &warning_line(&response.body),
     );
     match response.body.sessions_ended {
         1 => format!("{action}; 1 session ended{unreachable}\n{note}"),
         count => format!("{action}; {count} sessions ended{unreachable}\n{note}"),
     }
+}
+
+fn format_session_revocation(response: &Revocation) -> String {
+    let action = match response.warning {
+        Some(_) => "disconnected the session's sockets",
+        None => "revoked the session",
+    };
+    format!(
+        "{action}{}\n{}",
+        unreachable_nodes_note(response),
+        warning_line(response)
+    )
+}
+
+fn warning_line(response: &Revocation) -> String {
+    let warning = response.warning.as_ref();
+    warning.map_or_else(String::new, |it| format!("warning: {it}\n"))
 }
 
 /// Returns a note if peers on an older release did not receive the change.

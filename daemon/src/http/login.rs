@@ -9,7 +9,7 @@ use hyper::{
     HeaderMap, Method, Response, StatusCode,
     header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, SET_COOKIE},
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tidings_common::{
     clock::now_ms,
     cookies::{self, SameSite, SetCookie},
@@ -24,7 +24,10 @@ use super::public::{
     ClientInfo, PublicRequest, error_response, json_response, method_not_allowed_response,
     not_found_response,
 };
-use crate::auth::accounts::{AccountError, Accounts, SessionView};
+use crate::{
+    auth::accounts::{AccountError, Accounts, SessionView},
+    json::to_json,
+};
 
 const LOGIN_PATH: &str = "/auth/login";
 const LOGOUT_PATH: &str = "/auth/logout";
@@ -57,6 +60,11 @@ struct LogoutRequest {
     session_id: String,
     #[serde(deserialize_with = "tidings_common::id::deserialize")]
     user_id: String,
+}
+
+#[derive(Serialize)]
+struct LogoutWarning {
+    warning: &'static str,
 }
 
 impl LoginRoutes {
@@ -147,7 +155,7 @@ impl LoginRoutes {
     }
 
     /// Revokes the session in the cookie and the one named in the body. The response does not
-    /// reveal whether either existed.
+    /// reveal whether either existed, except by the warning about a session in MongoDB.
     async fn logout(&self, request: &PublicRequest) -> LoginResponse {
         let mut sessions = self.session_ids_from_cookies(&request.headers);
         if !request.body.is_empty() {
@@ -157,14 +165,22 @@ impl LoginRoutes {
             };
             sessions.push((logout.session_id, Some(logout.user_id)));
         }
-        for (session, user) in sessions {
-            let user = user.as_deref();
-            if let Err(account_error) = self.accounts.log_out(&session, user, now_ms()).await {
-                return account_error_response(&account_error);
-            }
-        }
         let mut response = Response::new(Full::default());
         *response.status_mut() = StatusCode::NO_CONTENT;
+        for (session, user) in sessions {
+            match self
+                .accounts
+                .log_out(&session, user.as_deref(), now_ms())
+                .await
+            {
+                Ok(None) => {}
+                Ok(Some(warning)) => {
+                    let body = to_json(LogoutWarning { warning });
+                    response = json_response(StatusCode::OK, body.to_string());
+                }
+                Err(account_error) => return account_error_response(&account_error),
+            }
+        }
         with_set_cookie_header(
             response,
             &SetCookie::for_deletion(&self.cookie_name, request.client.is_tls),

@@ -130,15 +130,23 @@ impl Hub {
         }
     }
 
-    /// Disconnects the sockets whose tokens, or other external logins, these revocations cover.
+    /// Disconnects the sockets that these revocations cover, and whose logins the node does not
+    /// store: tokens, other external logins and shared sessions.
     pub(crate) async fn disconnect_revoked_logins(&self, revocations: &[Revocation]) {
+        if revocations.is_empty() {
+            return;
+        }
         let user_wide = revocations.iter().filter(|it| it.session_id.is_none());
         let logouts = user_wide.map(|it| (it.user.clone(), it.revoked_ms));
         let logouts: Arc<HashMap<_, _>> = Arc::new(logouts.collect());
-        if !logouts.is_empty() {
-            self.query_shards(move |state| state.disconnect_revoked_logins(&logouts))
-                .await;
-        }
+        let revocations: Arc<[Revocation]> = revocations.into();
+        self.query_shards(move |state| {
+            state.disconnect_revoked_logins(&logouts);
+            for revocation in revocations.iter() {
+                state.disconnect_shared_sessions(revocation);
+            }
+        })
+        .await;
     }
 
     /// Returns the sessions that have sockets on this node.

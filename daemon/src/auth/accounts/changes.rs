@@ -34,6 +34,8 @@ pub struct RevokedSessions {
     pub sessions: Vec<Session>,
     /// Nodes that did not respond. The revocation is retried until they do.
     pub unreachable_nodes: Vec<Arc<str>>,
+    /// Set if sessions in MongoDB may still be valid.
+    pub warning: Option<&'static str>,
 }
 
 impl Accounts {
@@ -181,6 +183,7 @@ impl Accounts {
         Ok(RevokedSessions {
             sessions,
             unreachable_nodes,
+            warning: None,
         })
     }
 

@@ -10,7 +10,7 @@ use tidings_storage::{Revocation, Session, StoreError};
 
 use super::{
     AccountError, Accounts, RevokedSessions, format_rfc3339, invalid_argument_error,
-    is_valid_session_id, validate_user_id,
+    is_valid_session_id, shared_sessions::SharedSession, validate_user_id,
 };
 
 const MIN_SESSION_TTL: Duration = Duration::from_secs(1);
@@ -180,16 +180,40 @@ impl Accounts {
         Ok(found)
     }
 
-    /// Revokes a session, regardless of which node created it.
+    /// Revokes a session, regardless of which node created it. One in MongoDB only loses its sockets.
     pub async fn revoke_session(
         &self,
         id: &str,
         now_ms: u64,
     ) -> Result<RevokedSessions, AccountError> {
-        let missing = || AccountError::NotFound("session");
         if !is_valid_session_id(id) {
-            return Err(missing());
+            return Err(AccountError::NotFound("session"));
         }
+        let (own, shared) = tokio::join!(
+            self.revoke_own_session(id, now_ms),
+            self.find_shared_session(id)
+        );
+        let (revoked, warning) = match (own, &shared) {
+            (Ok(revoked), SharedSession::Unknown) => (revoked, None),
+            (
+                Err(AccountError::NotFound(_)),
+                SharedSession::Stored { .. } | SharedSession::Unknown,
+            )
+            | (Err(AccountError::PeerSessionLookupFailed(_)), SharedSession::Stored { .. }) => (
+                self.disconnect_shared_session(id, now_ms).await?,
+                shared.warning(),
+            ),
+            (own, _) => (own?, shared.warning()),
+        };
+        Ok(RevokedSessions { warning, ..revoked })
+    }
+
+    async fn revoke_own_session(
+        &self,
+        id: &str,
+        now_ms: u64,
+    ) -> Result<RevokedSessions, AccountError> {
+        let missing = || AccountError::NotFound("session");
         let (this, id) = (self.clone(), id.to_owned());
         self.end_logins(async move {
             this.find_session(&id).await?;
@@ -209,8 +233,31 @@ impl Accounts {
         .await
     }
 
-    /// Revokes a session if it exists and, when `user` is given, belongs to that user.
+    /// Revokes a session if it exists and, when `user` is given, belongs to that user. Returns a
+    /// warning if it may still be valid in MongoDB.
     pub async fn log_out(
+        &self,
+        id: &str,
+        user: Option<&str>,
+        now_ms: u64,
+    ) -> Result<Option<&'static str>, AccountError> {
+        if !is_valid_session_id(id) {
+            return Ok(None);
+        }
+        let (own, shared) = tokio::join!(
+            self.log_out_own_session(id, user, now_ms),
+            self.find_shared_session(id)
+        );
+        if let SharedSession::Stored { user: owner } = &shared {
+            if user.is_some() && user != owner.as_deref() {
+                return own.map(|()| None);
+            }
+            self.disconnect_shared_session(id, now_ms).await?;
+        }
+        own.map(|()| shared.warning())
+    }
+
+    async fn log_out_own_session(
         &self,
         id: &str,
         user: Option<&str>,
@@ -218,16 +265,15 @@ impl Accounts {
     ) -> Result<(), AccountError> {
         let ended = match self.require_valid_session(id, now_ms).await {
             Ok(found) if user.is_some_and(|user| user != found.user) => return Ok(()),
-            Ok(_) => self.revoke_session(id, now_ms).await.map(drop),
+            Ok(_) => self.revoke_own_session(id, now_ms).await.map(drop),
             Err(error) => Err(error),
         };
         match ended {
             // A concurrent revocation may still be in flight; return only once the deletion is
             // durable.
-            Err(AccountError::NotFound(_)) if is_valid_session_id(id) => {
+            Err(AccountError::NotFound(_)) => {
                 Ok(self.0.store.delete_session(id).await.map(drop)?)
             }
-            Err(AccountError::NotFound(_)) => Ok(()),
             ended => ended,
         }
     }
@@ -245,7 +291,7 @@ impl Accounts {
                 let _changes = this.0.write_lock.lock().await;
                 this.revoke_user_sessions_in_store(&user, now_ms).await?
             };
-            this.broadcast_revocation(ended).await
+            this.broadcast_user_revocation(ended).await
         })
         .await
     }

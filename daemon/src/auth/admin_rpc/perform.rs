@@ -121,13 +121,14 @@ fn revocation_response(revoked: &RevokedSessions) -> Value {
     to_json(Revocation {
         sessions_ended: revoked.sessions.len(),
         unreachable_nodes: revoked.unreachable_nodes.clone(),
+        warning: revoked.warning.map(str::to_owned),
     })
 }
 
 fn admin_revocation_response(sessions_ended: usize) -> Value {
     to_json(Revocation {
         sessions_ended,
-        unreachable_nodes: Vec::new(),
+        ..Revocation::default()
     })
 }
 

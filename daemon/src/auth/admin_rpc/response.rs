@@ -42,6 +42,9 @@ pub(crate) struct Revocation {
     /// Nodes that apply the revocation once they are reachable.
     #[serde(rename = "unreachable", skip_serializing_if = "Vec::is_empty")]
     pub(crate) unreachable_nodes: Vec<Arc<str>>,
+    /// Set if sessions in MongoDB may still be valid.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
 }
 
 /// One page of sessions. A reader that prints them whole keeps them as JSON values.

@@ -9,6 +9,7 @@ use std::{
 use serde_json::Value;
 use tidings_common::clock::now_ms;
 use tidings_config::Config;
+use tidings_mongo::Mongo;
 use tidings_storage::{BackupInfo, OpenError, Store, StoreConfig};
 
 use super::AdminError;
@@ -19,6 +20,7 @@ use crate::{
     },
     backup,
     cli::backup::write_chunk,
+    gateway,
 };
 
 const ROOT_UID: u32 = 0;
@@ -27,6 +29,8 @@ const ROOT_UID: u32 = 0;
 pub(super) struct OfflineStore {
     store: Store,
     accounts: Accounts,
+    /// Contacted only by logouts.
+    mongo: Option<Mongo>,
 }
 
 /// Error from accessing the store directly.
@@ -67,16 +71,25 @@ impl OfflineStore {
         check_data_dir(&config.node.data_dir)?;
         // Blocking is fine: nothing else runs on this runtime.
         let (store, _report) = Store::open(StoreConfig::new(config.node.store_dir()))?;
+        // A node with an invalid connection string cannot start, and so accepts no such sessions.
+        let mongo = gateway::open_mongo(config).ok().flatten();
         let options = AccountOptions {
             session_ttl: config.auth.session_ttl,
             // Keep tombstones for replication at the next start: the daemon's settings may differ
             // from these.
             is_clustered: true,
             is_node_stopped: true,
+            shared_sessions: mongo
+                .as_ref()
+                .and_then(|it| gateway::open_mongo_sessions(config, it)),
             ..AccountOptions::default()
         };
         let accounts = Accounts::open(store.clone(), options).await?;
-        Ok(Self { store, accounts })
+        Ok(Self {
+            store,
+            accounts,
+            mongo,
+        })
     }
 
     pub(super) async fn execute_account_call(
@@ -110,6 +123,9 @@ impl OfflineStore {
 
     /// Flushes and closes the store.
     pub(super) async fn close(self) -> Result<(), OfflineStoreError> {
+        if let Some(mongo) = self.mongo {
+            mongo.close().await;
+        }
         Ok(self.store.close().await.map_err(AccountError::from)?)
     }
 }

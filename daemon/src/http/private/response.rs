@@ -95,14 +95,6 @@ impl JsonResponse {
         Self::new(StatusCode::NO_CONTENT, Bytes::new())
     }
 
-    /// Returns the response to a revocation: 204, or 200 with the nodes that could not be reached.
-    pub(super) fn for_revocation(unreachable: &[Arc<str>]) -> Self {
-        match unreachable {
-            [] => Self::no_content(),
-            _ => Self::ok(&with_unreachable_nodes((), unreachable)),
-        }
-    }
-
     /// Converts this into an HTTP response.
     pub(super) fn into_http_response(self) -> Response {
         let empty = self.body.is_empty();

@@ -1,14 +1,24 @@
 //! API routes with which a backend creates and revokes sessions.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use serde::Serialize;
 use serde_json::value::RawValue;
 use tidings_common::clock::now_ms;
 
 use super::{PrivateApi, emit::ApiResult, fields::JsonBodyFields, response::JsonResponse};
-use crate::auth::accounts::SessionView;
+use crate::auth::accounts::{RevokedSessions, SessionView};
 
 const CREATE_SESSION_FIELDS: [&str; 4] = ["userId", "ttl", "sessionID", "claims"];
+
+/// The body of a logout that is not complete.
+#[derive(Serialize)]
+struct IncompleteLogout<'a> {
+    /// Present even if empty, because generated clients require it.
+    unreachable: &'a [Arc<str>],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
+}
 
 /// Creates a session.
 pub(super) async fn create(api: &PrivateApi, body: &[u8]) -> ApiResult {
@@ -35,17 +45,27 @@ pub(super) async fn get(api: &PrivateApi, id: &str) -> ApiResult {
 /// Revokes a session and disconnects its sockets.
 pub(super) async fn delete(api: &PrivateApi, id: &str) -> ApiResult {
     let revoked = api.accounts.revoke_session(id, now_ms()).await?;
-    Ok(JsonResponse::for_revocation(&revoked.unreachable_nodes))
+    Ok(logout_response(&revoked))
 }
 
 /// Revokes all sessions and tokens of a user, and disconnects their sockets.
 pub(super) async fn delete_user_sessions(api: &PrivateApi, user: &str) -> ApiResult {
     let revoked = api.accounts.revoke_user_sessions(user, now_ms()).await?;
-    Ok(JsonResponse::for_revocation(&revoked.unreachable_nodes))
+    Ok(logout_response(&revoked))
 }
 
 /// Revokes the tokens of one device, and disconnects its sockets.
 pub(super) async fn log_out_device(api: &PrivateApi, user: &str, device: &str) -> ApiResult {
     let revoked = api.accounts.log_out_device(user, device, now_ms()).await?;
-    Ok(JsonResponse::for_revocation(&revoked.unreachable_nodes))
+    Ok(logout_response(&revoked))
+}
+
+fn logout_response(revoked: &RevokedSessions) -> JsonResponse {
+    match (&revoked.unreachable_nodes[..], revoked.warning) {
+        ([], None) => JsonResponse::no_content(),
+        (unreachable, warning) => JsonResponse::ok(&IncompleteLogout {
+            unreachable,
+            warning,
+        }),
+    }
 }

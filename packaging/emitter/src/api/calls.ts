@@ -63,7 +63,8 @@ export class ConfirmedCall extends SingleCall {
     const unreachable = this.body?.unreachable as string[] | undefined;
     if (!unreachable?.length) return super.finish();
     // No retry: it would seem to succeed as soon as those nodes count as dead.
-    const message = `these nodes did not confirm the change: ${unreachable.join(", ")}`;
+    const warning = typeof this.body?.warning === "string" ? `; ${this.body.warning}` : "";
+    const message = `these nodes did not confirm the change: ${unreachable.join(", ")}${warning}`;
     return new ApiError("unconfirmed", message, { maybeApplied: true, unreachable });
   }
 }

@@ -15,6 +15,7 @@ import type {
   Emit,
   History,
   HistoryQuery,
+  LoggedOut,
   Members,
   NewSession,
   PageQuery,
@@ -87,17 +88,17 @@ export class Api<Events = AnyEvents> {
   }
 
   /** Ends a session, and disconnects its sockets. */
-  async deleteSession(sessionId: string): Promise<object> {
+  async deleteSession(sessionId: string): Promise<LoggedOut> {
     return await this.run(new DeleteSessionCall({ method: "DELETE", path: encodePath`/sessions/${sessionId}` }));
   }
 
   /** Ends a user's sessions, revokes their tokens, and disconnects their sockets. */
-  async logOutUser(userId: string): Promise<object> {
+  async logOutUser(userId: string): Promise<LoggedOut> {
     return await this.run(new ConfirmedCall({ method: "DELETE", path: encodePath`/users/${userId}/sessions` }));
   }
 
   /** Revokes the tokens of one device, and disconnects its sockets. */
-  async logOutDevice(userId: string, device: string): Promise<object> {
+  async logOutDevice(userId: string, device: string): Promise<LoggedOut> {
     return await this.run(new ConfirmedCall({ method: "DELETE", path: encodePath`/users/${userId}/devices/${device}` }));
   }
 

@@ -108,6 +108,11 @@ export interface Disconnect {
   close?: boolean;
 }
 
+export interface LoggedOut {
+  /** Present if sessions in MongoDB may stay valid. Only your application can destroy them. */
+  warning?: string;
+}
+
 export interface Affected {
   sockets: number;
 }

@@ -123,6 +123,11 @@ impl MongoSessions {
         })
     }
 
+    /// Returns whether the collection has no documents, or does not exist.
+    pub fn is_empty(&self) -> MongoFuture<'_, bool> {
+        Box::pin(async move { Ok(self.read_newest(1).await?.is_empty()) })
+    }
+
     /// Parses the newest sessions, up to the first that has a user.
     pub fn sample(&self) -> MongoFuture<'_, Vec<Result<StoredSession, MalformedSession>>> {
         Box::pin(async move {

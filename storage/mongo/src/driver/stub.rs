@@ -144,6 +144,7 @@ never! {
         fn read_summaries(&self, _: Vec<String>) -> MongoFuture<HashMap<String, SessionSummary>>;
         fn mongo(&self) -> &Mongo;
         fn read_session(&self, _: &str) -> MongoFuture<Option<StoredSession>, MongoSessionError>;
+        fn is_empty(&self) -> MongoFuture<bool>;
         fn sample(&self) -> MongoFuture<Vec<Result<StoredSession, MalformedSession>>>;
         fn watch(&self, _: Option<ResumePoint>) -> MongoFuture<SessionStream, SessionWatchError>;
     }

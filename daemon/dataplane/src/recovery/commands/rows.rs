@@ -60,6 +60,14 @@ impl StoredCommand {
     }
 }
 
+/// Returns whether a row belongs to a stored command, rather than being a logout.
+pub(crate) fn is_command_row(row: &Revocation) -> bool {
+    let id = row.session_id.as_deref().unwrap_or_default();
+    [SUBJECT_PREFIX, DELETION_PREFIX, BODY_PREFIX]
+        .into_iter()
+        .any(|prefix| id.starts_with(prefix))
+}
+
 /// Returns the start of the ids of a subject's rows. JSON ends unambiguously, so no other subject's
 /// ids start with it.
 pub(in crate::recovery) fn subject_prefix(subject: &Subject) -> String {

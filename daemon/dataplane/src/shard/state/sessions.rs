@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use tidings_common::clock::now_ms;
-use tidings_storage::Session;
+use tidings_storage::{Revocation, Session};
 
 use super::ShardState;
 use crate::shard::{keys::SocketKey, target::NewUserByEndedSession};
@@ -26,6 +26,22 @@ impl ShardState {
         let sessions = sessions.iter().map(|session| (session.clone(), None));
         self.sockets.remember_ended_sessions(sessions);
         ended.len()
+    }
+
+    /// Disconnects the sockets of shared sessions that connected before a logout. Later ones stay,
+    /// because applications reuse session ids at login.
+    pub(crate) fn disconnect_shared_sessions(&mut self, logout: &Revocation) {
+        let mut keys: Vec<SocketKey> = match &logout.session_id {
+            Some(id) => Vec::from_iter(self.sockets.keys_of_session(id)),
+            None => Vec::from_iter(self.sockets.keys_of_user(&logout.user)),
+        };
+        keys.retain(|key| {
+            let socket = &self.sockets[key.index];
+            socket.is_session_shared && socket.join_log.connected_ms() <= logout.revoked_ms
+        });
+        for key in keys {
+            self.disconnect_logged_out_socket(key);
+        }
     }
 
     /// Disconnects a socket whose session has expired. A shared session is checked first, because

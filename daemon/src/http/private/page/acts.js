@@ -33,10 +33,13 @@ export const acts = {
   sessions: (id, after) =>
     confirmed({
       title: `Revoke all sessions of ${visible(id)}?`,
-      text: 'The sessions end and their sockets are disconnected, on all nodes. The user has to log in again.',
+      text: 'The sessions end and their sockets are disconnected, on all nodes. The user has to log in again, unless your application stores the session.',
       yes: 'Revoke sessions',
       act: async () => (await ask('DELETE', path('users', id, 'sessions'))) ?? {},
-      done: () => `The sessions of ${visible(id)} have ended.`,
+      done: ({ warning }) =>
+        warning
+          ? `The sockets of ${visible(id)} were disconnected, but ${warning}.`
+          : `The sessions of ${visible(id)} have ended.`,
       missed: LATER,
       after,
     }),
@@ -92,7 +95,7 @@ function confirmed({ title, text, yes, act, done, missed, after }) {
       const answer = await act();
       // What one program does has no other nodes to reach.
       const but = missed ? await untold(answer, missed) : '';
-      say(`${done(answer)} ${but}`.trim(), but || answer.sockets === 0 ? 'notice' : 'done');
+      say(`${done(answer)} ${but}`.trim(), but || answer.warning || answer.sockets === 0 ? 'notice' : 'done');
     } catch (error) {
       const maybe = error.code === 'no_answer' ? ' The action may still have been carried out.' : '';
       say(`${visible(sentence(error))}${maybe}`, 'notice');

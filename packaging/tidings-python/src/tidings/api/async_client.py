@@ -39,15 +39,15 @@ class AsyncApi(BaseApi["AsyncTransport"]):
     async def get_session(self, session_id: str) -> types.Session:
         return await self._run(self._routes.get_session(session_id))
 
-    async def delete_session(self, session_id: str) -> dict[str, Any]:
+    async def delete_session(self, session_id: str) -> types.LoggedOut:
         """Ends a session, and disconnects its sockets."""
         return await self._run(self._routes.delete_session(session_id))
 
-    async def log_out_user(self, user_id: str) -> dict[str, Any]:
+    async def log_out_user(self, user_id: str) -> types.LoggedOut:
         """Ends a user's sessions, revokes their tokens, and disconnects their sockets."""
         return await self._run(self._routes.log_out_user(user_id))
 
-    async def log_out_device(self, user_id: str, device: str) -> dict[str, Any]:
+    async def log_out_device(self, user_id: str, device: str) -> types.LoggedOut:
         """Revokes the tokens of one device, and disconnects its sockets."""
         return await self._run(self._routes.log_out_device(user_id, device))
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar, cast
+from typing import Generic, TypeVar, cast
 
 from ..failover import Failure
 from .error import ApiError
 from .outcome import Body, Failed, Outcome, Request, read_node_error
-from .types import Accepted, Acknowledged, Affected, BatchResponse
+from .types import Accepted, Acknowledged, Affected, BatchResponse, LoggedOut
 
 Response = TypeVar("Response")
 
@@ -59,6 +59,8 @@ class ConfirmedCall(Call[Response]):
             return super().finish()
         # No retry: it would seem to succeed as soon as those nodes count as dead.
         message = f"these nodes did not confirm the change: {', '.join(unreachable)}"
+        if warning := self._body.get("warning"):
+            message += f"; {warning}"
         error = ApiError("unconfirmed", message, maybe_applied=True)
         error.unreachable = unreachable
         return error
@@ -75,7 +77,7 @@ class SocketActionCall(ConfirmedCall[Affected]):
         return super().finish()
 
 
-class DeleteSessionCall(ConfirmedCall[dict[str, Any]]):
+class DeleteSessionCall(ConfirmedCall[LoggedOut]):
     def record(self, outcome: Outcome) -> Failure | None:
         is_missing = isinstance(outcome, Failed) and outcome.error.code == "not_found"
         has_ended_earlier = is_missing and self._error is not None and self._error.code == "no_response"

@@ -42,15 +42,15 @@ class Api(BaseApi["Transport"]):
     def get_session(self, session_id: str) -> types.Session:
         return self._run(self._routes.get_session(session_id))
 
-    def delete_session(self, session_id: str) -> dict[str, Any]:
+    def delete_session(self, session_id: str) -> types.LoggedOut:
         """Ends a session, and disconnects its sockets."""
         return self._run(self._routes.delete_session(session_id))
 
-    def log_out_user(self, user_id: str) -> dict[str, Any]:
+    def log_out_user(self, user_id: str) -> types.LoggedOut:
         """Ends a user's sessions, revokes their tokens, and disconnects their sockets."""
         return self._run(self._routes.log_out_user(user_id))
 
-    def log_out_device(self, user_id: str, device: str) -> dict[str, Any]:
+    def log_out_device(self, user_id: str, device: str) -> types.LoggedOut:
         """Revokes the tokens of one device, and disconnects its sockets."""
         return self._run(self._routes.log_out_device(user_id, device))
 

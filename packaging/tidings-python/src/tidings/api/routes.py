@@ -13,7 +13,7 @@ from ..encoding import Encoder, Serializer
 from .calls import BatchCall, Call, ConfirmedCall, DeleteSessionCall, EmitCall, SocketActionCall
 from .error import ApiError
 from .outcome import Request
-from .types import DeletedHistory, History, Presence, Session
+from .types import DeletedHistory, History, LoggedOut, Presence, Session
 
 MAX_ACK_TIMEOUT_MS = 60_000
 
@@ -42,10 +42,10 @@ class Routes:
     def delete_session(self, session_id: str) -> DeleteSessionCall:
         return DeleteSessionCall(Request("DELETE", self._path("sessions", session_id)))
 
-    def log_out_user(self, user_id: str) -> Call[dict[str, Any]]:
+    def log_out_user(self, user_id: str) -> Call[LoggedOut]:
         return ConfirmedCall(Request("DELETE", self._path("users", user_id, "sessions")))
 
-    def log_out_device(self, user_id: str, device: str) -> Call[dict[str, Any]]:
+    def log_out_device(self, user_id: str, device: str) -> Call[LoggedOut]:
         return ConfirmedCall(Request("DELETE", self._path("users", user_id, "devices", device)))
 
     def join(self, room: str, members: Fields) -> SocketActionCall:

@@ -110,6 +110,11 @@ class Disconnect(TypedDict, total=False):
     close: bool
 
 
+class LoggedOut(TypedDict, total=False):
+    warning: str
+    """Present if sessions in MongoDB may stay valid. Only your application can destroy them."""
+
+
 class Affected(TypedDict):
     sockets: int
 

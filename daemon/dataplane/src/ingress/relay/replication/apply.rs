@@ -9,7 +9,10 @@ use tidings_common::clock::now_ms;
 use tidings_storage::{MergeOutcome, ReplicatedRecord};
 
 use super::{Replica, message::SyncError};
-use crate::{recovery::commands::rows::decode_deletion, shard::target::NewUserByEndedSession};
+use crate::{
+    recovery::commands::rows::{decode_deletion, is_command_row},
+    shard::target::NewUserByEndedSession,
+};
 
 /// The way in which records have reached this node.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,7 +64,7 @@ impl Replica {
                 false => (None, Some(lock.read().await)),
             };
             let revocations = records.iter().filter_map(|record| match record {
-                ReplicatedRecord::Revocation(it) if it.session_id.is_none() => Some(it.clone()),
+                ReplicatedRecord::Revocation(it) if !is_command_row(it) => Some(it.clone()),
                 _ => None,
             });
             let logouts: Vec<_> = revocations.collect();

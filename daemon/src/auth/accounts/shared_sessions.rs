@@ -1,0 +1,98 @@
+//! Logouts of the sessions that an application stores in MongoDB.
+//!
+//! The node disconnects their sockets and ends their recovery. Only the application can destroy
+//! them, so the result has a warning.
+
+use tidings_dataplane::ingress::relay::EndedSessions;
+use tidings_mongo::MongoSessionError;
+use tidings_storage::Revocation;
+use tokio::time::timeout;
+
+use super::{AccountError, Accounts, RevokedSessions};
+
+const USER_WARNING: &str = "any sessions of this user in MongoDB stay valid, and can connect \
+                            again, until your application destroys them";
+const SESSION_WARNING: &str = "this session is stored in MongoDB, and can connect again until your \
+                               application destroys it";
+const UNKNOWN_SESSION_WARNING: &str = "MongoDB cannot be read; if this session is stored there, it \
+                                       stays valid until your application destroys it";
+
+/// Result of looking for a session in MongoDB.
+pub(super) enum SharedSession {
+    Absent,
+    Stored {
+        user: Option<String>,
+    },
+    /// MongoDB cannot be read. Health has the cause.
+    Unknown,
+}
+
+impl SharedSession {
+    /// Returns the warning for a logout of this session.
+    pub(super) fn warning(&self) -> Option<&'static str> {
+        match self {
+            Self::Absent => None,
+            Self::Stored { .. } => Some(SESSION_WARNING),
+            Self::Unknown => Some(UNKNOWN_SESSION_WARNING),
+        }
+    }
+}
+
+impl Accounts {
+    pub(super) async fn find_shared_session(&self, id: &str) -> SharedSession {
+        let Some(sessions) = &self.0.shared_sessions else {
+            return SharedSession::Absent;
+        };
+        let document = sessions.format().document_id_template.document_id_for(id);
+        // The operation's own timeout excludes its wait in the queue.
+        let found = timeout(sessions.mongo().timeout(), sessions.read_session(&document)).await;
+        match found {
+            Ok(Ok(None)) => SharedSession::Absent,
+            Ok(Ok(Some(session))) => SharedSession::Stored { user: session.user },
+            Ok(Err(MongoSessionError::Malformed(_))) => SharedSession::Stored { user: None },
+            Ok(Err(MongoSessionError::Mongo(_))) | Err(_) => SharedSession::Unknown,
+        }
+    }
+
+    /// Disconnects a shared session's sockets on all nodes, and keeps offline ones from recovering.
+    pub(super) async fn disconnect_shared_session(
+        &self,
+        id: &str,
+        now_ms: u64,
+    ) -> Result<RevokedSessions, AccountError> {
+        let revocation = Revocation {
+            session_id: Some(id.to_owned()),
+            // The id alone selects the sockets.
+            user: String::new(),
+            revoked_ms: now_ms,
+            expires_ms: now_ms,
+        };
+        let this = self.clone();
+        self.end_logins(async move {
+            let ended = {
+                let _changes = this.0.write_lock.lock().await;
+                this.apply_revocation(revocation).await?
+            };
+            this.broadcast_revocation(ended).await
+        })
+        .await
+    }
+
+    /// Broadcasts a user's logout, and warns unless MongoDB is known to have no sessions. They cannot
+    /// be searched by user.
+    pub(super) async fn broadcast_user_revocation(
+        &self,
+        ended: EndedSessions,
+    ) -> Result<RevokedSessions, AccountError> {
+        let warning = async {
+            let sessions = self.0.shared_sessions.as_ref()?;
+            let is_empty = timeout(sessions.mongo().timeout(), sessions.is_empty()).await;
+            (!matches!(is_empty, Ok(Ok(true)))).then_some(USER_WARNING)
+        };
+        let (revoked, warning) = tokio::join!(self.broadcast_revocation(ended), warning);
+        Ok(RevokedSessions {
+            warning,
+            ..revoked?
+        })
+    }
+}
