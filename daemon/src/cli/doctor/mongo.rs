@@ -168,6 +168,12 @@ fn configured_filter_conditions(config: &Config) -> Vec<(&str, &FilterCondition,
             format!("the stream {}", it.name),
         )
     }));
+    for stream in &config.mongodb.streams {
+        for event in &stream.events {
+            let key = format!("the event {} of the stream {}", event.name, stream.name);
+            filters.push((&stream.collection, &event.filter, key));
+        }
+    }
     let conditions = filters.into_iter().flat_map(|(collection, filter, key)| {
         filter
             .iter()
