@@ -58,6 +58,7 @@ export async function startReplicaSet(defer, size = 1) {
   await client.db().createCollection("trades", { writeConcern: { w: size } });
   return {
     uri,
+    members: children,
     db: client.db(),
     trades: client.db().collection("trades"),
     findPrimary: async () => children[addresses.indexOf((await admin.command({ hello: 1 })).primary)],

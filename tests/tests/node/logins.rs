@@ -17,6 +17,7 @@ cases! {
     removal_is_final: run_script("logins/removal.mjs"),
     linked_servers_respect_logins_and_channels: run_script("logins/linked.mjs"),
     logouts_are_stored_for_offline_clients: run_script("logins/stored-logouts.mjs"),
+    sessions_in_mongodb_are_logged_out_and_diagnosed: run_script("mongo-sessions/main.mjs"),
     chromium_misses_nothing_with_an_openid_provider: run_script("browser/openid.mjs"),
     react_example_shows_recovered_trades: run_script("browser/react.mjs"),
 }
