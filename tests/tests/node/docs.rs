@@ -41,6 +41,7 @@ const TESTED_EXAMPLE_NAMES: [&str; 51] = [
     "auth-supabase",
     "backend",
     "backend-python",
+    "ban",
     "chat-nginx",
     "chat-page",
     "chat-server",
