@@ -7,6 +7,8 @@ long_parts=(
     builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
     balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d aged chaos
     differential differential-redis latency ordering access mobile openapi alerts deploy recipes systemd
+    change-streams
+    portfolio
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -74,12 +76,22 @@ run_long_part() {
             TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon step 'upgrade of nodes that 0.2.0 has aged' \
                 node tests/clients/history/upgrade-aged.mjs
             ;;
+        change-streams)
+            local program=$root/.tools/tidings-3fb86e2d
+            step 'build of 3fb86e2d' earlier_program 3fb86e2d "$program"
+            TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon step 'change streams through failovers and restores' \
+                node tests/clients/change-streams/main.mjs
+            ;;
         chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
         ordering) step '2,000 programs against the ordering model' ordering --seeds 1-20 --jobs 2 ;;
         access) step '1,000 seeds against the access model' access --seeds 1-1000 --jobs 2 ;;
         mobile) step '84 phones on slow links' mobile --seeds 1-84 ;;
         openapi) TIDINGS_BINARY=$daemon step 'client generators and Schemathesis' node tests/openapi/main.mjs ;;
         alerts) TIDINGS_BINARY=$daemon step 'incidents against the alert rules' node tests/alerts/main.mjs ;;
+        portfolio)
+            TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
+                step 'portfolio example through an election' node tests/browser/portfolio-failover.mjs
+            ;;
         differential)
             DIFFERENTIAL_PROGRAMS=2000 step '2,000 programs against Socket.IO' nodes node 1 differential::random
             ;;
