@@ -8,7 +8,7 @@ import { docExample } from "../lib/manual.mjs";
 import { formCluster, Node, startNode } from "../lib/node.mjs";
 import { startReplicaSet, waitFor } from "./replica-set.mjs";
 
-const SEVERAL_EVENTS = docExample("mongodb.md", "events");
+const SEVERAL_EVENTS = docExample("mongodb.md", "mongodb-events");
 const ONE_EVENT = SEVERAL_EVENTS.replace(/events = [^]*/, 'event = "trade:executed"');
 const UNKNOWN_ERROR = 8;
 
@@ -154,7 +154,8 @@ check("the manual's steps for a restore repeat no trade", async (defer) => {
     await node.stop();
     await db.dropDatabase();
     for (const [index, name] of names.entries()) await db.collection(name).insertMany(dump[index]);
-    await runInNewContext(docExample("mongodb.md", "restore"), { db: { getCollection: db.collection.bind(db) } });
+    const mongosh = { db: { getCollection: db.collection.bind(db) } };
+    await runInNewContext(docExample("mongodb.md", "mongodb-restore"), mongosh);
     Object.assign(node.env, { TIDINGS_MONGODB__URI: uri });
     await untilReading(await node.start());
     await trades.insertOne(trade(uri));
@@ -165,13 +166,13 @@ check("the manual's steps for a restore repeat no trade", async (defer) => {
 
 check("queued snapshots wait for more than two timeouts, and have only the listed fields", async (defer) => {
   const { uri, db, fail } = await startReplicaSet(defer);
-  await db.collection("portfolios").insertOne({ userId: "ann", cash: 5, brokerToken: "hidden" });
-  const env = parseEnv(docExample("mongodb.md", "fields"));
-  // This pool admits one query at a time.
-  const node = await startNode(defer, settings(`${uri}&maxPoolSize=2`, ""), { env });
+  const users = Array.from({ length: 64 }, (_, n) => `user-${n}`);
+  await db.collection("portfolios").insertMany(users.map((userId) => ({ userId, cash: 5, brokerToken: "hidden" })));
+  const env = parseEnv(docExample("mongodb.md", "mongodb-fields"));
+  // This pool admits eight queries at a time, so the last ones wait for 5.6 s.
+  const node = await startNode(defer, settings(`${uri}&maxPoolSize=10`, ""), { env });
   assert.doesNotMatch(node.log, /whole documents/);
-  const auth = await node.session("ann");
-  const sockets = await Promise.all(Array.from({ length: 8 }, () => connectClient(node, auth)));
+  const sockets = await Promise.all(users.map(async (user) => connectClient(node, await node.session(user))));
   await fail("alwaysOn", { failCommands: ["find"], blockConnection: true, blockTimeMS: 800 });
   const replies = await Promise.all(sockets.map((socket) => socket.emitWithAck("subscribe:portfolio")));
   for (const reply of replies) assert.deepEqual(reply.snapshot ?? reply, { cash: 5 });

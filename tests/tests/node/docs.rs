@@ -25,7 +25,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 51] = [
+const TESTED_EXAMPLE_NAMES: [&str; 55] = [
     "api-node",
     "api-python",
     "auth-auth0",
@@ -64,6 +64,10 @@ const TESTED_EXAMPLE_NAMES: [&str; 51] = [
     "hook-fastapi",
     "hook-php",
     "link-python",
+    "mongodb-built-in",
+    "mongodb-events",
+    "mongodb-fields",
+    "mongodb-restore",
     "moving-limits",
     "page",
     "quick-start",

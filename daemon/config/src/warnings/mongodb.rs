@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn manual_writes_out_the_built_in_channels() {
         let page = include_str!("../../../../docs/mongodb.md");
-        let (_, rest) = page.split_once("test=built-in\n").unwrap();
+        let (_, rest) = page.split_once("test=mongodb-built-in\n").unwrap();
         let (tables, _) = rest.split_once("```").unwrap();
         assert_eq!(load(tables, &[]).channels, load("", &[]).channels);
     }
