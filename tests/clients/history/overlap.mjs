@@ -58,9 +58,9 @@ check("a room that was left on a dead connection counts only for what had arrive
   assert.deepEqual(await ann.notes(), [1, 2, 3]);
 });
 
-check("copies that were on their way during a join count as received", async (defer) => {
+async function joinDuringEmits(defer) {
   const node = await startNode(defer, CHAT);
-  for (const round of range(20)) {
+  for (const round of range(5)) {
     const [item, all] = [`item${round}`, `all${round}`];
     // With this member, the node receives the room's events before the next join is confirmed.
     const earlier = await Member.start(defer, node, item);
@@ -79,7 +79,9 @@ check("copies that were on their way during a join count as received", async (de
     assert.deepEqual((await ann.notes()).sort((a, b) => a - b), range(500));
     for (const { socket } of [earlier, ann]) socket.close();
   }
-});
+}
+// The race needs about 20 rounds, which a busy machine cannot run within one check's deadline.
+for (const part of range(4)) check(`copies that were on their way during a join count as received (${part})`, joinDuringEmits);
 
 check("a rejoin hides no event that was lost with a dead connection", async (defer) => {
   const node = await startNode(defer, CHAT);

@@ -154,4 +154,5 @@ check("the value of a rejoined room follows the notice of its loss", async (defe
   }
 });
 
-await runChecks({ concurrency: 3 });
+// Encoding the large events blocks this process, which would use up the timeouts of concurrent checks.
+await runChecks({ concurrency: 1 });
