@@ -59,11 +59,23 @@ check_filters() {
     done
 }
 
-run_workspace() { step 'workspace tests' cargo test --workspace; }
+clippy=(cargo clippy --quiet --locked --workspace --lib --bins --tests --test '*' -- -D warnings)
+
+# Uses the CPU time that the whole gate leaves idle while it downloads, and while tests wait.
+start_background_builds() {
+    start_step 'build of the workspace tests' cargo test --quiet --workspace --no-run
+    # Cargo locks its target directory, so Clippy needs another.
+    start_step 'Clippy' nice -n 19 env CARGO_TARGET_DIR="$target/clippy" "${clippy[@]}"
+}
+
+run_workspace() {
+    finish_step 'build of the workspace tests'
+    step 'workspace tests' cargo test --workspace
+}
 
 run_lints() {
     step 'format' cargo fmt --all --check
-    step 'Clippy' cargo clippy --quiet --locked --workspace --lib --bins --tests --test '*' -- -D warnings
+    is_step_started 'Clippy' || step 'Clippy' "${clippy[@]}"
     step 'dependencies' .tools/venv/bin/cargo-deny --locked check bans licenses sources
     step 'exports and types of the npm packages' tests/npm/check
     step 'Python and JavaScript lints' "$python" tests/lint/check.py

@@ -136,8 +136,9 @@ system_packages() {
         update_apt_lists
         local install=(as_root env DEBIAN_FRONTEND=noninteractive apt-get -qq install --yes --no-install-recommends)
         local package
-        # One by one, because a derivative of Debian may lack some. Those are reported below.
-        for package in "${missing_packages[@]}"; do "${install[@]}" "$package" >/dev/null || true; done
+        # A derivative of Debian may lack some, so try them one by one after a failure. The rest is reported below.
+        "${install[@]}" "${missing_packages[@]}" >/dev/null ||
+            for package in "${missing_packages[@]}"; do "${install[@]}" "$package" >/dev/null || true; done
         find_missing
     fi
     [[ ${#missing[@]} -gt 0 ]] || return 0
@@ -199,11 +200,14 @@ unpack_server() {
     (cd ".tools/$program" && apt-get -qq download "$package" && dpkg-deb -x "$package"_*.deb .)
 }
 
-install_requirements() {
-    local entry
+install_build_requirements() {
     step 'requirements' system_packages
     # Fails if Cargo.lock is out of date, which the README's command would change instead.
     step 'crates' cargo fetch --locked --quiet
+}
+
+install_test_requirements() {
+    local entry
     if needs packages; then
         step 'npm packages' npm_packages
         step 'Python packages' python_packages .tools/venv tests/requirements.txt

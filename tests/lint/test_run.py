@@ -1,4 +1,4 @@
-"""Checks that tests/run names everything that is missing before it builds."""
+"""Checks that tests/run names everything that is missing before it builds, and reports its background steps."""
 
 import shutil
 import subprocess
@@ -16,7 +16,7 @@ def run_on_bare_system(*args):
         tests.mkdir()
         programs.mkdir()
         calls.touch()
-        for name in ["run", "setup.sh", "gate.sh", "long.sh", "isolate", "install-conda-tools"]:
+        for name in ["run", "steps.sh", "setup.sh", "gate.sh", "long.sh", "isolate", "install-conda-tools"]:
             shutil.copy(TESTS / name, tests)
         shutil.copy(TESTS.parent / "Cargo.toml", root)
         for name in ["bash", "cc", "dirname", "getconf", "ln", "mkdir", "sed", "uname"]:
@@ -42,3 +42,20 @@ class Run(unittest.TestCase):
         result, calls = run_on_bare_system("--long", "short", "nothing")
         self.assertEqual((result.returncode, calls), (64, []), result)
         self.assertIn("unknown part 'nothing'", result.stderr)
+
+
+class BackgroundSteps(unittest.TestCase):
+    def run_steps(self, script):
+        command = ["bash", "-euc", f"source steps.sh; {script}"]
+        return subprocess.run(command, cwd=TESTS, capture_output=True, text=True, timeout=60)
+
+    def test_failure_ends_the_run_with_its_output(self):
+        result = self.run_steps("start_step lint sh -c 'echo wrong; exit 3'; step other true; finish_step lint; true")
+        self.assertEqual(result.returncode, 3)
+        self.assertIn("==> lint\nwrong", result.stdout)
+        self.assertIn('FAILED at "lint"', result.stderr)
+
+    def test_failure_of_another_step_stops_it(self):
+        # The run's output stays open for as long as `sleep` lives.
+        result = self.run_steps("start_step slow sh -c 'sleep 100; true' 3>&1; step other false")
+        self.assertEqual(result.returncode, 1)
