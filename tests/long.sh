@@ -7,8 +7,7 @@ long_parts=(
     builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
     balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d aged chaos
     differential differential-redis latency ordering access mobile openapi alerts deploy recipes systemd
-    change-streams
-    portfolio
+    change-streams mongo-sessions portfolio
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -81,6 +80,10 @@ run_long_part() {
             step 'build of 3fb86e2d' earlier_program 3fb86e2d "$program"
             TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon step 'change streams through failovers and restores' \
                 node tests/clients/change-streams/main.mjs
+            ;;
+        mongo-sessions)
+            TIDINGS_BINARY=$daemon step 'sessions and migrate with paused members and mongos' \
+                node tests/clients/mongo-sessions/faults.mjs
             ;;
         chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
         ordering) step '2,000 programs against the ordering model' ordering --seeds 1-20 --jobs 2 ;;

@@ -97,7 +97,7 @@ check("the manual's ban ends only that user's sessions", async () => {
 
 check("commands print the warning, also for a stopped node", async () => {
   const { sessionID } = await logIn(db, "ann");
-  await node.run(["user", "add", "ann"], "a long password\n");
+  await node.run(["user", "add", "ann", "--password-stdin"], "a long password\n");
   await peer.stop();
   for (const [target, ...args] of [
     [node, "session", "revoke", sessionID],

@@ -25,7 +25,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 55] = [
+const TESTED_EXAMPLE_NAMES: [&str; 56] = [
     "api-node",
     "api-python",
     "auth-auth0",
