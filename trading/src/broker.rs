@@ -101,6 +101,10 @@ pub(crate) trait Broker: Send + Sync {
 
     async fn fetch_account_snapshot(&self) -> Result<AccountSnapshot, BrokerError>;
 
+    /// Forgets which account the login led to, so that the next request looks it up again. Must not
+    /// be called once the account is confirmed.
+    async fn forget_account(&self) {}
+
     /// Returns the trading restriction on the account, if the broker reports one.
     async fn fetch_trading_restriction(&self) -> Result<Option<String>, BrokerError> {
         Ok(None)

@@ -21,7 +21,7 @@ pub(crate) fn select_account<'a>(
                 .ok_or_else(|| BrokerError::ManualActionRequired {
                     problem: format!("the broker login has no access to account {selected}"),
                     remedy: format!(
-                        "set the account's `number` in the settings to {}",
+                        "log in as its owner, or set the account's `number` in the settings to {}",
                         list(available)
                     ),
                 })

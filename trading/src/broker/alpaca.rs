@@ -263,6 +263,10 @@ impl Broker for AlpacaBroker {
         Ok(account.into_snapshot(positions, self.is_simulated.load(Relaxed)))
     }
 
+    async fn forget_account(&self) {
+        *self.unlisted_funding.lock() = None;
+    }
+
     async fn fetch_trading_restriction(&self) -> Result<Option<String>, BrokerError> {
         Ok(self.fetch_account().await?.trading_restriction())
     }

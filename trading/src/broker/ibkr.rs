@@ -36,7 +36,7 @@ use rust_decimal::Decimal;
 use serde_json::{Value, json};
 use tidings_trading_common::{hours::MarketHours, order_types::OrderType, timestamp::now_ms};
 use tokio::{
-    sync::{Mutex, OnceCell},
+    sync::Mutex,
     time::{Instant, timeout},
 };
 
@@ -49,7 +49,7 @@ use self::{
 };
 use super::{
     AccountSnapshot, Broker, BrokerError, OrderUpdateCallback, Position, UnreadableRow,
-    rate_limit::Permit, response::required, select_account, unreadable::UnreadableRows,
+    rate_limit::Permit, unreadable::UnreadableRows,
 };
 use crate::{
     client::HttpClient,
@@ -100,8 +100,6 @@ pub(crate) struct IbkrBroker {
     pub(crate) selected_account_number: Option<String>,
     /// The account's risk limits, which decide some confirmation prompts.
     pub(crate) risk_limits: RiskLimits,
-    /// The account number, and whether it is a paper account.
-    account_number_and_paper_flag: OnceCell<(String, bool)>,
     /// Cache of contract ids by symbol.
     contract_ids_by_symbol: Mutex<HashMap<String, u64>>,
     order_lookup_cache: OrderLookupCache,
@@ -124,7 +122,6 @@ impl IbkrBroker {
             client: IbkrClient::new(client, url, credentials, rate),
             selected_account_number: None,
             risk_limits: RiskLimits::default(),
-            account_number_and_paper_flag: OnceCell::new(),
             contract_ids_by_symbol: Mutex::default(),
             order_lookup_cache: OrderLookupCache::default(),
             base_currency: Mutex::default(),
@@ -138,18 +135,9 @@ impl IbkrBroker {
         self.client.transport.rate_limiter.share(&scope, account);
     }
 
-    async fn account_number_and_paper_flag(&self) -> Result<&(String, bool), BrokerError> {
-        let account = self
-            .account_number_and_paper_flag
-            .get_or_try_init(async || {
-                let found = self.client.fetch_accounts().await?;
-                let all = required(found.accounts, "the list of accounts")?;
-                let number = select_account(&all, self.selected_account_number.as_deref())?;
-                Ok::<_, BrokerError>((number.to_owned(), found.is_paper))
-            });
-        let account = account.await?;
-        self.client.select_account(&account.0).await?;
-        Ok(account)
+    async fn account_number_and_paper_flag(&self) -> Result<(String, bool), BrokerError> {
+        let selected = self.selected_account_number.as_deref();
+        self.client.resolve_account(selected).await
     }
 
     async fn resolve_contract_id(&self, symbol: &str) -> Result<u64, BrokerError> {
@@ -365,8 +353,8 @@ impl Broker for IbkrBroker {
     }
 
     async fn fetch_account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
-        let positions = self.fetch_positions().await?;
         let (number, is_paper) = self.account_number_and_paper_flag().await?;
+        let positions = self.fetch_positions().await?;
         let path = format!("/portfolio/{number}/ledger");
         let funds = portfolio::parse_ledger_balances(&self.client.get(&path).await?)?;
         let summary = self
@@ -374,7 +362,7 @@ impl Broker for IbkrBroker {
             .get(&format!("/portfolio/{number}/summary"))
             .await;
         Ok(AccountSnapshot {
-            account_number: number.clone(),
+            account_number: number,
             is_live: !is_paper,
             is_simulated: self.client.transport.is_simulated(),
             currency: funds.currency.or(self.base_currency.lock().await.clone()),
@@ -386,6 +374,10 @@ impl Broker for IbkrBroker {
             positions,
             ..funds
         })
+    }
+
+    async fn forget_account(&self) {
+        self.client.forget_account();
     }
 
     async fn fetch_trading_restriction(&self) -> Result<Option<String>, BrokerError> {

@@ -236,6 +236,10 @@ impl Broker for SchwabBroker {
         Ok(parse_account(&response, &self.unreadable_rows)?)
     }
 
+    async fn forget_account(&self) {
+        self.client.forget_account().await;
+    }
+
     async fn fetch_trading_restriction(&self) -> Result<Option<String>, BrokerError> {
         let account = self.resolve_account_path().await?;
         let response = self

@@ -2,17 +2,12 @@
 
 use std::{
     num::NonZeroU32,
-    sync::{
-        Arc, OnceLock,
-        atomic::{
-            AtomicBool,
-            Ordering::{AcqRel, Acquire, Relaxed},
-        },
-    },
+    sync::{Arc, atomic::Ordering::Acquire},
     time::{Duration, Instant},
 };
 
 use hyper::{Method, StatusCode};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{
     sync::{RwLockReadGuard, RwLockWriteGuard},
@@ -29,10 +24,11 @@ use super::{
     transport::Transport,
 };
 use crate::{
-    broker::{rate_limit::Permit, response::required},
+    broker::{rate_limit::Permit, response::required, select_account},
     client::{ClientResponse, HttpClient, WebSocket},
 };
 
+const ACCOUNTS_PATH: &str = "/iserver/accounts";
 /// Time to wait for a new session to become authenticated.
 const SESSION_READY_TIMEOUT_SECS: u32 = 10;
 /// Delay before trying again to open a session that was unavailable.
@@ -43,11 +39,11 @@ pub(super) struct IbkrClient {
     base_url: String,
     authenticator: Authenticator,
     pub(super) login: Arc<Login>,
-    /// Account that every new session must be switched to.
-    traded_account: OnceLock<String>,
-    /// Whether this session has listed the portfolio accounts, which must precede other portfolio
-    /// requests.
-    has_listed_portfolio_accounts: AtomicBool,
+    /// Account that every session must have and be switched to, and whether it is a paper account.
+    traded_account: Mutex<Option<(String, bool)>>,
+    /// Generation of the session that last listed the portfolio accounts, which must precede other
+    /// portfolio requests.
+    portfolio_list_session: Mutex<Option<u32>>,
 }
 
 /// Client handle that blocks all other requests while it exists.
@@ -63,6 +59,7 @@ impl ExclusiveClientGuard<'_> {
         path: &str,
         body: &Value,
     ) -> Result<Value, BrokerError> {
+        self.client.require_account_in_session().await?;
         self.client.switch_account().await?;
         self.client
             .request_with_reauth(permit, Method::POST, path, body)
@@ -90,8 +87,8 @@ impl IbkrClient {
             transport,
             base_url,
             login,
-            has_listed_portfolio_accounts: AtomicBool::new(false),
-            traded_account: OnceLock::new(),
+            portfolio_list_session: Mutex::default(),
+            traded_account: Mutex::default(),
         }
     }
 
@@ -117,7 +114,7 @@ impl IbkrClient {
         let needs_account = path.starts_with("/iserver/account/");
         let _guard = match needs_account {
             true => self.lock_with_own_account().await?,
-            false => self.login.request_lock.read().await,
+            false => self.lock_checked_session().await?,
         };
         let response = self
             .request_with_reauth(Permit::Prepaid, method, path, body)
@@ -131,9 +128,47 @@ impl IbkrClient {
         Ok(response)
     }
 
+    /// Takes the request lock, and fails unless the session has the traded account.
+    async fn lock_checked_session(&self) -> Result<RwLockReadGuard<'_, ()>, BrokerError> {
+        let guard = self.login.request_lock.read().await;
+        self.require_account_in_session().await?;
+        Ok(guard)
+    }
+
+    /// Lists the accounts unless the session is known to have the traded one, and fails if it does
+    /// not. The caller holds the request lock.
+    async fn require_account_in_session(&self) -> Result<(), BrokerError> {
+        if self.check_listed_accounts().is_err() {
+            self.fetch_accounts()
+                .await
+                .map_err(into_preparation_error)?;
+            self.check_listed_accounts()?;
+            // The listing has delayed the caller's request, whose permit is therefore out of date.
+            self.transport.rate_limiter.admit(Permit::Wait).await;
+        }
+        Ok(())
+    }
+
+    /// Asks whether the session still has the traded account, and fails if not.
+    pub(super) async fn recheck_session(&self) -> Result<(), BrokerError> {
+        let _guard = self.login.request_lock.read().await;
+        self.fetch_accounts().await?;
+        self.check_listed_accounts()
+    }
+
+    fn check_listed_accounts(&self) -> Result<(), BrokerError> {
+        let Some((traded, _)) = self.traded_account.lock().clone() else {
+            return Ok(());
+        };
+        let listed = self.login.session_accounts.lock();
+        select_account(listed.as_deref().unwrap_or_default(), Some(&traded))
+            .map(drop)
+            .map_err(into_preparation_error)
+    }
+
     /// Selects the traded account, and keeps other accounts from switching away from it.
     async fn lock_with_own_account(&self) -> Result<RwLockReadGuard<'_, ()>, BrokerError> {
-        let guard = self.login.request_lock.read().await;
+        let guard = self.lock_checked_session().await?;
         if self.account_to_switch_to().is_none() {
             return Ok(guard);
         }
@@ -143,9 +178,9 @@ impl IbkrClient {
         Ok(guard.downgrade())
     }
 
-    fn account_to_switch_to(&self) -> Option<&String> {
-        let traded = self.traded_account.get()?;
-        (self.login.selected_account.lock().as_ref()? != traded).then_some(traded)
+    fn account_to_switch_to(&self) -> Option<String> {
+        let (traded, _) = self.traded_account.lock().clone()?;
+        (*self.login.selected_account.lock().as_ref()? != traded).then_some(traded)
     }
 
     /// Selects the traded account. The caller holds the request lock exclusively.
@@ -159,13 +194,8 @@ impl IbkrClient {
         let switched = self
             .request_with_reauth(Permit::Wait, Method::POST, "/iserver/account", &body)
             .await;
-        switched.map_err(|error| match error {
-            BrokerError::OutcomeUnknown(reason) | BrokerError::Rejected(reason) => {
-                BrokerError::RequestNotSent(reason)
-            }
-            other => other,
-        })?;
-        *self.login.selected_account.lock() = Some(account.clone());
+        switched.map_err(into_preparation_error)?;
+        *self.login.selected_account.lock() = Some(account);
         // The switch has delayed the caller's request, whose permit is therefore out of date.
         self.transport.rate_limiter.admit(Permit::Wait).await;
         Ok(())
@@ -208,6 +238,9 @@ impl IbkrClient {
                     rejected_token = token.filter(|_| is_unauthorized);
                     self.ensure_session(requested_at, rejected_token.as_deref())
                         .await?;
+                    if path != ACCOUNTS_PATH {
+                        self.check_listed_accounts()?;
+                    }
                     permit = Permit::Wait;
                 }
                 status if is_unauthorized || needs_session => {
@@ -219,19 +252,36 @@ impl IbkrClient {
         }
     }
 
-    /// Fetches the accounts of the login.
-    pub(super) async fn fetch_accounts(&self) -> Result<LoginAccounts, BrokerError> {
-        let accounts: LoginAccounts = parse_fields(&self.get("/iserver/accounts").await?);
-        *self.login.selected_account.lock() = accounts.selected_among_several();
+    /// Fetches the accounts of the login. The caller holds the request lock.
+    async fn fetch_accounts(&self) -> Result<LoginAccounts, BrokerError> {
+        let response =
+            self.request_with_reauth(Permit::Wait, Method::GET, ACCOUNTS_PATH, &Value::Null);
+        let accounts: LoginAccounts = parse_fields(&response.await?);
+        self.login.record_accounts(&accounts);
         Ok(accounts)
     }
 
-    /// Sets the traded account, and switches the session to it. Later requests switch back as needed.
-    pub(super) async fn select_account(&self, account: &str) -> Result<(), BrokerError> {
-        if self.traded_account.set(account.to_owned()).is_ok() {
-            drop(self.lock_with_own_account().await?);
+    /// Returns the traded account's number, and whether it is a paper account. The first call
+    /// chooses the account and switches the session to it. Later requests switch back as needed.
+    pub(super) async fn resolve_account(
+        &self,
+        selected: Option<&str>,
+    ) -> Result<(String, bool), BrokerError> {
+        if let Some(known) = self.traded_account.lock().clone() {
+            return Ok(known);
         }
-        Ok(())
+        let guard = self.login.request_lock.read().await;
+        let found = self.fetch_accounts().await?;
+        drop(guard);
+        let all = required(found.accounts, "the list of accounts")?;
+        let account = (select_account(&all, selected)?.to_owned(), found.is_paper);
+        let account = self.traded_account.lock().get_or_insert(account).clone();
+        drop(self.lock_with_own_account().await?);
+        Ok(account)
+    }
+
+    pub(super) fn forget_account(&self) {
+        *self.traded_account.lock() = None;
     }
 
     /// Opens a session, unless another task has done so since `requested_at`.
@@ -241,20 +291,18 @@ impl IbkrClient {
         rejected_token: Option<&str>,
     ) -> Result<(), BrokerError> {
         let mut state = self.login.session_state.lock().await;
-        match &*state {
-            SessionState::Open(at) if *at > requested_at => return Ok(()),
-            SessionState::Unavailable(at, reason) if at.elapsed() < SESSION_RETRY_DELAY => {
-                return Err(reason.clone());
-            }
-            _ => {}
+        if matches!(*state, SessionState::Open(at) if at > requested_at) {
+            return Ok(());
+        }
+        self.login.record_session_end();
+        if let SessionState::Unavailable(at, reason) = &*state
+            && at.elapsed() < SESSION_RETRY_DELAY
+        {
+            return Err(reason.clone());
         }
         let result = self.open_session(rejected_token).await;
         match &result {
-            Ok(()) => {
-                *state = SessionState::Open(Instant::now());
-                self.login.opened_session_count.fetch_add(1, AcqRel);
-                self.has_listed_portfolio_accounts.store(false, Relaxed);
-            }
+            Ok(()) => *state = SessionState::Open(Instant::now()),
             Err(reason) if reason.needs_login() => {
                 *state = SessionState::Unavailable(Instant::now(), reason.clone())
             }
@@ -309,11 +357,11 @@ impl IbkrClient {
                 status => Err(session_setup_error(status)),
             }
         };
-        let accounts = request(Method::GET, "/iserver/accounts", Value::Null).await?;
-        let selected = parse_fields::<LoginAccounts>(&accounts).selected_among_several();
-        self.login.selected_account.lock().clone_from(&selected);
-        if let Some(traded) = self.traded_account.get()
-            && selected.is_some_and(|selected| selected != *traded)
+        let accounts = request(Method::GET, ACCOUNTS_PATH, Value::Null).await?;
+        self.login.record_accounts(&parse_fields(&accounts));
+        // A session without this account may still serve the others at the same gateway.
+        if self.check_listed_accounts().is_ok()
+            && let Some(traded) = self.account_to_switch_to()
         {
             request(
                 Method::POST,
@@ -321,7 +369,7 @@ impl IbkrClient {
                 json!({ "acctId": traded }),
             )
             .await?;
-            *self.login.selected_account.lock() = Some(traded.clone());
+            *self.login.selected_account.lock() = Some(traded);
         }
         Ok(())
     }
@@ -329,12 +377,12 @@ impl IbkrClient {
     /// Lists the portfolio accounts once per session, as IBKR requires. Returns them if they were
     /// fetched by this call.
     pub(super) async fn portfolios(&self) -> Result<Option<Value>, BrokerError> {
-        if self.has_listed_portfolio_accounts.load(Relaxed) {
+        if *self.portfolio_list_session.lock() == Some(self.session_generation()) {
             return Ok(None);
         }
         let _permit = self.login.portfolio_list_rate_limiter.acquire().await;
         let accounts = self.get("/portfolio/accounts").await?;
-        self.has_listed_portfolio_accounts.store(true, Relaxed);
+        *self.portfolio_list_session.lock() = Some(self.session_generation());
         Ok(Some(accounts))
     }
 
@@ -363,7 +411,10 @@ impl IbkrClient {
             let _guard = self.login.request_lock.read().await;
             self.ensure_session(requested_at, None).await?;
         }
-        Ok(required(keepalive.session, "session")?)
+        let session = required(keepalive.session, "session")?;
+        self.login.record_session_id(&session);
+        drop(self.lock_checked_session().await?);
+        Ok(session)
     }
 
     /// Opens the WebSocket stream of the session with this id.
@@ -378,6 +429,16 @@ impl IbkrClient {
         };
         let url = format!("{}/ws{query}", self.base_url);
         self.transport.connect_websocket(&url, &cookie).await
+    }
+}
+
+/// Converts the error of a preparatory request, which is no answer to the request that needs it.
+fn into_preparation_error(error: BrokerError) -> BrokerError {
+    match error {
+        BrokerError::OutcomeUnknown(reason) | BrokerError::Rejected(reason) => {
+            BrokerError::RequestNotSent(reason)
+        }
+        other => other,
     }
 }
 

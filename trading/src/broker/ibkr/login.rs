@@ -1,13 +1,16 @@
 //! State that the accounts of one login share, because IBKR gives a login one brokerage session.
 
 use std::{
-    sync::{Arc, Weak, atomic::AtomicU32},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU32, Ordering::AcqRel},
+    },
     time::Instant,
 };
 
 use tokio::sync::{Mutex, RwLock};
 
-use super::{BrokerError, IbkrCredentials, pacing::EndpointRateLimiter};
+use super::{BrokerError, IbkrCredentials, pacing::EndpointRateLimiter, session::LoginAccounts};
 
 /// Logins in use.
 static LOGINS: parking_lot::Mutex<Vec<Weak<Login>>> = parking_lot::Mutex::new(Vec::new());
@@ -25,6 +28,11 @@ pub(super) struct Login {
     /// Lock held exclusively while the account is switched, and while an order is being confirmed,
     /// because any other request invalidates an open confirmation prompt.
     pub(super) request_lock: RwLock<()>,
+    /// Accounts of the current session, once listed. Anyone can log in at a gateway, so each
+    /// session may have others.
+    pub(super) session_accounts: parking_lot::Mutex<Option<Vec<String>>>,
+    /// Id of the current session, once a keepalive has reported it.
+    session_id: parking_lot::Mutex<Option<String>>,
     /// Account selected in the session, if the login has several. Empty if unknown.
     pub(super) selected_account: parking_lot::Mutex<Option<String>>,
     pub(super) portfolio_list_rate_limiter: EndpointRateLimiter,
@@ -62,6 +70,29 @@ impl Login {
             logins.push(Arc::downgrade(&login));
             login
         })
+    }
+
+    /// Records a listing of the accounts. The first one, or one that differs, shows a new session.
+    pub(super) fn record_accounts(&self, listed: &LoginAccounts) {
+        *self.selected_account.lock() = listed.selected_among_several();
+        let mut accounts = self.session_accounts.lock();
+        if *accounts != listed.accounts {
+            accounts.clone_from(&listed.accounts);
+            self.opened_session_count.fetch_add(1, AcqRel);
+        }
+    }
+
+    /// Records the session's id, which changes if another program has opened a new session.
+    pub(super) fn record_session_id(&self, id: &str) {
+        let before = self.session_id.lock().replace(id.to_owned());
+        if before.is_some_and(|before| before != id) {
+            *self.session_accounts.lock() = None;
+        }
+    }
+
+    pub(super) fn record_session_end(&self) {
+        *self.session_id.lock() = None;
+        *self.session_accounts.lock() = None;
     }
 
     /// Identifies what IBKR counts requests against. A new private key does not change it.

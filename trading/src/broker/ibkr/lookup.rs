@@ -101,6 +101,10 @@ impl IbkrBroker {
                 .request(permit, Method::GET, &path, &Value::Null)
                 .await?;
             let mut orders = OrderList::parse(&response, account, &self.unreadable_rows)?;
+            if orders.is_complete && !orders.has_readable_orders() {
+                // Another login's list looks the same, and its session may have begun unnoticed.
+                self.client.recheck_session().await?;
+            }
             orders.is_refetched = is_refetched;
             let orders = Arc::new(orders);
             *last = Some((requested_at, orders.clone()));

@@ -81,6 +81,10 @@ impl OrderList {
         })
     }
 
+    pub(super) fn has_readable_orders(&self) -> bool {
+        !self.readable_orders.is_empty()
+    }
+
     pub(super) fn find_order_row(&self, order: &Order) -> Option<&OrderRow> {
         let client_id = Some(order.client_id());
         // Exits have no client id at IBKR.

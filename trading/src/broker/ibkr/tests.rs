@@ -210,7 +210,7 @@ async fn new_session_selects_account_and_takes_permit_for_each_request() {
         ("/iserver/accounts", 200, accounts),
         ("/iserver/account", 200, json!({"set": true})),
         (ORDERS, 400, json!({"error": "Bad Request: no bridge"})),
-        order_list(&[], true),
+        order_list(&[order_row()], true),
     ];
     let started_at = Instant::now();
     let ibkr = ScriptedBroker::start_with_rate(&replies, 600).await;
@@ -327,5 +327,64 @@ async fn accounts_of_one_login_share_its_session_and_limits() {
         tokio::time::timeout(Duration::from_millis(100), list)
             .await
             .is_err()
+    );
+}
+
+/// A session's accounts are those of `/iserver/accounts` (Web API, "Receive Brokerage Accounts").
+fn account_list(number: &str) -> Reply {
+    ("/iserver/accounts", 200, json!({"accounts": [number]}))
+}
+
+#[tokio::test]
+async fn session_of_another_login_gets_no_order() {
+    let path = "/iserver/account/U1/orders";
+    let mut replies = ["U1", "U2", "U2", "U1"].map(account_list).to_vec();
+    let accepted = json!([{"order_id": "7", "order_status": "Submitted"}]);
+    replies.extend([(path, 401, Value::Null), (path, 200, accepted)]);
+    let ibkr = ScriptedBroker::start(&replies).await;
+    let order = build_market_order("one", 5);
+    for _ in 0..2 {
+        assert!(
+            ibkr.broker
+                .send_order(&order)
+                .await
+                .unwrap_err()
+                .needs_login()
+        );
+        assert_eq!(ibkr.request_count(path), 1);
+    }
+    assert_eq!(ibkr.broker.send_order(&order).await.unwrap().id, "7");
+}
+
+#[tokio::test]
+async fn unnoticed_change_of_login_never_means_no_such_order() {
+    let replies = [
+        account_list("U1"),
+        account_list("U2"),
+        order_list(&[], true),
+    ];
+    let ibkr = ScriptedBroker::start(&replies).await;
+    assert!(ibkr.poll_open_order().await.unwrap_err().needs_login());
+}
+
+#[tokio::test]
+async fn keepalive_checks_a_session_with_a_new_id() {
+    let keepalive = |id: &str| ("/tickle", 200, json!({"session": id}));
+    let replies = [
+        account_list("U1"),
+        account_list("U2"),
+        keepalive("a"),
+        keepalive("b"),
+    ];
+    let broker = ScriptedBroker::start(&replies).await.broker;
+    broker.account_number_and_paper_flag().await.unwrap();
+    broker.client.send_keepalive().await.unwrap();
+    assert!(
+        broker
+            .client
+            .send_keepalive()
+            .await
+            .unwrap_err()
+            .needs_login()
     );
 }

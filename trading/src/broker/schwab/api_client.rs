@@ -1,7 +1,7 @@
 //! HTTP client for Schwab, which refreshes access tokens as needed.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -45,7 +45,7 @@ pub(super) struct SchwabClient {
     /// The login's session, which lives as long as an account holds it.
     session: Mutex<Option<Arc<LoginSession>>>,
     /// Number of the account that was first resolved, so that a later lookup cannot pick another.
-    account_number: OnceLock<String>,
+    account_number: Mutex<Option<String>>,
     /// Hash that identifies the account in request paths, until Schwab refuses it.
     account_hash: Mutex<Option<String>>,
     /// Held during the lookup of the hash, so that concurrent requests share one.
@@ -90,7 +90,7 @@ impl SchwabClient {
             credentials,
             login,
             session: Mutex::default(),
-            account_number: OnceLock::new(),
+            account_number: Mutex::default(),
             account_hash: Mutex::default(),
             account_lookup: tokio::sync::Mutex::default(),
             rate_limiter: Arc::new(rate_limiter),
@@ -122,6 +122,12 @@ impl SchwabClient {
         Ok(format!("/trader/v1/accounts/{hash}"))
     }
 
+    pub(super) async fn forget_account(&self) {
+        let _lookup = self.account_lookup.lock().await;
+        *self.account_number.lock() = None;
+        *self.account_hash.lock() = None;
+    }
+
     async fn fetch_account_hash(
         &self,
         configured_number: Option<&str>,
@@ -133,17 +139,14 @@ impl SchwabClient {
             .map_err(into_not_sent_error)?;
         let numbers: Vec<String> = all.iter().map(|(number, _)| number.clone()).collect();
         // Fall back to the previously confirmed account, or the one that the user selected.
-        let fallback = self
-            .account_number
-            .get()
-            .cloned()
-            .or_else(|| self.login.account_number());
+        let resolved = self.account_number.lock().clone();
+        let fallback = resolved.or_else(|| self.login.account_number());
         let selected = select_account(&numbers, configured_number.or(fallback.as_deref()))?;
         let (number, hash) = required(
             all.into_iter().find(|(number, _)| number == selected),
             "accountNumber",
         )?;
-        self.account_number.get_or_init(|| number);
+        *self.account_number.lock() = Some(number);
         *self.account_hash.lock() = Some(hash.clone());
         Ok(hash)
     }
