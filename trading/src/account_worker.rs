@@ -25,6 +25,7 @@ use self::{
     unreadable_fills::UnreadableFillLog,
 };
 use crate::{
+    account_owners::AccountOwners,
     book::{JournalRecord, OrderBook},
     broker::{Broker, logins},
     journal::{Journal, JournalWriteError},
@@ -91,7 +92,8 @@ pub(crate) enum AccountVerification {
     Confirmed,
     /// The account's key or login was deleted on request.
     Disconnected,
-    /// The credentials belong to a different account or environment than configured.
+    /// The credentials belong to a different account or environment than configured, or to another
+    /// user.
     CredentialsMismatch(String),
 }
 
@@ -269,7 +271,7 @@ impl AccountWorker {
     }
 
     /// Runs the worker until a journal write fails.
-    pub(crate) async fn run(&self) -> JournalWriteError {
+    pub(crate) async fn run(&self, owners: &AccountOwners) -> JournalWriteError {
         if self.account_settings.is_disconnected {
             return std::future::pending().await;
         }
@@ -281,7 +283,7 @@ impl AccountWorker {
             }
         };
         let background = async {
-            self.verify_account_identity().await;
+            self.wait_for_right_account(owners).await;
             let more = async {
                 tokio::join!(
                     self.flattener.run_flatten_jobs(),

@@ -21,18 +21,20 @@
 //! | `journal` | write-ahead log of order events |
 //! | `discord` | notifications for operators |
 //! | `broker` | clients for Alpaca, Schwab and Interactive Brokers; stored broker logins |
+//! | `account_owners` | which user each broker account belongs to |
 //! | `oauth` | users' OAuth logins at brokers |
 //! | `account_worker` | executes one account's orders and reconciles them with the broker |
 //! | `notifier` | notifies users through the gateway |
 //! | `api` | HTTP API |
 //! | `hook` | orders from users' clients, forwarded by the gateway |
-//! | `login_reminder` | reminders of broker logins that are about to expire |
+//! | `login_reminder` | reminders of broker logins that are needed or about to expire |
 //! | `serve` | the running trader, which ties together the modules above |
 //! | `cli` | the command line |
 //!
 //! **Invariant:** no order is sent to a broker before the intent to send it is durable in the
 //! journal.
 
+mod account_owners;
 mod account_store;
 mod account_worker;
 mod api;

@@ -43,7 +43,7 @@ pub(crate) enum ServeError {
     /// The settings are invalid.
     #[error(transparent)]
     InvalidSettings(#[from] SettingsError),
-    /// The data directory is read-only.
+    /// The data directory is read-only or unreadable.
     #[error("data_dir cannot be used: {0}")]
     UnusableDataDir(io::Error),
     /// The journal cannot be read.

@@ -287,9 +287,11 @@ async fn cli_adds_rekeys_and_removes_accounts() {
     trader.run_cli_expecting_success(&format!("account rekey ann {key}"));
     trader.place_order("resting", "buy 2 AAPL --limit 90");
     wait_for_order_state(&trader, "resting", "working").await;
+    let account = exchange.api_get("/v2/account").await;
+    let number = account["account_number"].as_str().expect("a number");
     assert_eq!(
         trader.run_cli_expecting_success("account list"),
-        "ann  user ann, alpaca, paper: ok\n"
+        format!("ann  user ann, alpaca, paper, number {number}: ok\n")
     );
     trader.run_cli_expecting_success("account disconnect ann");
     let output = trader.run_cli_expecting_success("account remove ann");

@@ -30,6 +30,7 @@ cases! {
     flatten_restores_a_held_stop: run_trader_script("trading/alpaca_flatten.py"),
     flatten_keeps_stops_if_restricted: run_trader_script("trading/restricted_flatten.py"),
     accounts_are_separate: run_trader_script("trading/separate_accounts.py"),
+    accounts_stay_with_their_users: run_trader_script("trading/account_owners.py"),
     discord_gets_each_message_once: run_trader_script("trading/discord_delivery.py"),
     restore_keeps_trade_ids: run_trader_script("trading/restore.py"),
     trades_list_unreadable_fills: run_trader_script("trading/unreadable_fills.py"),

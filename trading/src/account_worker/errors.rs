@@ -110,10 +110,14 @@ impl BrokerConnection {
             _ => delay,
         };
         match error.needs_login() {
-            // A login ends the backoff early.
-            true => drop(tokio::time::timeout(delay, self.login_signal.notified()).await),
+            true => self.wait_for_login(delay).await,
             false => tokio::time::sleep(delay).await,
         }
+    }
+
+    /// Waits for a login, but no longer than `limit`.
+    pub(super) async fn wait_for_login(&self, limit: Duration) {
+        let _ = tokio::time::timeout(limit, self.login_signal.notified()).await;
     }
 
     /// Logs each row that cannot be read, once.

@@ -328,12 +328,8 @@ impl Flattener {
         ))
     }
 
-    /// Runs flatten jobs as they are requested. Never returns.
+    /// Runs flatten jobs as they are requested. The account must be confirmed. Never returns.
     pub(super) async fn run_flatten_jobs(&self) -> Infallible {
-        // Never cancel the orders of a mismatched account.
-        if self.connection.verification_status() != AccountVerification::Confirmed {
-            return std::future::pending().await;
-        }
         let (mut progress, mut prefix) = (FlattenProgress::default(), String::new());
         loop {
             let last = self.last_flatten_job();

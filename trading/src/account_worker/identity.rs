@@ -3,15 +3,17 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::OnceLock,
 };
 
+use parking_lot::Mutex;
 use tidings_common::files;
+
+use crate::broker::logins::read_confirmed_account_number;
 
 /// The broker account that an account name stands for.
 pub(crate) struct AccountIdentity {
     /// The broker's account number, once known.
-    account_number: OnceLock<String>,
+    account_number: Mutex<Option<String>>,
     /// File that stores the broker's account number.
     account_number_path: PathBuf,
 }
@@ -19,14 +21,14 @@ pub(crate) struct AccountIdentity {
 impl AccountIdentity {
     pub(super) fn new(dir: &Path, account: &str) -> Self {
         Self {
-            account_number: OnceLock::new(),
+            account_number: Mutex::new(read_confirmed_account_number(dir, account)),
             account_number_path: dir.join(format!("account-{account}")),
         }
     }
 
     /// Returns the broker's account number, once known.
-    pub(crate) fn account_number(&self) -> Option<&str> {
-        self.account_number.get().map(String::as_str)
+    pub(crate) fn account_number(&self) -> Option<String> {
+        self.account_number.lock().clone()
     }
 
     /// Binds the account name to a broker account number on first use. Returns the previously bound
@@ -43,8 +45,8 @@ impl AccountIdentity {
         }
     }
 
-    /// Records the number that the broker reports. Only the first call has an effect.
+    /// Records the number that the broker reports.
     pub(super) fn set_account_number(&self, number: String) {
-        let _ = self.account_number.set(number);
+        *self.account_number.lock() = Some(number);
     }
 }

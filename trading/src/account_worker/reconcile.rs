@@ -14,10 +14,15 @@ use super::{
     health::RequestKind,
 };
 use crate::{
+    account_owners::AccountOwners,
+    broker::AccountSnapshot,
     order::{ListedOrder, OrderStreamUpdate},
     settings::TradingEnvironment,
 };
 
+/// Delays before a login that led to the wrong account is checked again.
+const WRONG_ACCOUNT_BACKOFF: Backoff =
+    Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// Interval between reconciliation rounds.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval between rounds while an exit may have lost its shares.
@@ -58,10 +63,32 @@ impl AccountWorker {
         }
     }
 
-    /// Verifies with the broker that the credentials match the configured account and environment.
-    pub(super) async fn verify_account_identity(&self) {
+    /// Waits until the broker confirms that the credentials lead to the right account.
+    pub(super) async fn wait_for_right_account(&self, owners: &AccountOwners) {
+        if self.verify_account_identity(owners).await {
+            return;
+        }
+        let retry = async {
+            let mut backoff = WRONG_ACCOUNT_BACKOFF;
+            loop {
+                self.connection.wait_for_login(backoff.next_delay()).await;
+                if self.verify_account_identity(owners).await {
+                    return;
+                }
+            }
+        };
+        // The reports are cancel-safe.
+        tokio::select! {
+            () = retry => self.risk.clear_caches(),
+            never = self.report_outages_and_waiting_orders() => match never {},
+        }
+    }
+
+    /// Asks the broker which account the credentials lead to. Returns whether it is the right one.
+    async fn verify_account_identity(&self, owners: &AccountOwners) -> bool {
         let mut backoff = PROBE_BACKOFF;
         let funds = loop {
+            self.connection.broker.forget_account().await;
             match self.positions.fetch_account_snapshot().await {
                 Ok(funds) => break funds,
                 Err(error) => {
@@ -73,43 +100,64 @@ impl AccountWorker {
         };
         self.identity
             .set_account_number(funds.account_number.clone());
-        let is_live = self.account_settings.environment == TradingEnvironment::Live;
         // A key for the wrong environment must not bind the account name to its number.
-        let configured = self.account_settings.broker_account_number.as_ref();
-        let mismatched_number = configured.filter(|number| **number != funds.account_number);
-        let is_expected = funds.is_live == is_live && mismatched_number.is_none();
-        let other = is_expected
-            .then(|| self.identity.bind_account_number(&funds.account_number))
-            .flatten();
-        let status = match (funds.is_live, is_live) {
-            _ if other.is_some() => AccountVerification::CredentialsMismatch(format!(
-                "the orders of {} belong to broker account {}, but its key is for {}: add the new \
-                 account under a different name",
-                self.account_name,
-                other.unwrap_or_default(),
-                funds.account_number
-            )),
-            _ if mismatched_number.is_some() => AccountVerification::CredentialsMismatch(format!(
-                "its configured number is {}, but its key is for account {}",
-                configured.map_or("", String::as_str),
-                funds.account_number
-            )),
-            (true, false) => AccountVerification::CredentialsMismatch(format!(
-                "account {} uses real money: no orders are sent unless its environment is \"live\"",
-                funds.account_number
-            )),
-            (false, true) => AccountVerification::CredentialsMismatch(format!(
-                "account {} is a paper account, but its environment is \"live\"",
-                funds.account_number
-            )),
-            _ => AccountVerification::Confirmed,
-        };
-        if let AccountVerification::CredentialsMismatch(reason) = &status {
+        let mismatch = self
+            .find_settings_mismatch(&funds)
+            .or_else(|| self.claim_account(owners, &funds.account_number));
+        let is_right = mismatch.is_none();
+        let status = mismatch.map_or(
+            AccountVerification::Confirmed,
+            AccountVerification::CredentialsMismatch,
+        );
+        if let AccountVerification::CredentialsMismatch(reason) = &status
+            && status != self.connection.verification_status()
+        {
             tracing::warn!(account = %self.account_name, "{reason}");
         }
         self.connection.set_verification_status(status);
         self.positions.record_positions(&funds.positions);
         self.refresh_send_permission();
+        is_right
+    }
+
+    /// Returns how the broker's account differs from the configured number or environment.
+    fn find_settings_mismatch(&self, funds: &AccountSnapshot) -> Option<String> {
+        let number = &funds.account_number;
+        if let Some(configured) = &self.account_settings.broker_account_number
+            && configured != number
+        {
+            return Some(format!(
+                "its configured number is {configured}, but its key is for account {number}"
+            ));
+        }
+        match (funds.is_live, self.account_settings.environment) {
+            (true, TradingEnvironment::Paper) => Some(format!(
+                "account {number} uses real money: no orders are sent unless its environment is \"live\""
+            )),
+            (false, TradingEnvironment::Live) => Some(format!(
+                "account {number} is a paper account, but its environment is \"live\""
+            )),
+            _ => None,
+        }
+    }
+
+    /// Binds the account name to a broker account. Returns the reason if that is not allowed.
+    fn claim_account(&self, owners: &AccountOwners, number: &str) -> Option<String> {
+        let name = &self.account_name;
+        let warning = match owners.claim(name, &self.account_settings, number) {
+            Ok(warning) => warning,
+            Err(error) => return Some(error.to_string()),
+        };
+        if let Some(bound) = self.identity.bind_account_number(number) {
+            return Some(format!(
+                "the orders of {name} belong to broker account {bound}, but its key is for {number}: \
+                 add the new account under a different name"
+            ));
+        }
+        if let Some(warning) = warning {
+            tracing::warn!(account = %name, "{warning}");
+        }
+        None
     }
 
     pub(super) async fn consume_broker_update_stream(&self) -> Infallible {
@@ -155,20 +203,18 @@ impl AccountWorker {
         let mut is_due = true;
         let mut last_error = None;
         for round in 0_u32.. {
-            if self.connection.verification_status() == AccountVerification::Confirmed {
-                is_due |= round.is_multiple_of(ROUNDS_PER_CLOSED_ORDER_CHECK)
-                    || self.orders.order_book().has_recently_ended_order(now_ms());
-                // The stream may have missed a sale of an exit's shares.
-                is_due |= self.orders.order_book().has_exits();
-                is_due = !self.run_reconciliation_round(is_due, &mut last_error).await;
-                if round.is_multiple_of(ROUNDS_PER_CLOSED_ORDER_CHECK) {
-                    self.connection.refresh_trading_restriction().await;
-                }
-                if self.review_after_reconciliation(!is_due).await {
-                    is_due = true;
-                    tokio::time::sleep(REVIEW_INTERVAL).await;
-                    continue;
-                }
+            is_due |= round.is_multiple_of(ROUNDS_PER_CLOSED_ORDER_CHECK)
+                || self.orders.order_book().has_recently_ended_order(now_ms());
+            // The stream may have missed a sale of an exit's shares.
+            is_due |= self.orders.order_book().has_exits();
+            is_due = !self.run_reconciliation_round(is_due, &mut last_error).await;
+            if round.is_multiple_of(ROUNDS_PER_CLOSED_ORDER_CHECK) {
+                self.connection.refresh_trading_restriction().await;
+            }
+            if self.review_after_reconciliation(!is_due).await {
+                is_due = true;
+                tokio::time::sleep(REVIEW_INTERVAL).await;
+                continue;
             }
             let woken =
                 tokio::time::timeout(RECONCILE_INTERVAL, self.reconcile_signal.notified()).await;

@@ -62,6 +62,12 @@ impl RiskChecker {
         }
     }
 
+    /// Drops the cached figures, which may be those of another account.
+    pub(super) fn clear_caches(&self) {
+        *self.last_snapshot.lock() = None;
+        *self.net_deposits.lock() = None;
+    }
+
     /// Returns the account snapshot, fetching it if the cached one is older than `max_age`.
     pub(crate) async fn cached_account_snapshot(
         &self,

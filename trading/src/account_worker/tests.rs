@@ -115,6 +115,7 @@ async fn order_is_journaled_before_it_is_sent() {
         metrics,
     )
     .unwrap();
+    let owners = AccountOwners::default();
     let orders = async {
         for number in 0..50 {
             let request = OrderRequest::new("AAPL", Side::Buy, OrderType::Market, 1);
@@ -129,7 +130,7 @@ async fn order_is_journaled_before_it_is_sent() {
         }
     };
     tokio::select! {
-        error = worker.run() => panic!("{error}"),
+        error = worker.run(&owners) => panic!("{error}"),
         () = orders => {}
     }
 }

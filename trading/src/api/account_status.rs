@@ -17,10 +17,18 @@ impl Api {
     pub(super) async fn account_with_portfolio(&self, name: &str) -> ApiResult {
         let worker = self.find_account_worker(name)?;
         let snapshot = worker.positions.fetch_account_snapshot().await;
-        let is_confirmed =
-            worker.connection.verification_status() == AccountVerification::Confirmed;
         let mut account = self.account_status_json(worker);
+        let is_confirmed = matches!(
+            account.state,
+            AccountState::Ok | AccountState::Halted | AccountState::Trouble
+        );
         let portfolio = match snapshot {
+            // The portfolio may be another user's.
+            Ok(snapshot)
+                if !is_confirmed || account.number.as_ref() != Some(&snapshot.account_number) =>
+            {
+                None
+            }
             Ok(snapshot) => Some(notifier::portfolio_json(name, &snapshot)),
             Err(error) if is_confirmed && !error.needs_login() => {
                 return Err((StatusCode::BAD_GATEWAY, "broker", error.to_string()));
@@ -73,7 +81,7 @@ impl Api {
                 .is_some(),
             flatten_result: worker.flattener.describe_unclosed_positions(),
             reason,
-            number: worker.identity.account_number().map(str::to_owned),
+            number: worker.identity.account_number(),
             restriction: worker.connection.trading_restriction(),
             unreadable_rows: worker.connection.unreadable_rows(),
             login_expires_at: login_expires_at.map(order_json::format_timestamp),

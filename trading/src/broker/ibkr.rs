@@ -85,6 +85,8 @@ mod transport;
 
 pub(crate) use auth::IbkrCredentials;
 
+/// Base URL of a Client Portal gateway with its default port.
+pub(crate) const DEFAULT_GATEWAY_URL: &str = "http://localhost:5000/v1/api";
 /// Time limit for the requests that precede an order, so that a rate-limit block cannot make it late.
 const ORDER_PREPARATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of confirmation prompts for one order.

@@ -81,7 +81,7 @@ pub(super) struct BrokerKeyArgs {
     /// Interactive Brokers: IP address that requests come from
     #[arg(long, value_name = "ADDRESS")]
     ip: Option<String>,
-    /// Broker account number, if the login has several accounts
+    /// Broker account number, if the login has several accounts or users share the account
     #[arg(long)]
     number: Option<String>,
 }
@@ -306,7 +306,9 @@ fn print_account(account: &AccountBody) {
         (None, AccountState::Unconfirmed) => "waiting for the broker".into(),
         (None, _) => state,
     };
-    outln!("{name}  user {user}, {broker}, {environment}: {state}");
+    let number = account.number.as_ref().map(|it| format!(", number {it}"));
+    let number = number.unwrap_or_default();
+    outln!("{name}  user {user}, {broker}, {environment}{number}: {state}");
 }
 
 fn print_canceled_and_open_orders(orders: &UnfinishedOrders) {

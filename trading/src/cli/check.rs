@@ -8,6 +8,7 @@ use tidings_common::service::data_dir::check_service_access;
 
 use super::{CliError, api_client::send_api_request};
 use crate::{
+    account_owners::{AccountOwners, OwnershipError},
     account_store::AccountStore,
     broker::{Broker, BrokerError, logins::SharedLogins},
     client::{HttpClient, TransportError},
@@ -24,6 +25,8 @@ const MAX_CONCURRENT_ACCOUNT_CHECKS: usize = 32;
 enum CheckError {
     #[error(transparent)]
     Broker(#[from] BrokerError),
+    #[error(transparent)]
+    Ownership(#[from] OwnershipError),
     #[error("{number} is {actual}, but its environment is {configured:?}")]
     WrongEnvironment {
         number: String,
@@ -55,6 +58,13 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
     if let Some(name) = settings.accounts.keys().find(|it| stored.contains_key(*it)) {
         return Err(SettingsError::DuplicateAccount(name.clone()).into());
     }
+    // The service's directory may be closed to this user.
+    let owners = &AccountOwners::load(dir, settings.accounts.iter().chain(&stored)).unwrap_or_else(
+        |error| {
+            outln!("warning: failed to read the owners of the accounts: {error}");
+            AccountOwners::default()
+        },
+    );
     stored.retain(|_, account| !account.is_disconnected);
     // A trader that responds is running, even if its response cannot be read.
     let running = send_api_request(config, Method::GET, "accounts", None).await;
@@ -82,7 +92,7 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
                 };
                 let found = match &running {
                     Some(status) => check_reported_account_status(status),
-                    None => check_account_at_broker(&*broker, account).await,
+                    None => check_account_at_broker(&*broker, name, account, owners).await,
                 };
                 (
                     name,
@@ -158,7 +168,9 @@ async fn fetch_account_status_from_trader(config: &Path, name: &str) -> Option<A
 /// Checks an account by querying its broker directly.
 async fn check_account_at_broker(
     broker: &dyn Broker,
+    name: &str,
     account: &AccountSettings,
+    owners: &AccountOwners,
 ) -> Result<String, CheckError> {
     let funds = broker.fetch_account_snapshot().await?;
     let configured = account.environment.name();
@@ -176,6 +188,9 @@ async fn check_account_at_broker(
             actual: other,
             configured,
         });
+    }
+    if let Some(warning) = owners.claim(name, account, &funds.account_number)? {
+        outln!("account {name}: warning: {warning}");
     }
     // Not all brokers report restrictions.
     let restriction = broker.fetch_trading_restriction().await.ok().flatten();

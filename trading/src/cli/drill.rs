@@ -18,6 +18,7 @@ use uuid::Uuid;
 
 use super::{CliError, api_client::send_api_request};
 use crate::{
+    account_owners::AccountOwners,
     api::{CallerSuppliedId, NewOrderBody},
     broker::AccountSnapshot,
     client::HttpClient,
@@ -30,7 +31,7 @@ use crate::{
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const TRADER_KILLS_PER_ORDER: u32 = 5;
 
-/// A child trader that uses the configured accounts and a temporary data directory.
+/// A child trader that uses the drilled account and a temporary data directory.
 struct TraderProcess {
     settings_path: std::path::PathBuf,
     child: Child,
@@ -105,6 +106,11 @@ pub(super) async fn run_crash_recovery_drill(
         )
         .into());
     }
+    let owners = AccountOwners::load(data, &settings.accounts)
+        .map_err(|error| format!("{}: {error}", data.display()))?;
+    owners
+        .claim(account, found, &funds.account_number)
+        .map_err(|error| format!("{account}: {error}"))?;
     outln!("✓ {} is a paper or simulated account", funds.account_number);
     let held = |funds: &AccountSnapshot| {
         crate::broker::held_stock_quantity(&funds.positions, symbol, None)
@@ -143,6 +149,10 @@ async fn buy_and_sell_with_crashes(
     let mut table: toml::Table = text
         .parse()
         .map_err(|_| "failed to parse the settings".to_owned())?;
+    // The temporary directory does not record who owns the other accounts.
+    if let Some(toml::Value::Table(accounts)) = table.get_mut("accounts") {
+        accounts.retain(|name, _| name == account);
+    }
     let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr());
     let free = free.map_err(|error| error.to_string())?;
     table.insert("listen".into(), free.to_string().into());

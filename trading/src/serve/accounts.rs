@@ -7,6 +7,7 @@ use tidings_common::files;
 
 use super::AccountSupervisor;
 use crate::{
+    account_owners::owner_file_path,
     account_store::{AccountJsonFields, AccountStore, StoredAccount},
     api::{AccountChange, ApiError, ApiResult, bad_request_error, list_orders, not_found_error},
     broker::logins,
@@ -53,8 +54,8 @@ impl AccountSupervisor {
                 false => Err(conflict_error("exists", format!("account {name:?} exists"))),
             };
         }
-        let former_user =
-            files::read_if_exists(&self.account_owner_file_path(name)).map_err(storage_error)?;
+        let former_user = files::read_if_exists(&owner_file_path(&self.settings.data_dir, name))
+            .map_err(storage_error)?;
         if former_user.is_some_and(|user| user != account.gateway_user.as_bytes()) {
             let message = format!("another user's orders are stored under the name {name:?}");
             return Err(conflict_error("name_taken", message));

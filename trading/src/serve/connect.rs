@@ -8,7 +8,7 @@ use crate::{
     broker::{
         Broker, Credentials,
         alpaca::{AlpacaAuth, AlpacaBroker},
-        ibkr::{IbkrBroker, IbkrCredentials},
+        ibkr::{DEFAULT_GATEWAY_URL, IbkrBroker, IbkrCredentials},
         logins::{self, BrokerLogin},
         schwab::SchwabBroker,
     },
@@ -74,7 +74,7 @@ pub(crate) fn build_broker(
             });
             let url = url.unwrap_or(match credentials {
                 Some(_) => "https://api.ibkr.com/v1/api",
-                None => "http://localhost:5000/v1/api",
+                None => DEFAULT_GATEWAY_URL,
             });
             let mut ibkr = IbkrBroker::new(client, url, credentials, rate);
             ibkr.share_rate_limit_with_login(name);

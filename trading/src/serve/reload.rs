@@ -70,6 +70,10 @@ impl AccountSupervisor {
         old.discord_hosts = new.discord_hosts;
         // A first `token_key` can be adopted, since nothing is encrypted yet.
         old.token_encryption_key = old.token_encryption_key.take().or(new.token_encryption_key);
+        // An account that starts first must know of those that follow.
+        for (name, account) in &new.accounts {
+            self.owners.register(name, account);
+        }
         let mut errors = Vec::new();
         for name in accounts {
             if let Err(error) = self

@@ -15,6 +15,7 @@ use tokio::{
 
 use super::{ServeError, build_broker};
 use crate::{
+    account_owners::{AccountOwners, owner_file_path},
     account_store::AccountStore,
     account_worker::AccountWorker,
     api::{AccountChangeRequest, Api, ReloadReplySender},
@@ -40,6 +41,7 @@ pub(super) struct AccountSupervisor {
     pub(super) notifier: Arc<Notifier>,
     pub(super) pending_logins: PendingLogins,
     shared_logins: SharedLogins,
+    pub(super) owners: Arc<AccountOwners>,
     pub(super) running_accounts: BTreeMap<String, RunningAccount>,
     /// API state that new requests use.
     pub(super) api: Reloadable<Api>,
@@ -70,6 +72,8 @@ impl AccountSupervisor {
                 return Err(SettingsError::DuplicateAccount(name.clone()).into());
             }
         }
+        let owners = AccountOwners::load(&settings.data_dir, &accounts)
+            .map_err(ServeError::UnusableDataDir)?;
         let mut by_account: HashMap<String, Vec<JournalRecord>> = HashMap::new();
         for record in records {
             let records = by_account.entry(record.account_name.clone()).or_default();
@@ -111,6 +115,7 @@ impl AccountSupervisor {
             notifier: Arc::new(notifier),
             pending_logins,
             shared_logins: SharedLogins::default(),
+            owners: Arc::new(owners),
             running_accounts: BTreeMap::new(),
             api: Reloadable::new(api),
             account_tasks: JoinSet::new(),
@@ -155,13 +160,11 @@ impl AccountSupervisor {
             &*self.settings.data_dir,
             self.settings.token_encryption_key.as_ref(),
         );
-        let (user_file, user) = (
-            self.account_owner_file_path(name),
-            account.gateway_user.as_bytes(),
-        );
+        let (user_file, user) = (owner_file_path(dir, name), account.gateway_user.as_bytes());
         if files::read_if_exists(&user_file)?.as_deref() != Some(user) {
             files::write_atomic(&user_file, user)?;
         }
+        self.owners.register(name, &account);
         let (broker, oauth_account) = build_broker(&self.client, name, &account, dir, key);
         if let Some(oauth) = &oauth_account {
             self.shared_logins.join(&account, &oauth.login);
@@ -171,11 +174,11 @@ impl AccountSupervisor {
         self.configure_webhook(&worker);
         let (worker, notifier) = (Arc::new(worker), self.notifier.clone());
         let (alive, task_stopped_receiver) = oneshot::channel();
-        let task_worker = worker.clone();
+        let (task_worker, owners) = (worker.clone(), self.owners.clone());
         let task_abort_handle = self.account_tasks.spawn(async move {
             let _alive = alive;
             let error = tokio::select! {
-                error = task_worker.run() => error,
+                error = task_worker.run(&owners) => error,
                 error = notifier.run(&task_worker) => error,
             };
             // A closed worker refuses writes, which is not a disk failure.
@@ -200,12 +203,6 @@ impl AccountSupervisor {
         }
         let url = account.discord_url.as_ref().filter(|_| is_allowed);
         self.api.load().discord.set_account_url(name, url);
-    }
-
-    /// Returns the path of the file that records which user owns the data stored under an account
-    /// name. The file outlives the account.
-    pub(super) fn account_owner_file_path(&self, name: &str) -> PathBuf {
-        self.settings.data_dir.join(format!("user-{name}"))
     }
 
     /// Stops an account. Once this returns, it neither sends nor writes anything.
@@ -239,6 +236,7 @@ impl AccountSupervisor {
             .set_workers(account_workers.clone());
         let exists = |name: &str| self.running_accounts.contains_key(name);
         self.api.load().discord.retain_accounts(exists);
+        self.owners.retain_accounts(exists);
         self.api.replace(Api {
             api_keys: self.settings.api_keys.clone(),
             hook_secret: self.settings.hook_secret.clone(),

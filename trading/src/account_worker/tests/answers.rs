@@ -164,7 +164,9 @@ async fn place_first(worker: &AccountWorker) {
 }
 
 async fn run_until_filled(worker: &AccountWorker) {
-    worker.verify_account_identity().await;
+    worker
+        .wait_for_right_account(&AccountOwners::default())
+        .await;
     while worker
         .orders
         .order_book()

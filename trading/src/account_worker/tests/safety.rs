@@ -142,8 +142,9 @@ async fn run_test_with_worker(
         Arc::default(),
     )
     .unwrap();
+    let owners = AccountOwners::default();
     tokio::select! {
-        error = Box::pin(worker.run()) => panic!("{error}"),
+        error = Box::pin(worker.run(&owners)) => panic!("{error}"),
         () = tokio::time::sleep(Duration::from_secs(90)) => panic!("{:?}", worker.flattener.last_flatten_job()),
         () = test(&worker, &broker.0) => {}
     }

@@ -1,0 +1,87 @@
+"""A broker account stays with its user, and the right login repairs a wrong account."""
+
+from subscriber_service import Service, run_tests, until
+
+MARKET = {"symbol": "AAPL", "side": "buy", "type": "market", "quantity": 1}
+
+
+def assert_refused(service: Service, name: str, reason: str = "belongs to another user") -> None:
+    until(lambda: service.account(name)["state"] != "asked")
+    account = service.account(name)
+    assert (account["state"], account["portfolio"]) == ("wrong", None), account
+    assert reason in account["reason"], account
+    service.api("POST", f"accounts/{name}/orders", 409, **MARKET)
+    assert not service.bodies(f"/users/{name}/portfolio")
+
+
+def first_user_keeps_the_account(service: Service) -> None:
+    service.add("zoe")
+    service.wait_until_connected("zoe")
+    number = service.account("zoe")["number"]
+    service.add("bob", key="zoe")
+    assert_refused(service, "bob")
+    assert "bob: NOT GOOD" in service.cli("check")
+    # Accounts start in alphabetical order.
+    service.restart()
+    assert_refused(service, "bob")
+    service.wait_until_connected("zoe")
+    service.api("DELETE", "accounts/zoe")
+    service.restart()
+    assert_refused(service, "bob")
+
+    # Earlier releases bound both names, and at first stored no users.
+    service.add("zoe")
+    service.stop()
+    (service.dir / "data/account-bob").write_text(number)
+    (service.dir / "data/user-zoe").unlink()
+    service.restart()
+    service.wait_until_connected("bob", "zoe")
+    assert "is shared with" in (service.dir / "log").read_text()
+    service.add("joint", key="zoe", number=number)
+    service.wait_until_connected("joint")
+
+
+def start_order_decides_nothing(service: Service) -> None:
+    gateway = f"broker = 'ibkr'\nurl = '{service.exchange}/v1/api'\nrequests_per_minute = 6000\n"
+    service.reload(f"[accounts.bob]\n{gateway}[accounts.zoe]\n{gateway}")
+    for name in ("bob", "zoe"):
+        assert_refused(service, name, "same key or gateway")
+    service.reload(f"{service.settings}number = '{service.account('zoe')['number']}'")
+    service.wait_until_connected("zoe")
+    assert_refused(service, "bob", "another user")
+
+
+def own_login_repairs_the_account(service: Service) -> None:
+    for broker in ("alpaca", "schwab"):
+        first, second = f"{broker}-first", f"{broker}-second"
+        for name in (first, second):
+            service.add(name, broker=broker, key="app", oauth=broker == "alpaca")
+        service.api("POST", "login", **service.authorize(first, first))
+        service.wait_until_connected(first)
+        service.api("POST", "login", **service.authorize(second, first))
+        assert_refused(service, second)
+        service.api("POST", "login", **service.authorize(second, second))
+        service.wait_until_connected(second)
+        assert service.account(first)["number"] != service.account(second)["number"]
+
+
+def paper_login_repairs_the_account(service: Service) -> None:
+    service.responses = {
+        "/iserver/accounts": (200, {"accounts": ["U1"], "isPaper": False}),
+        "/U1/positions": (200, []),
+        "/U1/ledger": (200, {"BASE": {"cashbalance": 1, "netliquidationvalue": 1}}),
+    }
+    service.add("ann", broker="ibkr", url=f"{service.mock}/v1/api", key=None, secret=None)
+    assert_refused(service, "ann", "real money")
+    service.responses = {}
+    until(lambda: service.api("GET", "accounts")[0]["state"] == "ok")
+    service.api("POST", "accounts/ann/orders", 201, id="first", **MARKET)
+    until(lambda: service.api("GET", "orders/first")["state"] == "filled")
+
+
+run_tests(
+    first_user_keeps_the_account,
+    start_order_decides_nothing,
+    own_login_repairs_the_account,
+    paper_login_repairs_the_account,
+)
