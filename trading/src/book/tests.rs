@@ -562,6 +562,7 @@ fn finished_order_is_archived_with_its_exits() {
 mod backlog;
 mod broker_quirks;
 mod coverage;
+mod held_changes;
 mod oco;
 mod protection;
 mod remedies;

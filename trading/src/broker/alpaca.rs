@@ -193,6 +193,13 @@ impl Broker for AlpacaBroker {
             BrokerError::Rejected(reason) if reason.contains("order in accepted status") => {
                 BrokerError::CannotModifyInPlace(reason)
             }
+            // An earlier change is pending, which may be this one. The next poll shows it.
+            BrokerError::Rejected(reason)
+                if reason.contains("not fully replaced")
+                    || reason.contains("pending replacement") =>
+            {
+                BrokerError::OutcomeUnknown(reason)
+            }
             // The legs of a pair or bracket keep their quantity.
             BrokerError::Rejected(reason) if reason.contains("qty cannot be changed") => {
                 BrokerError::CannotModifyInPlace(reason)

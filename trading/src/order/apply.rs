@@ -219,6 +219,7 @@ impl Order {
     }
 
     fn apply_broker_report(&mut self, report: &OrderReport, at: u64) -> Vec<OrderNotification> {
+        self.resume_waiting_replacement(report, at);
         self.apply_broker_replacement(report, at);
         let mut all = self.replaced_orders.iter();
         if let Some(index) = all.position(|predecessor| predecessor.last_report.id == report.id) {
@@ -325,7 +326,11 @@ impl Order {
         }
         let is_done =
             (pending.order_type, pending.quantity) == (terms.order_type, earlier + quantity);
-        if is_done && !self.is_canceling_for_replace && report.is_open() {
+        if is_done
+            && !self.is_canceling_for_replace
+            && report.is_open()
+            && !report.is_pending_replace()
+        {
             (self.pending_replacement, self.remedy.is_reducing) = (None, false);
         }
     }

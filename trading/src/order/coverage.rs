@@ -140,6 +140,10 @@ impl OrderReport {
             || !is_leg && self.has_status(&["held"])
     }
 
+    pub(super) fn is_pending_replace(&self) -> bool {
+        self.has_status(&["pending_replace", "PENDING_REPLACE"])
+    }
+
     fn has_status(&self, statuses: &[&str]) -> bool {
         statuses.iter().any(|it| self.raw_status.starts_with(it))
     }

@@ -32,6 +32,28 @@ impl Order {
             .then(|| quantity - self.filled_quantity)
     }
 
+    /// Returns whether the broker holds a change that it has accepted but not carried out, as
+    /// Alpaca does while the market is closed. It refuses other changes meanwhile.
+    pub(super) fn is_replacement_held(&self) -> bool {
+        self.last_broker_report
+            .as_ref()
+            .is_some_and(OrderReport::is_pending_replace)
+    }
+
+    /// Restarts the deadline of an unsent change, if `report` completes the one that it waited for.
+    pub(super) fn resume_waiting_replacement(&mut self, report: &OrderReport, at: u64) {
+        let is_successor = self.broker_ids().all(|id| id != report.id);
+        if self.is_replacement_held()
+            && is_successor
+            && self.cancel_sent_at == 0
+            && let Some(terms) = &mut self.pending_replacement
+        {
+            let waited = at.saturating_sub(self.replace_requested_at);
+            terms.send_deadline_ms = terms.send_deadline_ms.saturating_add(waited);
+            self.replace_requested_at = at;
+        }
+    }
+
     /// Returns the event that gives up on sending this order, or on its replacement.
     pub(crate) fn refusal_event(&self, reason: String) -> OrderEvent {
         let is_exit = self.is_exit_leg || self.has_protective_stop() || self.is_reducing();

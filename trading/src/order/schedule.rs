@@ -61,10 +61,13 @@ impl Order {
         poll: u64,
         may_send: bool,
     ) -> Option<(u64, OrderAction)> {
-        let is_late =
-            |terms: &ReplaceRequest| now > terms.send_deadline_ms && !self.is_canceling_for_replace;
+        let is_held = self.is_replacement_held();
+        let is_late = |terms: &ReplaceRequest| {
+            now > terms.send_deadline_ms && !self.is_canceling_for_replace && !is_held
+        };
         // While sending is halted, do not cancel an order to replace it.
-        let should_end = self.is_cancel_requested || may_send && self.pending_replacement.is_some();
+        let should_end =
+            self.is_cancel_requested || may_send && self.pending_replacement.is_some() && !is_held;
         let may_send = may_send && self.may_be_sent(now);
         match self.state {
             // Wait until the predecessor has been polled for late fills.
@@ -149,6 +152,7 @@ impl Order {
             // A reduction repeats the prices, which a split or the user may have changed.
             OrderState::Working
                 if self.is_reducing()
+                    && !is_held
                     && !self.is_cancel_requested
                     && !self.is_confirmed_since(self.remedy_confirmed_at()) =>
             {
