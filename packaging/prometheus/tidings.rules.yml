@@ -341,6 +341,13 @@ groups:
         annotations:
           summary: "More than 5 % of broker requests from {{ $labels.instance }} fail"
           action: "GET /api/health/detailed on tidings-trader shows the affected account; see docs/brokers.md. No order is duplicated in the meantime."
+      - alert: TidingsBrokerLoginNeeded
+        expr: tidings_trader_accounts_needing_login > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Accounts on {{ $labels.instance }} need a broker login or key"
+          action: "Run tidings-trader account list to see the accounts and reasons. Their orders are neither sent nor monitored."
       - alert: TidingsOrdersSlow
         expr: histogram_quantile(0.95, rate(tidings_trader_order_seconds_bucket[10m])) > 3
         for: 5m

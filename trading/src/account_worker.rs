@@ -150,7 +150,13 @@ impl AccountWorker {
         book.flatten_order_id_prefix = flatten_job_store.order_id_prefix();
         let fill_log = Arc::new(Mutex::new(FillLog::open(fill_log_paths.clone(), now_ms())?));
 
-        let connection = Arc::new(BrokerConnection::new(name, broker, status, metrics));
+        let connection = Arc::new(BrokerConnection::new(
+            name,
+            broker,
+            status,
+            account_settings.uses_oauth(),
+            metrics,
+        ));
         let ledger = LedgerSource::new(name, journal.clone(), fill_log_paths);
         let orders = Arc::new(OrderStore::new(&connection, journal, book, &fill_log));
         let positions = Arc::new(PositionTracker::new(

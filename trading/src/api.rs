@@ -155,7 +155,11 @@ impl Api {
         request: HttpRequest,
     ) -> Result<HttpResponse, ConnectionAborted> {
         if request.path == "/metrics" {
-            let metrics = self.metrics.clone().render_prometheus().await;
+            let workers = self.account_workers.iter();
+            let needing_login = workers
+                .filter_map(|it| it.connection.login_problem())
+                .count();
+            let metrics = self.metrics.clone().render_prometheus(needing_login).await;
             return Ok(http::text_response(prometheus::CONTENT_TYPE, metrics));
         }
         // Spawned so that the request completes even if the caller disconnects.

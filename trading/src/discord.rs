@@ -172,6 +172,15 @@ impl DiscordWebhook {
         }
     }
 
+    /// Forgets a source's previous offer, so that the same event can be posted again.
+    fn forget_offer(&self, account: &str, source: EventSource) {
+        let mut state = self.state();
+        let sources = state.outbox.offered_ids.get_mut(account);
+        if sources.and_then(|it| it.remove(&source)).is_some() {
+            state.outbox.save(&self.outbox_path);
+        }
+    }
+
     /// Records that a release without an outbox has posted this event, unless an outbox says more.
     fn skip_if_upgraded(&self, account: &str, source: EventSource, id: &str) {
         let mut state = self.state();

@@ -1,6 +1,10 @@
-//! Reminds the operator, in the log and on Discord, of broker logins that are about to expire.
+//! Reminders on Discord of broker logins that are needed or about to expire.
 
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    time::{Duration, Instant},
+};
 
 use tidings_common::reloadable::Reloadable;
 use tidings_trading_common::timestamp::now_ms;
@@ -10,7 +14,9 @@ use crate::{api::Api, discord::EventSource};
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days before expiry at which daily reminders start.
 const REMINDER_DAYS_BEFORE_EXPIRY: u64 = 3;
-const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Time for which a login problem must last before it is posted.
+const LOGIN_PROBLEM_DELAY: Duration = Duration::from_secs(60);
 
 /// Returns the reminder for a login, if one is due. `open` is the number of orders working at the
 /// broker.
@@ -41,8 +47,10 @@ fn reminder_text(name: &str, expires_at: u64, open: usize, now: u64) -> Option<S
 pub(crate) async fn run_reminder_loop(api: &Reloadable<Api>) -> Infallible {
     // Last reminder per account: the expiry, the day, and whether the login had expired.
     let mut reminded = BTreeMap::new();
+    let mut problems_since = BTreeMap::new();
     loop {
         let (now, api) = (now_ms(), api.load_full());
+        problems_since = report_login_problems(&api, &problems_since);
         for worker in &api.account_workers {
             let Some(expires_at) = api.oauth_flow.login_expires_at(&worker.account_name) else {
                 continue;
@@ -60,8 +68,36 @@ pub(crate) async fn run_reminder_loop(api: &Reloadable<Api>) -> Infallible {
             }
         }
         drop(api);
-        tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
+}
+
+/// Posts each lasting login problem once. Takes and returns when each account's problem began.
+fn report_login_problems(
+    api: &Api,
+    known: &BTreeMap<String, Instant>,
+) -> BTreeMap<String, Instant> {
+    let mut current = BTreeMap::new();
+    for worker in &api.account_workers {
+        let name = &worker.account_name;
+        if worker.connection.is_working() {
+            api.discord.forget_offer(name, EventSource::LoginProblem);
+        }
+        let Some(problem) = worker.connection.login_problem() else {
+            continue;
+        };
+        let since = known.get(name).copied().unwrap_or_else(Instant::now);
+        current.insert(name.clone(), since);
+        let expires_at = api.oauth_flow.login_expires_at(name);
+        let has_expiry_reminder = expires_at.is_some_and(|at| at <= now_ms());
+        if since.elapsed() >= LOGIN_PROBLEM_DELAY && !has_expiry_reminder {
+            let text = format!("{name}: ⚠ orders are neither sent nor monitored: {problem}");
+            // The webhooks store the id, so a restart does not repeat the message.
+            api.discord
+                .offer(name, EventSource::LoginProblem, &[("login".into(), text)]);
+        }
+    }
+    current
 }
 
 #[cfg(test)]

@@ -110,8 +110,17 @@ impl Metrics {
     }
 
     /// Renders the metrics in Prometheus text format.
-    pub(crate) async fn render_prometheus(self: Arc<Self>) -> String {
+    pub(crate) async fn render_prometheus(
+        self: Arc<Self>,
+        accounts_needing_login: usize,
+    ) -> String {
         prometheus::render_page("tidings_trader_", move |page| {
+            let help = "Accounts whose broker login or key is missing, refused or wrong.";
+            page.add_metric(
+                "accounts_needing_login",
+                help,
+                accounts_needing_login as f64,
+            );
             self.write_metric_families(page)
         })
         .await
@@ -162,8 +171,9 @@ mod tests {
         let body = serde_json::to_value(metrics.summary()).unwrap();
         assert_eq!(body["orderLatencyP95Ms"], 10);
         assert_eq!(body["brokerSuccess"], 0.5);
-        let text = Arc::new(metrics).render_prometheus().await;
+        let text = Arc::new(metrics).render_prometheus(2).await;
         for line in [
+            "tidings_trader_accounts_needing_login 2",
             "tidings_trader_order_seconds_bucket{le=\"0.01\"} 95",
             "tidings_trader_order_seconds_bucket{le=\"+Inf\"} 100",
             "tidings_trader_order_seconds_count 100",

@@ -229,6 +229,12 @@ impl Notifier {
                 traded.notify_one();
                 continue;
             }
+            if worker.connection.login_problem().is_some() {
+                // The worker retries the login, with backoff.
+                worker.gateway.has_latest_portfolio.store(false, Relaxed);
+                traded.notify_one();
+                continue;
+            }
             let is_synced = match worker.risk.cached_account_snapshot(Duration::ZERO).await {
                 Ok(funds) => (self
                     .post_to_user(

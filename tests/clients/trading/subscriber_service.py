@@ -20,9 +20,9 @@ KEY = "0123456789abcdef0123456789abcdef"
 TIMEOUT_SECONDS = 30
 
 
-def until(condition):
+def until(condition, seconds=TIMEOUT_SECONDS):
     """Returns the first true result of `condition`."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
+    deadline = time.monotonic() + seconds
     while not (result := condition()):
         assert time.monotonic() < deadline, "the condition was never met"
         time.sleep(0.1)

@@ -677,6 +677,23 @@ tests:
             exp_annotations:
               summary: "More than 5 % of broker requests from t fail"
               action: "GET /api/health/detailed on tidings-trader shows the affected account; see docs/brokers.md. No order is duplicated in the meantime."
+  - name: an account that needs a login
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tidings_trader_accounts_needing_login{instance="t"}', values: '1x20' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples: [{ labels: '{alertname="TidingsBrokerLoginNeeded"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: TidingsBrokerLoginNeeded
+        exp_alerts:
+          - exp_labels: { instance: t, severity: warning }
+            exp_annotations:
+              summary: "Accounts on t need a broker login or key"
+              action: "Run tidings-trader account list to see the accounts and reasons. Their orders are neither sent nor monitored."
   - name: orders that wait
     interval: 1m
     input_series:

@@ -39,3 +39,9 @@ cases! {
     schwab_clients_trade_on_mock_exchange: run_client_script("trading/schwab_clients.py"),
     ibkr_client_trades_on_mock_exchange: run_client_script("trading/ibkr_client.py"),
 }
+
+#[tokio::test]
+#[ignore = "long: tests/run --long runs it"]
+async fn login_problems_reach_discord_once() {
+    run_trader_script("trading/login_problems.py").await;
+}

@@ -24,11 +24,13 @@ pub(crate) struct BrokerConnection {
     pub(super) account_name: String,
     pub(super) broker: Box<dyn Broker>,
     verification_status: Mutex<AccountVerification>,
+    /// Whether the user logs in through the trader, which then need not poll for the login.
+    uses_oauth: bool,
     pub(super) metrics: Arc<Metrics>,
     health: Mutex<BrokerHealth>,
     /// Trading restriction reported by the broker.
     trading_restriction: Mutex<Option<String>>,
-    /// Signalled when the user logs in at the broker.
+    /// Signalled when the user logs in at the broker, or requests recover.
     login_signal: Notify,
     /// Signalled when a request to the broker fails.
     probe_signal: Notify,
@@ -39,12 +41,14 @@ impl BrokerConnection {
         account_name: &str,
         broker: Box<dyn Broker>,
         verification_status: AccountVerification,
+        uses_oauth: bool,
         metrics: Arc<Metrics>,
     ) -> Self {
         Self {
             account_name: account_name.to_owned(),
             broker,
             verification_status: Mutex::new(verification_status),
+            uses_oauth,
             metrics,
             health: Mutex::default(),
             trading_restriction: Mutex::default(),
@@ -74,14 +78,33 @@ impl BrokerConnection {
         self.broker_error().map(|error| error.user_message())
     }
 
+    /// Returns why the account needs another login or key, worded for the user.
+    pub(crate) fn login_problem(&self) -> Option<String> {
+        match self.verification_status() {
+            AccountVerification::Disconnected => None,
+            AccountVerification::CredentialsMismatch(reason) => Some(reason),
+            _ => self
+                .health
+                .lock()
+                .login_error()
+                .map(BrokerError::user_message),
+        }
+    }
+
+    /// Returns whether the account is confirmed, and no request to the broker is failing.
+    pub(crate) fn is_working(&self) -> bool {
+        self.verification_status() == AccountVerification::Confirmed
+            && self.broker_error().is_none()
+    }
+
     /// Applies the result of a request to the account's state and the metrics.
     pub(super) fn update_health<T>(&self, kind: RequestKind, result: &Result<T, BrokerError>) {
         let Err(error) = result else {
             self.metrics.record_broker_response();
             return self.clear_error(kind);
         };
-        // An account that waits for a person makes no request that could fail.
-        if !matches!(error, BrokerError::ManualActionRequired { .. }) {
+        // One user's login says nothing about the broker.
+        if !error.needs_login() {
             self.metrics.record_broker_failure();
         }
         if self.health.lock().record_error(kind, error) {
@@ -93,6 +116,7 @@ impl BrokerConnection {
     pub(super) fn clear_error(&self, kind: RequestKind) {
         if self.health.lock().record_success(kind) {
             tracing::info!(account = %self.account_name, "requests to the broker have recovered");
+            self.login_signal.notify_waiters();
         }
     }
 
@@ -105,8 +129,9 @@ impl BrokerConnection {
     pub(super) async fn back_off_after_error(&self, error: &BrokerError, delay: Duration) {
         let delay = match error {
             BrokerError::RateLimited(delay) => *delay,
-            BrokerError::Unauthorized(_) => self.health.lock().refused_key_backoff.next_delay(),
-            BrokerError::ManualActionRequired { .. } => RETRY_DELAY * 10,
+            // Only a request reveals a login at IBKR's gateway.
+            BrokerError::ManualActionRequired { .. } if !self.uses_oauth => RETRY_DELAY * 10,
+            _ if error.needs_login() => self.health.lock().refused_key_backoff.next_delay(),
             _ => delay,
         };
         match error.needs_login() {

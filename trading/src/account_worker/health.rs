@@ -6,7 +6,7 @@ use tidings_common::backoff::Backoff;
 
 use crate::broker::BrokerError;
 
-/// Delays before a key that the broker refuses is tried again.
+/// Delays before a key or token that the broker refuses is tried again.
 const REFUSED_KEY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(60));
 
 /// Requests that can fail independently of each other.
@@ -36,6 +36,13 @@ impl Default for BrokerHealth {
 impl BrokerHealth {
     pub(super) fn error(&self) -> Option<&BrokerError> {
         self.errors.last().map(|(_, error)| error)
+    }
+
+    pub(super) fn login_error(&self) -> Option<&BrokerError> {
+        self.errors
+            .iter()
+            .map(|(_, error)| error)
+            .rfind(|error| error.needs_login())
     }
 
     pub(super) fn is_failing(&self, kind: RequestKind) -> bool {

@@ -452,17 +452,20 @@ impl Broker for IbkrBroker {
 fn into_not_sent_error(error: BrokerError) -> BrokerError {
     match error {
         BrokerError::Rejected(_) | BrokerError::ManualActionRequired { .. } => error,
+        BrokerError::Unauthorized(_) => into_not_sent_if_unprocessed(error),
         other => BrokerError::RequestNotSent(other.to_string()),
     }
 }
 
-/// Maps rate-limit and authentication errors to `RequestNotSent`, since the broker did not process
-/// the request.
+/// Maps rate-limit and authentication errors to ones that leave an order unsent, since the broker
+/// did not process the request.
 fn into_not_sent_if_unprocessed(error: BrokerError) -> BrokerError {
     match error {
-        BrokerError::RateLimited(_) | BrokerError::Unauthorized(_) => {
-            BrokerError::RequestNotSent(error.to_string())
-        }
+        BrokerError::RateLimited(_) => BrokerError::RequestNotSent(error.to_string()),
+        BrokerError::Unauthorized(_) => BrokerError::ManualActionRequired {
+            problem: error.to_string(),
+            remedy: "check the account's credentials".into(),
+        },
         other => other,
     }
 }

@@ -98,6 +98,10 @@ impl DiscordChannels {
         self.for_each_webhook(account, |it| it.offer(account, source, events));
     }
 
+    pub(crate) fn forget_offer(&self, account: &str, source: EventSource) {
+        self.for_each_webhook(account, |it| it.forget_offer(account, source));
+    }
+
     pub(crate) fn offer_restore_notice(&self, account: &str) {
         self.for_each_webhook(account, |it| it.offer_restore_notice(account));
     }

@@ -16,6 +16,7 @@ pub(crate) enum EventSource {
     ExternalTrades,
     Restore,
     Login,
+    LoginProblem,
 }
 
 #[derive(Clone, Deserialize, Serialize)]

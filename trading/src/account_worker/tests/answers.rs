@@ -310,7 +310,8 @@ async fn account_that_awaits_its_login_counts_no_failure() {
     let (problem, remedy) = ("not logged in".into(), "log in".into());
     for (error, success) in [
         (BrokerError::ManualActionRequired { problem, remedy }, 1.0),
-        (BrokerError::Unauthorized("forbidden".into()), 0.5),
+        (BrokerError::Unauthorized("forbidden".into()), 1.0),
+        (BrokerError::OutcomeUnknown("timeout".into()), 0.5),
     ] {
         fixture.broker.0.lock().error = Some(error);
         worker.positions.fetch_account_snapshot().await.unwrap_err();
