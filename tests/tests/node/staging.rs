@@ -75,13 +75,33 @@ async fn validate_command_tries_every_order_type_at_every_broker() {
     let open = exchange.api_get("/v2/orders").await;
     assert_eq!(open, json!([]), "no order may be left open");
 
-    // A broker with missing variables is skipped, with the reason.
-    fs::write(file(".env"), "ALPACA_API_KEY=ann\n").expect("write file");
-    let (_, output) = trader::run_cli_without_trader(&validate);
-    assert!(
-        output.contains("– alpaca  market     not run   ALPACA_SECRET_KEY not set"),
-        "{output}"
-    );
+    // Without any order, the report says why. Only a file without brokers then succeeds.
+    let hours = json!({"opens": "2099-01-05T14:30:00Z"});
+    exchange.api_request("PUT", "/exchange/hours", hours).await;
+    let alpaca = format!("ALPACA_API_KEY=ann\nALPACA_SECRET_KEY=secret\nALPACA_BASE_URL={url}/v2");
+    let ibkr = format!("IBKR_BASE_URL={url}/v1/api\nIBKR_CLIENT_ID=a\nIBKR_CLIENT_SECRET=b\n");
+    let malformed = format!("{ibkr}IBKR_CREDENTIAL=ben\nIBKR_IP=here");
+    for (variables, expected) in [
+        ("", "ALPACA_API_KEY and ALPACA_SECRET_KEY not set"),
+        (
+            "ALPACA_API_KEY=ann\n",
+            "– alpaca  market     not run   ALPACA_SECRET_KEY not set",
+        ),
+        (alpaca.as_str(), "the market is closed"),
+        (
+            ibkr.as_str(),
+            "IBKR_KEY_ID and IBKR_CREDENTIAL and IBKR_IP not set",
+        ),
+        (
+            malformed.as_str(),
+            "PEM format; IBKR_IP must be an IP address",
+        ),
+    ] {
+        fs::write(file(".env"), variables).expect("write file");
+        let (succeeded, output) = trader::run_cli_without_trader(&validate);
+        assert!(output.contains(expected), "{output}");
+        assert_eq!(succeeded, variables.is_empty(), "{output}");
+    }
 }
 
 #[tokio::test]
@@ -96,7 +116,7 @@ async fn stress_command_stays_within_broker_rate_limit() {
     let stress = ["stress", "alpaca", "--seconds", "3", "--env-file", file];
     let (succeeded, output) = trader::run_cli_without_trader(&stress);
     assert!(
-        succeeded && output.contains("with the rate limiter: 10 of 10 succeeded"),
+        succeeded && output.contains("with the rate limiter: 10 of 10 succeeded in "),
         "{output}"
     );
     let (_, unthrottled) = output

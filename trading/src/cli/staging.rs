@@ -1,6 +1,8 @@
 //! Builds broker clients from an environment file, for `validate` and `stress`.
 
-use std::{collections::BTreeMap, num::NonZeroU32, path::Path, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, num::NonZeroU32, path::Path, sync::Arc};
+
+use hyper::Uri;
 
 use super::{CliError, USAGE_ERROR_EXIT_CODE};
 use crate::{
@@ -15,12 +17,25 @@ use crate::{
 };
 
 /// A broker client, or the reason why it is not configured.
-pub(super) type BrokerClientResult = Result<Box<dyn Broker>, MissingVariables>;
+pub(super) type BrokerClientResult = Result<Box<dyn Broker>, VariableError>;
 
-/// Error that names the environment variables that a broker lacks.
+/// Variables of an OAuth login at IBKR.
+const IBKR_OAUTH_VARIABLES: [&str; 5] = [
+    "IBKR_CLIENT_ID",
+    "IBKR_CLIENT_SECRET",
+    "IBKR_KEY_ID",
+    "IBKR_CREDENTIAL",
+    "IBKR_IP",
+];
+
+/// Error that names the variables that keep a broker from being tested. It shows no values.
 #[derive(Debug, thiserror::Error)]
-#[error("{0} not set")]
-pub(super) struct MissingVariables(String);
+pub(super) enum VariableError {
+    #[error("{0} not set")]
+    Missing(String),
+    #[error("{0}")]
+    Malformed(String),
+}
 
 /// Reads a file of `NAME=value` lines in shell or dotenv syntax.
 pub(super) fn read_env_file(path: &Path) -> Result<BTreeMap<String, String>, CliError> {
@@ -35,7 +50,7 @@ pub(super) fn read_env_file(path: &Path) -> Result<BTreeMap<String, String>, Cli
         let path = path.display();
         CliError(
             USAGE_ERROR_EXIT_CODE,
-            format!("{path}, line {line}: expected NAME=value"),
+            format!("{path}, line {line}: expected NAME=value, with \\n for a line break"),
         )
     })
 }
@@ -92,22 +107,24 @@ pub(super) fn brokers_from_env(
             .copied()
             .filter(|name| text(name).is_none())
             .collect();
-        Err(MissingVariables(missing.join(" and ")))
+        Err(VariableError::Missing(missing.join(" and ")))
     };
     let credentials = |key: &str, secret: &str| {
         let credentials = text(key).zip(text(secret));
         credentials.map(|(key, secret)| Credentials { key, secret })
     };
 
+    // The Client Portal gateway needs only its URL.
+    let uses_gateway = text("IBKR_BASE_URL").is_some()
+        && IBKR_OAUTH_VARIABLES.iter().all(|name| text(name).is_none());
     let ibkr: BrokerClientResult = match (
-        credentials("IBKR_CLIENT_ID", "IBKR_CLIENT_SECRET"),
+        credentials("IBKR_CLIENT_ID", "IBKR_CLIENT_SECRET")
+            .filter(|_| text("IBKR_CREDENTIAL").is_some()),
         text("IBKR_BASE_URL"),
     ) {
-        (None, None) => missing(&["IBKR_CLIENT_ID", "IBKR_CLIENT_SECRET"]),
+        (None, _) if !uses_gateway => missing(&IBKR_OAUTH_VARIABLES),
         (credentials, url) => {
             let part = |name| text(name).unwrap_or_default();
-            // The Client Portal gateway needs no client credentials.
-            let credentials = credentials.filter(|_| text("IBKR_CREDENTIAL").is_some());
             let credentials = credentials.map(|credentials| IbkrCredentials {
                 client_id: credentials.key,
                 private_key: credentials.secret,
@@ -127,8 +144,11 @@ pub(super) fn brokers_from_env(
         credentials("SCHWAB_CLIENT_ID", "SCHWAB_CLIENT_SECRET"),
         text("SCHWAB_REFRESH_TOKEN"),
     ) {
-        (None, _) => missing(&["SCHWAB_CLIENT_ID", "SCHWAB_CLIENT_SECRET"]),
-        (_, None) => missing(&["SCHWAB_REFRESH_TOKEN"]),
+        (None, _) | (_, None) => missing(&[
+            "SCHWAB_CLIENT_ID",
+            "SCHWAB_CLIENT_SECRET",
+            "SCHWAB_REFRESH_TOKEN",
+        ]),
         (Some(credentials), Some(token)) => {
             let url = text("SCHWAB_BASE_URL").unwrap_or_else(|| "https://api.schwabapi.com".into());
             let login = Arc::new(BrokerLogin::from_token(&token));
@@ -142,11 +162,62 @@ pub(super) fn brokers_from_env(
         Some(login) => {
             let url = text("ALPACA_BASE_URL")
                 .unwrap_or_else(|| "https://paper-api.alpaca.markets".into());
-            let alpaca = AlpacaBroker::new(client, &url, AlpacaAuth::ApiKey(login), rate(200));
+            // Alpaca's documentation includes the version in the base URL.
+            let url = url.trim_end_matches('/').trim_end_matches("/v2");
+            let alpaca = AlpacaBroker::new(client, url, AlpacaAuth::ApiKey(login), rate(200));
             Ok(Box::new(alpaca))
         }
     };
-    vec![("ibkr", ibkr), ("schwab", schwab), ("alpaca", alpaca)]
+    [("ibkr", ibkr), ("schwab", schwab), ("alpaca", alpaca)]
+        .map(|(name, broker)| {
+            (
+                name,
+                broker.and_then(|it| check_formats(variables, name).map(|()| it)),
+            )
+        })
+        .into()
+}
+
+/// Returns the names and values of a broker's variables that are not empty.
+pub(super) fn broker_variables<'a>(
+    variables: &'a BTreeMap<String, String>,
+    broker: &str,
+) -> Vec<(&'a String, &'a String)> {
+    let prefix = format!("{}_", broker.to_uppercase());
+    variables
+        .iter()
+        .filter(|(name, value)| name.starts_with(&prefix) && !value.is_empty())
+        .collect()
+}
+
+fn check_formats(variables: &BTreeMap<String, String>, broker: &str) -> Result<(), VariableError> {
+    let problems: Vec<_> = broker_variables(variables, broker)
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("{name} must be {}", unmet_format(name, value)?)))
+        .collect();
+    match problems.is_empty() {
+        true => Ok(()),
+        false => Err(VariableError::Malformed(problems.join("; "))),
+    }
+}
+
+/// Describes the format that a variable needs, if its value has another.
+fn unmet_format(name: &str, value: &str) -> Option<&'static str> {
+    let is_http = |url: Uri| matches!(url.scheme_str(), Some("http" | "https"));
+    let (is_valid, format) = match name.split_once('_')? {
+        ("IBKR", "CLIENT_SECRET") => (
+            IbkrCredentials::is_valid_private_key(value),
+            "an RSA private key of 2048 to 4096 bits in PEM format",
+        ),
+        ("IBKR", "IP") => (value.parse::<IpAddr>().is_ok(), "an IP address"),
+        (_, "BASE_URL") => (value.parse().is_ok_and(is_http), "an http or https URL"),
+        (_, "API_KEY" | "SECRET_KEY" | "CLIENT_ID" | "CLIENT_SECRET" | "REFRESH_TOKEN") => (
+            value.bytes().all(|byte| byte.is_ascii_graphic()),
+            "ASCII text without spaces",
+        ),
+        _ => return None,
+    };
+    (!is_valid).then_some(format)
 }
 
 #[cfg(test)]

@@ -61,6 +61,8 @@ pub(super) struct StressArgs {
 /// Latency or error of each request.
 struct StressReport {
     request_results: Vec<Result<Duration, BrokerError>>,
+    /// Time until the last response, including waits for the rate limiter.
+    elapsed: Duration,
 }
 
 impl StressReport {
@@ -84,9 +86,10 @@ impl StressReport {
             |result: &&Result<_, BrokerError>| matches!(result, Err(BrokerError::RateLimited(_)));
         let rate_limited = self.request_results.iter().filter(busy).count();
         format!(
-            "{} of {} succeeded, P50 {} ms, P95 {} ms; {rate_limited} were rate-limited (429)",
+            "{} of {} succeeded in {:.1} s, P50 {} ms, P95 {} ms; {rate_limited} were rate-limited (429)",
             self.success_count(),
             self.request_results.len(),
+            self.elapsed.as_secs_f64(),
             self.latency_percentile(50).as_millis(),
             self.latency_percentile(95).as_millis(),
         )
@@ -114,7 +117,7 @@ pub(super) async fn run_stress_command(options: StressArgs) -> Result<(), CliErr
         .map_err(|error| error.to_string())?;
     let env_name = environment_name(&funds);
     outln!(
-        "{} at {env_name}: {count} requests in {} s",
+        "{} at {env_name}: {count} requests, planned for {} s",
         options.broker.name(),
         seconds.as_secs()
     );
@@ -171,7 +174,10 @@ async fn send_requests_at_fixed_rate(
     if std::io::stdout().is_terminal() {
         outln!("");
     }
-    StressReport { request_results }
+    StressReport {
+        request_results,
+        elapsed: started_at.elapsed(),
+    }
 }
 
 /// Waits until the broker rate-limits the client, and returns the length of the block.

@@ -5,8 +5,12 @@ use std::{collections::BTreeMap, fmt::Write, fs, path::PathBuf, time::Instant};
 
 use clap::Args;
 use serde::Serialize;
+use time::OffsetDateTime;
 
-use super::{CliError, USAGE_ERROR_EXIT_CODE, node_check, staging};
+use super::{
+    CliError, USAGE_ERROR_EXIT_CODE, node_check,
+    staging::{self, VariableError},
+};
 use crate::broker::{AccountSnapshot, Broker};
 
 mod stop_signal;
@@ -75,17 +79,20 @@ pub(super) async fn run_validate_command(options: ValidateArgs) -> Result<(), Cl
         ));
     }
     let stop = StopSignal::install_handlers().map_err(|error| error.to_string())?;
-    let mut rows = Vec::new();
+    let (mut rows, mut has_broker_variables) = (Vec::new(), false);
     for (name, staged) in staging::brokers_from_env(&variables, true) {
+        has_broker_variables |= !staging::broker_variables(&variables, name).is_empty();
         let more = match staged {
             Ok(broker) => validate_broker(&options, name, &*broker, &stop).await,
             Err(error) => {
                 let reason = error.to_string();
-                let skip =
-                    |what| build_report_row(name, what, None, CheckOutcome::Skipped, &reason);
+                let outcome = match error {
+                    VariableError::Missing(_) => CheckOutcome::Skipped,
+                    VariableError::Malformed(_) => CheckOutcome::Failed,
+                };
                 trial_order_types_for_broker(name)
                     .iter()
-                    .map(|what| skip(what))
+                    .map(|what| build_report_row(name, what, None, outcome, &reason))
                     .collect()
             }
         };
@@ -97,6 +104,7 @@ pub(super) async fn run_validate_command(options: ValidateArgs) -> Result<(), Cl
     if stop.is_stop_requested() {
         outln!("stopped: the remaining checks were skipped");
     }
+    let has_run_order = rows.iter().any(|row| row.environment.is_some());
     for found in node_check::check_gateway_env_vars(&variables).await {
         let outcome = match found.has_passed {
             Some(true) => CheckOutcome::Passed,
@@ -108,7 +116,7 @@ pub(super) async fn run_validate_command(options: ValidateArgs) -> Result<(), Cl
         outln!("{}", format_row(&row));
         rows.push(row);
     }
-    let notes = unused_env_var_notes(&variables);
+    let notes = env_var_notes(&variables);
     notes.iter().for_each(|note| outln!("{note}"));
     let text = render_markdown(&rows, &notes);
     let json = serde_json::to_string_pretty(&rows).map_err(|error| error.to_string())?;
@@ -122,6 +130,9 @@ pub(super) async fn run_validate_command(options: ValidateArgs) -> Result<(), Cl
     }
     match rows.iter().any(|row| row.outcome == CheckOutcome::Failed) {
         true => Err("some checks failed".to_owned().into()),
+        false if has_broker_variables && !has_run_order => {
+            Err("no order ran; the report says why".to_owned().into())
+        }
         false => Ok(()),
     }
 }
@@ -179,11 +190,16 @@ fn render_markdown(rows: &[ValidationReportRow], notes: &[String]) -> String {
     text
 }
 
-/// Returns notes about variables that are set but unused.
-fn unused_env_var_notes(variables: &BTreeMap<String, String>) -> Vec<String> {
+/// Returns notes about variables that are set but unused, or that only a real broker needs.
+fn env_var_notes(variables: &BTreeMap<String, String>) -> Vec<String> {
     let redis = variables.contains_key("REDIS_URL");
     let redis = redis.then(|| "REDIS_URL is set but not used.".to_owned());
-    redis.into_iter().collect()
+    let is_set = |name: &str| variables.get(name).is_some_and(|it| !it.is_empty());
+    let ibkr = ["IBKR_KEY_ID", "IBKR_IP"]
+        .into_iter()
+        .filter(|name| is_set("IBKR_CREDENTIAL") && !is_set(name))
+        .map(|name| format!("{name} is not set, but IBKR needs it."));
+    redis.into_iter().chain(ibkr).collect()
 }
 
 /// Tries all order types at one broker. Anything bought is sold again.
@@ -211,6 +227,13 @@ async fn validate_broker(
             "{} is a live account: pass --live to trade on it",
             funds.account_number
         );
+        return all(CheckOutcome::Skipped, None, &reason);
+    }
+    // If the hours are unknown, the orders show whether the market is open.
+    if let Ok(Some(hours)) = broker.fetch_current_market_hours().await
+        && let Some(wait) = hours.market_closed_message(OffsetDateTime::now_utc())
+    {
+        let reason = format!("the market is closed, and an order {wait}: try again then");
         return all(CheckOutcome::Skipped, None, &reason);
     }
     let (mut rows, mut price) = (Vec::new(), None);

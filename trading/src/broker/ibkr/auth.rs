@@ -45,6 +45,12 @@ pub(crate) struct IbkrCredentials {
     pub(crate) source_ip: String,
 }
 
+impl IbkrCredentials {
+    pub(crate) fn is_valid_private_key(pem: &str) -> bool {
+        parse_private_key(pem).is_ok()
+    }
+}
+
 /// The reason why the private key cannot be used.
 #[derive(Debug, thiserror::Error)]
 enum KeyError {
