@@ -58,13 +58,7 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
     if let Some(name) = settings.accounts.keys().find(|it| stored.contains_key(*it)) {
         return Err(SettingsError::DuplicateAccount(name.clone()).into());
     }
-    // The service's directory may be closed to this user.
-    let owners = &AccountOwners::load(dir, settings.accounts.iter().chain(&stored)).unwrap_or_else(
-        |error| {
-            outln!("warning: failed to read the owners of the accounts: {error}");
-            AccountOwners::default()
-        },
-    );
+    let owners = &load_owners(dir, settings.accounts.iter().chain(&stored));
     stored.retain(|_, account| !account.is_disconnected);
     // A trader that responds is running, even if its response cannot be read.
     let running = send_api_request(config, Method::GET, "accounts", None).await;
@@ -135,6 +129,17 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
             "check failed: orders cannot be executed, or users cannot be notified".into(),
         )),
     }
+}
+
+/// Loads the accounts' owners. Only warns on failure, since a service's directory may be private.
+pub(super) fn load_owners<'a>(
+    dir: &Path,
+    accounts: impl IntoIterator<Item = (&'a String, &'a AccountSettings)>,
+) -> AccountOwners {
+    AccountOwners::load(dir, accounts).unwrap_or_else(|error| {
+        outln!("warning: failed to read the owners of the accounts: {error}");
+        AccountOwners::default()
+    })
 }
 
 /// Lists the rows that this check or, according to `status`, the running trader could not read.

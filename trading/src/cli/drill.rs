@@ -18,7 +18,6 @@ use uuid::Uuid;
 
 use super::{CliError, api_client::send_api_request};
 use crate::{
-    account_owners::AccountOwners,
     api::{CallerSuppliedId, NewOrderBody},
     broker::AccountSnapshot,
     client::HttpClient,
@@ -106,9 +105,7 @@ pub(super) async fn run_crash_recovery_drill(
         )
         .into());
     }
-    let owners = AccountOwners::load(data, &settings.accounts)
-        .map_err(|error| format!("{}: {error}", data.display()))?;
-    owners
+    super::check::load_owners(data, &settings.accounts)
         .claim(account, found, &funds.account_number)
         .map_err(|error| format!("{account}: {error}"))?;
     outln!("✓ {} is a paper or simulated account", funds.account_number);
