@@ -77,6 +77,19 @@ export async function portfolio({ open, log }) {
     await waitForDatabaseState([first], mongo.db(), 4);
     await until("the snapshot is recorded", () => /"snapshot":\[\{/.test(received.join()), TIMEOUT_MS);
     assert.doesNotMatch(received.join(), /"(userId|orderId)"/, "clients get only the listed fields");
+
+    const post = (path, body) => {
+      const options = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body) };
+      return first.evaluate(async (args) => (await fetch(...args)).status, [`/api${path}`, options]);
+    };
+    const order = { orderId: "late", userId: "the previous user", side: "buy", symbol: "AAPL", quantity: 1 };
+    assert.equal(await post("/orders", order), 403);
+    await mongo.db().collection("users").updateOne({}, { $set: { banned: true } });
+    await first.goto(new URL("/api.js", first.url()).href); // the dashboard would reload when its session ends
+    assert.equal(await post("/orders", order), 401);
+    assert.equal(await post("/login", { username: "ann", password: "a long password" }), 401);
+    await first.goto(new URL("/", first.url()).href);
+    await first.waitForSelector("#login");
   } finally {
     await mongo.close();
   }

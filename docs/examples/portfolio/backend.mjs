@@ -28,6 +28,8 @@ export async function createApi({ databaseUrl, sessionSecret, tidings }) {
   api.post("/orders", async ({ user, body }, response) => {
     const order = parseOrder(body);
     if (!order) return response.status(400).send("The order is not valid.");
+    // Tabs share the cookie, so a retry can arrive after someone else has logged in.
+    if (body.userId !== user.id) return response.status(403).send("The order belongs to another user.");
     // Write first, then emit: each change is then in a subscriber's snapshot, or in a later event.
     // A repeated order is emitted again, because the first attempt may have ended in between.
     const { trade, portfolio } = await accounts.placeOrder(user.id, order);

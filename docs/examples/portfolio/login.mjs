@@ -11,6 +11,7 @@ import { Strategy } from "passport-local";
 const SESSION_LIFETIME_MS = 24 * 60 * 60 * 1000;
 const SCRYPT_COST = { N: 2 ** 14, r: 8, p: 5 };
 const DUPLICATE_KEY = 11000;
+const NOT_BANNED = { banned: { $ne: true } };
 
 /** @param {string} password @param {string} salt @returns {Promise<Buffer>} */
 const hashPassword = (password, salt) => promisify(scrypt)(password, salt, 32, SCRYPT_COST);
@@ -54,7 +55,7 @@ export async function createLogin(mongo, secret, prepareUser) {
 /** @param {import("mongodb").Collection} users @param {(userId: string) => Promise<void>} prepareUser */
 function createPassport(users, prepareUser) {
   const verify = async (username, password) => {
-    const user = await users.findOne({ username });
+    const user = await users.findOne({ username, ...NOT_BANNED });
     const hash = await hashPassword(password, user?.salt ?? "");
     if (!user || !timingSafeEqual(hash, Buffer.from(user.hash, "hex"))) return false;
     const id = user._id.toHexString();
@@ -66,7 +67,8 @@ function createPassport(users, prepareUser) {
   // This id is the user for the node too: see `session.user_field` in tidings.toml.
   passport.serializeUser(({ id }, done) => done(null, id));
   passport.deserializeUser((id, done) => {
-    users.findOne({ _id: new ObjectId(id) }).then((user) => done(null, user && { id, username: user.username }), done);
+    const found = users.findOne({ _id: new ObjectId(id), ...NOT_BANNED });
+    found.then((user) => done(null, user && { id, username: user.username }), done);
   });
   return passport;
 }

@@ -14,17 +14,18 @@ $("#login").onsubmit = async (event) => {
   }
 };
 
-$("#order").onsubmit = async (event) => {
+/** @param {SubmitEvent} event @param {string} userId */
+async function submitOrder(event, userId) {
   event.preventDefault();
   const [side, symbol, quantity] = [event.submitter.value, $("#symbol").value, $("#quantity").valueAsNumber];
   const pending = $("#pending").appendChild(element("div", `Sending: ${side} ${quantity} ${symbol}…`));
   try {
     // The id makes a retry harmless. The result arrives as an event, in all of the user's tabs.
-    await requestWithRetries("POST", "/orders", { orderId: crypto.randomUUID(), side, symbol, quantity });
+    await requestWithRetries("POST", "/orders", { orderId: crypto.randomUUID(), userId, side, symbol, quantity });
   } finally {
     pending.remove();
   }
-};
+}
 
 $("#ask").onclick = () => request("POST", `/quotes/${$("#symbol").value}`);
 
@@ -35,8 +36,8 @@ $("#logout").onclick = async () => {
 
 try {
   const { username, auth } = await requestWithRetries("GET", "/me");
+  $("#order").onsubmit = (event) => submitOrder(event, auth.userId);
   showDashboard(username);
-  // A reload also ends the retries of orders, which must not go on under the next login.
   followAccount(auth, () => location.reload());
 } catch (error) {
   if (error.status === 401) showLogin();
