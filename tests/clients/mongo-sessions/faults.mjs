@@ -5,7 +5,7 @@ import { startReplicaSet, waitFor } from "../change-streams/replica-set.mjs";
 import { newHost } from "../lib/addresses.mjs";
 import { check, collect, latencyLimit, runChecks, sleep, until } from "../lib/check.mjs";
 import { connectClient } from "../lib/clients.mjs";
-import { atExit, createTempDir, Node, spawnChild, startNode } from "../lib/node.mjs";
+import { atExit, createTempDir, Node, spawnChild, startCluster, startNode } from "../lib/node.mjs";
 import { findTool } from "../lib/tools.mjs";
 import { configFor, logIn, waitForLogoutMethod } from "./support.mjs";
 
@@ -71,6 +71,20 @@ check("a client reconnects if its session's expiry cannot be checked", async (de
   await waitFor("the connection closes", () => !socket.connected).finally(() => fail("off", {}));
   assert.ok(socket.active, "the client has given up");
   await waitFor("the client is back", () => socket.connected);
+});
+
+check("session logouts succeed while a node is paused, and name it", async (defer) => {
+  const [node, , paused] = await startCluster(defer, 3, configFor(uri));
+  const auths = [await logIn(db, "ann"), await logIn(db, "bob")];
+  const sockets = await Promise.all(auths.flatMap((auth) => [node, paused].map((it) => connectClient(it, auth))));
+  await whilePaused([paused.child], async () => {
+    const [byClient, byApi] = await Promise.all([
+      fetch(`${node.url}/auth/logout`, { method: "POST", body: JSON.stringify(auths[0]) }),
+      node.api("DELETE", `/sessions/${auths[1].sessionID}`),
+    ]);
+    assert.deepEqual([byClient.status, byApi.unreachable], [200, ["node-2"]]);
+  });
+  await waitFor("the sockets are disconnected", () => sockets.every((it) => !it.connected));
 });
 
 check("sessions are polled behind mongos", async (defer) => {

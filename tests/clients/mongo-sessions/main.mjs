@@ -1,5 +1,6 @@
 // Logouts of an application's sessions in MongoDB, and the findings of `tidings doctor`. The checks share one server.
 import assert from "node:assert/strict";
+import { createHmac } from "node:crypto";
 import { startReplicaSet, waitFor } from "../change-streams/replica-set.mjs";
 import { check, collect, runChecks } from "../lib/check.mjs";
 import { connectClient, reconnect, subscribe, takeOffline, tryLogin } from "../lib/clients.mjs";
@@ -11,9 +12,10 @@ import { configFor, logIn } from "./support.mjs";
 /** @typedef {{ sessionID: string, userId: string }} Auth */
 
 const INTERNAL_ERROR = 1;
+const COOKIE_SECRET = "the secret with which express-session signs cookies";
 
 const { uri, db, trades, fail } = await startReplicaSet(atExit);
-const nodes = await startCluster(atExit, 2, configFor(uri));
+const nodes = await startCluster(atExit, 2, `${configFor(uri)}auth.secrets = ["${COOKIE_SECRET}"]`);
 const [node, peer] = nodes;
 
 /** @type {Record<string, (auth: Auth) => Promise<Response>>} */
@@ -21,6 +23,11 @@ const LOGOUTS = {
   user: ({ userId }) => node.request("DELETE", `/api/v1/users/${userId}/sessions`),
   session: ({ sessionID }) => node.request("DELETE", `/api/v1/sessions/${sessionID}`),
   client: (auth) => fetch(`${node.url}/auth/logout`, { method: "POST", body: JSON.stringify(auth) }),
+  cookie({ sessionID }) {
+    const signature = createHmac("sha256", COOKIE_SECRET).update(sessionID).digest("base64").replace("=", "");
+    const cookie = `connect.sid=${encodeURIComponent(`s:${sessionID}.${signature}`)}`;
+    return fetch(`${node.url}/auth/logout`, { method: "POST", headers: { cookie } });
+  },
 };
 
 /** @param {Response} response */
@@ -66,13 +73,38 @@ for (const [kind, logOut] of Object.entries(LOGOUTS)) {
 }
 
 check("logouts disconnect and warn while MongoDB fails", async () => {
-  for (const logOut of [LOGOUTS.user, LOGOUTS.session]) {
+  for (const logOut of [LOGOUTS.user, LOGOUTS.session, LOGOUTS.cookie]) {
     const auth = await logIn(db, "eve");
     const socket = await connectClient(peer, auth);
     await fail("alwaysOn", { failCommands: ["find"], errorCode: INTERNAL_ERROR });
     await assertWarns(await logOut(auth).finally(() => fail("off", {})));
     await waitFor("the socket is disconnected", () => !socket.connected);
   }
+});
+
+check("a client's logout uses the node's copy of the session while MongoDB fails", async () => {
+  const [auth, own] = [await logIn(db, "eve"), await node.session("eve")];
+  const sockets = await Promise.all(nodes.map((it) => connectClient(it, auth)));
+  await fail("alwaysOn", { failCommands: ["find"], errorCode: INTERNAL_ERROR });
+  try {
+    assert.equal((await LOGOUTS.client(own)).status, 204);
+    await LOGOUTS.client({ ...auth, userId: "bob" });
+    for (const socket of sockets) await assertConnected(socket);
+    await assertWarns(await LOGOUTS.client(auth));
+    await waitFor("the sockets are disconnected", () => sockets.every((it) => !it.connected));
+  } finally {
+    await fail("off", {});
+  }
+});
+
+check("a backdated expiry is a logout", async () => {
+  const auth = await logIn(db, "ann");
+  const socket = await connectClient(node, auth);
+  const disconnects = collect(socket, "disconnect");
+  const expires = new Date(Date.now() - 60_000);
+  await db.collection("sessions").updateOne({ _id: auth.sessionID }, { $set: { expires } });
+  await waitFor("the socket is disconnected", () => !socket.connected);
+  assert.equal(disconnects[0][0], "io server disconnect");
 });
 
 check("Api returns the warning", async () => {

@@ -10,7 +10,7 @@ use tidings_storage::{Revocation, Session, StoreError};
 
 use super::{
     AccountError, Accounts, RevokedSessions, format_rfc3339, invalid_argument_error,
-    is_valid_session_id, shared_sessions::SharedSession, validate_user_id,
+    is_valid_session_id, shared_sessions::SharedLogout, validate_user_id,
 };
 
 const MIN_SESSION_TTL: Duration = Duration::from_secs(1);
@@ -189,21 +189,23 @@ impl Accounts {
         if !is_valid_session_id(id) {
             return Err(AccountError::NotFound("session"));
         }
+        // Neither waits for the other, since a peer or MongoDB may be hanging.
         let (own, shared) = tokio::join!(
             self.revoke_own_session(id, now_ms),
-            self.find_shared_session(id)
+            self.log_out_shared_session(id, None, now_ms)
         );
-        let (revoked, warning) = match (own, &shared) {
-            (Ok(revoked), SharedSession::Unknown) => (revoked, None),
+        let shared = shared?;
+        let warning = shared.warning();
+        let revoked = match (own, shared) {
+            (Ok(revoked), SharedLogout::Unknown) => return Ok(revoked),
+            (Err(AccountError::NotFound(_)), SharedLogout::Unknown) => {
+                self.disconnect_shared_session(id, now_ms).await?
+            }
             (
-                Err(AccountError::NotFound(_)),
-                SharedSession::Stored { .. } | SharedSession::Unknown,
-            )
-            | (Err(AccountError::PeerSessionLookupFailed(_)), SharedSession::Stored { .. }) => (
-                self.disconnect_shared_session(id, now_ms).await?,
-                shared.warning(),
-            ),
-            (own, _) => (own?, shared.warning()),
+                Err(AccountError::NotFound(_) | AccountError::PeerSessionLookupFailed(_)),
+                SharedLogout::Disconnected(revoked),
+            ) => revoked,
+            (own, _) => own?,
         };
         Ok(RevokedSessions { warning, ..revoked })
     }
@@ -246,34 +248,39 @@ impl Accounts {
         }
         let (own, shared) = tokio::join!(
             self.log_out_own_session(id, user, now_ms),
-            self.find_shared_session(id)
+            self.log_out_shared_session(id, user, now_ms)
         );
-        if let SharedSession::Stored { user: owner } = &shared {
-            if user.is_some() && user != owner.as_deref() {
-                return own.map(|()| None);
+        let shared = shared?;
+        match (own, &shared) {
+            (Ok(true), SharedLogout::Unknown) => return Ok(None),
+            // Only a signed cookie comes without a user. Any other id may be made up, and must not
+            // leave records in the store.
+            (Ok(false), SharedLogout::Unknown) if user.is_none() => {
+                self.disconnect_shared_session(id, now_ms).await?;
             }
-            self.disconnect_shared_session(id, now_ms).await?;
+            (Ok(_), _)
+            | (Err(AccountError::PeerSessionLookupFailed(_)), SharedLogout::Disconnected(_)) => {}
+            (Err(error), _) => return Err(error),
         }
-        own.map(|()| shared.warning())
+        Ok(shared.warning())
     }
 
+    /// Returns whether it revoked a session.
     async fn log_out_own_session(
         &self,
         id: &str,
         user: Option<&str>,
         now_ms: u64,
-    ) -> Result<(), AccountError> {
+    ) -> Result<bool, AccountError> {
         let ended = match self.require_valid_session(id, now_ms).await {
-            Ok(found) if user.is_some_and(|user| user != found.user) => return Ok(()),
-            Ok(_) => self.revoke_own_session(id, now_ms).await.map(drop),
+            Ok(found) if user.is_some_and(|user| user != found.user) => return Ok(false),
+            Ok(_) => self.revoke_own_session(id, now_ms).await.map(|_| true),
             Err(error) => Err(error),
         };
         match ended {
             // A concurrent revocation may still be in flight; return only once the deletion is
             // durable.
-            Err(AccountError::NotFound(_)) => {
-                Ok(self.0.store.delete_session(id).await.map(drop)?)
-            }
+            Err(AccountError::NotFound(_)) => Ok(self.0.store.delete_session(id).await?.is_some()),
             ended => ended,
         }
     }

@@ -17,41 +17,56 @@ const SESSION_WARNING: &str = "this session is stored in MongoDB, and can connec
 const UNKNOWN_SESSION_WARNING: &str = "MongoDB cannot be read; if this session is stored there, it \
                                        stays valid until your application destroys it";
 
-/// Result of looking for a session in MongoDB.
-pub(super) enum SharedSession {
+/// Result of logging out a session that may be in MongoDB.
+pub(super) enum SharedLogout {
+    /// The session is not there, or belongs to another user.
     Absent,
-    Stored {
-        user: Option<String>,
-    },
-    /// MongoDB cannot be read. Health has the cause.
+    Disconnected(RevokedSessions),
+    /// MongoDB cannot be read, and this node has no copy. Health has the cause.
     Unknown,
 }
 
-impl SharedSession {
+impl SharedLogout {
     /// Returns the warning for a logout of this session.
     pub(super) fn warning(&self) -> Option<&'static str> {
         match self {
             Self::Absent => None,
-            Self::Stored { .. } => Some(SESSION_WARNING),
+            Self::Disconnected(_) => Some(SESSION_WARNING),
             Self::Unknown => Some(UNKNOWN_SESSION_WARNING),
         }
     }
 }
 
 impl Accounts {
-    pub(super) async fn find_shared_session(&self, id: &str) -> SharedSession {
+    /// Disconnects a session if it is in MongoDB and, when `user` is given, belongs to that user.
+    pub(super) async fn log_out_shared_session(
+        &self,
+        id: &str,
+        user: Option<&str>,
+        now_ms: u64,
+    ) -> Result<SharedLogout, AccountError> {
         let Some(sessions) = &self.0.shared_sessions else {
-            return SharedSession::Absent;
+            return Ok(SharedLogout::Absent);
         };
         let document = sessions.format().document_id_template.document_id_for(id);
         // The operation's own timeout excludes its wait in the queue.
         let found = timeout(sessions.mongo().timeout(), sessions.read_session(&document)).await;
-        match found {
-            Ok(Ok(None)) => SharedSession::Absent,
-            Ok(Ok(Some(session))) => SharedSession::Stored { user: session.user },
-            Ok(Err(MongoSessionError::Malformed(_))) => SharedSession::Stored { user: None },
-            Ok(Err(MongoSessionError::Mongo(_))) | Err(_) => SharedSession::Unknown,
+        let owner = match found {
+            Ok(Ok(None)) => return Ok(SharedLogout::Absent),
+            Ok(Ok(Some(session))) => session.user,
+            Ok(Err(MongoSessionError::Malformed(_))) => None,
+            Ok(Err(MongoSessionError::Mongo(_))) | Err(_) => {
+                match self.0.store.get_mongo_session(&document).await? {
+                    Some(copy) => Some(copy.user),
+                    None => return Ok(SharedLogout::Unknown),
+                }
+            }
+        };
+        if user.is_some() && user != owner.as_deref() {
+            return Ok(SharedLogout::Absent);
         }
+        let revoked = self.disconnect_shared_session(id, now_ms).await?;
+        Ok(SharedLogout::Disconnected(revoked))
     }
 
     /// Disconnects a shared session's sockets on all nodes, and keeps offline ones from recovering.

@@ -427,6 +427,11 @@ impl MongoSessionCache {
         mut moved: HashMap<String, u64>,
     ) {
         moved.retain(|sid, _| !ended.contains_key(sid));
+        // The shards time their check from the expiry, so a backdated one would skip the check.
+        let now_ms = now_ms();
+        for expires_ms in moved.values_mut() {
+            *expires_ms = now_ms.max(*expires_ms);
+        }
         self.0.record_ended_sessions(&ended);
         self.0
             .metrics
