@@ -168,11 +168,12 @@ impl OAuthFlow {
         let grant = oauth_account
             .redeem_authorization_code(&self.client, code)
             .await?;
-        // A new login must not switch to a different broker account.
+        // A new login must not switch to a different broker account. A choice that was never
+        // confirmed, such as that of another user's account, does not count.
         let known = oauth_account
             .configured_account_number
             .clone()
-            .or_else(|| oauth_account.login.account_number());
+            .or_else(|| oauth_account.login.confirmed_account_number());
         let found = match grant.account_numbers {
             // The accounts are fetched again before anything is traded. Sharing needs them now.
             Err(_) if known.is_none() && !oauth_account.login.has_siblings() => vec![],

@@ -41,6 +41,36 @@ def first_user_keeps_the_account(service: Service) -> None:
     service.wait_until_connected("joint")
 
 
+def wrong_account_shows_no_figures(service: Service) -> None:
+    service.add("zoe", url=service.mock)
+    service.api("POST", "accounts/zoe/orders", 201, id="hers", **MARKET)
+    until(lambda: service.api("GET", "orders/hers")["state"] == "filled")
+    service.control("prices/AAPL", price=50)
+    service.responses = {"/v2/positions": (200, [{"symbol": "MSFT"}])}
+    service.add("bob", url=service.mock, key="zoe", limits={"dayLoss": 1})
+    assert_refused(service, "bob")
+    assert service.account("zoe")["unreadableRows"]
+    assert not service.account("bob")["unreadableRows"]
+
+
+def refused_choice_can_be_changed(service: Service) -> None:
+    service.control("schwab", more_accounts=1)
+
+    def choose(name: str, index: int) -> None:
+        redirect = service.authorize(name, "ann")
+        choices = service.api("POST", "login", **redirect)["choices"]
+        service.api("POST", "login", state=redirect["state"], number=choices[index])
+
+    for name in ("ann", "bob"):
+        service.add(name, broker="schwab", key="app")
+    choose("ann", 0)
+    service.wait_until_connected("ann")
+    choose("bob", 0)
+    assert_refused(service, "bob")
+    choose("bob", 1)
+    service.wait_until_connected("bob")
+
+
 def start_order_decides_nothing(service: Service) -> None:
     gateway = f"broker = 'ibkr'\nurl = '{service.exchange}/v1/api'\nrequests_per_minute = 6000\n"
     service.reload(f"[accounts.bob]\n{gateway}[accounts.zoe]\n{gateway}")
@@ -81,6 +111,8 @@ def paper_login_repairs_the_account(service: Service) -> None:
 
 run_tests(
     first_user_keeps_the_account,
+    wrong_account_shows_no_figures,
+    refused_choice_can_be_changed,
     start_order_decides_nothing,
     own_login_repairs_the_account,
     paper_login_repairs_the_account,

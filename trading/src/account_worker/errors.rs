@@ -167,6 +167,10 @@ impl BrokerConnection {
 
     /// Describes the rows of the broker's lists that could not be read.
     pub(crate) fn unreadable_rows(&self) -> Vec<String> {
+        // Until the account is confirmed, the rows may name another user's positions.
+        if self.verification_status() != AccountVerification::Confirmed {
+            return Vec::new();
+        }
         self.broker
             .unreadable_rows()
             .iter()

@@ -1,6 +1,6 @@
 //! Routes that place, list, show and change orders.
 
-use std::{collections::BTreeSet, fmt::Display};
+use std::collections::BTreeSet;
 
 use hyper::StatusCode;
 use tidings_trading_common::http::HttpRequest;
@@ -12,9 +12,9 @@ use super::{
     storage_error, with_json_body,
 };
 use crate::{
-    account_worker::AccountWorker,
+    account_worker::{AccountVerification, AccountWorker, OrderError},
     book::OrderBook,
-    limits::RiskCheckKind,
+    limits::{LimitError, RiskCheckKind},
     order::{Order, OrderRequest, generate_order_id},
     order_json,
     responses::{ListedOrderBody, OrderBody, OrderHistoryBody, to_json},
@@ -140,7 +140,7 @@ impl Api {
                 .risk
                 .check_risk_limits(id, &request, RiskCheckKind::NewOrReplacedOrder)
                 .await
-                .map_err(risk_limit_error)?;
+                .map_err(|reason| risk_limit_error(worker, reason))?;
         }
         let placed = worker.orders.place_order(id, request).await;
         let order = placed.map_err(|reason| order_error_to_api_error(worker, reason))?;
@@ -194,7 +194,7 @@ impl Api {
                 .risk
                 .check_risk_limits(&order.id, &request, role)
                 .await
-                .map_err(risk_limit_error)?;
+                .map_err(|reason| risk_limit_error(worker, reason))?;
         }
         let order = worker
             .orders
@@ -297,8 +297,22 @@ fn unknown_order_error(id: &str) -> ApiError {
     not_found_error(&format!("order {id:?}"))
 }
 
-/// Error for an order that violates the account's risk limits.
-fn risk_limit_error(reason: impl Display) -> ApiError {
+/// Error for an order that violates the account's risk limits. It shows a loss only if the account
+/// is confirmed, since the loss may be another user's.
+fn risk_limit_error(worker: &AccountWorker, reason: LimitError) -> ApiError {
+    let reason = match (worker.connection.verification_status(), reason) {
+        (AccountVerification::CredentialsMismatch(mismatch), _) => {
+            return order_error_to_api_error(worker, OrderError::WrongAccount(mismatch));
+        }
+        (AccountVerification::Unconfirmed, LimitError::DayLoss { max, .. }) => {
+            LimitError::MissingData {
+                name: "day_loss",
+                limit: max,
+                what: "which account this is".into(),
+            }
+        }
+        (_, reason) => reason,
+    };
     (
         StatusCode::UNPROCESSABLE_ENTITY,
         "limit",

@@ -215,11 +215,14 @@ impl BrokerLogin {
         self.cipher.is_some()
     }
 
+    /// Returns the broker account number that the account's name is bound to.
+    pub(crate) fn confirmed_account_number(&self) -> Option<String> {
+        read_confirmed_account_number(self.path.parent()?, &self.account_name)
+    }
+
     /// Returns the confirmed broker account number, or else the one that the user selected.
     pub(crate) fn account_number(&self) -> Option<String> {
-        let known = self.path.parent();
-        let known = known.and_then(|dir| read_confirmed_account_number(dir, &self.account_name));
-        known.or_else(|| {
+        self.confirmed_account_number().or_else(|| {
             self.stored_login()
                 .as_ref()?
                 .selected_account_number
