@@ -56,6 +56,8 @@ class Handler(BaseHTTPRequestHandler):
                 timeout=TIMEOUT_SECONDS,
             )
             status, headers, content = response.status_code, response.headers, response.content
+            if self.command == "PATCH" and service.error_after_patch:
+                status, content = 422, json.dumps({"message": service.error_after_patch}).encode()
             headers.pop("content-encoding", None)
             headers["content-length"] = str(len(content))
         self.send_response_only(status)
@@ -68,6 +70,9 @@ class Handler(BaseHTTPRequestHandler):
         self.do_GET()
 
     def do_PUT(self):
+        self.do_GET()
+
+    def do_PATCH(self):
         self.do_GET()
 
     def do_DELETE(self):
@@ -88,6 +93,8 @@ class Service:
         self.received, self.held_path, self.release = [], None, threading.Event()
         # Statuses and bodies that replace the broker's, by a part of the path.
         self.responses = {}
+        # Error that replaces the response to a change that the broker has made.
+        self.error_after_patch = None
         cleanup.callback(self.release.set)
         _, self.exchange = self.spawn("exchange", "--listen", "127.0.0.1:0", "--rate", "0")
         server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)

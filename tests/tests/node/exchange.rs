@@ -29,6 +29,7 @@ cases! {
     requests_match_those_of_ibind: run_trader_script("trading/ibkr_requests.py"),
     flatten_restores_a_held_stop: run_trader_script("trading/alpaca_flatten.py"),
     flatten_keeps_stops_if_restricted: run_trader_script("trading/restricted_flatten.py"),
+    stop_moves_despite_an_error: run_trader_script("trading/alpaca_changes.py"),
     accounts_are_separate: run_trader_script("trading/separate_accounts.py"),
     accounts_stay_with_their_users: run_trader_script("trading/account_owners.py"),
     discord_gets_each_message_once: run_trader_script("trading/discord_delivery.py"),

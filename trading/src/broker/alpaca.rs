@@ -200,6 +200,10 @@ impl Broker for AlpacaBroker {
             {
                 BrokerError::OutcomeUnknown(reason)
             }
+            // Users report that the order can be replaced despite this error.
+            BrokerError::Rejected(reason) if reason.contains("isn't sent to exchange yet") => {
+                BrokerError::OutcomeUnknown(reason)
+            }
             // The legs of a pair or bracket keep their quantity.
             BrokerError::Rejected(reason) if reason.contains("qty cannot be changed") => {
                 BrokerError::CannotModifyInPlace(reason)
