@@ -1,7 +1,8 @@
 //! Event types, from an emit request to the encoded frames that shards deliver.
 
-mod excluded_rooms;
+mod exclusions;
 mod extra_args;
+pub(crate) mod markers;
 mod options;
 mod room;
 mod sse_frame;
@@ -29,13 +30,13 @@ use crate::{
     cursor::slot::LogOffset,
 };
 
-pub(crate) use excluded_rooms::ExcludedRooms;
+pub(crate) use exclusions::{ExcludedRooms, Exclusions, SERVER_DELIVERY_ROOM};
 pub(crate) use extra_args::ExtraArgs;
 pub use options::Emit;
-pub(crate) use options::EmitOptions;
+pub(crate) use options::{ApplicationScope, EmitOptions};
 pub use room::{InvalidRoomName, MAX_ROOM_NAME_BYTES, RoomName};
 pub(crate) use sse_frame::SseFields;
-pub(crate) use view::EventView;
+pub(crate) use view::{EventContent, EventView};
 
 /// Node-local id of a namespace.
 pub type NamespaceId = u32;
@@ -46,29 +47,8 @@ pub const BROADCAST_ROOM: &str = "";
 /// Starts the names of the rooms and markers that only nodes and the link protocol use.
 pub const RESERVED_ROOM_PREFIX: &str = "\u{1}\u{1}";
 
-/// Separates the exclusions that an emitter asked for from the emit's other rooms, whose members
-/// get the event there. To a node of an earlier release, it is a room without members.
-pub const OTHER_ROOMS_MARKER: &str = "\u{1}\u{1}other-rooms";
-
-/// Splits exclusions at [`OTHER_ROOMS_MARKER`].
-pub(crate) fn split_exclusions<T: AsRef<str>>(excluded_rooms: &[T]) -> (&[T], &[T]) {
-    let mut parts = excluded_rooms.splitn(2, |room| room.as_ref() == OTHER_ROOMS_MARKER);
-    (
-        parts.next().unwrap_or_default(),
-        parts.next().unwrap_or_default(),
-    )
-}
-
-/// Excludes the members of `room` from the emit's remaining rooms.
-pub(crate) fn exclude_served_room<'a, T>(excluded_rooms: &mut Vec<T>, room: T)
-where
-    T: AsRef<str> + From<&'a str>,
-{
-    if split_exclusions(excluded_rooms).1.is_empty() {
-        excluded_rooms.push(OTHER_ROOMS_MARKER.into());
-    }
-    excluded_rooms.push(room);
-}
+/// The room of all sockets of named applications.
+pub(crate) const NAMED_APPLICATIONS_ROOM: &str = "\u{1}";
 
 /// How long an emit's id is remembered. A retry within this window is not delivered again.
 pub const IDEMPOTENCY_WINDOW: Duration = Duration::from_secs(120);
@@ -195,13 +175,32 @@ pub struct EncodedEmit {
     pub(crate) namespace_id: NamespaceId,
     /// Never empty; `BROADCAST_ROOM` for a broadcast.
     pub(crate) rooms: Vec<Arc<str>>,
-    pub(crate) excluded_rooms: ExcludedRooms,
+    pub(crate) exclusions: Exclusions,
+    /// Empty, except in the result of `to_undecided`.
+    pub(crate) deciding_rooms: Box<[Arc<str>]>,
     /// Shared by the values and copies of an emit to several rooms.
     pub(crate) encoded_event: Arc<EncodedEvent>,
     pub(crate) delivery_mode: DeliveryMode,
 }
 
 impl EncodedEmit {
+    /// Returns the emit for a socket that it skips only because of rooms whose snapshots may still
+    /// refuse that socket.
+    ///
+    /// It waits in the `SnapshotBuffer`, and a grant of one of these rooms drops it. Otherwise the
+    /// socket was never their member, and gets it. This applies to `except` too, because a peer
+    /// forwards an emit's recoverable rooms in that form.
+    pub(crate) fn to_undecided(&self, deciding_rooms: Box<[Arc<str>]>) -> Arc<Self> {
+        Arc::new(Self {
+            namespace_id: self.namespace_id,
+            rooms: self.rooms.clone(),
+            exclusions: Exclusions::default(),
+            deciding_rooms,
+            encoded_event: self.encoded_event.clone(),
+            delivery_mode: self.delivery_mode.clone(),
+        })
+    }
+
     /// Returns an empty emit that moves a cursor past this one, if this one is a log entry.
     pub(crate) fn to_placeholder(&self) -> Option<Arc<Self>> {
         let DeliveryMode::Recoverable { offset, .. } = &self.delivery_mode else {
@@ -215,8 +214,15 @@ impl EncodedEmit {
         Some(Arc::new(Self {
             namespace_id: self.namespace_id,
             rooms: self.rooms.clone(),
-            excluded_rooms: ExcludedRooms::default(),
-            encoded_event: EncodedEvent::recoverable("/", &(&nothing).into()).into(),
+            exclusions: Exclusions::default(),
+            deciding_rooms: Box::default(),
+            encoded_event: EncodedEvent::new(
+                "/",
+                &nothing,
+                EventKind::Logged,
+                EncodingOptions::default(),
+            )
+            .into(),
             delivery_mode: DeliveryMode::Recoverable {
                 offset: *offset,
                 multi_room_emit_id: None,
@@ -243,12 +249,17 @@ impl EncodingOptions {
             false => serde_json::to_string(name).expect("a string serializes"),
         }
     }
+}
 
-    fn build_template(self, namespace: &str, ack_id: Option<u64>, event: &Event) -> EventTemplate {
-        let args = event.args.iter().map(|arg| arg.get());
-        let name = self.name_as_json(&event.name);
-        EventTemplate::with_json_name(namespace, ack_id, &name, args, &event.attachments)
-    }
+/// The use of an event, which decides what follows its arguments.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum EventKind {
+    /// An event without an offset or an acknowledgement.
+    Plain,
+    /// An event of a recoverable room, to which each client's cursor is appended.
+    Logged,
+    /// An event that requests an acknowledgement under this packet id.
+    AckRequested(u64),
 }
 
 /// An event's frames, encoded once and shared by all recipients.
@@ -267,7 +278,7 @@ pub(crate) struct EncodedEvent {
     inlined: OnceLock<Box<sse_frame::InlinedEvent>>,
     /// The size of all last values, if this event is one. `inlined` adds to it.
     pub(crate) last_value_bytes: OnceLock<Arc<AtomicUsize>>,
-    is_uncompressed: bool,
+    options: EncodingOptions,
     /// Present if `tidings tail` was running when the event was emitted.
     pub(crate) trace: OnceLock<Box<EmitTrace>>,
 }
@@ -281,50 +292,37 @@ pub(crate) struct EmitTrace {
 }
 
 impl EncodedEvent {
-    /// Encodes an event that requests no acknowledgement.
-    pub(crate) fn new(namespace: &str, event: &Event) -> Self {
-        Self::with_options(namespace, event, EncodingOptions::default())
-    }
-
-    /// Like `new`, for an event that may deviate from the usual encoding.
-    pub(crate) fn with_options(namespace: &str, event: &Event, options: EncodingOptions) -> Self {
-        let template = options.build_template(namespace, None, event);
-        Self {
-            frames_for_recovery_clients: template
-                .last_arg_is_string()
-                .then(|| template.build_frames(Some("null"))),
-            ..Self::from_template(template, options)
-        }
-    }
-
-    /// Encodes an event of a recoverable room, to which each client's cursor is appended.
-    pub(crate) fn recoverable(namespace: &str, event: &EventView<'_>) -> Self {
-        let template = EventTemplate::new(namespace, event.name, &event.args, &event.attachments);
-        Self::from_template(template, EncodingOptions::default())
-    }
-
-    /// Encodes an event that requests an acknowledgement. The client sees the callback as the last
-    /// argument, so it cannot mistake a string for an offset.
-    pub(crate) fn with_ack_request(
+    /// Encodes an event.
+    pub(crate) fn new(
         namespace: &str,
-        event: &Event,
-        id: u64,
+        event: &impl EventContent,
+        kind: EventKind,
         options: EncodingOptions,
     ) -> Self {
-        Self::from_template(options.build_template(namespace, Some(id), event), options)
-    }
-
-    fn from_template(frame_template: EventTemplate, options: EncodingOptions) -> Self {
+        // A cursor or a callback as the last argument keeps a string from looking like an offset.
+        let (ack_id, may_need_padding) = match kind {
+            EventKind::Plain => (None, true),
+            EventKind::Logged => (None, false),
+            EventKind::AckRequested(id) => (Some(id), false),
+        };
+        let name = options.name_as_json(event.name());
+        let template =
+            EventTemplate::new(namespace, ack_id, &name, event.args(), event.attachments());
         Self {
             delivery_started_at: Instant::now(),
-            frame_template,
-            frames_for_recovery_clients: None,
+            frames_for_recovery_clients: (may_need_padding && template.last_arg_is_string())
+                .then(|| template.build_frames(Some("null"))),
+            frame_template: template,
             compressed: OnceLock::new(),
             inlined: OnceLock::new(),
             last_value_bytes: OnceLock::new(),
             trace: OnceLock::new(),
-            is_uncompressed: options.is_uncompressed,
+            options,
         }
+    }
+
+    pub(crate) fn options(&self) -> EncodingOptions {
+        self.options
     }
 
     /// Returns whether both encode equal events for one namespace.
@@ -378,7 +376,7 @@ impl EncodedEvent {
         let suffix = extra.as_suffix();
         let plain = frames[0].with_suffix(self.frame_template.prefix_len(), &suffix);
         let compressed = deflate
-            .filter(|it| !self.is_uncompressed && it.applies_to_len(plain.payload_len()))
+            .filter(|it| !self.options.is_uncompressed && it.applies_to_len(plain.payload_len()))
             .and_then(|_| {
                 self.compressed()
                     .compress_with_suffix(&frames[0], &suffix.concat())
@@ -396,7 +394,7 @@ impl EncodedEvent {
     /// Compresses a frame that one of the methods above returned. The work is shared by all
     /// recipients.
     pub(crate) fn compress_frame(&self, frame: &Frame) -> Frame {
-        match self.is_uncompressed {
+        match self.options.is_uncompressed {
             true => frame.clone(),
             false => self.compressed().compress(frame),
         }
@@ -465,14 +463,27 @@ impl Event {
 }
 
 #[cfg(test)]
+impl EncodedEvent {
+    pub(crate) fn for_test(namespace: &str, event: &impl EventContent) -> Self {
+        Self::new(
+            namespace,
+            event,
+            EventKind::Plain,
+            EncodingOptions::default(),
+        )
+    }
+}
+
+#[cfg(test)]
 impl EncodedEmit {
     /// Creates an emit to one room of the main namespace.
     pub(crate) fn for_test(event: &Event, room: &str, delivery_mode: DeliveryMode) -> Self {
         Self {
             namespace_id: 0,
             rooms: vec![room.into()],
-            excluded_rooms: ExcludedRooms::default(),
-            encoded_event: EncodedEvent::new("/", event).into(),
+            exclusions: Exclusions::default(),
+            deciding_rooms: Box::default(),
+            encoded_event: EncodedEvent::for_test("/", event).into(),
             delivery_mode,
         }
     }
@@ -610,7 +621,7 @@ mod tests {
             let mut args: Vec<_> = args.collect();
             args.push(RawValue::from_string(r#"{"_placeholder":true,"num":0}"#.into()).unwrap());
             let event = Event { name, args, attachments: vec![attachment.into()] };
-            let body = EncodedEvent::new("/x", &event);
+            let body = EncodedEvent::for_test("/x", &event);
             prop_assert_eq!(format!("{:?}", body.to_event().unwrap()), format!("{event:?}"));
         }
 

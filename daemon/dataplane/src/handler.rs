@@ -25,7 +25,7 @@ use tidings_protocol::{
 };
 
 use crate::{
-    event::{EmitRequest, Event, RoomClass},
+    event::{Emit, Event, RoomClass},
     login::{Grantor, JoinLog, Login, LossReason, RemovalLog, RequestTicket},
     memory_budget::MemoryBudget,
 };
@@ -405,7 +405,7 @@ pub enum Effect {
     /// Calls the function with an `EffectSender` for this socket.
     ProvideEffectSender(Box<dyn FnOnce(EffectSender) + Send>),
     /// Emits to rooms through the hub.
-    Broadcast(EmitRequest),
+    Broadcast(Box<Emit>),
     /// Runs a future on the control plane, then applies the effects that it returns.
     SpawnTask(BoxFuture<Vec<Effect>>),
     /// Runs a callback on the shard with the socket's current state, as for an event.

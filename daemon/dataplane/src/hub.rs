@@ -34,7 +34,7 @@ use crate::{
     cursor::slot::{LogOffset, SlotNo},
     event::{
         ClientAck, DeliveryMode, Emit, EmitRequest, EncodedEmit, InvalidRoomName, NamespaceId,
-        RoomName, unique_rooms_or_broadcast,
+        RoomName,
     },
     room_index::{RoomIndex, UNKNOWN_NAMESPACE_ID},
     shard::{command::ShardHandle, context::DataPlane},
@@ -262,12 +262,5 @@ impl Hub {
             shard_count += usize::from(shard.send_emit(emit.clone()).await);
         }
         shard_count
-    }
-}
-
-fn unique_room_names(rooms: &[String]) -> Vec<Arc<str>> {
-    match rooms {
-        [] => Vec::new(),
-        rooms => unique_rooms_or_broadcast(rooms),
     }
 }

@@ -368,11 +368,9 @@ impl LinkedServers {
         server
     }
 
-    /// Excludes the sockets whose server forwards live events to them itself, if there can be any.
-    pub(crate) fn exclude_server_delivery(&self, excluded_rooms: &mut Vec<Arc<str>>) {
-        if self.has_delivering_server.load(Relaxed) {
-            excluded_rooms.push(reserved_rooms::SERVER_DELIVERY_ROOM.into());
-        }
+    /// Returns whether any socket may have a server that forwards live events to it itself.
+    pub(crate) fn has_delivering_server(&self) -> bool {
+        self.has_delivering_server.load(Relaxed)
     }
 
     /// Starts assigning clients to `server`.

@@ -8,7 +8,6 @@
 //! | module | contents |
 //! |---|---|
 //! | `event` | log format of an event and its exclusions |
-//! | `exclusions` | PURE: the recipient check that replays share with live delivery |
 //! | `record` | the socket state stored in a recovery record |
 //! | `copies` | PURE: deduplicates an emit that was copied to several rooms |
 //! | `replay` | missed events, shared by the clients that replay them |
@@ -34,7 +33,6 @@ mod classes;
 pub(crate) mod commands;
 pub(crate) mod copies;
 pub mod event;
-pub(crate) mod exclusions;
 pub mod metrics;
 pub mod quorum;
 pub(crate) mod reader;

@@ -5,7 +5,7 @@ use serde_json::{json, value::RawValue};
 use tidings_common::clock::now_ms;
 use tidings_config::Channel;
 use tidings_dataplane::{
-    event::{BROADCAST_ROOM, EmitRequest, Event},
+    event::{BROADCAST_ROOM, Emit, EmitRequest, Event},
     handler::{ClientEvent, Effect, SocketContext},
 };
 
@@ -84,7 +84,7 @@ impl ChannelHandler {
             socket: socket.id,
             data,
         });
-        let emit = EmitRequest {
+        let request = EmitRequest {
             namespace: socket.namespace.to_string(),
             rooms: vec![room],
             excluded_rooms: vec![socket.id.to_string()],
@@ -98,7 +98,8 @@ impl ChannelHandler {
             local_only: false,
         };
         // A member must not be able to get a slow one disconnected.
-        context.push_effect(Effect::Broadcast(emit.into_best_effort()));
+        let emit = Emit::from(request).into_best_effort();
+        context.push_effect(Effect::Broadcast(Box::new(emit)));
         Ok(EventOutcome::Reply(to_raw_json(&json!({ "ok": true }))))
     }
 

@@ -9,7 +9,7 @@ use std::{
 use tidings_cluster::{Cluster, aligned_timer};
 use tidings_common::{clock::now_ms, expiring_map, rejection_log};
 use tidings_dataplane::{
-    event::EmitRequest,
+    event::Emit,
     ingress::sender::OrderedSender,
     limits::{RateLimiter, SYNC_INTERVAL},
     shard::jobs::{Job, MAX_CONCURRENT_JOBS},
@@ -72,7 +72,7 @@ pub(super) async fn run_shard_jobs(
 /// Publishes the emits of handlers, in order.
 pub(super) async fn publish_emits_from_handlers(
     node: Arc<Node>,
-    mut queue: mpsc::Receiver<EmitRequest>,
+    mut queue: mpsc::Receiver<Emit>,
     stop: CancellationToken,
 ) {
     loop {

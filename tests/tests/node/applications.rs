@@ -9,6 +9,7 @@ cases! {
     subscriptions_catch_up: run_script("history/catch-up.mjs"),
     client_package_resubscribes_and_renews: run_script("logins/client.mjs"),
     recovery_knows_what_skipped_a_client: run_script("history/overlap.mjs"),
+    emit_options_apply_in_every_room: run_script("emit-options.mjs"),
     emits_to_a_user_are_recovered: run_script("history/users.mjs"),
     unreadable_event_causes_no_loop: run_script("history/unreadable.mjs"),
     streams_are_rebalanced_and_tailed: run_script("sse/operations.mjs"),

@@ -84,7 +84,7 @@ impl EncodedEvent {
         };
         let name = &template.text()[template.name_range()];
         let args = inline_attachments(event.args, &event.attachments);
-        EventTemplate::with_json_name("/", None, name, args.iter().map(|it| it.get()), &[])
+        EventTemplate::new("/", None, name, args.iter().map(|it| it.get()), &[])
     }
 }
 
@@ -123,7 +123,7 @@ mod tests {
         extra.push_rooms(["]},"]);
         extra.push_offset(&Cursor::new(), CatchUpProgress::finished(1));
         let event = Event::for_test("\",[", &["[1]", "2"]);
-        let frame = EncodedEvent::new("/[", &event).sse_frame(&extra);
+        let frame = EncodedEvent::for_test("/[", &event).sse_frame(&extra);
         let expected = Some(SseFields {
             name: br#""\",[""#,
             args: b"[1],2",
@@ -138,7 +138,7 @@ mod tests {
     fn streams_share_one_conversion_of_a_binary_event() {
         let mut event = Event::for_test("e", &[r#"{"_placeholder":true,"num":0}"#]);
         event.attachments.push("41".into());
-        let event = EncodedEvent::new("/", &event);
+        let event = EncodedEvent::for_test("/", &event);
         let frames = [(); 2].map(|()| event.sse_frame(&ExtraArgs::default()));
         let [a, b] = frames.each_ref().map(|it| SseFields::read(it).unwrap());
         assert_eq!(a.args, br#"{"base64":"NDE="}"#);

@@ -6,12 +6,20 @@ use tidings_codec::Decode;
 
 use super::{Event, STORED_FORMAT_VERSION};
 
+/// The parts from which an event's frames are built, whether it owns or borrows them.
+pub(crate) trait EventContent {
+    fn name(&self) -> &str;
+    /// Iterates over the arguments as JSON.
+    fn args(&self) -> impl Iterator<Item = &str> + Clone;
+    fn attachments(&self) -> &[Bytes];
+}
+
 /// An event that borrows its text. Its arguments are not parsed.
 #[derive(Debug)]
 pub(crate) struct EventView<'a> {
     pub(crate) name: &'a str,
-    pub(super) args: Vec<&'a str>,
-    pub(super) attachments: Vec<Bytes>,
+    args: Vec<&'a str>,
+    attachments: Vec<Bytes>,
 }
 
 impl<'a> EventView<'a> {
@@ -41,13 +49,31 @@ impl<'a> EventView<'a> {
     }
 }
 
-impl<'a> From<&'a Event> for EventView<'a> {
-    fn from(event: &'a Event) -> Self {
-        Self {
-            name: &event.name,
-            args: event.args.iter().map(|arg| arg.get()).collect(),
-            attachments: event.attachments.clone(),
-        }
+impl EventContent for EventView<'_> {
+    fn name(&self) -> &str {
+        self.name
+    }
+
+    fn args(&self) -> impl Iterator<Item = &str> + Clone {
+        self.args.iter().copied()
+    }
+
+    fn attachments(&self) -> &[Bytes] {
+        &self.attachments
+    }
+}
+
+impl EventContent for Event {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn args(&self) -> impl Iterator<Item = &str> + Clone {
+        self.args.iter().map(|arg| arg.get())
+    }
+
+    fn attachments(&self) -> &[Bytes] {
+        &self.attachments
     }
 }
 
@@ -67,8 +93,8 @@ mod tests {
         let bytes = event.to_bytes();
         let view = EventView::read(&bytes, 0).unwrap();
         assert_eq!(
-            EncodedEvent::recoverable("/x", &view).frames_without_recovery(),
-            EncodedEvent::new("/x", &event).frames_without_recovery()
+            EncodedEvent::for_test("/x", &view).frames_without_recovery(),
+            EncodedEvent::for_test("/x", &event).frames_without_recovery()
         );
     }
 
@@ -82,6 +108,6 @@ mod tests {
         let bytes = with_arg(b'{');
         let view = EventView::read(&bytes, 0).unwrap();
         assert!(view.to_event().is_none());
-        assert!(EncodedEvent::recoverable("/", &view).to_event().is_none());
+        assert!(EncodedEvent::for_test("/", &view).to_event().is_none());
     }
 }

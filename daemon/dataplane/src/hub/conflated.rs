@@ -4,7 +4,7 @@ use std::{hash::BuildHasher, sync::Arc};
 
 use super::{Hub, plan::ConflatedPart, subscribers::EmitPart, tail};
 use crate::{
-    event::{Conflation, DeliveryMode, Emit, EncodedEmit, EncodedEvent, NamespaceId},
+    event::{Conflation, DeliveryMode, Emit, EncodedEmit, EncodedEvent, EventKind, NamespaceId},
     room_index::ValueContent,
     shard::context::DataPlane,
 };
@@ -15,8 +15,8 @@ pub(crate) struct ConflatedValue<'a> {
     pub(crate) room: Arc<str>,
     pub(crate) event_name: &'a str,
     pub(crate) content: &'a Arc<ValueContent>,
-    /// Number of the content's exclusions that apply in this room.
-    pub(crate) exclusion_count: usize,
+    /// Number of the content's served rooms that apply in this room.
+    pub(crate) served_count: usize,
     pub(crate) conflation: Conflation,
     pub(crate) version: u64,
 }
@@ -40,9 +40,8 @@ impl Hub {
         };
         // A server selects the recipients itself, so one message serves all rooms.
         let rooms: Vec<_> = values.iter().map(|it| it.rooms[0].clone()).collect();
-        let excluded_rooms = &conflated.parts[0].excluded_rooms;
-        EmitPart::of(conflated.emit, conflated.id, &rooms, excluded_rooms)
-            .send_to_subscribers(plane);
+        let exclusions = &conflated.parts[0].exclusions;
+        EmitPart::of(conflated.emit, conflated.id, &rooms, exclusions).send_to_subscribers(plane);
         self.room_index.enforce_last_value_limit(newest);
         for value in values {
             self.send_value_to_shards(value).await;
@@ -63,10 +62,10 @@ impl Hub {
             version,
         } = conflated;
         let (namespace, event) = (&emit.request.namespace, &emit.request.event);
-        let encoded = EncodedEvent::new(namespace, event);
+        let encoded = EncodedEvent::new(namespace, event, EventKind::Plain, emit.options.encoding);
         tail::trace(plane, &encoded, namespace, &event.name, id);
         let latest = &self.room_index.latest_values;
-        let all_exclusions = parts[parts.len() - 1].excluded_rooms.clone();
+        let all_exclusions = parts[parts.len() - 1].exclusions.clone();
         let content = latest.contents.create(encoded.into(), all_exclusions);
         let values = parts.iter().map(|part| {
             self.encode_value(ConflatedValue {
@@ -74,7 +73,7 @@ impl Hub {
                 room: part.room.clone(),
                 event_name: &event.name,
                 content: &content,
-                exclusion_count: part.excluded_rooms.len(),
+                served_count: part.exclusions.served().len(),
                 conflation: part.conflation,
                 version,
             })
@@ -122,7 +121,8 @@ impl Hub {
         Arc::new(EncodedEmit {
             namespace_id: value.namespace_id,
             rooms: vec![value.room],
-            excluded_rooms: value.content.excluded_rooms.prefix(value.exclusion_count),
+            exclusions: value.content.exclusions.for_part(value.served_count),
+            deciding_rooms: Box::default(),
             encoded_event: value.content.event.clone(),
             delivery_mode,
         })

@@ -22,7 +22,7 @@ use crate::{
         slot::{LogOffset, SlotNo},
     },
     event::{DeliveryMode, EncodedEmit},
-    recovery::event::{EventDecodeError, LoggedEvent},
+    recovery::event::{EventDecodeError, view_event},
 };
 
 /// Dispatches history events in order until the channel closes.
@@ -138,15 +138,14 @@ async fn deliver_log_entry(
     let multi_room_emit_id = entry.as_multi_room_event().map(|(_, id)| id.clone());
     let decoded = decoder.decode(namespace, multi_room_emit_id.as_ref(), payload)?;
     if has_subscribers {
-        let mut excluded_rooms = decoded.excluded_rooms.to_vec();
-        if let Some(id) = &multi_room_emit_id {
-            excluded_rooms.extend(delivered_copies.record(id, &room));
-        }
+        let earlier_rooms = multi_room_emit_id
+            .as_ref()
+            .map_or_else(Vec::new, |id| delivered_copies.record(id, &room));
         let for_servers = EmitPart {
             namespace,
             rooms: slice::from_ref(&room),
-            excluded_rooms: &excluded_rooms,
-            event: &LoggedEvent::decode(payload)?.event,
+            exclusions: &decoded.exclusions.with_served(earlier_rooms),
+            event: &view_event(payload)?.to_event().ok_or(EventDecodeError)?,
             volatile: false,
             options: &decoded.options,
             emit_id: &String::from_utf8_lossy(emit_id),
@@ -155,7 +154,7 @@ async fn deliver_log_entry(
     }
     if tidings_common::tail::is_watched() {
         let emit_id = tail::emit_id_of_entry(emit_id, name);
-        let (_, event) = LoggedEvent::view(payload)?;
+        let event = view_event(payload)?;
         tail::trace(node, &decoded.encoded_event, namespace, event.name, emit_id);
     }
     let delivery_mode = DeliveryMode::Recoverable {
@@ -166,7 +165,8 @@ async fn deliver_log_entry(
     let emit = Arc::new(EncodedEmit {
         namespace_id: number,
         rooms: vec![room],
-        excluded_rooms: decoded.excluded_rooms,
+        exclusions: decoded.exclusions,
+        deciding_rooms: Box::default(),
         encoded_event: decoded.encoded_event,
         delivery_mode,
     });

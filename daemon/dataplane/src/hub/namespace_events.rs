@@ -9,11 +9,9 @@ use std::{sync::Arc, time::Instant};
 use bytes::{Buf, Bytes};
 use tokio::sync::mpsc::{self, UnboundedSender};
 
-use super::{
-    Hub, dedup::EmitOrigin, publish::PendingAcks, subscribers::EmitPart, unique_room_names,
-};
+use super::{Hub, dedup::EmitOrigin, publish::PendingAcks, subscribers::EmitPart};
 use crate::{
-    event::{AckReport, Emit, RoomClass, unique_rooms_or_broadcast},
+    event::{AckReport, Emit, ExcludedRooms, Exclusions, RoomClass, unique_rooms_or_broadcast},
     linked_servers::{
         application::{split_key, subscriber_rooms},
         reserved_rooms::NODE_EVENTS_ROOM,
@@ -39,7 +37,7 @@ impl NamespaceEvent<'_> {
     /// Returns the reserved rooms whose subscribers get the event.
     fn subscribed_rooms(self) -> Vec<String> {
         let request = &self.emit.request;
-        let mut rooms = subscriber_rooms(&request.rooms, &request.excluded_rooms);
+        let mut rooms = subscriber_rooms(&request.rooms, self.emit.application_scope);
         let has_node_room = request.rooms.iter().any(|key| split_key(key).0.is_empty());
         if has_node_room && self.emit.options.server_id.is_none() {
             rooms.push(NODE_EVENTS_ROOM.to_owned());
@@ -207,14 +205,14 @@ impl Hub {
                 return 0;
             }
         }
-        let mut excluded_rooms = unique_room_names(&request.excluded_rooms);
+        let mut exclusions = Exclusions::from(ExcludedRooms::from_except(&request.excluded_rooms));
         // Emits with acknowledgements and node-local ones bypass the log.
         let is_live = sequence.is_none() || event.is_live_room(plane, &rooms[0]);
         if report_tx.is_some() || (is_live && !bypasses_server_delivery(plane, event.emit)) {
-            linked.exclude_server_delivery(&mut excluded_rooms);
+            exclusions.skips_server_delivery = linked.has_delivering_server();
         }
         let mut queued =
-            EmitPart::of(event.emit, event.emit_id, &rooms, &excluded_rooms).to_room_event();
+            EmitPart::of(event.emit, event.emit_id, &rooms, &exclusions).to_room_event();
 
         queued.sequence = sequence;
         let queued = Arc::new(queued);

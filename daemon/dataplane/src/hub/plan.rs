@@ -5,10 +5,8 @@
 
 use std::sync::Arc;
 
-use super::unique_room_names;
 use crate::event::{
-    Conflation, DeliveryMode, Emit, ExcludedRooms, OTHER_ROOMS_MARKER, RoomClass,
-    unique_rooms_or_broadcast,
+    Conflation, DeliveryMode, Emit, ExcludedRooms, Exclusions, RoomClass, unique_rooms_or_broadcast,
 };
 
 /// The parts of an emit.
@@ -28,7 +26,7 @@ pub(crate) struct EmitPlan {
 #[derive(Debug)]
 pub(super) struct ConflatedPart {
     pub(super) room: Arc<str>,
-    pub(super) excluded_rooms: ExcludedRooms,
+    pub(super) exclusions: Exclusions,
     pub(super) conflation: Conflation,
 }
 
@@ -36,7 +34,7 @@ pub(super) struct ConflatedPart {
 #[derive(Debug)]
 pub(super) struct LivePart {
     pub(super) rooms: Vec<Arc<str>>,
-    pub(super) excluded_rooms: Vec<Arc<str>>,
+    pub(super) excluded_rooms: ExcludedRooms,
     pub(super) mode: DeliveryMode,
 }
 
@@ -74,8 +72,7 @@ impl EmitPlan {
             return plan;
         }
 
-        let mut excluded_rooms = unique_room_names(&request.excluded_rooms);
-        let except_count = excluded_rooms.len();
+        let mut excluded_rooms = ExcludedRooms::from_except(&request.excluded_rooms);
         // The rooms that another part follows.
         let served_count = plan.recoverable_count + conflated.len() - usize::from(live.is_empty());
         if served_count > 0 {
@@ -83,16 +80,17 @@ impl EmitPlan {
                 .recoverable_rooms()
                 .iter()
                 .chain(conflated.iter().map(|(room, _)| room));
-            excluded_rooms.push(OTHER_ROOMS_MARKER.into());
-            excluded_rooms.extend(rooms.take(served_count).cloned());
+            excluded_rooms.served = rooms.take(served_count).cloned().collect();
         }
         if !conflated.is_empty() {
-            let list = ExcludedRooms::from(excluded_rooms.clone());
+            let shared = Exclusions::from(match live.is_empty() {
+                true => std::mem::take(&mut excluded_rooms),
+                false => excluded_rooms.clone(),
+            });
             for (earlier_count, (room, conflation)) in (plan.recoverable_count..).zip(conflated) {
-                let marker_count = usize::from(earlier_count > 0);
                 plan.conflated.push(ConflatedPart {
                     room,
-                    excluded_rooms: list.prefix(except_count + marker_count + earlier_count),
+                    exclusions: shared.for_part(earlier_count),
                     conflation,
                 });
             }
@@ -139,7 +137,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::event::{EmitRequest, Event, split_exclusions};
+    use crate::event::{EmitRequest, Event};
 
     /// Describes the plan for rooms whose first letter is their class. `?` marks a disputed room.
     fn describe(rooms: &str, volatile: bool) -> String {
@@ -161,19 +159,18 @@ mod tests {
             _ => RoomClass::Live,
         };
         let plan = EmitPlan::new(&emit.into(), class_of, |room, _| room.ends_with('?'));
-        let except =
-            |rooms: &[Arc<str>]| <[_; 2]>::from(split_exclusions(rooms)).concat().join(" ");
+        let except = |it: &Exclusions| [it.except(), it.served()].concat().join(" ");
         let logged = plan.logged_rooms.iter().map(|room| format!("log {room}"));
         let conflated = plan
             .conflated
             .iter()
-            .map(|it| format!("value {} - {}", it.room, except(&it.excluded_rooms)));
+            .map(|it| format!("value {} - {}", it.room, except(&it.exclusions)));
         let live = plan.live.iter().map(|it| {
             format!(
                 "{:?} {} - {}",
                 it.mode,
                 it.rooms.join(" "),
-                except(&it.excluded_rooms)
+                except(&it.excluded_rooms.clone().into())
             )
         });
         let mut parts: Vec<_> = logged.chain(conflated).chain(live).collect();

@@ -20,13 +20,13 @@ use super::{
     linked_servers::{add_numeric_aliases_to_emit, is_namespace_wide, skips_own_clients},
     namespace_events::{NamespaceEvent, bypasses_server_delivery},
     plan::EmitPlan,
-    subscribers::EmitPart,
+    subscribers::{EmitPart, find_subscribers},
     tail,
 };
 use crate::{
     event::{
-        Emit, EmitRequest, EncodedEmit, EncodedEvent, NamespaceId, RoomClass,
-        is_database_change_emit_id,
+        Emit, EmitRequest, EncodedEmit, EncodedEvent, EventKind, Exclusions, NamespaceId,
+        RoomClass, is_database_change_emit_id,
     },
     ids,
     peers::{ForwardOptions, capabilities::Capability},
@@ -290,27 +290,31 @@ impl Hub {
     }
 
     async fn deliver_live(&self, plane: &DataPlane, planned: &mut PlannedEmit) {
-        let Some(mut part) = planned.plan.live.take() else {
+        let Some(part) = planned.plan.live.take() else {
             return;
         };
         let (emit, id) = (&planned.emit, &planned.id);
-        if !bypasses_server_delivery(plane, emit) {
-            plane
-                .linked_servers
-                .exclude_server_delivery(&mut part.excluded_rooms);
-        }
-        EmitPart::of(emit, id, &part.rooms, &part.excluded_rooms).send_to_subscribers(plane);
+        let (namespace, event) = (&emit.request.namespace, &emit.request.event);
+        let servers = find_subscribers(plane, namespace, &part.rooms, &emit.options);
         let shards = self.shard_mask_for_rooms(planned.namespace_id, &part.rooms);
+        if servers.is_empty() && shards == 0 {
+            return;
+        }
+        let mut exclusions = Exclusions::from(part.excluded_rooms);
+        exclusions.skips_server_delivery =
+            plane.linked_servers.has_delivering_server() && !bypasses_server_delivery(plane, emit);
+        EmitPart::of(emit, id, &part.rooms, &exclusions).send_to(plane, servers);
         if shards == 0 {
             return;
         }
-        let (namespace, event) = (&emit.request.namespace, &emit.request.event);
-        let encoded_event = EncodedEvent::with_options(namespace, event, emit.options.encoding);
+        let encoded_event =
+            EncodedEvent::new(namespace, event, EventKind::Plain, emit.options.encoding);
         tail::trace(plane, &encoded_event, namespace, &event.name, id);
         let encoded = EncodedEmit {
             namespace_id: planned.namespace_id,
             rooms: part.rooms,
-            excluded_rooms: part.excluded_rooms.into(),
+            exclusions,
+            deciding_rooms: Box::default(),
             encoded_event: encoded_event.into(),
             delivery_mode: part.mode,
         };

@@ -19,8 +19,8 @@ use super::actions::ActionOutcome;
 use crate::{
     cursor::room::room_log_key,
     event::{
-        AckReport, BROADCAST_ROOM, Emit, EmitOptions, Event, RoomClass, split_exclusions,
-        unique_rooms_or_broadcast,
+        AckReport, ApplicationScope, BROADCAST_ROOM, Emit, EmitOptions, Event, Exclusions,
+        RoomClass, unique_rooms_or_broadcast,
     },
     linked_servers::{
         LinkedServer,
@@ -44,7 +44,7 @@ const FEED_RETRY_DELAY: Duration = Duration::from_millis(250);
 pub(super) struct EmitPart<'a> {
     pub(super) namespace: &'a str,
     pub(super) rooms: &'a [Arc<str>],
-    pub(super) excluded_rooms: &'a [Arc<str>],
+    pub(super) exclusions: &'a Exclusions,
     pub(super) event: &'a Event,
     pub(super) volatile: bool,
     pub(super) options: &'a EmitOptions,
@@ -56,7 +56,7 @@ impl<'a> EmitPart<'a> {
         emit: &'a Emit,
         emit_id: &'a str,
         rooms: &'a [Arc<str>],
-        excluded_rooms: &'a [Arc<str>],
+        exclusions: &'a Exclusions,
     ) -> Self {
         let Emit {
             request, options, ..
@@ -65,7 +65,7 @@ impl<'a> EmitPart<'a> {
             namespace: &request.namespace,
             options,
             rooms,
-            excluded_rooms,
+            exclusions,
             event: &request.event,
             volatile: request.volatile,
             emit_id,
@@ -74,7 +74,12 @@ impl<'a> EmitPart<'a> {
 
     /// Queues the event for the subscribers, except for the server that sent it.
     pub(super) fn send_to_subscribers(&self, plane: &DataPlane) {
-        let servers = self.subscribers(plane);
+        let servers = find_subscribers(plane, self.namespace, self.rooms, self.options);
+        self.send_to(plane, servers);
+    }
+
+    /// Queues the event for `servers`.
+    pub(super) fn send_to(&self, plane: &DataPlane, servers: Vec<Arc<LinkedServer>>) {
         if !servers.is_empty() {
             let event = Arc::new(self.to_room_event());
             let limit = plane.linked_servers.settings.max_queue_bytes;
@@ -91,7 +96,7 @@ impl<'a> EmitPart<'a> {
         plane: &DataPlane,
         report_tx: &mpsc::UnboundedSender<AckReport>,
     ) -> usize {
-        let servers = self.subscribers(plane);
+        let servers = find_subscribers(plane, self.namespace, self.rooms, self.options);
         if !servers.is_empty() {
             let event = Arc::new(self.to_room_event());
             let limit = plane.linked_servers.settings.max_queue_bytes;
@@ -103,29 +108,6 @@ impl<'a> EmitPart<'a> {
         servers.len()
     }
 
-    fn subscribers(&self, plane: &DataPlane) -> Vec<Arc<LinkedServer>> {
-        let subscriptions = &plane.linked_servers.subscriptions;
-        let mut servers = match self.options.is_everywhere {
-            true => subscriptions.subscribers(self.namespace, &[BROADCAST_ROOM]),
-            false => subscriptions.subscribers(self.namespace, self.rooms),
-        };
-        // The packages of protocol 3 subscribe to a room only after a join, which may be too late.
-        for server in subscriptions.subscribers(self.namespace, &[BROADCAST_ROOM]) {
-            let info = &server.info;
-            if (info.is_adapter || info.delivers_events)
-                && self
-                    .rooms
-                    .iter()
-                    .any(|key| *split_key(key).0 == *info.application_name)
-                && !servers.iter().any(|it| Arc::ptr_eq(it, &server))
-            {
-                servers.push(server);
-            }
-        }
-        servers.retain(|it| Some(&*it.info.id) != self.options.server_id.as_deref());
-        servers
-    }
-
     pub(super) fn to_room_event(&self) -> RoomEvent {
         let options = self.options.encoding;
         let attachments = &self.event.attachments;
@@ -134,12 +116,11 @@ impl<'a> EmitPart<'a> {
             data.extend([",", arg.get()]);
         }
         data.push(']');
-        let mut excluded_rooms = <[_; 2]>::from(split_exclusions(self.excluded_rooms)).concat();
-        excluded_rooms.extend(self.options.to_server_marker());
         RoomEvent {
             namespace: self.namespace.to_owned(),
             rooms: self.rooms.to_vec(),
-            excluded_rooms,
+            exclusions: self.exclusions.clone(),
+            encoding: options,
             volatile: self.volatile,
             emit_id: self.emit_id.to_owned(),
             sequence: None,
@@ -153,6 +134,34 @@ impl<'a> EmitPart<'a> {
             },
         }
     }
+}
+
+/// Returns the servers that get an emit to `rooms`, except for the one that sent it.
+pub(super) fn find_subscribers(
+    plane: &DataPlane,
+    namespace: &str,
+    rooms: &[Arc<str>],
+    options: &EmitOptions,
+) -> Vec<Arc<LinkedServer>> {
+    let subscriptions = &plane.linked_servers.subscriptions;
+    let mut servers = match options.is_everywhere {
+        true => subscriptions.subscribers(namespace, &[BROADCAST_ROOM]),
+        false => subscriptions.subscribers(namespace, rooms),
+    };
+    // The packages of protocol 3 subscribe to a room only after a join, which may be too late.
+    for server in subscriptions.subscribers(namespace, &[BROADCAST_ROOM]) {
+        let info = &server.info;
+        if (info.is_adapter || info.delivers_events)
+            && rooms
+                .iter()
+                .any(|key| *split_key(key).0 == *info.application_name)
+            && !servers.iter().any(|it| Arc::ptr_eq(it, &server))
+        {
+            servers.push(server);
+        }
+    }
+    servers.retain(|it| Some(&*it.info.id) != options.server_id.as_deref());
+    servers
 }
 
 /// Has the subscribers apply an action to the sockets that they hold.
@@ -178,7 +187,7 @@ pub(super) fn start_socket_action(
     let rooms = unique_rooms_or_broadcast(names);
     let mut subscribed = rooms.clone();
     subscribed.extend(
-        subscriber_rooms(names, &target.except)
+        subscriber_rooms(names, ApplicationScope::from_except(&target.except))
             .into_iter()
             .map(Arc::from),
     );
@@ -284,7 +293,7 @@ mod tests {
             options: &EmitOptions::default(),
             namespace: "/",
             rooms: &[],
-            excluded_rooms: &[],
+            exclusions: &Exclusions::default(),
             event: &event,
             volatile: false,
             emit_id: "",

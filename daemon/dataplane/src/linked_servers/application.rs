@@ -2,9 +2,9 @@
 //! application, as `packaging/socket.io/src/room-names.ts` writes it.
 
 use super::reserved_rooms::{self, ALL_EVENTS_ROOM};
+use crate::event::{ApplicationScope, NAMED_APPLICATIONS_ROOM};
 
-/// Surrounds the application's name in a key. By itself, it is the room of all sockets of named
-/// applications.
+/// Surrounds the application's name in a key.
 const MARK: &str = "\u{1}";
 
 /// The name of an application; empty for the unnamed one.
@@ -37,7 +37,7 @@ impl<'a> ApplicationName<'a> {
     /// Restricts a target to this application. Empty `rooms` stand for the whole namespace.
     pub fn restrict(self, rooms: &mut Vec<String>, excluded_rooms: &mut Vec<String>) {
         match (rooms.is_empty(), self) {
-            (_, Self::UNNAMED) => excluded_rooms.push(MARK.to_owned()),
+            (_, Self::UNNAMED) => excluded_rooms.push(NAMED_APPLICATIONS_ROOM.to_owned()),
             (true, _) => rooms.push(MARK.to_owned()),
             (false, _) => {}
         }
@@ -53,13 +53,13 @@ pub(crate) fn split_key(key: &str) -> (&str, &str) {
 }
 
 /// Returns the reserved rooms of the namespace subscribers that may hold sockets of a target.
-pub(crate) fn subscriber_rooms(rooms: &[String], excluded_rooms: &[String]) -> Vec<String> {
+pub(crate) fn subscriber_rooms(rooms: &[String], scope: ApplicationScope) -> Vec<String> {
     let mut names: Vec<&str> = rooms.iter().map(|key| split_key(key).0).collect();
     if names.is_empty() {
-        if !excluded_rooms.iter().any(|it| it == MARK) {
-            return vec![ALL_EVENTS_ROOM.to_owned()];
+        match scope {
+            ApplicationScope::All => return vec![ALL_EVENTS_ROOM.to_owned()],
+            ApplicationScope::Unnamed => names.push(""),
         }
-        names.push("");
     }
     names.dedup();
     names
@@ -81,11 +81,17 @@ mod tests {
                     .unwrap()
                     .restrict(&mut rooms, &mut except);
                 let expected = reserved_rooms::application_events_room(name);
-                assert_eq!(subscriber_rooms(&rooms, &except), [expected]);
+                assert_eq!(
+                    subscriber_rooms(&rooms, ApplicationScope::from_except(&except)),
+                    [expected]
+                );
                 assert_eq!(split_key(&except[0]), (name, "c"));
             }
         }
-        assert_eq!(subscriber_rooms(&[], &[]), [ALL_EVENTS_ROOM]);
+        assert_eq!(
+            subscriber_rooms(&[], ApplicationScope::from_except(&[])),
+            [ALL_EVENTS_ROOM]
+        );
         assert_eq!(ApplicationName::new("shop\u{1}a"), None);
     }
 }

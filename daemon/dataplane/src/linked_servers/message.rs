@@ -10,6 +10,7 @@ use serde_json::value::RawValue;
 use tidings_protocol::reason::{Reason, Transport};
 
 use crate::{
+    event::{EncodingOptions, Exclusions},
     handler::Handshake,
     peers::{sequence::SequenceNumber, server_directory::ServerRoster},
 };
@@ -92,7 +93,9 @@ pub struct RoomEvent {
     /// Target rooms; the empty name stands for the whole namespace.
     pub rooms: Vec<Arc<str>>,
     /// Rooms whose members are excluded.
-    pub excluded_rooms: Vec<Arc<str>>,
+    pub(crate) exclusions: Exclusions,
+    /// Options for the frames that the server builds.
+    pub(crate) encoding: EncodingOptions,
     /// Whether the event may be dropped for a client that is not writable.
     pub volatile: bool,
     /// The emit's id, which is the same on every node.

@@ -72,7 +72,7 @@ fn room_event_bytes(event: &RoomEvent) -> usize {
         + event.namespace.len()
         + event.emit_id.len()
         + list_bytes(&event.rooms)
-        + list_bytes(&event.excluded_rooms)
+        + list_bytes(event.exclusions.iter())
         + packet_bytes(&event.packet)
 }
 

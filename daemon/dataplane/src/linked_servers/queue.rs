@@ -360,7 +360,8 @@ mod tests {
             let event = RoomEvent {
                 namespace: "/".into(),
                 rooms: Vec::new(),
-                excluded_rooms: Vec::new(),
+                exclusions: Default::default(),
+                encoding: Default::default(),
                 volatile,
                 emit_id: String::new(),
                 sequence: None,

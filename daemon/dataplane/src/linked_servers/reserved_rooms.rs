@@ -13,9 +13,6 @@ pub(crate) const NODE_EVENTS_ROOM: &str = "\u{1}\u{1}node-events";
 /// The room in which the servers of protocol 3 find each other.
 const ROLL_CALL_ROOM: &str = "\u{2}servers";
 
-/// The room of sockets whose server forwards live events to them itself.
-pub(crate) const SERVER_DELIVERY_ROOM: &str = "\u{1}\u{1}server-delivery";
-
 /// Prefix of a room that a JavaScript server named by a number.
 const NUMBER_PREFIX: &str = "\u{2}number:";
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use tidings_codec::{Decode, Encode};
 
-use crate::event::{Emit, EmitRequest, Event};
+use crate::event::{Emit, EmitRequest, Event, markers};
 
 /// The first byte of each kind of forwarded frame.
 pub(crate) mod tag {
@@ -91,7 +91,7 @@ pub(crate) fn encode(
     bytes.put_length_prefixed::<u32>(&request.namespace);
     bytes.put_length_prefixed::<u32>(id);
     bytes.put_list(request.rooms.iter());
-    let markers = emit.options.to_markers();
+    let markers = markers::encode_options(&emit.options);
     let exclusions: Vec<_> = request.excluded_rooms.iter().chain(&markers).collect();
     bytes.put_list(exclusions.into_iter());
     bytes.put_u32(event_len as u32);

@@ -1,17 +1,21 @@
-//! PURE: log format of an event, together with its excluded rooms.
+//! PURE: log format of an event, together with its exclusions and options.
 
-use bytes::Bytes;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
 use tidings_codec::{Decode, Encode};
 
-use crate::event::{Event, EventView};
+use crate::event::{
+    Emit, EmitOptions, Event, EventView, Exclusions, RESERVED_ROOM_PREFIX, markers,
+};
 
 /// An event as stored in the log.
 #[derive(Clone, Debug)]
-pub struct LoggedEvent {
-    /// Rooms and socket ids that are excluded from delivery.
-    pub excluded_rooms: Vec<String>,
+pub struct LoggedEvent<E = Event> {
+    pub(crate) exclusions: Exclusions,
+    pub(crate) options: EmitOptions,
     /// The event to deliver.
-    pub event: Event,
+    pub event: E,
 }
 
 /// A log entry is corrupt or has an unknown version.
@@ -20,6 +24,17 @@ pub struct LoggedEvent {
 pub struct EventDecodeError;
 
 impl LoggedEvent {
+    /// Encodes an emit for a room whose entry skips the members of `served`.
+    pub(crate) fn encode_emit(emit: &Emit, served: &[Arc<str>]) -> Bytes {
+        let options = markers::encode_options(&emit.options);
+        let list = emit.request.excluded_rooms.iter().chain(&options);
+        let list = Vec::from_iter(
+            list.map(String::as_str)
+                .chain(markers::encode_served(served)),
+        );
+        Self::encode(list.iter().copied(), &emit.request.event)
+    }
+
     /// Encodes the exclusions as a length-prefixed list (32 bits, big-endian), followed by the
     /// event, which starts with its version byte.
     pub(crate) fn encode<'a>(
@@ -35,23 +50,50 @@ impl LoggedEvent {
 
     /// Decodes the output of `encode`. Attachments share the input's buffer.
     pub fn decode(bytes: &Bytes) -> Result<Self, EventDecodeError> {
-        let (excluded_rooms, view) = Self::view(bytes)?;
+        let view = LoggedEvent::view(bytes)?;
         Ok(Self {
-            excluded_rooms,
-            event: view.to_event().ok_or(EventDecodeError)?,
+            exclusions: view.exclusions,
+            options: view.options,
+            event: view.event.to_event().ok_or(EventDecodeError)?,
         })
     }
 
-    /// Returns the exclusions and the event, without parsing its JSON again. The node that accepted
-    /// the emit has done that, and both peer links and the journal detect damage.
-    pub(crate) fn view(bytes: &Bytes) -> Result<(Vec<String>, EventView<'_>), EventDecodeError> {
-        let mut rest = &bytes[..];
-        let excluded_rooms = rest
-            .take_list(Decode::take_string::<u32>)
-            .ok_or(EventDecodeError)?;
-        let event = EventView::read(bytes, bytes.len() - rest.len()).ok_or(EventDecodeError)?;
-        Ok((excluded_rooms, event))
+    /// Returns the rooms and socket ids whose members the entry skips, without reserved rooms.
+    pub fn excluded_rooms(&self) -> Vec<String> {
+        self.exclusions
+            .iter()
+            .filter(|room| !room.starts_with(RESERVED_ROOM_PREFIX))
+            .map(|room| room.to_string())
+            .collect()
     }
+}
+
+impl<'a> LoggedEvent<EventView<'a>> {
+    /// Decodes an entry without parsing its JSON again. The node that accepted the emit has done
+    /// that, and both peer links and the journal detect damage.
+    pub(crate) fn view(bytes: &'a Bytes) -> Result<Self, EventDecodeError> {
+        let mut list = markers::ListDecoder::default();
+        let event = read_entry(bytes, |name| list.push(name)).ok_or(EventDecodeError)?;
+        let (exclusions, options) = list.finish();
+        Ok(Self {
+            exclusions,
+            options,
+            event,
+        })
+    }
+}
+
+/// Like `LoggedEvent::view`, for the event alone.
+pub(crate) fn view_event(bytes: &Bytes) -> Result<EventView<'_>, EventDecodeError> {
+    read_entry(bytes, |_| ()).ok_or(EventDecodeError)
+}
+
+fn read_entry(bytes: &Bytes, mut on_name: impl FnMut(&str)) -> Option<EventView<'_>> {
+    let mut rest = &bytes[..];
+    for _ in 0..rest.try_get_u32().ok()? {
+        on_name(str::from_utf8(rest.take_length_prefixed::<u32>()?).ok()?);
+    }
+    EventView::read(bytes, bytes.len() - rest.len())
 }
 
 #[cfg(test)]
@@ -70,7 +112,7 @@ mod tests {
             let event = Event { name, args: Vec::new(), attachments: vec![Bytes::from_static(b"x")] };
             let bytes = LoggedEvent::encode(except.iter().map(String::as_str), &event);
             let back = LoggedEvent::decode(&bytes).unwrap();
-            prop_assert_eq!(back.excluded_rooms, except);
+            prop_assert_eq!(back.excluded_rooms(), except);
             prop_assert_eq!(format!("{:?}", back.event), format!("{event:?}"));
             for len in 0..bytes.len() {
                 prop_assert_eq!(LoggedEvent::decode(&bytes.slice(..len)).err(), Some(EventDecodeError));

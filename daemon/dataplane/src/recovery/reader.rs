@@ -185,7 +185,7 @@ impl<'a> ReplayReader<'a> {
             let event = self.share(slot, &entry)?;
             Ok::<_, ReplayError>(
                 event
-                    .exclusions()
+                    .exclusions
                     .allow(recipient.is_member, |room| {
                         recipient.catch_ups.is_some_and(|it| it.get(room).is_some())
                     })

@@ -22,8 +22,7 @@ use crate::{
         room::split_room_log_key,
         slot::{EpochId, LogOffset, Position, SlotNo},
     },
-    event::{EmitOptions, EncodedEvent, ExtraArgs},
-    recovery::exclusions::Exclusions,
+    event::{EncodedEvent, EventKind, Exclusions, ExtraArgs},
 };
 
 /// Memory of a [`MissedEvent`] apart from its frames and exclusions.
@@ -47,7 +46,7 @@ pub(crate) struct MissedEvent {
     pub(super) slot: SlotNo,
     /// The log entry, with an empty payload.
     pub(super) entry: Arc<Entry>,
-    excluded_rooms: Vec<String>,
+    pub(super) exclusions: Exclusions,
     /// Whether the JavaScript client may close its connection at this event.
     pub(super) may_be_unreadable: bool,
     encoded: EncodedEvent,
@@ -175,21 +174,21 @@ impl ReplayCache {
             return Err(EventDecodeError);
         };
         let LoggedEvent {
-            mut excluded_rooms,
+            exclusions,
+            options,
             event,
         } = LoggedEvent::decode(payload)?;
-        EmitOptions::take_from(&mut excluded_rooms);
         *payload = Bytes::new();
-        let exclusion_bytes: usize = excluded_rooms
+        let exclusion_bytes: usize = exclusions
             .iter()
             .map(|room| room.len() + 2 * size_of::<String>())
             .sum();
         let event = Arc::new(MissedEvent {
             slot,
             entry: Arc::new(entry),
-            excluded_rooms,
+            exclusions,
             may_be_unreadable: event.exceeded_client_limit().is_some(),
-            encoded: EncodedEvent::recoverable(namespace, &(&event).into()),
+            encoded: EncodedEvent::new(namespace, &event, EventKind::Logged, options.encoding),
             cache: self.clone(),
             charge: MemoryUse::ClientQueues.charge(EVENT_OVERHEAD_BYTES + exclusion_bytes),
         });
@@ -205,10 +204,6 @@ impl ReplayCache {
 }
 
 impl MissedEvent {
-    pub(super) fn exclusions(&self) -> Exclusions<'_, String> {
-        Exclusions::new(&self.excluded_rooms)
-    }
-
     pub(crate) fn offset(&self) -> LogOffset {
         LogOffset {
             slot: self.slot,

@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use tidings_history::{RecordWriteReceipt, slots::RecoveryRecord};
 
-use super::{
-    catch_up::CatchUpLog, exclusions::Exclusions, replay::MissedEvent, skips::SavedCursor,
-};
+use super::{catch_up::CatchUpLog, replay::MissedEvent, skips::SavedCursor};
 use crate::{
     cursor::{
         Cursor, CursorError,
@@ -91,15 +89,12 @@ impl ReturningClient {
     /// Returns whether a missed event is for this client, or `None` if that is uncertain (rule *except*).
     /// The clocks of the nodes differ by at most `max_skew_ms`.
     pub(super) fn is_recipient(&self, event: &MissedEvent, max_skew_ms: u64) -> Option<bool> {
-        let Exclusions {
-            except,
-            other_rooms,
-        } = event.exclusions();
-        if !self.wants_room_names && other_rooms.iter().any(|room| self.is_in(room)) {
+        let served = event.exclusions.served();
+        if !self.wants_room_names && served.iter().any(|room| self.is_in(room)) {
             return Some(false);
         }
         let mut is_certain = true;
-        for room in except {
+        for room in event.exclusions.unconditional() {
             match self.was_in(room, event, max_skew_ms) {
                 Some(true) => return Some(false),
                 Some(false) => {}

@@ -135,7 +135,7 @@ impl LatestValues {
         match stripe.value_mut(emit) {
             Some(known) if known.version >= version => {}
             Some(known)
-                if *known.encoded_emit.excluded_rooms == *emit.excluded_rooms
+                if known.encoded_emit.exclusions == emit.exclusions
                     && known
                         .encoded_emit
                         .encoded_event
@@ -412,7 +412,7 @@ mod tests {
     fn content_of(latest: &LatestValues, emit: &EncodedEmit) -> Arc<ValueContent> {
         latest
             .contents
-            .create(emit.encoded_event.clone(), emit.excluded_rooms.clone())
+            .create(emit.encoded_event.clone(), emit.exclusions.clone())
     }
 
     fn put_price(latest: &LatestValues, value: &str, version: u64) -> bool {

@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use tidings_common::memory::{MemoryCharge, MemoryTransfer, MemoryUse};
 
-use crate::event::{EncodedEvent, ExcludedRooms};
+use crate::event::{EncodedEvent, Exclusions};
 
 /// Memory of a content apart from its frames and exclusions.
 const CONTENT_OVERHEAD_BYTES: usize = 320;
@@ -24,8 +24,8 @@ pub(crate) struct ValueContent {
     overhead: MemoryCharge,
     total_bytes: Arc<AtomicUsize>,
     pub(crate) event: Arc<EncodedEvent>,
-    /// The list of which each value excludes a prefix.
-    pub(crate) excluded_rooms: ExcludedRooms,
+    /// The exclusions of the emit's last value, which include those of the others.
+    pub(crate) exclusions: Exclusions,
 }
 
 /// Creates contents, and sums up their memory.
@@ -40,17 +40,17 @@ impl ValueContents {
     pub(crate) fn create(
         &self,
         event: Arc<EncodedEvent>,
-        excluded_rooms: ExcludedRooms,
+        exclusions: Exclusions,
     ) -> Arc<ValueContent> {
         let _ = event.last_value_bytes.set(self.total_bytes.clone());
-        let list_bytes: usize = excluded_rooms.iter().map(|it| name_bytes(it)).sum();
+        let list_bytes: usize = exclusions.iter().map(|it| name_bytes(it)).sum();
         let content = ValueContent {
             frames: MemoryUse::ClientQueues
                 .transfer_to(MemoryUse::LastValues, event.frame_memory_bytes()),
             overhead: MemoryUse::LastValues.charge(CONTENT_OVERHEAD_BYTES + list_bytes),
             total_bytes: self.total_bytes.clone(),
             event,
-            excluded_rooms,
+            exclusions,
         };
         self.total_bytes.fetch_add(content.memory_bytes(), Relaxed);
         Arc::new(content)
@@ -62,15 +62,16 @@ impl ValueContents {
         &self,
         version: u64,
         event: EncodedEvent,
-        excluded_rooms: ExcludedRooms,
+        exclusions: Exclusions,
     ) -> Arc<ValueContent> {
         // An emit to several rooms always has exclusions.
-        if excluded_rooms.is_empty() {
-            return self.create(event.into(), excluded_rooms);
+        if exclusions.is_empty() {
+            return self.create(event.into(), exclusions);
         }
         let mut received = self.received.lock();
         if let Some(known) = received.get(&version).and_then(Weak::upgrade)
-            && known.excluded_rooms.starts_with(&excluded_rooms)
+            && known.exclusions.except() == exclusions.except()
+            && known.exclusions.served().starts_with(exclusions.served())
             && known.event.has_frames_of(&event)
         {
             return known;
@@ -81,7 +82,7 @@ impl ValueContents {
             received.shrink_to(2 * live_count);
             received.reserve(live_count);
         }
-        let content = self.create(event.into(), excluded_rooms);
+        let content = self.create(event.into(), exclusions);
         received.insert(version, Arc::downgrade(&content));
         content
     }
@@ -118,8 +119,8 @@ mod tests {
         let contents = ValueContents::default();
         let mut event = Event::for_test("e", &[r#"{"_placeholder":true,"num":0}"#]);
         event.attachments.push(vec![0_u8; 3000].into());
-        let event = EncodedEvent::new("/", &event);
-        let content = contents.create(event.into(), ExcludedRooms::default());
+        let event = EncodedEvent::for_test("/", &event);
+        let content = contents.create(event.into(), Exclusions::default());
         let bytes_before = contents.total_bytes();
         drop(content.event.sse_frame(&ExtraArgs::default()));
         assert!(contents.total_bytes() > bytes_before + 4000);
@@ -131,8 +132,8 @@ mod tests {
     fn equal_contents_from_peers_are_shared_while_in_use() {
         let contents = ValueContents::default();
         let receive = |version, name, except: &str| {
-            let event = EncodedEvent::new("/", &Event::for_test(name, &[]));
-            contents.find_or_create(version, event, vec![Arc::from(except)].into())
+            let event = EncodedEvent::for_test("/", &Event::for_test(name, &[]));
+            contents.find_or_create(version, event, Exclusions::for_test(&[except]))
         };
         for (name, except, is_shared) in [("e", "x", true), ("f", "x", false), ("e", "y", false)] {
             let first = receive(1, "e", "x");

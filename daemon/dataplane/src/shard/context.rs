@@ -13,7 +13,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    event::EmitRequest,
+    event::Emit,
     handler::ApplicationHandler,
     ids::IdGenerator,
     limits::RateLimiter,
@@ -83,7 +83,7 @@ pub struct DataPlane {
     /// Notified whenever the control plane finishes a job, which shows that it is not stuck.
     pub job_finished: Arc<Notify>,
     /// Bounded queue of emits from handlers, in order. Overflow is dropped.
-    pub handler_emit_tx: mpsc::Sender<EmitRequest>,
+    pub handler_emit_tx: mpsc::Sender<Emit>,
     /// Generates connection and socket ids.
     pub id_generator: IdGenerator,
     /// Lifecycle phase and health.

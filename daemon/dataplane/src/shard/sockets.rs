@@ -17,7 +17,6 @@ mod select;
 mod sessions;
 mod snapshot_buffer;
 mod socket;
-pub(super) mod undecided;
 
 use std::{
     collections::{BTreeSet, HashMap},

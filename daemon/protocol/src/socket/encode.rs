@@ -114,30 +114,9 @@ pub struct EventTemplate {
 }
 
 impl EventTemplate {
-    /// Encodes an event that does not request an acknowledgement.
-    pub fn new(namespace: &str, name: &str, args: &[&str], attachments: &[Bytes]) -> Self {
-        Self::with_ack_id(namespace, None, name, args, attachments)
-    }
-
-    /// Encodes an event that requests an acknowledgement if `id` is set.
-    pub fn with_ack_id(
-        namespace: &str,
-        id: Option<u64>,
-        name: &str,
-        args: &[&str],
-        attachments: &[Bytes],
-    ) -> Self {
-        Self::with_json_name(
-            namespace,
-            id,
-            &json::quote(name),
-            args.iter().copied(),
-            attachments,
-        )
-    }
-
-    /// Like `with_ack_id`, for a name that is JSON already: a quoted string or a number.
-    pub fn with_json_name<'a>(
+    /// Encodes an event, which requests an acknowledgement if `id` is set. `name` is JSON: a quoted
+    /// string or a number.
+    pub fn new<'a>(
         namespace: &str,
         id: Option<u64>,
         name: &str,
@@ -195,14 +174,15 @@ impl EventTemplate {
     }
 
     /// Decodes the name and arguments back from the template. The limits for client input do not
-    /// apply. Both are empty if an argument was not JSON.
+    /// apply. A numeric name becomes its text. Returns `None` if an argument was not JSON.
     pub fn decode_name_and_args(&self) -> Option<(String, Vec<Box<RawValue>>)> {
         let items = &self.text()[self.json_array_offset..];
         let mut items = serde_json::from_str::<Vec<Box<RawValue>>>(items)
             .ok()?
             .into_iter();
-        let name = json::unquote(items.next()?.get()).map(Cow::into_owned);
-        Some((name.unwrap_or_default(), items.collect()))
+        let name = items.next()?;
+        let name = json::unquote(name.get()).unwrap_or(Cow::Borrowed(name.get()));
+        Some((name.into_owned(), items.collect()))
     }
 
     /// Returns copies of the event's binary attachments.
@@ -280,7 +260,14 @@ mod tests {
         trailer: Option<&str>,
         attachments: &[Bytes],
     ) -> Vec<Frame> {
-        EventTemplate::with_ack_id(namespace, id, name, args, attachments).build_frames(trailer)
+        EventTemplate::new(
+            namespace,
+            id,
+            &json::quote(name),
+            args.iter().copied(),
+            attachments,
+        )
+        .build_frames(trailer)
     }
 
     fn two_attachments() -> [Bytes; 2] {
@@ -392,8 +379,9 @@ mod tests {
     fn template_frames_differ_only_in_appended_argument() {
         let template = EventTemplate::new(
             "/",
-            "trade",
-            &[FIRST_PLACEHOLDER_JSON, SECOND_PLACEHOLDER_JSON],
+            None,
+            r#""trade""#,
+            [FIRST_PLACEHOLDER_JSON, SECOND_PLACEHOLDER_JSON].into_iter(),
             &two_attachments(),
         );
         let bare = template.build_frames(None);
@@ -419,7 +407,9 @@ mod tests {
 
     #[test]
     fn template_detects_string_as_last_argument() {
-        let ends_in_string = |args| EventTemplate::new("/", "x", args, &[]).last_arg_is_string();
+        let ends_in_string = |args: &[&str]| {
+            EventTemplate::new("/", None, r#""x""#, args.iter().copied(), &[]).last_arg_is_string()
+        };
         assert!(ends_in_string(&[]));
         assert!(ends_in_string(&["1", "\"s\""]));
         assert!(ends_in_string(&[" \n\"s\" "]));

@@ -10,7 +10,7 @@ use tidings_dataplane::{
         room,
         slot::{LogOffset, Position, slot_of_room},
     },
-    event::{RESERVED_ROOM_PREFIX, RoomName, inline_attachments},
+    event::{RoomName, inline_attachments},
     ingress::relay::DeletionError,
     recovery::event::LoggedEvent,
 };
@@ -310,11 +310,8 @@ impl StoredEventResponse {
             return None;
         };
         let unreadable = |error| tracing::error!(%error, "failed to decode a stored event; it is omitted from the response");
-        let LoggedEvent {
-            mut excluded_rooms,
-            event,
-        } = LoggedEvent::decode(payload).map_err(unreadable).ok()?;
-        excluded_rooms.retain(|room| !room.starts_with(RESERVED_ROOM_PREFIX));
+        let logged = LoggedEvent::decode(payload).map_err(unreadable).ok()?;
+        let (excluded_rooms, event) = (logged.excluded_rooms(), logged.event);
         let id = String::from_utf8_lossy(tidings_history::slots::visible_emit_id(emit_id));
         Some(Self {
             offset: offset(entry.position),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::{
-    event::{EmitOptions, EncodedEvent, ExcludedRooms},
+    event::{EmitOptions, EncodedEvent, EventKind, Exclusions},
     recovery::event::{EventDecodeError, LoggedEvent},
 };
 
@@ -13,7 +13,7 @@ use crate::{
 #[derive(Clone)]
 pub(super) struct DecodedEntry {
     pub(super) options: EmitOptions,
-    pub(super) excluded_rooms: ExcludedRooms,
+    pub(super) exclusions: Exclusions,
     pub(super) encoded_event: Arc<EncodedEvent>,
 }
 
@@ -43,11 +43,21 @@ impl EntryDecoder {
         {
             return Ok(last.decoded.clone());
         }
-        let (mut excluded_rooms, event) = LoggedEvent::view(payload)?;
+        let LoggedEvent {
+            exclusions,
+            options,
+            event,
+        } = LoggedEvent::view(payload)?;
         let decoded = DecodedEntry {
-            options: EmitOptions::take_from(&mut excluded_rooms),
-            excluded_rooms: excluded_rooms.iter().map(|it| Arc::from(&**it)).collect(),
-            encoded_event: EncodedEvent::recoverable(namespace, &event).into(),
+            encoded_event: EncodedEvent::new(
+                namespace,
+                &event,
+                EventKind::Logged,
+                options.encoding,
+            )
+            .into(),
+            options,
+            exclusions,
         };
         if let Some(id) = copy_id {
             self.last_copy = Some(DecodedCopy {
@@ -79,7 +89,7 @@ mod tests {
                         .unwrap()
                 });
             Arc::ptr_eq(&a.encoded_event, &b.encoded_event)
-                && a.excluded_rooms.as_ptr() == b.excluded_rooms.as_ptr()
+                && a.exclusions.except().as_ptr() == b.exclusions.except().as_ptr()
         };
         assert!(shares_memory(["/", "id", "x"]));
         for other in [["/b", "id", "x"], ["/", "id2", "x"], ["/", "id", "y"]] {

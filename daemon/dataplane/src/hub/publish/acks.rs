@@ -6,10 +6,10 @@ use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
     event::{
-        AckReport, AckRequest, ClientAck, DeliveryMode, Emit, EncodedEmit, EncodedEvent,
-        unique_rooms_or_broadcast,
+        AckReport, AckRequest, ClientAck, DeliveryMode, Emit, EncodedEmit, EncodedEvent, EventKind,
+        ExcludedRooms, Exclusions, unique_rooms_or_broadcast,
     },
-    hub::{EmitError, Hub, subscribers::EmitPart, tail, unique_room_names},
+    hub::{EmitError, Hub, subscribers::EmitPart, tail},
     shard::context::DataPlane,
 };
 
@@ -48,21 +48,20 @@ impl Hub {
         let (sender, report_rx) = mpsc::unbounded_channel();
         let rooms = unique_rooms_or_broadcast(&request.rooms);
         let mask = self.shard_mask_for_rooms(namespace_id, &rooms);
-        let mut excluded_rooms = unique_room_names(&request.excluded_rooms);
-        plane
-            .linked_servers
-            .exclude_server_delivery(&mut excluded_rooms);
-        let server_count = EmitPart::of(emit, "", &rooms, &excluded_rooms)
+        let mut exclusions = Exclusions::from(ExcludedRooms::from_except(&request.excluded_rooms));
+        exclusions.skips_server_delivery = plane.linked_servers.has_delivering_server();
+        let server_count = EmitPart::of(emit, "", &rooms, &exclusions)
             .send_to_subscribers_with_ack(plane, &sender);
 
         let emit = EncodedEmit {
             namespace_id,
             rooms,
-            excluded_rooms: excluded_rooms.into(),
-            encoded_event: EncodedEvent::with_ack_request(
+            exclusions,
+            deciding_rooms: Box::default(),
+            encoded_event: EncodedEvent::new(
                 &request.namespace,
                 &request.event,
-                packet_id,
+                EventKind::AckRequested(packet_id),
                 emit.options.encoding,
             )
             .into(),

@@ -7,7 +7,6 @@
 
 use super::PlannedEmit;
 use crate::{
-    event::exclude_served_room,
     peers::{Peers, capabilities::Capability},
     recovery::service::{AppendPolicy, EntryDraft},
 };
@@ -27,11 +26,10 @@ pub(super) fn entries_for_older_peers(
         && !policy.is_retried_by_node()
         && emit.options.server_id.is_none()
         && !peers.table().peers_lacking(Capability::CopyIds).is_empty();
-    let mut served = Vec::new();
-    let entries = plan.logged_rooms.iter().map(|room| {
-        let entry = EntryDraft::new(emit, format!("{id} {room}"), &served);
-        exclude_served_room(&mut served, &**room);
-        entry
-    });
+    let rooms = &plan.logged_rooms;
+    let entries = rooms
+        .iter()
+        .enumerate()
+        .map(|(index, room)| EntryDraft::new(emit, format!("{id} {room}"), &rooms[..index]));
     is_needed.then(|| entries.collect())
 }

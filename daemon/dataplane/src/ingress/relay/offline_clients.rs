@@ -11,10 +11,9 @@ use super::{
     actions::{DeadVoters, NodeScope, start_action},
 };
 use crate::{
-    event::{BROADCAST_ROOM, RoomClass, RoomName},
+    event::{BROADCAST_ROOM, RoomClass, RoomName, SERVER_DELIVERY_ROOM},
     hub::LocalNode,
     ids,
-    linked_servers::reserved_rooms::SERVER_DELIVERY_ROOM,
     recovery::{
         commands::{CommandPeriod, SocketChange, SocketCommand, StoredCommand, Subject},
         unrecorded::UnrecordedChanges,

@@ -58,17 +58,10 @@ impl EntryDraft {
         Self::new(emit, id, &[])
     }
 
-    pub(crate) fn new(emit: &Emit, id: String, more_exclusions: &[&str]) -> Self {
-        let (request, markers) = (&emit.request, emit.options.to_markers());
-        let except = request
-            .excluded_rooms
-            .iter()
-            .chain(&markers)
-            .map(String::as_str);
-        let except: Vec<_> = except.chain(more_exclusions.iter().copied()).collect();
+    pub(crate) fn new(emit: &Emit, id: String, served: &[Arc<str>]) -> Self {
         Self {
             id: id.into(),
-            payload: LoggedEvent::encode(except.iter().copied(), &request.event),
+            payload: LoggedEvent::encode_emit(emit, served),
         }
     }
 }

@@ -174,13 +174,13 @@ fn concat_frames(emits: &[Arc<EncodedEmit>], frames: impl Fn(&EncodedEvent) -> &
 fn can_coalesce(emit: &EncodedEmit) -> bool {
     matches!(emit.delivery_mode, DeliveryMode::Live)
         && emit.rooms.len() == 1
-        && emit.excluded_rooms.is_empty()
+        && emit.exclusions.is_empty()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event::Event;
+    use crate::event::{Event, Exclusions};
 
     fn make_emit(room: &str, arg: &str, delivery: DeliveryMode) -> Arc<EncodedEmit> {
         Arc::new(EncodedEmit::for_test(
@@ -202,7 +202,7 @@ mod tests {
         assert!(!batch.try_add(&make_live_emit("b", "3")));
         assert!(!batch.try_add(&make_emit("a", "3", DeliveryMode::Volatile)));
         let mut except = make_live_emit("a", "3");
-        Arc::get_mut(&mut except).unwrap().excluded_rooms = vec![Arc::from("b")].into();
+        Arc::get_mut(&mut except).unwrap().exclusions = Exclusions::for_test(&["b"]);
         assert!(!batch.try_add(&except));
         let mut elsewhere = make_live_emit("a", "3");
         Arc::get_mut(&mut elsewhere).unwrap().namespace_id = 1;

@@ -2,7 +2,6 @@
 
 use crate::{
     event::{DeliveryMode, EncodedEmit},
-    recovery::exclusions::Exclusions,
     shard::{keys::SocketIndex, rooms::Rooms},
 };
 
@@ -35,7 +34,9 @@ impl RecipientSelector {
         let mut selected = std::mem::take(&mut self.recipient_buffer);
         selected.clear();
         self.excluded_members.clear();
-        if let ([room], []) = (&emit.rooms[..], &emit.excluded_rooms[..]) {
+        if let [room] = &emit.rooms[..]
+            && emit.exclusions.is_empty()
+        {
             let members = rooms.members(emit.namespace_id, room);
             selected.extend_from_slice(members);
             // Other sockets can join the room that a socket's id names.
@@ -50,12 +51,9 @@ impl RecipientSelector {
             members.chain(find_socket(room))
         };
         // `Exclusions::allow` for all sockets at once.
-        let Exclusions {
-            except,
-            other_rooms,
-        } = Exclusions::new(&emit.excluded_rooms);
-        let excluded = except.iter().flat_map(|room| members(room));
-        let served = other_rooms.iter().flat_map(|room| members(room));
+        let exclusions = &emit.exclusions;
+        let excluded = exclusions.unconditional().flat_map(|room| members(room));
+        let served = exclusions.served().iter().flat_map(|room| members(room));
         for index in excluded.chain(served.filter(|index| !wants_each_room(*index))) {
             self.last_seen_epoch_by_socket[index as usize] = self.selection_epoch;
         }
@@ -96,7 +94,7 @@ impl RecipientSelector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event::{DeliveryMode, Event};
+    use crate::event::{DeliveryMode, Event, Exclusions};
 
     /// Selects among socket 0 in room `a`, socket 1 in `a` and `b`, and socket 2 in `c`. Socket 3
     /// has the ids `id` and `other id`, and socket 0 is also in the room `other id`.
@@ -111,7 +109,7 @@ mod tests {
         }
         let mut emit = EncodedEmit::for_test(&Event::for_test("e", &[]), "a", DeliveryMode::Live);
         emit.rooms = to.iter().map(|room| (*room).into()).collect();
-        emit.excluded_rooms = except.iter().map(|room| (*room).into()).collect();
+        emit.exclusions = Exclusions::for_test(except);
         selector.select(
             &emit,
             &rooms,

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use crate::{
     event::EncodedEmit,
-    recovery::exclusions::Exclusions,
     shard::{keys::SocketIndex, rooms::Rooms, sockets::Socket},
 };
 
@@ -51,25 +50,20 @@ impl Member<'_> {
         self.is_selected(emit, |_| false)
     }
 
-    /// Returns the pending rooms for which `emit` skips the socket, if it has no other reason to.
-    pub(in crate::shard) fn pending_exclusions(self, emit: &EncodedEmit) -> Option<Vec<Arc<str>>> {
-        let Exclusions {
-            except,
-            other_rooms,
-        } = Exclusions::new(&emit.excluded_rooms);
+    /// Returns the undecided form of `emit`, if only pending rooms make it skip the socket.
+    pub(in crate::shard) fn undecided_emit(self, emit: &EncodedEmit) -> Option<Arc<EncodedEmit>> {
         let wants_one_copy = !self.socket?.wants_room_names;
-        let excluded = except
-            .iter()
-            .chain(other_rooms.iter().filter(|_| wants_one_copy));
+        let served = emit.exclusions.served().iter().filter(|_| wants_one_copy);
+        let excluded = emit.exclusions.unconditional().chain(served);
         let rooms: Vec<Arc<str>> = excluded.filter(|room| self.is_in(room)).cloned().collect();
         let is_undecided = !rooms.is_empty()
             && !rooms.iter().any(|room| self.is_granted(room))
             && emit.rooms.iter().any(|room| self.is_in(room));
-        is_undecided.then_some(rooms)
+        is_undecided.then(|| emit.to_undecided(rooms.into()))
     }
 
     fn is_selected(self, emit: &EncodedEmit, is_served_by: impl Fn(&str) -> bool) -> bool {
         emit.rooms.iter().any(|room| self.is_in(room))
-            && Exclusions::new(&emit.excluded_rooms).allow(|room| self.is_in(room), is_served_by)
+            && emit.exclusions.allow(|room| self.is_in(room), is_served_by)
     }
 }

@@ -7,7 +7,7 @@ use tidings_protocol::{frame::Frame, socket};
 
 use super::Socket;
 use crate::{
-    event::{EncodedEvent, Event, ExtraArgs},
+    event::{EncodedEvent, EncodingOptions, Event, EventKind, ExtraArgs},
     ids::is_anonymous,
     login::LossReason,
 };
@@ -19,6 +19,16 @@ const BACKLOG_ERROR_MESSAGE: &str = "the server sent more than limits.backlog al
 const BACKLOG_ERROR_CODE: &str = "backlog_exceeded";
 
 impl Socket {
+    /// Encodes an event of the node or its handler, which has no options.
+    pub(crate) fn encode_node_event(&self, event: &Event) -> EncodedEvent {
+        EncodedEvent::new(
+            &self.namespace_name,
+            event,
+            EventKind::Plain,
+            EncodingOptions::default(),
+        )
+    }
+
     /// Returns the variant of an event's frames that a Socket.IO client needs.
     #[inline]
     pub(crate) fn frames_of<'a>(&self, event: &'a EncodedEvent) -> &'a [Frame] {
@@ -43,7 +53,7 @@ impl Socket {
             args: Vec::new(),
             attachments: Vec::new(),
         };
-        self.encode_unpadded_event(&EncodedEvent::new(&self.namespace_name, &event))
+        self.encode_unpadded_event(&self.encode_node_event(&event))
     }
 
     fn encode_unpadded_event(&self, event: &EncodedEvent) -> Vec<Frame> {
@@ -106,7 +116,7 @@ impl Socket {
             args: notice.into_iter().collect(),
             attachments: Vec::new(),
         };
-        let encoded = EncodedEvent::new(&self.namespace_name, &event);
+        let encoded = self.encode_node_event(&event);
         Some(self.encode_direct_event(&encoded))
     }
 

@@ -9,7 +9,6 @@ use std::{collections::HashSet, sync::Arc};
 
 use tidings_protocol::frame::total_websocket_len;
 
-use super::undecided::deciding_rooms;
 use crate::{
     event::{DeliveryMode, EncodedEmit},
     transport::queue_charge::QueueCharge,
@@ -96,13 +95,13 @@ impl SnapshotBuffer {
                 .iter()
                 .any(|work| work.rooms.contains(room))
         };
-        emit.rooms.iter().chain(deciding_rooms(emit)).any(is_of)
+        emit.rooms.iter().chain(&emit.deciding_rooms).any(is_of)
     }
 
     /// Drops the undecided emits that skip the members of `room`. Log entries leave placeholders.
     pub(crate) fn on_room_granted(&mut self, room: &Arc<str>) {
         self.buffered_emits.retain_mut(|emit| {
-            if !deciding_rooms(emit).contains(room) {
+            if !emit.deciding_rooms.contains(room) {
                 return true;
             }
             self.total_bytes -= total_websocket_len(emit.encoded_event.frames_without_recovery());
@@ -143,8 +142,7 @@ impl SnapshotBuffer {
     /// Buffers an emit.
     pub(crate) fn push(&mut self, emit: Arc<EncodedEmit>) {
         self.total_bytes += total_websocket_len(emit.encoded_event.frames_without_recovery());
-        self.has_unrelated_emit |=
-            !self.awaits_snapshot(&emit) || !deciding_rooms(&emit).is_empty();
+        self.has_unrelated_emit |= !self.awaits_snapshot(&emit) || !emit.deciding_rooms.is_empty();
         if let DeliveryMode::Conflated { conflation_key, .. } = emit.delivery_mode {
             self.value_keys.insert(conflation_key);
         }

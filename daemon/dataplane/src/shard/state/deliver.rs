@@ -14,7 +14,7 @@ use crate::{
     event::{AckReport, DeliveryMode, EncodedEmit},
     shard::{
         keys::{SocketIndex, SocketKey},
-        sockets::{HeldOutput, undecided::with_deciding_rooms},
+        sockets::HeldOutput,
     },
     transport::outbox::DropPolicy,
 };
@@ -74,7 +74,7 @@ impl ShardState {
         is_served: impl Fn(SocketIndex) -> bool,
     ) {
         let mut waiting: Vec<SocketKey> = Vec::new();
-        for room in emit.excluded_rooms.iter() {
+        for room in emit.exclusions.iter() {
             for index in self.rooms.members(emit.namespace_id, room) {
                 let socket = self.sockets.get_by_index(*index);
                 if socket.is_some_and(|it| it.held.for_snapshots.is_some()) && !is_served(*index) {
@@ -85,8 +85,8 @@ impl ShardState {
         waiting.sort_unstable_by_key(|key| key.index);
         waiting.dedup_by_key(|key| key.index);
         for key in waiting {
-            if let Some(rooms) = self.member(key).pending_exclusions(emit) {
-                self.deliver_to_socket(key.index, &Arc::new(with_deciding_rooms(emit, rooms)));
+            if let Some(undecided) = self.member(key).undecided_emit(emit) {
+                self.deliver_to_socket(key.index, &undecided);
             }
         }
     }

@@ -14,7 +14,7 @@ use super::{
     membership::{start_load, start_snapshot},
 };
 use crate::{
-    event::{EmitRequest, EncodedEvent, Event, RoomName},
+    event::{Emit, Event, RoomName},
     handler::{Effect, SocketContext},
     login::{Grantor, RequestTicket},
     shard::{
@@ -185,7 +185,7 @@ impl ShardState {
                     self.data_plane.shards[self.index]
                         .effect_sender(key, self.removal_log.ticket()),
                 ),
-                Effect::Broadcast(request) => self.data_plane.queue_handler_broadcast(request),
+                Effect::Broadcast(emit) => self.data_plane.queue_handler_broadcast(*emit),
                 Effect::SpawnTask(work) => {
                     let job = self.data_plane.shards[self.index].effects_job(key, work);
                     // Not tied to the connection: the request completes even if that closes.
@@ -254,7 +254,7 @@ impl ShardState {
             return;
         };
         let connection = socket.connection_key;
-        let body = EncodedEvent::new(&socket.namespace_name, event);
+        let body = socket.encode_node_event(event);
         self.admin_reporter.report_handler_emit(socket, event);
         let frames = socket.encode_direct_event(&body);
         self.send_frames(connection, &frames, DropPolicy::Never);
@@ -262,8 +262,8 @@ impl ShardState {
 }
 
 impl DataPlane {
-    fn queue_handler_broadcast(&self, request: EmitRequest) {
-        if self.handler_emit_tx.try_send(request).is_err() {
+    fn queue_handler_broadcast(&self, emit: Emit) {
+        if self.handler_emit_tx.try_send(emit).is_err() {
             tracing::warn!("the handlers' emit queue is full; an emit was dropped");
         }
     }

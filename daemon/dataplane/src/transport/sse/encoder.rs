@@ -236,7 +236,8 @@ mod tests {
     #[test]
     fn large_event_stays_queued_and_whole_until_its_last_step() {
         let frame = |arg: &str| {
-            EncodedEvent::new("/", &Event::for_test("e", &[arg])).sse_frame(&ExtraArgs::default())
+            EncodedEvent::for_test("/", &Event::for_test("e", &[arg]))
+                .sse_frame(&ExtraArgs::default())
         };
         let arg = json!("é".repeat(2 * STEP_BYTES)).to_string();
         for policy in [DropPolicy::WhenFull, DropPolicy::ReplaceByKey(1)] {

@@ -11,9 +11,10 @@ use serde_json::value::RawValue;
 
 use super::{DisconnectScope, PROTOCOL_VERSION};
 use crate::{
+    event::markers,
     ids::is_anonymous,
     linked_servers::{
-        message::{self, ConnectionInfo, MessageToServer, RoomAction, RoomChange},
+        message::{self, ConnectionInfo, MessageToServer, RoomAction, RoomChange, RoomEvent},
         options::OptionLimits,
     },
 };
@@ -165,7 +166,7 @@ impl Serialize for OutboundMessage<'_> {
                 "seq" => it.sequence,
                 "nsp" => it.namespace,
                 "rooms" => it.rooms,
-                "except" => it.excluded_rooms,
+                "except" => ExceptList(it),
                 "volatile" => it.volatile,
                 "p" => PacketParts(&it.packet)
             ),
@@ -185,6 +186,18 @@ impl Serialize for OutboundMessage<'_> {
             ),
             MessageToServer::Drain { has_peers } => message!(to, "drain", "peers" => has_peers),
         }
+    }
+}
+
+/// The `except` of an event, which also carries its options.
+struct ExceptList<'a>(&'a RoomEvent);
+
+impl Serialize for ExceptList<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(markers::encode_for_server(
+            &self.0.exclusions,
+            self.0.encoding,
+        ))
     }
 }
 

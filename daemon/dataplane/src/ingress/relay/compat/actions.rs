@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tidings_storage::{ReplicatedRecord, Revocation};
 
 use crate::{
-    event::{EmitOptions, RoomClass},
+    event::{EmitOptions, RoomClass, markers},
     hub::{LocalNode, actions::ActionOutcome},
     ingress::relay::{
         actions::PeerAction,
@@ -33,7 +33,7 @@ pub(in crate::ingress::relay) fn forward_server_action(
             ..EmitOptions::default()
         };
         let mut target = command.target.clone();
-        target.except.extend(options.to_markers());
+        target.except.extend(markers::encode_options(&options));
         encode_node_message(
             local,
             NODE_RECIPIENT_ID,
@@ -105,7 +105,7 @@ pub(in crate::ingress::relay) async fn receive_server_action(
     mut target: SocketSelector,
     action: SocketAction,
 ) {
-    let source = match EmitOptions::take_from(&mut target.except).is_from_adapter {
+    let source = match markers::take_options(&mut target.except).is_from_adapter {
         true => ActionSource::Adapter,
         false => ActionSource::Server,
     };

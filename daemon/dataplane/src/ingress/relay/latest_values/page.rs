@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    event::{EncodedEvent, Event, RoomClass},
+    event::{EmitOptions, EncodedEvent, Event, EventKind, Exclusions, RoomClass, markers},
     hub::{LocalNode, conflated::ConflatedValue},
     peers::NamespacedRoom,
     room_index::{LatestValue, ValueContent},
@@ -23,7 +23,10 @@ pub(in crate::ingress::relay) struct PeerLatestValue {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
     #[serde(default, rename = "except", skip_serializing_if = "Vec::is_empty")]
-    excluded_rooms: Vec<Arc<str>>,
+    excluded_rooms: Vec<String>,
+    /// Markers of the event's `EncodingOptions`. Releases before 0.3.0 ignore them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    options: Vec<String>,
     #[serde(rename = "event")]
     encoded_event: Vec<u8>,
     /// Number of `excluded_rooms` that apply, if the others are for the emit's later rooms.
@@ -64,8 +67,8 @@ impl PageEncoder {
         let emit = &value.encoded_emit;
         let namespace = local.room_index.namespaces.name_of(emit.namespace_id)?;
         let exclusions = match self.shares_contents {
-            true => emit.excluded_rooms.whole_list(),
-            false => &emit.excluded_rooms[..],
+            true => emit.exclusions.for_last_part(),
+            false => emit.exclusions.clone(),
         };
         let address = event_address(value);
         let mut encoded = PeerLatestValue {
@@ -74,15 +77,21 @@ impl PageEncoder {
             age_ms: local.peers.clock.now_ns().saturating_sub(value.version) / NANOS_PER_MILLI,
             version: Some(value.version),
             excluded_rooms: Vec::new(),
+            options: Vec::new(),
             encoded_event: Vec::new(),
-            exclusion_count: Some(emit.excluded_rooms.len()).filter(|it| *it < exclusions.len()),
+            exclusion_count: (emit.exclusions.served().len() < exclusions.served().len())
+                .then(|| encode_exclusions(&emit.exclusions).count()),
             content_index: self.index_by_event.get(&address).map(|(index, _)| *index),
         };
         if encoded.content_index.is_none() {
             encoded.encoded_event = emit.encoded_event.to_event()?.to_bytes().into();
-            encoded.excluded_rooms = exclusions.to_vec();
+            encoded.excluded_rooms = encode_exclusions(&exclusions).map(String::from).collect();
+            encoded.options = markers::encode_options(&EmitOptions {
+                encoding: emit.encoded_event.options(),
+                ..EmitOptions::default()
+            });
             self.content_bytes += emit.encoded_event.frame_memory_bytes();
-            self.content_bytes += exclusions.iter().map(|it| it.len()).sum::<usize>();
+            self.content_bytes += encode_exclusions(&exclusions).map(str::len).sum::<usize>();
             if self.shares_contents {
                 let first = (self.values.len(), emit.encoded_event.clone());
                 self.index_by_event.insert(address, first);
@@ -112,10 +121,15 @@ impl PeerLatestValue {
         version: u64,
     ) -> Option<(String, Arc<ValueContent>)> {
         let event = Event::from_bytes(&self.encoded_event.clone().into())?;
+        let mut list = markers::ListDecoder::default();
+        for name in self.excluded_rooms.iter().chain(&self.options) {
+            list.push(name);
+        }
+        let (exclusions, options) = list.finish();
         let content = local.room_index.latest_values.contents.find_or_create(
             version,
-            EncodedEvent::new(&self.namespace, &event),
-            self.excluded_rooms.clone().into(),
+            EncodedEvent::new(&self.namespace, &event, EventKind::Plain, options.encoding),
+            exclusions,
         );
         Some((event.name, content))
     }
@@ -156,7 +170,10 @@ pub(super) fn store_page(
                     room: value.room.clone(),
                     event_name: &event_name,
                     content: &content,
-                    exclusion_count: value.exclusion_count.unwrap_or(first.excluded_rooms.len()),
+                    served_count: markers::count_served(
+                        &first.excluded_rooms,
+                        value.exclusion_count.unwrap_or(usize::MAX),
+                    ),
                     conflation,
                     version,
                 });
@@ -165,6 +182,11 @@ pub(super) fn store_page(
         }
     }
     rooms
+}
+
+fn encode_exclusions(exclusions: &Exclusions) -> impl Iterator<Item = &str> {
+    let except = exclusions.except().iter().map(|room| &**room);
+    except.chain(markers::encode_served(exclusions.served()))
 }
 
 fn event_address(value: &LatestValue) -> usize {

@@ -7,7 +7,6 @@ use crate::{
     event::{DeliveryMode, EncodedEmit},
     shard::{
         keys::{SocketIndex, SocketKey},
-        sockets::undecided::with_deciding_rooms,
         state::ShardState,
     },
 };
@@ -97,11 +96,7 @@ impl ShardState {
                 .sockets
                 .get_by_index(index)
                 .filter(|it| it.held.for_snapshots.is_some() && it.held.for_connect.is_none())
-                .and_then(|_| {
-                    self.member(self.sockets.key_of(index))
-                        .pending_exclusions(emit)
-                })
-                .map(|rooms| Arc::new(with_deciding_rooms(emit, rooms)));
+                .and_then(|_| self.member(self.sockets.key_of(index)).undecided_emit(emit));
             self.deliver_to_socket(index, undecided.as_ref().unwrap_or(&placeholder));
         }
     }
