@@ -25,8 +25,11 @@
 //! | `jobs` | `JobBacklog` | jobs that wait for the control plane |
 //! | `command` | `Command` | the mailbox's commands, and the handle to a shard |
 //! | `context` | `DataPlane` | state shared by all shards of a node |
-//! | `recovery` | `RecoveryTracker` | record owners, record releases and copied emits |
+//! | `recovery` | `RecoveryTracker` | cursors, copied emits, and the owners, writes and releases of records |
 //! | `membership` | `Memberships` | joins and leaves, and checks of one socket's rooms |
+//! | `queries` | `SocketQueries` | finds and describes sockets |
+//! | `recipients` | `Recipients` | chooses and reports the recipients of emits |
+//! | `outboxes` | `Outboxes` | queues emits, frames and held output |
 //! | `polling` | | routes HTTP polls and POSTs to a shard |
 //! | `state` | `ShardState` | everything that a shard owns, and the operations on it |
 //! | `moving` | `MovableClient` | connections that a rebalance closes |
@@ -46,8 +49,11 @@ mod loop_status;
 mod membership;
 pub mod metrics;
 pub(crate) mod moving;
+mod outboxes;
 mod overtaking_commands;
 pub mod polling;
+mod queries;
+mod recipients;
 mod recovery;
 mod rooms;
 mod sockets;

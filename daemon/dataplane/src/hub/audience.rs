@@ -30,7 +30,9 @@ impl Hub {
             .query_shards(move |state| {
                 (
                     state.index,
-                    state.find_connections(&shared, MAX_CONNECTIONS + 1),
+                    state
+                        .queries()
+                        .find_connections(&shared, MAX_CONNECTIONS + 1),
                 )
             })
             .await;

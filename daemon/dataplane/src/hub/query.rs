@@ -23,7 +23,7 @@ impl Hub {
     /// Returns the sockets that match `target`, sorted by id.
     pub async fn list_sockets(&self, target: SocketSelector) -> Vec<SocketInfo> {
         let target = Arc::new(target);
-        let inspect = move |state: &mut ShardState| state.list_sockets(&target);
+        let inspect = move |state: &mut ShardState| state.queries().list_sockets(&target);
         let mut sockets: Vec<SocketInfo> = self
             .query_shards(inspect)
             .await
@@ -43,8 +43,11 @@ impl Hub {
         limit: usize,
     ) -> (usize, Vec<SocketInfo>) {
         let (target, after) = (Arc::new(target), after.map(Arc::<str>::from));
-        let inspect =
-            move |state: &mut ShardState| state.list_sockets_page(&target, after.as_deref(), limit);
+        let inspect = move |state: &mut ShardState| {
+            state
+                .queries()
+                .list_sockets_page(&target, after.as_deref(), limit)
+        };
         let (mut count, mut sockets) = (0, Vec::new());
         for (found, page) in self.query_shards(inspect).await {
             count += found;
@@ -57,7 +60,7 @@ impl Hub {
     /// Returns the users of the matching sockets, and the sockets of one page of them.
     pub(crate) async fn list_users_page(&self, query: &UserPageQuery) -> UserPage {
         let shared = Arc::new(query.clone());
-        let pages = self.query_shards(move |state| state.list_users_page(&shared));
+        let pages = self.query_shards(move |state| state.queries().list_users_page(&shared));
         query.merge(pages.await)
     }
 

@@ -21,6 +21,7 @@ use tidings_protocol::reason::Reason;
 use self::transport::ClosingTransports;
 use crate::{
     connection_options::TransportOptions,
+    limits::RateLimiter,
     linked_servers::LinkedServers,
     shard::{
         keys::{ConnectionKey, INITIAL_TABLE_CAPACITY},
@@ -241,6 +242,31 @@ impl ConnectionTable {
     fn next_generation(&mut self) -> u32 {
         self.last_generation = self.last_generation.wrapping_add(1);
         self.last_generation
+    }
+
+    /// Restores the deadline of a connection that has cancelled its CONNECT before any login.
+    pub(crate) fn close_soon_if_awaiting_login(
+        &mut self,
+        key: ConnectionKey,
+        limits: &RateLimiter,
+        timers: &mut Timers,
+    ) {
+        if self
+            .get_mut(key)
+            .is_some_and(|it| it.handshake_quota(limits).is_awaiting_login())
+        {
+            self.schedule_close_after_rejection(key, timers);
+        }
+    }
+
+    /// Counts a connection's handshake against its address. Returns `false` if that is at its limit.
+    pub(crate) fn try_count_against_address(
+        &mut self,
+        key: ConnectionKey,
+        limits: &RateLimiter,
+    ) -> bool {
+        self.get_mut(key)
+            .is_none_or(|it| it.handshake_quota(limits).try_move_to_address())
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use super::keys::SocketKey;
 
 #[derive(Default)]
-pub(super) struct OvertakingCommands {
+pub(crate) struct OvertakingCommands {
     newest_ms: u64,
     expires_ms: u64,
     by_membership: HashMap<(SocketKey, String), LatestCommands>,
@@ -32,7 +32,7 @@ impl LatestCommands {
 
 impl OvertakingCommands {
     /// Notes a fetched command's time. All is forgotten once the last command has expired.
-    pub(super) fn record_period(&mut self, issued_ms: u64, expires_ms: u64) {
+    pub(crate) fn record_period(&mut self, issued_ms: u64, expires_ms: u64) {
         self.newest_ms = self.newest_ms.max(issued_ms);
         self.expires_ms = self.expires_ms.max(expires_ms);
     }

@@ -1,6 +1,9 @@
 //! A shard's recovery bookkeeping: which socket owns which record, the records that await release,
 //! and the emits that were copied to several recoverable rooms.
 
+mod cursor;
+mod record_write;
+
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
@@ -25,6 +28,11 @@ use crate::{
         loop_status::EventLoopStatus,
         sockets::{Socket, SocketTable},
     },
+};
+
+pub(super) use self::{
+    cursor::{CursorUpdate, EntryOutcome},
+    record_write::RecordWrite,
 };
 
 /// All shards together track copies in this fraction of the node's memory.
@@ -61,7 +69,7 @@ impl RecoveryTracker {
 
     /// Returns whether all nodes read compact records. A node that is down counts only if it was
     /// known to before, because it may return with an earlier release.
-    pub(super) fn may_compact_records(&mut self) -> bool {
+    fn may_compact_records(&mut self) -> bool {
         let plane = &self.data_plane;
         let peer_count = plane
             .peers

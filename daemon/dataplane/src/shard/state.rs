@@ -4,7 +4,8 @@
 //!
 //! The submodules add methods to `ShardState` and form one layer, because they call each other:
 //! queueing output may close a connection, and closing one may handle its buffered input. An
-//! operation that changes one part and cannot close a connection belongs to that part.
+//! operation that cannot close a connection belongs to the part that it changes, or to a view of a
+//! few parts, such as `Outboxes`.
 //!
 //! | module | operations |
 //! |---|---|
@@ -15,7 +16,7 @@
 //! | `effects` | calls to the handler, and the effects that it requests |
 //! | `membership` | what follows a join: the interest barrier, snapshots and earlier events |
 //! | `deliver` | emits from the mailbox |
-//! | `output` | queueing frames and flushing outboxes |
+//! | `output` | flushing outboxes, and closing the connections whose output fails |
 //! | `backlog` | limits on queued output, slow readers, and shedding |
 //! | `records` | feeds and records of recoverable sockets |
 //! | `linked` | commands from linked servers, and failover |
@@ -92,7 +93,7 @@ pub struct ShardState {
     pub(crate) sockets: SocketTable,
     rooms: Rooms,
     removal_log: RemovalLog,
-    overtaking_commands: OvertakingCommands,
+    pub(crate) overtaking_commands: OvertakingCommands,
     peer_ack_barrier: PeerAckBarrier,
     pub(super) delivery: DeliveryState,
     pub(super) recovery_tracker: RecoveryTracker,

@@ -10,6 +10,7 @@ use tidings_protocol::reason::Transport;
 use crate::{
     handler::Handshake,
     linked_servers::{application::ApplicationName, message::ClientNumber},
+    login::RemovalLog,
 };
 
 pub use user_page::{UserPage, UserPageQuery};
@@ -123,6 +124,14 @@ impl SocketSelector {
         }
         if let SocketAction::Join(rooms) | SocketAction::Leave(rooms) = action {
             application.qualify(rooms);
+        }
+    }
+
+    /// Cancels the pending joins of those `rooms` whose own members this selects. A socket that is
+    /// about to join is no member yet, so a leave does not find it.
+    pub(super) fn cancel_pending_joins(&self, rooms: &[String], removals: &mut RemovalLog) {
+        for room in rooms.iter().filter(|room| self.rooms.contains(room)) {
+            removals.record_for_room(self.namespace.as_deref(), room, &self.except);
         }
     }
 

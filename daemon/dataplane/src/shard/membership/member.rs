@@ -1,9 +1,10 @@
-//! Checks whether one socket gets an emit that was stored or held back.
+//! Checks one socket's rooms, and whether it gets an emit that was stored or held back.
 
 use std::sync::Arc;
 
 use crate::{
     event::EncodedEmit,
+    login::{RemovalLog, RequestTicket},
     shard::{keys::SocketIndex, rooms::Rooms, sockets::Socket},
 };
 
@@ -32,6 +33,28 @@ impl Member<'_> {
     pub(in crate::shard) fn is_subscribed(self, room: &str) -> bool {
         let recovery = self.socket.and_then(|it| it.recovery_state.as_ref());
         self.is_granted(room) && !recovery.is_some_and(|it| it.is_leaving_room(room))
+    }
+
+    /// Returns whether the socket has been in `room` since `at_ms` or longer.
+    pub(in crate::shard) fn had_joined(self, room: &str, at_ms: u64) -> bool {
+        self.is_in(room)
+            && self
+                .socket
+                .is_some_and(|it| it.join_log.joined_ms(room) <= at_ms)
+    }
+
+    /// Returns whether a removal keeps the socket's request from joining `room`.
+    pub(in crate::shard) fn is_join_cancelled(
+        self,
+        removals: &RemovalLog,
+        ticket: &RequestTicket,
+        room: &Arc<str>,
+    ) -> bool {
+        self.socket.is_none_or(|it| {
+            removals.cancels_join(ticket, (&it.namespace_name, &it.id), room, |room| {
+                self.is_in(room)
+            })
+        })
     }
 
     /// Returns whether an emit that was held back may be released to the socket.

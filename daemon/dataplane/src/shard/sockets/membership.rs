@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Instant};
 
 use tidings_common::{claims::Claims, clock::now_ms};
-use tidings_protocol::frame::Frame;
+use tidings_protocol::{frame::Frame, reason::Reason};
 
 use super::{HeldOutput, Socket, SocketTable};
 use crate::{
-    cursor::slot::LogOffset,
+    cursor::slot::{LogOffset, Position},
     event::RoomClass,
     handler::ApplicationHandler,
     login::Grantor,
@@ -134,6 +134,27 @@ impl Socket {
                 .hold_rooms(notice.rooms);
         }
         self.defer_ack_until_commit(notice.frames)
+    }
+
+    /// Makes the record cover a copy that was sent, so that a recovery drops the others. Returns
+    /// whether the record must be written.
+    pub(crate) fn cover_copy(&mut self, room: &Arc<str>, position: Position) -> bool {
+        // A removal that is being applied makes the next write itself.
+        let has_no_removal = self.held.for_removals.is_none();
+        !self.wants_room_names
+            && self.recovery_state.as_mut().is_some_and(|it| {
+                it.cover_copy(room, position) && (has_no_removal || it.is_record_io_in_flight())
+            })
+    }
+
+    /// Returns whether the record must be written for its skips when the socket ends for `reason`.
+    pub(crate) fn must_save_skips(&self, reason: Reason) -> bool {
+        self.recovery_state
+            .as_ref()
+            .is_some_and(|it| it.skips.has_unsaved())
+            && reason.is_recoverable()
+            && reason != Reason::Replaced
+            && self.held.for_removals.is_none()
     }
 }
 

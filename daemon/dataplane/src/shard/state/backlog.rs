@@ -8,11 +8,7 @@ use tidings_protocol::reason::Reason;
 use super::ShardState;
 use crate::{
     memory_budget::ShedAction,
-    shard::{
-        keys::{ConnectionKey, SocketIndex},
-        metrics::ConnectOutcome,
-        sockets::ClientBehind,
-    },
+    shard::{keys::ConnectionKey, metrics::ConnectOutcome, sockets::ClientBehind},
 };
 
 /// Age below which a connection that exceeds `limits.backlog` is told not to reconnect. Connecting
@@ -20,18 +16,6 @@ use crate::{
 const RECONNECT_LOOP_WINDOW: Duration = Duration::from_secs(30);
 
 impl ShardState {
-    /// Enforces the limit on the output that is held back for a socket.
-    pub(super) fn check_held_output(&mut self, index: SocketIndex) {
-        let socket = &self.sockets[index];
-        let (key, held) = (socket.connection_key, socket.held.total_bytes());
-        let limits = self.connections.outbox_limits();
-        let connection = self.connections.get(key);
-        let limits = connection.map_or(limits, |it| limits.raised_for(it.options()));
-        if !limits.allows_held_bytes(held) {
-            self.handle_exceeded_backlog(key);
-        }
-    }
-
     /// Closes the connections that have had a backlog for too long without reading any of it.
     pub(super) fn close_slow_readers(&mut self, now: Instant) {
         let soft_limit = self.data_plane.settings.max_outbox_bytes;
@@ -51,7 +35,7 @@ impl ShardState {
                     connection.record_slow_reader(&mut self.counters);
                     self.close_connection(key, Reason::SlowReader);
                 }
-                false => self.schedule_flush_or_close(key, written),
+                false => self.queue_output(|it| it.finish(key, written)),
             }
         }
     }
@@ -81,7 +65,7 @@ impl ShardState {
             }
             self.tear_down_socket(index, Reason::ServerDisconnect);
         }
-        self.schedule_flush(key);
+        self.outboxes().schedule_flush(key);
     }
 
     /// Closes those of `clients` that this shard has, and frees their queues at once.

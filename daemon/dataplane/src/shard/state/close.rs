@@ -95,10 +95,17 @@ impl ShardState {
             &self.rooms,
             servers,
         );
-        self.write_last_skips(self.sockets.key_of(index), reason);
+        if self.sockets[index].must_save_skips(reason) {
+            self.try_write_recovery_record(self.sockets.key_of(index));
+        }
         self.memberships().leave_all(index);
         let socket = self.sockets.remove(index);
-        self.store_uncommitted_removals(&socket, reason);
+        if let Some(job) = self
+            .recovery_tracker
+            .uncommitted_removals_job(&socket, reason)
+        {
+            self.job_backlog.submit(job, None, &self.connections);
+        }
         self.metrics.socket_count.fetch_sub(1, Relaxed);
         self.data_plane
             .room_index

@@ -76,10 +76,13 @@ async fn run_namespace_connect(
     }
     let mut outcome = decide_admission(&state, connection, request, recovery).await?;
     loop {
-        if state
-            .borrow_mut()
-            .exceeds_address_limit(connection, &outcome)
-        {
+        let exceeds_limit = rate_limit::counts_against_address(&outcome) && {
+            let state = &mut *state.borrow_mut();
+            !state
+                .connections
+                .try_count_against_address(connection, &state.data_plane.limits)
+        };
+        if exceeds_limit {
             recovery_permit = None;
             rate_limit::delay_rejection(&state, connection).await?;
         }
@@ -282,7 +285,11 @@ impl ShardState {
         let connection = self.connections.get_mut(key);
         if !connection.is_some_and(|it| it.finish_connect(namespace)) {
             // The client disconnected or left the namespace meanwhile.
-            self.close_soon_if_awaiting_login(key);
+            self.connections.close_soon_if_awaiting_login(
+                key,
+                &self.data_plane.limits,
+                &mut self.timers,
+            );
             if let Ok((admission, start)) = &outcome {
                 self.recovery_tracker
                     .release_claimed_record(admission, start, &self.loop_status);

@@ -3,24 +3,34 @@
 
 mod batch;
 mod conflated;
-mod cursor;
+mod skips;
 
 use std::{slice, sync::Arc, time::Instant};
-
-use tidings_protocol::frame::Frame;
 
 use super::ShardState;
 use crate::{
     event::{AckReport, DeliveryMode, EncodedEmit},
     shard::{
-        keys::{SocketIndex, SocketKey},
-        sockets::HeldOutput,
+        keys::SocketIndex,
+        recipients::Recipients,
+        recovery::{CursorUpdate, EntryOutcome},
     },
-    transport::outbox::DropPolicy,
 };
-pub(super) use cursor::CursorUpdate;
 
 impl ShardState {
+    fn recipients(&mut self) -> Recipients<'_> {
+        Recipients {
+            room_index: &self.data_plane.room_index,
+            metrics: &self.metrics,
+            counters: &self.counters,
+            connections: &self.connections,
+            sockets: &self.sockets,
+            rooms: &self.rooms,
+            delivery: &mut self.delivery,
+            admin_reporter: &mut self.admin_reporter,
+        }
+    }
+
     /// Delivers an emit to its recipients on this shard.
     pub(super) fn deliver_emit(&mut self, emit: &Arc<EncodedEmit>) {
         let before = self.counters.delivery_count;
@@ -52,7 +62,7 @@ impl ShardState {
     }
 
     fn deliver_to_recipients(&mut self, emit: &Arc<EncodedEmit>) {
-        let targets = self.select_and_report_recipients(slice::from_ref(emit));
+        let targets = self.recipients().select_and_report(slice::from_ref(emit));
         let excluded = self.delivery.take_excluded_members();
         for index in &targets {
             self.deliver_to_socket(*index, emit);
@@ -73,18 +83,10 @@ impl ShardState {
         emit: &EncodedEmit,
         is_served: impl Fn(SocketIndex) -> bool,
     ) {
-        let mut waiting: Vec<SocketKey> = Vec::new();
-        for room in emit.exclusions.iter() {
-            for index in self.rooms.members(emit.namespace_id, room) {
-                let socket = self.sockets.get_by_index(*index);
-                if socket.is_some_and(|it| it.held.for_snapshots.is_some()) && !is_served(*index) {
-                    waiting.push(self.sockets.key_of(*index));
-                }
-            }
+        if emit.exclusions.is_empty() {
+            return;
         }
-        waiting.sort_unstable_by_key(|key| key.index);
-        waiting.dedup_by_key(|key| key.index);
-        for key in waiting {
+        for key in self.recipients().find_pending_members(emit, is_served) {
             if let Some(undecided) = self.member(key).undecided_emit(emit) {
                 self.deliver_to_socket(key.index, &undecided);
             }
@@ -93,17 +95,17 @@ impl ShardState {
 
     /// Delivers one room's copy of an emit. Sockets that skip it for an earlier copy are not reported.
     fn deliver_copy(&mut self, emit: &Arc<EncodedEmit>) {
-        let mut targets = self.select_recipients(emit);
+        let mut targets = self.recipients().select(emit);
         let excluded = self.delivery.take_excluded_members();
         targets.retain(|index| self.deliver_to_socket(*index, emit));
-        self.report_recipients(&targets, slice::from_ref(emit));
+        self.recipients().report(&targets, slice::from_ref(emit));
         self.delivery.recycle_recipient_list(targets);
         self.skip_excluded_members(emit, excluded);
     }
 
     /// Delivers an emit that requests acknowledgements, and returns the recipients' ids.
     fn deliver_with_ack_request(&mut self, emit: &Arc<EncodedEmit>) -> Vec<Arc<str>> {
-        let targets = self.select_and_report_recipients(slice::from_ref(emit));
+        let targets = self.recipients().select_and_report(slice::from_ref(emit));
         let mut sent = Vec::with_capacity(targets.len());
         for index in &targets {
             self.deliver_to_socket(*index, emit);
@@ -116,35 +118,6 @@ impl ShardState {
         }
         self.delivery.recycle_recipient_list(targets);
         sent
-    }
-
-    /// Returns the recipients that `emits` share, and reports the delivery to the Admin UI.
-    fn select_and_report_recipients(&mut self, emits: &[Arc<EncodedEmit>]) -> Vec<SocketIndex> {
-        let targets = self.select_recipients(&emits[0]);
-        self.report_recipients(&targets, emits);
-        targets
-    }
-
-    fn report_recipients(&mut self, targets: &[SocketIndex], emits: &[Arc<EncodedEmit>]) {
-        self.admin_reporter.report_sent_emits(
-            targets,
-            emits,
-            &self.sockets,
-            &self.data_plane.room_index,
-        );
-    }
-
-    fn select_recipients(&mut self, emit: &EncodedEmit) -> Vec<SocketIndex> {
-        let targets = self
-            .delivery
-            .select_recipients(emit, &self.rooms, &self.sockets);
-        if self.metrics.are_most_clients_lagging(&self.counters)
-            && self.sockets.are_most_lagging(&targets, &self.connections)
-        {
-            // Slow down further emits to these rooms.
-            self.metrics.lagging_rooms.insert_rooms_of(emit);
-        }
-        targets
     }
 
     /// Delivers an emit to one socket, or holds it back. Returns `false` if the socket skips it.
@@ -161,7 +134,7 @@ impl ShardState {
             return false;
         };
         if socket.held.try_hold(emit) {
-            self.check_held_output(index);
+            self.queue_output(|it| it.check_held_output(index));
             return true;
         }
         self.send_emit(index, emit, CursorUpdate::Advance)
@@ -176,96 +149,31 @@ impl ShardState {
         emit: &Arc<EncodedEmit>,
         cursor_update: CursorUpdate,
     ) -> bool {
-        let is_sent = self.pass_entry(index, emit, cursor_update);
-        if is_sent {
-            self.queue_emit(index, emit);
-            if let DeliveryMode::Recoverable {
-                offset,
-                multi_room_emit_id: Some(_),
-                ..
-            } = &emit.delivery_mode
-            {
-                self.cover_copy(index, &emit.rooms[0], offset.position);
+        match self
+            .recovery_tracker
+            .pass_entry(&mut self.sockets[index], emit, cursor_update)
+        {
+            EntryOutcome::Send => {}
+            EntryOutcome::Drop => return false,
+            EntryOutcome::SaveSkip => {
+                self.schedule_write_of_skips(self.sockets.key_of(index));
+                return false;
             }
         }
-        is_sent
-    }
-
-    #[inline]
-    fn queue_emit(&mut self, index: SocketIndex, emit: &Arc<EncodedEmit>) {
-        let socket = &self.sockets[index];
-        let connection = socket.connection_key;
-        let policy = drop_policy(&emit.delivery_mode);
-        if let DeliveryMode::AckRequested(call) = &emit.delivery_mode
-            && !socket.is_sse
-        {
-            self.sockets.expect_ack(index, call);
-        }
-        let socket = &mut self.sockets[index];
-        self.counters.delivery_count += 1;
-        let event = &emit.encoded_event;
-        let extra = &mut self.delivery.extra_args;
-        extra.clear();
-        if socket.wants_room_names {
-            let is_own = |room: &&str| {
-                self.rooms.has_member(socket.namespace, room, index)
-                    && socket.is_room_named(room, emit, &*self.data_plane.client_handler)
-            };
-            extra.push_rooms(emit.rooms.iter().map(|room| &**room).filter(is_own));
-            if socket.sends_requests
-                && let DeliveryMode::Recoverable { offset, .. } = &emit.delivery_mode
-            {
-                extra.add_mark("seq", offset.position.seq);
-            }
-        }
-        let is_logged = matches!(emit.delivery_mode, DeliveryMode::Recoverable { .. });
-        let recovery = socket
-            .recovery_state
-            .as_deref()
-            .filter(|it| is_logged && it.has_recovery_record());
-        let offset = recovery.map(|it| (it.cursor(), it.catch_up_progress()));
-        if let Some(buffer) = &mut socket.held.for_removals
-            && let Some(version) = buffer.version_awaited_by(emit)
-        {
-            let held = HeldOutput::Emit {
-                emit: emit.clone(),
-                room_names: std::mem::take(extra),
-                offset: offset.map(|(cursor, progress)| (cursor.clone(), progress)),
-            };
-            buffer.push(version, held);
-            return self.check_held_output(index);
-        }
-        if let Some((cursor, progress)) = offset {
-            extra.push_offset(cursor, progress);
-        }
-        if matches!(emit.delivery_mode, DeliveryMode::Volatile)
+        self.queue_output(|it| it.queue_emit(index, emit));
+        if let DeliveryMode::Recoverable {
+            offset,
+            multi_room_emit_id: Some(_),
+            ..
+        } = &emit.delivery_mode
+            && let Some(socket) = self.sockets.get_by_index_mut(index)
             && self
-                .connections
-                .drops_volatile_event(connection, &mut self.counters)
+                .rooms
+                .has_member(socket.namespace, &emit.rooms[0], index)
+            && socket.cover_copy(&emit.rooms[0], offset.position)
         {
-            return;
+            self.write_recovery_record(self.sockets.key_of(index));
         }
-        let (limits, counters) = (self.connections.outbox_limits(), &mut self.counters);
-        let Some(client) = self.connections.get_mut(connection) else {
-            return;
-        };
-        let queued = if extra.is_empty() && !socket.is_sse {
-            // The event's recipients share the work of compressing.
-            let compress = |frame: &Frame| event.compress_frame(frame);
-            client.queue_frames(socket.frames_of(event), compress, policy, limits, counters)
-        } else {
-            client.queue_event(event, extra, policy, limits, counters)
-        };
-        self.schedule_flush_or_close(connection, queued);
-    }
-}
-
-pub(super) fn drop_policy(mode: &DeliveryMode) -> DropPolicy {
-    match mode {
-        DeliveryMode::Live | DeliveryMode::AckRequested(_) | DeliveryMode::Recoverable { .. } => {
-            DropPolicy::Never
-        }
-        DeliveryMode::Volatile | DeliveryMode::BestEffort => DropPolicy::WhenFull,
-        DeliveryMode::Conflated { conflation_key, .. } => DropPolicy::ReplaceByKey(*conflation_key),
+        true
     }
 }

@@ -209,10 +209,10 @@ impl ShardState {
         grantor: &Grantor,
         origin: EffectOrigin<'_>,
     ) -> bool {
-        if origin
-            .ticket()
-            .is_some_and(|it| self.is_join_cancelled(key, it, &room))
-        {
+        if origin.ticket().is_some_and(|it| {
+            self.member(key)
+                .is_join_cancelled(&self.removal_log, it, &room)
+        }) {
             return false;
         }
         let room = RoomName::new(room)

@@ -1,12 +1,11 @@
 //! Takes rooms from a socket, and tells its client.
 //!
 //! A removal cancels pending joins, sends the events that precede it (`flush`), and ends the
-//! membership, all in one step. The notice and later events wait for the record (`commit`).
+//! membership, all in one step. The notice and later events wait for the record (`outboxes::held`).
 //!
 //! The notice may go to a connection that is already dead, so recent losses are kept in the recovery
 //! record and reported again after a recovery.
 
-mod commit;
 mod flush;
 
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use super::ShardState;
 use crate::{
     event::BROADCAST_ROOM,
     login::{LossReason, RequestTicket},
-    shard::{admin::tail, keys::SocketKey, rooms::LossNotice, target::SocketSelector},
+    shard::{admin::tail, keys::SocketKey, rooms::LossNotice},
 };
 
 impl ShardState {
@@ -47,32 +46,6 @@ impl ShardState {
             return self.write_recovery_record(key);
         }
         self.record_and_report_loss(key, &lost, reason);
-    }
-
-    /// Cancels the pending joins of those `rooms` whose own members `target` selects. A socket that
-    /// is about to join is no member yet, so a leave does not find it.
-    pub(super) fn cancel_pending_joins(&mut self, target: &SocketSelector, rooms: &[String]) {
-        for room in rooms.iter().filter(|room| target.rooms.contains(room)) {
-            self.removal_log
-                .record_for_room(target.namespace.as_deref(), room, &target.except);
-        }
-    }
-
-    /// Returns whether a removal keeps an existing socket's request from joining `room`.
-    pub(super) fn is_join_cancelled(
-        &self,
-        key: SocketKey,
-        ticket: &RequestTicket,
-        room: &Arc<str>,
-    ) -> bool {
-        let socket = &self.sockets[key.index];
-        let is_member = |room: &str| self.member(key).is_in(room);
-        self.removal_log.cancels_join(
-            ticket,
-            (&socket.namespace_name, &socket.id),
-            room,
-            is_member,
-        )
     }
 
     /// Removes a socket from rooms without telling anyone. Returns those that its client was not

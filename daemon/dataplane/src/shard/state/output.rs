@@ -1,74 +1,50 @@
-//! Output to clients: queues frames in outboxes, and flushes outboxes to their transports.
+//! Flushes outboxes to their transports, and closes the connections whose output fails.
 
 use tidings_protocol::{frame::Frame, reason::Reason};
 
 use super::ShardState;
 use crate::{
-    compression::compress_frame,
-    recovery::replay::{MissedEvent, Replay, ReplayFormat},
     shard::{
-        connections::{Connection, OutboxLimits, QueueError},
+        connections::QueueError,
         keys::ConnectionKey,
-        metrics::LocalCounters,
+        outboxes::{Outboxes, QueueFailure, QueueResult},
     },
     transport::outbox::DropPolicy,
 };
 
 impl ShardState {
+    #[inline]
+    pub(super) fn outboxes(&mut self) -> Outboxes<'_> {
+        Outboxes {
+            data_plane: &self.data_plane,
+            loop_status: &self.loop_status,
+            rooms: &self.rooms,
+            sockets: &mut self.sockets,
+            connections: &mut self.connections,
+            delivery: &mut self.delivery,
+            counters: &mut self.counters,
+        }
+    }
+
     /// Queues frames for a connection, and closes it if they do not fit.
     pub(super) fn send_frames(&mut self, key: ConnectionKey, frames: &[Frame], policy: DropPolicy) {
-        self.queue_output(key, |connection, limits, counters| {
-            connection.queue_frames(frames, compress_frame, policy, limits, counters)
-        });
+        self.queue_output(|it| it.queue_frames(key, frames, policy));
     }
 
     /// Calls `queue` to add to a connection's outbox, and closes the connection if that fails.
-    pub(super) fn queue_output(
-        &mut self,
-        key: ConnectionKey,
-        queue: impl FnOnce(&mut Connection, OutboxLimits, &mut LocalCounters) -> Result<(), QueueError>,
-    ) {
-        let limits = self.connections.outbox_limits();
-        if let Some(connection) = self.connections.get_mut(key) {
-            let queued = queue(connection, limits, &mut self.counters);
-            self.schedule_flush_or_close(key, queued);
+    #[inline]
+    pub(super) fn queue_output(&mut self, queue: impl FnOnce(&mut Outboxes<'_>) -> QueueResult) {
+        if let Err(failure) = queue(&mut self.outboxes()) {
+            self.handle_queue_failure(failure);
         }
     }
 
-    /// Marks a connection dirty after queueing, or handles the failure to queue.
-    pub(super) fn schedule_flush_or_close(
-        &mut self,
-        key: ConnectionKey,
-        queued: Result<(), QueueError>,
-    ) {
-        match queued {
-            Ok(()) => self.schedule_flush(key),
-            Err(QueueError::StreamFailed) => self.close_connection(key, Reason::TransportClose),
-            Err(QueueError::BacklogExceeded) => self.handle_exceeded_backlog(key),
-        }
-    }
-
-    /// Queues stored events, whose frames are built as the client reads.
-    pub(super) fn send_replay(
-        &mut self,
-        key: ConnectionKey,
-        events: Vec<std::sync::Arc<MissedEvent>>,
-        format: ReplayFormat,
-    ) {
-        if let Some(connection) = self.connections.get_mut(key) {
-            let replay = Replay::new(events, format, connection.per_message_deflate());
-            connection.queue_replay(replay, &mut self.counters);
-            self.schedule_flush(key);
-        }
-    }
-
-    /// Schedules a connection for the next flush.
-    pub(super) fn schedule_flush(&mut self, key: ConnectionKey) {
-        let Some(connection) = self.connections.get_mut(key) else {
-            return;
-        };
-        if self.delivery.schedule_flush(key, connection) {
-            self.loop_status.wake_unless_running_step();
+    /// Ends all sockets of a connection that could not take its output.
+    #[cold]
+    pub(super) fn handle_queue_failure(&mut self, QueueFailure { key, error }: QueueFailure) {
+        match error {
+            QueueError::StreamFailed => self.close_connection(key, Reason::TransportClose),
+            QueueError::BacklogExceeded => self.handle_exceeded_backlog(key),
         }
     }
 

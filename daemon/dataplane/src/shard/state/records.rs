@@ -5,25 +5,19 @@
 
 mod failure;
 
-use std::{borrow::Cow, sync::Arc};
-
-use tidings_common::clock::now_ms;
-use tidings_history::PendingSubscription;
 use tidings_protocol::reason::Reason;
 
 use super::{ShardState, cell::ShardStateCell};
 use crate::{
-    event::BROADCAST_ROOM,
     handler::AdmittedClient,
     recovery::{
-        record::{MIN_ROOMS_TO_COMPACT, SavedSocket},
         returning::ReturningClient,
         socket_state::{
             MissedEventsOutcome, MissedEventsReplay, RecordWriteOutcome, RecoveryRecordKey,
             RecoveryStartMode, RoomLogSubscription,
         },
     },
-    shard::{command::Command, keys::SocketKey},
+    shard::{command::Command, keys::SocketKey, recovery::RecordWrite},
     transport::outbox::DropPolicy,
 };
 
@@ -36,102 +30,34 @@ impl ShardState {
         }
     }
 
-    /// Writes the skips of an existing socket whose connection is ending, unless a write is in flight.
-    pub(super) fn write_last_skips(&mut self, key: SocketKey, reason: Reason) {
-        let socket = &self.sockets[key.index];
-        let has_skips = socket
-            .recovery_state
-            .as_ref()
-            .is_some_and(|it| it.skips.has_unsaved());
-        if has_skips
-            && reason.is_recoverable()
-            && reason != Reason::Replaced
-            && socket.held.for_removals.is_none()
-        {
-            self.try_write_recovery_record(key);
-        }
-    }
-
     /// Returns `false` if the control plane cannot take the write.
-    fn try_write_recovery_record(&mut self, key: SocketKey) -> bool {
-        let plane = self.data_plane.clone();
+    pub(super) fn try_write_recovery_record(&mut self, key: SocketKey) -> bool {
         let Some(socket) = self.sockets.get_mut(key) else {
             return true;
         };
-        let (connection, name) = (socket.connection_key, socket.namespace_name.clone());
-        let is_connecting = socket.held.for_connect.is_some();
-        let user = socket.logged_in_user().unwrap_or_default().to_owned();
-        let limit_key = self
-            .connections
-            .get(connection)
-            .filter(|_| user.is_empty())
-            .and_then(|it| it.quota.anonymous_key().cloned());
-        let Some(recovery) = &mut socket.recovery_state else {
+        let write = self.recovery_tracker.begin_record_write(
+            socket,
+            key.index,
+            &self.rooms,
+            &self.connections,
+        );
+        let Some(RecordWrite {
+            draft,
+            pending_rooms,
+            backoff,
+        }) = write
+        else {
             return true;
         };
-        if recovery.has_nothing_to_commit() || !recovery.try_begin_record_write() {
-            return true;
-        }
-        if !is_connecting {
-            recovery.restore_rejoined_slots(&socket.join_log);
-        }
-        let cursor = recovery.save_cursor();
-        let draft = recovery.recovery_record.as_ref().map(|_| {
-            let mut join_log = Cow::Borrowed(&socket.join_log);
-            for room in recovery.rooms_being_left() {
-                join_log.to_mut().record_leave(
-                    room,
-                    now_ms(),
-                    recovery.received_range_until_commit(room),
-                );
-            }
-            let rooms = self
-                .rooms
-                .rooms_of_socket(key.index)
-                .filter(|room| ***room != *BROADCAST_ROOM);
-            let rooms = rooms.filter(|room| !recovery.is_leaving_room(room));
-            SavedSocket {
-                socket_id: Cow::Borrowed(&socket.id),
-                user: user.into(),
-                session_id: socket.session.as_deref().unwrap_or_default().into(),
-                device: socket
-                    .login
-                    .as_ref()
-                    .and_then(|it| it.device_key())
-                    .map(Cow::Borrowed),
-                limit_key,
-                namespace: Cow::Borrowed(&name),
-                rooms: rooms.map(|room| Cow::Borrowed(&**room)).collect(),
-                join_log,
-                cursor,
-                catch_ups: recovery.catch_ups.as_ref().map(|it| Cow::Borrowed(&it.log)),
-            }
-        });
-        let draft = draft.and_then(|saved| {
-            let listed = recovery.recorded_rooms();
-            let is_compact =
-                listed.len() >= MIN_ROOMS_TO_COMPACT && self.recovery_tracker.may_compact_records();
-            recovery.build_record_draft(match is_compact {
-                true => saved.encode_compact(&listed),
-                false => saved.encode(),
-            })
-        });
         let record = draft.as_ref().map(|draft| draft.record.key());
-        let listen = |(room, joining): (Arc<str>, Option<PendingSubscription>)| {
-            let joining =
-                joining.unwrap_or_else(|| plane.recovery_service.subscribe_to_room(&name, &room));
-            (String::from(&*room), joining)
-        };
-        let pending_rooms = recovery
-            .take_rooms_awaiting_subscription()
-            .into_iter()
-            .map(listen)
-            .collect();
-        let backoff = recovery.record_write_backoff();
         // Before the CONNECT reply the client was promised nothing, so the job may be dropped.
         // `tear_down_socket` then releases the old record for a later recovery.
-        let only_for = is_connecting.then_some(connection);
-        let shard = self.index;
+        let only_for = socket
+            .held
+            .for_connect
+            .is_some()
+            .then_some(socket.connection_key);
+        let (plane, shard) = (self.data_plane.clone(), self.index);
         let job = async move {
             let service = &plane.recovery_service;
             let outcome = service.commit_recovery_record(draft, pending_rooms).await;
@@ -213,7 +139,7 @@ impl ShardState {
                 return self.close_connection(connection, reason);
             }
         }
-        self.release_committed_output(key);
+        self.queue_output(|it| it.release_committed_output(key));
         if !self.sockets.contains(key) {
             return;
         }

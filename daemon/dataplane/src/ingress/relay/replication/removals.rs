@@ -124,7 +124,11 @@ impl MissedRemovals {
         let expires_ms = now_ms() + local.recovery_service.command_retention_ms();
         local
             .hub
-            .query_shards(move |state| state.expect_late_actions(newest_ms, expires_ms))
+            .query_shards(move |state| {
+                state
+                    .overtaking_commands
+                    .record_period(newest_ms, expires_ms)
+            })
             .await;
         times_ms.into_iter().min()
     }

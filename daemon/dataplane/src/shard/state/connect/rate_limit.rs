@@ -8,42 +8,18 @@ use super::AdmissionResult;
 use crate::{
     handler::AdmittedClient,
     recovery::socket_state::RecoveryStartMode,
-    shard::{
-        keys::ConnectionKey,
-        metrics::ConnectOutcome,
-        state::{ShardState, cell::ShardStateCell},
-    },
+    shard::{keys::ConnectionKey, metrics::ConnectOutcome, state::cell::ShardStateCell},
 };
 
 /// Time for which a client above its address's limit waits, and counts against the flood limit.
 const REJECTION_DELAY: Duration = Duration::from_secs(10);
 
-impl ShardState {
-    /// Restores the deadline of a connection that has cancelled its CONNECT before any login.
-    pub(super) fn close_soon_if_awaiting_login(&mut self, key: ConnectionKey) {
-        let (connection, limits) = (self.connections.get_mut(key), &self.data_plane.limits);
-        if connection.is_some_and(|it| it.handshake_quota(limits).is_awaiting_login()) {
-            self.connections
-                .schedule_close_after_rejection(key, &mut self.timers);
-        }
-    }
-
-    /// Counts a new guest or session against its address, and returns whether that has failed.
-    pub(super) fn exceeds_address_limit(
-        &mut self,
-        key: ConnectionKey,
-        outcome: &AdmissionResult,
-    ) -> bool {
-        let (Ok((admission, start)), Some(connection)) = (outcome, self.connections.get_mut(key))
-        else {
-            return false;
-        };
+/// Returns whether a CONNECT has admitted a new guest or session, which counts against its address.
+pub(super) fn counts_against_address(outcome: &AdmissionResult) -> bool {
+    outcome.as_ref().is_ok_and(|(admission, start)| {
         external_user(admission).is_none()
             && !matches!(start, RecoveryStartMode::ResumeFromRecord(_))
-            && !connection
-                .handshake_quota(&self.data_plane.limits)
-                .try_move_to_address()
-    }
+    })
 }
 
 /// Waits, and then closes a connection unless another namespace has admitted it.

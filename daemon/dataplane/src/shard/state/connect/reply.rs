@@ -52,9 +52,11 @@ impl ShardState {
         };
 
         for (number, events) in take(&mut replay.catch_ups) {
-            self.send_replay(connection, events, format.for_catch_up(number));
+            self.outboxes()
+                .queue_replay(connection, events, format.for_catch_up(number));
         }
-        self.send_replay(connection, take(&mut replay.missed_events), format);
+        self.outboxes()
+            .queue_replay(connection, take(&mut replay.missed_events), format);
         let Some(recovery) = self.sockets.recovery_state_mut(key) else {
             return;
         };
@@ -105,7 +107,7 @@ impl ShardState {
                     self.deliver_to_socket(key.index, &emit);
                 }
                 BufferedItem::DirectFrames(frames) => {
-                    self.send_packet_in_order(key, frames, DropPolicy::Never)
+                    self.queue_output(|it| it.queue_packet_in_order(key, frames, DropPolicy::Never))
                 }
             }
             if !self.sockets.contains(key) {

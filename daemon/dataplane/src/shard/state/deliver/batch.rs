@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::{
-    event::{BROADCAST_ROOM, EncodedEmit},
-    shard::{delivery::CoalescedFrames, keys::SocketIndex, state::ShardState},
+    event::EncodedEmit,
+    shard::{delivery::CoalescedFrames, state::ShardState},
 };
 
 impl ShardState {
@@ -27,10 +27,21 @@ impl ShardState {
             [emit] => self.deliver_emit(emit),
             emits => {
                 let before = self.counters.delivery_count;
-                let targets = self.select_and_report_recipients(emits);
+                let targets = self.recipients().select_and_report(emits);
                 let mut coalesced = CoalescedFrames::from_emits(emits);
                 for index in &targets {
-                    self.deliver_batch_to_socket(*index, emits, &mut coalesced);
+                    match self
+                        .outboxes()
+                        .try_queue_batch(*index, emits, &mut coalesced)
+                    {
+                        Some(Ok(())) => {}
+                        Some(Err(failure)) => self.handle_queue_failure(failure),
+                        None => {
+                            for emit in emits {
+                                self.deliver_to_socket(*index, emit);
+                            }
+                        }
+                    }
                 }
                 self.delivery.recycle_recipient_list(targets);
                 if self.counters.delivery_count > before {
@@ -39,46 +50,5 @@ impl ShardState {
             }
         }
         self.delivery.recycle_batch(batch);
-    }
-
-    fn deliver_batch_to_socket(
-        &mut self,
-        index: SocketIndex,
-        emits: &[Arc<EncodedEmit>],
-        coalesced: &mut CoalescedFrames,
-    ) {
-        let limits = self.connections.outbox_limits();
-        let Some(socket) = self.sockets.get_by_index(index) else {
-            return;
-        };
-        let key = socket.connection_key;
-        let has_pid = socket.has_recovery_record();
-        let is_held = socket.held.is_active();
-        let room = &*emits[0].rooms[0];
-        let names_room = socket.wants_room_names
-            && room != BROADCAST_ROOM
-            && socket.is_room_named(room, &emits[0], &*self.data_plane.client_handler)
-            && self.rooms.has_member(socket.namespace, room, index);
-        let connection = self.connections.get_mut(key);
-        let Some(connection) = connection.filter(|it| {
-            !is_held
-                && it.accepts_coalesced_frames()
-                && !(names_room && it.per_message_deflate().is_some())
-        }) else {
-            // Poll responses, buffers and compressed room names need individual packets.
-            for emit in emits {
-                self.deliver_to_socket(index, emit);
-            }
-            return;
-        };
-        let bytes = match connection.per_message_deflate() {
-            None if names_room => coalesced.with_room_name(emits),
-            None => coalesced.for_client(has_pid),
-            Some(deflate) => coalesced.compressed_for_client(emits, has_pid, deflate),
-        };
-        let queued = connection.queue_coalesced_frames(bytes, limits, &mut self.counters);
-        self.counters.delivery_count += emits.len() as u64;
-        self.counters.packets_out += emits.len() as u64;
-        self.schedule_flush_or_close(key, queued);
     }
 }

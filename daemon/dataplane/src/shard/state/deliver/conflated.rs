@@ -9,7 +9,6 @@ use crate::{
         keys::{SocketIndex, SocketKey},
         state::ShardState,
     },
-    transport::outbox::DropPolicy,
 };
 
 impl ShardState {
@@ -42,7 +41,7 @@ impl ShardState {
         if self.data_plane.room_index.is_value_deleted(&emit) {
             return;
         }
-        let targets = self.select_and_report_recipients(slice::from_ref(&emit));
+        let targets = self.recipients().select_and_report(slice::from_ref(&emit));
         for index in targets.iter().filter(|it| !early_recipients.contains(it)) {
             self.deliver_to_socket(*index, &emit);
         }
@@ -143,15 +142,7 @@ impl ShardState {
         extra.push_rooms([&**room]);
         extra.add_mark("request", number.into());
         for emit in values {
-            self.queue_output(connection, |client, limits, counters| {
-                client.queue_event(
-                    &emit.encoded_event,
-                    &extra,
-                    DropPolicy::Never,
-                    limits,
-                    counters,
-                )
-            });
+            self.queue_output(|it| it.queue_event(connection, &emit.encoded_event, &extra));
         }
     }
 
@@ -159,12 +150,7 @@ impl ShardState {
         if self.data_plane.room_index.is_value_deleted(emit) {
             return;
         }
-        self.admin_reporter.report_sent_emits(
-            &[index],
-            slice::from_ref(emit),
-            &self.sockets,
-            &self.data_plane.room_index,
-        );
+        self.recipients().report(&[index], slice::from_ref(emit));
         self.deliver_to_socket(index, emit);
     }
 }

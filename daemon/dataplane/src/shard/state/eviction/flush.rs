@@ -6,10 +6,7 @@ use tidings_protocol::reason::Reason;
 
 use crate::{
     event::DeliveryMode,
-    shard::{
-        keys::SocketKey,
-        state::{ShardState, deliver::CursorUpdate},
-    },
+    shard::{keys::SocketKey, recovery::CursorUpdate, state::ShardState},
     transport::outbox::DropPolicy,
 };
 
@@ -33,7 +30,7 @@ impl ShardState {
         while let Some(output) = self.sockets.pop_held_output(key, u64::MAX) {
             // A client that can recover must not be told of uncommitted changes.
             if is_final || !output.is_reply() {
-                self.send_held_output(key, output);
+                self.queue_output(|it| it.queue_held_output(key, output));
             }
         }
         if is_final && let Some(recovery) = self.sockets.recovery_state_mut(key) {

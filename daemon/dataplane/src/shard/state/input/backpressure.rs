@@ -20,7 +20,7 @@ impl ShardState {
             pause.set_awaits_connect_task_start(false);
             self.try_resume_reading(key, Instant::now());
             // A poll response may have been held back for the POST.
-            self.schedule_flush(key);
+            self.outboxes().schedule_flush(key);
         }
     }
 

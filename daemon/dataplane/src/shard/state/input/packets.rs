@@ -57,7 +57,7 @@ impl ShardState {
     fn apply_state_machine_actions(&mut self, key: ConnectionKey, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::SendPing => self.queue_output(key, Connection::queue_ping),
+                Action::SendPing => self.queue_output(|it| it.queue(key, Connection::queue_ping)),
                 Action::RecordPong => self.connections.record_pong(key),
                 Action::SendOnUpgradeProbe(frame) => {
                     self.connections

@@ -153,7 +153,7 @@ impl ShardState {
         {
             return;
         }
-        self.schedule_flush(key);
+        self.outboxes().schedule_flush(key);
         if let Some(connection) = self.connections.get(key) {
             self.admin_reporter
                 .report_transport_upgraded(connection, &self.sockets);

@@ -32,7 +32,7 @@ impl ShardState {
     ) -> Option<u64> {
         let id = self.connections.attach_stream(key, detached);
         match id {
-            Some(_) => self.schedule_flush(key),
+            Some(_) => self.outboxes().schedule_flush(key),
             None => self.close_connection(key, Reason::TransportError),
         }
         id
@@ -55,7 +55,7 @@ impl ShardState {
             };
             if read.needs_flush {
                 match read.via {
-                    PacketSource::CurrentTransport => self.schedule_flush(key),
+                    PacketSource::CurrentTransport => self.outboxes().schedule_flush(key),
                     PacketSource::UpgradeProbe => {
                         self.connections.flush_upgrade_probe(key, &mut self.timers)
                     }

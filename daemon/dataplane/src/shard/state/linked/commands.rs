@@ -139,22 +139,22 @@ impl ShardState {
             Some(held) if held.has_deferred_disconnect() => {}
             Some(held) => {
                 held.push(BufferedItem::DirectFrames(frames));
-                self.check_held_output(index);
+                self.queue_output(|it| it.check_held_output(index));
             }
             None if volatile => {
                 if !self
                     .connections
                     .drops_volatile_event(key, &mut self.counters)
                 {
-                    self.send_packet_in_order(
-                        self.sockets.key_of(index),
-                        frames,
-                        DropPolicy::WhenFull,
-                    );
+                    let socket = self.sockets.key_of(index);
+                    self.queue_output(|it| {
+                        it.queue_packet_in_order(socket, frames, DropPolicy::WhenFull)
+                    });
                 }
             }
             None => {
-                self.send_packet_in_order(self.sockets.key_of(index), frames, DropPolicy::Never)
+                let socket = self.sockets.key_of(index);
+                self.queue_output(|it| it.queue_packet_in_order(socket, frames, DropPolicy::Never))
             }
         }
     }

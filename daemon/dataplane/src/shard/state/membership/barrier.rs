@@ -38,21 +38,13 @@ impl ShardState {
     /// Sends a notice after the socket's earlier acknowledgements, and before the events of a rejoin.
     pub(in crate::shard) fn send_notice_in_order(&mut self, key: SocketKey, notice: LossNotice) {
         if !self.peer_ack_barrier.has_waiter(key) {
-            return self.send_notice(key, notice);
+            return self.queue_output(|it| it.queue_notice(key, notice));
         }
         let handler = &*self.data_plane.client_handler;
         let buffer_id = self
             .sockets
             .buffer_emits(key, notice.rooms.clone(), handler);
         self.run_after_peers_ack_rooms(key, BarrierAction::SendNotice(notice, buffer_id));
-    }
-
-    fn send_notice(&mut self, key: SocketKey, notice: LossNotice) {
-        let socket = &mut self.sockets[key.index];
-        let connection = socket.connection_key;
-        if let Some(frames) = socket.defer_notice_until_commit(notice) {
-            self.send_frames(connection, &frames, DropPolicy::Never);
-        }
     }
 
     /// Releases the waiters that are acknowledged or have timed out. Returns the next deadline.
@@ -82,7 +74,7 @@ impl ShardState {
                 }
             }
             (BarrierAction::SendNotice(notice, buffer_id), Some(_)) => {
-                self.send_notice(key, notice);
+                self.queue_output(|it| it.queue_notice(key, notice));
                 self.finish_snapshot(key, buffer_id, Vec::new());
             }
         }

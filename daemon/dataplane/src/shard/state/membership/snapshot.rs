@@ -11,9 +11,10 @@ use crate::{
     handler::{BoxFuture, Effect},
     shard::{
         keys::SocketKey,
+        recovery::CursorUpdate,
         state::{
             ShardState, cell::ShardStateCell, connect::wait_for_recovery_record_commit,
-            deliver::CursorUpdate, effects::EffectOrigin,
+            effects::EffectOrigin,
         },
     },
 };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    admin_events::{AdminEventQueue, AdminSocketView, MAX_LISTED_SOCKETS},
+    admin_events::{AdminEventQueue, AdminSocketView},
     handler::Effect,
     shard::state::ShardState,
 };
@@ -13,15 +13,7 @@ impl ShardState {
     pub fn start_admin_reporting(&mut self, queue: &Arc<AdminEventQueue>) -> Vec<AdminSocketView> {
         self.admin_reporter
             .start(queue, &self.data_plane.room_index);
-        let visible = self.sockets.iter().filter(|(_, it)| it.is_connected());
-        let describe = |(index, _)| {
-            self.sockets
-                .socket_view_for_admin_ui(index, &self.connections, &self.rooms)
-        };
-        visible
-            .take(MAX_LISTED_SOCKETS)
-            .filter_map(describe)
-            .collect()
+        self.queries().list_for_admin_ui()
     }
 
     /// Stops reporting to the Admin UI.

@@ -4,21 +4,11 @@ use std::collections::HashMap;
 
 use super::ShardState;
 use crate::{
-    event::BROADCAST_ROOM,
     recovery::commands::{SocketChange, SocketCommand, Subject},
-    shard::{
-        keys::SocketKey,
-        target::{SocketAction, SocketSelector},
-    },
+    shard::{keys::SocketKey, target::SocketAction},
 };
 
 impl ShardState {
-    /// Makes the actions up to `issued_ms` count as late, until `expires_ms`.
-    pub(crate) fn expect_late_actions(&mut self, issued_ms: u64, expires_ms: u64) {
-        self.overtaking_commands
-            .record_period(issued_ms, expires_ms);
-    }
-
     /// Applies the removals among `commands`, which are sorted by time. A join only undoes one of
     /// them. Returns whether any socket has changed.
     pub(crate) fn apply_missed_removals(&mut self, commands: &[SocketCommand]) -> bool {
@@ -26,12 +16,12 @@ impl ShardState {
         // For each ended membership, whether the last command for it is a join.
         let mut rejoins = HashMap::<(SocketKey, &String), bool>::new();
         // One removal can end the membership by which another selects its sockets.
-        let selections = self.select_sockets(commands);
+        let selections = self.queries().select_sockets(commands);
         for (command, selected) in commands.iter().zip(selections) {
             let at_ms = command.period.issued_ms;
             let is_join = matches!(command.change, SocketChange::Join(_));
             let mut selected = if is_join {
-                self.find_sockets_at_time_of(command)
+                self.queries().find_sockets_at_time_of(command)
             } else {
                 selected
             };
@@ -39,7 +29,7 @@ impl ShardState {
                 !command
                     .except
                     .iter()
-                    .any(|room| self.had_joined(*key, room, at_ms))
+                    .any(|room| self.member(*key).had_joined(room, at_ms))
             });
             for key in selected {
                 let (SocketChange::Join(rooms) | SocketChange::Leave(rooms)) = &command.change
@@ -56,7 +46,7 @@ impl ShardState {
                     self.overtaking_commands.record(key, room, is_join, at_ms);
                     if let Some(is_rejoined) = rejoins.get_mut(&(key, room)) {
                         *is_rejoined = is_join;
-                    } else if !is_join && self.had_joined(key, room, at_ms) {
+                    } else if !is_join && self.member(key).had_joined(room, at_ms) {
                         if self.sockets[key.index]
                             .join_log
                             .rejoin_after_removal(room, at_ms)
@@ -117,61 +107,5 @@ impl ShardState {
             }
             self.apply_action_to_sockets(&[*key], &action);
         }
-    }
-
-    /// Returns the sockets of each command, including those that have since left the selecting room.
-    fn select_sockets(&self, commands: &[SocketCommand]) -> Vec<Vec<SocketKey>> {
-        let mut former_members = HashMap::<&str, Vec<_>>::new();
-        let since_ms = commands.first().map_or(0, |it| it.period.issued_ms);
-        for key in self.find_sockets(&SocketSelector::all(), |_, _| true) {
-            for (room, period) in self.sockets[key.index].join_log.rooms_left_since(since_ms) {
-                former_members.entry(room).or_default().push((key, period));
-            }
-        }
-        let select = |command: &SocketCommand| {
-            let former = command.subjects.iter().filter_map(|subject| match subject {
-                Subject::Member(room) => former_members.get(room.as_str()),
-                Subject::User(_) | Subject::Login(_) => None,
-            });
-            let former = former.flatten().filter(|(key, period)| {
-                let namespace = &*self.sockets[key.index].namespace_name;
-                period.contains(&command.period.issued_ms)
-                    && command.namespace.iter().all(|it| it == namespace)
-            });
-            let mut found = self.find_sockets_at_time_of(command);
-            found.extend(former.map(|(key, _)| *key));
-            found
-        };
-        commands.iter().map(select).collect()
-    }
-
-    fn find_sockets_at_time_of(&self, command: &SocketCommand) -> Vec<SocketKey> {
-        let at_ms = command.period.issued_ms;
-        let mut target = SocketSelector {
-            namespace: command.namespace.clone(),
-            ..SocketSelector::default()
-        };
-        for subject in &command.subjects {
-            match subject {
-                Subject::User(user) => target.users.push(user.clone()),
-                Subject::Member(room) if room == BROADCAST_ROOM => target.everybody = true,
-                Subject::Member(room) => target.rooms.push(room.clone()),
-                // Its revocation closes the connected sockets.
-                Subject::Login(_) => {}
-            }
-        }
-        let mut found = self.find_sockets(&target, |socket, room| {
-            socket.join_log.joined_ms(room) <= at_ms
-        });
-        found.retain(|key| self.sockets[key.index].join_log.connected_ms() <= at_ms);
-        found
-    }
-
-    fn had_joined(&self, key: SocketKey, room: &str, at_ms: u64) -> bool {
-        self.sockets.get(key).is_some_and(|socket| {
-            let is_member =
-                *socket.id == *room || self.rooms.has_member(socket.namespace, room, key.index);
-            is_member && socket.join_log.joined_ms(room) <= at_ms
-        })
     }
 }

@@ -107,7 +107,9 @@ pub(super) fn send(state: &mut ShardState, key: SocketKey, read: RoomRead) -> Op
             .mark_catch_up_received(recovery, &catch_up.room, &found.events);
     }
     socket.prune_cursor();
-    state.send_replay(connection, found.events, format);
+    state
+        .outboxes()
+        .queue_replay(connection, found.events, format);
     if !found.is_complete || known.is_some() {
         state.write_recovery_record(key);
     }

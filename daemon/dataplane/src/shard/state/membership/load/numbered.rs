@@ -104,7 +104,10 @@ fn send_room(
                     }),
                     ..socket.replay_format()
                 };
-                state.send_replay(socket.connection_key, read.found.events, format);
+                let connection = socket.connection_key;
+                state
+                    .outboxes()
+                    .queue_replay(connection, read.found.events, format);
             }
             "recoverable"
         }
