@@ -48,14 +48,11 @@ pub(crate) use queue::QueueFull;
 pub(crate) use response::{HookRejection, HookResponse};
 use serde_json::value::RawValue;
 use tidings_config as config;
+use tidings_config::HookEvent;
 use tidings_dataplane::handler::{Effect, SocketContext, SocketView};
 use tidings_protocol::reason::Reason;
 use tidings_storage::Store;
 use tokio::sync::{Semaphore, oneshot};
-
-/// Names of the hook events for a client's connect and disconnect.
-const CONNECT_EVENT_NAME: &str = "connect";
-const DISCONNECT_EVENT_NAME: &str = "disconnect";
 
 /// Name of the query that asks other nodes which of the given sockets have reconnected to them.
 const RECONNECTED_SOCKETS_QUERY_NAME: &str = "hooks:here";
@@ -110,7 +107,11 @@ impl Hooks {
     }
 
     /// Returns the first hook that handles `event` in `namespace`.
-    pub(crate) fn find_hook_for_event(&self, namespace: &str, event: &str) -> Option<&Arc<Hook>> {
+    pub(crate) fn find_hook_for_event(
+        &self,
+        namespace: &str,
+        event: HookEvent<'_>,
+    ) -> Option<&Arc<Hook>> {
         self.hooks
             .iter()
             .find(|hook| hook.handles_event(namespace, event))
@@ -118,7 +119,7 @@ impl Hooks {
 
     /// Returns whether any hook decides on the admission of clients to `namespace`.
     pub(crate) fn has_connect_hook(&self, namespace: &str) -> bool {
-        self.find_hook_for_event(namespace, CONNECT_EVENT_NAME)
+        self.find_hook_for_event(namespace, HookEvent::Connect)
             .is_some()
     }
 
@@ -147,7 +148,7 @@ impl Hooks {
         let deciding = self
             .hooks
             .iter()
-            .filter(|it| it.handles_event(&namespace, CONNECT_EVENT_NAME));
+            .filter(|it| it.handles_event(&namespace, HookEvent::Connect));
         let deciding: Vec<_> = deciding.collect();
         let remaining = Arc::new(AtomicUsize::new(deciding.len()));
         for hook in deciding {
@@ -168,8 +169,8 @@ impl Hooks {
     pub(crate) fn on_connect(&self, socket: &SocketView<'_>) {
         for hook in self.hooks.iter() {
             // Hooks that handle `connect` already track the client since its admission.
-            if hook.handles_event(socket.namespace, DISCONNECT_EVENT_NAME)
-                && !hook.handles_event(socket.namespace, CONNECT_EVENT_NAME)
+            if hook.handles_event(socket.namespace, HookEvent::Disconnect)
+                && !hook.handles_event(socket.namespace, HookEvent::Connect)
             {
                 hook.on_connect(socket);
             }
@@ -179,7 +180,7 @@ impl Hooks {
     /// Called when a client has disconnected.
     pub(crate) fn on_disconnect(&self, socket: &SocketView<'_>, reason: Reason) {
         for hook in self.hooks.iter() {
-            if hook.handles_event(socket.namespace, DISCONNECT_EVENT_NAME) {
+            if hook.handles_event(socket.namespace, HookEvent::Disconnect) {
                 hook.on_disconnect(socket, reason);
             }
         }

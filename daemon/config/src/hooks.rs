@@ -1,5 +1,7 @@
 //! Settings of `[[hooks]]`: application URLs that receive client events and reply to them.
 
+mod event;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,11 +14,8 @@ use super::value_type;
 use super::{Config, RedactedUrl, Secret};
 use crate::tls;
 
-/// Prefixes of the events with which a hook can refuse a subscription.
-pub(super) const CHANNEL_EVENT_PREFIXES: [&str; 2] = ["subscribe:", "snapshot:"];
-
-/// Events that the node generates itself rather than receives from a client.
-const LIFECYCLE_EVENTS: [&str; 2] = ["connect", "disconnect"];
+pub use event::HookEvent;
+use event::matches_name;
 
 settings! {
     /// A webhook: an application URL and the events that are sent to it.
@@ -60,50 +59,28 @@ impl Hook {
     pub(super) fn guards(&self, channel: &str) -> bool {
         self.events
             .iter()
-            .filter_map(|it| split_channel_event(it))
-            .any(|(_, pattern)| matches_channel(pattern, channel))
+            .filter_map(|it| HookEvent::parse(it).guarded_channel())
+            .any(|pattern| matches_name(pattern, channel))
     }
 
     /// Returns whether `event` is sent to this hook.
-    ///
-    /// Lifecycle, subscription and snapshot events must be listed explicitly: a hook for all client
-    /// events (`*`) should not be asked to authorize subscriptions.
-    pub fn matches_event(&self, event: &str) -> bool {
-        let kind = CHANNEL_EVENT_PREFIXES
-            .into_iter()
-            .find(|kind| event.starts_with(kind));
-        let is_lifecycle_event = LIFECYCLE_EVENTS.contains(&event);
+    pub fn matches_event(&self, event: HookEvent<'_>) -> bool {
         self.events
             .iter()
-            .any(|pattern| match pattern.strip_suffix('*') {
-                Some(start) => {
-                    let is_explicit = kind.is_none_or(|kind| start.starts_with(kind));
-                    is_explicit && !is_lifecycle_event && event.starts_with(start)
-                }
-                None => pattern == event,
-            })
+            .any(|pattern| HookEvent::parse(pattern).matches(event))
     }
-}
-
-/// Splits a hook's event into its prefix and a channel's name, which may end in a wildcard.
-fn split_channel_event(event: &str) -> Option<(&str, &str)> {
-    CHANNEL_EVENT_PREFIXES
-        .into_iter()
-        .find_map(|prefix| Some((prefix, event.strip_prefix(prefix)?)))
-}
-
-fn matches_channel(pattern: &str, name: &str) -> bool {
-    pattern
-        .strip_suffix('*')
-        .map_or(pattern == name, |start| name.starts_with(start))
 }
 
 impl Config {
     /// Returns the hooks that list an event of a namespace.
-    pub(super) fn hooks_for(&self, namespace: &str, event: String) -> impl Iterator<Item = &Hook> {
+    pub(super) fn hooks_for(
+        &self,
+        namespace: &str,
+        event: HookEvent<'_>,
+    ) -> impl Iterator<Item = &Hook> {
         self.hooks
             .iter()
-            .filter(move |it| it.namespace == namespace && it.matches_event(&event))
+            .filter(move |it| it.namespace == namespace && it.matches_event(event))
     }
 }
 
@@ -121,17 +98,17 @@ pub(super) fn unreachable_event_warnings(config: &Config) -> impl Iterator<Item 
 }
 
 fn describe_missed_channels(config: &Config, hook: &Hook, event: &str) -> Option<String> {
-    let (prefix, pattern) = split_channel_event(event)?;
+    let listed = HookEvent::parse(event);
+    let pattern = listed.guarded_channel()?;
     let mut named = config
         .channels
         .iter()
-        .filter(|(name, _)| matches_channel(pattern, name));
+        .filter(|(name, _)| matches_name(pattern, name));
     let is_reachable = named.clone().any(|(_, it)| it.namespace == hook.namespace);
     let missed = named.find(|(name, it)| {
-        config
-            .hooks_for(&it.namespace, format!("{prefix}{name}"))
-            .next()
-            .is_none()
+        HookEvent::guards_of(name).into_iter().any(|event| {
+            listed.matches(event) && config.hooks_for(&it.namespace, event).next().is_none()
+        })
     });
     Some(
         match (missed.map(|(name, it)| (name, &it.namespace)), is_reachable) {
@@ -211,7 +188,8 @@ mod tests {
                 events: vec![pattern.to_owned()],
                 ..Hook::default()
             };
-            hook.matches_event(event)
+            assert_eq!(String::from(HookEvent::parse(event)), event);
+            hook.matches_event(HookEvent::parse(event))
         };
         for (pattern, event, expected) in [
             ("order:*", "order:place", true),

@@ -1,6 +1,7 @@
 //! Calls to the application's hooks: custom events and snapshots.
 
 use serde_json::{json, value::RawValue};
+use tidings_config::HookEvent;
 use tidings_dataplane::{
     event::inline_attachments,
     handler::{BoxFuture, ClientEvent, Effect, SocketContext, SocketView},
@@ -24,13 +25,13 @@ impl ChannelHandler {
         event: &ClientEvent<'_>,
     ) -> Result<bool, EventError> {
         let (name, ack) = (&*event.event.name, event.ack_id);
-        // Only the node may send these events to a hook.
-        if RESERVED_EVENT_NAMES.contains(&name) || name.starts_with("snapshot:") {
+        let hook_event = HookEvent::parse(name);
+        if RESERVED_EVENT_NAMES.contains(&name) || !hook_event.may_come_from_client() {
             return Ok(false);
         }
         let Some(hook) = self
             .hooks
-            .find_hook_for_event(context.socket.namespace, name)
+            .find_hook_for_event(context.socket.namespace, hook_event)
         else {
             return Ok(false);
         };
@@ -62,12 +63,10 @@ impl ChannelHandler {
         socket: &SocketView<'_>,
         request: &SubscribeRequest,
     ) -> Option<BoxFuture<Result<SnapshotReplyField, EventError>>> {
-        let event_name = format!("snapshot:{}", request.channel_name);
-        let hook = self
-            .hooks
-            .find_hook_for_event(socket.namespace, &event_name)?;
+        let event = HookEvent::Snapshot(&request.channel_name);
+        let hook = self.hooks.find_hook_for_event(socket.namespace, event)?;
         let request = HookRequest {
-            event_name,
+            event_name: event.into(),
             args: vec![to_raw_json(&request.values())],
             rooms: [request.rooms(), request.skipped_rooms.clone()].concat(),
             expects_ack: true,

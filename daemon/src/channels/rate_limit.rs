@@ -1,6 +1,7 @@
 //! Counts a client's events against the rate limit, before their arguments are decoded.
 
 use tidings_common::clock::now_ms;
+use tidings_config::HookEvent;
 use tidings_dataplane::{
     handler::{ClientEvent, Effect, SocketContext},
     limits::ReservedEvent,
@@ -112,16 +113,15 @@ impl ChannelHandler {
 
     /// Returns whether a request may call a hook or query MongoDB, and so counts by itself.
     fn calls_application(&self, namespace: &str, event: &str) -> bool {
-        let Some(name) = event.strip_prefix("subscribe:") else {
+        let HookEvent::Subscribe(name) = HookEvent::parse(event) else {
             return false;
         };
-        let has_hook = |event: &str| self.hooks.find_hook_for_event(namespace, event).is_some();
+        let has_hook = |event| self.hooks.find_hook_for_event(namespace, event).is_some();
         let channels = self.channels.load();
         let has_query = channels
             .get(name)
             .is_some_and(|it| it.snapshot.is_some() || it.stored.is_some());
         has_query && self.snapshot_reader.is_some()
-            || has_hook(event)
-            || has_hook(&format!("snapshot:{name}"))
+            || HookEvent::guards_of(name).into_iter().any(has_hook)
     }
 }

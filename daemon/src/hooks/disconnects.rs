@@ -5,11 +5,12 @@ use std::{collections::HashSet, sync::Arc, time::Instant};
 
 use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
+use tidings_config::HookEvent;
 use tidings_dataplane::{hub::LocalNode, ingress::relay::ClusterRelay};
 use tidings_storage::{ConnectionRecord, RowChange, Store};
 
 use super::{
-    CONNECTED_USERS_QUERY_NAME, DISCONNECT_EVENT_NAME, Hook, RECONNECTED_SOCKETS_QUERY_NAME,
+    CONNECTED_USERS_QUERY_NAME, Hook, RECONNECTED_SOCKETS_QUERY_NAME,
     connections::{self, NamespacedUserId, PendingDisconnect},
 };
 
@@ -37,7 +38,7 @@ pub(super) fn restore_persisted_connections(
         let known: HashSet<&str> = own.iter().map(|record| record.socket_id).collect();
         let orphaned = has_others.into_iter().filter(|record| {
             let is_orphaned = !is_hook(record.hook_url) && !known.contains(record.socket_id);
-            is_orphaned && hook.handles_event(&record.identity.namespace, DISCONNECT_EVENT_NAME)
+            is_orphaned && hook.handles_event(&record.identity.namespace, HookEvent::Disconnect)
         });
         let orphaned: Vec<_> = orphaned.collect();
         changes.extend(

@@ -8,13 +8,12 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::value::to_raw_value;
+use tidings_config::HookEvent;
 use tidings_dataplane::ingress::relay::ClusterRelay;
 use tidings_storage::Store;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{
-    DISCONNECT_EVENT_NAME, Hook, Hooks, connections::transfer::TransferredDisconnect, disconnects,
-};
+use super::{Hook, Hooks, connections::transfer::TransferredDisconnect, disconnects};
 
 /// Name of the query that asks a node to take over disconnects. It responds whether it has.
 pub(super) const ADOPT_DISCONNECTS_QUERY_NAME: &str = "hooks:adopt";
@@ -71,7 +70,7 @@ impl Hooks {
             disconnects,
         } = request;
         self.iter()
-            .find(|hook| hook.url() == url && hook.handles_event(&namespace, DISCONNECT_EVENT_NAME))
+            .find(|hook| hook.url() == url && hook.handles_event(&namespace, HookEvent::Disconnect))
             .is_some_and(|hook| hook.connection_tracker.adopt_disconnects(&url, disconnects))
     }
 }

@@ -15,6 +15,7 @@ use tidings_common::{
     memory::{MemoryCharge, MemoryUse},
 };
 use tidings_config as config;
+use tidings_config::HookEvent;
 use tidings_dataplane::{
     handler::{Effect, EffectSender, SocketContext, SocketView},
     ingress::relay::ClusterRelay,
@@ -23,7 +24,6 @@ use tidings_protocol::reason::Reason;
 use tokio::sync::{Notify, oneshot};
 
 use super::{
-    CONNECT_EVENT_NAME, DISCONNECT_EVENT_NAME,
     batching::AdaptiveBatching,
     client::{HookClient, HookError},
     connections::{
@@ -192,7 +192,7 @@ impl Hook {
         )
     }
 
-    pub(super) fn handles_event(&self, namespace: &str, event: &str) -> bool {
+    pub(super) fn handles_event(&self, namespace: &str, event: HookEvent<'_>) -> bool {
         self.settings.namespace == namespace && self.settings.matches_event(event)
     }
 
@@ -206,7 +206,7 @@ impl Hook {
         let is_recovered = socket.was_recovered;
         let details = ConnectDetails::new(socket, &self.settings);
         let request = HookRequest {
-            event_name: CONNECT_EVENT_NAME.to_owned(),
+            event_name: HookEvent::Connect.into(),
             args: to_raw_value(&details).into_iter().collect(),
             rooms: Vec::new(),
             expects_ack: false,
@@ -219,7 +219,7 @@ impl Hook {
         };
         // These events bypass the queue limits, since their number is bounded by the number of
         // clients.
-        let sent = if self.handles_event(socket.namespace, DISCONNECT_EVENT_NAME) {
+        let sent = if self.handles_event(socket.namespace, HookEvent::Disconnect) {
             let hook = self.clone();
             let mut queued = queued(Box::new(move |result| {
                 hook.on_connect_approval_result(&id, seq, &result);
@@ -314,7 +314,7 @@ impl Hook {
                 disconnect.socket_id, disconnect.identity.connect_event_seq
             ),
             seq: self.next_event_seq(),
-            event: DISCONNECT_EVENT_NAME.to_owned(),
+            event: HookEvent::Disconnect.into(),
             socket_id: disconnect.socket_id.clone(),
             user: disconnect.identity.user.clone(),
             namespace: disconnect.identity.namespace.clone(),

@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** a reload opens nothing that both the old and the new settings keep closed.
 
-use super::{super::hooks::CHANNEL_EVENT_PREFIXES, changed_channels, is_channel_change_reloadable};
+use super::{super::HookEvent, changed_channels, is_channel_change_reloadable};
 use crate::{Channel, Config, RoomTemplate};
 
 /// Returns the names of the channels whose change, addition or removal can apply now.
@@ -88,9 +88,9 @@ fn share_rooms(one: &Channel, other: &Channel) -> bool {
 
 fn do_guards_differ(running: &Config, requested: &Config, channel: &str, namespace: &str) -> bool {
     does_admission_differ(running, requested, namespace)
-        || CHANNEL_EVENT_PREFIXES.iter().any(|prefix| {
-            do_hooks_differ(running, requested, namespace, &format!("{prefix}{channel}"))
-        })
+        || HookEvent::guards_of(channel)
+            .into_iter()
+            .any(|event| do_hooks_differ(running, requested, namespace, event))
 }
 
 /// Returns whether the settings differ in who may connect to a namespace, or as which user.
@@ -121,14 +121,17 @@ fn does_admission_differ(running: &Config, requested: &Config, namespace: &str) 
             )
         },
     );
-    old != new || do_hooks_differ(running, requested, namespace, "connect")
+    old != new || do_hooks_differ(running, requested, namespace, HookEvent::Connect)
 }
 
-fn do_hooks_differ(running: &Config, requested: &Config, namespace: &str, event: &str) -> bool {
-    let [old, new] = [running, requested].map(|it| {
-        it.hooks_for(namespace, event.to_owned())
-            .map(|hook| &hook.url)
-    });
+fn do_hooks_differ(
+    running: &Config,
+    requested: &Config,
+    namespace: &str,
+    event: HookEvent<'_>,
+) -> bool {
+    let [old, new] =
+        [running, requested].map(|it| it.hooks_for(namespace, event).map(|hook| &hook.url));
     old.ne(new)
 }
 

@@ -57,6 +57,23 @@ fn permits(config: &Config, login: &str, room: &str) -> bool {
 }
 
 #[test]
+fn warns_about_client_events_that_the_node_uses() {
+    for (event, is_reserved) in [
+        ("rooms:lost", true),
+        ("rooms:leave", true),
+        ("rooms:x", false),
+    ] {
+        let text = format!("channels.a = {{ rooms = ['a'], client_events = ['{event}'] }}");
+        let config = Config::from_toml_and_env(&text, &Default::default()).unwrap();
+        assert_eq!(
+            config.access_warnings().concat().contains(event),
+            is_reserved,
+            "{event}"
+        );
+    }
+}
+
+#[test]
 fn ambiguous_room_has_one_owner() {
     for (templates, room, owner, other) in [
         (

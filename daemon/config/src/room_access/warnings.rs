@@ -4,13 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{super::hooks::unreachable_event_warnings, AccessRules, Applicant, Approval, Reading};
-use crate::{Channel, Config, ParamRule, RoomTemplate};
+use crate::{Channel, Config, HookEvent, ParamRule, RoomTemplate};
 
 /// Maximum number of subscriptions that are tried for one template.
 const MAX_SAMPLES: usize = 256;
 
 /// Length of a long sample value, as of a UUID. Lengths can decide who owns a room.
 const LONG_VALUE_CHARS: usize = 36;
+
+/// Events of the node that `client_events` accepts nevertheless, so that existing settings load.
+const ROOM_EVENT_NAMES: [&str; 2] = ["rooms:lost", "rooms:leave"];
 
 /// Another template, and the problem with it.
 type Conflict = (String, String);
@@ -42,6 +45,14 @@ impl Config {
                 hooks: &self.hooks,
                 user_id_rule,
             };
+            for event in &channel.client_events {
+                if ROOM_EVENT_NAMES.contains(&event.as_str()) {
+                    warnings.push(format!(
+                        "channels.{name}: client_events contains {event:?}, which the node uses \
+                         itself; choose another name"
+                    ));
+                }
+            }
             for template in &channel.rooms {
                 let problems = TemplateCheck {
                     rules,
@@ -204,18 +215,18 @@ impl<'a> TemplateCheck<'a> {
             channel,
             template,
         } = *self;
-        let has_hook = |kind| {
-            let event = format!("{kind}:{name}");
+        let has_hook = |event| {
             rules
                 .hooks
                 .iter()
-                .any(|it| it.namespace == rules.namespace && it.matches_event(&event))
+                .any(|it| it.namespace == rules.namespace && it.matches_event(event))
         };
-        let has_own_data = channel.history || channel.snapshot.is_some() || has_hook("snapshot");
+        let has_own_data =
+            channel.history || channel.snapshot.is_some() || has_hook(HookEvent::Snapshot(name));
         let guard = match sample.claims.is_empty() {
             _ if !channel.client_events.is_empty() => return None,
             false => "claims",
-            true if has_hook("subscribe") && !has_own_data => "hook",
+            true if has_hook(HookEvent::Subscribe(name)) && !has_own_data => "hook",
             true => return None,
         };
         let (anybody, approval) = (

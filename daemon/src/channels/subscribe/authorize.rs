@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidings_common::rejection_log::{Cause, log_rejection};
-use tidings_config::{Applicant, Approval, Channel};
+use tidings_config::{Applicant, Approval, Channel, HookEvent};
 use tidings_dataplane::handler::{SocketContext, SocketView};
 
 use super::{StepResult, SubscribeRequest, find_channel, is_resumed_stream};
@@ -46,15 +46,12 @@ impl ChannelHandler {
         }
         request.require_accepted_value()?;
 
-        let event_name = format!("subscribe:{name}");
-        let Some(hook) = self
-            .hooks
-            .find_hook_for_event(socket.namespace, &event_name)
-        else {
+        let hook_event = HookEvent::Subscribe(&name);
+        let Some(hook) = self.hooks.find_hook_for_event(socket.namespace, hook_event) else {
             return self.join(context, channel, request);
         };
         let question = HookRequest {
-            event_name,
+            event_name: hook_event.into(),
             args: vec![to_raw_json(params)],
             rooms: request
                 .accepted
