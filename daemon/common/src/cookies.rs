@@ -44,7 +44,7 @@ pub enum SameSite {
 /// An `HttpOnly` cookie. Its `Display` output is the value of a `Set-Cookie` header.
 #[derive(Clone, Copy, Debug)]
 pub struct SetCookie<'a> {
-    /// Cookie name. Must satisfy [`is_valid_name`].
+    /// Cookie name. Must be an HTTP token.
     pub name: &'a str,
     /// Cookie value, already encoded.
     pub value: &'a str,
@@ -91,12 +91,6 @@ impl Display for SetCookie<'_> {
     }
 }
 
-/// Returns whether `name` is a valid cookie name, that is, an HTTP token.
-pub fn is_valid_name(name: &str) -> bool {
-    let legal = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
-    !name.is_empty() && name.bytes().all(legal)
-}
-
 fn unquote(value: &str) -> &str {
     value
         .strip_prefix('"')
@@ -107,8 +101,7 @@ fn unquote(value: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::{
-        SameSite, SetCookie, cookie_values_by_name, is_valid_name, join_cookie_headers,
-        parse_cookie_pairs,
+        SameSite, SetCookie, cookie_values_by_name, join_cookie_headers, parse_cookie_pairs,
     };
     use hyper::HeaderMap;
     use hyper::header::{COOKIE, HeaderValue};
@@ -167,14 +160,6 @@ mod tests {
         assert_eq!(cookie.to_string(), text);
         let text = "sid=; Path=/; Max-Age=0; HttpOnly; SameSite=Lax";
         assert_eq!(SetCookie::for_deletion("sid", false).to_string(), text);
-    }
-
-    #[test]
-    fn cookie_names_must_be_http_tokens() {
-        assert!(is_valid_name("connect.sid") && is_valid_name("__Host-sid"));
-        for name in ["", "a b", "a;b", "a=b", "ä", "a\"b", "a,b", "a\n"] {
-            assert!(!is_valid_name(name), "{name:?}");
-        }
     }
 
     proptest! {

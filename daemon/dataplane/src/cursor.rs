@@ -75,14 +75,6 @@ impl Cursor {
         }
     }
 
-    /// Creates a cursor with one entry.
-    pub fn from_offset(offset: LogOffset) -> Self {
-        Self {
-            slot_positions: vec![(offset.slot, offset.position)],
-            recovery_record_position: None,
-        }
-    }
-
     /// Sets the position of a slot. Replaces the previous one even if the new epoch is lower,
     /// because the previous one may be from a dropped branch.
     pub fn set_slot_position(&mut self, slot: SlotNo, position: Position) {
@@ -334,6 +326,17 @@ fn parse_base64url_number(text: &str) -> Option<u64> {
         };
         value.checked_mul(64)?.checked_add(u64::from(digit))
     })
+}
+
+#[cfg(test)]
+impl Cursor {
+    /// Creates a cursor with one entry.
+    fn from_offset(offset: LogOffset) -> Self {
+        Self {
+            slot_positions: vec![(offset.slot, offset.position)],
+            recovery_record_position: None,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -83,11 +83,6 @@ impl Entry {
         }
     }
 
-    /// Returns whether this is an event of `room`.
-    pub fn is_in_room(&self, room: &Room) -> bool {
-        matches!(&self.body, EntryBody::Event { room: of, .. } if of == room)
-    }
-
     /// Returns the entry's size on the wire.
     pub fn encoded_len(&self) -> usize {
         POSITION_BYTES + U64_BYTES + self.body.encoded_len()

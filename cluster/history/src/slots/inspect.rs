@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::replica::ReplicaRole;
-use super::{Action, ClusterView, EpochChain, EpochId, NodeId, SlotMessage, SlotNo, SlotProtocol};
+use super::{
+    Action, ClusterView, Entry, EntryBody, EpochChain, EpochId, NodeId, Room, SlotMessage, SlotNo,
+    SlotProtocol,
+};
 use crate::compat::Capability;
 
 /// A copy of the internal state of one slot on one node.
@@ -17,6 +20,13 @@ pub(crate) struct ReplicaSnapshot {
     pub(crate) followed_epoch: Option<EpochId>,
     pub(crate) is_backfilling: bool,
     pub(crate) cluster_size: u64,
+}
+
+impl Entry {
+    /// Returns whether this is an event of `room`.
+    pub(crate) fn is_in_room(&self, room: &Room) -> bool {
+        matches!(&self.body, EntryBody::Event { room: of, .. } if of == room)
+    }
 }
 
 impl ClusterView {

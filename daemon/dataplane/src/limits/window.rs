@@ -104,12 +104,6 @@ impl SlidingWindow {
         }
     }
 
-    /// Returns the number of hits in the window that ends now.
-    pub fn current_hit_count(&mut self, now_ms: u64) -> u32 {
-        self.expire_old_slices(now_ms);
-        self.total_hits()
-    }
-
     /// Returns whether the window is empty, so that its key can be removed.
     pub fn is_idle(&mut self, now_ms: u64) -> bool {
         self.expire_old_slices(now_ms);
@@ -305,6 +299,14 @@ mod tests {
             window.try_record_hit(now_ms, limit),
             RateLimitDecision::Allowed { .. }
         )
+    }
+
+    impl SlidingWindow {
+        /// Returns the number of hits in the window that ends now.
+        fn current_hit_count(&mut self, now_ms: u64) -> u32 {
+            self.expire_old_slices(now_ms);
+            self.total_hits()
+        }
     }
 
     #[test]
