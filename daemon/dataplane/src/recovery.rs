@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `event` | log format of an event and its exclusions |
 //! | `record` | the socket state stored in a recovery record |
-//! | `copies` | PURE: deduplicates an emit that was copied to several rooms |
+//! | `copies` | deduplicates an emit that was copied to several rooms |
 //! | `replay` | missed events, shared by the clients that replay them |
 //! | `reader` | reads the events of a replay, within the memory budget |
 //! | `throttle` | limits concurrent replays after memory has run short |

@@ -1,4 +1,4 @@
-//! PURE: tracks connections that have not sent anything yet, and evicts the oldest when the
+//! Tracks connections that have not sent anything yet, and evicts the oldest when the
 //! listener is full. This keeps idle connections from locking out real callers.
 
 use std::{

@@ -4,7 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `singleflight` | deduplicates concurrent reads of a session |
-//! | `refresh_queue` | PURE: changed sessions that must be read again |
+//! | `refresh_queue` | changed sessions that must be read again |
 //! | `expiry` | confirms that a session has expired |
 //! | `metrics` | counters and the current watch mode |
 //! | `watch` | detects ended sessions by change stream or by polling |

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `sessions` | logins, per-session state, and pending confirmations |
 //! | `parse` | PURE: parses order requests |
-//! | `render` | PURE: renders orders, accounts and quotes as JSON |
+//! | `render` | renders orders, accounts and quotes as JSON |
 //! | `trades` | PURE: fills and their commissions |
 //! | `streamer` | the stream of order updates |
 

@@ -6,7 +6,7 @@
 //! | `quirks` | PURE: broker behaviours that only some logins encounter |
 //! | `parse` | PURE: parses order requests |
 //! | `error` | PURE: reasons for refusing a request |
-//! | `render` | PURE: renders orders and accounts as JSON |
+//! | `render` | renders orders and accounts as JSON |
 //! | `transactions` | PURE: fills and their fees |
 //! | `streamer` | the stream of account activity notifications |
 

@@ -1,4 +1,4 @@
-//! PURE: packet ids for emits that request acknowledgements.
+//! Packet ids for emits that request acknowledgements.
 //!
 //! An acknowledgement carries only its id, and may arrive long after the client has moved to
 //! another node or this node has restarted. Each process therefore walks the id space in its own

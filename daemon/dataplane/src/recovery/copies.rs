@@ -1,4 +1,4 @@
-//! PURE: deduplicates an emit that was copied to several recoverable rooms, so that a socket in
+//! Deduplicates an emit that was copied to several recoverable rooms, so that a socket in
 //! more than one of them gets it once.
 //!
 //! Copies arrive in any order, and some much later, when the emitter retries for rooms that had no

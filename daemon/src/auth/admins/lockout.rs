@@ -1,4 +1,4 @@
-//! PURE: login lockouts with exponential backoff, per name and per address.
+//! Login lockouts with exponential backoff, per name and per address.
 //!
 //! Failures are counted in a fixed number of buckets, indexed by a randomly keyed hash. An attacker
 //! therefore cannot evict a lockout by exhausting memory, and existing names behave like unknown

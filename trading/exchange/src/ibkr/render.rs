@@ -1,4 +1,4 @@
-//! PURE: renders orders, accounts and quotes in IBKR's JSON format.
+//! Renders orders, accounts and quotes in IBKR's JSON format.
 
 use rust_decimal::Decimal;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! PURE: renders orders, accounts, quotes and errors in Schwab's JSON format.
+//! Renders orders, accounts, quotes and errors in Schwab's JSON format.
 
 use std::time::SystemTime;
 

@@ -6,7 +6,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | `message` | requests between nodes, and their responses |
-//! | `members` | PURE: the peers, and what follows from them for readiness and quorum |
+//! | `members` | the peers, and what follows from them for readiness and quorum |
 //! | `push` | sends changes, through a third node if a link is down |
 //! | `pull` | anti-entropy |
 //! | `apply` | merges records, and closes the sockets and clears the caches that they affect |

@@ -1,4 +1,4 @@
-//! PURE: the peers that a node replicates with, and what follows from them for readiness and
+//! The peers that a node replicates with, and what follows from them for readiness and
 //! quorum.
 
 use std::{
