@@ -72,6 +72,7 @@ pub use net::{
     encode_length_prefixed, probe_cluster_node,
 };
 use net::{ClusterCore, GOSSIP_INBOX_CAPACITY};
+pub use node_state::SettingsSummary;
 use proto::{GossipFault, LostTopics, NodeLifecycle, RoomKey};
 pub use status::{PeerStatus, Status, TrafficTotals};
 
@@ -516,12 +517,12 @@ impl Cluster {
             });
     }
 
-    /// Publishes a summary of the settings that should be the same on all nodes. It must be small
-    /// enough for a gossip message, and appears in the [`Status`] of every node.
-    pub fn set_settings_summary(&self, summary: &str) {
+    /// Publishes a summary of the settings that should be the same on all nodes. It appears in
+    /// the [`Status`] of every node.
+    pub fn set_settings_summary(&self, summary: SettingsSummary) {
         self.core
             .local_gossip_state
-            .send_modify(|own| own.settings_summary = Some(summary.into()));
+            .send_modify(|own| own.settings_summary = Some(summary));
     }
 
     /// Sets the addresses of former peers, which are contacted in addition to the seeds.

@@ -18,7 +18,7 @@ use crate::{
     },
     gossip::{GOSSIP_INTERVAL, GossipTransport},
     net::ClusterCore,
-    node_state::LocalGossipState,
+    node_state::{LocalGossipState, SettingsSummary},
     proto::{GossipMember, NodeLifecycle, RoomInterestSummary},
 };
 
@@ -49,13 +49,15 @@ const VERSION_GOSSIP_KEY: &str = "version";
 const ROOM_SUMMARY_GOSSIP_KEY: &str = "interest";
 const CLIENT_COUNT_GOSSIP_KEY: &str = "load";
 const SETTINGS_GOSSIP_KEY: &str = "settings";
+const SETTINGS_SUPPLEMENT_GOSSIP_KEY: &str = "settings-supplement";
 /// Gossip keys that the cluster uses itself. All other keys belong to the extension.
-const RESERVED_GOSSIP_KEYS: [&str; 5] = [
+const RESERVED_GOSSIP_KEYS: [&str; 6] = [
     LIFECYCLE_GOSSIP_KEY,
     VERSION_GOSSIP_KEY,
     ROOM_SUMMARY_GOSSIP_KEY,
     CLIENT_COUNT_GOSSIP_KEY,
     SETTINGS_GOSSIP_KEY,
+    SETTINGS_SUPPLEMENT_GOSSIP_KEY,
 ];
 
 /// Gossiped details of a peer that the state machine does not need.
@@ -63,7 +65,7 @@ const RESERVED_GOSSIP_KEYS: [&str; 5] = [
 pub(crate) struct PeerMetadata {
     pub(crate) program_version: String,
     pub(crate) client_count: usize,
-    pub(crate) settings_summary: Option<Arc<str>>,
+    pub(crate) settings_summary: Option<SettingsSummary>,
     /// Whether the peer announced its shutdown.
     pub(crate) has_announced_shutdown: bool,
     /// Whether an operator has removed the peer permanently.
@@ -235,7 +237,10 @@ pub(crate) async fn collect_peer_metadata(
     let to_metadata = |id: &ChitchatId, state: &NodeState, forgotten: &HashSet<String>| {
         let peer_metadata = PeerMetadata {
             program_version: state.get(VERSION_GOSSIP_KEY).unwrap_or_default().to_owned(),
-            settings_summary: state.get(SETTINGS_GOSSIP_KEY).map(Arc::from),
+            settings_summary: state.get(SETTINGS_GOSSIP_KEY).map(|base| SettingsSummary {
+                base: base.into(),
+                supplement: state.get(SETTINGS_SUPPLEMENT_GOSSIP_KEY).map(Arc::from),
+            }),
             client_count: state
                 .get(CLIENT_COUNT_GOSSIP_KEY)
                 .and_then(|load| load.parse().ok())
@@ -335,7 +340,10 @@ fn publish_local_state(
     }
     state.set(CLIENT_COUNT_GOSSIP_KEY, own.client_count);
     if let Some(summary) = &own.settings_summary {
-        state.set(SETTINGS_GOSSIP_KEY, summary);
+        state.set(SETTINGS_GOSSIP_KEY, &summary.base);
+        if let Some(supplement) = &summary.supplement {
+            state.set(SETTINGS_SUPPLEMENT_GOSSIP_KEY, supplement);
+        }
     }
     let is_new = |entries: &&Arc<GossipEntries>| {
         published

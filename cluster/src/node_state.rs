@@ -7,6 +7,16 @@ use crate::{
     proto::{NodeLifecycle, RoomInterestSummary},
 };
 
+/// The application's summary of the settings that should be the same on all nodes. Each part must be
+/// small enough for a gossip message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SettingsSummary {
+    /// The part that all releases compare.
+    pub base: Arc<str>,
+    /// The part that releases before 0.3.0 neither publish nor read.
+    pub supplement: Option<Arc<str>>,
+}
+
 /// This node's state, as published through gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LocalGossipState {
@@ -18,7 +28,7 @@ pub(crate) struct LocalGossipState {
     /// Number of client connections.
     pub(crate) client_count: usize,
     /// The application's summary of its settings.
-    pub(crate) settings_summary: Option<Arc<str>>,
+    pub(crate) settings_summary: Option<SettingsSummary>,
     /// Entries published on behalf of the extension, if there is one.
     pub(crate) extension_entries: Option<Arc<GossipEntries>>,
 }

@@ -8,7 +8,10 @@ use std::{
 
 use chitchat::ChitchatHandle;
 
-use crate::{link_quality::LinkQuality, membership, net::ClusterCore, proto::NodeLifecycle};
+use crate::{
+    link_quality::LinkQuality, membership, net::ClusterCore, node_state::SettingsSummary,
+    proto::NodeLifecycle,
+};
 
 /// The cluster as one node sees it.
 #[derive(Clone, Debug)]
@@ -30,7 +33,7 @@ pub struct Status {
     /// Sequence number of the node's latest room join that all ready peers have acknowledged.
     pub acked_join_seq: u64,
     /// The summary of its settings that the node publishes.
-    pub settings_summary: Option<Arc<str>>,
+    pub settings_summary: Option<SettingsSummary>,
     /// The other nodes, ordered by name. Departed nodes are listed only if recent.
     pub peers: Vec<PeerStatus>,
     /// Traffic counters since startup.
@@ -49,7 +52,7 @@ pub struct PeerStatus {
     /// The peer's program version.
     pub program_version: String,
     /// The peer's summary of its settings, if it has published one.
-    pub settings_summary: Option<Arc<str>>,
+    pub settings_summary: Option<SettingsSummary>,
     /// The peer's lifecycle state.
     pub lifecycle: NodeLifecycle,
     /// Whether gossip considers the peer alive.

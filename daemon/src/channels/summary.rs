@@ -1,14 +1,15 @@
 //! PURE: a short summary of a node's channels, which nodes gossip to find differences between them.
 //!
-//! A summary is a JSON object with the class and a digest of each channel. Releases must agree on
-//! the digest, so a new setting may enter it only where it differs from its default.
+//! Its base is a JSON object with the class and a digest of each channel, exactly as 0.2.0 computes
+//! them. The supplement has digests of the other settings, and is compared only if both nodes have
+//! one. Releases must agree on it too, so a setting enters it only where it differs from its default.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-use tidings_cluster::proto::RoomKey;
-use tidings_config::Channel;
+use serde_json::{Value, json};
+use tidings_cluster::{SettingsSummary, proto::RoomKey};
+use tidings_config::{Channel, ParamRule};
 
 /// Size at which the remaining channels share one entry, so that a summary fits a gossip message.
 const MAX_SUMMARY_BYTES: usize = 16 << 10;
@@ -19,6 +20,15 @@ const REMAINING_CHANNELS_NAME: &str = "(others)";
 /// The class and digest of each channel, by name.
 type Summary = BTreeMap<String, (String, u64)>;
 
+/// The supplementary digest of each channel that has one, by name.
+type Supplement = BTreeMap<String, u64>;
+
+/// One channel's share of each part of a summary.
+struct ChannelDigest {
+    base: u64,
+    supplement: Option<u64>,
+}
+
 /// A channel that differs between two nodes, with its class on each, or `None` where it is missing.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ChannelDifference {
@@ -28,7 +38,8 @@ pub(crate) struct ChannelDifference {
 }
 
 /// Returns the summary of `channels`.
-pub(crate) fn summarize_channels(channels: &BTreeMap<String, Channel>) -> String {
+pub(crate) fn summarize_channels(channels: &BTreeMap<String, Channel>) -> SettingsSummary {
+    let mut supplements = Supplement::new();
     let (mut summary, mut size_bytes) = (Summary::new(), 0);
     for (name, channel) in channels {
         size_bytes += name.len() + ENTRY_OVERHEAD_BYTES;
@@ -39,19 +50,34 @@ pub(crate) fn summarize_channels(channels: &BTreeMap<String, Channel>) -> String
         let (_, digest) = summary
             .entry(key.to_owned())
             .or_insert((class.to_owned(), 0));
-        *digest ^= channel_digest(name, channel);
+        let ChannelDigest { base, supplement } = channel_digest(name, channel);
+        *digest ^= base;
+        if let Some(supplement) = supplement {
+            *supplements.entry(key.to_owned()).or_default() ^= supplement;
+        }
     }
-    json!(summary).to_string()
+    SettingsSummary {
+        base: json!(summary).to_string().into(),
+        supplement: Some(json!(supplements).to_string().into()),
+    }
 }
 
 /// Lists the channels that differ between two summaries. Returns `None` if a summary is unreadable.
-pub(crate) fn differing_channels(here: &str, there: &str) -> Option<Vec<ChannelDifference>> {
-    let parse = |text| serde_json::from_str::<Summary>(text).ok();
+pub(crate) fn differing_channels(
+    here: &SettingsSummary,
+    there: &SettingsSummary,
+) -> Option<Vec<ChannelDifference>> {
+    let parse_supplement =
+        |it: &SettingsSummary| serde_json::from_str::<Supplement>(it.supplement.as_ref()?).ok();
+    let (more_here, more_there) = parse_supplement(here)
+        .zip(parse_supplement(there))
+        .unwrap_or_default();
+    let parse = |it: &SettingsSummary| serde_json::from_str::<Summary>(&it.base).ok();
     let (here, there) = (parse(here)?, parse(there)?);
     let names: BTreeSet<_> = here.keys().chain(there.keys()).collect();
-    let differing = names
-        .into_iter()
-        .filter(|name| here.get(*name) != there.get(*name));
+    let differing = names.into_iter().filter(|name| {
+        here.get(*name) != there.get(*name) || more_here.get(*name) != more_there.get(*name)
+    });
     let differences = differing.map(|name| {
         let [here, there] = [&here, &there].map(|side| side.get(name).map(|(class, _)| class));
         ChannelDifference {
@@ -63,34 +89,98 @@ pub(crate) fn differing_channels(here: &str, there: &str) -> Option<Vec<ChannelD
     Some(differences.collect())
 }
 
-fn channel_digest(name: &str, channel: &Channel) -> u64 {
-    let rooms: Vec<_> = channel.rooms.iter().map(ToString::to_string).collect();
-    let params = channel.params.iter().map(|(name, rule)| {
-        let chars: String = (' '..='~').filter(|it| rule.chars.contains(*it)).collect();
-        json!([
-            name,
+fn channel_digest(name: &str, channel: &Channel) -> ChannelDigest {
+    // Without `..`, so that a new setting stops the build here.
+    let Channel {
+        rooms,
+        class,
+        interval,
+        per_event,
+        window,
+        max_entries,
+        max_bytes,
+        presence,
+        presence_interval,
+        presence_claims,
+        require,
+        guests,
+        history,
+        client_events,
+        namespace,
+        params,
+        snapshot,
+        stored,
+    } = channel;
+    let rooms: Vec<_> = rooms.iter().map(ToString::to_string).collect();
+    let params = params.iter().map(|(name, rule)| {
+        let ParamRule {
             chars,
-            rule.max_len,
-            rule.converts_to_uppercase,
-            rule.claim
-        ])
+            max_len,
+            converts_to_uppercase,
+            claim,
+        } = rule;
+        let chars: String = (' '..='~').filter(|it| chars.contains(*it)).collect();
+        json!([name, chars, max_len, converts_to_uppercase, claim])
     });
-    let retention = channel.retention();
-    let durations = [
-        Some(channel.interval),
-        Some(channel.presence_interval),
-        retention.window,
-    ];
-    let settings = json!([
-        [name, channel.namespace, channel.class.name()],
+    let durations = [Some(*interval), Some(*presence_interval), *window];
+    let base = json!([
+        [name, namespace, class.name()],
         rooms,
         params.collect::<Vec<_>>(),
         durations.map(|duration| duration.map(|it| it.as_millis() as u64)),
-        [retention.max_entries, retention.max_bytes],
-        [channel.presence, channel.presence_claims],
-        [channel.require.to_string(), channel.guests],
-        channel.client_events,
-        [channel.snapshot.is_some(), channel.stored.is_some()],
+        [max_entries, max_bytes],
+        [presence, presence_claims],
+        [require.to_string(), guests],
+        client_events,
+        [snapshot.is_some(), stored.is_some()],
     ]);
-    RoomKey::from_name(settings.to_string().as_bytes()).0
+    let changed = [
+        history.then_some("history"),
+        per_event.then_some("per_event"),
+    ];
+    let changed: Vec<_> = changed.into_iter().flatten().collect();
+    let hash = |settings: Value| RoomKey::from_name(settings.to_string().as_bytes()).0;
+    ChannelDigest {
+        base: hash(base),
+        supplement: (!changed.is_empty()).then(|| hash(json!([name, changed]))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_and_per_event_differ_only_between_nodes_that_report_them() {
+        let summarize = |history, per_event| {
+            summarize_channels(
+                &[(
+                    "a".to_owned(),
+                    Channel {
+                        history,
+                        per_event,
+                        ..Channel::default()
+                    },
+                )]
+                .into(),
+            )
+        };
+        let count = |here: &SettingsSummary, there: &SettingsSummary| {
+            differing_channels(here, there).unwrap().len()
+        };
+        let plain = summarize(false, false);
+        let older_node = SettingsSummary {
+            supplement: None,
+            ..plain.clone()
+        };
+        for changed in [summarize(true, false), summarize(false, true)] {
+            assert_eq!([count(&changed, &plain), count(&plain, &changed)], [1, 1]);
+            assert_eq!(
+                [count(&changed, &changed), count(&changed, &older_node)],
+                [0, 0]
+            );
+            // An older node compares only this part.
+            assert_eq!(changed.base, plain.base);
+        }
+    }
 }

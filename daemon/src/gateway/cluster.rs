@@ -41,7 +41,7 @@ pub(super) async fn start(
     cluster.set_awaits_quorum(membership.voter_count() >= MIN_VOTERS_TO_AWAIT_QUORUM);
     // Dialed together with the seeds, so that those that are down do not delay readiness.
     cluster.set_remembered_addresses(known_peers.addresses());
-    cluster.set_settings_summary(&summarize_channels(&config.channels));
+    cluster.set_settings_summary(summarize_channels(&config.channels));
     let tracking = known_peers.track(cluster.clone(), store.clone());
     Ok(Some((cluster, tracking)))
 }

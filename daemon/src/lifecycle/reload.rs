@@ -237,7 +237,7 @@ impl ConfigReloader {
             .replace_rules(gateway::rate_limit_rules(&config));
         self.channels.replace(config.channels.clone());
         if let Some(cluster) = self.node.relay().cluster() {
-            cluster.set_settings_summary(&summarize_channels(&config.channels));
+            cluster.set_settings_summary(summarize_channels(&config.channels));
         }
         for warning in config.warnings() {
             tracing::warn!("{warning}");

@@ -101,7 +101,11 @@ async fn commands_warn_of_differing_channels_and_of_forgetting_a_live_node() {
     let chat = "[channels.chat]\nrooms = ['chat']\nclass = 'live'\n";
     let typing = format!("{chat}client_events = ['typing']\n");
     let alerts = "[channels.alerts]\nrooms = ['alerts']\nclass = 'recoverable'\n";
-    for (name, tables) in [("a", chat.to_owned()), ("b", typing + alerts)] {
+    let log = "[channels.log]\nrooms = ['log']\nclass = 'recoverable'\n";
+    for (name, tables) in [
+        ("a", chat.to_owned() + log),
+        ("b", typing + alerts + log + "history = true\n"),
+    ] {
         cluster[name].add_toml_tables(&tables);
         let (status, output) = cluster[name].reload_config();
         assert!(status.success(), "{output}");
@@ -109,6 +113,7 @@ async fn commands_warn_of_differing_channels_and_of_forgetting_a_live_node() {
     let expected = json!([
         {"name": "alerts", "here": null, "there": "recoverable"},
         {"name": "chat", "here": "live", "there": "live"},
+        {"name": "log", "here": "recoverable", "there": "recoverable"},
     ]);
     eventually("a knows the channels of b", async || {
         cluster["a"].peer_status("b").await["differingChannels"] == expected
