@@ -7,8 +7,8 @@ use crate::{
     proto::{NodeLifecycle, RoomInterestSummary},
 };
 
-/// The application's summary of the settings that should be the same on all nodes. Each part must be
-/// small enough for a gossip message.
+/// The application's summary of the settings that should be the same on all nodes. Each part must
+/// be small enough for a gossip message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingsSummary {
     /// The part that all releases compare.

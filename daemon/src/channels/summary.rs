@@ -2,7 +2,8 @@
 //!
 //! Its base is a JSON object with the class and a digest of each channel, exactly as 0.2.0 computes
 //! them. The supplement has digests of the other settings, and is compared only if both nodes have
-//! one. Releases must agree on it too, so a setting enters it only where it differs from its default.
+//! one. Releases must agree on it too, so a setting enters it only where it differs from its
+//! default.
 
 use std::collections::{BTreeMap, BTreeSet};
 

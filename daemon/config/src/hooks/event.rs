@@ -48,8 +48,8 @@ impl<'a> HookEvent<'a> {
         }
     }
 
-    /// Returns whether this pattern matches `event`. A wildcard stays within its kind: a hook for all
-    /// client events (`*`) should not be asked to authorize subscriptions.
+    /// Returns whether this pattern matches `event`. A wildcard stays within its kind: a hook for
+    /// all client events (`*`) should not be asked to authorize subscriptions.
     pub(super) fn matches(self, event: Self) -> bool {
         match self {
             Self::Connect | Self::Disconnect => self == event,

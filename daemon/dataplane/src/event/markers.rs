@@ -1,8 +1,8 @@
 //! PURE: the form of an emit's options and exclusions in requests, on links, between peers and in
 //! the log. Only the codecs of those use this module.
 //!
-//! There they are one list of excluded rooms. A *marker* is a name in that list that has no members,
-//! and so passes unchanged through nodes of any version.
+//! There they are one list of excluded rooms. A *marker* is a name in that list that has no
+//! members, and so passes unchanged through nodes of any version.
 
 use std::sync::Arc;
 

@@ -259,7 +259,8 @@ impl ConnectionTable {
         }
     }
 
-    /// Counts a connection's handshake against its address. Returns `false` if that is at its limit.
+    /// Counts a connection's handshake against its address. Returns `false` if that is at its
+    /// limit.
     pub(crate) fn try_count_against_address(
         &mut self,
         key: ConnectionKey,

@@ -101,7 +101,8 @@ impl SocketQueries<'_> {
             !command.action.is_join() || !socket.join_log.is_pending(room)
         });
         if command.source != ActionSource::Backend {
-            // A returning socket has its rooms already, and has been checked against the stored commands.
+            // A returning socket has its rooms already, and has been checked against the stored
+            // commands.
             let changes_rooms = !command.action.rooms().is_empty();
             found.retain(|key| {
                 let socket = &self.sockets[key.index];
@@ -111,7 +112,8 @@ impl SocketQueries<'_> {
         found
     }
 
-    /// Returns the sockets of each command, including those that have since left the selecting room.
+    /// Returns the sockets of each command, including those that have since left the selecting
+    /// room.
     pub(super) fn select_sockets(&self, commands: &[SocketCommand]) -> Vec<Vec<SocketKey>> {
         let mut former_members = HashMap::<&str, Vec<_>>::new();
         let since_ms = commands.first().map_or(0, |it| it.period.issued_ms);

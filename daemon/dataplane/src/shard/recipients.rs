@@ -1,4 +1,5 @@
-//! Chooses the recipients of emits, and reports them. Nothing here changes a socket or sends output.
+//! Chooses the recipients of emits, and reports them. Nothing here changes a socket or sends
+//! output.
 
 use std::sync::Arc;
 

@@ -110,7 +110,8 @@ impl RecoveryTracker {
         })
     }
 
-    /// Returns a job that keeps a closed socket from recovering rooms whose removal is not committed.
+    /// Returns a job that keeps a closed socket from recovering rooms whose removal is not
+    /// committed.
     pub(in crate::shard) fn uncommitted_removals_job(
         &self,
         socket: &Socket,

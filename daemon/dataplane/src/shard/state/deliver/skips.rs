@@ -8,7 +8,8 @@ use crate::{
     },
 };
 
-/// Number of records that a shard writes per second for their skips alone. One emit can skip all sockets.
+/// Number of records that a shard writes per second for their skips alone. One emit can skip all
+/// sockets.
 const MAX_WRITES_PER_SWEEP: usize = 128;
 
 impl ShardState {
