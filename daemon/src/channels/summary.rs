@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidings_cluster::{SettingsSummary, proto::RoomKey};
-use tidings_config::{Channel, ParamRule};
+use tidings_config::{Channel, ParamRule, SnapshotQuery, StoredList};
 
 /// Size at which the remaining channels share one entry, so that a summary fits a gossip message.
 const MAX_SUMMARY_BYTES: usize = 16 << 10;
@@ -112,7 +112,6 @@ fn channel_digest(name: &str, channel: &Channel) -> ChannelDigest {
         snapshot,
         stored,
     } = channel;
-    let rooms: Vec<_> = rooms.iter().map(ToString::to_string).collect();
     let params = params.iter().map(|(name, rule)| {
         let ParamRule {
             chars,
@@ -126,7 +125,7 @@ fn channel_digest(name: &str, channel: &Channel) -> ChannelDigest {
     let durations = [Some(*interval), Some(*presence_interval), *window];
     let base = json!([
         [name, namespace, class.name()],
-        rooms,
+        to_strings(rooms),
         params.collect::<Vec<_>>(),
         durations.map(|duration| duration.map(|it| it.as_millis() as u64)),
         [max_entries, max_bytes],
@@ -136,8 +135,10 @@ fn channel_digest(name: &str, channel: &Channel) -> ChannelDigest {
         [snapshot.is_some(), stored.is_some()],
     ]);
     let changed = [
-        history.then_some("history"),
-        per_event.then_some("per_event"),
+        history.then(|| json!("history")),
+        per_event.then(|| json!("per_event")),
+        snapshot.as_ref().map(describe_snapshot),
+        stored.as_ref().map(describe_stored_list),
     ];
     let changed: Vec<_> = changed.into_iter().flatten().collect();
     let hash = |settings: Value| RoomKey::from_name(settings.to_string().as_bytes()).0;
@@ -147,34 +148,62 @@ fn channel_digest(name: &str, channel: &Channel) -> ChannelDigest {
     }
 }
 
+fn describe_snapshot(query: &SnapshotQuery) -> Value {
+    let SnapshotQuery {
+        collection,
+        filter,
+        fields,
+        sort,
+        limit,
+        single,
+    } = query;
+    let (filter, sort) = (to_strings(filter), to_strings(sort));
+    json!(["snapshot", collection, filter, fields, sort, limit, single])
+}
+
+fn describe_stored_list(list: &StoredList) -> Value {
+    let StoredList {
+        collection,
+        filter,
+        field,
+        at_connect,
+    } = list;
+    json!(["stored", collection, to_strings(filter), field, at_connect])
+}
+
+fn to_strings(items: &[impl ToString]) -> Vec<String> {
+    items.iter().map(ToString::to_string).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn history_and_per_event_differ_only_between_nodes_that_report_them() {
-        let summarize = |history, per_event| {
-            summarize_channels(
-                &[(
-                    "a".to_owned(),
-                    Channel {
-                        history,
-                        per_event,
-                        ..Channel::default()
-                    },
-                )]
-                .into(),
-            )
+    fn supplementary_settings_differ_only_between_nodes_that_report_them() {
+        let summarize = |change: fn(&mut Channel)| {
+            let mut channel = Channel {
+                snapshot: Some(SnapshotQuery::default()),
+                stored: Some(StoredList::default()),
+                ..Channel::default()
+            };
+            change(&mut channel);
+            summarize_channels(&[("a".to_owned(), channel)].into())
         };
         let count = |here: &SettingsSummary, there: &SettingsSummary| {
             differing_channels(here, there).unwrap().len()
         };
-        let plain = summarize(false, false);
+        let plain = summarize(|_| ());
         let older_node = SettingsSummary {
             supplement: None,
             ..plain.clone()
         };
-        for changed in [summarize(true, false), summarize(false, true)] {
+        for changed in [
+            summarize(|it| it.history = true),
+            summarize(|it| it.per_event = true),
+            summarize(|it| it.snapshot.as_mut().unwrap().limit += 1),
+            summarize(|it| it.stored.as_mut().unwrap().filter.clear()),
+        ] {
             assert_eq!([count(&changed, &plain), count(&plain, &changed)], [1, 1]);
             assert_eq!(
                 [count(&changed, &changed), count(&changed, &older_node)],
