@@ -31,6 +31,15 @@ await once(link, "open");
 link.send(msgpack.encode([{ ready: { protocol: 4, id: "emit-options", takes: false } }]));
 
 /**
+ * @param {string} room
+ * @param {string[]} except
+ * @param {unknown[]} event
+ */
+function sendEmit(room, except, event) {
+  link.send(msgpack.encode([{ emit: { nsp: "/", rooms: [room], except, p: [`2${JSON.stringify(event)}`] } }]));
+}
+
+/**
  * Skips frames until one starts with `prefix`, and returns its JSON and whether it was compressed.
  * @param {RawWebSocket} client
  * @param {string} prefix
@@ -61,8 +70,10 @@ for (const [option, expected] of Object.entries(OPTIONS)) {
       const received = {};
       const emit = (/** @type {string} */ id) => {
         const except = expected.isCompressed ? [] : [UNCOMPRESSED];
-        const p = [`2${JSON.stringify([expected.name, DATA])}`];
-        link.send(msgpack.encode([{ emit: { nsp: "/", rooms: [`${roomClass}:${id}`], except, p } }]));
+        const room = `${roomClass}:${id}`;
+        // An option must not displace an exclusion, with which it shares a list.
+        sendEmit(room, [...except, `user:${userId}`], [expected.name, "excluded"]);
+        sendEmit(room, except, [expected.name, DATA]);
       };
       const subscribe = async (/** @type {Node} */ node, /** @type {string} */ id, history = {}) => {
         const member = await connect(node, { userId });
