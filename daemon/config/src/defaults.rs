@@ -137,3 +137,9 @@ pub(super) fn built_in_subscription_list(channel: &str, at_connect: bool) -> Opt
         ..StoredList::default()
     })
 }
+
+/// Returns whether the built-in channel of that name reads a collection by default.
+pub fn is_built_in_collection(channel: &str, collection: &str) -> bool {
+    built_in_snapshot_query(channel).is_some_and(|it| it.collection == collection)
+        || built_in_subscription_list(channel, false).is_some_and(|it| it.collection == collection)
+}

@@ -66,6 +66,7 @@ pub use annotate::render_annotated_default_config;
 pub use channels::Channel;
 pub use claim_rules::RequiredClaims;
 pub use client_ip::ClientIpHeader;
+pub use defaults::is_built_in_collection;
 pub use hooks::{Hook, HookEvent};
 pub use key_source::ClusterKeySource;
 pub use keys::{

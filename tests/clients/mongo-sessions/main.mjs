@@ -171,6 +171,7 @@ check("doctor finds misspelt names", async () => {
     ["passport.user", "userId", /user id at userId.*set session.user_field = "passport.user"/],
     ["passport.user", "passport", /cannot parse the sessions.*set session.user_field = "passport.user"/],
     ['"trades"', '"trade"', /cannot find the collection app.trade /],
+    [/$/, '\n[channels.orders]\nrooms = ["orders"]\nsnapshot.collection = "order"', /collection app.order .*channels.orders/],
     ["owner.id", "owner.ID", /has the field owner.ID.*the room of the stream s/],
     ["status=", "state=", /has the field state.*the stream s/],
   ]) {

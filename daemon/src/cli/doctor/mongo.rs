@@ -6,7 +6,7 @@ mod sessions;
 
 use std::collections::BTreeSet;
 
-use tidings_config::{Config, FilterCondition};
+use tidings_config::{Config, FilterCondition, is_built_in_collection};
 use tidings_mongo::{LEASES_COLLECTION, Mongo, MongoError, Privileges};
 
 use super::{CheckContext, Finding};
@@ -79,7 +79,7 @@ async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
         Err(error) => findings.push(connection_error_finding(&error)),
     }
     findings.extend(sessions::check_session_format(config, mongo).await);
-    findings.extend(check_stream_collections(config, mongo).await);
+    findings.extend(check_collections(config, mongo).await);
     for (collection, field, key) in document_fields_used_by_config(config) {
         // A collection that cannot be read has already been reported.
         let has = async |field: &str| {
@@ -122,16 +122,27 @@ async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
     findings
 }
 
-/// Reports streams on missing collections, which MongoDB watches without an error.
-async fn check_stream_collections(config: &Config, mongo: &Mongo) -> Vec<Finding> {
-    let mut findings = Vec::new();
+/// Reports missing collections, which MongoDB watches and queries without an error.
+async fn check_collections(config: &Config, mongo: &Mongo) -> Vec<Finding> {
+    let mut collections = BTreeSet::new();
     for stream in &config.mongodb.streams {
-        let (database, collection) = (mongo.database_name(), &stream.collection);
+        collections.insert((&stream.collection, format!("the stream {}", stream.name)));
+    }
+    for (name, channel) in &config.channels {
+        let snapshot = channel.snapshot.iter().map(|it| &it.collection);
+        let stored = channel.stored.iter().map(|it| &it.collection);
+        // Many applications never use the built-in channels.
+        let chosen = snapshot
+            .chain(stored)
+            .filter(|it| !is_built_in_collection(name, it));
+        collections.extend(chosen.map(|it| (it, format!("channels.{name}"))));
+    }
+    let (database, mut findings) = (mongo.database_name(), Vec::new());
+    for (collection, key) in collections {
         if matches!(mongo.has_collection(collection).await, Ok(false)) {
             let message = format!("cannot find the collection {database}.{collection}");
             let advice = format!(
-                "check the collection of the stream {}, unless the application has yet to create it",
-                stream.name
+                "check the collection of {key}, unless the application has yet to create it"
             );
             findings.push(Finding::warning(CHECK_LABEL, message).with_advice(advice));
         }
