@@ -6,6 +6,10 @@ import { JWT_SECRET } from "./setup.mjs";
 
 const JWT_KEY = createSecretKey(JWT_SECRET, "utf8");
 
+// By default, `ws` inflates ten messages at a time in the whole process. On a busy machine, hundreds of clients
+// would each get one message every few seconds.
+const perMessageDeflate = { threshold: 1024, concurrencyLimit: Infinity };
+
 export class Client {
   timeline = [];
   /** The last socket id, which backends can still name while the client is offline. */
@@ -25,7 +29,7 @@ export class Client {
   /** Returns "new", "recovered", "refused", or "closed" if the client should retry. */
   connect(node) {
     const previous = this.socket;
-    const options = { auth: this.auth, transports: [this.transport], forceNew: true, reconnection: false };
+    const options = { auth: this.auth, transports: [this.transport], forceNew: true, reconnection: false, perMessageDeflate };
     const socket = (this.socket = io(node.url, options));
     // A socket cannot change its URL, so the new one takes over the state for recovery.
     Object.assign(socket, { _pid: previous?._pid, _lastOffset: previous?._lastOffset });
