@@ -30,6 +30,7 @@ mod congestion;
 mod convergence;
 mod disk;
 mod elastic;
+mod epoch_ids;
 mod exhaustive;
 mod gossip;
 mod mutants;

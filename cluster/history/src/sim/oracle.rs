@@ -55,11 +55,24 @@ pub(super) struct Oracle {
 type CheckResult = Result<(), String>;
 
 impl Oracle {
+    /// Checks that an epoch differs from all others of the slot, and from every marker of theirs.
     pub(super) fn record_epoch_open_started(
         &mut self,
         epoch: EpochId,
         node: NodeId,
     ) -> CheckResult {
+        let marks =
+            |it: EpochId, of: EpochId| it == of.reset_marker() || of.loss_time_ms(it).is_some();
+        let opened = &self.opening_node_by_epoch;
+        let neighbours = [
+            opened.range(..epoch).next_back(),
+            opened.range(epoch..).next(),
+        ];
+        for (&other, _) in neighbours.into_iter().flatten() {
+            if marks(epoch.max(other), epoch.min(other)) {
+                return Err(format!("1: {epoch:?} or {other:?} looks like a marker"));
+            }
+        }
         match self.opening_node_by_epoch.insert(epoch, node) {
             Some(other) => Err(format!(
                 "1: {epoch:?} was opened by both {other:?} and {node:?}"

@@ -161,7 +161,7 @@ pub(super) struct World {
     /// Whether groups of nodes began without knowing of each other.
     has_unrelated_histories: bool,
     /// Epochs of such groups. They are held only to the invariants of epochs without a quorum.
-    provisional_epochs: BTreeSet<EpochId>,
+    provisional_epochs: BTreeSet<(SlotNo, EpochId)>,
     /// Nodes on the smaller side of the latest random partition.
     minority_nodes: BTreeSet<NodeId>,
     /// Time at which each voter was last considered overdue by any node.

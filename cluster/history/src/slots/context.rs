@@ -84,6 +84,8 @@ pub(super) struct NodeContext {
     pending_writes: BTreeMap<WriteToken, (u64, WriteContinuation)>,
     last_write_token: u64,
     rng_state: u64,
+    /// `None` until this process has opened an epoch under its current id.
+    epoch_tiebreaker: Option<u64>,
     /// Whether no work was pending at the last tick and nothing has happened since.
     pub(super) is_idle: bool,
 }
@@ -117,6 +119,7 @@ impl NodeContext {
             pending_writes: BTreeMap::new(),
             last_write_token: 0,
             rng_state: seed,
+            epoch_tiebreaker: None,
             is_idle: false,
         }
     }
@@ -255,6 +258,7 @@ impl NodeContext {
     /// Takes a new id, and drops the messages that were about to be sent under the old one.
     pub(super) fn change_node_id(&mut self, id: NodeId) {
         self.node_id = id;
+        self.epoch_tiebreaker = None;
         self.loopback_messages.clear();
         self.pending_writes.clear();
         self.queued_actions
@@ -341,6 +345,15 @@ impl NodeContext {
     /// Returns whether no write is pending and no grace period is running.
     pub(super) fn has_no_pending_work(&self) -> bool {
         self.pending_writes.is_empty() && !self.has_recently_resumed() && !self.is_in_grace_period()
+    }
+
+    /// Returns the tiebreaker of all epochs that this process opens, which keeps offsets short.
+    ///
+    /// A slot's epochs still differ, because its `max_epoch_counter` only grows. A disk can forget
+    /// counters, so the tiebreaker must never be reused after a restart.
+    pub(super) fn epoch_tiebreaker(&mut self) -> u64 {
+        let candidate = self.next_random();
+        *self.epoch_tiebreaker.get_or_insert(candidate)
     }
 
     pub(super) fn next_random(&mut self) -> u64 {

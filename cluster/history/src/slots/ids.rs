@@ -13,7 +13,8 @@ pub(super) const MAX_SEQ: u64 = 1 << 62;
 /// Differences between the tiebreakers of an epoch and its loss marker. A reset marker has 1.
 const LOSS_MARKER_DISTANCES: RangeInclusive<u64> = 2..=1 << 33;
 
-/// Identifies an epoch: one period of ownership of a slot.
+/// Identifies an epoch: one period of ownership of a slot. Epochs of different slots often have
+/// the same id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EpochId {
     /// Greater than every counter that the epoch's opener had seen.
@@ -25,7 +26,7 @@ pub struct EpochId {
 impl EpochId {
     /// Returns the id of the empty epoch that starts a history which was reset after this epoch had
     /// ended (rule *continue*). No node opens it.
-    pub(super) fn reset_marker(self) -> Self {
+    pub(crate) fn reset_marker(self) -> Self {
         Self {
             random_tiebreaker: self.random_tiebreaker.saturating_add(1),
             ..self
@@ -46,7 +47,7 @@ impl EpochId {
     }
 
     /// Returns the time of the loss, if `next` is a [`Self::loss_marker`] of this epoch.
-    pub(super) fn loss_time_ms(self, next: Self) -> Option<u64> {
+    pub(crate) fn loss_time_ms(self, next: Self) -> Option<u64> {
         let distance = next.random_tiebreaker.checked_sub(self.random_tiebreaker)?;
         (next.counter == self.counter && LOSS_MARKER_DISTANCES.contains(&distance))
             .then(|| distance * 1000)

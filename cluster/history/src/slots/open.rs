@@ -95,7 +95,7 @@ impl SlotReplica {
                 .max(self.promised_epoch.counter)
                 .max(floor)
                 + 1,
-            random_tiebreaker: context.next_random(),
+            random_tiebreaker: context.epoch_tiebreaker(),
         };
         self.raise_max_epoch_counter(epoch);
         context.queued_actions.push(Action::SlotOpenStarted {

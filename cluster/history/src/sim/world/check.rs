@@ -97,9 +97,10 @@ impl World {
         if (self.has_unrelated_histories || is_held_by_newcomers)
             && membership.agreed_roster.is_none()
         {
-            self.provisional_epochs.insert(epoch);
+            self.provisional_epochs.insert((slot, epoch));
         }
-        let quorum_committed = quorum_committed && !self.provisional_epochs.contains(&epoch);
+        let quorum_committed =
+            quorum_committed && !self.provisional_epochs.contains(&(slot, epoch));
         let oracle = &mut self.slot_oracles[usize::from(slot)];
         let (resets, last) = (oracle.history_reset_count, oracle.latest_assignment());
         oracle.record_opened_epoch(epoch, &peek.epoch_chain, quorum_committed)?;

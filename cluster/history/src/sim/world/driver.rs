@@ -222,7 +222,7 @@ impl World {
             } => {
                 self.stats.committed += 1;
                 let quorum_committed =
-                    quorum_committed && !self.provisional_epochs.contains(&position.epoch);
+                    quorum_committed && !self.provisional_epochs.contains(&(slot, position.epoch));
                 self.slot_oracles[usize::from(slot)].record_commit(position, quorum_committed)?;
                 // With an agreed roster, invariant 13 applies instead.
                 if quorum_committed && !self.fault_rates.has_automatic_membership {
