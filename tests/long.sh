@@ -68,6 +68,8 @@ run_long_part() {
             [[ $commit != 3fb86e2d ]] || step 'backend libraries with that release' libraries "$program"
             [[ $commit != 3fb86e2d ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
                 step 'repeated polls with that release' node tests/clients/repeated-polls.mjs
+            [[ $commit != 3fb86e2d ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
+                step 'offsets during that upgrade' node tests/clients/history/upgrade-offsets.mjs
             ;;
         aged)
             local program=$root/.tools/tidings-3fb86e2d

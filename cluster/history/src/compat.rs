@@ -25,6 +25,8 @@ pub(crate) enum Capability {
     BoundedBackfill,
     /// `SlotMessage::UnprovenEventsRequest`. A node without it is asked once it is upgraded.
     UnprovenEvents,
+    /// Reads version 2 of clients' offsets. While a member lacks it, all nodes issue version 1.
+    CompactOffsets,
 }
 
 /// The capabilities of one node.
@@ -37,13 +39,14 @@ pub(crate) const ROSTER_ID_KEY: &str = "roster";
 pub(crate) const HANDOVER_IDLE_TIMEOUT_MS: u64 = 1000;
 
 /// Each capability with the gossip key whose presence announces it.
-const GOSSIP_KEYS: [(Capability, &str); 6] = [
+const GOSSIP_KEYS: [(Capability, &str); 7] = [
     (Capability::AgreedRosters, ROSTER_ID_KEY),
     (Capability::EarlyNotify, "ahead"),
     (Capability::Ping, "ping"),
     (Capability::LimitedRead, "reads"),
     (Capability::BoundedBackfill, "backfill"),
     (Capability::UnprovenEvents, "unproven"),
+    (Capability::CompactOffsets, "compact-offsets"),
 ];
 
 /// Returns the capabilities of this release.

@@ -23,7 +23,7 @@ pub(crate) struct LivePeer {
     pub(crate) name: Arc<str>,
     pub(crate) generation: u64,
     lifecycle: NodeLifecycle,
-    state: NodeGossipState,
+    pub(crate) state: NodeGossipState,
 }
 
 /// The live peers and their claims.

@@ -22,6 +22,7 @@ use crate::{
     compat,
     gossip::{Availability, NodeGossipState},
     links::{self, HistoryLinkExtension, InboundHandler, SlotClaimUpdates},
+    offset_readers::OffsetReaders,
     peer_table::{LivePeer, PeerTable},
     slots::{
         ClockReading, IdentityResetCause, Membership, NodeId, OwnershipClaim, SlotMessage, SlotNo,
@@ -51,6 +52,7 @@ pub(super) struct Peers {
     has_local_id_changed: bool,
     /// The nodes that count towards a quorum.
     voters: BTreeSet<NodeId>,
+    offset_readers: OffsetReaders,
 }
 
 impl Peers {
@@ -169,6 +171,13 @@ impl Peers {
             quorum_size: cluster_size / 2 + 1,
             version: membership.roster_id().version,
         }
+    }
+
+    /// Notes which nodes read compact offsets, and returns whether all members do.
+    pub(super) fn update_offset_readers(&mut self, membership: &Membership, size: u64) -> bool {
+        let peers = self.table.live_peers().values().map(|it| &it.state);
+        let running = peers.chain([&self.local_gossip_state]);
+        self.offset_readers.update(running, membership, size)
     }
 
     /// Returns the peers that have announced their shutdown since the last poll, or during this

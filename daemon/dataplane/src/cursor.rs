@@ -3,7 +3,8 @@
 //!
 //! For each slot, the cursor holds the position up to which everything was sent on this socket. It
 //! is the last argument of every recoverable event, so its encoding is short, and safe in JSON and
-//! URLs:
+//! URLs. Clients get the `compact` encoding where possible. Records, peers and the HTTP API use the
+//! plain one:
 //!
 //! ```text
 //! cursor   = "1" [ entry *( "~" entry ) ] [ "!" position ]    ; "1" is the version
@@ -13,12 +14,14 @@
 //!
 //! `slot` has two digits, and the other numbers as few as possible. A digit is six bits in the
 //! base64url alphabet, most significant first. A position without an epoch inherits that of the
-//! previous position. Slots are ascending, and each cursor has exactly one encoding.
+//! previous position. Slots are ascending, and each cursor has one encoding per version.
 //!
 //! The position after `!` is the last write of the socket's record, in its user's slot. It is
 //! omitted if that slot's entry implies it, as for a user's own rooms.
 
+mod bits;
 pub(crate) mod chain;
+mod compact;
 pub mod progress;
 pub mod range;
 pub mod room;
@@ -55,15 +58,34 @@ pub struct Cursor {
     recovery_record_position: Option<Position>,
 }
 
+/// The encodings of a cursor. Both are always accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CursorFormat {
+    /// Version 1, which every release reads.
+    Plain,
+    /// Version 2 for a cursor with several slots, and version 1 otherwise.
+    Compact,
+}
+
 /// Error from decoding a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CursorError {
     /// The input is longer than any cursor.
     #[error("the offset has {0} bytes, at most {MAX_ENCODED_LEN} are allowed")]
     TooLong(usize),
-    /// The input is not something that `encode` produces.
+    /// The input is not the encoding of any cursor.
     #[error("the offset was not issued by this service")]
     Malformed,
+}
+
+impl CursorFormat {
+    /// Returns the format of an encoded cursor.
+    fn of(text: &str) -> Self {
+        match text.bytes().next() {
+            Some(compact::FORMAT_VERSION) => Self::Compact,
+            _ => Self::Plain,
+        }
+    }
 }
 
 impl Cursor {
@@ -142,26 +164,35 @@ impl Cursor {
         numbers.fold(u64::MAX, |hash, number| splitmix64_finalize(hash ^ number))
     }
 
-    /// Encodes the cursor for the client.
+    /// Encodes the cursor in the plain format.
     pub fn encode(&self) -> String {
-        encode_to_string(|text| self.write_to(text))
+        self.encode_as(CursorFormat::Plain)
     }
 
-    fn write_to(&self, text: &mut Vec<u8>) {
+    fn encode_as(&self, format: CursorFormat) -> String {
+        encode_to_string(|text| self.write_to(format, text))
+    }
+
+    fn write_to(&self, format: CursorFormat, text: &mut Vec<u8>) {
+        if format == CursorFormat::Compact && self.slot_positions.len() >= compact::MIN_SLOTS {
+            return compact::write(self, text);
+        }
         encode_cursor_entries(&self.slot_positions, self.recovery_record_position, text);
     }
 
-    /// Decodes a cursor from a client. Accepts only the canonical form that `encode` produces.
+    /// Decodes a cursor from a client. Accepts only the canonical form of each version.
     pub fn decode(text: &str) -> Result<Self, CursorError> {
         if text.len() > MAX_ENCODED_LEN {
             return Err(CursorError::TooLong(text.len()));
         }
-        let cursor = parse_cursor_leniently(text).ok_or(CursorError::Malformed)?;
-        if cursor.encode() == text {
-            Ok(cursor)
-        } else {
-            Err(CursorError::Malformed)
-        }
+        let format = CursorFormat::of(text);
+        let cursor = match format {
+            CursorFormat::Plain => parse_cursor_leniently(text),
+            CursorFormat::Compact => compact::parse_leniently(text),
+        };
+        cursor
+            .filter(|it| it.encode_as(format) == text)
+            .ok_or(CursorError::Malformed)
     }
 }
 
@@ -316,15 +347,19 @@ fn parse_base64url_number(text: &str) -> Option<u64> {
         return None;
     }
     text.bytes().try_fold(0_u64, |value, byte| {
-        let digit = match byte {
-            b'A'..=b'Z' => byte - b'A',
-            b'a'..=b'z' => byte - b'a' + 26,
-            b'0'..=b'9' => byte - b'0' + 52,
-            b'-' => 62,
-            b'_' => 63,
-            _ => return None,
-        };
+        let digit = parse_base64url_digit(byte)?;
         value.checked_mul(64)?.checked_add(u64::from(digit))
+    })
+}
+
+fn parse_base64url_digit(byte: u8) -> Option<u8> {
+    Some(match byte {
+        b'A'..=b'Z' => byte - b'A',
+        b'a'..=b'z' => byte - b'a' + 26,
+        b'0'..=b'9' => byte - b'0' + 52,
+        b'-' => 62,
+        b'_' => 63,
+        _ => return None,
     })
 }
 
@@ -380,7 +415,7 @@ mod tests {
         #[test]
         fn only_canonical_encodings_decode(text in "1[A-Za-z0-9_.~!-]{0,40}|\\PC{0,40}") {
             if let Ok(cursor) = Cursor::decode(&text) {
-                prop_assert_eq!(cursor.encode(), text);
+                prop_assert_eq!(cursor.encode_as(CursorFormat::of(&text)), text);
             }
         }
 
@@ -479,7 +514,7 @@ mod tests {
     fn malformed_cursors_are_rejected() {
         let refused = [
             "",                   // empty
-            "2AAA.B.B",           // unknown version
+            "3AAA.B.B",           // unknown version
             "1AAA",               // no epoch to inherit
             "1AAA.B",             // incomplete epoch
             "1AAA.B.B.B",         // too many parts

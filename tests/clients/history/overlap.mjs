@@ -72,8 +72,8 @@ async function joinDuringEmits(defer) {
     // An acknowledgement follows all earlier writes of the record.
     await ann.request("subscribe", "quiet");
     await ann.drop();
-    // The connection died just after the first event whose offset has both rooms.
-    const last = Math.max(0, offsets.findIndex((it) => it.length > offsets[0].length + 4));
+    // The connection died just after the first event whose offset has both rooms, and so is of version 2.
+    const last = Math.max(0, offsets.findIndex((it) => it.startsWith("2")));
     [ann.received.length, ann.socket._lastOffset] = [last + 1, offsets[last]];
     assert.equal(await ann.connect(), true);
     assert.deepEqual((await ann.notes()).sort((a, b) => a - b), range(500));

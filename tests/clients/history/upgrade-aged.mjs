@@ -7,10 +7,9 @@ import { AGING_SETTINGS, forgetRooms, MAX_CHAIN_EPOCHS } from "../lib/age.mjs";
 import { ARCHIVE, ARCHIVE_CHANNELS, ARCHIVE_SLOTS, copyStore, createOldStore, readRoom } from "../lib/archive.mjs";
 import { check, collect, runChecks, until } from "../lib/check.mjs";
 import { formCluster, Node } from "../lib/node.mjs";
+import { SETTLE_MS, sum, waitUntilReplicated } from "./replication.mjs";
 
 const { TIDINGS_PREVIOUS } = process.env;
-const SLOT_COUNT = 256;
-const SETTLE_MS = 60_000;
 /** Room in the chains for a cluster to form. 0.2.0 copies no event that is older than its chain. */
 const SPARE_EPOCHS = 8;
 const EVENT_COUNT = ARCHIVE.flatMap(({ retained }) => retained).length;
@@ -19,7 +18,6 @@ const UPGRADED_ENV = { TIDINGS_ENGINE__PING_TIMEOUT: "20s", TIDINGS_LIMITS__EVEN
 
 const store = await createOldStore(TIDINGS_PREVIOUS, { restarts: MAX_CHAIN_EPOCHS - SPARE_EPOCHS, forgetsRooms: false });
 
-const sum = (numbers) => numbers.reduce((total, it) => total + it, 0);
 const createNode = (defer) => new Node(defer, AGING_SETTINGS + ARCHIVE_CHANNELS, { hasFixedPorts: true });
 
 /** Starts nodes of 0.2.0 whose archive is older than their epoch chains. @returns {Promise<Node[]>} */
@@ -39,19 +37,6 @@ async function startOldNodes(defer, count) {
   const countHeld = async () => sum(await Promise.all(nodes.map((node) => node.metric("recovery_entries"))));
   await until("0.2.0 still holds all events", async () => (await countHeld()) === EVENT_COUNT, SETTLE_MS, 200);
   return nodes;
-}
-
-/** Waits until the nodes tolerate a failure. @param {Node[]} nodes */
-async function waitUntilReplicated(nodes) {
-  const isSettled = ({ counted, figures }) =>
-    counted.length === nodes.length && counted.every((voter) => voter.ready) &&
-    figures.ownedSlots > 0 && !figures.underCopiedSlots && !figures.openingSlots;
-  let views;
-  const describe = () => JSON.stringify(views.map(({ counted, figures }) => ({ counted, figures })));
-  await until(() => `the history is replicated: ${describe()}`, async () => {
-    views = await Promise.all(nodes.map((node) => node.api("GET", "/cluster/slots")));
-    return views.every(isSettled) && sum(views.map(({ figures }) => figures.ownedSlots)) === SLOT_COUNT;
-  }, SETTLE_MS, 200);
 }
 
 /** Makes the node's next start an upgrade. @param {Node} node @returns {Node} */

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use serde_json::{Value, json};
+use tidings::cursor::progress::ClientOffset;
 use tidings_tests::{
     ClusterBuilder, NodeBuilder, RecoveryToken, RunningNode, SioClient, eventually,
 };
@@ -52,11 +53,9 @@ async fn deliver(node: &RunningNode, client: &mut SioClient, number: usize) -> u
 }
 
 fn slot_count(client: &SioClient) -> usize {
-    client
-        .recovery_offset()
-        .expect("an offset")
-        .split('~')
-        .count()
+    let text = client.recovery_offset().expect("an offset");
+    let offset = ClientOffset::decode(text).expect("a valid offset");
+    offset.cursor.iter().count()
 }
 
 async fn unsubscribe(client: &mut SioClient, number: usize) {
@@ -203,9 +202,18 @@ async fn small_nodes_recover_the_clients_of_a_large_one() {
     cluster["large"].emit_to_room(&room(7), "missed", 0).await;
     cluster["large"].force_kill();
     cluster.wait_for_slot_owners(&["a", "b"]).await;
+    let mut clients = Vec::new();
     for (user, token) in tokens.iter().enumerate() {
         let mut client = reconnect(&cluster[nodes[user % 2]], user, token).await;
         assert!(client.is_recovered());
         client.expect_event("missed").await;
+        clients.push(client);
+    }
+    // Offsets stay compact although a voter is dead.
+    cluster["a"].emit_to_room(&room(7), "note", 0).await;
+    for mut client in clients {
+        client.expect_event("note").await;
+        assert!(slot_count(&client) > 40);
+        assert!(client.recovery_offset().expect("an offset").len() <= 300);
     }
 }

@@ -11,7 +11,8 @@
 //! `~` for the others.
 
 use super::{
-    Cursor, CursorError, encode_to_string, parse_base64url_number, push_base64url_number,
+    Cursor, CursorError, CursorFormat, encode_to_string, parse_base64url_number,
+    push_base64url_number,
     slot::{LogOffset, Position, SlotNo},
 };
 
@@ -46,13 +47,13 @@ impl CatchUpProgress {
         }
     }
 
-    fn encode_with(self, cursor: &Cursor) -> String {
-        encode_to_string(|text| self.write_with(cursor, text))
+    fn encode_with(self, cursor: &Cursor, format: CursorFormat) -> String {
+        encode_to_string(|text| self.write_with(cursor, format, text))
     }
 
     /// Appends the offset that consists of `cursor` and this progress.
-    pub(crate) fn write_with(self, cursor: &Cursor, text: &mut Vec<u8>) {
-        cursor.write_to(text);
+    pub(crate) fn write_with(self, cursor: &Cursor, format: CursorFormat, text: &mut Vec<u8>) {
+        cursor.write_to(format, text);
         if self.number > 0 {
             text.push(PREFIX as u8);
             push_base64url_number(self.number, text);
@@ -90,7 +91,7 @@ impl ClientOffset {
         };
         let number = parse_base64url_number(number).ok_or(CursorError::Malformed)?;
         let (cursor, progress) = (Cursor::decode(cursor)?, CatchUpProgress { number, event });
-        let is_canonical = progress.encode_with(&cursor) == text;
+        let is_canonical = progress.encode_with(&cursor, CursorFormat::of(text)) == text;
         is_canonical
             .then_some(Self { cursor, progress })
             .ok_or(CursorError::Malformed)
@@ -116,8 +117,14 @@ mod tests {
         fn offsets_round_trip(number in 1..u64::MAX, slot: u8, seq: u64, is_last: Option<bool>) {
             let offset = LogOffset { slot, position: Position { seq, ..Position::default() } };
             let progress = CatchUpProgress { number, event: is_last.map(|it| (offset, it)) };
-            for cursor in [Cursor::new(), Cursor::from_offset(offset)] {
-                let decoded = ClientOffset::decode(&progress.encode_with(&cursor));
+            let two_slots = Cursor::from_iter([slot, !slot].map(|it| (it, offset.position)));
+            for (cursor, format) in [
+                (Cursor::new(), CursorFormat::Compact),
+                (Cursor::from_offset(offset), CursorFormat::Compact),
+                (two_slots.clone(), CursorFormat::Compact),
+                (two_slots, CursorFormat::Plain),
+            ] {
+                let decoded = ClientOffset::decode(&progress.encode_with(&cursor, format));
                 prop_assert_eq!(decoded, Ok(ClientOffset { cursor, progress }));
             }
         }
@@ -125,7 +132,7 @@ mod tests {
         #[test]
         fn only_canonical_offsets_are_accepted(text in "1(AAB.B.B)?[*][AB]{0,2}[~!*é]?(1AAB.B.B)?[!.B]{0,2}") {
             if let Ok(offset) = ClientOffset::decode(&text) {
-                prop_assert_eq!(offset.progress.encode_with(&offset.cursor), text);
+                prop_assert_eq!(offset.progress.encode_with(&offset.cursor, CursorFormat::Plain), text);
             }
         }
     }

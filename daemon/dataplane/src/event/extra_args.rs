@@ -3,7 +3,7 @@
 use std::{io::Write, ops::Range};
 
 use super::BROADCAST_ROOM;
-use crate::cursor::{Cursor, progress::CatchUpProgress, slot::LogOffset};
+use crate::cursor::{Cursor, CursorFormat, progress::CatchUpProgress, slot::LogOffset};
 
 const ROOMS_START: &[u8] = br#",{"$rooms":["#;
 
@@ -59,11 +59,16 @@ impl ExtraArgs {
     }
 
     /// Appends an offset, which must be the last argument.
-    pub(crate) fn push_offset(&mut self, cursor: &Cursor, progress: CatchUpProgress) {
+    pub(crate) fn push_offset(
+        &mut self,
+        cursor: &Cursor,
+        progress: CatchUpProgress,
+        format: CursorFormat,
+    ) {
         // An offset never needs escaping.
         self.json.extend_from_slice(b",\"");
         let start = self.json.len();
-        progress.write_with(cursor, &mut self.json);
+        progress.write_with(cursor, format, &mut self.json);
         self.offset = start..self.json.len();
         self.json.push(b'"');
     }
@@ -89,7 +94,11 @@ mod tests {
         extra.push_rooms([BROADCAST_ROOM]);
         assert!(extra.is_empty());
         extra.push_rooms(["a", "b\""]);
-        extra.push_offset(&Cursor::new(), CatchUpProgress::finished(1));
+        extra.push_offset(
+            &Cursor::new(),
+            CatchUpProgress::finished(1),
+            CursorFormat::Plain,
+        );
         assert_eq!(
             extra.as_suffix().concat(),
             br#",{"$rooms":["a","b\""]},"1*B"]"#

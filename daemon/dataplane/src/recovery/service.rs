@@ -26,6 +26,7 @@ use super::{
     metrics::RecoveryMetrics, reconnect_allowance::ReconnectLimitExemptions, replay::ReplayCache,
     socket_state::RecoveryRecordRelease, stalls::ReplayStalls, throttle::ReplayThrottle,
 };
+use crate::cursor::CursorFormat;
 
 pub(crate) use append::{AppendPolicy, EntryDraft};
 
@@ -91,6 +92,14 @@ impl RecoveryService {
     /// Returns this node's id in the log.
     pub fn node_id(&self) -> NodeId {
         self.event_log.node_id()
+    }
+
+    /// Returns the shortest format of offsets that all members of the cluster read.
+    pub(crate) fn cursor_format(&self) -> CursorFormat {
+        match self.event_log.may_issue_compact_offsets() {
+            true => CursorFormat::Compact,
+            false => CursorFormat::Plain,
+        }
     }
 
     /// Returns the log.

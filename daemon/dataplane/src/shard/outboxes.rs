@@ -94,7 +94,8 @@ impl Outboxes<'_> {
             return self.check_held_output(index);
         }
         if let Some((cursor, progress)) = offset {
-            extra.push_offset(cursor, progress);
+            let format = self.data_plane.recovery_service.cursor_format();
+            extra.push_offset(cursor, progress, format);
         }
         if matches!(emit.delivery_mode, DeliveryMode::Volatile)
             && self
@@ -163,7 +164,9 @@ impl Outboxes<'_> {
         format: ReplayFormat,
     ) {
         if let Some(connection) = self.connections.get_mut(key) {
-            let replay = Replay::new(events, format, connection.per_message_deflate());
+            let cursor_format = self.data_plane.recovery_service.cursor_format();
+            let deflate = connection.per_message_deflate();
+            let replay = Replay::new(events, format, cursor_format, deflate);
             connection.queue_replay(replay, self.counters);
             self.schedule_flush(key);
         }

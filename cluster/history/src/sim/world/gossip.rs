@@ -159,7 +159,8 @@ impl World {
             Capability::EarlyNotify
             | Capability::LimitedRead
             | Capability::BoundedBackfill
-            | Capability::UnprovenEvents => true,
+            | Capability::UnprovenEvents
+            | Capability::CompactOffsets => true,
         });
         let state = NodeGossipState {
             id: it.id,

@@ -16,6 +16,7 @@ fn replay_of(count: u64) -> Replay {
             record: Some((0, None)),
             ..ReplayFormat::default()
         },
+        crate::cursor::CursorFormat::Plain,
         None,
     )
 }
