@@ -9,7 +9,7 @@ import { CHAT, Member, range } from "./member.mjs";
 import { SETTLE_MS, SLOT_COUNT, sum, waitUntilReplicated } from "./replication.mjs";
 
 const { TIDINGS_PREVIOUS } = process.env;
-const SETTINGS = `drain.spread = "100ms"\n${CHAT}`;
+const SETTINGS = `drain.spread = "100ms"\nlimits.events_per_minute_per_user = 0\n${CHAT}`;
 const ROOMS = range(50);
 const MAX_COMPACT_LENGTH = 300;
 

@@ -12,7 +12,9 @@ use crate::slots::{
 };
 
 const BOOT_COUNT: u64 = 20;
-const TICKS_PER_RUN: u64 = 10;
+const MIN_TICKS: u64 = 20;
+/// Outlasts the backoff between attempts to open a slot.
+const MAX_TICKS: u64 = 1000;
 const TICK_MS: u64 = 100;
 
 #[derive(Default)]
@@ -69,7 +71,10 @@ impl Machine {
     fn run(&mut self, core: &mut SlotProtocol) -> Result<(), String> {
         let count_before = self.tiebreakers.len();
         core.update_cluster_view(ClusterView::with_all_nodes_ready([self.id]), self.now);
-        for _ in 0..TICKS_PER_RUN {
+        for tick in 0..MAX_TICKS {
+            if tick >= MIN_TICKS && self.tiebreakers.len() > count_before {
+                break;
+            }
             self.now.monotonic_ms += TICK_MS;
             self.now.wall_clock_ms += TICK_MS;
             core.tick(self.now);
