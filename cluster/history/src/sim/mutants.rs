@@ -22,7 +22,7 @@ use crate::slots::{EnabledRules, Rule};
 const REFRESH_COMMAND: &str =
     "UPDATE_GOLDEN=1 cargo test --workspace --lib search_mutant_seeds -- --ignored";
 const SEEDS_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/sim/mutant_seeds.txt");
-const MAX_SEARCH_SEEDS: u64 = 5000;
+const MAX_SEARCH_SEEDS: u64 = 10_000;
 
 /// A test's name, and a function that returns whether a seed fails as expected.
 type Mutant = (&'static str, fn(u64) -> bool);
