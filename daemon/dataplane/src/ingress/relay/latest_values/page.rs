@@ -22,11 +22,9 @@ pub(in crate::ingress::relay) struct PeerLatestValue {
     age_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
+    /// Begins with the markers of the event's `EncodingOptions`.
     #[serde(default, rename = "except", skip_serializing_if = "Vec::is_empty")]
     excluded_rooms: Vec<String>,
-    /// Markers of the event's `EncodingOptions`. Releases before 0.3.0 ignore them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    options: Vec<String>,
     #[serde(rename = "event")]
     encoded_event: Vec<u8>,
     /// Number of `excluded_rooms` that apply, if the others are for the emit's later rooms.
@@ -70,6 +68,10 @@ impl PageEncoder {
             true => emit.exclusions.for_last_part(),
             false => emit.exclusions.clone(),
         };
+        let options = markers::encode_options(&EmitOptions {
+            encoding: emit.encoded_event.options(),
+            ..EmitOptions::default()
+        });
         let address = event_address(value);
         let mut encoded = PeerLatestValue {
             namespace: namespace.to_string(),
@@ -77,19 +79,15 @@ impl PageEncoder {
             age_ms: local.peers.clock.now_ns().saturating_sub(value.version) / NANOS_PER_MILLI,
             version: Some(value.version),
             excluded_rooms: Vec::new(),
-            options: Vec::new(),
             encoded_event: Vec::new(),
             exclusion_count: (emit.exclusions.served().len() < exclusions.served().len())
-                .then(|| encode_exclusions(&emit.exclusions).count()),
+                .then(|| options.len() + encode_exclusions(&emit.exclusions).count()),
             content_index: self.index_by_event.get(&address).map(|(index, _)| *index),
         };
         if encoded.content_index.is_none() {
             encoded.encoded_event = emit.encoded_event.to_event()?.to_bytes().into();
-            encoded.excluded_rooms = encode_exclusions(&exclusions).map(String::from).collect();
-            encoded.options = markers::encode_options(&EmitOptions {
-                encoding: emit.encoded_event.options(),
-                ..EmitOptions::default()
-            });
+            let rooms = encode_exclusions(&exclusions).map(String::from);
+            encoded.excluded_rooms = options.into_iter().chain(rooms).collect();
             self.content_bytes += emit.encoded_event.frame_memory_bytes();
             self.content_bytes += encode_exclusions(&exclusions).map(str::len).sum::<usize>();
             if self.shares_contents {
@@ -122,7 +120,7 @@ impl PeerLatestValue {
     ) -> Option<(String, Arc<ValueContent>)> {
         let event = Event::from_bytes(&self.encoded_event.clone().into())?;
         let mut list = markers::ListDecoder::default();
-        for name in self.excluded_rooms.iter().chain(&self.options) {
+        for name in &self.excluded_rooms {
             list.push(name);
         }
         let (exclusions, options) = list.finish();
