@@ -41,6 +41,8 @@ pub(crate) struct ReturningClient {
     pub(crate) record_takeover_receipt: RecordWriteReceipt,
     /// The offset that the client presented.
     pub(crate) client_reported_offset: Option<String>,
+    /// That offset, decoded. One that is absent or from an earlier record counts as empty.
+    pub(crate) offset: Result<ClientOffset, CursorError>,
     /// The admission to use if recovery fails.
     pub(crate) identity_if_recovery_fails: AdmittedClient,
 }
@@ -70,20 +72,10 @@ impl ReturningClient {
         room == self.socket_id || self.rooms.iter().any(|it| it == room)
     }
 
-    /// Returns the offset that the client presented. One from an earlier record counts as empty.
-    pub(super) fn offset(&self) -> Result<ClientOffset, CursorError> {
-        let stale = self.recovery_record.previous_session_offset.as_deref();
-        let text = self
-            .client_reported_offset
-            .as_deref()
-            .filter(|it| Some(it.as_bytes()) != stale);
-        text.map_or(Ok(ClientOffset::default()), ClientOffset::decode)
-    }
-
     /// Returns the cursor up to which the client has all its events.
     pub(super) fn resume_cursor(&self) -> Cursor {
         self.saved_cursor
-            .resolve(self.offset().unwrap_or_default().cursor)
+            .resolve(self.offset.clone().unwrap_or_default().cursor)
     }
 
     /// Returns whether a missed event is for this client, or `None` if that is uncertain (rule *except*).

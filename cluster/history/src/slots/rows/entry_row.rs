@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tidings_codec::Decode;
 
 use super::row_bytes::{RowBytes, SplitRow};
-use super::{CorruptionKind, FORMAT_VERSION, PayloadPool, decode_row_value};
+use super::{CorruptionKind, FORMAT_VERSION, PayloadPool, RecordClient, decode_row_value};
 use crate::slots::entry::GAP_MARKER_ID_PREFIX;
 use crate::slots::wire::WireField;
 use crate::slots::{Entry, EntryBody, EpochId, MULTI_ROOM_ID_SUFFIX, Position};
@@ -240,6 +240,16 @@ pub fn room_of_payload(row: &[u8]) -> Option<&[u8]> {
     event.payload.and(Some(event.room))
 }
 
+/// Skips an entry's body if it is a well-formed record change.
+fn skip_record_change(input: &mut Bytes) -> Option<()> {
+    u8::read_from(input).filter(|kind| *kind == RECORD_CHANGE_KIND)?;
+    let _private_session_id = input.take_length_prefixed::<u32>()?;
+    if input.take_bool()? {
+        RecordClient::scan_record(input)?;
+    }
+    Some(())
+}
+
 fn encode_header(epoch: EpochId, appended_at_ms: u64) -> [u8; KIND_OFFSET] {
     let mut header = [FORMAT_VERSION; KIND_OFFSET];
     let mut fields = &mut header[EPOCH_OFFSET..];
@@ -277,7 +287,7 @@ impl WireField for NumberedRow {
         let mut rest = &body[..];
         match EventView::take_from(&mut rest, None) {
             Some(_) => input.advance(body.len() - rest.len()),
-            None => drop(EntryBody::read_from(input)?),
+            None => skip_record_change(input)?,
         }
         let header = encode_header(epoch, appended_at_ms);
         let row = EntryRow::concat([&header, &body[..body.len() - input.len()]]);

@@ -99,8 +99,9 @@ impl WireField for Bytes {
     /// Copies the field. A slice would keep the whole message alive for as long as a table holds
     /// one room name or id from it.
     fn read_from(input: &mut Bytes) -> Option<Self> {
-        let field = input.take_length_prefixed::<u32>()?;
-        Some(Self::copy_from_slice(&field))
+        let field = Self::copy_from_slice((&input[..]).take_length_prefixed::<u32>()?);
+        input.advance(Self::MIN_ENCODED_LEN + field.len());
+        Some(field)
     }
 }
 

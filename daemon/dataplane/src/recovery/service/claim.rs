@@ -84,8 +84,10 @@ impl RecoveryService {
             recovery_record_slot(user, &private_session_id),
             self.new_record_owner(),
         );
-        let written = client_reported_offset.as_deref().and_then(|text| {
-            let cursor = ClientOffset::decode(text).ok()?.cursor;
+        let offset_text = client_reported_offset.as_deref();
+        let mut offset = offset_text.map_or(Ok(ClientOffset::default()), ClientOffset::decode);
+        let written = offset_text.and_then(|text| {
+            let cursor = &offset.as_ref().ok()?.cursor;
             Some((
                 text.to_owned().into(),
                 cursor.recovery_record_position(slot)?,
@@ -141,6 +143,11 @@ impl RecoveryService {
             .await;
             return Ok(None);
         };
+        if offset_text.map(str::as_bytes)
+            == taken.recovery_record.previous_session_offset.as_deref()
+        {
+            offset = Ok(ClientOffset::default());
+        }
         let last_session = Some(saved.session_id.into_owned()).filter(|it| !it.is_empty());
         let has_other_login = last_session.as_deref() != admission.session_id.as_deref()
             || saved.device.as_deref() != admission.login.as_ref().and_then(|it| it.device_key());
@@ -163,6 +170,7 @@ impl RecoveryService {
                 quorum_committed: taken.quorum_committed,
             },
             client_reported_offset,
+            offset,
             identity_if_recovery_fails: admission.clone(),
         }))
     }

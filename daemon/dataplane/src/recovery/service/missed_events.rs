@@ -70,7 +70,10 @@ impl RecoveryService {
         budget: &MemoryBudget,
         max_skew_ms: u64,
     ) -> Result<MissedEventsReplay, AttemptResult> {
-        let offset = returning.offset().or(Err(AttemptResult::InvalidOffset))?;
+        let offset = returning
+            .offset
+            .as_ref()
+            .or(Err(AttemptResult::InvalidOffset))?;
         let cursor = returning.resume_cursor();
         let positions: SlotPositions = cursor.iter().collect();
         let text = cursor.encode().into();
@@ -119,7 +122,7 @@ impl RecoveryService {
         }
         let last_sent_cursor =
             match missed.is_empty() && catch_ups.iter().all(|(_, it)| it.is_empty()) {
-                true => offset.cursor,
+                true => offset.cursor.clone(),
                 false => cursor
                     .iter()
                     .chain(missed.iter().map(|it| (it.slot, it.entry.position)))
