@@ -15,6 +15,7 @@
 //! therefore also returns the copies before the client's positions, and only emits of which the
 //! client has no copy are replayed.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -40,36 +41,39 @@ pub enum ReconnectOffset<'a> {
 /// State machine for the recovery of one client.
 #[derive(Debug)]
 pub(crate) struct ClientRecovery {
-    /// For each slot and room, the position after which to read.
-    read_start_positions: BTreeMap<SlotNo, BTreeMap<Room, Position>>,
-    /// For each slot, all positions that the client was given. They must be on one branch, since
-    /// positions on different branches cannot be compared.
-    positions_to_verify: BTreeMap<SlotNo, BTreeSet<Position>>,
-    /// Rooms whose feed has not started yet.
-    pending_joins: BTreeSet<(SlotNo, Room)>,
+    /// Sorted by slot, and then by room.
+    rooms: Vec<RoomRecovery>,
     /// Slots that are not fully read, each with the requested end position.
     pending_reads: BTreeMap<SlotNo, Position>,
     /// Missed entries that have been read so far.
-    missed_entries: Vec<Arc<Entry>>,
-    /// Position at which the client joined each room.
-    join_positions: BTreeMap<Room, Position>,
+    missed_entries: Vec<(SlotNo, Arc<Entry>)>,
     /// Copies of multi-room emits that the client has already received.
     received_multi_room_events: Vec<Arc<Entry>>,
-    /// The rooms of `missed_entries`.
-    rooms_with_missed_entries: BTreeSet<Room>,
-    /// The rooms of `received_multi_room_events`.
-    rooms_with_received_copies: BTreeSet<Room>,
     /// Whether the client wants every copy of a multi-room emit.
     pub(crate) keeps_copies: bool,
-    /// For each room, the position up to which the client has everything after the replay.
-    replayed_up_to: BTreeMap<Room, Position>,
-    /// Position from which each room resumed.
-    resume_positions: BTreeMap<Room, (SlotNo, Position)>,
     /// The cursor from the client's offset.
     cursor_before_replay: DeliveryCursor,
     /// The cursor after the missed entries.
     cursor_after_replay: DeliveryCursor,
     enabled_rules: EnabledRules,
+}
+
+/// The progress of one of the client's rooms.
+#[derive(Debug)]
+struct RoomRecovery {
+    slot: SlotNo,
+    room: Room,
+    /// Position at which the client joined the room.
+    joined_at: Position,
+    /// Position of the room's slot in the client's offset.
+    sent_up_to: Option<Position>,
+    /// Position up to which the client has the room's entries.
+    resumes_after: Position,
+    /// Position after which the next read starts.
+    read_up_to: Position,
+    is_feed_running: bool,
+    has_missed_entries: bool,
+    has_received_copies: bool,
 }
 
 /// The next step of a `ClientRecovery`.
@@ -122,99 +126,83 @@ impl ClientRecovery {
             ReconnectOffset::Unreadable(text) if stale != Some(text) => return None,
             _ => None,
         };
-        let mut rooms = BTreeMap::<_, BTreeMap<_, _>>::new();
         // Keep slots without rooms too, as the other side of a partition may know of rooms in them.
         let mut before = cursor.cloned().unwrap_or_default();
         if !enabled_rules.is_enabled(Rule::ResumeFromClientOffset) {
             before.clear();
         }
-        let mut positions_to_verify = BTreeMap::<_, BTreeSet<_>>::new();
-        for (room, (slot, start)) in &record.room_positions {
-            let sent = cursor.and_then(|cursor| cursor.get(slot));
-            let required_positions = positions_to_verify.entry(*slot).or_default();
-            required_positions.insert(*start);
-            required_positions.extend(sent.copied());
+        let rooms = record.room_positions.iter();
+        let rooms = rooms.map(|(room, &(slot, joined_at))| {
+            let sent_up_to = cursor.and_then(|cursor| cursor.get(&slot)).copied();
             // Sequence numbers increase along a branch, so the later position can be chosen without
             // the log.
-            let position = match sent {
+            let resumes_after = match sent_up_to {
                 Some(sent) if enabled_rules.is_enabled(Rule::ReadFromLaterOfJoinAndCursor) => {
-                    *sent.max(start)
+                    sent.max(joined_at)
                 }
-                Some(sent) => *sent,
-                None => *start,
+                sent => sent.unwrap_or(joined_at),
             };
-            rooms
-                .entry(*slot)
-                .or_default()
-                .insert(room.clone(), position);
-        }
-        if !enabled_rules.is_enabled(Rule::JoinAndCursorMustBeInOwnerLog) {
-            positions_to_verify.clear();
-        }
-        let all = rooms.iter();
-        let resume_positions = all.clone().flat_map(|(slot, of)| {
-            let positions = of.iter();
-            positions.map(|(room, after)| (room.clone(), (*slot, *after)))
+            RoomRecovery {
+                slot,
+                room: room.clone(),
+                joined_at,
+                sent_up_to,
+                resumes_after,
+                read_up_to: resumes_after,
+                is_feed_running: false,
+                has_missed_entries: false,
+                has_received_copies: false,
+            }
         });
-        let resume_positions = resume_positions.collect();
-        let join_positions = record.room_positions.iter();
-        let join_positions = join_positions.map(|(room, (_, start))| (room.clone(), *start));
-        let pending_joins = all.flat_map(|(slot, of)| of.keys().map(|room| (*slot, room.clone())));
+        let mut rooms: Vec<_> = rooms.collect();
+        rooms.sort_by_cached_key(|it| it.slot);
+        let pending_reads = rooms.iter().map(|it| (it.slot, Position::default()));
         Some(Self {
-            pending_joins: pending_joins.collect(),
-            positions_to_verify,
-            pending_reads: rooms
-                .keys()
-                .map(|slot| (*slot, Position::default()))
-                .collect(),
-            read_start_positions: rooms,
+            pending_reads: pending_reads.collect(),
+            rooms,
             missed_entries: Vec::new(),
-            join_positions: join_positions.collect(),
             received_multi_room_events: Vec::new(),
-            rooms_with_missed_entries: BTreeSet::new(),
-            rooms_with_received_copies: BTreeSet::new(),
             keeps_copies: false,
-            replayed_up_to: BTreeMap::new(),
-            resume_positions,
             cursor_after_replay: before.clone(),
             cursor_before_replay: before,
             enabled_rules,
         })
     }
 
-    /// Returns the rooms that must be joined before reading.
+    /// Returns the rooms that must be joined before reading, in the order of their slots.
     pub(crate) fn rooms_to_join(&self) -> Vec<(SlotNo, Room)> {
-        self.pending_joins.iter().cloned().collect()
+        let rooms = self.rooms.iter();
+        rooms.map(|it| (it.slot, it.room.clone())).collect()
     }
 
     /// Records that a room's feed has started, and returns the next step.
     pub(crate) fn on_room_joined(&mut self, slot: SlotNo, room: &Room) -> RecoveryStep {
-        self.pending_joins.remove(&(slot, room.clone()));
-        let next = self.pending_joins.range((slot, Room::new())..).next();
-        if next.is_some_and(|(other, _)| *other == slot) {
-            return RecoveryStep::Wait;
+        let rooms = rooms_in_slot(&mut self.rooms, slot);
+        if let Some(joined) = find_room(rooms, room) {
+            joined.is_feed_running = true;
         }
-        RecoveryStep::ReadMissedEntries(slot)
+        // Feeds usually start in order, so the last room decides.
+        match rooms.iter().rev().all(|it| it.is_feed_running) {
+            true => RecoveryStep::ReadMissedEntries(slot),
+            false => RecoveryStep::Wait,
+        }
     }
 
     /// Builds the read request for a slot whose feeds are all running and have reached `up_to`.
     pub(crate) fn build_read_request(&mut self, slot: SlotNo, up_to: Position) -> SlotRequest {
         self.pending_reads.insert(slot, up_to);
-        let rooms = self.read_start_positions.get(&slot).into_iter().flatten();
-        let mut required_positions: Vec<_> = self
-            .positions_to_verify
-            .get(&slot)
-            .into_iter()
-            .flatten()
-            .rev()
-            .copied()
-            .collect();
+        let rooms = rooms_in_slot(&mut self.rooms, slot);
+        let mut required_positions: Vec<_> =
+            positions_to_verify(rooms, self.enabled_rules).collect();
+        required_positions.sort_unstable_by_key(|it| Reverse(*it));
+        required_positions.dedup();
         if self.keeps_copies {
             // An epoch's highest position implies the others, and this client needs no earlier copies.
             required_positions.dedup_by_key(|it| it.epoch);
         }
+        let starts = rooms.iter().map(|it| (it.room.clone(), it.read_up_to));
         SlotRequest::ReadMissedEntries {
-            room_start_positions: rooms.map(|(room, after)| (room.clone(), *after)).collect(),
+            room_start_positions: starts.collect(),
             required_positions,
             up_to: Some(up_to),
         }
@@ -226,112 +214,70 @@ impl ClientRecovery {
         slot: SlotNo,
         response: SlotResponse,
     ) -> RecoveryStep {
-        match response {
+        let read_up_to = match response {
             SlotResponse::Entries {
                 entries,
                 read_up_to,
             } => {
-                let (received_copies, missed): (Vec<_>, Vec<_>) = entries
-                    .into_iter()
-                    .partition(|entry| entry.is_payload_trimmed());
-                self.track_received_multi_room_events(received_copies);
-                self.rooms_with_missed_entries.extend(rooms_of(&missed));
-                self.missed_entries.extend(missed);
-                if self
-                    .pending_reads
-                    .get(&slot)
-                    .is_some_and(|requested| read_up_to < *requested)
-                {
-                    let rooms = self.read_start_positions.get_mut(&slot);
-                    for after in rooms.into_iter().flat_map(BTreeMap::values_mut) {
-                        *after = read_up_to.max(*after);
-                    }
-                    return RecoveryStep::ReadMissedEntries(slot);
-                }
-                let required_positions =
-                    self.positions_to_verify.get(&slot).and_then(BTreeSet::last);
-                let is_ahead = required_positions
-                    .is_some_and(|required_positions| required_positions.seq > read_up_to.seq);
-                if is_ahead && self.enabled_rules.is_enabled(Rule::RetryClientAheadOfFeed) {
-                    return RecoveryStep::RetryLater;
-                }
-                for room in self
-                    .read_start_positions
-                    .get(&slot)
-                    .into_iter()
-                    .flat_map(BTreeMap::keys)
-                {
-                    self.replayed_up_to.insert(room.clone(), read_up_to);
-                    let missed = self.rooms_with_missed_entries.contains(room);
-                    let received_copies = self.rooms_with_received_copies.contains(room);
-                    if let Some((_, position)) = self.resume_positions.get_mut(room) {
-                        // The read succeeded, so all of these positions are on this branch.
-                        let seq = match self.join_positions.get(room) {
-                            // Keep the join position, so that another recovery still finds the
-                            // received copies.
-                            Some(start) if received_copies => start.seq,
-                            _ if missed => position.seq,
-                            _ => read_up_to.seq,
-                        };
-                        *position = Position { seq, ..read_up_to };
-                    }
-                }
-                self.cursor_after_replay.insert(slot, read_up_to);
-                self.pending_reads.remove(&slot);
-                self.try_finish()
+                self.add_entries(slot, entries);
+                read_up_to
             }
-            SlotResponse::InvalidRequest => RecoveryStep::Unrecoverable,
-            _ => RecoveryStep::RetryLater,
+            SlotResponse::InvalidRequest => return RecoveryStep::Unrecoverable,
+            _ => return RecoveryStep::RetryLater,
+        };
+        let rooms = rooms_in_slot(&mut self.rooms, slot);
+        if self.pending_reads.get(&slot) > Some(&read_up_to) {
+            for room in rooms {
+                room.read_up_to = read_up_to.max(room.read_up_to);
+            }
+            return RecoveryStep::ReadMissedEntries(slot);
         }
+        let latest = positions_to_verify(rooms, self.enabled_rules).max();
+        let is_ahead = latest.is_some_and(|it| it.seq > read_up_to.seq);
+        if is_ahead && self.enabled_rules.is_enabled(Rule::RetryClientAheadOfFeed) {
+            return RecoveryStep::RetryLater;
+        }
+        for room in rooms {
+            room.read_up_to = read_up_to;
+        }
+        self.cursor_after_replay.insert(slot, read_up_to);
+        self.pending_reads.remove(&slot);
+        self.try_finish()
     }
 
-    /// Records the copies that the client has received: those between its join and its resume
-    /// position. The others are being replayed or predate the join.
-    fn track_received_multi_room_events(&mut self, mut copies: Vec<Arc<Entry>>) {
-        copies.retain(|entry| {
-            let seq = entry.position.seq;
-            let room = entry.as_multi_room_event().map(|(room, _)| room);
-            let start = room.and_then(|room| self.join_positions.get(room));
-            let up_to = room.and_then(|room| self.resume_positions.get(room));
-            start.is_some_and(|start| start.seq < seq)
-                && up_to.is_some_and(|(_, up_to)| seq <= up_to.seq)
-        });
-        self.rooms_with_received_copies.extend(rooms_of(&copies));
-        self.received_multi_room_events.extend(copies);
-    }
-
-    /// Merges the slots' entries by timestamp. Order within a slot is preserved, even if a change of
-    /// owner made its clock go back.
-    fn sort_missed_entries(&mut self) {
-        let mut latest_by_slot = BTreeMap::new();
-        let mut timed = Vec::with_capacity(self.missed_entries.len());
-        for entry in self.missed_entries.drain(..) {
-            let slot = match &entry.body {
-                EntryBody::Event { room, .. } => self.resume_positions.get(room).map(|it| it.0),
-                EntryBody::RecoveryRecordChange { .. } => None,
+    /// Keeps the missed entries, and the copies that the client has received: those between its join
+    /// and its resume position. Other copies are being replayed or predate the join.
+    fn add_entries(&mut self, slot: SlotNo, entries: Vec<Arc<Entry>>) {
+        let rooms = rooms_in_slot(&mut self.rooms, slot);
+        for entry in entries {
+            let EntryBody::Event { room, .. } = &entry.body else {
+                continue;
             };
-            let latest_ms = latest_by_slot.entry(slot).or_insert(0);
-            *latest_ms = entry.appended_at_ms.max(*latest_ms);
-            timed.push(((*latest_ms, slot), entry));
+            let Some(room) = find_room(rooms, room) else {
+                continue;
+            };
+            let seq = entry.position.seq;
+            let was_sent = room.joined_at.seq < seq && seq <= room.resumes_after.seq;
+            if !entry.is_payload_trimmed() {
+                room.has_missed_entries = true;
+                self.missed_entries.push((slot, entry));
+            } else if was_sent && entry.as_multi_room_event().is_some() {
+                room.has_received_copies = true;
+                self.received_multi_room_events.push(entry);
+            }
         }
-        // The slot breaks ties, so that the order of the responses does not matter.
-        timed.sort_by_key(|(key, _)| *key);
-        self.missed_entries
-            .extend(timed.into_iter().map(|(_, entry)| entry));
     }
 
     /// Removes missed copies of emits that the client gets through another room.
-    fn dedup_multi_room_events(&mut self) {
+    fn dedup_multi_room_events(&mut self, missed_entries: &mut Vec<Arc<Entry>>) {
         let id = |entry: &Arc<Entry>| entry.as_multi_room_event().map(|(_, id)| id.clone());
         let mut ids: BTreeSet<Bytes> = self
             .received_multi_room_events
             .iter()
             .filter_map(id)
             .collect();
-        let is_first = |entry: &Arc<Entry>| id(entry).is_none_or(|id| ids.insert(id));
-        self.missed_entries.retain(is_first);
-        let copies = self
-            .missed_entries
+        missed_entries.retain(|entry| id(entry).is_none_or(|id| ids.insert(id)));
+        let copies = missed_entries
             .iter()
             .filter(|entry| entry.as_multi_room_event().is_some());
         self.received_multi_room_events.extend(copies.cloned());
@@ -342,27 +288,82 @@ impl ClientRecovery {
         if !self.pending_reads.is_empty() {
             return RecoveryStep::Wait;
         }
-        // Sorted first, so that no cursor passes a dropped copy before the client has the emit.
-        self.sort_missed_entries();
+        // Merged first, so that no cursor passes a dropped copy before the client has the emit.
+        let mut missed_entries = merge_by_timestamp(std::mem::take(&mut self.missed_entries));
         if !self.keeps_copies {
-            self.dedup_multi_room_events();
+            self.dedup_multi_room_events(&mut missed_entries);
         }
+        // Both maps are built in linear time from sorted keys.
+        let mut rooms: Vec<_> = self.rooms.iter().collect();
+        rooms.sort_unstable_by_key(|it| &it.room);
+        let ends = rooms.iter().map(|it| (it.room.clone(), it.read_up_to));
+        let starts = rooms
+            .iter()
+            .map(|it| (it.room.clone(), (it.slot, it.record_position())));
         RecoveryStep::Recovered {
-            missed_entries: std::mem::take(&mut self.missed_entries),
+            missed_entries,
             received_multi_room_events: std::mem::take(&mut self.received_multi_room_events),
             cursor_before_replay: std::mem::take(&mut self.cursor_before_replay),
             cursor_after_replay: std::mem::take(&mut self.cursor_after_replay),
-            replayed_up_to: std::mem::take(&mut self.replayed_up_to),
-            room_positions: std::mem::take(&mut self.resume_positions),
+            replayed_up_to: ends.collect(),
+            room_positions: starts.collect(),
         }
     }
 }
 
-fn rooms_of(entries: &[Arc<Entry>]) -> impl Iterator<Item = Room> {
-    entries.iter().filter_map(|entry| match &entry.body {
-        EntryBody::Event { room, .. } => Some(room.clone()),
-        EntryBody::RecoveryRecordChange { .. } => None,
-    })
+impl RoomRecovery {
+    /// Returns the record's new position for a room that is fully read. The read has proved that all
+    /// its positions are on this branch.
+    fn record_position(&self) -> Position {
+        let Position { seq, .. } = match (self.has_received_copies, self.has_missed_entries) {
+            // Another recovery must still find the received copies.
+            (true, _) => self.joined_at,
+            (false, true) => self.resumes_after,
+            (false, false) => self.read_up_to,
+        };
+        Position {
+            seq,
+            ..self.read_up_to
+        }
+    }
+}
+
+fn rooms_in_slot(rooms: &mut [RoomRecovery], slot: SlotNo) -> &mut [RoomRecovery] {
+    let start = rooms.partition_point(|it| it.slot < slot);
+    let end = rooms.partition_point(|it| it.slot <= slot);
+    &mut rooms[start..end]
+}
+
+fn find_room<'a>(slot_rooms: &'a mut [RoomRecovery], room: &Room) -> Option<&'a mut RoomRecovery> {
+    let index = slot_rooms.binary_search_by(|it| it.room.cmp(room)).ok()?;
+    slot_rooms.get_mut(index)
+}
+
+/// Returns all positions that the client was given in a slot. They must be on one branch, since
+/// positions on different branches cannot be compared.
+fn positions_to_verify(
+    slot_rooms: &[RoomRecovery],
+    rules: EnabledRules,
+) -> impl Iterator<Item = Position> {
+    let joins = slot_rooms.iter().map(|it| it.joined_at);
+    joins
+        .chain(slot_rooms.first().and_then(|it| it.sent_up_to))
+        .filter(move |_| rules.is_enabled(Rule::JoinAndCursorMustBeInOwnerLog))
+}
+
+/// Merges the slots' entries. Order within a slot is preserved, even if a change of owner made its
+/// clock go back.
+fn merge_by_timestamp(entries: Vec<(SlotNo, Arc<Entry>)>) -> Vec<Arc<Entry>> {
+    let mut latest_by_slot = BTreeMap::new();
+    let mut timed = Vec::with_capacity(entries.len());
+    for (slot, entry) in entries {
+        let latest_ms = latest_by_slot.entry(slot).or_insert(0);
+        *latest_ms = entry.appended_at_ms.max(*latest_ms);
+        timed.push(((*latest_ms, slot), entry));
+    }
+    // The slot breaks ties, so that the order of the responses does not matter.
+    timed.sort_by_key(|(key, _)| *key);
+    timed.into_iter().map(|(_, entry)| entry).collect()
 }
 
 #[cfg(test)]
