@@ -230,6 +230,7 @@ impl Driver {
         let (tx, is_final) = match pending.sender {
             ResponseSender::AppendReceipt(tx) => (tx, false),
             ResponseSender::FinalAppendReceipt(tx) => (tx, true),
+            ResponseSender::Read(tx) => return drop(tx.send((pending.slot, response))),
             ResponseSender::SlotResponse(tx) => return drop(tx.send(response)),
         };
         let receipt = to_receipt(pending.slot, &response);

@@ -8,6 +8,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::HistoryError;
+use crate::input::SlotRead;
 use crate::slots::{BatchFailures, RequestClass, SlotProtocol, SlotRequest};
 
 /// Maximum total size of this node's in-flight requests; above it, callers wait (backpressure).
@@ -166,6 +167,13 @@ impl Admission {
         })
     }
 
+    /// Waits until reads may be queued together. See [`AdmissionPermit::split_from`].
+    pub(crate) async fn admit_reads(&self, reads: &[SlotRead]) -> OwnedSemaphorePermit {
+        let sizes = reads.iter().map(|it| it.request.estimated_bytes());
+        let bytes = reads.len() * REQUEST_OVERHEAD_BYTES + sizes.sum::<usize>();
+        acquire(&self.in_flight_bytes, bytes.min(MAX_IN_FLIGHT_BYTES)).await
+    }
+
     pub(crate) fn can_admit_emit(&self, bytes: usize) -> bool {
         let has_room = |limit: &Semaphore, max: usize| {
             limit.available_permits() >= (REQUEST_OVERHEAD_BYTES + bytes).min(max)
@@ -187,6 +195,18 @@ impl Admission {
     /// Waits until all callers so far have their responses.
     pub(crate) async fn wait_until_idle(&self) {
         drop(acquire(&self.in_flight_bytes, MAX_IN_FLIGHT_BYTES).await);
+    }
+}
+
+impl AdmissionPermit {
+    /// Takes a read's share of its batch's permit, so that a slow slot holds only its own.
+    pub(crate) fn split_from(batch: &mut OwnedSemaphorePermit, read: &SlotRequest) -> Self {
+        let bytes = (REQUEST_OVERHEAD_BYTES + read.estimated_bytes()).min(batch.num_permits());
+        Self {
+            in_flight: batch.split(bytes).expect("the permit has that many bytes"),
+            backlog: None,
+            waited: Duration::ZERO,
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::input::{AppendResultSender, DriverInput, ResponseSender};
 use super::recover::response_to_error;
-use super::rooms::RoomSubscription;
+use super::rooms::{RoomSubscription, SubscribeResultReceiver};
 use super::{
     AppendBatch, AppendReceipt, HandoverProgress, History, HistoryError, HistoryStats,
     RosterStatus, SlotStatus, StorageFailure,
@@ -28,12 +28,13 @@ pub type AppendResultReceiver = oneshot::Receiver<Result<AppendReceipt, HistoryE
 /// A subscription that was requested and is not confirmed yet.
 #[derive(Debug)]
 #[must_use = "dropping this cancels the subscription"]
-pub struct PendingSubscription(oneshot::Receiver<Result<RoomSubscription, HistoryError>>);
+pub struct PendingSubscription(SubscribeResultReceiver);
 
 impl PendingSubscription {
     /// Waits until the room's feed has started.
     pub async fn wait(self) -> Result<RoomSubscription, HistoryError> {
-        self.0.await.map_err(|_| HistoryError::ShuttingDown)?
+        let mut subscriptions = self.0.await.map_err(|_| HistoryError::ShuttingDown)??;
+        Ok(subscriptions.pop().expect("one room was requested"))
     }
 }
 
@@ -211,15 +212,15 @@ impl History {
     /// here afterwards is missed. Pending subscriptions are bounded only by the number of joining
     /// sockets.
     pub fn subscribe(&self, room: Room) -> PendingSubscription {
-        let slot = self.slot_of_room(&room);
+        PendingSubscription(self.subscribe_to_all(vec![(self.slot_of_room(&room), room)]))
+    }
+
+    /// Like [`Self::subscribe`], with one result for all rooms, in their order.
+    pub(super) fn subscribe_to_all(&self, rooms: Vec<(SlotNo, Room)>) -> SubscribeResultReceiver {
         let (result_tx, rx) = oneshot::channel();
         // If the driver has stopped, the sender is dropped and the receiver closes.
-        let _ = self.send_to_driver(DriverInput::Subscribe {
-            slot,
-            room,
-            result_tx,
-        });
-        PendingSubscription(rx)
+        let _ = self.send_to_driver(DriverInput::Subscribe { rooms, result_tx });
+        rx
     }
 
     /// Writes a connection's recovery record.
@@ -531,24 +532,12 @@ impl History {
         slot: SlotNo,
         request: SlotRequest,
     ) -> Result<SlotResponse, HistoryError> {
-        self.request_with_read_limit(slot, request, None).await
-    }
-
-    pub(super) async fn request_with_read_limit(
-        &self,
-        slot: SlotNo,
-        request: SlotRequest,
-        max_read_bytes: Option<u32>,
-    ) -> Result<SlotResponse, HistoryError> {
         let permit = self.shared_state.admission.admit(&request, None).await?;
         let (tx, rx) = oneshot::channel();
         self.send_to_driver(DriverInput::SlotOwnerRequest {
             slot,
             request,
-            options: RequestOptions {
-                max_read_bytes,
-                batch: None,
-            },
+            options: RequestOptions::default(),
             responder: ResponseSender::SlotResponse(tx),
             permit,
         })?;

@@ -71,7 +71,6 @@ pub(super) struct Driver {
     retry_log: RetryLog,
     /// Empty between turns.
     pub(super) action_buffer: Vec<Action>,
-    last_join_id: u64,
     started_at: Instant,
     last_tick_at: Instant,
     peers_polled_at_ms: u64,
@@ -144,7 +143,6 @@ impl Driver {
             eviction_log: EvictionLog::default(),
             retry_log: RetryLog::default(),
             action_buffer: Vec::new(),
-            last_join_id: 0,
             started_at: Instant::now(),
             last_tick_at: Instant::now(),
             peers_polled_at_ms: 0,
@@ -221,10 +219,7 @@ impl Driver {
         while count < MAX_INPUTS_PER_ITERATION
             && let Ok(input) = self.input_rx.try_recv()
         {
-            count += match &input {
-                DriverInput::PeerMessages(batch) => batch.messages.len(),
-                _ => 1,
-            };
+            count += input.item_count();
             self.accept_input(input);
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::metrics::{RosterStatus, SlotStatus};
 use super::rooms::{SharedFeed, SubscribeResultSender};
@@ -25,17 +25,22 @@ pub(super) enum DriverInput {
         responder: ResponseSender,
         permit: AdmissionPermit,
     },
+    /// Reads of different slots, whose responses share a channel.
+    Reads {
+        reads: Vec<SlotRead>,
+        response_tx: ReadResponseSender,
+        permit: OwnedSemaphorePermit,
+    },
     /// Submits the appends that wait for the next round.
     FlushAppends,
     /// Records the loss of an event that was never submitted.
     AbandonEvent { slot: SlotNo, room: Room },
-    /// Subscribes to a room.
+    /// Subscribes to rooms, and responds once for all of them.
     Subscribe {
-        slot: SlotNo,
-        room: Room,
+        rooms: Vec<(SlotNo, Room)>,
         result_tx: SubscribeResultSender,
     },
-    /// Ends a subscription. Sent once for each `Subscribe`.
+    /// Ends a subscription. Sent once for each room of a `Subscribe`.
     Unsubscribe(Arc<SharedFeed>),
     /// Queries the position up to which a room has been delivered.
     QueryFeedPosition {
@@ -71,6 +76,29 @@ pub(super) enum DriverInput {
     Close(oneshot::Sender<()>),
 }
 
+impl DriverInput {
+    /// Returns the number of calls or messages that this input stands for.
+    pub(super) fn item_count(&self) -> usize {
+        match self {
+            Self::PeerMessages(batch) => batch.messages.len(),
+            Self::Reads { reads, .. } => reads.len(),
+            Self::Subscribe { rooms, .. } => rooms.len(),
+            _ => 1,
+        }
+    }
+}
+
+/// A request for one chunk of a slot's entries.
+pub(super) struct SlotRead {
+    pub(super) slot: SlotNo,
+    pub(super) request: SlotRequest,
+    /// Memory that is set aside for the response.
+    pub(super) reserved_bytes: usize,
+}
+
+/// Takes one response for each read of a batch, which bounds it.
+pub(super) type ReadResponseSender = mpsc::UnboundedSender<(SlotNo, SlotResponse)>;
+
 pub(super) type AppendResultSender = oneshot::Sender<Result<AppendReceipt, HistoryError>>;
 
 /// The channel on which a request's response is returned.
@@ -79,6 +107,8 @@ pub(super) enum ResponseSender {
     AppendReceipt(AppendResultSender),
     /// The same, but only once the node's retries have ended.
     FinalAppendReceipt(AppendResultSender),
+    /// Returns the response to one read of a batch.
+    Read(ReadResponseSender),
     /// Returns the unconverted response, for all other requests.
     SlotResponse(oneshot::Sender<SlotResponse>),
 }

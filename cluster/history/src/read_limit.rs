@@ -6,10 +6,12 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::{Instant, timeout_at},
+};
 
 use crate::{
-    HistoryError,
     driver::MAX_CHUNK_BYTES,
     slots::{SlotNo, SlotResponse},
 };
@@ -27,6 +29,22 @@ pub(super) struct ReadLimit {
     read_counts: [AtomicU32; SlotNo::MAX as usize + 1],
 }
 
+/// The memory of reads that were sent together, each to another slot.
+pub(super) struct Reservation<'a> {
+    limit: &'a ReadLimit,
+    permit: SemaphorePermit<'a>,
+    /// The reads that still count.
+    reads: Vec<ReservedRead>,
+    next_stall_check: Instant,
+}
+
+struct ReservedRead {
+    slot: SlotNo,
+    bytes: usize,
+    /// The slot's count of successful reads at the last check.
+    read_count: u32,
+}
+
 impl ReadLimit {
     pub(super) fn new() -> Self {
         Self {
@@ -35,29 +53,53 @@ impl ReadLimit {
         }
     }
 
-    /// Starts `reading` once `bytes` are free, and returns its response.
-    pub(super) async fn run(
-        &self,
-        slot: SlotNo,
-        bytes: u32,
-        reading: impl Future<Output = Result<SlotResponse, HistoryError>>,
-    ) -> Result<SlotResponse, HistoryError> {
-        let permit = self.free_bytes.acquire_many(bytes).await;
-        let (read_count, mut reading) = (&self.read_counts[usize::from(slot)], pin!(reading));
-        let response = loop {
-            let earlier_count = read_count.load(Relaxed);
-            if let Ok(response) = timeout(STALL_TIMEOUT, &mut reading).await {
-                break response;
-            }
-            if read_count.load(Relaxed) == earlier_count {
-                drop(permit);
-                break reading.await;
-            }
-        };
-        if let Ok(SlotResponse::Entries { .. } | SlotResponse::ReadTooLarge { .. }) = response {
-            read_count.fetch_add(1, Relaxed);
+    /// Waits until there is space for reads of these slots and sizes.
+    pub(super) async fn reserve(&self, reads: Vec<(SlotNo, usize)>) -> Reservation<'_> {
+        let bytes: usize = reads.iter().map(|(_, bytes)| bytes).sum();
+        let permit = self.free_bytes.acquire_many(bytes as u32).await;
+        let reads = reads.into_iter().map(|(slot, bytes)| ReservedRead {
+            slot,
+            bytes,
+            read_count: self.read_count(slot),
+        });
+        Reservation {
+            limit: self,
+            permit: permit.expect("the semaphore is never closed"),
+            reads: reads.collect(),
+            next_stall_check: Instant::now() + STALL_TIMEOUT,
         }
-        response
+    }
+
+    fn read_count(&self, slot: SlotNo) -> u32 {
+        self.read_counts[usize::from(slot)].load(Relaxed)
+    }
+}
+
+impl Reservation<'_> {
+    /// Awaits `event`, and meanwhile releases the reads of stalled slots.
+    pub(super) async fn wait_for<T>(&mut self, event: impl Future<Output = T>) -> T {
+        let mut event = pin!(event);
+        loop {
+            if let Ok(output) = timeout_at(self.next_stall_check, &mut event).await {
+                return output;
+            }
+            let stalled = self.reads.extract_if(.., |read| {
+                let count = self.limit.read_count(read.slot);
+                std::mem::replace(&mut read.read_count, count) == count
+            });
+            drop(self.permit.split(stalled.map(|it| it.bytes).sum()));
+            self.next_stall_check = Instant::now() + STALL_TIMEOUT;
+        }
+    }
+
+    /// Releases a read that has its response.
+    pub(super) fn on_response(&mut self, slot: SlotNo, response: &SlotResponse) {
+        if let SlotResponse::Entries { .. } | SlotResponse::ReadTooLarge { .. } = response {
+            self.limit.read_counts[usize::from(slot)].fetch_add(1, Relaxed);
+        }
+        if let Some(index) = self.reads.iter().position(|it| it.slot == slot) {
+            drop(self.permit.split(self.reads.swap_remove(index).bytes));
+        }
     }
 }
 
@@ -80,9 +122,13 @@ mod tests {
             let _turn = owner.lock().await;
             sleep(Duration::from_millis(100)).await;
             in_flight.set(in_flight.get() - 1);
-            Ok(response.clone())
         };
-        join_all((0..200).map(|_| limit.run(7, MAX_CHUNK_BYTES as u32, read()))).await;
+        let limited_read = async |_| {
+            let mut reservation = limit.reserve(vec![(7, MAX_CHUNK_BYTES)]).await;
+            reservation.wait_for(read()).await;
+            reservation.on_response(7, &response);
+        };
+        join_all((0..200).map(limited_read)).await;
         peak.get()
     }
 
@@ -95,5 +141,25 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn unavailable_owner_does_not_hold_the_limit() {
         assert!(peak_read_count(SlotResponse::Unavailable).await > 150);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reads_of_a_batch_are_released_one_by_one() {
+        let (limit, response) = (ReadLimit::new(), SlotResponse::ReadTooLarge { bytes: 1 });
+        let reserved_bytes = || MAX_NODE_READ_BYTES - limit.free_bytes.available_permits();
+        let (answered, busy, stalled) = ((0, 1), (1, 20), (2, 300));
+        let mut batch = limit.reserve(vec![answered, busy, stalled]).await;
+        batch.on_response(answered.0, &response);
+        limit
+            .reserve(vec![busy])
+            .await
+            .on_response(busy.0, &response);
+        assert_eq!(reserved_bytes(), 320);
+        batch.wait_for(sleep(STALL_TIMEOUT * 3 / 2)).await;
+        assert_eq!(reserved_bytes(), 20);
+        batch.on_response(stalled.0, &response);
+        assert_eq!(reserved_bytes(), 20);
+        drop(batch);
+        assert_eq!(reserved_bytes(), 0);
     }
 }

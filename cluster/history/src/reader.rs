@@ -5,11 +5,13 @@
 
 use std::{iter::repeat_n, sync::Arc};
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 
 use crate::{
     History, HistoryError,
     driver::MAX_CHUNK_BYTES,
+    input::{DriverInput, SlotRead},
+    read_limit::Reservation,
     slots::{SlotNo, SlotRequest, SlotResponse},
 };
 
@@ -29,6 +31,12 @@ pub struct LogReader<'a> {
     pub(super) group_size: usize,
 }
 
+/// The responses to reads that were sent together.
+pub(super) struct ReadResponses<'a> {
+    reservation: Reservation<'a>,
+    response_rx: mpsc::UnboundedReceiver<(SlotNo, SlotResponse)>,
+}
+
 impl History {
     /// Returns a reader for a caller that makes one read at a time.
     pub fn reader(&self) -> LogReader<'_> {
@@ -43,9 +51,44 @@ impl History {
     /// Returns `count` readers for concurrent use, which together take the memory of one.
     pub fn readers(&self, count: usize) -> impl Iterator<Item = LogReader<'_>> {
         let mut reader = self.reader();
-        reader.reserved_bytes = (MAX_CHUNK_BYTES / count.max(1)).max(MIN_READ_BYTES);
+        reader.reserved_bytes = share_of_chunk(count);
         reader.group_size = count.next_power_of_two();
         repeat_n(reader, count)
+    }
+
+    /// Sends reads of different slots to their owners. Together, they reserve at most one chunk.
+    pub(super) async fn send_reads(
+        &self,
+        reads: Vec<SlotRead>,
+    ) -> Result<ReadResponses<'_>, HistoryError> {
+        let shared = &self.shared_state;
+        let sizes = reads
+            .iter()
+            .map(|it| (it.slot, it.reserved_bytes))
+            .collect();
+        let mut reservation = shared.read_limit.reserve(sizes).await;
+        let permit = reservation
+            .wait_for(shared.admission.admit_reads(&reads))
+            .await;
+        let (response_tx, response_rx) = mpsc::unbounded_channel();
+        self.send_to_driver(DriverInput::Reads {
+            reads,
+            response_tx,
+            permit,
+        })?;
+        Ok(ReadResponses {
+            reservation,
+            response_rx,
+        })
+    }
+}
+
+impl ReadResponses<'_> {
+    /// Returns the next response to arrive, or `None` after the last or once the driver has stopped.
+    pub(super) async fn next(&mut self) -> Option<(SlotNo, SlotResponse)> {
+        let (slot, response) = self.reservation.wait_for(self.response_rx.recv()).await?;
+        self.reservation.on_response(slot, &response);
+        Some((slot, response))
     }
 }
 
@@ -57,31 +100,31 @@ impl LogReader<'_> {
         request: SlotRequest,
     ) -> Result<SlotResponse, HistoryError> {
         loop {
-            let needed_bytes = match self.read_once(slot, request.clone()).await? {
-                SlotResponse::ReadTooLarge { bytes } => bytes as usize,
-                response => return Ok(response),
+            let reserved_bytes = self.reserved_bytes;
+            let _client_permit = self.client_bytes.acquire_many(reserved_bytes as u32).await;
+            let read = SlotRead {
+                slot,
+                request: request.clone(),
+                reserved_bytes,
             };
-            // The margin is for a room that has grown meanwhile, and for the following chunks.
-            self.reserved_bytes = needed_bytes
-                .saturating_add(needed_bytes / 8)
-                .min(MAX_CHUNK_BYTES);
+            let mut responses = self.history.send_reads(vec![read]).await?;
+            match responses.next().await.ok_or(HistoryError::ShuttingDown)? {
+                (_, SlotResponse::ReadTooLarge { bytes }) => {
+                    self.reserved_bytes = with_margin(bytes)
+                }
+                (_, response) => return Ok(response),
+            }
         }
     }
+}
 
-    async fn read_once(
-        &self,
-        slot: SlotNo,
-        request: SlotRequest,
-    ) -> Result<SlotResponse, HistoryError> {
-        let (history, bytes) = (self.history, self.reserved_bytes as u32);
-        let _client_permit = self.client_bytes.acquire_many(bytes).await;
-        // A full chunk has no strict limit, since a single event may exceed it.
-        let limit = (self.reserved_bytes < MAX_CHUNK_BYTES).then_some(bytes);
-        let reading = history.request_with_read_limit(slot, request, limit);
-        history
-            .shared_state
-            .read_limit
-            .run(slot, bytes, reading)
-            .await
-    }
+/// Returns what each of a client's `count` reads reserves at first.
+pub(super) fn share_of_chunk(count: usize) -> usize {
+    (MAX_CHUNK_BYTES / count.max(1)).max(MIN_READ_BYTES)
+}
+
+/// Returns what a read that was too large reserves next. The margin is for a room that has grown
+/// meanwhile, and for the following chunks.
+pub(super) fn with_margin(needed_bytes: u32) -> usize {
+    (needed_bytes.saturating_add(needed_bytes / 8) as usize).min(MAX_CHUNK_BYTES)
 }

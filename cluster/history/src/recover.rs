@@ -1,16 +1,17 @@
 //! Runs a client's recovery: subscribes to all rooms of its record, then reads the missed entries
 //! of all slots at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
-
+use super::driver::MAX_CHUNK_BYTES;
+use super::input::SlotRead;
+use super::reader::{share_of_chunk, with_margin};
 use super::rooms::RoomSubscription;
-use super::{History, HistoryError, LogReader};
+use super::{History, HistoryError};
 use crate::slots::{
     ClientRecovery, DeliveryCursor, EnabledRules, Entry, Position, ReconnectOffset, RecoveryRecord,
-    RecoveryStep, Room, SlotNo, SlotRequest, SlotResponse,
+    RecoveryStep, Room, SlotNo, SlotResponse,
 };
 
 /// Maximum number of attempts. Recovery restarts if a feed is interrupted while it runs.
@@ -56,6 +57,15 @@ pub struct RecoveredState {
     pub subscriptions: Vec<RoomSubscription>,
 }
 
+/// A slot that a recovery has yet to read to its end.
+#[derive(Clone, Copy)]
+struct UnreadSlot {
+    slot: SlotNo,
+    /// The position that the slot's feed had reached when the last of its rooms started.
+    up_to: Position,
+    reserved_bytes: usize,
+}
+
 impl History {
     /// Runs a client's recovery to completion. The socket must already be a member of all rooms in
     /// its record, and must buffer their live entries. With `keeps_copies`, the client gets a
@@ -74,10 +84,8 @@ impl History {
                 return RecoveryOutcome::Unrecoverable;
             };
             recovery.keeps_copies = keeps_copies;
-            match self.try_recover(recovery, share).await {
-                Ok(Some(outcome)) => return outcome,
-                Ok(None) => {}
-                Err(_) => return RecoveryOutcome::RetryLater,
+            if let Some(outcome) = self.try_recover(recovery, share).await {
+                return outcome;
             }
         }
         RecoveryOutcome::RetryLater
@@ -88,45 +96,19 @@ impl History {
         &self,
         mut recovery: ClientRecovery,
         share: &mut ShareEntryFn<'_>,
-    ) -> Result<Option<RecoveryOutcome>, HistoryError> {
-        let rooms = recovery.rooms_to_join().into_iter();
-        let pending: Vec<_> = rooms.map(|(_, room)| self.subscribe(room)).collect();
-        let mut subscriptions = Vec::with_capacity(pending.len());
-        for joining in pending {
-            subscriptions.push(joining.wait().await?);
-        }
-        let feed_positions = feed_positions(&subscriptions);
-        let (mut readers, mut reads) =
-            (self.readers(feed_positions.len()), FuturesUnordered::new());
-        for joined in &subscriptions {
-            if let RecoveryStep::ReadMissedEntries(slot) =
-                recovery.on_room_joined(joined.slot(), joined.room())
-            {
-                let request = recovery.build_read_request(slot, feed_positions[&slot]);
-                let reader = readers.next().expect("each slot has a reader");
-                reads.push(read_slot(reader, slot, request));
-            }
-        }
-        let mut step = recovery.try_finish();
-        while matches!(
-            step,
-            RecoveryStep::Wait | RecoveryStep::ReadMissedEntries(_)
-        ) && let Some(read) = reads.next().await
-        {
-            let (reader, slot, mut response) = read?;
-            if let Err(outcome) = share_entries(slot, &mut response, share) {
-                return Ok(Some(outcome));
-            }
-            step = recovery.on_read_response(slot, response);
-            if let RecoveryStep::ReadMissedEntries(slot) = step {
-                let request = recovery.build_read_request(slot, feed_positions[&slot]);
-                reads.push(read_slot(reader, slot, request));
-            }
-        }
+    ) -> Option<RecoveryOutcome> {
+        let Ok(Ok(subscriptions)) = self.subscribe_to_all(recovery.rooms_to_join()).await else {
+            return Some(RecoveryOutcome::RetryLater);
+        };
+        let unread = unread_slots(&mut recovery, &subscriptions);
+        let step = match self.read_slots(&mut recovery, unread, share).await {
+            Ok(step) => step,
+            Err(outcome) => return Some(outcome),
+        };
         if subscriptions.iter().any(RoomSubscription::is_interrupted) {
-            return Ok(None);
+            return None;
         }
-        Ok(Some(match step {
+        Some(match step {
             RecoveryStep::Recovered {
                 missed_entries,
                 received_multi_room_events,
@@ -145,29 +127,80 @@ impl History {
             })),
             RecoveryStep::Unrecoverable => RecoveryOutcome::Unrecoverable,
             _ => RecoveryOutcome::RetryLater,
-        }))
+        })
+    }
+
+    /// Reads until the recovery has its last step, with one chunk's size in flight at a time.
+    async fn read_slots(
+        &self,
+        recovery: &mut ClientRecovery,
+        mut unread: VecDeque<UnreadSlot>,
+        share: &mut ShareEntryFn<'_>,
+    ) -> Result<RecoveryStep, RecoveryOutcome> {
+        while !unread.is_empty() {
+            let batch = take_batch(&mut unread);
+            let reads = batch.values().map(|it| SlotRead {
+                slot: it.slot,
+                request: recovery.build_read_request(it.slot, it.up_to),
+                reserved_bytes: it.reserved_bytes,
+            });
+            let sending = self.send_reads(reads.collect());
+            let mut responses = sending.await.or(Err(RecoveryOutcome::RetryLater))?;
+            while let Some((slot, mut response)) = responses.next().await {
+                if let SlotResponse::ReadTooLarge { bytes } = response {
+                    unread.push_back(UnreadSlot {
+                        reserved_bytes: with_margin(bytes),
+                        ..batch[&slot]
+                    });
+                    continue;
+                }
+                share_entries(slot, &mut response, share)?;
+                match recovery.on_read_response(slot, response) {
+                    RecoveryStep::Wait => {}
+                    RecoveryStep::ReadMissedEntries(slot) => unread.push_back(batch[&slot]),
+                    last => return Ok(last),
+                }
+            }
+        }
+        Ok(recovery.try_finish())
     }
 }
 
-/// Returns the position that each slot's feed had reached when the last of its rooms started.
-fn feed_positions(subscriptions: &[RoomSubscription]) -> BTreeMap<SlotNo, Position> {
-    let mut positions = BTreeMap::new();
-    for subscription in subscriptions {
-        let start = subscription.start_position();
-        let latest = positions.entry(subscription.slot()).or_insert(start);
-        *latest = std::cmp::max_by_key(*latest, start, |it| (it.seq, it.epoch));
+/// Passes on the subscriptions, which are sorted by slot, and returns the slots to read.
+fn unread_slots(
+    recovery: &mut ClientRecovery,
+    subscriptions: &[RoomSubscription],
+) -> VecDeque<UnreadSlot> {
+    let slots = subscriptions.chunk_by(|one, next| one.slot() == next.slot());
+    let reserved_bytes = share_of_chunk(slots.clone().count());
+    let mut unread = VecDeque::new();
+    for rooms in slots {
+        let mut up_to = Position::default();
+        for joined in rooms {
+            up_to = std::cmp::max_by_key(up_to, joined.start_position(), |it| (it.seq, it.epoch));
+            if let RecoveryStep::ReadMissedEntries(slot) =
+                recovery.on_room_joined(joined.slot(), joined.room())
+            {
+                unread.push_back(UnreadSlot {
+                    slot,
+                    up_to,
+                    reserved_bytes,
+                });
+            }
+        }
     }
-    positions
+    unread
 }
 
-/// Reads one chunk, and returns the reader for the next.
-async fn read_slot(
-    mut reader: LogReader<'_>,
-    slot: SlotNo,
-    request: SlotRequest,
-) -> Result<(LogReader<'_>, SlotNo, SlotResponse), HistoryError> {
-    let response = reader.read(slot, request).await?;
-    Ok((reader, slot, response))
+/// Takes as many of the first slots as fit in one chunk, which is at least one.
+fn take_batch(unread: &mut VecDeque<UnreadSlot>) -> BTreeMap<SlotNo, UnreadSlot> {
+    let mut bytes = 0;
+    let fitting = unread.iter().take_while(|it| {
+        bytes += it.reserved_bytes;
+        bytes <= MAX_CHUNK_BYTES
+    });
+    let count = fitting.count();
+    unread.drain(..count).map(|it| (it.slot, it)).collect()
 }
 
 /// Replaces the events of a response with their shared copies.

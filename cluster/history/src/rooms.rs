@@ -1,29 +1,27 @@
 //! Reference-counted room subscriptions of this node's sockets.
 
+mod pending;
 mod subscription;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use hashbrown::{HashTable, hash_table::OccupiedEntry};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
+use self::pending::PendingJoins;
+pub(super) use self::pending::{SubscribeResultReceiver, SubscribeResultSender};
 pub(super) use self::subscription::SharedFeed;
 pub use self::subscription::{FeedGuard, RoomSubscription};
-use super::HistoryError;
 use super::input::DriverInput;
 use crate::slots::{Position, Room, SlotNo};
 
 /// Time for which a room's feed stays open after its last subscriber leaves, since clients often
 /// reconnect.
 const UNUSED_FEED_LINGER_MS: u64 = 2000;
-/// Maximum time that a subscription waits for the slot's owner.
-const SUBSCRIBE_TIMEOUT_MS: u64 = 3000;
-
-/// Channel for the result of a subscription request.
-pub(super) type SubscribeResultSender = oneshot::Sender<Result<RoomSubscription, HistoryError>>;
 
 struct RoomFeed {
     shared: Arc<SharedFeed>,
@@ -38,19 +36,13 @@ impl RoomFeed {
     }
 }
 
-struct PendingRoomJoin {
-    guard: FeedGuard,
-    result_tx: SubscribeResultSender,
-    deadline_ms: u64,
-}
-
 /// All room feeds that this node receives or has requested.
 pub(super) struct Subscriptions {
     driver_tx: mpsc::WeakUnboundedSender<DriverInput>,
     /// Hashed by room.
     feeds: HashTable<RoomFeed>,
     hasher: RandomState,
-    pending_joins: HashMap<u64, PendingRoomJoin>,
+    pending_joins: PendingJoins,
     /// Rooms without subscribers, ordered by the time at which their feeds end.
     unused_feed_deadlines: VecDeque<(u64, Arc<SharedFeed>)>,
 }
@@ -61,32 +53,39 @@ impl Subscriptions {
             driver_tx,
             feeds: HashTable::new(),
             hasher: RandomState::new(),
-            pending_joins: HashMap::new(),
+            pending_joins: PendingJoins::default(),
             unused_feed_deadlines: VecDeque::new(),
         }
     }
 
-    /// Registers a subscription request. Returns false if all `History` handles are gone.
+    /// Registers a subscription request, and returns an id for the join of each room. There are none
+    /// if all `History` handles are gone.
     pub(super) fn register_pending_join(
         &mut self,
-        request_id: u64,
-        slot: SlotNo,
-        room: Room,
+        rooms: &[(SlotNo, Room)],
         result_tx: SubscribeResultSender,
         now_ms: u64,
-    ) -> bool {
+    ) -> Range<u64> {
         if self.driver_tx.strong_count() == 0 {
-            return false;
+            return 0..0;
         }
+        let rooms = rooms
+            .iter()
+            .map(|(slot, room)| (self.add_subscriber(*slot, room), None));
+        let rooms = rooms.collect();
+        self.pending_joins.insert(rooms, result_tx, now_ms)
+    }
+
+    fn add_subscriber(&mut self, slot: SlotNo, room: &Room) -> FeedGuard {
         let entry = self.feeds.entry(
-            self.hasher.hash_one(&room),
-            |it| it.is_for(slot, &room),
+            self.hasher.hash_one(room),
+            |it| it.is_for(slot, room),
             |it| self.hasher.hash_one(&it.shared.room),
         );
         let new_feed = || RoomFeed {
             shared: Arc::new(SharedFeed {
                 slot,
-                room,
+                room: room.clone(),
                 is_interrupted: AtomicBool::new(false),
                 driver_tx: self.driver_tx.clone(),
             }),
@@ -95,26 +94,12 @@ impl Subscriptions {
         };
         let room_feed = entry.or_insert_with(new_feed).into_mut();
         room_feed.subscriber_count += 1;
-        let deadline_ms = now_ms + SUBSCRIBE_TIMEOUT_MS;
-        let waiting = PendingRoomJoin {
-            guard: FeedGuard::new(room_feed.shared.clone()),
-            result_tx,
-            deadline_ms,
-        };
-        self.pending_joins.insert(request_id, waiting);
-        true
+        FeedGuard::new(room_feed.shared.clone())
     }
 
-    /// Completes a subscription that starts at the given position. If the caller has gone, the
-    /// subscription is dropped.
+    /// Completes the join of one room, which starts at the given position.
     pub(super) fn on_room_joined(&mut self, request_id: u64, start: Position) {
-        if let Some(waiting) = self.pending_joins.remove(&request_id) {
-            let subscription = RoomSubscription {
-                guard: waiting.guard,
-                start_position: start,
-            };
-            let _ = waiting.result_tx.send(Ok(subscription));
-        }
+        self.pending_joins.on_room_joined(request_id, start);
     }
 
     /// Handles a dropped [`FeedGuard`].
@@ -147,21 +132,8 @@ impl Subscriptions {
         };
         let feed = entry.remove().0.shared;
         feed.is_interrupted.store(true, Ordering::Release);
-        let waiting = self.pending_joins.iter();
-        let waiting = waiting.filter(|(_, it)| Arc::ptr_eq(&it.guard.feed, &feed));
-        for request_id in waiting
-            .map(|(request_id, _)| *request_id)
-            .collect::<Vec<_>>()
-        {
-            self.reject_join(request_id);
-        }
+        self.pending_joins.reject_waiting_for(&feed);
         true
-    }
-
-    fn reject_join(&mut self, request_id: u64) {
-        if let Some(waiting) = self.pending_joins.remove(&request_id) {
-            let _ = waiting.result_tx.send(Err(HistoryError::SlotUnavailable));
-        }
     }
 
     /// Returns the number of rooms that have a feed.
@@ -177,11 +149,7 @@ impl Subscriptions {
     /// Fails subscription requests that have timed out. Removes and returns the rooms that have had
     /// no subscriber for `UNUSED_FEED_LINGER_MS`.
     pub(super) fn expire_joins_and_feeds(&mut self, now_ms: u64) -> Vec<(SlotNo, Room)> {
-        let waiting = self.pending_joins.iter();
-        let late = waiting.filter(|(_, it)| now_ms >= it.deadline_ms || it.result_tx.is_closed());
-        for request_id in late.map(|(request_id, _)| *request_id).collect::<Vec<_>>() {
-            self.reject_join(request_id);
-        }
+        self.pending_joins.reject_expired(now_ms);
         let mut expired = Vec::new();
         while self
             .unused_feed_deadlines
@@ -203,7 +171,60 @@ impl Subscriptions {
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::oneshot;
+
     use super::*;
+    use crate::HistoryError;
+
+    fn request(
+        table: &mut Subscriptions,
+        rooms: &[&'static str],
+    ) -> (u64, SubscribeResultReceiver) {
+        let rooms: Vec<_> = rooms.iter().map(|it| (0, Room::from(*it))).collect();
+        let (result_tx, result) = oneshot::channel();
+        (
+            table.register_pending_join(&rooms, result_tx, 0).start,
+            result,
+        )
+    }
+
+    #[test]
+    fn a_request_waits_for_all_its_rooms() {
+        let (driver_tx, mut inputs) = mpsc::unbounded_channel();
+        let mut table = Subscriptions::new(driver_tx.downgrade());
+        let at = |seq| Position {
+            seq,
+            ..Position::default()
+        };
+        assert!(
+            request(&mut table, &[])
+                .1
+                .try_recv()
+                .unwrap()
+                .unwrap()
+                .is_empty()
+        );
+        let (first, mut joined) = request(&mut table, &["a", "b"]);
+        let (second, mut failed) = request(&mut table, &["c", "b"]);
+        table.on_room_joined(first + 1, at(2));
+        table.interrupt_feed(0, &"b".into());
+        assert_eq!(
+            failed.try_recv().unwrap().unwrap_err(),
+            HistoryError::SlotUnavailable
+        );
+        let unsubscribed = std::iter::from_fn(|| inputs.try_recv().ok());
+        assert_eq!(unsubscribed.count(), 2);
+
+        table.on_room_joined(second, at(9));
+        assert!(joined.try_recv().is_err());
+        table.on_room_joined(first, at(1));
+        let joined = joined.try_recv().unwrap().unwrap();
+        let states = joined
+            .iter()
+            .map(|it| (it.start_position(), it.is_interrupted()));
+        assert!(states.eq([(at(1), false), (at(2), true)]));
+        assert!(table.is_idle());
+    }
 
     #[test]
     fn a_feed_ends_only_after_its_own_last_guard() {
@@ -211,10 +232,9 @@ mod tests {
         let mut table = Subscriptions::new(driver_tx.downgrade());
         let room = Room::from_static(b"room");
         let join = |table: &mut Subscriptions| {
-            let (result_tx, mut result) = oneshot::channel();
-            assert!(table.register_pending_join(1, 0, room.clone(), result_tx, 0));
-            table.on_room_joined(1, Position::default());
-            result.try_recv().unwrap().unwrap().into_guard()
+            let (id, mut result) = request(table, &["room"]);
+            table.on_room_joined(id, Position::default());
+            result.try_recv().unwrap().unwrap().remove(0).into_guard()
         };
         let old = join(&mut table);
         assert!(table.interrupt_feed(0, &room));

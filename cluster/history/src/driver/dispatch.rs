@@ -2,13 +2,13 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use tokio::time::Instant;
+use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
-use super::{Driver, responders::Responder};
+use super::{Driver, MAX_CHUNK_BYTES, responders::Responder};
 use crate::{
     HistoryError,
     admission::AdmissionPermit,
-    input::{DriverInput, ResponseSender},
+    input::{DriverInput, ReadResponseSender, ResponseSender, SlotRead},
     links::{InboundMessage, PeerMessage},
     slots::{
         ClockReading, REQUEST_TIMEOUT_MS, RequestClass, RequestOptions, SlotMessage, SlotNo,
@@ -35,8 +35,12 @@ impl Driver {
     }
 
     pub(super) fn submit_queued_appends(&mut self) {
+        let appends = self.append_rounds.take_queued();
+        if appends.is_empty() {
+            return;
+        }
         let (first_id, now) = (self.responders.next_id(), self.now());
-        for append in self.append_rounds.take_queued() {
+        for append in appends {
             self.handle_input(append, now);
         }
         self.append_rounds
@@ -52,25 +56,21 @@ impl Driver {
                 responder: response,
                 permit,
             } => self.on_request(slot, request, options, response, permit, now),
+            DriverInput::Reads {
+                reads,
+                response_tx,
+                permit,
+            } => self.on_reads(reads, &response_tx, permit, now),
             // Like every call, it has already flushed them.
             DriverInput::FlushAppends => {}
             DriverInput::AbandonEvent { slot, room } => {
                 self.slot_protocol.abandon_event(slot, &room)
             }
-            DriverInput::Subscribe {
-                slot,
-                room,
-                result_tx: response,
-            } => {
-                self.last_join_id += 1;
-                let request_id = self.last_join_id;
-                if self.subscriptions.register_pending_join(
-                    request_id,
-                    slot,
-                    room.clone(),
-                    response,
-                    now.monotonic_ms,
-                ) {
+            DriverInput::Subscribe { rooms, result_tx } => {
+                let ids =
+                    self.subscriptions
+                        .register_pending_join(&rooms, result_tx, now.monotonic_ms);
+                for (request_id, (slot, room)) in ids.zip(rooms) {
                     self.slot_protocol.join_room(request_id, slot, &room, now);
                 }
             }
@@ -175,6 +175,30 @@ impl Driver {
         }
     }
 
+    fn on_reads(
+        &mut self,
+        reads: Vec<SlotRead>,
+        response_tx: &ReadResponseSender,
+        mut permit: OwnedSemaphorePermit,
+        now: ClockReading,
+    ) {
+        for SlotRead {
+            slot,
+            request,
+            reserved_bytes,
+        } in reads
+        {
+            let options = RequestOptions {
+                // A full chunk has no strict limit, since a single event may exceed it.
+                max_read_bytes: (reserved_bytes < MAX_CHUNK_BYTES).then_some(reserved_bytes as u32),
+                batch: None,
+            };
+            let share = AdmissionPermit::split_from(&mut permit, &request);
+            let responder = ResponseSender::Read(response_tx.clone());
+            self.on_request(slot, request, options, responder, share, now);
+        }
+    }
+
     fn on_request(
         &mut self,
         slot: SlotNo,
@@ -190,7 +214,7 @@ impl Driver {
         let is_rejected = is_unwritable && class != RequestClass::Read && !is_retried;
         if is_rejected || self.close_done_tx.is_some() {
             options.record_failure(slot);
-            return self.reject_request(responder);
+            return self.reject_request(slot, responder);
         }
         let request_id = self.responders.push(Responder {
             slot,
@@ -213,13 +237,16 @@ impl Driver {
         is_full || self.shared_state.rejects_writes()
     }
 
-    fn reject_request(&mut self, responder: ResponseSender) {
+    fn reject_request(&mut self, slot: SlotNo, responder: ResponseSender) {
         self.shared_state.metrics.lock().requests_rejected += 1;
         match responder {
             ResponseSender::AppendReceipt(responder)
             | ResponseSender::FinalAppendReceipt(responder) => {
                 self.shared_state.metrics.lock().emits_unavailable += 1;
                 let _ = responder.send(Err(HistoryError::SlotUnavailable));
+            }
+            ResponseSender::Read(responder) => {
+                drop(responder.send((slot, SlotResponse::Unavailable)))
             }
             ResponseSender::SlotResponse(responder) => {
                 drop(responder.send(SlotResponse::Unavailable))

@@ -47,10 +47,12 @@ async fn count_round_trips(node: &Node, work: impl AsyncFnOnce(History)) -> usiz
         count += usize::from(!input_rx.is_empty());
         let mut bytes = 0;
         while let Ok(input) = input_rx.try_recv() {
-            if let DriverInput::SlotOwnerRequest { options, .. } = &input {
-                bytes += options
-                    .max_read_bytes
-                    .map_or(MAX_CHUNK_BYTES, |it| it as usize);
+            match &input {
+                DriverInput::Reads { reads, .. } => {
+                    bytes += reads.iter().map(|it| it.reserved_bytes).sum::<usize>()
+                }
+                DriverInput::SlotOwnerRequest { .. } => bytes += MAX_CHUNK_BYTES,
+                _ => {}
             }
             node.history.send_to_driver(input).unwrap();
         }
@@ -85,6 +87,33 @@ async fn recovery_takes_two_round_trips_for_any_number_of_rooms() {
     for count in [1, 50, 300] {
         assert_eq!(round_trips_of_recovery(&vec![vec![100]; count]).await, 2);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_calls_the_driver_once_to_join_and_once_to_read() {
+    let (node, record) = miss_events(&vec![vec![100]; 50]).await;
+    let (driver_tx, mut input_rx) = mpsc::unbounded_channel();
+    let recover = async {
+        let history = History {
+            driver_tx,
+            ..node.history.clone()
+        };
+        let mut share = |_, entry: &Entry| Ok(entry.clone().into());
+        history
+            .recover_client(&record, ReconnectOffset::Absent, false, &mut share)
+            .await
+    };
+    let count_calls = async {
+        let mut count = 0;
+        while let Some(input) = input_rx.recv().await {
+            node.history.send_to_driver(input).unwrap();
+            count += 1;
+        }
+        count
+    };
+    let (outcome, count) = tokio::join!(recover, count_calls);
+    assert!(matches!(outcome, RecoveryOutcome::Recovered(it) if it.missed_entries.len() == 50));
+    assert_eq!(count, 2);
 }
 
 #[tokio::test(start_paused = true)]
