@@ -88,7 +88,9 @@ impl PendingJoins {
     }
 
     fn reject(&mut self, has_failed: impl Fn(&PendingJoin) -> bool) {
-        for (_, join) in self.by_first_id.extract_if(.., |_, it| has_failed(it)) {
+        let failed = self.by_first_id.iter().filter(|(_, it)| has_failed(it));
+        let ids: Vec<_> = failed.map(|(id, _)| *id).collect();
+        for join in ids.iter().filter_map(|id| self.by_first_id.remove(id)) {
             let _ = join.result_tx.send(Err(HistoryError::SlotUnavailable));
         }
     }
