@@ -72,7 +72,6 @@ conda_tools() {
     ! needs msrv || echo rust-msrv
 }
 can_get_conda_tool() { has micromamba || tests/install-conda-tools "$1"; }
-can_get_mongod() { has micromamba || [[ -x .tools/mongod/bin/mongod || $(uname -m) == x86_64 ]]; }
 
 # Fills `missing` with descriptions, and `missing_packages` with the Debian packages among them.
 find_missing() {
@@ -100,7 +99,7 @@ find_missing() {
         # redis-check-rdb is the server under another name. Its package starts no service.
         require redis-server redis-tools link_first .tools/bin/redis-server redis-server redis-check-rdb valkey-server
         for entry in "${servers[@]}"; do require "${entry%:*}" '' can_get_server "$entry"; done
-        require 'micromamba, to install MongoDB' '' can_get_mongod
+        require 'micromamba, to install MongoDB' '' can_get_conda_tool mongod
     fi
     if needs namespaces; then
         require_programs ip:iproute2 nft:nftables hostname:hostname {unshare,runuser}:util-linux
@@ -215,7 +214,7 @@ install_test_requirements() {
     if needs openapi; then step 'OpenAPI tools' python_packages .tools/openapi tests/openapi/requirements.txt; fi
     if needs services; then
         for entry in "${servers[@]}"; do step "${entry%:*}" unpack_server "$entry"; done
-        step 'MongoDB' tests/install-mongod .tools/venv/bin/python
+        step 'MongoDB' tests/install-mongod
     fi
     for entry in $(conda_tools); do step "$entry" tests/install-conda-tools "$entry"; done
 }
