@@ -21,7 +21,8 @@ jobs:
     # The tests install Debian's packages, and create namespaces and mounts as root.
     container:
       image: rust:1.95.0-bookworm
-      options: --privileged --init --shm-size 4g --tmpfs /run:exec --sysctl net.ipv6.conf.all.disable_ipv6=0
+      # Tests use /dev/shm only while 4 GiB of it are free.
+      options: --privileged --init --shm-size 8g --tmpfs /run:exec --sysctl net.ipv6.conf.all.disable_ipv6=0
     timeout-minutes: ${{ inputs.long && 120 || 60 }}
     steps:
       - uses: actions/checkout@v7

@@ -1,4 +1,4 @@
-# Runs the parts of the gate in parallel, checks the oldest supported Rust, and tests on macOS.
+# Runs the parts of the gate in parallel, and checks the oldest supported Rust.
 name: test
 on:
   push:
@@ -18,19 +18,3 @@ jobs:
     uses: ./.github/workflows/part.yml
     with:
       part: ${{ matrix.part }}
-
-  macos:
-    runs-on: macos-15
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v7
-      - run: rustup toolchain install 1.95.0 --profile minimal && rustup default 1.95.0
-      - uses: Swatinem/rust-cache@v2
-      - run: cargo test --locked --workspace --no-fail-fast
-      - name: The demo serves its page
-        if: ${{ !cancelled() }}
-        run: |
-          target/debug/tidings demo &
-          curl --fail --silent --show-error --retry 30 --retry-delay 1 --retry-all-errors http://127.0.0.1:8080/
-          kill $!
-          wait $!

@@ -1,5 +1,6 @@
 """Checks the conditions for publishing a release, and its licence texts."""
 
+import re
 import runpy
 import subprocess
 import tempfile
@@ -22,6 +23,15 @@ class Release(unittest.TestCase):
         self.assertEqual(jobs["test"]["uses"], "./.github/workflows/test.yml")
         needs = {frozenset(job["needs"]) for job in jobs.values() if "write" in job.get("permissions", {}).values()}
         self.assertEqual(needs, {frozenset(["tag", "test", "build"])})
+
+    def test_release_does_not_wait_for_macos(self):
+        for name in ["release", "test", "part"]:
+            self.assertNotIn("macos-", read(f".github/workflows/{name}.yml"))
+
+    def test_container_has_more_shared_memory_than_the_harness_requires(self):
+        required = re.search(r"MIN_FREE_BYTES: u64 = (\d+) << 30", read("tests/harness/src/lib.rs"))
+        size = re.search(r"--shm-size (\d+)g", read(".github/workflows/part.yml"))
+        self.assertGreaterEqual(int(size[1]), 2 * int(required[1]))
 
     def test_release_page_downloads_each_build_by_name(self):
         """A merged download corrupts files of one name: https://github.com/actions/download-artifact/issues/395."""
