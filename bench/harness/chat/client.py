@@ -47,6 +47,10 @@ class Client:
     def has_offset(self) -> bool:
         return bool(self._last_with_offset)
 
+    @property
+    def offset(self) -> str:
+        return str(json.loads(self._last_with_offset.removeprefix(EVENT))[-1])
+
     async def connect(self, address: str) -> bool:
         """Connects to the main namespace, and returns whether the socket was recovered."""
         host, port = address.split(":")
@@ -57,7 +61,7 @@ class Client:
         if time.monotonic() - self._signed_at > LIFETIME_S / 2:
             self._auth["token"], self._signed_at = sign_token(self._user), time.monotonic()
         if self.has_offset:
-            self._auth["offset"] = json.loads(self._last_with_offset.removeprefix(EVENT))[-1]
+            self._auth["offset"] = self.offset
         self._link.send(CONNECT + json.dumps(self._auth).encode())
         pid = (await self._link.read_reply(CONNECT)).get("pid")
         previous = self._auth.pop("pid", None)

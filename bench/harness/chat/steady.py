@@ -13,17 +13,16 @@ from ..servers.cluster import Several
 from ..servers.memory import Deployment
 from ..usage import measure_usage
 from .traffic import Sample, Traffic
-
-# Lets Node.js compile its hot code, and gives every client an offset.
-WARM_UP_S = 10
+from .warm_up import wait_until_steady
 
 
 async def measure(
-    cluster: Several, users: int, seconds: float, profile: Path | None = None
+    cluster: Several, users: int, seconds: float, warms_up: bool, profile: Path | None = None
 ) -> dict[str, Any]:
     traffic = Traffic(users, cluster.members, cluster.members)
     async with traffic.running():
-        await asyncio.sleep(min(WARM_UP_S, seconds))
+        warm_up_s = await wait_until_steady(traffic, cluster.pids) if warms_up else 0
+        earlier_recoveries = [len(it.recovery_seconds) for it in traffic.users]
         with (
             perf.record(cluster.pids, profile) if profile else nullcontext(),
             measure_usage([os.getpid(), *cluster.pids], count_syscalls=False) as usage,
@@ -34,12 +33,18 @@ async def measure(
         memory = _read_memory(cluster)
     audit = await traffic.audit()
     cpu = usage.cpu_seconds_by_pid
+    recoveries_s = [
+        duration
+        for user, count in zip(traffic.users, earlier_recoveries, strict=True)
+        for duration in user.recovery_seconds[count:]
+    ]
     return {
+        "warm_up_s": warm_up_s,
         "server_cores": sum(cpu[pid] for pid in cluster.pids) / usage.seconds,
         "load_cores": cpu[os.getpid()] / usage.seconds,
         "latency_us": _quantiles_us(sample.latencies_s),
         "lag_us": _quantiles_us(sample.lags_s),
-        "recovery_us": _quantiles_us([s for it in traffic.users for s in it.recovery_seconds]),
+        "recovery_us": _quantiles_us(recoveries_s),
         "message_bytes": sample.message_bytes / sample.messages if sample.messages else None,
         "emits": len(sample.lags_s),
         "seconds": usage.seconds,

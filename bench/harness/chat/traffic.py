@@ -85,6 +85,10 @@ class Traffic:
     def count_offline(self) -> int:
         return sum(not user.ready.is_set() for user in self.users)
 
+    def mean_offset_length(self) -> float:
+        lengths = [len(it.client.offset) for it in self.users if it.client.has_offset]
+        return sum(lengths) / max(len(lengths), 1)
+
     async def audit(self) -> dict[str, Any]:
         """Waits for the last responses, reconnects and deliveries, and checks the whole run.
 
@@ -112,6 +116,7 @@ class Traffic:
             **{name: faults[name] for name in FAULTS},
             "reconnect_repeats": reconnect_repeats,
             "typing_share": self._typing_share(addressed),
+            "offset_length": self.mean_offset_length(),
             "rejected": sum(not it.is_accepted for it in self.emits),
             "recoveries": sum(len(it.recovery_seconds) for it in self.users),
             "failed_recoveries": sum(it.failed_recoveries for it in self.users),

@@ -1,5 +1,9 @@
 """Clusters that serve a chat to users with HS256 tokens."""
 
+import subprocess
+from pathlib import Path
+
+from ..paths import PREVIOUS
 from .cluster import SocketIoStreams
 from .defaults import ThreeNodes
 from .emulated import EmulatedCluster, inherited_settings
@@ -19,6 +23,39 @@ class ChatCluster(ThreeNodes):
 
     def _prepare_node(self, name: str) -> dict[str, str]:
         return inherited_settings() | super()._prepare_node(name)
+
+
+class RestartedChatCluster(ChatCluster):
+    """Three nodes after a rolling restart, which gives their slots new epochs."""
+
+    def gather(self) -> None:
+        super().gather()
+        for node in self.members:
+            node.drain()
+            node.serve()
+            self._settle()
+
+
+class PreviousChatCluster(RestartedChatCluster):
+    """The same with the release in `PREVIOUS_PROGRAM`."""
+
+    name = "previous tidings, 3 nodes"
+    program = Path(PREVIOUS or "").absolute()
+
+    def start(self, folder: Path) -> None:
+        super().start(folder)
+        self.version = subprocess.check_output([self.program, "--version"], text=True).strip()
+
+
+class TrainingChatCluster(ChatCluster):
+    """Three nodes that exit normally, because a killed process writes no profile."""
+
+    def __exit__(self, *_: object) -> None:
+        try:
+            for node in self.members:
+                node.drain()
+        finally:
+            super().__exit__()
 
 
 class DistantChatCluster(EmulatedCluster):

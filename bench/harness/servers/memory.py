@@ -49,6 +49,12 @@ class MemoryNode(ClusterNode):
         if self.cluster:
             self.environment = self.environment | {"TIDINGS_CLUSTER__LISTEN": self.cluster}
 
+    def drain(self) -> None:
+        """Stops the process with SIGTERM, and waits for its exit."""
+        self.running.terminate()
+        if self.running.wait(self.patience_s):
+            raise self._failure()
+
     def is_healthy(self) -> bool:
         return bool(json.loads(self.call("GET", "/health")[1])["status"] == "ok")
 
@@ -76,6 +82,7 @@ class Deployment(Several):
     family = "tidings"
     members: list[MemoryNode]
     count: int
+    program = TIDINGS
     channels = CHANNELS
     settings: Mapping[str, str] = {}
     tls = False
@@ -99,6 +106,7 @@ class Deployment(Several):
             environment = self._prepare_node(f"node-{number}")
             launcher = self._create_launcher()
             node = self.begin(MemoryNode, config=config, environment=environment, launcher=launcher)
+            node.program = self.program
             if not self.starts_together:
                 node.serve()
         if self.starts_together:

@@ -27,6 +27,7 @@ class Tidings(Server):
 
     name = family = "tidings"
     emit_headers = (f"Authorization: Bearer {KEY}",)
+    program = TIDINGS
     shards: int | None = None
     # A command prefix that ends by executing the daemon.
     launcher: Sequence[str] = ()
@@ -67,7 +68,7 @@ rooms = ["quote:{symbol}"]
         listening = data / "listening.json"
         listening.unlink(missing_ok=True)
         self._spawn(
-            [*self.launcher, TIDINGS, "serve", "--config", config],
+            [*self.launcher, self.program, "serve", "--config", config],
             folder,
             {**self._environment(), "TIDINGS_NODE__DATA_DIR": str(data)},
             stdout=subprocess.DEVNULL,

@@ -8,7 +8,15 @@ from ..chat import audit, crash, restarts, steady
 from ..chat.traffic import USERS
 from ..figures import DELIVERIES, EMITS, LOAD_CORES, P50, P99, at, quantile
 from ..model import Bar, Figure, Scenario, entries, entry
-from ..servers.chat import ChatCluster, DistantChatCluster, SocketIoChat
+from ..paths import PREVIOUS
+from ..servers.chat import (
+    ChatCluster,
+    DistantChatCluster,
+    PreviousChatCluster,
+    RestartedChatCluster,
+    SocketIoChat,
+    TrainingChatCluster,
+)
 from ..servers.emulated import inherited_settings
 from ..session import Session
 from .instructions import MIN_TASK_SHARE
@@ -20,6 +28,7 @@ ROWS = ("steady", "crash", "restarts")
 CPU = Figure("CPU cores", at("server_cores"), 3, drawn=True)
 MEMORY = Figure("memory, MiB", at("resident_kib", scale=1 / 1024), 0, drawn=True)
 BYTES = Figure("bytes per message", at("message_bytes"), 0)
+OFFSET = Figure("characters per offset", at("offset_length"), 0)
 FAULTS = Figure("faults", at("faults"), 0)
 REJECTED = Figure("rejected emits", at("rejected"), 0)
 OFFLINE = Figure("clients still offline", at("offline"), 0)
@@ -43,7 +52,7 @@ def suite(session: Session) -> None:
         session.versions["settings from the environment"] = ", ".join(settings)
     users = USERS // QUICK_DIVISOR if session.quick else USERS
     if session.includes("steady"):
-        result = session.measure(_steady(users, session.seconds, session.profile))
+        result = session.measure(_steady(users, session))
         has_run = ChatCluster.name in result.reports and result.values(CPU, ChatCluster.name)
         if session.profile and has_run:
             session.summaries.append(_task_table(session.profile))
@@ -53,13 +62,26 @@ def suite(session: Session) -> None:
         session.measure(_restarts(users, session.seconds, session.out))
 
 
-def _steady(users: int, seconds: float, profile: Path | None) -> Scenario:
+def training(seconds: float) -> Scenario:
+    """The chat as a load for profile-guided optimisation."""
+    return Scenario(
+        f"A chat of {USERS:,} users",
+        async_runner(steady.measure, users=USERS),
+        entries(TrainingChatCluster),
+        (CPU, DELIVERIES, *CHECKS),
+        options={"seconds": seconds, "warms_up": False},
+    )
+
+
+def _steady(users: int, session: Session) -> Scenario:
     figures = (
         CPU,
         MEMORY,
         P99,
         P50,
         BYTES,
+        OFFSET,
+        Figure("warm-up, s", at("warm_up_s"), 0),
         Figure("anonymous memory, MiB", at("anonymous_kib", scale=1 / 1024), 0),
         quantile("recovery_us", "p50", "recovery p50 ms"),
         EMITS,
@@ -71,19 +93,22 @@ def _steady(users: int, seconds: float, profile: Path | None) -> Scenario:
     bars = (
         *(
             Bar(f"chat: {figure.title}, × Socket.IO", figure, limit, SocketIoChat.name)
-            for figure, limit in {CPU: 0.4, MEMORY: 0.5, P99: 1}.items()
+            for figure, limit in {CPU: 0.5, MEMORY: 0.5, P99: 1}.items()
         ),
+        Bar(f"chat: {CPU.title}, × the previous release", CPU, 0.85, PreviousChatCluster.name),
+        Bar(f"chat: {OFFSET.title}", OFFSET, 300),
         *(Bar(f"chat: {it.title}", it, 0) for it in (FAULTS, RESETS, OFFLINE, REJECTED)),
         # About 1 % of the recipients are offline.
         Bar(f"chat: {TYPING.title}", TYPING, at_least=98),
     )
+    previous = entries(PreviousChatCluster) if PREVIOUS else ()
     return Scenario(
         f"A chat of {users:,} users in 50 rooms each",
         async_runner(steady.measure, users=users),
-        (entry(ChatCluster, profile=profile), entry(SocketIoChat)),
+        (entry(RestartedChatCluster, profile=session.profile), *previous, entry(SocketIoChat)),
         figures,
         tuple(replace(bar, entry=ChatCluster.name) for bar in bars),
-        options={"seconds": seconds},
+        options={"seconds": session.seconds, "warms_up": not session.quick},
     )
 
 
@@ -106,7 +131,7 @@ def _restarts(users: int, seconds: float, out: Path) -> Scenario:
         f"Restarts during a chat of {users:,} users",
         async_runner(restarts.measure, users=users),
         (entry(ChatCluster, out=out),),
-        (STOPS, *CHECKS),
+        (STOPS, OFFSET, *CHECKS),
         tuple(
             Bar(f"restarts: {it.title}", it, 0, entry=ChatCluster.name)
             for it in (FAULTS, OFFLINE, STOPS)

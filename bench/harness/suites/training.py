@@ -2,7 +2,7 @@
 Its figures mean nothing."""
 
 from ..session import Session
-from . import cluster, connect, fanout, idle, kept, link, quotes, users
+from . import chat, cluster, connect, fanout, idle, kept, link, quotes, users
 
 
 def suite(session: Session) -> None:
@@ -14,6 +14,8 @@ def suite(session: Session) -> None:
     session.measure(cluster.across(1, 700, 8 * session.seconds))
     session.measure(kept.emits(kept.RATE, session.seconds))
     session.measure(kept.emits(0, session.seconds))
+    # Only the chat has recoveries, large records and offsets with many slots.
+    session.measure(chat.training(18 * session.seconds))
     for part in (link, quotes, users, connect, idle):
         part.suite(session)
     failures = [failure for result in session.results for failure in result.failures()]
