@@ -1,5 +1,5 @@
-//! Backpressure before a request is queued (rule *window*). Only a short queue may form behind the
-//! send windows, so that an admitted request still has time to commit. Other callers wait in turn.
+//! Backpressure before a request is queued (rule *send-window*). Only a short queue may form behind
+//! the windows, so that an admitted request still has time to commit. Other callers wait in turn.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Rule *window*: limits the requests in flight to what their route has recently carried.
+//! Rule *send-window*: limits the requests in flight to what their route has recently carried.
 //!
 //! By Little's law, a window of the bytes that were answered in the last `TARGET_LATENCY_MS` keeps
 //! the latency near that target. Below it, the window doubles with each round trip.
