@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
+import { request } from "node:http";
 import { join } from "node:path";
 import { MongoClient } from "mongodb";
 import { newHost } from "../clients/lib/addresses.mjs";
@@ -121,6 +122,9 @@ check("the page shows what the database holds after a killed primary and a resta
   } finally {
     await closeBrowser();
   }
+  // A connection that stays busy must not keep the server from sending its last events.
+  const headers = { "content-type": "application/json", expect: "100-continue" };
+  await once(request(`${origin}/api/login`, { method: "POST", headers }).on("error", () => {}), "continue");
   server.kill();
   assert.deepEqual(await once(server, "exit"), [0, null]);
 });

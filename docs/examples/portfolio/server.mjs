@@ -5,6 +5,7 @@ import express from "express";
 import { servePage } from "../lib/page.mjs";
 import { createApi } from "./backend.mjs";
 
+const REQUEST_TIMEOUT_MS = 5000;
 const FLUSH_TIMEOUT_MS = 5000;
 
 /** @param {string} name @returns {string} */
@@ -26,5 +27,8 @@ console.log(`Open http://127.0.0.1:${server.address().port}/ (Ctrl+C stops the s
 
 // Finish the open requests, and send their events before the exit.
 await Promise.race([once(process, "SIGINT"), once(process, "SIGTERM")]);
+// `close` spares a busy connection, which a proxy could go on using for good.
+setTimeout(() => server.closeAllConnections(), REQUEST_TIMEOUT_MS);
+server.prependListener("request", (_request, response) => response.setHeader("Connection", "close"));
 await once(server.close(), "close");
 process.exit((await tidings.flush(FLUSH_TIMEOUT_MS)) ? 0 : 1);
