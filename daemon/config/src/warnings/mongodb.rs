@@ -38,7 +38,9 @@ pub(super) fn shared_room_warnings(streams: &[ChangeStreamSettings]) -> Vec<Stri
     for (at, stream) in streams.iter().enumerate() {
         for earlier in streams[..at].iter().filter(|it| can_share_room(it, stream)) {
             let remedy = match earlier.collection == stream.collection {
-                true => "merge them into one stream with `events`",
+                true => {
+                    "pause writes to the collection, and merge them into one stream with `events`"
+                }
                 false => "if the order matters, use one collection and one stream with `events`",
             };
             warnings.push(format!(
