@@ -548,6 +548,7 @@ fn markdown_page_paths() -> Vec<PathBuf> {
         "CHANGELOG.md",
         "CONTRIBUTING.md",
         "bench/README.md",
+        "bench/method.md",
     ]
     .iter()
     .map(|page| root.join(page))
