@@ -11,7 +11,7 @@ part_needs() {
         workspace | builds | simulat* | unit | sled-*) groups=(none) ;;
         lints) groups=(packages linters) ;;
         macos | msrv) groups=("$1") ;;
-        clients) groups=(packages services programs helm) ;;
+        clients) groups=(packages services programs helm site) ;;
         node | trading | balancer | differential* | ordering | access | alerts) groups=(packages services programs) ;;
         deploy | recipes) groups=(packages services programs namespaces root helm kubernetes) ;;
         mobile) groups=(packages programs namespaces tun) ;;
@@ -67,6 +67,7 @@ can_get_server() { has_server "${1%:*}" || { has apt-get && { apt-cache show "${
 # Prints the names that tests/install-conda-tools must provide.
 conda_tools() {
     ! needs helm || echo helm docker-compose
+    ! needs site || echo mdbook
     ! needs kubernetes || echo kube-apiserver etcd
     ! needs macos || echo rust-macos zig
     ! needs msrv || echo rust-msrv
