@@ -23,8 +23,8 @@ heavy_filters=(
 
 python=.tools/venv/bin/python
 cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
-# Tests with nodes mostly wait.
-threads=${RUST_TEST_THREADS:-$((cores < 8 ? 4 * cores : 32))}
+# Tests with nodes often wait, but more than three per core starve each other on a slow processor.
+threads=${RUST_TEST_THREADS:-$((cores < 8 ? 3 * cores : 24))}
 
 if [[ $mode == long ]]; then profile=ci daemon=$target/ci/tidings; else profile=dev daemon=$target/debug/tidings; fi
 # Cargo unifies features across the selected packages, so another selection would rebuild nearly everything.

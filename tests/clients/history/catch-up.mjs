@@ -211,7 +211,12 @@ check("clients with withRooms share a conflated value", async (defer) => {
   await until("the value is queued", async () => (await metric("deliveries_total")) >= urls.length);
   const queuedBytes = await metric('memory_bytes{use="client_queues"}');
   assert.ok(queuedBytes < 3 * value.length, `${queuedBytes} bytes are queued`);
-  for (const url of urls) assert.ok((await read(url)).includes(`["note","${value}",{"$rooms":["quote:a"]}]`));
+  for (const url of urls) {
+    let packets = await read(url);
+    // A ping that has become due is sent ahead of the value.
+    if (packets === "2") packets = await read(url);
+    assert.ok(packets.includes(`["note","${value}",{"$rooms":["quote:a"]}]`), packets.slice(0, 100));
+  }
 });
 
 /** Returns a seeded generator of integers below a bound (Park and Miller). */
