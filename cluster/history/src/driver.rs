@@ -36,7 +36,7 @@ const _: () = assert!(
 );
 /// Maximum number of inputs per loop iteration, which bounds how long the first input of a batch
 /// waits for the last.
-const MAX_INPUTS_PER_ITERATION: usize = 1024;
+pub(super) const MAX_INPUTS_PER_ITERATION: usize = 1024;
 /// Number of slots: one for each value of `SlotNo`.
 const SLOT_COUNT: u16 = 256;
 /// Maximum number of entries, and of bytes, in one message between nodes.

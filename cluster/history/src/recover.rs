@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::driver::MAX_CHUNK_BYTES;
+use super::driver::{MAX_CHUNK_BYTES, MAX_INPUTS_PER_ITERATION};
 use super::input::SlotRead;
 use super::reader::{share_of_chunk, with_margin};
 use super::rooms::RoomSubscription;
@@ -97,7 +97,7 @@ impl History {
         mut recovery: ClientRecovery,
         share: &mut ShareEntryFn<'_>,
     ) -> Option<RecoveryOutcome> {
-        let Ok(Ok(subscriptions)) = self.subscribe_to_all(recovery.rooms_to_join()).await else {
+        let Some(subscriptions) = self.join_rooms(&recovery.rooms_to_join()).await else {
             return Some(RecoveryOutcome::RetryLater);
         };
         let unread = unread_slots(&mut recovery, &subscriptions);
@@ -128,6 +128,20 @@ impl History {
             RecoveryStep::Unrecoverable => RecoveryOutcome::Unrecoverable,
             _ => RecoveryOutcome::RetryLater,
         })
+    }
+
+    /// Subscribes to rooms, in their order. Each call fits one iteration of the driver, so that a
+    /// client with very many rooms does not stall the node.
+    async fn join_rooms(&self, rooms: &[(SlotNo, Room)]) -> Option<Vec<RoomSubscription>> {
+        let batches = rooms.chunks(MAX_INPUTS_PER_ITERATION);
+        let pending: Vec<_> = batches
+            .map(|it| self.subscribe_to_all(it.to_vec()))
+            .collect();
+        let mut subscriptions = Vec::with_capacity(rooms.len());
+        for batch in pending {
+            subscriptions.extend(batch.await.ok()?.ok()?);
+        }
+        Some(subscriptions)
     }
 
     /// Reads until the recovery has its last step, with one chunk's size in flight at a time.

@@ -8,7 +8,7 @@ use tokio::{sync::mpsc, time::timeout};
 use super::harness::{Host, Node, bytes_from_str};
 use crate::{
     History, HistoryError, RecoveryOutcome,
-    driver::MAX_CHUNK_BYTES,
+    driver::{MAX_CHUNK_BYTES, MAX_INPUTS_PER_ITERATION},
     input::DriverInput,
     slots::{
         DeliveryCursor, Entry, MULTI_ROOM_ID_SUFFIX, Position, ReconnectOffset, RecoveryRecord,
@@ -47,6 +47,7 @@ async fn count_round_trips(node: &Node, work: impl AsyncFnOnce(History)) -> usiz
         count += usize::from(!input_rx.is_empty());
         let mut bytes = 0;
         while let Ok(input) = input_rx.try_recv() {
+            assert!(input.item_count() <= MAX_INPUTS_PER_ITERATION);
             match &input {
                 DriverInput::Reads { reads, .. } => {
                     bytes += reads.iter().map(|it| it.reserved_bytes).sum::<usize>()
@@ -84,7 +85,7 @@ async fn round_trips_of_recovery(sizes_by_room: &[Vec<usize>]) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn recovery_takes_two_round_trips_for_any_number_of_rooms() {
-    for count in [1, 50, 300] {
+    for count in [1, 50, 300, MAX_INPUTS_PER_ITERATION + 1] {
         assert_eq!(round_trips_of_recovery(&vec![vec![100]; count]).await, 2);
     }
 }
