@@ -56,6 +56,7 @@ def _measure(options: argparse.Namespace) -> int:
             options.quick,
             rows=tuple(options.row or ()),
             node_counts=(options.nodes,) if options.nodes else (),
+            users=options.users,
             count_syscalls=options.syscalls,
             profile=options.profile,
             out=options.out,
@@ -102,6 +103,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument(
         "--nodes", type=int, choices=memory.NODE_COUNTS, help="`memory` on this many nodes only"
     )
+    parser.add_argument("--users", type=int, help="size of `chat` (default 3000); emits scale too")
     parser.add_argument("--no-build", action="store_true", help="use what was built before")
     parser.add_argument("--out", type=Path, default=RESULTS, help="folder for the report")
     options = parser.parse_args()
@@ -109,6 +111,8 @@ def _arguments() -> argparse.Namespace:
         parser.error("--nodes applies only to the memory suite")
     if options.profile and options.suite != "chat":
         parser.error("--profile applies only to the chat suite")
+    if options.users is not None and (options.suite != "chat" or options.users < 1):
+        parser.error("--users must be positive, and applies only to the chat suite")
     if not set(options.row or ()) <= set(SUITES[options.suite].rows):
         parser.error(f"--row must name a part of the suite ({rows})")
     if options.rounds is None:

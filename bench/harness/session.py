@@ -33,6 +33,8 @@ class Session:
     # The parts of the suite to run; all if empty.
     rows: tuple[str, ...] = ()
     node_counts: tuple[int, ...] = ()
+    # The size of the chat, if it is not the default.
+    users: int | None = None
     count_syscalls: bool = False
     # The file for a recording of the nodes by perf.
     profile: Path | None = None

@@ -3,17 +3,21 @@
 import asyncio
 import os
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 from .. import machine, perf
+from ..load import Invalid
 from ..servers.cluster import Several
 from ..servers.memory import Deployment
 from ..usage import measure_usage
 from .traffic import Sample, Traffic
 from .warm_up import wait_until_steady
+
+# About 1 % of the recipients are offline on purpose.
+MIN_TYPING_SHARE = 0.9
 
 
 async def measure(
@@ -32,6 +36,8 @@ async def measure(
             traffic.sample = Sample()
         memory = _read_memory(cluster)
     audit = await traffic.audit()
+    if warms_up:
+        check_kept_up(audit)
     cpu = usage.cpu_seconds_by_pid
     recoveries_s = [
         duration
@@ -53,6 +59,12 @@ async def measure(
         **memory,
         **audit,
     }
+
+
+def check_kept_up(audit: Mapping[str, Any]) -> None:
+    """Rejects the run of an overloaded server, whose CPU use is steady but says nothing."""
+    if (share := audit["typing_share"]) < MIN_TYPING_SHARE:
+        raise Invalid(f"overloaded: delivered {share:.0%} of the typing events; try fewer --users")
 
 
 def _read_memory(cluster: Several) -> dict[str, Any]:

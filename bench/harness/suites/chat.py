@@ -50,7 +50,7 @@ def suite(session: Session) -> None:
     """Measures the selected rows."""
     if settings := inherited_settings():
         session.versions["settings from the environment"] = ", ".join(settings)
-    users = USERS // QUICK_DIVISOR if session.quick else USERS
+    users = session.users or (USERS // QUICK_DIVISOR if session.quick else USERS)
     if session.includes("steady"):
         result = session.measure(_steady(users, session))
         has_run = ChatCluster.name in result.reports and result.values(CPU, ChatCluster.name)
