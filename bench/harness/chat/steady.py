@@ -36,6 +36,7 @@ async def measure(
             traffic.sample = Sample()
         memory = _read_memory(cluster)
     audit = await traffic.audit()
+    # The other runs are training and smoke tests, whose figures are not compared.
     if warms_up:
         check_kept_up(audit)
     cpu = usage.cpu_seconds_by_pid
