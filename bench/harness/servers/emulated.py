@@ -9,6 +9,8 @@ from ..paths import EMULATOR
 from .defaults import ThreeNodes
 
 SEED = 1
+# These configure the benchmark. A node would reject them as unknown settings.
+HARNESS_VARIABLES = ("TIDINGS_PROGRAM", "TIDINGS_PACKAGE")
 
 
 class EmulatedCluster(ThreeNodes):
@@ -135,5 +137,5 @@ def inherited_settings() -> dict[str, str]:
     return {
         name: value
         for name, value in os.environ.items()
-        if name.startswith("TIDINGS_") and name != "TIDINGS_PROGRAM"
+        if name.startswith("TIDINGS_") and name not in HARNESS_VARIABLES
     }
