@@ -242,7 +242,10 @@ impl History {
             takeover_position,
             last_write_position,
         };
-        to_record_write_receipt(self.request_from_slot_owner(slot, request).await?)
+        match self.request_from_slot_owner(slot, request).await? {
+            SlotResponse::InvalidRequest => Err(HistoryError::RecoveryRecordTooLarge),
+            response => to_record_write_receipt(response),
+        }
     }
 
     /// Transfers a record to the new connection of a client that has reconnected.

@@ -147,6 +147,9 @@ pub enum HistoryError {
     /// connections turned out to own the record, in which case it was deleted.
     #[error("the recovery record is unknown or belongs to another connection")]
     RecoveryRecordLost,
+    /// The record's rooms and data exceed the size limit. Nothing was changed.
+    #[error("the recovery record exceeds {} MiB", slots::MAX_EVENT_BYTES >> 20)]
+    RecoveryRecordTooLarge,
     /// The history after a position is unavailable, or a node was asked to forget itself. Nothing
     /// was changed.
     #[error("the history after this position is unavailable")]

@@ -142,6 +142,24 @@ async fn client_recovers_missed_events_after_restart() {
 }
 
 #[tokio::test]
+async fn recovery_record_is_limited_to_8_mib() {
+    let node = Host::new(1, 1).start(None);
+    let slot = node.emit("trades:u1", "a").await.slot;
+    let write = |pid, size| {
+        let record = RecoveryRecord {
+            opaque_session_data: vec![0; size].into(),
+            ..RecoveryRecord::default()
+        };
+        let pid = bytes_from_str(pid);
+        node.history
+            .write_recovery_record(slot, pid, record, None, None)
+    };
+    let error = write("over", (8 << 20) + 1).await.unwrap_err();
+    assert_eq!(error.to_string(), "the recovery record exceeds 8 MiB");
+    write("at", 8 << 20).await.unwrap();
+}
+
+#[tokio::test]
 async fn recovery_is_rejected_after_unclean_shutdown() {
     let mut host = Host::new(1, 1);
     let node = host.start(None);
