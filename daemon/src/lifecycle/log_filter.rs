@@ -3,6 +3,7 @@
 //! The setting names modules as if there were one crate (`tidings::shard`), whereas log targets
 //! include the actual crate.
 
+use tracing::Level;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
 /// Lower-layer crates with their top-level modules.
@@ -68,18 +69,26 @@ const MOVED_MODULES: &[(&str, &str)] = &[
     ),
 ];
 
+/// The module of chitchat that warns of each full transfer of a node's state, which is routine after a restart.
+const GOSSIP_STATE_TARGET: &str = "chitchat::state";
+
 /// Builds the filter for a `log.level` setting. Span filters in brackets are ignored.
 pub(super) fn build_log_filter(level: &str) -> Targets {
     let level = qualify_log_targets_with_crate(level);
     let directives = level.split(',').map(str::trim);
-    directives.fold(Targets::new(), |targets, directive| {
+    let filter = directives.fold(Targets::new(), |targets, directive| {
         let (target, level) = directive.rsplit_once('=').unwrap_or(("", directive));
         let level = level.parse().unwrap_or(LevelFilter::INFO);
         match target.split('[').next() {
             None | Some("") => targets.with_default(level),
             Some(target) => targets.with_targets(current_targets(target).map(|it| (it, level))),
         }
-    })
+    });
+    if level.contains("chitchat") || filter.would_enable(GOSSIP_STATE_TARGET, &Level::DEBUG) {
+        filter
+    } else {
+        filter.with_target(GOSSIP_STATE_TARGET, LevelFilter::OFF)
+    }
 }
 
 /// Returns the present paths of everything that `target` named before modules were moved.
@@ -147,8 +156,6 @@ fn resolve_legacy_target_aliases(directive: &str) -> String {
 mod tests {
     use std::{fs, path::Path};
 
-    use tracing::Level;
-
     use super::*;
     use crate::test_table::parse_test_cases;
 
@@ -185,6 +192,20 @@ mod tests {
                 expected,
                 "{target} {level}"
             );
+        }
+    }
+
+    /// The warning is in `compute_partial_delta_respecting_mtu`, in src/state.rs of chitchat 0.11.2.
+    #[test]
+    fn routine_gossip_warnings_appear_only_on_request() {
+        for (setting, target, expected) in [
+            ("info", "chitchat::state", false),
+            ("info", "chitchat::server", true),
+            ("debug", "chitchat::state", true),
+            ("info,chitchat=warn", "chitchat::state", true),
+        ] {
+            let is_logged = build_log_filter(setting).would_enable(target, &Level::WARN);
+            assert_eq!(is_logged, expected, "{setting} {target}");
         }
     }
 
