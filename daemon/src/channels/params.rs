@@ -176,8 +176,13 @@ pub(super) fn expand_subscriptions(
                         ),
                     };
                     let value = truncate_rejected_value(&value);
+                    let message = match value.get() {
+                        // Also stands for a list or an object, which is not echoed.
+                        "null" => format!("{name} is not allowed: {cause}"),
+                        echo => format!("{name} {echo} is not allowed: {cause}"),
+                    };
                     rejected_values.push(RejectedParamValue {
-                        message: format!("{name} {value} is not allowed: {cause}"),
+                        message,
                         value,
                         code: if granted.is_some() {
                             "forbidden"

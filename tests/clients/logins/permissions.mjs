@@ -66,7 +66,7 @@ check("check says who can join, and a rejection names its cause", async (defer) 
   for (const [event, argument, cause] of [
     ["subscribe:org", { org: "a" }, /"org_id" is missing/],
     ["subscribe:project", { id: "b" }, /not in the login's claim "projects"/],
-    ["subscribe:project", { id: ["a"] }, /a list goes in ids/],
+    ["subscribe:project", { id: ["a"] }, /^id is not allowed: .* a list goes in ids/],
     ["auth:refresh", hs256({ sub: "ann", padding: "x".repeat(25_000) }), /larger than 32 KiB/],
   ]) {
     assert.match((await ann.emitWithAck(event, argument)).error.message, cause);
