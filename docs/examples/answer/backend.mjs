@@ -11,7 +11,7 @@ export function start({ api, tidings, tidingsApi, killNode }) {
     const room = `answer:${response.locals.user}:${id}`;
     let number = 0;
     try {
-      // On an old node, a page would take an empty room for an expired answer.
+      // On a long-running node, a page would take an empty room for an expired answer.
       await tidingsApi.emit({ room, event: "start", data: number++ });
     } catch (error) {
       return response.status(503).send(`The answer could not start: ${error.message}`);

@@ -22,7 +22,7 @@ if (id) {
       $("#answer").replaceChildren();
     },
     onSubscribed({ complete }) {
-      // An old node cannot prove that a new answer is complete, but the numbers can.
+      // A long-running node cannot prove that a new answer is complete, but the numbers can.
       const isWhole = nextNumber > 0 ? !hasGap : complete;
       // An empty message clears the error of an earlier attempt, as during a failover.
       showError({ message: isWhole ? "" : INCOMPLETE });
