@@ -73,7 +73,7 @@ export interface Ack<Snapshot = unknown> {
   joined: string[];
   rejected: { value: unknown; code: string }[];
   rooms: string[];
-  /** Whether the node has proved that no requested event is missing. A long-running node cannot for a new room. */
+  /** Whether the node proved that no requested event is missing. A long-running node cannot do so for a new room. */
   complete: boolean;
   /** Whether the rooms keep only their newest value. */
   conflated?: boolean;
