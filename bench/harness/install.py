@@ -1,5 +1,6 @@
 """Installs what the servers are built from, each pinned or from Debian, and only what is missing."""
 
+import functools
 import hashlib
 import os
 import shutil
@@ -57,9 +58,19 @@ def pip(requirements: Path, target: Path) -> None:
     stamp.write_text(pins)
 
 
-def package() -> None:
-    """The npm package of this tree, as it is published."""
-    subprocess.run([ROOT / "tests" / "package"], check=True, stdout=subprocess.DEVNULL)
+@functools.cache  # Several servers need it.
+def package(application: Path) -> None:
+    """Packs `@tidings/socket.io` as it is published, and installs it in a new application."""
+    shutil.rmtree(application, ignore_errors=True)
+    application.mkdir(parents=True)
+    (application / "package.json").write_text('{ "private": true }')
+
+    def run_npm(*arguments: str | Path) -> None:
+        command = ["npm", *arguments, "--no-audit", "--no-fund", "--loglevel=error"]
+        subprocess.run(command, cwd=application, check=True, stdout=subprocess.DEVNULL)
+
+    run_npm("pack", ROOT / "packaging" / "socket.io")
+    run_npm("install", *application.absolute().glob("*.tgz"))
 
 
 def mongod() -> Path:

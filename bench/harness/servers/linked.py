@@ -4,11 +4,13 @@ import os
 from pathlib import Path
 
 from .. import install
-from ..paths import BUILD, TARGET
+from ..paths import PEER_BUILD, TARGET
 from .base import Peer, commit, free_port
 from .cluster import Several
 from .peers import SocketIo
 from .tidings import KEY, Tidings
+
+APPLICATION = PEER_BUILD / "linked"
 
 
 class _Node(Tidings):
@@ -30,7 +32,7 @@ class _Application(SocketIo):
     package_variable = "TIDINGS_PACKAGE"
 
     def _environment(self) -> dict[str, str]:
-        package = BUILD / "npm" / "node_modules" / "@tidings" / "socket.io" / "index.mjs"
+        package = APPLICATION / "node_modules" / "@tidings" / "socket.io" / "index.mjs"
         linked = {
             self.package_variable: os.environ.get("TIDINGS_PACKAGE", str(package)),
             "TIDINGS_URL": f"http://{self.node.private}",
@@ -49,7 +51,7 @@ class LinkedSocketIo(Several):
     def build(cls) -> None:
         Tidings.build()
         SocketIo.build()
-        install.package()
+        install.package(APPLICATION)
 
     def gather(self) -> None:
         self.begin(_Application, node=self.begin(_Node))
