@@ -185,10 +185,10 @@ fn unread_slots(
     recovery: &mut ClientRecovery,
     subscriptions: &[RoomSubscription],
 ) -> VecDeque<UnreadSlot> {
-    let slots = subscriptions.chunk_by(|one, next| one.slot() == next.slot());
-    let reserved_bytes = share_of_chunk(slots.clone().count());
+    let slots = || subscriptions.chunk_by(|one, next| one.slot() == next.slot());
+    let reserved_bytes = share_of_chunk(slots().count());
     let mut unread = VecDeque::new();
-    for rooms in slots {
+    for rooms in slots() {
         let mut up_to = Position::default();
         for joined in rooms {
             up_to = std::cmp::max_by_key(up_to, joined.start_position(), |it| (it.seq, it.epoch));
