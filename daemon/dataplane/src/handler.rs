@@ -335,6 +335,9 @@ pub struct SocketView<'a> {
 /// A callback that runs on the socket's shard.
 pub type SocketCallback = Box<dyn FnOnce(&mut SocketContext<'_>) + Send>;
 
+/// Builds the reply to a broadcast, given whether the node has published it.
+pub type BroadcastReply = Box<dyn FnOnce(bool) -> Effect + Send>;
+
 /// A handle for sending effects to a socket later, from any thread.
 ///
 /// It serves one request. Its joins are skipped for rooms that the socket was removed from after
@@ -404,8 +407,9 @@ pub enum Effect {
     EndLogin,
     /// Calls the function with an `EffectSender` for this socket.
     ProvideEffectSender(Box<dyn FnOnce(EffectSender) + Send>),
-    /// Emits to rooms through the hub.
-    Broadcast(Box<Emit>),
+    /// Emits to rooms through the hub. The reply waits until later emits can no longer overtake this
+    /// one, or until it has been dropped.
+    Broadcast(Box<Emit>, Option<BroadcastReply>),
     /// Runs a future on the control plane, then applies the effects that it returns.
     SpawnTask(BoxFuture<Vec<Effect>>),
     /// Runs a callback on the shard with the socket's current state, as for an event.

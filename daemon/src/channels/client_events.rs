@@ -6,14 +6,14 @@ use tidings_common::clock::now_ms;
 use tidings_config::Channel;
 use tidings_dataplane::{
     event::{BROADCAST_ROOM, Emit, EmitRequest, Event},
-    handler::{ClientEvent, Effect, SocketContext},
+    handler::{BroadcastReply, ClientEvent, Effect, SocketContext},
 };
 
 use super::{
     ChannelHandler,
     access::{approval_of, socket_user_id},
     params::EventError,
-    reply::{EventOutcome, to_raw_json},
+    reply::{EventOutcome, error_reply, to_raw_json},
 };
 
 /// The argument that a client sends.
@@ -99,14 +99,32 @@ impl ChannelHandler {
         };
         // A member must not be able to get a slow one disconnected.
         let emit = Emit::from(request).into_best_effort();
-        context.push_effect(Effect::Broadcast(Box::new(emit)));
-        Ok(EventOutcome::Reply(to_raw_json(&json!({ "ok": true }))))
+        let reply = event.ack_id.map(acknowledge_broadcast);
+        context.push_effect(Effect::Broadcast(Box::new(emit), reply));
+        Ok(EventOutcome::Deferred)
     }
 
     fn lists_client_event(&self, channel: &Channel, namespace: &str, event: &str) -> bool {
         channel.client_events.iter().any(|name| name == event)
             && self.is_channel_in_namespace(channel, namespace)
     }
+}
+
+fn acknowledge_broadcast(id: u64) -> BroadcastReply {
+    Box::new(move |is_published| {
+        let reply = match is_published {
+            true => to_raw_json(&json!({ "ok": true })),
+            false => error_reply(&EventError::new(
+                "unavailable",
+                "the event cannot be sent now; try again",
+            )),
+        };
+        Effect::Ack {
+            id,
+            args: vec![reply],
+            attachments: Vec::new(),
+        }
+    })
 }
 
 fn parse_argument<'a>(event: &ClientEvent<'a>) -> Result<SentArgument<'a>, EventError> {

@@ -9,10 +9,12 @@ use std::{
 use tidings_cluster::{Cluster, aligned_timer};
 use tidings_common::{clock::now_ms, expiring_map, rejection_log};
 use tidings_dataplane::{
-    event::Emit,
     ingress::sender::OrderedSender,
     limits::{RateLimiter, SYNC_INTERVAL},
-    shard::jobs::{Job, MAX_CONCURRENT_JOBS},
+    shard::{
+        context::HandlerEmit,
+        jobs::{Job, MAX_CONCURRENT_JOBS},
+    },
 };
 use tidings_storage::{Store, StoreError};
 use tokio::sync::{Notify, mpsc};
@@ -72,7 +74,7 @@ pub(super) async fn run_shard_jobs(
 /// Publishes the emits of handlers, in order.
 pub(super) async fn publish_emits_from_handlers(
     node: Arc<Node>,
-    mut queue: mpsc::Receiver<Emit>,
+    mut queue: mpsc::Receiver<HandlerEmit>,
     stop: CancellationToken,
 ) {
     loop {
@@ -82,16 +84,22 @@ pub(super) async fn publish_emits_from_handlers(
             request = queue.recv() => request,
             () = stop.cancelled() => None,
         };
-        let Some(request) = request else { return };
-        let emit = async {
+        let Some(HandlerEmit { emit, reply }) = request else {
+            return;
+        };
+        let publish = async {
             OrderedSender::with_node_retries(node.local_node.clone())
-                .emit(request)
+                .emit(emit)
                 .await?
                 .wait_for_commit()
                 .await
         };
-        if let Err(error) = emit.await {
+        let result = publish.await;
+        if let Err(error) = &result {
             tracing::warn!(%error, "a handler's emit was rejected");
+        }
+        if let Some((reply, socket)) = reply {
+            socket.send(vec![reply(result.is_ok())]).await;
         }
     }
 }

@@ -4,6 +4,7 @@
 mod access;
 mod api;
 mod backup;
+mod client_events;
 mod cluster;
 mod disk_writes;
 mod drain;

@@ -120,6 +120,14 @@ impl EngineWsClient {
         let _ = self.stream.send(Message::text(packet)).await;
     }
 
+    /// Sends text packets in one write, so that they arrive together.
+    pub async fn send_together(&mut self, packets: impl IntoIterator<Item = String>) {
+        for packet in packets {
+            self.stream.feed(Message::text(packet)).await.expect("send");
+        }
+        self.stream.flush().await.expect("flush");
+    }
+
     /// Sends a binary message.
     pub async fn send_binary(&mut self, message: impl Into<Bytes>) {
         let message: Bytes = message.into();

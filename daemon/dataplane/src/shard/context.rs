@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     event::Emit,
-    handler::ApplicationHandler,
+    handler::{ApplicationHandler, BroadcastReply, EffectSender},
     ids::IdGenerator,
     limits::RateLimiter,
     linked_servers::LinkedServers,
@@ -56,6 +56,14 @@ pub enum NodePhase {
     Closed,
 }
 
+/// An emit that a handler has queued for the control plane.
+pub struct HandlerEmit {
+    /// The emit to publish.
+    pub emit: Emit,
+    /// The reply that a socket awaits, and the way to that socket.
+    pub reply: Option<(BroadcastReply, EffectSender)>,
+}
+
 /// State shared by all shards of a node.
 pub struct DataPlane {
     /// The part of the configuration that shards use.
@@ -83,7 +91,7 @@ pub struct DataPlane {
     /// Notified whenever the control plane finishes a job, which shows that it is not stuck.
     pub job_finished: Arc<Notify>,
     /// Bounded queue of emits from handlers, in order. Overflow is dropped.
-    pub handler_emit_tx: mpsc::Sender<Emit>,
+    pub handler_emit_tx: mpsc::Sender<HandlerEmit>,
     /// Generates connection and socket ids.
     pub id_generator: IdGenerator,
     /// Lifecycle phase and health.

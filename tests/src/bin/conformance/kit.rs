@@ -113,7 +113,7 @@ impl ApplicationHandler for ControlApiHandler {
                     idempotency_key: None,
                     local_only: false,
                 };
-                context.push_effect(Effect::Broadcast(Box::new(request.into())));
+                context.push_effect(Effect::Broadcast(Box::new(request.into()), None));
             }
             _ => {}
         }

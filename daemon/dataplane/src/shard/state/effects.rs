@@ -15,10 +15,10 @@ use super::{
 };
 use crate::{
     event::{Emit, Event, RoomName},
-    handler::{Effect, SocketContext},
+    handler::{BroadcastReply, Effect, SocketContext},
     login::{Grantor, RequestTicket},
     shard::{
-        context::DataPlane,
+        context::HandlerEmit,
         keys::{SocketIndex, SocketKey},
         membership::JoinChange,
         rooms::BarrierAction,
@@ -185,7 +185,7 @@ impl ShardState {
                     self.data_plane.shards[self.index]
                         .effect_sender(key, self.removal_log.ticket()),
                 ),
-                Effect::Broadcast(emit) => self.data_plane.queue_handler_broadcast(*emit),
+                Effect::Broadcast(emit, reply) => self.queue_broadcast(key, *emit, reply),
                 Effect::SpawnTask(work) => {
                     let job = self.data_plane.shards[self.index].effects_job(key, work);
                     // Not tied to the connection: the request completes even if that closes.
@@ -259,12 +259,15 @@ impl ShardState {
         let frames = socket.encode_direct_event(&body);
         self.send_frames(connection, &frames, DropPolicy::Never);
     }
-}
 
-impl DataPlane {
-    fn queue_handler_broadcast(&self, emit: Emit) {
-        if self.handler_emit_tx.try_send(emit).is_err() {
+    fn queue_broadcast(&mut self, key: SocketKey, emit: Emit, reply: Option<BroadcastReply>) {
+        let (plane, shard) = (&self.data_plane, &self.data_plane.shards[self.index]);
+        let reply = reply.map(|it| (it, shard.effect_sender(key, self.removal_log.ticket())));
+        if let Err(error) = plane.handler_emit_tx.try_send(HandlerEmit { emit, reply }) {
             tracing::warn!("the handlers' emit queue is full; an emit was dropped");
+            if let Some((reply, _)) = error.into_inner().reply {
+                self.apply_effects(key, vec![reply(false)]);
+            }
         }
     }
 }
