@@ -42,6 +42,9 @@ struct Source {
     node: NodeId,
     /// End of the range that remains to be compared, once the node has no more complete ranges.
     unproven_up_to_seq: Option<u64>,
+    /// Whether to ask for complete ranges once more before the node's events make the log exact.
+    /// The node may have fetched some meanwhile, and an exact log ends the backfill.
+    needs_recheck: bool,
 }
 
 impl SlotProtocol {
@@ -132,6 +135,7 @@ impl SlotReplica {
                 backfill.resend_timer = None;
             }
             for source in &mut backfill.sources {
+                source.needs_recheck = false;
                 source
                     .unproven_up_to_seq
                     .get_or_insert(self.log.exact_above_seq());
@@ -145,6 +149,7 @@ impl SlotReplica {
             backfill.sources.push_back(Source {
                 node,
                 unproven_up_to_seq: None,
+                needs_recheck: true,
             });
         }
     }
@@ -286,17 +291,26 @@ impl SlotReplica {
                 && up_to_seq == log.complete_above_seq
                 && source.unproven_up_to_seq.is_none() =>
             {
-                log.apply_backfill(after_seq, up_to_seq, entries, trim_watermarks, &mut writes)
+                let is_extended =
+                    log.apply_backfill(after_seq, up_to_seq, entries, trim_watermarks, &mut writes);
+                source.needs_recheck |= is_extended;
+                is_extended
             }
-            SlotMessage::UnprovenEventsResponse { epoch, diff }
+            SlotMessage::UnprovenEventsResponse { epoch, mut diff }
                 if own_epoch == Some(epoch)
                     && source.unproven_up_to_seq == Some(diff.up_to_seq) =>
             {
+                let rechecks = source.needs_recheck && log.gains_exact_range(&diff);
+                if rechecks {
+                    source.needs_recheck = false;
+                    diff.exact_above_seq = diff.up_to_seq;
+                }
                 if context.enabled_rules.is_enabled(Rule::CopyUnprovenEvents) {
                     log.apply_diff(&diff, &mut writes);
                 }
-                source.unproven_up_to_seq = Some(diff.after_seq.min(log.exact_above_seq()));
-                diff.after_seq > 0
+                source.unproven_up_to_seq =
+                    (!rechecks).then(|| diff.after_seq.min(log.exact_above_seq()));
+                rechecks || diff.after_seq > 0
             }
             // A late response.
             _ => return,
@@ -305,9 +319,11 @@ impl SlotReplica {
             // A later outage gets a grace period of its own.
             backfill.gives_up_at_ms = None;
         } else if source.unproven_up_to_seq.is_none() && log.may_lack_events() {
-            // The other sources may still have complete ranges.
             source.unproven_up_to_seq = Some(log.exact_above_seq());
-            backfill.sources.rotate_left(1);
+            if source.needs_recheck {
+                // The other sources may still have complete ranges.
+                backfill.sources.rotate_left(1);
+            }
         } else {
             backfill.sources.pop_front();
         }

@@ -147,8 +147,14 @@ impl SlotLog {
             self.entries.trim_to_stub(seq);
         }
         self.store_stubs_up_to(own_seq, writes);
-        if diff.exact_above_seq < own_seq && own_seq <= diff.up_to_seq {
+        if self.gains_exact_range(diff) {
             self.set_exact_bound(Some(diff.exact_above_seq), writes);
         }
+    }
+
+    /// Returns whether a diff extends the range in which this log is exact.
+    pub(in super::super) fn gains_exact_range(&self, diff: &EventDiff) -> bool {
+        let own_seq = self.exact_above_seq();
+        diff.exact_above_seq < own_seq && own_seq <= diff.up_to_seq
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of logs that have forgotten rooms or epochs.
 
+use std::collections::BTreeSet;
+
 use super::cluster::{TestCluster, expect_committed_position, test_slot_settings};
 use crate::compat::Capability;
 use crate::slots::*;
@@ -166,6 +168,36 @@ fn old_events_are_copied_once_their_source_is_upgraded() {
     cluster.set_ready_nodes(&view.ready_nodes);
     cluster.run_for(5000);
     assert_eq!(cluster.node(next).servable_events(0, &CHAT), events);
+}
+
+#[test]
+fn proofs_are_copied_from_a_source_that_had_none_at_first() {
+    let (mut cluster, events) = start(3);
+    let next = node_without_copy(&cluster);
+    cluster.should_hold_message = |it| matches!(it, SlotMessage::BackfillResponse { .. });
+    cluster.set_ready_nodes(&[next].into());
+    let mut answered = BTreeSet::new();
+    for _ in 0..50 {
+        cluster.run_for(100);
+        for (to, from, slot, mut response) in std::mem::take(&mut cluster.held_messages) {
+            // This is how a source responds while it is backfilling itself.
+            if let SlotMessage::BackfillResponse {
+                after_seq,
+                up_to_seq,
+                entries,
+                ..
+            } = &mut response
+                && !entries.is_empty()
+                && answered.insert((to, from))
+            {
+                (*after_seq, *entries) = (*up_to_seq, Vec::new());
+            }
+            let now = cluster.now();
+            cluster.node(to).on_message(from, slot, response, now);
+        }
+    }
+    assert_eq!(answered.iter().filter(|it| it.0 == next).count(), 2);
+    assert!(is_proven_after(&mut cluster, events[0]));
 }
 
 #[test]
