@@ -41,6 +41,14 @@ impl SlotProtocol {
         self.send_queued_requests();
     }
 
+    /// Must precede a request. If that goes to an unannounced epoch, a return to the announced one
+    /// before the next tick is a change too, because it can drop what the request wrote.
+    pub(super) fn forget_outdated_announcement(&mut self, slot: SlotNo) {
+        let owner = self.replicas[usize::from(slot)].presumed_owner(&self.node_context);
+        self.announced_epochs[usize::from(slot)]
+            .take_if(|announced| owner.is_some_and(|(epoch, _)| epoch != *announced));
+    }
+
     /// Subscribes to a room for a local socket. [`Action::RoomJoined`] reports the start position,
     /// unless the room is left or interrupted first.
     pub(crate) fn join_room(

@@ -141,6 +141,7 @@ impl SlotProtocol {
     }
 
     fn send_request(&mut self, request_id: u64, mut pending: PendingRequest, route: Route) {
+        self.forget_outdated_announcement(pending.slot);
         let (context, request) = (&mut self.node_context, pending.request.clone());
         let window = self.requests.windows.entry(route).or_default();
         let mut charged_bytes = request.estimated_bytes();

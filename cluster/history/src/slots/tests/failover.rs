@@ -343,3 +343,43 @@ fn higher_epoch_displaces_owner_only_with_quorum() {
         assert_eq!(cluster.slot_owner(0), (!quorum_committed).then_some(owner));
     }
 }
+
+#[test]
+fn return_from_an_owner_that_got_a_request_between_ticks_is_announced() {
+    let mut cluster = TestCluster::new(3, &test_slot_settings());
+    let owner = cluster.slot_owner(0).unwrap();
+    let others = Vec::from_iter(cluster.nodes.keys().copied().filter(|it| *it != owner));
+    let (requester, rival, now) = (others[0], others[1], cluster.now());
+    let node = cluster.node(requester);
+    let (epoch, _) = node.slot_view(0).owner_epoch_and_id.unwrap();
+    let claim = OwnershipClaim {
+        quorum_committed: false,
+        epoch: EpochId {
+            counter: 1000,
+            random_tiebreaker: 1,
+        },
+    };
+    node.on_ownership_claim(rival, 0, Some(claim));
+
+    node.update_cluster_view(
+        ClusterView::with_all_nodes_ready(others.iter().copied()),
+        now,
+    );
+    let request = SlotRequest::MarkClientDisconnected {
+        private_session_id: Bytes::from_static(b"pid"),
+        record_owner: new_recovery_record_owner(requester, 1),
+    };
+    node.submit_request(1, 0, request, now);
+    let is_request = |it: &Action| matches!(it, Action::SendMessage { to, .. } if *to == rival);
+    assert!(node.take_actions().iter().any(is_request));
+
+    cluster.mark_all_nodes_ready();
+    cluster.run_for(100);
+    let is_announcement =
+        |it: &Action| matches!(it, Action::EpochChanged { slot: 0, epoch: of } if *of == epoch);
+    assert!(
+        cluster.unhandled_actions[&requester]
+            .iter()
+            .any(is_announcement)
+    );
+}
