@@ -4,9 +4,9 @@
 # An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, ee9443e is an early 0.1,
 # a72c3f7a resends on timers and has no grace period, and 0c7944ec does not list its capabilities. 3fb86e2d is 0.2.0.
 long_parts=(
-    builds msrv macos simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
-    balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d aged chaos
-    differential differential-redis latency ordering access mobile openapi alerts deploy recipes systemd
+    builds msrv macos simulated-faults simulated-age simulations unit sled-1 sled-2 node trading cluster reconnects
+    failover churn balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d
+    aged chaos differential differential-redis latency ordering access mobile openapi alerts deploy recipes systemd
     change-streams mongo-sessions portfolio
 )
 
@@ -37,11 +37,12 @@ run_long_part() {
                 --features tidings-util/portable
             ;;
         simulated-faults) step 'simulation of recovery under faults' simulate 20000 sim::invariants_hold_with_ ;;
+        simulated-age) step 'simulation of aged logs' simulate 20000 invariants_hold_in_aged_worlds ;;
         simulations)
-            # One seed takes two seconds here, and at most 50 ms elsewhere.
+            # One seed takes two seconds here, and at most 90 ms elsewhere.
             step 'simulation of congestion' simulate 50 sim::congestion::
             step 'other simulations' simulate 20000 sim:: --skip=sim::{invariants_hold_with_,congestion::} \
-                --skip=invariants_hold_through_outages
+                --skip=invariants_hold_{in_aged_worlds,through_outages}
             step 'simulation of outages' simulate 2000 invariants_hold_through_outages
             ;;
         unit) step 'long unit and crate tests' tests --tests -- --ignored "${sled_filters[@]/#/--skip=}" ;;
