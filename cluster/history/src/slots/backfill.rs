@@ -272,6 +272,7 @@ impl SlotReplica {
         response: SlotMessage,
         context: &mut NodeContext,
     ) {
+        let max_trimmable_seq = self.max_trimmable_seq().unwrap_or(0);
         let Some(backfill) = &mut self.backfill else {
             return;
         };
@@ -286,11 +287,15 @@ impl SlotReplica {
                 after_seq,
                 up_to_seq,
                 entries,
-                trim_watermarks,
+                mut trim_watermarks,
             } if own_epoch == Some(epoch)
                 && up_to_seq == log.complete_above_seq
                 && source.unproven_up_to_seq.is_none() =>
             {
+                // Rule *trim*: a follower may have trimmed entries that its owner has yet to deliver.
+                for (_, watermark) in &mut trim_watermarks {
+                    *watermark = max_trimmable_seq.max(up_to_seq).min(*watermark);
+                }
                 let is_extended =
                     log.apply_backfill(after_seq, up_to_seq, entries, trim_watermarks, &mut writes);
                 source.needs_recheck |= is_extended;

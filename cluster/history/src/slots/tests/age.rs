@@ -201,6 +201,38 @@ fn proofs_are_copied_from_a_source_that_had_none_at_first() {
 }
 
 #[test]
+fn backfill_does_not_trim_an_event_that_is_not_delivered_yet() {
+    let (mut cluster, _) = start(3);
+    let next = node_without_copy(&cluster);
+    cluster.should_hold_message =
+        |it| matches!(it, SlotMessage::BackfillResponse { entries, .. } if !entries.is_empty());
+    cluster.set_ready_nodes(&[next].into());
+    cluster.run_for(1500);
+    cluster.join_room(next, 0, "chat:0");
+    let (_, source, _, mut response) = cluster.held_messages.pop().unwrap();
+    if let SlotMessage::BackfillResponse {
+        trim_watermarks, ..
+    } = &mut response
+    {
+        *trim_watermarks = vec![(CHAT, 11)];
+    }
+    let emit = SlotRequest::Emit {
+        room: CHAT,
+        emit_id: "new".into(),
+        payload: "!".into(),
+    };
+    let now = cluster.now();
+    let node = cluster.node(next);
+    node.submit_request(99, 0, emit, now);
+    node.process_local_work();
+    node.on_message(source, 0, response, now);
+    assert_ne!(node.room_trim_watermark(0, &CHAT), 0);
+    cluster.run_actions();
+    let is_delivery = |it: &Action| matches!(it, Action::DeliverEntries { entries, .. } if entries[0].position.seq == 11);
+    assert!(cluster.unhandled_actions[&next].iter().any(is_delivery));
+}
+
+#[test]
 fn failover_does_not_send_old_events_to_a_node_that_has_them() {
     let (mut cluster, events) = start(3);
     let first_owner = cluster.slot_owner(0);
