@@ -5,6 +5,7 @@
 //! | `udp_socket` | the UDP socket, which can send packets through relays |
 //! | `endpoint` | QUIC endpoint and transport settings |
 //! | `hello` | the handshake that identifies both ends of a link |
+//! | `idle` | closes silent links that QUIC would keep |
 //! | `dial` | one connection attempt |
 //! | `probe` | reachability check for diagnostics |
 //! | `gossip` | carries gossip messages to and from chitchat |
@@ -36,6 +37,7 @@ mod frame_gate;
 mod gossip;
 pub(crate) mod gossip_compression;
 mod hello;
+mod idle;
 mod inbound;
 mod link_monitor;
 mod outbound;
@@ -94,6 +96,15 @@ pub(crate) const GOSSIP_INBOX_CAPACITY: usize = 256;
 pub(crate) enum Link {
     Outbound(Arc<OutboundLink>),
     Inbound(quinn::Connection),
+}
+
+impl Link {
+    fn connection(&self) -> &quinn::Connection {
+        match self {
+            Self::Outbound(link) => &link.connection,
+            Self::Inbound(connection) => connection,
+        }
+    }
 }
 
 /// State shared by all cluster tasks of one node.
@@ -324,6 +335,8 @@ impl ClusterCore {
     }
 
     pub(crate) fn add_link(&self, id: LinkId, link: Link) {
+        let connection = link.connection().clone();
+        self.tasks.spawn(idle::close_when_idle(connection));
         self.write_lock_links().by_id.insert(id, link);
     }
 

@@ -66,11 +66,11 @@ fn execute_action(core: &Arc<ClusterCore>, action: Action) {
             core.tasks
                 .spawn(dial::dial_and_run_link(core.clone(), address));
         }
-        Action::CloseLink(id) => match core.link_by_id(id) {
-            Some(Link::Outbound(link)) => link.connection.close(0_u32.into(), b"hangup"),
-            Some(Link::Inbound(connection)) => connection.close(0_u32.into(), b"hangup"),
-            None => {}
-        },
+        Action::CloseLink(id) => {
+            if let Some(link) = core.link_by_id(id) {
+                link.connection().close(0_u32.into(), b"hangup");
+            }
+        }
         Action::WakeLinkWriter(id) => {
             if let Some(Link::Outbound(link)) = core.link_by_id(id) {
                 link.control_frame_notify.notify_one();

@@ -21,7 +21,7 @@ use super::udp_socket::QuicSocket;
 use crate::{StartError, identity::TlsIdentity, key::KeyError};
 
 /// Time without traffic after which a link is closed. Gossip detects a dead peer sooner.
-const IDLE_TIMEOUT_MS: VarInt = VarInt::from_u32(10_000);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of keep-alive packets on an idle link. QUIC retransmits a lost one.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(4);
 /// Maximum unidirectional streams per peer: one for each gossip message, plus a few long-lived ones.
@@ -95,7 +95,7 @@ fn bind_udp_socket(address: SocketAddr) -> io::Result<Socket> {
 fn transport_config() -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
-        .max_idle_timeout(Some(IdleTimeout::from(IDLE_TIMEOUT_MS)))
+        .max_idle_timeout(IdleTimeout::try_from(IDLE_TIMEOUT).ok())
         .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL))
         .max_concurrent_uni_streams(MAX_UNI_STREAMS)
         .max_concurrent_bidi_streams(VarInt::from_u32(INITIAL_BI_STREAMS))

@@ -172,10 +172,7 @@ impl LinkReadings {
         let links = BTreeMap::from_iter(core.read_lock_links().by_id.clone());
         let mut readings = Self::default();
         for (id, link) in links {
-            let connection = match &link {
-                Link::Outbound(link) => &link.connection,
-                Link::Inbound(connection) => connection,
-            };
+            let connection = link.connection();
             let (address, stats) = (connection.remote_address(), connection.stats());
             let bytes =
                 (stats.udp_rx.bytes + stats.udp_tx.bytes).saturating_sub(stats.path.lost_bytes);
