@@ -105,7 +105,10 @@ impl World {
         if !progress.is_finished && now_ms < deadline_ms {
             return;
         }
-        let is_counted = process.slot_protocol.membership().voters.contains(&it.id);
+        // A node that is cut off may not know of its promotion.
+        let latest_roster = self.agreed_rosters.values().next_back();
+        let is_counted = process.slot_protocol.membership().voters.contains(&it.id)
+            || latest_roster.is_some_and(|roster| roster.voters.contains(&it.id));
         let sees_successor = self
             .peer_hosts(host)
             .into_iter()
