@@ -227,6 +227,27 @@ fn isolated_newcomers_found_no_second_cluster() -> Result<(), String> {
     world.converge_and_expect_events(&["known"])
 }
 
+/// A founder is cut off before it learns that the first roster was agreed, and four newcomers meet
+/// only that founder.
+#[test]
+fn founder_forms_no_quorum_with_newcomers() {
+    assert_fails_only_without_rule(Rule::AcceptedRosterExcludesNewcomers, |seed, rules| {
+        let mut world = World::new_founding_scenario(seed, 3, rules)?;
+        let founder = 2 + seed as usize % 2;
+        world.hold_messages(&[founder], |message| {
+            matches!(message, SlotMessage::RosterAnnouncement { .. })
+        });
+        world.run_until_messages_held(1)?;
+        (0..4).try_for_each(|_| world.join_new_host())?;
+        world.partition(&[founder, 4, 5, 6, 7]);
+        world.run_for(8000)?;
+        world.emit_with_id(1, "agreed")?;
+        world.drop_held_messages();
+        world.heal_all_links();
+        world.converge_and_expect_events(&["agreed"])
+    });
+}
+
 /// A node misses two promotions, and mistakes itself and one other node for a majority.
 #[test]
 fn promises_from_other_roster_do_not_count_toward_quorum() {

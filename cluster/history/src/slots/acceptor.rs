@@ -19,6 +19,9 @@ impl SlotReplica {
         epoch: EpochId,
         context: &mut NodeContext,
     ) {
+        if from != context.node_id && context.is_outside_accepted_first_roster(from) {
+            return;
+        }
         self.raise_max_epoch_counter(epoch);
         // A promise from an earlier boot is used only to reject: this node may have followed that
         // epoch and lost its entries.

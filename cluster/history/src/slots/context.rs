@@ -195,7 +195,21 @@ impl NodeContext {
     /// Whether a node's promises count, and whether it may hold a replica of a quorum-committed
     /// epoch.
     pub(super) fn is_voter(&self, node: NodeId) -> bool {
-        self.membership.agreed_roster.is_none() || self.is_in_roster(node)
+        match self.membership.agreed_roster {
+            Some(_) => self.is_in_roster(node),
+            None => !self.is_outside_accepted_first_roster(node),
+        }
+    }
+
+    /// Whether this node has accepted a first roster without `node`, and does not know yet if it was
+    /// agreed. Its other voters may already form a quorum of their own (rule *found*).
+    pub(super) fn is_outside_accepted_first_roster(&self, node: NodeId) -> bool {
+        let accepted = self.membership.accepted_proposal.as_ref();
+        self.membership.agreed_roster.is_none()
+            && accepted.is_some_and(|(_, roster)| !roster.voters.contains(&node))
+            && self
+                .enabled_rules
+                .is_enabled(Rule::AcceptedRosterExcludesNewcomers)
     }
 
     /// Returns whether a live node has a capability.

@@ -142,6 +142,8 @@ pub(crate) enum Rule {
     RosterChangeCopiesAssignments,
     /// Epochs start above the promises that were given under earlier rosters.
     EpochsExceedEarlierPromises,
+    /// A node that has accepted the first roster forms no quorum with nodes outside it.
+    AcceptedRosterExcludesNewcomers,
     /// Only promises that were given under the opener's roster count.
     IgnoreOtherRosterPromises,
     /// A node stores no assignment if its roster has changed since its promise.

@@ -77,17 +77,26 @@ impl World {
         size: usize,
         rules: EnabledRules,
     ) -> Result<Self, String> {
-        let rates = FaultRates {
-            has_automatic_membership: true,
-            ..FaultRates::fault_free(size)
-        };
-        let mut world = Self::new_scripted(seed, rates, &Vec::from_iter(1..=size), rules)?;
+        let mut world = Self::new_founding_scenario(seed, size, rules)?;
         world.run_until_healthy()?;
         for _ in size..hosts {
             world.join_new_host()?;
             world.run_until_healthy()?;
         }
         Ok(world)
+    }
+
+    /// Starts `size` hosts with automatic membership, which have yet to agree on a roster.
+    pub(in crate::sim) fn new_founding_scenario(
+        seed: u64,
+        size: usize,
+        rules: EnabledRules,
+    ) -> Result<Self, String> {
+        let rates = FaultRates {
+            has_automatic_membership: true,
+            ..FaultRates::fault_free(size)
+        };
+        Self::new_scripted(seed, rates, &Vec::from_iter(1..=size), rules)
     }
 
     fn new_scripted(

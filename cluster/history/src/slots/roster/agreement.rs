@@ -364,6 +364,7 @@ impl SlotProtocol {
         if self.try_promise_ballot(from, ballot) {
             self.store_newer_assignments(assignments);
             self.node_context.membership.accepted_proposal = Some((ballot, proposal));
+            self.node_context.recompute_slot_placement();
             self.respond_after_membership_fsync(from, SlotMessage::PaxosAccepted { ballot });
         }
     }
