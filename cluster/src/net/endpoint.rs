@@ -93,9 +93,10 @@ fn bind_udp_socket(address: SocketAddr) -> io::Result<Socket> {
 }
 
 fn transport_config() -> TransportConfig {
+    let idle_timeout = IdleTimeout::try_from(IDLE_TIMEOUT).expect("the timeout fits in a VarInt");
     let mut transport = TransportConfig::default();
     transport
-        .max_idle_timeout(IdleTimeout::try_from(IDLE_TIMEOUT).ok())
+        .max_idle_timeout(Some(idle_timeout))
         .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL))
         .max_concurrent_uni_streams(MAX_UNI_STREAMS)
         .max_concurrent_bidi_streams(VarInt::from_u32(INITIAL_BI_STREAMS))

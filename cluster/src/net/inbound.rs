@@ -85,6 +85,8 @@ async fn handle_connection(core: Arc<ClusterCore>, incoming: Incoming) {
             core.metrics.rejected_connections.fetch_add(1, Relaxed);
         }
         let _ = hello::respond_to_hello(send, Err(&refused)).await;
+        // Dropping would not close it, because its idle timer holds a handle.
+        connection.close(0_u32.into(), b"");
         return;
     }
     let own = core.local_hello_message();
