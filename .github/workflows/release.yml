@@ -1,4 +1,4 @@
-# For each tag such as v0.3.0, runs the tests, pushes the container image and drafts a release for a person to publish.
+# For each tag such as v0.4.0, runs the tests, pushes the container image and drafts a release for a person to publish.
 name: release
 on:
   push:
