@@ -4,6 +4,7 @@
  * | file | what it is |
  * |---|---|
  * | `target` | whom an event is for |
+ * | `ids` | which values count as ids |
  * | `queue` | what waits, in order, and is repeated until the node has it |
  * | `node` | the node's HTTP API |
  * | `address` | where that is |
@@ -12,6 +13,7 @@
 import { randomBytes } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { inspect, types } from "node:util";
+import { describeInvalid, formatId } from "./ids";
 import { Node } from "./node";
 import { type Dropped, type EventLabel, Queue } from "./queue";
 import { type NodeOptions, readAddresses, readKey } from "./settings";
@@ -50,6 +52,7 @@ export class Emitter extends Target {
     super((event, fields) => {
       const label: EventLabel = { event, rooms: [...((fields.rooms ?? []) as string[])] };
       if (fields.path) label.path = fields.path as string;
+      if (fields.invalid) return this.dropped({ ...label, reason: fields.invalid as string });
       let json: string;
       try {
         json = JSON.stringify({ ...fields, application: options.application, id: newId() });
@@ -121,10 +124,13 @@ export class Emitter extends Target {
   }
 
   private call(event: string, steps: string[], data: unknown): true {
+    const names = steps.map(formatId);
+    const index = names.indexOf(undefined);
+    const invalid = index === -1 ? undefined : describeInvalid("a user id or symbol", steps[index]);
     try {
-      this.take(event, { path: `/api/v1/${steps.map(encodeURIComponent).join("/")}`, data });
+      this.take(event, { path: `/api/v1/${names.map((name) => encodeURIComponent(name ?? "")).join("/")}`, data, invalid });
     } catch {
-      this.dropped({ event, rooms: [], reason: `${steps.join("/")} contains a lone surrogate` });
+      this.dropped({ event, rooms: [], reason: `${names.join("/")} contains a lone surrogate` });
     }
     return true;
   }

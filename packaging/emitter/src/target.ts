@@ -1,4 +1,6 @@
-/** Takes an emit: what it is called, and what the HTTP API is told. */
+import { describeInvalid, formatId } from "./ids";
+
+/** Takes an emit: what it is called, and what the HTTP API is told. The field `invalid` is a reason to drop it. */
 export type Take = (event: string, fields: Record<string, unknown>) => void;
 
 /** Whom an event is for. Each step gives another target and leaves this one as it is. */
@@ -23,7 +25,11 @@ export class Target {
 
   /** One user or several, on all devices. */
   user(ids: string | number | Iterable<string | number>): Target {
-    return this.to(toList<string | number>(ids).map((id) => `user:${id}`));
+    const values = toList<unknown>(ids);
+    const names = values.map((id) => formatId(id) ?? "");
+    const target = this.to(names.map((name) => `user:${name}`));
+    const index = names.indexOf("");
+    return index === -1 ? target : target.invalidate(describeInvalid("a user id", values[index]));
   }
 
   /** Nobody in these rooms. */
@@ -33,6 +39,7 @@ export class Target {
 
   /** Clients of another namespace. */
   of(namespace: string): Target {
+    if (typeof namespace?.startsWith !== "function") return this.invalidate(describeInvalid("a namespace", namespace));
     const name = namespace.startsWith("/") ? namespace : `/${namespace}`;
     return new Target(this.take, { ...this.fields, namespace: name }, this.rooms, this.exceptions);
   }
@@ -50,6 +57,10 @@ export class Target {
     const except = exceptions.length > 0 ? { except: exceptions } : {};
     this.take(event, { ...fields, ...whom, ...except, event, args });
     return true;
+  }
+
+  private invalidate(reason: string): Target {
+    return new Target(this.take, { ...this.fields, invalid: reason }, this.rooms, this.exceptions);
   }
 }
 

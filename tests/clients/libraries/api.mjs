@@ -98,6 +98,14 @@ for (const backend of API_BACKENDS) {
     assert.deepEqual(paths, ["/api/v1/users/7/devices/a%2F%F0%9F%98%80"]);
   });
 
+  test("a missing user in a body is rejected", async () => {
+    for (const user of [undefined, null, { id: "ann" }]) {
+      const calls = [api.emit({ user, event: "note" }), api.emit({ users: ["ann", user], event: "note" }), api.createSession({ userId: user })];
+      calls.push(api.join("a", { users: [user] }), api.leave("a", { users: user }), api.disconnectUser(user));
+      await Promise.all(calls.map((call) => assert.rejects(call, { code: "invalid_params", maybeApplied: false })));
+    }
+  });
+
   test("invalid options are rejected, without showing the key", async () => {
     for (const options of [{ application: "shop" }, { ca: "/no/such" }, { timeout: 0 }, { timeout: 121_000 }, { key: "top\nsecret" }, { url: "," }, { url: `${node.privateUrl},ftp://a` }]) {
       const { name, message } = await errorOf(backend.api(node.privateUrl, options).emit(note("a")));

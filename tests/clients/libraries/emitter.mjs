@@ -1,6 +1,8 @@
 // What the queued `Emitter` reports, and what it holds while idle.
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import { runInNewContext } from "node:vm";
+import { ObjectId, UUID } from "mongodb";
 import { check, runChecks, sleep, until } from "../lib/check.mjs";
 import { API_KEY, atExit, startNode } from "../lib/node.mjs";
 import { folder } from "../link/installed.mjs";
@@ -10,6 +12,7 @@ import { CLOSED_URL, note, pass, run, startProxy, storedNotes } from "./support.
 const node = await startNode(atExit, "");
 const env = { PATH: process.env.PATH, TIDINGS_URL: node.privateUrl, TIDINGS_API_KEY: API_KEY, CLOSED_URL };
 
+check("Python: missing and valid user ids", () => run(PYTHON, [pathOf("user_ids.py")], { env }));
 check("Python: threads, forks, event loops and the exit", () => run(PYTHON, [pathOf("lifecycle.py")], { env }));
 
 for (const backend of LANGUAGES) {
@@ -63,6 +66,51 @@ check("JavaScript: warnings are printed before flush returns", async () => {
     const code = `const it = new (require("@tidings/emitter").Emitter)(); it.${emit}; it.flush().then(() => process.exit());`;
     assert.match((await run("node", ["--eval", code], { env, cwd: folder })).stderr, expected);
   }
+});
+
+/** Returns an emitter with the lists of what it has sent to the node, and of what it has dropped. */
+async function watchEmitter(defer) {
+  const [{ url, bodies }, dropped] = [await startProxy(defer, node), []];
+  const emitter = new library.Emitter({ url, key: API_KEY }).on("dropped", (it) => dropped.push(it));
+  return { emitter, dropped, sent: () => bodies.flat().map(({ rooms, path }) => rooms?.join() ?? path) };
+}
+
+check("JavaScript: an event for a missing user, symbol or namespace is dropped", async (defer) => {
+  const { emitter, dropped, sent } = await watchEmitter(defer);
+  const record = { id: "ann", password: "hidden" };
+  // `Document.prototype.toString` in Mongoose's lib/document.js returns `inspect` of the fields.
+  const document = { toString: () => inspect(record) };
+  const missing = [undefined, null, NaN, false, record, document, Object.create(null), Promise.resolve("ann"), () => "ann", Symbol("ann")];
+  for (const value of missing) {
+    emitter.user(value).emit("note");
+    emitter.user(["ann", value]).to("a").volatile.emit("note");
+    emitter.of(value).emit("note");
+    for (const method of ["emitPortfolioUpdate", "emitTradeExecuted", "emitTradeFailed", "emitQuote"]) emitter[method](value, {});
+    emitter.emitWatchlistQuote(value, "A", {});
+    emitter.emitWatchlistQuote("ann", value, {});
+  }
+  emitter.user("").emit("note");
+  await emitter.flush();
+  assert.deepEqual([sent(), dropped.length], [[], missing.length * 9 + 1]);
+  assert.deepEqual(dropped[0], { event: "note", rooms: ["user:"], reason: "undefined cannot be used as a user id" });
+  assert.doesNotMatch(inspect(dropped), /hidden/);
+
+  for (const value of [undefined, null, record]) emitter.except(value).emit("excepting");
+  await emitter.flush();
+  assert.equal(dropped.filter(({ event }) => event === "excepting").length, 3);
+});
+
+check("JavaScript: a user id can be a string, a number or an object with its own text", async (defer) => {
+  const { emitter, dropped, sent } = await watchEmitter(defer);
+  const ids = ["null", 0, 7n, new ObjectId(), new UUID(), new String("joe"), Buffer.from("bob"), { [Symbol.toPrimitive]: () => "eve" }];
+  for (const id of ids) {
+    emitter.user(id).emit("note");
+    emitter.emitTradeExecuted(id, {});
+  }
+  emitter.user(new Set([1, [2]])).emit("note");
+  await emitter.flush();
+  const expected = ids.flatMap((id) => [`user:${id}`, `/api/v1/users/${id}/trades/executed`]);
+  assert.deepEqual([sent(), dropped], [[...expected, "user:1,user:2"], []]);
 });
 
 check("JavaScript: only emitTradeFailed adds an error's name and message", async () => {

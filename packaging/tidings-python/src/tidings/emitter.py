@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 from . import settings
 from .encoding import Encoder, Serializer
+from .ids import describe_invalid, format_id
 from .node import Node
 from .process import PerProcess, is_without_threads
 from .queue import LENT, Queue
@@ -63,6 +64,8 @@ class Emitter(Target):
 
         def push(event: str, fields: Mapping[str, Any]) -> None:
             label = EventLabel(event, fields.get("rooms", ()), fields.get("path"))
+            if reason := fields.get("invalid"):
+                return queues.get().reporter.report_dropped(label, reason)
             # An id that has nothing from before cannot be another process's, whatever that was copied from.
             try:
                 text = serializer.dumps({**fields, **common_fields, "id": secrets.token_urlsafe(12)})
@@ -111,8 +114,12 @@ class Emitter(Target):
         self._call("watchlist:quote", ("quotes", symbol), data)
 
     def _call(self, event: str, steps: tuple[str, ...], data: Any) -> None:
-        path = "/".join(quote(str(step), safe="", errors="replace") for step in steps)
-        self._take(event, {"path": f"/api/v1/{path}", "data": data})
+        names = [format_id(step, str) for step in steps]
+        path = "/".join(quote(name or "", safe="", errors="replace") for name in names)
+        fields = {"path": f"/api/v1/{path}", "data": data}
+        if None in names:
+            fields["invalid"] = describe_invalid("a user id or symbol", steps[names.index(None)])
+        self._take(event, fields)
 
 
 def _discard(reference: weakref.ref[PerProcess[Queue]]) -> None:

@@ -6,8 +6,10 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 from uuid import UUID
 
+from .ids import describe_invalid, format_id, is_record
+
 Take = Callable[[str, Mapping[str, Any]], None]
-"""Takes an emit: what it is called, and what the HTTP API is told."""
+"""Takes an emit: what it is called, and what the HTTP API is told. The field `invalid` is a reason to drop it."""
 
 
 class Target:
@@ -32,7 +34,10 @@ class Target:
 
     def user(self, user_id: str | int | UUID | Iterable[str | int | UUID]) -> Target:
         """One user or several, on all devices."""
-        return self.to(f"user:{name}" for name in _names(user_id))
+        values = (user_id,) if is_record(user_id) else _names(user_id)
+        names = [format_id(value) or "" for value in values]
+        target = self.to(f"user:{name}" for name in names)
+        return target if all(names) else target._with(invalid=describe_invalid("a user id", values[names.index("")]))
 
     def except_(self, rooms: str | Iterable[str]) -> Target:
         """Nobody in these rooms."""
@@ -40,6 +45,8 @@ class Target:
 
     def of(self, namespace: str) -> Target:
         """Clients of another namespace."""
+        if not hasattr(namespace, "startswith") or isinstance(namespace, (bytes, bytearray)):
+            return self._with(invalid=describe_invalid("a namespace", namespace))
         name = namespace if namespace.startswith("/") else f"/{namespace}"
         return self._with(namespace=name)
 
