@@ -64,6 +64,7 @@ export class Emitter extends Target {
     const key = readKey(options);
     const listener = {
       dropped: (dropped: Dropped) => this.dropped(dropped),
+      abandoned: (dropped: Dropped) => this.reportAtExit(dropped),
       trouble: (address: string, error: Error) => this.trouble(address, error),
       well: () => this.complaints.clear(),
     };
@@ -136,9 +137,13 @@ export class Emitter extends Target {
   }
 
   private dropped(dropped: Dropped): void {
-    const { event, reason, rooms, path } = dropped;
-    const target = rooms.length > 0 ? `rooms ${inspect(rooms, { maxArrayLength: 5, breakLength: Infinity })}` : path;
-    this.tell("dropped", dropped, `${event} was dropped: ${reason}${target ? ` (${target})` : ""}`);
+    this.tell("dropped", dropped, describeDrop(dropped));
+  }
+
+  private reportAtExit(dropped: Dropped): void {
+    if (this.listeners.emit("dropped", dropped)) return;
+    // `emitWarning` waits for the next tick, which never comes.
+    process.emit("warning", Object.assign(new Error(describeDrop(dropped)), { name: "Warning", code: "TIDINGS_EMITTER" }));
   }
 
   private trouble(address: string, error: Error): void {
@@ -162,6 +167,11 @@ export class Emitter extends Target {
       });
     });
   }
+}
+
+function describeDrop({ event, reason, rooms, path }: Dropped): string {
+  const target = rooms.length > 0 ? `rooms ${inspect(rooms, { maxArrayLength: 5, breakLength: Infinity })}` : path;
+  return `${event} was dropped: ${reason}${target ? ` (${target})` : ""}`;
 }
 
 /** Adds an error's `name` and `message`, which JSON omits. An error with `toJSON` has chosen its own fields. */

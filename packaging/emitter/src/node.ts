@@ -54,6 +54,7 @@ export class Node {
       authorization: `Bearer ${this.key}`,
       "content-type": "application/json",
       "content-length": body.length,
+      "tidings-cancel-on-close": "true",
     };
     return new Promise((resolve, reject) => {
       const options = { agent: this.agent, headers, method: "POST", timeout: ANSWER };

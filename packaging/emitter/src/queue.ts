@@ -5,6 +5,15 @@ import type { Answer, Node, Result } from "./node";
 /** Emits in one request, and their bytes; a longer one goes alone. */
 const MOST = { emits: 500, bytes: 256 << 10 };
 
+const EXIT_REASON = "the process exited before a node confirmed the event";
+
+/** The queues that have events. They share one listener for the exit. */
+const busyQueues = new Set<Queue>();
+
+function abandonBusyQueues(): void {
+  for (const queue of [...busyQueues]) queue.abandon();
+}
+
 /** An event that was given up. */
 export interface Dropped {
   event: string;
@@ -30,6 +39,8 @@ interface Waiting {
 /** What the queue tells of. */
 export interface Listener {
   dropped(dropped: Dropped): void;
+  /** Like `dropped`, while the process exits, so the report cannot wait. */
+  abandoned(dropped: Dropped): void;
   /** The node cannot be reached or does not take anything, and why. */
   trouble(address: string, error: Error): void;
   /** It takes emits again. */
@@ -67,6 +78,8 @@ export class Queue {
     this.waiting.push({ nth: (this.count += 1), label, json, since: Date.now() });
     if (!this.running) {
       this.running = true;
+      if (busyQueues.size === 0) process.on("exit", abandonBusyQueues);
+      busyQueues.add(this);
       // Together with what else is said in this turn.
       setImmediate(() => void this.run());
     }
@@ -78,6 +91,11 @@ export class Queue {
       this.flushes.push({ upTo: this.count, done });
       this.tell();
     });
+  }
+
+  /** Reports all events at the exit. That closes the connection, so the node skips a request that it has not read yet. */
+  abandon(): void {
+    for (const { label } of this.waiting.splice(0)) this.listener.abandoned({ ...label, reason: EXIT_REASON });
   }
 
   private async run(): Promise<void> {
@@ -98,6 +116,8 @@ export class Queue {
     }
     attempts.giveUp();
     this.running = false;
+    busyQueues.delete(this);
+    if (busyQueues.size === 0) process.off("exit", abandonBusyQueues);
   }
 
   /** The first emits that fit into a request. */

@@ -7,7 +7,7 @@ import { check, runChecks, sleep, until } from "../lib/check.mjs";
 import { API_KEY, atExit, startNode } from "../lib/node.mjs";
 import { folder } from "../link/installed.mjs";
 import { LANGUAGES, library, pathOf, PYTHON } from "./backends.mjs";
-import { CLOSED_URL, note, pass, run, startProxy, storedNotes } from "./support.mjs";
+import { CLOSED_URL, hang, note, pass, run, startProxy, storedNotes } from "./support.mjs";
 
 const node = await startNode(atExit, "");
 const env = { PATH: process.env.PATH, TIDINGS_URL: node.privateUrl, TIDINGS_API_KEY: API_KEY, CLOSED_URL };
@@ -66,6 +66,18 @@ check("JavaScript: warnings are printed before flush returns", async () => {
     const code = `const it = new (require("@tidings/emitter").Emitter)(); it.${emit}; it.flush().then(() => process.exit());`;
     assert.match((await run("node", ["--eval", code], { env, cwd: folder })).stderr, expected);
   }
+});
+
+check("JavaScript: process.exit reports the events that no node has confirmed", async (defer) => {
+  const { url } = await startProxy(defer, node, pass, hang);
+  const exitWith = (listener) => {
+    const code = `const it = new (require("@tidings/emitter").Emitter)({ url: "${url}" })${listener};
+      it.emit("first");
+      it.flush(${listener ? "" : 100}).then(() => it.to("a").emit("second") && it.flush(100)).then(() => process.exit());`;
+    return run("node", ["--eval", code], { env, cwd: folder });
+  };
+  assert.equal((await exitWith('.on("dropped", ({ event }) => console.log(event))')).stdout, "second\n");
+  assert.match((await exitWith("")).stderr, /TIDINGS_EMITTER.*second was dropped: the process exited.*'a'/);
 });
 
 /** Returns an emitter with the lists of what it has sent to the node, and of what it has dropped. */

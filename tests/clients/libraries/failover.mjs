@@ -1,6 +1,6 @@
 // Where `Api` and `Emitter` retry. Proxies in front of one node play several nodes; crashes.mjs has real ones.
 import assert from "node:assert/strict";
-import { check, runChecks } from "../lib/check.mjs";
+import { check, runChecks, until } from "../lib/check.mjs";
 import { atExit, startNode } from "../lib/node.mjs";
 import { API_BACKENDS, LANGUAGES } from "./backends.mjs";
 import { CLOSED_URL, CONFIG, errorOf, hang, loseResponse, newRoom, note, pass, refuse, startProxy, storedNotes } from "./support.mjs";
@@ -114,6 +114,16 @@ for (const [sender, create] of senders) {
       assert.deepEqual(counts(), expected);
     });
   }
+  check(`${sender} marks a request to be skipped, and closes it before the retry`, async (defer) => {
+    let abandoned;
+    const keep = ({ request }) => (abandoned = request) && hang();
+    const retry = async ({ forward }) => {
+      await until("the first connection is closed", () => abandoned.socket.destroyed);
+      return forward();
+    };
+    await create((await startProxy(defer, node, keep, retry)).url)(note(newRoom(), 1));
+    assert.deepEqual([abandoned.headers["tidings-cancel-on-close"], abandoned.socket.destroyed], ["true", true]);
+  });
   check(`${sender} moves after a failed connect`, () => emitTwice(`${CLOSED_URL}, ${node.privateUrl},`));
   check(`${sender} moves after lasting unavailable`, async (defer) => emitTwice((await startPair(defer, refuse("unavailable"))).urls));
 }

@@ -1,9 +1,13 @@
 """The Python package across threads, forks, event loops and the exit. emitter.mjs supplies the node."""
 
 import asyncio
+import functools
 import gc
+import multiprocessing
 import os
 import pickle
+import signal
+import socket
 import subprocess
 import sys
 import textwrap
@@ -185,6 +189,33 @@ class Lifecycle(unittest.TestCase):
             assert [os.wait()[1] for _ in "abc"] == [0, 0, 0]
         """)
         self.assertEqual(len(self.stored()), 55)
+
+    @mock.patch("tidings.queue.ANSWER", 1)
+    def test_abandoned_request_is_closed_although_a_fork_has_its_socket(self):
+        def emit_and_flush(url):
+            emitter = Emitter(url, patience=0.5, on_dropped=id, on_trouble=id)
+            emitter.emit("note")
+            emitter.flush()
+
+        for send in [
+            lambda url: Api(url, timeout=1).emit(self.note(1)),
+            lambda url: asyncio.run(AsyncApi(url, timeout=1).emit(self.note(1))),
+            lambda url: asyncio.run(asyncio.wait_for(AsyncApi(url).emit(self.note(1)), 1)),
+            emit_and_flush,
+        ]:
+            with self.subTest(), socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor(1) as threads:
+                threads.submit(send, f"127.0.0.1:{server.getsockname()[1]}")
+                with server.accept()[0] as connection:
+                    child = multiprocessing.get_context("fork").Process(target=signal.pause)
+                    child.start()
+                    try:
+                        connection.settimeout(10)
+                        request = b"".join(iter(functools.partial(connection.recv, 4096), b""))
+                    finally:
+                        child.kill()
+                        child.join()
+                        child.close()
+                self.assertIn(b"Tidings-Cancel-On-Close: true", request)
 
     def test_apis_close_their_connections(self):
         shared = AsyncApi()

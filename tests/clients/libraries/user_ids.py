@@ -68,7 +68,8 @@ class UserIds(unittest.TestCase):
             emitter.emit_watchlist_quote("ann", value, {})
         emitter.user("").emit("note")
         self.assertEqual((self.sent(), len(self.dropped)), ([], len(MISSING) * 8 + 1))
-        self.assertEqual((self.dropped[0].reason, self.dropped[0].rooms), ("None cannot be used as a user id", ("user:",)))
+        self.assertEqual(self.dropped[0].reason, "None cannot be used as a user id")
+        self.assertEqual(self.dropped[0].rooms, ("user:",))
         self.assertNotIn("hidden", repr(self.dropped))
 
     def test_event_with_a_missing_namespace_or_exception_is_dropped(self) -> None:

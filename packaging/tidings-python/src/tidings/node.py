@@ -14,6 +14,7 @@ from typing import Any
 from .address import Address
 from .diagnosis import address_hint, describe_network_error, key_hint
 from .failover import Failure
+from .sockets import shut_down
 
 ANSWER = 20.0
 """Seconds that a node may take for an answer. It gives up itself long before."""
@@ -53,7 +54,7 @@ class Node:
         self._ca = ca
         self._connection: HTTPConnection | None = None
         self._path = f"{address.path}/api/v1/emit/batch"
-        self._headers = {"Authorization": f"Bearer {key}", "Content-Type": "application/json"}
+        self._headers = {"Authorization": f"Bearer {key}", "Content-Type": "application/json", "Tidings-Cancel-On-Close": "true"}
 
     def post(self, emits: Sequence[str], connect_timeout: float, timeout: float) -> Answer:
         """Sends emits, each as JSON. Raises `RequestError` if there is no answer."""
@@ -69,6 +70,8 @@ class Node:
             self._connection.sock.settimeout(timeout)
             return self._answer(self._connection, emits)
         except Exception as error:
+            if self._connection is not None:
+                shut_down(self._connection.sock)
             self.close()
             failure = Failure("no_response" if is_connected else "connection_failed", isinstance(error, TimeoutError))
             raise RequestError(f"{self._address}: {describe_network_error(error)}", failure) from error

@@ -13,9 +13,12 @@ import ssl
 import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, closing, suppress
+from socket import socket
+from typing import Any
 
 from ..diagnosis import describe_network_error
 from ..failover import Failure, FailureKind
+from ..sockets import shut_down
 from .error import ApiError
 from .outcome import Attempt, Failed, Outcome, read_response
 
@@ -29,22 +32,76 @@ MAX_IDLE_POOLS = 20
 SEND_ERRORS = (httpx.HTTPError, httpx.InvalidURL, OSError, UnicodeError)
 
 
+class _Tracer:
+    """Shuts a pool's connection down when its request is given up. Afterwards, httpx has already closed the socket."""
+
+    def __init__(self) -> None:
+        self.origin = ""
+        """The origin of the current request."""
+        self._sockets: dict[str, socket] = {}
+
+    def trace(self, event: str, details: dict[str, Any]) -> None:
+        if event in ("connection.connect_tcp.complete", "connection.start_tls.complete"):
+            self._sockets[self.origin] = details["return_value"].get_extra_info("socket")
+        elif event == "http11.receive_response_headers.failed":
+            shut_down(self._sockets.pop(self.origin, None))
+
+    async def trace_async(self, event: str, details: dict[str, Any]) -> None:
+        self.trace(event, details)
+
+
+class _Pool:
+    """At most one blocking connection to each node."""
+
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        self._transport = httpx.HTTPTransport(verify=tls)
+        self._tracer = _Tracer()
+
+    def send(self, request: httpx.Request) -> httpx.Response:
+        self._tracer.origin = _origin_of(request)
+        request.extensions["trace"] = self._tracer.trace
+        return self._transport.handle_request(request)
+
+    def close(self) -> None:
+        self._transport.close()
+
+
+class _AsyncPool:
+    """`_Pool` for asyncio."""
+
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        self._transport = httpx.AsyncHTTPTransport(verify=tls)
+        self._tracer = _Tracer()
+
+    async def send(self, request: httpx.Request) -> httpx.Response:
+        self._tracer.origin = _origin_of(request)
+        request.extensions["trace"] = self._tracer.trace_async
+        return await self._transport.handle_async_request(request)
+
+    async def aclose(self) -> None:
+        await self._transport.aclose()
+
+
+def _origin_of(request: httpx.Request) -> str:
+    return f"{request.url.scheme}://{request.url.netloc.decode()}"
+
+
 class Transport:
     """The blocking connections of one process."""
 
     def __init__(self, key: str, tls: ssl.SSLContext) -> None:
         self._key = key
         self._tls = tls
-        self._idle = [httpx.HTTPTransport(verify=tls)]
+        self._idle = [_Pool(tls)]
 
     def send(self, attempt: Attempt) -> Outcome:
         exchange = _Exchange(attempt, self._key)
         try:
             pool = self._idle.pop()
         except IndexError:
-            pool = httpx.HTTPTransport(verify=self._tls)
+            pool = _Pool(self._tls)
         try:
-            with closing(pool.handle_request(exchange.build_request())) as response:
+            with closing(pool.send(exchange.build_request())) as response:
                 for chunk in response.iter_bytes():
                     exchange.add_chunk(chunk)
         except SEND_ERRORS as error:
@@ -68,14 +125,14 @@ class AsyncTransport:
     def __init__(self, key: str, tls: ssl.SSLContext) -> None:
         self._key = key
         self._tls = tls
-        self._pools: dict[asyncio.AbstractEventLoop, AsyncGenerator[list[httpx.AsyncHTTPTransport], None]] = {}
+        self._pools: dict[asyncio.AbstractEventLoop, AsyncGenerator[list[_AsyncPool], None]] = {}
 
     async def send(self, attempt: Attempt) -> Outcome:
         exchange = _Exchange(attempt, self._key)
         idle = await self._idle_pools()
-        pool = idle.pop() if idle else httpx.AsyncHTTPTransport(verify=self._tls)
+        pool = idle.pop() if idle else _AsyncPool(self._tls)
         try:
-            async with aclosing(await pool.handle_async_request(exchange.build_request())) as response:
+            async with aclosing(await pool.send(exchange.build_request())) as response:
                 async for chunk in response.aiter_bytes():
                     exchange.add_chunk(chunk)
         except SEND_ERRORS as error:
@@ -95,7 +152,7 @@ class AsyncTransport:
         if holder := self._pools.pop(asyncio.get_running_loop(), None):
             await holder.aclose()
 
-    async def _idle_pools(self) -> list[httpx.AsyncHTTPTransport]:
+    async def _idle_pools(self) -> list[_AsyncPool]:
         loop = asyncio.get_running_loop()
         if loop not in self._pools:
             for other in list(self._pools):
@@ -105,9 +162,9 @@ class AsyncTransport:
         return await anext(self._pools[loop])
 
 
-async def _hold_pools() -> AsyncGenerator[list[httpx.AsyncHTTPTransport], None]:
+async def _hold_pools() -> AsyncGenerator[list[_AsyncPool], None]:
     """Keeps yielding one list. asyncio closes a generator, and so the pools, when it is discarded or its loop ends."""
-    pools: list[httpx.AsyncHTTPTransport] = []
+    pools: list[_AsyncPool] = []
     try:
         while True:
             yield pools
