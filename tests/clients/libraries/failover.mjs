@@ -101,6 +101,126 @@ for (const backend of API_BACKENDS) {
   });
 }
 
+/** Source: the responses of a node without a quorum, in docs/http-api.md. */
+const isolated = (body, unreachable = ["b", "c"]) => () => [202, { ...body, unreachable }, { connection: "close" }];
+const respond = (body) => () => [202, body];
+const notFound = () => [404, { error: { code: "not_found", message: "not found" } }];
+
+/** Starts one address for each fault. `CLOSED_URL` stands for a node that is down. */
+async function startAddresses(defer, ...faults) {
+  const start = (fault, index) => (fault === CLOSED_URL ? { url: `${fault}/${index}`, bodies: [] } : startProxy(defer, node, ...[fault].flat()));
+  const proxies = await Promise.all(faults.map(start));
+  return { urls: proxies.map(({ url }) => url), counts: () => proxies.map(({ bodies }) => bodies.length) };
+}
+
+const MEMBERS = { users: ["ann"] };
+const CONFIRMED_CALLS = {
+  join: (api) => api.join("a", MEMBERS),
+  leave: (api) => api.leave("a", MEMBERS),
+  disconnectUser: (api) => api.disconnectUser("ann"),
+  disconnectSocket: (api) => api.disconnectSocket("id"),
+  logOutUser: (api) => api.logOutUser("ann"),
+  logOutDevice: (api) => api.logOutDevice("ann", "phone"),
+  deleteSession: (api) => api.deleteSession("id"),
+};
+
+for (const backend of API_BACKENDS) {
+  const test = (name, body) => check(`${backend.name} Api after an isolated node ${name}`, body);
+  const [alone, confirm] = [isolated({ sockets: 0 }), respond({ sockets: 0 })];
+  const unconfirmed = (...unreachable) => ({ code: "unconfirmed", maybeApplied: true, unreachable });
+
+  test("stays with the node that confirms", async (defer) => {
+    for (const call of Object.values(CONFIRMED_CALLS)) {
+      const { urls, counts } = await startAddresses(defer, alone, CLOSED_URL, refuse("unavailable"), alone, confirm);
+      const api = backend.api(urls);
+      for (let round = 0; round < 2; round++) await call(api);
+      assert.deepEqual(counts(), [1, 0, 1, 1, 2]);
+    }
+  });
+
+  test("tries each address, also in concurrent calls", async (defer) => {
+    const api = backend.api((await startAddresses(defer, alone, alone, confirm, alone, alone)).urls);
+    await Promise.all(Object.values(CONFIRMED_CALLS).map((call) => call(api)));
+  });
+
+  test("makes four attempts at one address", async (defer) => {
+    const { urls, counts } = await startAddresses(defer, [alone, alone, alone, confirm, alone]);
+    await backend.api(urls).join("a", MEMBERS);
+    await assert.rejects(backend.api(urls).join("a", MEMBERS), unconfirmed("b", "c"));
+    assert.deepEqual(counts(), [8]);
+  });
+
+  test("ends at a response that lacks only one node", async (defer) => {
+    const { urls, counts } = await startAddresses(defer, alone, isolated({ sockets: 0 }, ["a"]), confirm);
+    const api = backend.api(urls);
+    for (let round = 0; round < 2; round++) await assert.rejects(api.join("a", MEMBERS), unconfirmed("a"));
+    assert.deepEqual(counts(), [1, 2, 0]);
+  });
+
+  test("throws unconfirmed at a last survivor, and stays there", async (defer) => {
+    const { urls, counts } = await startAddresses(defer, alone, CLOSED_URL, CLOSED_URL);
+    const api = backend.api(urls, { timeout: 120_000 });
+    for (const call of Object.values(CONFIRMED_CALLS)) await assert.rejects(call(api), unconfirmed("b", "c"));
+    assert.deepEqual(counts(), [14, 0, 0]);
+  });
+
+  test("takes no later error for the result", async (defer) => {
+    const { urls } = await startAddresses(defer, [isolated({}), notFound], loseResponse, notFound);
+    await assert.rejects(backend.api(urls).deleteSession("id"), unconfirmed("b", "c"));
+  });
+
+  test("keeps the deadline, and moves on in later calls", async (defer) => {
+    const { urls, counts } = await startAddresses(defer, alone, [hang, confirm], hang);
+    const api = backend.api(urls, { timeout: 4000 });
+    await assert.rejects(api.join("a", MEMBERS), unconfirmed("b", "c"));
+    await api.join("a", MEMBERS);
+    assert.deepEqual(counts(), [1, 2, 0]);
+  });
+
+  test("returns the largest count of sockets", async (defer) => {
+    for (const [first, second] of [[2, 1], [1, 2]]) {
+      const { urls } = await startAddresses(defer, isolated({ sockets: first }), respond({ sockets: second }));
+      assert.deepEqual(await backend.api(urls).leave("a", MEMBERS), { sockets: 2 });
+    }
+  });
+
+  test("takes not_found for the confirmation of a disconnect", async (defer) => {
+    const disconnect = async (sockets) => backend.api((await startAddresses(defer, isolated({ sockets }), notFound)).urls).disconnectSocket("id");
+    assert.deepEqual(await disconnect(1), { sockets: 1 });
+    await assert.rejects(disconnect(0), { code: "not_found", maybeApplied: true });
+  });
+
+  test("returns the most complete presence", async (defer) => {
+    const read = async (...faults) => backend.api((await startAddresses(defer, ...faults)).urls).presence("a");
+    const partial = (count, unreachable) => isolated({ users: [], count }, unreachable);
+    assert.deepEqual(await read(partial(5), respond({ users: [], count: 1 })), { users: [], count: 1 });
+    const best = await read(partial(5, ["b", "c", "d"]), partial(2), partial(1), CLOSED_URL);
+    assert.deepEqual(best, { users: [], count: 2, unreachable: ["b", "c"] });
+  });
+
+  const session = { userId: "ann", sessionID: "id" };
+  const unshared = { ...session, unreachable: ["b", "c"] };
+
+  test("returns a new session as it is, and moves on in later calls", async (defer) => {
+    const { urls, counts } = await startAddresses(defer, isolated(session), CLOSED_URL, respond(session));
+    const api = backend.api(urls);
+    assert.deepEqual([await api.createSession({ userId: "ann" }), counts()], [unshared, [1, 0, 0]]);
+    assert.deepEqual([await api.createSession({ userId: "ann" }), counts()], [session, [1, 0, 1]]);
+  });
+
+  test("repeats the replacement of a session", async (defer) => {
+    const replace = async (other) => backend.api((await startAddresses(defer, isolated(session), other)).urls).createSession(session);
+    assert.deepEqual([await replace(respond(session)), await replace(CLOSED_URL)], [session, unshared]);
+  });
+
+  test("keeps creating sessions at a last survivor whose peers are silent", async (defer) => {
+    const { urls, counts } = await startAddresses(defer, isolated(session), hang, hang);
+    const api = backend.api(urls);
+    for (let round = 0; round < 5; round++) assert.deepEqual(await api.createSession({ userId: "ann" }), unshared);
+    assert.deepEqual(counts(), [5, 2, 2]);
+  });
+}
+
 for (const [sender, create] of senders) {
   const emitTwice = async (url) => {
     const [emit, room] = [create(url), newRoom()];

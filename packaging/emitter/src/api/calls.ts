@@ -4,6 +4,12 @@ import { ApiError } from "./error";
 import type { EncodedEmit, Request } from "./request";
 import { type Body, type Outcome, readNodeError } from "./transport";
 
+/**
+ * A node that misses this many others may be the one that is cut off. With fewer, another node would do no better, and a
+ * retry would seem to succeed as soon as the missing node counts as dead.
+ */
+const MIN_UNREACHABLE_OF_ISOLATED = 2;
+
 export interface Call {
   /** The request for the next attempt. */
   readonly request: Request;
@@ -57,12 +63,42 @@ export class EmitCall extends SingleCall {
   }
 }
 
+/** A call whose response lists the nodes that it lacks. It keeps the most complete response of its attempts. */
+export class ClusterCall extends SingleCall {
+  constructor(
+    request: Request,
+    /** Whether the request may be sent to other nodes after a response. */
+    readonly isRepeatable = true,
+  ) {
+    super(request);
+  }
+
+  /** Whether all responses so far, and at least one, came from nodes that may be cut off. */
+  get isIsolated(): boolean {
+    return unreachableOf(this.body).length >= MIN_UNREACHABLE_OF_ISOLATED;
+  }
+
+  override record(outcome: Outcome): Failure | undefined {
+    const isWorse = "body" in outcome && this.body && isLessComplete(outcome.body, this.body);
+    return isWorse ? undefined : super.record(outcome);
+  }
+}
+
+function unreachableOf(body: Body | undefined): string[] {
+  return Array.isArray(body?.unreachable) ? body.unreachable : [];
+}
+
+function isLessComplete(body: Body, other: Body): boolean {
+  const difference = unreachableOf(body).length - unreachableOf(other).length;
+  // Only presence has a `count`.
+  return difference === 0 ? Number(body.count) < Number(other.count) : difference > 0;
+}
+
 /** A join or removal, which every node must confirm. */
-export class ConfirmedCall extends SingleCall {
+export class ConfirmedCall extends ClusterCall {
   override finish(): Body | ApiError {
-    const unreachable = this.body?.unreachable as string[] | undefined;
-    if (!unreachable?.length) return super.finish();
-    // No retry: it would seem to succeed as soon as those nodes count as dead.
+    const unreachable = unreachableOf(this.body);
+    if (unreachable.length === 0) return super.finish();
     const warning = typeof this.body?.warning === "string" ? `; ${this.body.warning}` : "";
     const message = `these nodes did not confirm the change: ${unreachable.join(", ")}${warning}`;
     return new ApiError("unconfirmed", message, { maybeApplied: true, unreachable });
@@ -70,21 +106,40 @@ export class ConfirmedCall extends SingleCall {
 }
 
 export class SocketActionCall extends ConfirmedCall {
+  /** The largest count of any attempt. A repeated removal no longer finds the sockets that an earlier one removed. */
+  protected socketCount = 0;
+
   constructor(path: string, body: string) {
     super({ method: "POST", path, body, expects: "sockets" });
   }
 
+  override record(outcome: Outcome): Failure | undefined {
+    if ("body" in outcome) this.socketCount = Math.max(this.socketCount, Number(outcome.body.sockets));
+    return super.record(outcome);
+  }
+
   override finish(): Body | ApiError {
-    // The node also disconnects a socket that it reports as not found because it is offline.
-    if (this.error?.code === "not_found") this.error.maybeApplied = true;
+    if (this.body) this.body.sockets = this.socketCount;
     return super.finish();
+  }
+}
+
+export class DisconnectSocketCall extends SocketActionCall {
+  override record(outcome: Outcome): Failure | undefined {
+    if (!("error" in outcome && outcome.error.code === "not_found")) return super.record(outcome);
+    // A quorum has confirmed that the socket is gone, which settles an earlier, unconfirmed attempt.
+    this.body = undefined;
+    if (this.socketCount > 0) return super.record({ body: { sockets: this.socketCount } });
+    // The node also disconnects a socket that it reports as not found because it is offline.
+    outcome.error.maybeApplied = true;
+    return super.record(outcome);
   }
 }
 
 export class DeleteSessionCall extends ConfirmedCall {
   override record(outcome: Outcome): Failure | undefined {
     const hasEndedEarlier = this.error?.code === "no_response" && "error" in outcome && outcome.error.code === "not_found";
-    return super.record(hasEndedEarlier ? { body: {} } : outcome);
+    return super.record(hasEndedEarlier && !this.body ? { body: {} } : outcome);
   }
 }
 

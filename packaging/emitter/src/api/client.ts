@@ -1,6 +1,16 @@
-import { Attempts, NodeList } from "../failover";
+import { Attempts, NodeList, planQuorumSearch } from "../failover";
 import { type NodeOptions, readAddresses, readKey } from "../settings";
-import { BatchCall, type Call, ConfirmedCall, DeleteSessionCall, EmitCall, SingleCall, SocketActionCall } from "./calls";
+import {
+  BatchCall,
+  type Call,
+  ClusterCall,
+  ConfirmedCall,
+  DeleteSessionCall,
+  DisconnectSocketCall,
+  EmitCall,
+  SingleCall,
+  SocketActionCall,
+} from "./calls";
 import { ApiError } from "./error";
 import { encodeEmit, encodeJson, encodePath, encodeQuery, type Request } from "./request";
 import { send } from "./transport";
@@ -9,6 +19,7 @@ import type {
   Acknowledged,
   Affected,
   AnyEvents,
+  CreatedSession,
   DeletedHistory,
   DeleteHistoryQuery,
   Disconnect,
@@ -79,8 +90,10 @@ export class Api<Events = AnyEvents> {
   }
 
   /** Creates a session, or replaces the one with the same `sessionID`. */
-  async createSession(session: NewSession): Promise<Session> {
-    return await this.request({ method: "POST", path: "/sessions", body: encodeJson(session), expects: "sessionID" });
+  async createSession(session: NewSession): Promise<CreatedSession> {
+    const request: Request = { method: "POST", path: "/sessions", body: encodeJson(session), expects: "sessionID" };
+    // Without an id, each node would create another session.
+    return await this.run(new ClusterCall(request, Boolean(session?.sessionID)));
   }
 
   async getSession(sessionId: string): Promise<Session> {
@@ -117,13 +130,13 @@ export class Api<Events = AnyEvents> {
   }
 
   async disconnectSocket(socketId: string, options: Disconnect = {}): Promise<Affected> {
-    return await this.run(new SocketActionCall(encodePath`/sockets/${socketId}/disconnect`, encodeJson(options)));
+    return await this.run(new DisconnectSocketCall(encodePath`/sockets/${socketId}/disconnect`, encodeJson(options)));
   }
 
   /** Returns one page of the users in a room. */
   async presence(room: string, query: PageQuery = {}): Promise<Presence> {
     const path = encodePath`/rooms/${room}/presence` + encodeQuery(query);
-    return await this.request({ method: "GET", path, expects: "users" });
+    return await this.run(new ClusterCall({ method: "GET", path, expects: "users" }));
   }
 
   /** Returns one page of a recoverable room's events. */
@@ -143,15 +156,16 @@ export class Api<Events = AnyEvents> {
   }
 
   private async run<Response>(call: Call): Promise<Response> {
-    await this.sendWithRetries(call);
+    const attempts = new Attempts(this.nodes);
+    const deadline = performance.now() + this.timeoutMs;
+    await this.sendWithRetries(call, attempts, deadline);
+    if (call instanceof ClusterCall && call.isIsolated) await this.searchForQuorum(call, attempts, deadline);
     const result = call.finish();
     if (result instanceof ApiError) throw result;
     return result as Response;
   }
 
-  private async sendWithRetries(call: Call): Promise<void> {
-    const attempts = new Attempts(this.nodes);
-    const deadline = performance.now() + this.timeoutMs;
+  private async sendWithRetries(call: Call, attempts: Attempts, deadline: number): Promise<void> {
     const { ackTimeoutMs } = call;
     for (let remainingMs = this.timeoutMs; remainingMs > 0; remainingMs = deadline - performance.now()) {
       const timeoutMs = ackTimeoutMs === undefined ? Math.min(remainingMs, attempts.timeoutMs) : remainingMs + ackTimeoutMs;
@@ -169,5 +183,15 @@ export class Api<Events = AnyEvents> {
       await new Promise((resolve) => setTimeout(resolve, delayMs));
     }
     attempts.giveUp();
+  }
+
+  /** Repeats a call at the other addresses, and stays with the first whose node is not isolated. */
+  private async searchForQuorum(call: ClusterCall, { address: isolated, timeoutMs }: Attempts, deadline: number): Promise<void> {
+    for (const address of planQuorumSearch(this.nodes, isolated)) {
+      const now = performance.now();
+      if (!call.isRepeatable || now + MIN_ATTEMPT_MS > deadline) return this.nodes.leaveIsolated(isolated, now);
+      call.record(await send(address, this.key(), call.request, Math.min(deadline - now, timeoutMs)));
+      if (!call.isIsolated) return this.nodes.select(address);
+    }
   }
 }

@@ -94,6 +94,9 @@ export interface Session {
   claims?: Record<string, unknown>;
 }
 
+/** Has `unreachable` if the node lacks a quorum, so other nodes may not know the session yet. */
+export interface CreatedSession extends Session, ClusterResponse {}
+
 /** Selects the sockets that match any of `users`, `sockets` and `rooms`. */
 export interface Members {
   users?: readonly string[];

@@ -11,6 +11,10 @@ from .types import Accepted, Acknowledged, Affected, BatchResponse, LoggedOut
 
 Response = TypeVar("Response")
 
+MIN_UNREACHABLE_OF_ISOLATED = 2
+"""A node that misses this many others may be the one that is cut off. With fewer, another node would do no better,
+and a retry would seem to succeed as soon as the missing node counts as dead."""
+
 
 class Call(Generic[Response]):
     def __init__(self, request: Request, ack_timeout: float | None = None) -> None:
@@ -50,14 +54,42 @@ class EmitCall(Call[Accepted | Acknowledged]):
         return super().finish()
 
 
-class ConfirmedCall(Call[Response]):
+class ClusterCall(Call[Response]):
+    """A call whose response lists the nodes that it lacks. It keeps the most complete response of its attempts."""
+
+    def __init__(self, request: Request, is_repeatable: bool = True) -> None:
+        super().__init__(request)
+        self.is_repeatable = is_repeatable
+        """Whether the request may be sent to other nodes after a response."""
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether all responses so far, and at least one, came from nodes that may be cut off."""
+        return len(_unreachable_of(self._body)) >= MIN_UNREACHABLE_OF_ISOLATED
+
+    def record(self, outcome: Outcome) -> Failure | None:
+        if self._body and (isinstance(outcome, Failed) or _completeness(outcome) < _completeness(self._body)):
+            return None
+        return super().record(outcome)
+
+
+def _unreachable_of(body: Body) -> list[str]:
+    unreachable = body.get("unreachable")
+    return unreachable if isinstance(unreachable, list) else []
+
+
+def _completeness(body: Body) -> tuple[int, int]:
+    # Only presence has a `count`.
+    return -len(_unreachable_of(body)), body.get("count", 0)
+
+
+class ConfirmedCall(ClusterCall[Response]):
     """A join or removal, which every node must confirm."""
 
     def finish(self) -> Response | ApiError:
-        unreachable = self._body.get("unreachable")
+        unreachable = _unreachable_of(self._body)
         if not unreachable:
             return super().finish()
-        # No retry: it would seem to succeed as soon as those nodes count as dead.
         message = f"these nodes did not confirm the change: {', '.join(unreachable)}"
         if warning := self._body.get("warning"):
             message += f"; {warning}"
@@ -69,12 +101,31 @@ class ConfirmedCall(Call[Response]):
 class SocketActionCall(ConfirmedCall[Affected]):
     def __init__(self, path: str, body: str) -> None:
         super().__init__(Request("POST", path, body, "sockets"))
+        # The largest count of any attempt. A repeated removal no longer finds the sockets that an earlier one removed.
+        self._socket_count = 0
+
+    def record(self, outcome: Outcome) -> Failure | None:
+        if not isinstance(outcome, Failed) and isinstance(count := outcome["sockets"], int):
+            self._socket_count = max(self._socket_count, count)
+        return super().record(outcome)
 
     def finish(self) -> Affected | ApiError:
-        # The node also disconnects a socket that it reports as not found because it is offline.
-        if self._error and self._error.code == "not_found":
-            self._error.maybe_applied = True
+        if self._body:
+            self._body["sockets"] = self._socket_count
         return super().finish()
+
+
+class DisconnectSocketCall(SocketActionCall):
+    def record(self, outcome: Outcome) -> Failure | None:
+        if not (isinstance(outcome, Failed) and outcome.error.code == "not_found"):
+            return super().record(outcome)
+        # A quorum has confirmed that the socket is gone, which settles an earlier, unconfirmed attempt.
+        self._body = {}
+        if self._socket_count > 0:
+            return super().record({"sockets": self._socket_count})
+        # The node also disconnects a socket that it reports as not found because it is offline.
+        outcome.error.maybe_applied = True
+        return super().record(outcome)
 
 
 class DeleteSessionCall(ConfirmedCall[LoggedOut]):

@@ -10,10 +10,19 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from ..encoding import Encoder, Serializer
-from .calls import BatchCall, Call, ConfirmedCall, DeleteSessionCall, EmitCall, SocketActionCall
+from .calls import (
+    BatchCall,
+    Call,
+    ClusterCall,
+    ConfirmedCall,
+    DeleteSessionCall,
+    DisconnectSocketCall,
+    EmitCall,
+    SocketActionCall,
+)
 from .error import ApiError
 from .outcome import Request
-from .types import DeletedHistory, History, LoggedOut, Presence, Session
+from .types import CreatedSession, DeletedHistory, History, LoggedOut, Presence, Session
 
 MAX_ACK_TIMEOUT_MS = 60_000
 
@@ -33,8 +42,10 @@ class Routes:
     def emit_batch(self, emits: Iterable[Fields]) -> BatchCall:
         return BatchCall([self.emit(emit) for emit in emits])
 
-    def create_session(self, session: Fields) -> Call[Session]:
-        return Call(Request("POST", "/sessions", self._json(session), "sessionID"))
+    def create_session(self, session: Fields) -> Call[CreatedSession]:
+        # Without an id, each node would create another session.
+        has_id = isinstance(session, Mapping) and bool(session.get("sessionID"))
+        return ClusterCall(Request("POST", "/sessions", self._json(session), "sessionID"), is_repeatable=has_id)
 
     def get_session(self, session_id: str) -> Call[Session]:
         return Call(Request("GET", self._path("sessions", session_id), expects="sessionID"))
@@ -58,10 +69,11 @@ class Routes:
         return SocketActionCall(self._path("users", user_id, "disconnect"), self._json(options or {}))
 
     def disconnect_socket(self, socket_id: str, options: Fields | None) -> SocketActionCall:
-        return SocketActionCall(self._path("sockets", socket_id, "disconnect"), self._json(options or {}))
+        return DisconnectSocketCall(self._path("sockets", socket_id, "disconnect"), self._json(options or {}))
 
     def presence(self, room: str, query: Fields | None) -> Call[Presence]:
-        return Call(Request("GET", self._path("rooms", room, "presence") + _encode_query(query), expects="users"))
+        path = self._path("rooms", room, "presence") + _encode_query(query)
+        return ClusterCall(Request("GET", path, expects="users"))
 
     def history(self, room: str, query: Fields | None) -> Call[History]:
         return Call(Request("GET", self._path("rooms", room, "history") + _encode_query(query), expects="events"))

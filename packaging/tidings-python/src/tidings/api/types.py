@@ -96,6 +96,10 @@ class Session(_Claims):
     expires: str
 
 
+class CreatedSession(Session, _ClusterResponse):
+    """Has `unreachable` if the node lacks a quorum, so other nodes may not know the session yet."""
+
+
 class Members(TypedDict, total=False):
     """Selects the sockets that match any of `users`, `sockets` and `rooms`."""
 
