@@ -2,11 +2,12 @@
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
 import { Random } from "../differential/random.mjs";
-import { check, runChecks } from "../lib/check.mjs";
+import { check, runChecks, until } from "../lib/check.mjs";
 import { connectClient } from "../lib/clients.mjs";
 import { serveJson } from "../lib/json-server.mjs";
-import { atExit, startNode } from "../lib/node.mjs";
-import { LANGUAGES, library } from "./backends.mjs";
+import { API_KEY, atExit, startNode } from "../lib/node.mjs";
+import { LANGUAGES, library, pathOf, PYTHON } from "./backends.mjs";
+import { run } from "./support.mjs";
 
 const secret = "what both sides know, é";
 let signed;
@@ -51,6 +52,24 @@ for (const { name, hooks } of LANGUAGES) {
     }
   });
 }
+
+check("Python: a client's long number or deep nesting fails no hook request, history or acknowledgement", async (defer) => {
+  let request;
+  const url = await serveJson(defer, ({ headers }, body) => {
+    request = { BODY: body, SIGNATURE: headers["tidings-signature"], SECRET: secret };
+    return [200, { results: [] }];
+  });
+  const node = await startNode(defer, `[[hooks]]\nurl = "${url}"\nsecret = "${secret}"\nevents = ["say"]`);
+  const socket = await connectClient(node, await node.session("ann"));
+  const values = `${"9".repeat(5000)},${"[".repeat(995)}{"a":1}${"]".repeat(995)}`;
+  socket.io.engine.send(`2["say",${values}]`);
+  socket.io.on("packet", ({ id }) => id !== undefined && socket.io.engine.send(`3${id}[[${values}]]`));
+  await until("the hook is called", () => request);
+  const headers = { authorization: `Bearer ${API_KEY}` };
+  const stored = await fetch(`${node.privateUrl}/api/v1/emit`, { method: "POST", headers, body: `{"room":"trades:bob","event":"note","args":[${values}]}` });
+  assert.equal(stored.status, 202, await stored.text());
+  await run(PYTHON, [pathOf("decoding.py")], { env: { ...request, TIDINGS_URL: node.privateUrl, TIDINGS_API_KEY: API_KEY } });
+});
 
 check("JavaScript: the body can be bytes", async () => {
   for (const body of [Buffer.from(` ${signed.body}`).subarray(1), new TextEncoder().encode(signed.body).buffer]) {

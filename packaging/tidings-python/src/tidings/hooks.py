@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import hmac
-import json
 import re
 import time
 from typing import Any, TypedDict
+
+from .decoding import loads
 
 MAX_AGE_SECONDS = 300
 
@@ -60,5 +61,5 @@ def verify_hook(body: bytes | bytearray | str, signature: str | None, secret: st
         raise HookError("the signature does not match; check the secret, and pass the raw body")
     if abs(time.time() - int(header[1])) > MAX_AGE_SECONDS:
         raise HookError("the request was not signed within five minutes of now; check the clocks")
-    events: list[HookEvent] = json.loads(content)["events"]
+    events: list[HookEvent] = loads(content)["events"]
     return events

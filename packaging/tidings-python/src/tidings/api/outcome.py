@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass, replace
 from typing import Any
 
+from ..decoding import loads
 from ..diagnosis import address_hint, key_hint
 from ..failover import Failure, classify_code
 from .error import ApiError
@@ -85,7 +85,7 @@ def _describe_foreign_response(address: str, status: int) -> Failed:
 
 def _parse_object(content: bytes) -> Body | None:
     try:
-        value = json.loads(content)
-    except (ValueError, RecursionError):
+        value = loads(content)
+    except ValueError:
         return None
     return value if isinstance(value, dict) else None
