@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { atExit, startNode } from "../lib/node.mjs";
 import { API_BACKENDS, LANGUAGES } from "./backends.mjs";
-import { CLOSED_URL, CONFIG, errorOf, hang, loseResponse, newRoom, note, pass, refuse, startProxy, storedNotes } from "./support.mjs";
+import { CLOSED_URL, CONFIG, errorOf, hang, loseResponse, newRoom, note, pass, refuse, startBalancer, startProxy, storedNotes } from "./support.mjs";
 
 const node = await startNode(atExit, CONFIG);
 const badGateway = ({ forward }) => forward().then(() => [502, "Bad Gateway"]);
@@ -218,6 +218,54 @@ for (const backend of API_BACKENDS) {
     const api = backend.api(urls);
     for (let round = 0; round < 5; round++) assert.deepEqual(await api.createSession({ userId: "ann" }), unshared);
     assert.deepEqual(counts(), [5, 2, 2]);
+  });
+}
+
+const POOL_SIZE = 16;
+const times = (count, call) => Promise.all(Array.from({ length: count }, call));
+const failEach = ({ body }) => [202, { results: body.map(() => refuse("unavailable")()[1]) }];
+
+for (const backend of API_BACKENDS) {
+  const cases = {
+    "an emit": [refuse("unavailable"), (api) => api.emit(note("a", 1))],
+    "a batch": [failEach, (api) => api.emitBatch([note("a", 1)])],
+    "a join": [isolated({ sockets: 0 }), (api) => api.join("a", MEMBERS)],
+  };
+  for (const [name, [fault, call]] of Object.entries(cases)) {
+    check(`${backend.name} Api retries ${name} on a new connection to a balancer`, async (defer) => {
+      for (const callCount of [1, POOL_SIZE / 2]) {
+        const balancer = await startBalancer(defer, node, POOL_SIZE, fault);
+        const api = backend.api(balancer.url);
+        await times(POOL_SIZE, () => api.presence("a"));
+        await times(callCount, () => call(api));
+        assert.ok(balancer.faultCount >= 1 && balancer.faultCount <= callCount, `${balancer.faultCount} faults in ${callCount} calls`);
+      }
+    });
+  }
+}
+
+for (const backend of API_BACKENDS) {
+  check(`${backend.name} Api closes all its connections to a balancer after one fault`, async (defer) => {
+    const balancer = await startBalancer(defer, node, POOL_SIZE, refuse("unavailable"));
+    const api = backend.api(balancer.url);
+    await times(POOL_SIZE, () => api.presence("a"));
+    await api.emit(note("a", 1));
+    await times(POOL_SIZE, () => api.emit(note("a", 2)));
+    assert.equal(balancer.faultCount, 1);
+  });
+}
+
+for (const backend of LANGUAGES) {
+  check(`${backend.name} Emitter retries on a new connection to a balancer`, async (defer) => {
+    for (const fault of [refuse("unavailable"), failEach]) {
+      const [sockets, room] = [new Set(), newRoom()];
+      const respondAndClose = (exchange) => [...fault(exchange).slice(0, 2), { connection: "close" }];
+      const record = (handle) => (exchange) => sockets.add(exchange.request.socket) && handle(exchange);
+      const emitter = backend.emitter((await startProxy(defer, node, record(respondAndClose), record(pass))).url);
+      await emitter.emit(note(room, 1));
+      await emitter.flush();
+      assert.deepEqual([sockets.size, await storedNotes(node, room)], [2, [1]]);
+    }
   });
 }
 

@@ -1,6 +1,7 @@
 """The Python package across threads, forks, event loops and the exit. emitter.mjs supplies the node."""
 
 import asyncio
+import contextlib
 import functools
 import gc
 import multiprocessing
@@ -15,6 +16,7 @@ import threading
 import time
 import unittest
 import uuid
+import warnings
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
@@ -233,6 +235,16 @@ class Lifecycle(unittest.TestCase):
 
         asyncio.run(use())
         self.assertEqual(self.stored(), list(range(5)))
+
+    def test_async_api_works_on_a_loop_after_shutdown_asyncgens(self):
+        api = AsyncApi()
+        with contextlib.closing(asyncio.new_event_loop()) as loop, warnings.catch_warnings():
+            # asyncio warns of each generator that starts after that call, also of those in httpx.
+            warnings.filterwarnings("ignore", "asynchronous generator")
+            for data in range(3):
+                loop.run_until_complete(api.emit(self.note(data)))
+                loop.run_until_complete(loop.shutdown_asyncgens())
+        self.assertEqual((usage(), self.stored()), (self.idle, [0, 1, 2]))
 
     def test_concurrent_calls_never_get_the_same_connection(self):
         barrier, connections = threading.Barrier(2, timeout=20), []

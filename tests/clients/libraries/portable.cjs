@@ -1,11 +1,14 @@
 // Uses the library with nothing but web APIs, so that runtimes.mjs can run it anywhere.
-module.exports = async function ({ Api, ApiError, verifyHook }, { urls, lossyUrl, flakyUrl, key, room, hook }) {
+module.exports = async function ({ Api, ApiError, verifyHook }, { urls, lossyUrl, flakyUrl, balancerUrl, poolSize, key, room, hook }) {
   const api = new Api({ url: urls, key });
   const describe = (error) => [error instanceof ApiError, error.code, error.maybeApplied];
   const lossy = new Api({ url: lossyUrl, key });
   const flaky = new Api({ url: flakyUrl, key });
   await lossy.presence(room);
+  const balanced = new Api({ url: balancerUrl, key });
+  await Promise.all(Array.from({ length: poolSize }, () => balanced.presence(room)));
   return {
+    joined: await balanced.join(room, { users: ["ann"] }).catch(describe),
     kept: (await api.emit({ room, event: "note", data: "é" })).kept,
     stored: (await api.history(room, { limit: 5 })).events.map(({ args }) => args[0]),
     rejected: await api.emit({ room: "", event: "note" }).catch(describe),

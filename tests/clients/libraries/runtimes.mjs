@@ -8,7 +8,7 @@ import { check, runChecks } from "../lib/check.mjs";
 import { API_KEY, atExit, createTempDir, spawnChild, startNode } from "../lib/node.mjs";
 import { folder } from "../link/installed.mjs";
 import { pathOf } from "./backends.mjs";
-import { CLOSED_URL, CONFIG, loseResponse, newRoom, note, pass, run, startProxy, storedNotes } from "./support.mjs";
+import { CLOSED_URL, CONFIG, loseResponse, newRoom, note, pass, run, startBalancer, startProxy, storedNotes } from "./support.mjs";
 
 const node = await startNode(atExit, CONFIG);
 const cwd = createTempDir("application-");
@@ -63,8 +63,12 @@ for (const [name, use] of Object.entries(RUNTIMES)) {
     const lossy = await startProxy(defer, node, pass, loseResponse);
     // workerd resends a DELETE by itself, as docs/emitter-api.md says.
     const flaky = await startProxy(defer, node, pass, name === "workerd" ? pass : loseResponse, pass);
-    const output = await use({ urls: [CLOSED_URL, node.privateUrl], lossyUrl: lossy.url, flakyUrl: flaky.url, key: API_KEY, room: newRoom(), hook });
+    const poolSize = 6;
+    const balancer = await startBalancer(defer, node, poolSize, () => [202, { sockets: 0, unreachable: ["b", "c"] }]);
+    const addresses = { urls: [CLOSED_URL, node.privateUrl], lossyUrl: lossy.url, flakyUrl: flaky.url, balancerUrl: balancer.url };
+    const output = await use({ ...addresses, poolSize, key: API_KEY, room: newRoom(), hook });
     assert.deepEqual(JSON.parse(output), {
+      joined: { sockets: 0 },
       kept: true,
       stored: ["é"],
       rejected: [true, "invalid_params", false],
@@ -75,6 +79,32 @@ for (const [name, use] of Object.entries(RUNTIMES)) {
     assert.equal(lossy.bodies.length, 2, "the runtime's fetch must not resend an emit with ack");
   });
 }
+
+// `patchFetch` of Next.js 14.2, reduced to its rules for a route without settings. Source: `createPatchedFetcher` in
+// packages/next/src/server/lib/patch-fetch.ts. It caches each response with status 200, whatever the method, unless the
+// request has `cache: "no-store"` or `next: { revalidate: 0 }`. In a static rendering, either throws a
+// `DynamicServerError`, which Next.js recognizes by its `digest`.
+const NEXT_PROGRAM = `import { Api } from "@tidings/emitter/api";
+  const [original, cache] = [fetch, new Map()];
+  let isStatic = false;
+  globalThis.fetch = async (url, init) => {
+    const isUncached = init.cache === "no-store" || init.next?.revalidate === 0;
+    if (isUncached && isStatic) throw Object.assign(new Error("Dynamic server usage"), { digest: "DYNAMIC_SERVER_USAGE" });
+    const key = JSON.stringify([url, init.method, init.body]);
+    const response = cache.get(key) ?? (await original(url, init));
+    if (!isUncached && response.status === 200) cache.set(key, response);
+    return response.clone();
+  };
+  const api = new Api(JSON.parse(process.env.INPUT));
+  for (const method of ["presence", "presence", "logOutUser", "logOutUser"]) await api[method]("a");
+  isStatic = true;
+  console.log(await api.presence("a").catch((error) => error.digest));`;
+
+check("Next.js caches no response, and learns that a page is dynamic", async (defer) => {
+  const { url, bodies } = await startProxy(defer, node, pass, pass, () => [200, { warning: "sessions stay valid" }]);
+  const output = await runHere("node", ["--input-type=module", "--eval", NEXT_PROGRAM], { url, key: API_KEY });
+  assert.deepEqual([bodies.length, output], [4, "DYNAMIC_SERVER_USAGE\n"]);
+});
 
 check("overlapping requests in workerd share one Api", async () => {
   const room = newRoom();

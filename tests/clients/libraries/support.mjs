@@ -4,6 +4,7 @@ import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { text } from "node:stream/consumers";
 import { newHost, PORTS } from "../lib/addresses.mjs";
+import { until } from "../lib/check.mjs";
 import { serveJson } from "../lib/json-server.mjs";
 import { spawnChild } from "../lib/node.mjs";
 
@@ -41,11 +42,35 @@ export async function startProxy(defer, node, ...faults) {
       const response = await node.request(request.method, request.url, sent);
       return [response.status, await response.text()];
     };
+    // JavaScript's `Api` closes its idle connections with these requests.
+    if (request.url === "/health/live") return forward();
     const fault = faults[bodies.length] ?? faults.at(-1) ?? pass;
     bodies.push(body);
     return fault({ forward, request, body });
   });
   return { url, bodies };
+}
+
+/**
+ * Plays a balancer whose first node is cut off after `poolSize` concurrent requests. Their connections stay with that
+ * node, which responds with `fault` and `Connection: close`. New connections reach a healthy node.
+ */
+export async function startBalancer(defer, node, poolSize, fault) {
+  const pooled = new Set();
+  const balancer = { faultCount: 0 };
+  const { url } = await startProxy(defer, node, async (exchange) => {
+    const { socket } = exchange.request;
+    socket.server.keepAliveTimeout = 0;
+    if (pooled.has(socket)) {
+      balancer.faultCount++;
+      const [status, body, headers] = await fault(exchange);
+      return [status, body, { ...headers, connection: "close" }];
+    }
+    if (pooled.size < poolSize) pooled.add(socket);
+    await until("the pool is full", () => pooled.size === poolSize);
+    return exchange.forward();
+  });
+  return Object.assign(balancer, { url });
 }
 
 export const pass = ({ forward }) => forward();

@@ -12,8 +12,9 @@ import {
   SocketActionCall,
 } from "./calls";
 import { ApiError } from "./error";
+import { Pool } from "./pool";
 import { encodeEmit, encodeJson, encodePath, encodeQuery, type Request } from "./request";
-import { send } from "./transport";
+import { type Outcome, send } from "./transport";
 import type {
   Accepted,
   Acknowledged,
@@ -51,6 +52,7 @@ type EmitWithoutAck<Events> = (Emit<Events> & { ack?: undefined }) | TradingEmit
 /** A client of the HTTP API. Each call returns the node's response, or throws an `ApiError`. */
 export class Api<Events = AnyEvents> {
   private readonly nodes: NodeList;
+  private readonly pools: ReadonlyMap<string, Pool>;
   private readonly timeoutMs: number;
   /** A function, so that logging the client does not show the key. */
   private readonly key: () => string;
@@ -65,6 +67,7 @@ export class Api<Events = AnyEvents> {
     if (/[^ -~]/.test(key)) throw new TypeError("the API key must consist of printable ASCII characters");
     this.key = () => key;
     this.nodes = new NodeList(readAddresses(options));
+    this.pools = new Map(this.nodes.addresses.map((address) => [address, new Pool(address)]));
     this.timeoutMs = Number(options.timeout ?? DEFAULT_TIMEOUT_MS);
     if (!(this.timeoutMs >= 1 && this.timeoutMs <= MAX_TIMEOUT_MS)) {
       throw new TypeError(`timeout must be from 1 to ${MAX_TIMEOUT_MS} milliseconds`);
@@ -155,6 +158,10 @@ export class Api<Events = AnyEvents> {
     return this.run(new SingleCall(request));
   }
 
+  private send(address: string, request: Request, timeoutMs: number): Promise<Outcome> {
+    return send(this.pools.get(address) as Pool, this.key(), request, timeoutMs);
+  }
+
   private async run<Response>(call: Call): Promise<Response> {
     const attempts = new Attempts(this.nodes);
     const deadline = performance.now() + this.timeoutMs;
@@ -169,7 +176,7 @@ export class Api<Events = AnyEvents> {
     const { ackTimeoutMs } = call;
     for (let remainingMs = this.timeoutMs; remainingMs > 0; remainingMs = deadline - performance.now()) {
       const timeoutMs = ackTimeoutMs === undefined ? Math.min(remainingMs, attempts.timeoutMs) : remainingMs + ackTimeoutMs;
-      const outcome = await send(attempts.address, this.key(), call.request, timeoutMs);
+      const outcome = await this.send(attempts.address, call.request, timeoutMs);
       // A failover must not leave the client at a wrong address for good.
       if ("error" in outcome && ["invalid_response", "unauthorized"].includes(outcome.error.code)) {
         this.nodes.moveFrom(attempts.address);
@@ -190,7 +197,7 @@ export class Api<Events = AnyEvents> {
     for (const address of planQuorumSearch(this.nodes, isolated)) {
       const now = performance.now();
       if (!call.isRepeatable || now + MIN_ATTEMPT_MS > deadline) return this.nodes.leaveIsolated(isolated, now);
-      call.record(await send(address, this.key(), call.request, Math.min(deadline - now, timeoutMs)));
+      call.record(await this.send(address, call.request, Math.min(deadline - now, timeoutMs)));
       if (!call.isIsolated) return this.nodes.select(address);
     }
   }

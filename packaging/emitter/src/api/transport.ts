@@ -2,6 +2,7 @@
 import { addressHint, describeNetworkError, isConnectError, keyHint } from "../diagnosis";
 import { classifyCode, type Failure } from "../failover";
 import { ApiError } from "./error";
+import { isClosing, type Pool } from "./pool";
 import type { Request } from "./request";
 
 /** The public listener's `not_found`, which must not pass for a session that has already ended. */
@@ -17,13 +18,15 @@ export interface Failed {
 
 export type Outcome = { body: Body } | Failed;
 
-export async function send(address: string, key: string, request: Request, timeoutMs: number): Promise<Outcome> {
+export async function send(pool: Pool, key: string, request: Request, timeoutMs: number): Promise<Outcome> {
+  const { address } = pool;
+  const deadline = performance.now() + timeoutMs;
   const controller = new AbortController();
   const timer = setTimeout(() => controller.abort(), timeoutMs);
   let response: Response;
   let text: string;
   try {
-    response = await fetch(`${address}/api/v1${request.path}`, {
+    ({ response, text } = await pool.fetch(`/api/v1${request.path}`, {
       method: request.method,
       headers: { authorization: `Bearer ${key}`, "content-type": "application/json", "tidings-cancel-on-close": "true" },
       body: request.body,
@@ -31,9 +34,9 @@ export async function send(address: string, key: string, request: Request, timeo
       signal: controller.signal,
       // Bun silently resends a DELETE that fails on a reused connection, which would hide that it may have been applied.
       ...(request.method === "DELETE" && { keepalive: false }),
-    });
-    text = await response.text();
+    }));
   } catch (cause) {
+    if (isNextSignal(cause)) throw cause;
     const isTimeout = controller.signal.aborted;
     const kind = isConnectError(cause) ? "connection_failed" : "no_response";
     const reason = isTimeout ? `the node did not respond within ${Math.round(timeoutMs)} ms` : describeNetworkError(cause);
@@ -45,12 +48,24 @@ export async function send(address: string, key: string, request: Request, timeo
 
   const { ok, status, headers } = response;
   const body = status === 204 ? {} : parseObject(text);
+  if (isClosing(response) && suggestsOtherNode(status, body)) await pool.purge(deadline - performance.now());
   if (ok && body && (!request.expects || request.expects in body)) return { body };
   const nodeError = readNodeError(body, keyHint(status, key));
   const failed = nodeError && nodeError.error.message !== UNKNOWN_ROUTE ? nodeError : describeForeignResponse(address, status);
   failed.error.status = status;
   if (failed.failure) failed.failure.retryAfterMs = Number(headers.get("retry-after")) * 1000 || 0;
   return failed;
+}
+
+/** Returns whether Next.js has thrown to end a static rendering. It must get that error back. */
+function isNextSignal(error: unknown): boolean {
+  return "digest" in Object(error) || "$$typeof" in Object(error);
+}
+
+/** Tells a node's reason to close a connection from that of a proxy, which may close it after any response. */
+function suggestsOtherNode(status: number, body: Body | undefined): boolean {
+  const hasFailedEmit = Array.isArray(body?.results) && body.results.some((result) => readNodeError(result)?.failure);
+  return status === 503 || hasFailedEmit || body?.unreachable !== undefined;
 }
 
 /** Returns the error in a node's response, or in one result of a batch. */

@@ -96,27 +96,32 @@ class Transport:
 
     def send(self, attempt: Attempt) -> Outcome:
         exchange = _Exchange(attempt, self._key)
+        idle = self._idle
         try:
-            pool = self._idle.pop()
+            pool = idle.pop()
         except IndexError:
             pool = _Pool(self._tls)
         try:
             with closing(pool.send(exchange.build_request())) as response:
                 for chunk in response.iter_bytes():
                     exchange.add_chunk(chunk)
+            if _is_closing(response):
+                self.close()
         except SEND_ERRORS as error:
             return exchange.fail(error)
         finally:
-            if len(self._idle) < MAX_IDLE_POOLS:
-                self._idle.append(pool)
+            if idle is self._idle and len(idle) < MAX_IDLE_POOLS:
+                idle.append(pool)
             else:
                 pool.close()
         return exchange.complete(response)
 
     def close(self) -> None:
+        """Closes the idle connections now, and the others when their requests end."""
+        idle, self._idle = self._idle, []
         with suppress(IndexError):
             while True:
-                self._idle.pop().close()
+                idle.pop().close()
 
 
 class AsyncTransport:
@@ -125,16 +130,18 @@ class AsyncTransport:
     def __init__(self, key: str, tls: ssl.SSLContext) -> None:
         self._key = key
         self._tls = tls
-        self._pools: dict[asyncio.AbstractEventLoop, AsyncGenerator[list[_AsyncPool], None]] = {}
+        self._holders: dict[asyncio.AbstractEventLoop, tuple[_IdlePools, AsyncGenerator[None, None]]] = {}
 
     async def send(self, attempt: Attempt) -> Outcome:
         exchange = _Exchange(attempt, self._key)
         idle = await self._idle_pools()
-        pool = idle.pop() if idle else _AsyncPool(self._tls)
+        pool = idle.pools.pop() if idle.pools else _AsyncPool(self._tls)
         try:
             async with aclosing(await pool.send(exchange.build_request())) as response:
                 async for chunk in response.aiter_bytes():
                     exchange.add_chunk(chunk)
+            if _is_closing(response):
+                await self.aclose()
         except SEND_ERRORS as error:
             return exchange.fail(error)
         except asyncio.CancelledError:
@@ -142,35 +149,52 @@ class AsyncTransport:
             await pool.aclose()
             raise
         finally:
-            if len(idle) < MAX_IDLE_POOLS:
-                idle.append(pool)
+            if not idle.is_closed and len(idle.pools) < MAX_IDLE_POOLS:
+                idle.pools.append(pool)
             else:
                 await pool.aclose()
         return exchange.complete(response)
 
     async def aclose(self) -> None:
-        if holder := self._pools.pop(asyncio.get_running_loop(), None):
+        """Closes this loop's idle connections now, and the others when their requests end."""
+        idle, holder = self._holders.pop(asyncio.get_running_loop(), (None, None))
+        if idle and holder and not idle.is_closed:
             await holder.aclose()
 
-    async def _idle_pools(self) -> list[_AsyncPool]:
+    async def _idle_pools(self) -> _IdlePools:
         loop = asyncio.get_running_loop()
-        if loop not in self._pools:
-            for other in list(self._pools):
+        # A loop can run again after `shutdown_asyncgens` has closed its pools.
+        if loop not in self._holders or self._holders[loop][0].is_closed:
+            for other in list(self._holders):
                 if other.is_closed():
-                    self._pools.pop(other, None)
-            self._pools[loop] = _hold_pools()
-        return await anext(self._pools[loop])
+                    self._holders.pop(other, None)
+            idle = _IdlePools()
+            holder = idle.hold()
+            self._holders[loop] = idle, holder
+            await anext(holder)
+        return self._holders[loop][0]
 
 
-async def _hold_pools() -> AsyncGenerator[list[_AsyncPool], None]:
-    """Keeps yielding one list. asyncio closes a generator, and so the pools, when it is discarded or its loop ends."""
-    pools: list[_AsyncPool] = []
-    try:
-        while True:
-            yield pools
-    finally:
-        while pools:
-            await pools.pop().aclose()
+class _IdlePools:
+    """The idle pools of one event loop."""
+
+    def __init__(self) -> None:
+        self.pools: list[_AsyncPool] = []
+        self.is_closed = False
+
+    async def hold(self) -> AsyncGenerator[None, None]:
+        """Yields once. asyncio closes a generator, and so the pools, when it is discarded or its loop ends."""
+        try:
+            yield
+        finally:
+            self.is_closed = True
+            while self.pools:
+                await self.pools.pop().aclose()
+
+
+def _is_closing(response: httpx.Response) -> bool:
+    """Returns whether the node may want its clients elsewhere. A balancer keeps the other connections there too."""
+    return bool(response.headers.get("Connection", "").lower() == "close")
 
 
 class _Exchange:
