@@ -10,6 +10,7 @@ import { type Trusts, trusts } from "./forwarding";
 import { REQUEST } from "./handshakes";
 import type { Cors } from "./internals";
 import type { Link } from "./link";
+import { LinkSelector } from "./link-selector";
 import type { Options } from "./options";
 import { enforceCors } from "./origin";
 import { asked, type ClientRequest } from "./request";
@@ -47,6 +48,7 @@ export class Proxy {
   private readonly drains = new Set<Drain>();
   private readonly attached = new WeakSet<HttpServer>();
   private readonly carrier: Carrier;
+  private readonly selector = new LinkSelector();
   /** For requests that the application passes in itself. */
   private defaultRules: PortRules | undefined;
 
@@ -148,6 +150,7 @@ export class Proxy {
   /** Forgets an exchange that has ended. */
   finished(exchange: Exchange): void {
     this.exchanges.delete(exchange);
+    this.selector.finish(exchange.session);
     for (const drain of this.drains) drain.finished(exchange);
   }
 
@@ -171,6 +174,7 @@ export class Proxy {
       return to.reject(refusal);
     }
     const exchange = to.relay(route, this.identify(request, route));
+    if (isHandshake(request) && exchange instanceof PollExchange) this.selector.begin(exchange.session, link);
     this.exchanges.add(exchange);
     this.hold(exchange.client);
     exchange.start(route.path, route.headers);
@@ -180,7 +184,7 @@ export class Proxy {
   private chooseLink({ _query: { sid = "" } }: ClientRequest): Link | undefined {
     const usable = this.engine.links.linked.filter(({ isDraining }) => !isDraining);
     const client = this.engine.clients[sid];
-    return client instanceof Connection && usable.includes(client.link) ? client.link : usable.at(0);
+    return client instanceof Connection && usable.includes(client.link) ? client.link : this.selector.select(usable, sid);
   }
 
   /** Adds the headers by which the node assigns a client to this server, and this server recognises it. */

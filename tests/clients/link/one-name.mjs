@@ -201,6 +201,22 @@ check("a polling client outlasts the crash of a node that has linked later", asy
   assert.ok(peer.client.connected);
 });
 
+check("the clients of an application's port are spread over the nodes, and each stays with its node", async (defer) => {
+  // Standalone nodes pass no request on, so a poll at the wrong one fails.
+  const nodes = await Promise.all([0, 1, 2].map(() => startNode(defer, "", FIXED)));
+  const server = await startServer(defer, "server", { tidings: createName(nodes.map(({ host }) => host)).url });
+  await until("all links", () => server.io.engine.links.linked.length === nodes.length);
+  for (const transports of [["websocket"], ["polling"], ["polling", "websocket"]]) {
+    const peers = await Promise.all(Array.from({ length: 6 }, () => connectClient(defer, server, { transports })));
+    await until("the upgrades", () => peers.every(({ client }) => client.io.engine.transport.name === transports.at(-1)));
+    const countAt = async (node) => {
+      const responses = await Promise.all(peers.map(({ client }) => node.request("GET", `/api/v1/sockets/${client.id}`)));
+      return responses.filter(({ ok }) => ok).length;
+    };
+    assert.deepEqual(await Promise.all(nodes.map(countAt)), [2, 2, 2]);
+  }
+});
+
 check("a balancer's name beside the nodes' name adds no link, and a stop causes no error", async (defer) => {
   const nodes = await startCluster(defer, 2, "", FIXED);
   const names = [createName([(await startBalancer(defer, nodes)).host]), createName(nodes.map(({ host }) => host))];
