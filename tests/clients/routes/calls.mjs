@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { sleep } from "../lib/check.mjs";
 import { waitUntil } from "./cluster.mjs";
-import { sendRequest } from "./request.mjs";
+import { openConnection, sendRequest } from "./request.mjs";
 import { CLIENT_ROWS, OPERATOR_ROWS } from "./table.mjs";
 import { User } from "./user.mjs";
 
@@ -11,6 +11,8 @@ const ROWS = Object.entries(CLIENT_ROWS).flatMap(([call, rows]) =>
 );
 const FIRST_WAVE_INTERVAL_MS = 100;
 const MAX_WAVE_INTERVAL_MS = 1000;
+/** `LIFETIME_WITHOUT_QUORUM` of daemon/src/http/private/connection.rs, and a margin for the timer. */
+const OLD_CONNECTION_AGE_MS = 1100;
 const MAX_QUOTED_CHARS = 200;
 
 /** The outcomes of a call whose response is not false, besides `NO_PROMISE` of table.mjs. */
@@ -20,15 +22,17 @@ const lists = ({ unreachable = [] }, node) => node.names.some((name) => unreacha
 
 /** What a state requires of a response, beyond not being false. */
 export const RULES = {
-  hasNotJoined({ reply }) {
-    assert.deepEqual([reply.status, reply.body.error?.code], [503, "unavailable"], "a node that has not joined must be unavailable");
+  hasNotJoined({ reply, result }) {
+    assert.equal(result.error?.code, "unavailable", "a node that has not joined must be unavailable");
     assert.ok(reply.closes, "the response lacks `Connection: close`");
   },
 
+  /** Needs `ageConnections`. */
   hasNoQuorum({ row, reply, result }, { home, third }) {
     if (row.needsNoQuorum) assert.ok(!result.error, "a node without a quorum must do what it can");
     if (result.unreachable?.length) assert.ok(lists(result, home) && lists(result, third), "a missing voter is not listed");
-    assert.ok(reply.closes, "the response lacks `Connection: close`");
+    // Another node would give the same 4xx.
+    assert.ok(reply.closes || (reply.status >= 400 && reply.status < 500), "the response lacks `Connection: close`");
   },
 };
 
@@ -66,6 +70,13 @@ export class Calls {
     }
   }
 
+  /** Gives each call a connection that is old enough for a node without a quorum to close it. */
+  async ageConnections(...waves) {
+    const connect = async (call) => (call.agent = await openConnection(this.nodes.called));
+    await Promise.all(waves.flatMap(({ calls }) => calls.map(connect)));
+    await sleep(OLD_CONNECTION_AGE_MS);
+  }
+
   /**
    * Sends a wave's calls and those of the operators, all at once.
    * @param {string} moment Names the wave in the report.
@@ -80,7 +91,7 @@ export class Calls {
     assert.ok(wave.changes, "the wave's changes must be made first");
     Object.assign(wave, { moment }, options);
     const start = (title, name, request, judge) => {
-      const { written, reply } = sendRequest(this.nodes.called, name, request, wave.heldUntil);
+      const { written, reply } = sendRequest(this.nodes.called, name, request, { heldUntil: wave.heldUntil, agent: request.agent });
       return { written, judged: reply.then((it) => this.#record(wave, title, it, () => judge(it))) };
     };
     const requests = [

@@ -62,15 +62,18 @@ async function callRestartingNode(calls, { called }, { rounds = 1 } = {}) {
 
 /** A restarted node that sees no quorum becomes ready in the end. */
 async function callNodeThatStartedAlone(calls, { called }) {
-  await calls.prepareStock(1);
+  const older = await calls.prepare();
   await called.stop("SIGKILL");
   const repair = cutOff(called);
   await openPort(called);
-  await calls.prepareStock(2);
-  await calls.makeChanges();
+  const newer = await calls.prepare();
+  await calls.makeChanges(older, newer);
   await waitUntil("the node gives up waiting", () => isReady(called), QUORUM_WAIT_MS + TIMEOUT_MS);
   const options = { rule: RULES.hasNoQuorum, mayLoseLiveEvents: true };
-  for (const moment of ["about older clients", "about newer clients"]) await (await calls.sendNext(moment, options)).judged;
+  await calls.ageConnections(older, newer);
+  calls.send("about older clients", older, options);
+  calls.send("about clients that came after its start", newer, options);
+  await Promise.all([older.judged, newer.judged]);
   repair();
   await called.waitForPeers(2);
   await calls.requireService("afterwards");
@@ -91,6 +94,7 @@ async function callCutOffNode(calls, { called, home, third }, { outlastsGracePer
   }
   const newer = await calls.prepare();
   await calls.makeChanges(older, newer);
+  await calls.ageConnections(older, newer);
   calls.send("after it has noticed", older, { ...options, rule: RULES.hasNoQuorum });
   calls.send("about clients that came during the cut", newer, { rule: RULES.hasNoQuorum, mayLoseLiveEvents: true });
   await Promise.all([first, older, newer].map(({ judged }) => judged));
@@ -124,7 +128,8 @@ async function callDrainingNode(calls, { called }) {
   const countClients = () => clients.filter(({ connected }) => connected).length;
   // The node ends an idle emit stream when it stops accepting requests.
   let hasStoppedAccepting = false;
-  const streamEnd = sendRequest(called, "emitStream", {}, new Promise(() => {})).reply.then(() => (hasStoppedAccepting = true));
+  const stream = sendRequest(called, "emitStream", {}, { heldUntil: new Promise(() => {}) });
+  const streamEnd = stream.reply.then(() => (hasStoppedAccepting = true));
   await calls.prepareStock(6);
   await calls.makeChanges();
   const exit = once(called.child, "exit");
