@@ -6,8 +6,8 @@
 // 4. The cluster converges after each operation, and an ordinary failover raises no alert about that.
 // 5. A failover ends on slow disks too.
 //
-// `shared_room.mjs` checks removals, `outages.mjs` what a node does without a quorum, and
-// `old_events.mjs` that age ends no event.
+// `shared_room.mjs` checks removals, `calls.mjs` that a successful call has taken effect,
+// `outages.mjs` what a node does without a quorum, and `old_events.mjs` that age ends no event.
 import { until } from "../clients/lib/check.mjs";
 import { CONVERGENCE_REASONS, findDivergences } from "./convergence.mjs";
 import { PUBLISHER_CHANNEL, STEADY_CONNECTIONS } from "./publisher.mjs";

@@ -98,7 +98,7 @@ async function replace({ fleet, random }) {
 }
 
 /** Changes the class of a channel in a rolling restart, which stalls halfway. */
-async function changeChannels({ fleet, backend, checks, random }) {
+async function changeChannels({ fleet, backend, calls, checks, random }) {
   fleet.ordersClass = fleet.ordersClass === "live" ? "recoverable" : "live";
   const stallAt = random.pick(fleet.machines.slice(1));
   log(`  the channel orders becomes ${fleet.ordersClass}`);
@@ -106,7 +106,9 @@ async function changeChannels({ fleet, backend, checks, random }) {
   for (const machine of fleet.machines) {
     if (machine === stallAt) await checks.expectSteady();
     log(`  ${machine} restarts`);
-    await fleet.restart(machine);
+    const restart = () => fleet.restart(machine);
+    // The calls' witness must stay up until they have ended.
+    await (machine === fleet.machines.at(-1) ? calls.sendDuring([machine], restart) : restart());
   }
   if (fleet.ordersClass === "recoverable") backend.recoverableChannels.add("orders");
   // A client that connected during the rollout may get `recovered: false` at its next reconnect,
@@ -161,11 +163,11 @@ async function burst({ fleet, backend, publisher, random }) {
 }
 
 /** Cuts a node off for less than the grace period, which must cost no more than its crash. */
-async function shortOutage({ fleet, random }) {
+async function shortOutage({ fleet, calls, random }) {
   const machine = random.pick(fleet.machines);
   const durationMs = random.integer(500, MAX_OUTAGE_MS);
   log(`  ${machine} is cut off for ${durationMs} ms`);
-  await fleet.network.disconnect(machine, durationMs);
+  await calls.sendDuring([machine], () => fleet.network.disconnect(machine, durationMs));
   return LOSSLESS;
 }
 
@@ -182,10 +184,16 @@ function twoFaults(context) {
   return endure(context, random.list(2, 2, () => random.pick(Object.values(faults))));
 }
 
-/** Injects each fault into another machine, and repairs them after a short or a long time. */
-async function endure(context, chosenFaults) {
-  const { fleet, checks, random } = context;
+/** Gives each fault to another machine, while a backend calls the first. */
+function endure(context, chosenFaults) {
+  const { fleet, calls, random } = context;
   const machines = sample(random, fleet.machines, chosenFaults.length);
+  return calls.sendDuring(machines, () => injectAndRepair(context, chosenFaults, machines));
+}
+
+/** Injects the faults, and repairs them after a short or a long time. */
+async function injectAndRepair(context, chosenFaults, machines) {
+  const { fleet, checks, random } = context;
   const repairs = [];
   for (const [index, machine] of machines.entries()) {
     repairs.push({ machine, repair: await chosenFaults[index](context, machine) });

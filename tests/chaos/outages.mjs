@@ -37,19 +37,20 @@ export async function slowFailover(context) {
 
 /** Removes users from rooms while their node is paused or cut off. Some are let in again. */
 export async function removeDuringOutage(context) {
-  const { fleet, workers, checks, random } = context;
+  const { fleet, workers, calls, checks, random } = context;
   const [absent, present] = sample(random, fleet.machines, 2);
   const durationMs = random.pick(OUTAGES_MS);
   const removeAfterMs = random.integer(0, durationMs * 0.6);
   const rooms = CHANNELS.map((channel) => new SharedRoom(context, channel, present));
   const removals = await inParallel(rooms, (room) => prepareRemoval(room, absent));
   log(`  ${present} removes users ${removeAfterMs} ms into an outage of ${durationMs} ms`);
-  await workers.emitDuring(present, async () => {
+  const endureOutage = async () => {
     const repair = await random.pick([faults.pause, cutOff])(context, absent);
     const repaired = sleep(durationMs).then(repair);
     await sleep(removeAfterMs);
     await inParallel(removals, (remove) => remove(repaired));
-  });
+  };
+  await workers.emitDuring(present, () => calls.sendDuring([absent], endureOutage));
   await checks.expectSteady();
   await inParallel(rooms, (room) => room.auditAndClose());
 }

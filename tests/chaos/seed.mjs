@@ -5,6 +5,7 @@ import { Random } from "../clients/differential/random.mjs";
 import { idInSlot } from "../clients/lib/age.mjs";
 import { ARCHIVE_SLOTS, copyStore } from "../clients/lib/archive.mjs";
 import { Backend } from "./backend.mjs";
+import { Calls } from "./calls.mjs";
 import { Checks } from "./checks.mjs";
 import { Fleet, MIN_CLUSTER_SIZE } from "./fleet.mjs";
 import { Network } from "./network.mjs";
@@ -27,6 +28,7 @@ const backend = new Backend(fleet);
 const publisher = new Publisher(fleet);
 const workers = new Workers(backend.clients);
 const checks = new Checks(fleet, backend, publisher);
+const calls = new Calls(fleet, backend, checks);
 const oldEvents = oldStore && new OldEvents(fleet, checks);
 
 const sumOfClients = (field, clients = backend.clients) => clients.reduce((sum, it) => sum + it[field], 0);
@@ -86,10 +88,10 @@ async function runOperation(name) {
   const timers = away.slice(0, away.length / 3).map(returnEarly);
   await sleep(random.integer(1500, 2000));
 
-  const outcome = await OPERATIONS[name].run({ fleet, backend, publisher, workers, checks, random });
+  const outcome = await OPERATIONS[name].run({ fleet, backend, publisher, workers, calls, checks, random });
 
   // The others return last, so that they read from the repaired nodes too.
-  await Promise.all([checks.expectSteady(), checks.waitUntilReplicated()]);
+  await Promise.all([checks.expectSteady(), checks.waitUntilReplicated(), calls.audit()]);
   timers.forEach(clearTimeout);
   away.forEach((client) => client.comeOnline());
   await checks.expectNoSilentLoss();
