@@ -198,6 +198,11 @@ for (const backend of API_BACKENDS) {
     assert.deepEqual(best, { users: [], count: 2, unreachable: ["b", "c"] });
   });
 
+  test("reads the history at another node", async (defer) => {
+    const read = async (other) => backend.api((await startAddresses(defer, isolated({ events: [] }), other)).urls).history("a");
+    assert.deepEqual([await read(respond({ events: [1] })), await read(CLOSED_URL)], [{ events: [1] }, { events: [], unreachable: ["b", "c"] }]);
+  });
+
   const session = { userId: "ann", sessionID: "id" };
   const unshared = { ...session, unreachable: ["b", "c"] };
 
@@ -211,6 +216,12 @@ for (const backend of API_BACKENDS) {
   test("repeats the replacement of a session", async (defer) => {
     const replace = async (other) => backend.api((await startAddresses(defer, isolated(session), other)).urls).createSession(session);
     assert.deepEqual([await replace(respond(session)), await replace(CLOSED_URL)], [session, unshared]);
+  });
+
+  test("returns no session that another node knows to have ended", async (defer) => {
+    const read = async (other) => backend.api((await startAddresses(defer, isolated(session), other)).urls).getSession("id");
+    await assert.rejects(read(notFound), { code: "not_found", maybeApplied: false });
+    assert.deepEqual([await read(respond(session)), await read(CLOSED_URL)], [session, unshared]);
   });
 
   test("keeps creating sessions at a last survivor whose peers are silent", async (defer) => {

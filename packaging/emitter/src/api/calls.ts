@@ -2,7 +2,7 @@
 import type { Failure } from "../failover";
 import { ApiError } from "./error";
 import type { EncodedEmit, Request } from "./request";
-import { type Body, type Outcome, readNodeError } from "./transport";
+import { type Body, type Failed, type Outcome, readNodeError } from "./transport";
 
 /**
  * A node that misses this many others may be the one that is cut off. With fewer, another node would do no better, and a
@@ -94,6 +94,18 @@ function isLessComplete(body: Body, other: Body): boolean {
   return difference === 0 ? Number(body.count) < Number(other.count) : difference > 0;
 }
 
+function isNotFound(outcome: Outcome): outcome is Failed {
+  return "error" in outcome && outcome.error.code === "not_found";
+}
+
+export class GetSessionCall extends ClusterCall {
+  override record(outcome: Outcome): Failure | undefined {
+    // The isolated node has missed the logout.
+    if (isNotFound(outcome)) this.body = undefined;
+    return super.record(outcome);
+  }
+}
+
 /** A join or removal, which every node must confirm. */
 export class ConfirmedCall extends ClusterCall {
   override finish(): Body | ApiError {
@@ -126,7 +138,7 @@ export class SocketActionCall extends ConfirmedCall {
 
 export class DisconnectSocketCall extends SocketActionCall {
   override record(outcome: Outcome): Failure | undefined {
-    if (!("error" in outcome && outcome.error.code === "not_found")) return super.record(outcome);
+    if (!isNotFound(outcome)) return super.record(outcome);
     // A quorum has confirmed that the socket is gone, which settles an earlier, unconfirmed attempt.
     this.body = undefined;
     if (this.socketCount > 0) return super.record({ body: { sockets: this.socketCount } });
@@ -138,7 +150,7 @@ export class DisconnectSocketCall extends SocketActionCall {
 
 export class DeleteSessionCall extends ConfirmedCall {
   override record(outcome: Outcome): Failure | undefined {
-    const hasEndedEarlier = this.error?.code === "no_response" && "error" in outcome && outcome.error.code === "not_found";
+    const hasEndedEarlier = this.error?.code === "no_response" && isNotFound(outcome);
     return super.record(hasEndedEarlier && !this.body ? { body: {} } : outcome);
   }
 }

@@ -8,6 +8,7 @@ import {
   DeleteSessionCall,
   DisconnectSocketCall,
   EmitCall,
+  GetSessionCall,
   SingleCall,
   SocketActionCall,
 } from "./calls";
@@ -20,7 +21,6 @@ import type {
   Acknowledged,
   Affected,
   AnyEvents,
-  CreatedSession,
   DeletedHistory,
   DeleteHistoryQuery,
   Disconnect,
@@ -93,14 +93,14 @@ export class Api<Events = AnyEvents> {
   }
 
   /** Creates a session, or replaces the one with the same `sessionID`. */
-  async createSession(session: NewSession): Promise<CreatedSession> {
+  async createSession(session: NewSession): Promise<Session> {
     const request: Request = { method: "POST", path: "/sessions", body: encodeJson(session), expects: "sessionID" };
     // Without an id, each node would create another session.
     return await this.run(new ClusterCall(request, Boolean(session?.sessionID)));
   }
 
   async getSession(sessionId: string): Promise<Session> {
-    return await this.request({ method: "GET", path: encodePath`/sessions/${sessionId}`, expects: "sessionID" });
+    return await this.run(new GetSessionCall({ method: "GET", path: encodePath`/sessions/${sessionId}`, expects: "sessionID" }));
   }
 
   /** Ends a session, and disconnects its sockets. */
@@ -145,17 +145,13 @@ export class Api<Events = AnyEvents> {
   /** Returns one page of a recoverable room's events. */
   async history(room: string, query: HistoryQuery = {}): Promise<History<Events>> {
     const path = encodePath`/rooms/${room}/history` + encodeQuery(query);
-    return await this.request({ method: "GET", path, expects: "events" });
+    return await this.run(new ClusterCall({ method: "GET", path, expects: "events" }));
   }
 
   /** Deletes a room's stored events and last values. */
   async deleteHistory(room: string, query: DeleteHistoryQuery = {}): Promise<DeletedHistory> {
     const path = encodePath`/rooms/${room}/history` + encodeQuery(query);
-    return await this.request({ method: "DELETE", path, expects: "upTo" });
-  }
-
-  private request<Response>(request: Request): Promise<Response> {
-    return this.run(new SingleCall(request));
+    return await this.run(new SingleCall({ method: "DELETE", path, expects: "upTo" }));
   }
 
   private send(address: string, request: Request, timeoutMs: number): Promise<Outcome> {

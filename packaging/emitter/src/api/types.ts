@@ -87,15 +87,13 @@ export interface NewSession {
   claims?: object;
 }
 
-export interface Session {
+/** Has `unreachable` if other nodes have not confirmed the session, as at a node without a quorum. */
+export interface Session extends ClusterResponse {
   sessionID: string;
   userId: string;
   expires: string;
   claims?: Record<string, unknown>;
 }
-
-/** Has `unreachable` if the node lacks a quorum, so other nodes may not know the session yet. */
-export interface CreatedSession extends Session, ClusterResponse {}
 
 /** Selects the sockets that match any of `users`, `sockets` and `rooms`. */
 export interface Members {
@@ -139,7 +137,7 @@ export interface HistoryQuery extends PageQuery {
   order?: "oldest" | "newest";
 }
 
-export interface History<Events = AnyEvents> {
+export interface History<Events = AnyEvents> extends ClusterResponse {
   room: string;
   namespace: string;
   events: (NamedEvent<Events> & { offset: string; id: string; at: number; except: string[] })[];

@@ -32,7 +32,7 @@ class AsyncApi(BaseApi["AsyncTransport"]):
         """Emits up to 1,000 events in order. If any fails, raises an error with the `results` of all."""
         return await self._run(self._routes.emit_batch(emits))
 
-    async def create_session(self, session: types.NewSession) -> types.CreatedSession:
+    async def create_session(self, session: types.NewSession) -> types.Session:
         """Creates a session, or replaces the one with the same `sessionID`."""
         return await self._run(self._routes.create_session(session))
 

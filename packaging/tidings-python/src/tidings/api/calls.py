@@ -7,7 +7,7 @@ from typing import Generic, TypeVar, cast
 from ..failover import Failure
 from .error import ApiError
 from .outcome import Body, Failed, Outcome, Request, read_node_error
-from .types import Accepted, Acknowledged, Affected, BatchResponse, LoggedOut
+from .types import Accepted, Acknowledged, Affected, BatchResponse, LoggedOut, Session
 
 Response = TypeVar("Response")
 
@@ -81,6 +81,14 @@ def _unreachable_of(body: Body) -> list[str]:
 def _completeness(body: Body) -> tuple[int, int]:
     # Only presence has a `count`.
     return -len(_unreachable_of(body)), body.get("count", 0)
+
+
+class GetSessionCall(ClusterCall[Session]):
+    def record(self, outcome: Outcome) -> Failure | None:
+        # The isolated node has missed the logout.
+        if isinstance(outcome, Failed) and outcome.error.code == "not_found":
+            self._body = {}
+        return super().record(outcome)
 
 
 class ConfirmedCall(ClusterCall[Response]):

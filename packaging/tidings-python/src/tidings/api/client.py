@@ -35,7 +35,7 @@ class Api(BaseApi["Transport"]):
         """Emits up to 1,000 events in order. If any fails, raises an error with the `results` of all."""
         return self._run(self._routes.emit_batch(emits))
 
-    def create_session(self, session: types.NewSession) -> types.CreatedSession:
+    def create_session(self, session: types.NewSession) -> types.Session:
         """Creates a session, or replaces the one with the same `sessionID`."""
         return self._run(self._routes.create_session(session))
 

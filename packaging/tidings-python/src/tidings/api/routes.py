@@ -18,11 +18,12 @@ from .calls import (
     DeleteSessionCall,
     DisconnectSocketCall,
     EmitCall,
+    GetSessionCall,
     SocketActionCall,
 )
 from .error import ApiError
 from .outcome import Request
-from .types import CreatedSession, DeletedHistory, History, LoggedOut, Presence, Session
+from .types import DeletedHistory, History, LoggedOut, Presence, Session
 
 MAX_ACK_TIMEOUT_MS = 60_000
 
@@ -42,13 +43,13 @@ class Routes:
     def emit_batch(self, emits: Iterable[Fields]) -> BatchCall:
         return BatchCall([self.emit(emit) for emit in emits])
 
-    def create_session(self, session: Fields) -> Call[CreatedSession]:
+    def create_session(self, session: Fields) -> Call[Session]:
         # Without an id, each node would create another session.
         has_id = isinstance(session, Mapping) and bool(session.get("sessionID"))
         return ClusterCall(Request("POST", "/sessions", self._json(session), "sessionID"), is_repeatable=has_id)
 
     def get_session(self, session_id: str) -> Call[Session]:
-        return Call(Request("GET", self._path("sessions", session_id), expects="sessionID"))
+        return GetSessionCall(Request("GET", self._path("sessions", session_id), expects="sessionID"))
 
     def delete_session(self, session_id: str) -> DeleteSessionCall:
         return DeleteSessionCall(Request("DELETE", self._path("sessions", session_id)))
@@ -76,7 +77,8 @@ class Routes:
         return ClusterCall(Request("GET", path, expects="users"))
 
     def history(self, room: str, query: Fields | None) -> Call[History]:
-        return Call(Request("GET", self._path("rooms", room, "history") + _encode_query(query), expects="events"))
+        path = self._path("rooms", room, "history") + _encode_query(query)
+        return ClusterCall(Request("GET", path, expects="events"))
 
     def delete_history(self, room: str, query: Fields | None) -> Call[DeletedHistory]:
         return Call(Request("DELETE", self._path("rooms", room, "history") + _encode_query(query), expects="upTo"))

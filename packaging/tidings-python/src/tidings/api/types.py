@@ -90,14 +90,12 @@ class _Claims(TypedDict, total=False):
     claims: dict[str, Any]
 
 
-class Session(_Claims):
+class Session(_Claims, _ClusterResponse):
+    """Has `unreachable` if other nodes have not confirmed the session, as at a node without a quorum."""
+
     sessionID: str
     userId: str
     expires: str
-
-
-class CreatedSession(Session, _ClusterResponse):
-    """Has `unreachable` if the node lacks a quorum, so other nodes may not know the session yet."""
 
 
 class Members(TypedDict, total=False):
@@ -158,7 +156,7 @@ StoredEvent = TypedDict(
 )
 
 
-class History(TypedDict):
+class History(_ClusterResponse):
     room: str
     namespace: str
     events: list[StoredEvent]
