@@ -13,6 +13,7 @@ import ssl
 import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, closing, suppress
+from functools import lru_cache
 from socket import socket
 from typing import Any
 
@@ -30,6 +31,9 @@ except ImportError as error:
 MAX_IDLE_POOLS = 20
 
 SEND_ERRORS = (httpx.HTTPError, httpx.InvalidURL, OSError, UnicodeError)
+
+_parse_emit_url = lru_cache(httpx.URL)
+"""Parsing is a notable share of an emit's time. Other URLs rarely repeat, and can contain session ids."""
 
 
 class _Tracer:
@@ -208,9 +212,10 @@ class _Exchange:
 
     def build_request(self) -> httpx.Request:
         attempt = self._attempt
+        url = f"{attempt.address}/api/v1{attempt.request.path}"
         return httpx.Request(
             attempt.request.method,
-            f"{attempt.address}/api/v1{attempt.request.path}",
+            _parse_emit_url(url) if attempt.request.path.startswith("/emit") else url,
             headers={
                 "Authorization": f"Bearer {self._key}".strip(),
                 "Content-Type": "application/json",
