@@ -78,6 +78,7 @@ impl Config {
         warnings.extend(self.presence_interval_warnings());
         warnings.extend(self.channel_window_warnings());
         warnings.extend(mongodb::whole_document_warnings(self));
+        warnings.extend(mongodb::unfiltered_snapshot_warnings(self));
         warnings.extend(mongodb::shared_room_warnings(&self.mongodb.streams));
         warnings
     }
