@@ -184,6 +184,27 @@ async fn invalid_offset_or_recovery_id_does_not_recover() {
     }
 }
 
+/// `socket.io-client` lets a page's `auth` override its own `pid` and `offset`
+/// (`_sendConnectPacket` in `lib/socket.ts`), and Socket.IO's guide to delivery guarantees has such a page.
+#[tokio::test]
+async fn own_offset_of_a_page_never_repeats_events() {
+    let node = NodeBuilder::new().start().await;
+    let session = node.create_session("alice").await;
+    for offset in [json!(0), json!("latest"), json!({"n": 1})] {
+        let mut auth =
+            json!({"sessionID": session.session_id, "userId": "alice", "offset": offset});
+        for round in 0..3 {
+            let builder = node.client_builder().auth(auth.clone());
+            let mut client = builder.connect().await.expect("the login is valid");
+            assert!(!client.is_recovered(), "{offset}, round {round}");
+            client.subscribe("trades", Value::Null).await;
+            emit_trades(&node, round, 1).await;
+            expect_trades(&mut client, round, 1).await;
+            auth["pid"] = json!(client.drop_connection().recovery_id);
+        }
+    }
+}
+
 #[tokio::test]
 async fn another_user_cannot_recover_with_stolen_recovery_id() {
     let (node, _, recovery) = start_node_and_drop_subscriber(NodeBuilder::new()).await;

@@ -22,7 +22,9 @@ pub(crate) use self::{
         CatchUpEvents, MissedEventsOutcome, MissedEventsReplay, RecordWriteOutcome,
         RecoveryRecordDraft, RecoveryRecordRelease, RecoveryStartMode,
     },
-    owned_record::{OwnedRecoveryRecord, RecoveryRecordKey, recovery_record_slot},
+    owned_record::{
+        OFFSET_RESET_PREFIX, OwnedRecoveryRecord, RecoveryRecordKey, recovery_record_slot,
+    },
 };
 use super::{catch_up::CatchUpLog, copies::ReceivedEmitBitset, skips::SkipLog};
 use crate::cursor::{

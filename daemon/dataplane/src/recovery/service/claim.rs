@@ -14,7 +14,9 @@ use crate::{
         metrics::AttemptResult,
         record::SavedSocket,
         returning::ReturningClient,
-        socket_state::{RecoveryRecordRelease, RecoveryStartMode, recovery_record_slot},
+        socket_state::{
+            OFFSET_RESET_PREFIX, RecoveryRecordRelease, RecoveryStartMode, recovery_record_slot,
+        },
     },
 };
 
@@ -43,8 +45,11 @@ impl RecoveryService {
 
     /// Starts a new record for a client without a usable `pid`.
     pub(crate) fn start_new_recovery_record(&self, offset: Option<String>) -> RecoveryStartMode {
-        let previous_session_offset =
-            offset.filter(|offset| offset.len() <= MAX_STALE_OFFSET_BYTES);
+        // A stale offset means that no event has arrived since. A page's own value would hide some.
+        let previous_session_offset = offset.filter(|offset| {
+            offset.len() <= MAX_STALE_OFFSET_BYTES
+                && (offset.starts_with(OFFSET_RESET_PREFIX) || ClientOffset::decode(offset).is_ok())
+        });
         let (private_session_id, owning_connection) =
             (ids::new_private_session_id(), self.new_record_owner());
         RecoveryStartMode::NewRecord {

@@ -9,6 +9,9 @@ use crate::{
     recovery::returning::ReturningClient,
 };
 
+/// Start of the name of an event that voids a client's offset.
+pub(crate) const OFFSET_RESET_PREFIX: &str = "void ";
+
 /// Identifies a record by its `pid`, its slot and the connection that owns it.
 pub(crate) type RecoveryRecordKey = (Arc<str>, (SlotNo, RecoveryRecordOwner));
 
@@ -50,7 +53,7 @@ impl OwnedRecoveryRecord {
     /// Clients store any trailing string of an event as their offset, including the name of an event
     /// without arguments. The name is unique, because an offset known to be stale would be ignored.
     pub(crate) fn offset_reset_event_name(&self) -> String {
-        format!("void {}", self.private_session_id)
+        format!("{OFFSET_RESET_PREFIX}{}", self.private_session_id)
     }
 
     /// Creates a record that has not been written yet.

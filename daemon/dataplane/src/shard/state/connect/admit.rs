@@ -129,11 +129,18 @@ pub(super) fn parse_connect_options(
     let recovery_request = match can_recover {
         true => RecoveryRequest::Enabled {
             recovery_id: pid.and_then(parse_json_string),
-            offset: offset.and_then(parse_json_string),
+            offset: offset.and_then(parse_offset),
         },
         false => RecoveryRequest::Disabled,
     };
     (extensions, recovery_request)
+}
+
+/// Returns the text of an offset. A value of another type is the page's own, and has replaced the
+/// client's offset. It yields its raw JSON, which is malformed as an offset.
+fn parse_offset(member: &RawValue) -> Option<String> {
+    let json = member.get();
+    parse_json_string(member).or_else(|| (json != "null").then(|| json.to_owned()))
 }
 
 /// Returns the value of a JSON string, or `None` for other types. A string with a lone surrogate
