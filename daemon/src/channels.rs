@@ -382,6 +382,10 @@ impl ApplicationHandler for ChannelHandler {
         self.linked_namespaces.can_hand_over(&self.channels.load())
     }
 
+    fn would_cede_authentication(&self) -> bool {
+        self.linked_namespaces.is_auth_delegated_to_server
+    }
+
     fn cede_namespaces_to_linked_server(&self) -> BoxFuture<bool> {
         self.linked_namespaces
             .hand_over_to_linked_server(&self.channels.load())

@@ -437,10 +437,6 @@ where
         shutdown_token.clone(),
         server_directory,
     ));
-    tasks.spawn(run_until_cancelled(
-        shutdown_token.clone(),
-        link::follow_peer_takeover(local.clone()),
-    ));
     let presence = (relay.clone(), local.clone());
     tasks.spawn(run_until_cancelled(shutdown_token.clone(), async move {
         presence.0.run_presence_sync(presence.1).await;
@@ -561,7 +557,7 @@ impl Gateway {
             cluster::wait_until_ready(cluster, self.node.recovery_service.event_log()).await;
             self.node.relay.wait_until_synchronized().await;
             history::wait_until_quorum_member(self.node.recovery_service.event_log()).await;
-            link::catch_up_with_peer_takeover(&self.node.local_node).await;
+            link::wait_for_peer_links(&self.node.local_node).await;
         }
     }
 

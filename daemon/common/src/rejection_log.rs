@@ -85,6 +85,11 @@ causes! {
         "rejected a client: unknown namespace; add it to the configuration, with linked = true if \
          a Socket.IO server handles it",
         "[[namespaces]]";
+    /// The client may belong to a server that is linked only to other nodes.
+    LinkedElsewhere:
+        "told a client to retry: this node does not admit it, and a Socket.IO server is linked \
+         only to other nodes; list every node in that server's TIDINGS_URL",
+        "[[namespaces]]";
     /// A packet or request body is too large.
     PayloadTooLarge: "rejected a client: its payload is too large", "limits.payload";
     /// A client does not keep up with the data sent to it.

@@ -181,6 +181,11 @@ pub trait ApplicationHandler: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether a linked server would then admit clients without the handler's logins.
+    fn would_cede_authentication(&self) -> bool {
+        false
+    }
+
     /// Called when a server links. Returns `true` if the handler hands its own namespaces over to
     /// linked servers as a result.
     fn cede_namespaces_to_linked_server(&self) -> BoxFuture<bool> {

@@ -263,6 +263,10 @@ impl ApplicationHandler for AdminUiHandler {
         self.inner_handler.can_cede_namespaces()
     }
 
+    fn would_cede_authentication(&self) -> bool {
+        self.inner_handler.would_cede_authentication()
+    }
+
     fn cede_namespaces_to_linked_server(&self) -> BoxFuture<bool> {
         self.inner_handler.cede_namespaces_to_linked_server()
     }

@@ -36,7 +36,7 @@ pub struct LinkedNamespaces {
     /// does not allow such a takeover.
     replaceable_builtin_channels: Option<Arc<ReplaceableBuiltinChannels>>,
     /// Whether the linked server alone authenticates clients.
-    is_auth_delegated_to_server: bool,
+    pub(super) is_auth_delegated_to_server: bool,
 }
 
 /// The built-in channels of an unconfigured gateway, which a linked server replaces, and the store

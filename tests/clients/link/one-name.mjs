@@ -10,6 +10,7 @@ import { io as connect } from "socket.io-client";
 import { connectClient, eventsUntilEnd, startServer, WAYS } from "../adapter/support.mjs";
 import { newHost, PORTS } from "../lib/addresses.mjs";
 import { check, collect, once, runChecks, until } from "../lib/check.mjs";
+import { connectClient as connectUser } from "../lib/clients.mjs";
 import { API_KEY, createTempDir, Node, startCluster, startNode } from "../lib/node.mjs";
 
 process.env.TIDINGS_API_KEY = API_KEY;
@@ -253,31 +254,67 @@ check("a poll keeps its query, and fails with its connection instead of being re
 });
 
 /** Returns a client of `node` once its first attempt has failed. `active` tells whether it will retry. */
-async function failToConnect(defer, node) {
-  const client = connect(node.url, { forceNew: true, transports: ["websocket"], reconnectionDelay: 50, reconnectionDelayMax: 100 });
+async function failToConnect(defer, node, namespace = "") {
+  const options = { forceNew: true, transports: ["websocket"], reconnectionDelay: 50, reconnectionDelayMax: 100 };
+  const client = connect(node.url + namespace, options);
   defer(() => client.close());
   await new Promise((resolve) => client.once("connect_error", resolve).io.once("close", resolve));
   return client;
 }
 
+const willRetry = async (defer, node, namespace) => {
+  const client = await failToConnect(defer, node, namespace);
+  const { active } = client;
+  client.close();
+  return active;
+};
+
 check("a node without a link makes clients retry while a peer has a Server, but not an adapter", async (defer) => {
-  const config = "[link]\npatience = '1s'";
-  const nodes = await startCluster(defer, 2, config, FIXED);
+  const nodes = await startCluster(defer, 2, "", FIXED);
   const name = createName([nodes[0].host]);
   await (await startServer(defer, "adapter", { tidings: nodes[0].privateUrl, application: "other" })).linked;
-  assert.equal((await failToConnect(defer, nodes[1])).active, false);
+  assert.equal(await willRetry(defer, nodes[1]), false);
 
-  await startServer(defer, "server", { tidings: name.url });
-  await until("the peer learns of the link", () => nodes[1].log.includes("a server has linked"));
-  const added = new Node(defer, config, FIXED);
+  (await startServer(defer, "server", { tidings: name.url })).io.of("/game");
+  await until("the peer learns of the link", () => willRetry(defer, nodes[1]));
+  const added = new Node(defer, "", FIXED);
   added.joinCluster(2, nodes);
   // The added node's client retries from before the node is ready.
-  const clients = await Promise.all([nodes[1], added].map((node) => failToConnect(defer, node)));
+  const clients = await Promise.all([[nodes[1]], [nodes[1], "/game"], [added]].map((it) => failToConnect(defer, ...it)));
   await added.start();
-  await until("the client waits for a server", async () => (await added.metric("backend_clients_waiting")) > 0, 30_000);
-  assert.deepEqual(clients.map(({ active }) => active), [true, true]);
+  await until("the added node has turned its client away", () => added.log.includes("told a client to retry"), 30_000);
+  assert.deepEqual(clients.map(({ active }) => active), [true, true, true]);
   name.addresses = [...nodes, added].map(({ host }) => host);
-  await until("both clients connect", () => clients.every(({ connected }) => connected));
+  await until("all clients connect", () => clients.every(({ connected }) => connected));
+});
+
+check("a node without a link keeps its channels while a peer has a Server, and afterwards", async (defer) => {
+  const [linked, node] = await startCluster(defer, 2, "", FIXED);
+  const assertServesChannels = async () => {
+    const socket = await connectUser(node, await node.session("ann"));
+    assert.equal((await socket.emitWithAck("subscribe:trades")).ok, true);
+    await node.emit("trades:ann", 1);
+    await until("the event arrives", () => socket.notes.length > 0);
+    return socket;
+  };
+  const earlier = await assertServesChannels();
+  const server = await startServer(defer, "server", { tidings: linked.privateUrl });
+  await until("the peer learns of the link", () => willRetry(defer, node));
+  await assertServesChannels();
+  server.io.to("trades:ann").emit("note", 2);
+  await until("the server's event reaches the earlier client", () => earlier.notes.includes(2));
+
+  await server.io.close();
+  await until("a client without a login is refused again", async () => !(await willRetry(defer, node)));
+  await node.restart();
+  await assertServesChannels();
+});
+
+check("a node without a link refuses a login that the server would need too", async (defer) => {
+  const [linked, node] = await startCluster(defer, 2, 'auth.mode = "session"', FIXED);
+  await startServer(defer, "server", { tidings: linked.privateUrl });
+  await until("the peer learns of the link", () => willRetry(defer, node, "/game"));
+  assert.equal(await willRetry(defer, node), false);
 });
 
 await runChecks({ concurrency: 3 });

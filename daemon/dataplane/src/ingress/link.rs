@@ -6,7 +6,7 @@
 //! | `wire` | PURE: the MessagePack encoding |
 //! | `read_buffer` | frees the read buffer after a large message |
 //! | `subscriptions` | the rooms that a server has subscribed to |
-//! | `takeover` | hands namespaces over when a server links to a peer |
+//! | `peer_links` | learns of the peers' links before the first client |
 //! | `roster` | tells a server of the application's other servers, and of a drain |
 //! | `commands` | passes a server's requests to its sender |
 //! | `receipt` | tells a server whether its emit is stored |
@@ -17,12 +17,12 @@
 mod commands;
 mod idle;
 mod pause;
+mod peer_links;
 mod read_buffer;
 mod receipt;
 mod roster;
 mod streams;
 mod subscriptions;
-mod takeover;
 mod wire;
 
 use std::{
@@ -69,8 +69,8 @@ use crate::{
         state::{ShardState, ShardStateCell},
     },
 };
+pub use peer_links::wait_for_peer_links;
 pub use streams::StreamConnection;
-pub use takeover::{catch_up_with_peer_takeover, follow_peer_takeover};
 pub use wire::{HelloMessage, PublicEndpoint};
 use wire::{LinkedServerRequest, PROTOCOL_VERSION, ReadyMessage};
 

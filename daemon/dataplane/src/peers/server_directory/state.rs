@@ -74,6 +74,8 @@ struct PeerEntry {
 struct MissingServer {
     since: Instant,
     has_node_failed: bool,
+    /// Whether it handled its node's namespaces.
+    was_serving: bool,
 }
 
 #[derive(Debug, Default)]
@@ -215,10 +217,12 @@ impl DirectoryState {
         self.links().next().is_some()
     }
 
-    /// Returns whether a linked server handles the namespaces of any peer.
+    /// Returns whether a linked server handles the namespaces of any peer, or did until it went
+    /// missing.
     pub(crate) fn has_served_peer(&self) -> bool {
         let mut lists = self.peers.values().filter_map(|entry| entry.list.as_ref());
         lists.any(|list| !list.serving_links.is_empty())
+            || self.missing.values().any(|it| it.was_serving)
     }
 
     /// Returns whether a peer has closed its links, and its clients before them.
@@ -269,7 +273,11 @@ impl DirectoryState {
     }
 
     fn mark_missing(&mut self, list: ServerList, since: Instant) {
-        for server in list.links.into_values().flatten() {
+        let servers = list
+            .links
+            .into_iter()
+            .filter_map(|(id, it)| Some((id, it?)));
+        for (link_id, server) in servers {
             if !self.links().flatten().any(|it| *it == server) {
                 let has_node_failed = !list.is_final;
                 self.missing.insert(
@@ -277,6 +285,7 @@ impl DirectoryState {
                     MissingServer {
                         since,
                         has_node_failed,
+                        was_serving: list.serving_links.contains(&link_id),
                     },
                 );
             }
@@ -344,6 +353,21 @@ mod tests {
         [roster.linked, roster.missing]
             .map(|ids| Vec::from_iter(ids).join(" "))
             .join(" | ")
+    }
+
+    #[test]
+    fn peer_counts_as_served_until_its_server_is_given_up() {
+        let now = Instant::now();
+        let mut node = cluster(now);
+        assert!(!node.has_served_peer());
+        let mut served = node_with(&["b"]);
+        served.mark_serving(0);
+        served.close_links();
+        node.apply_peer_list(&peer("b"), served.local, now);
+        node.remove_peer("b", now);
+        assert!(node.has_served_peer());
+        node.expire(now + MISSING_AFTER_STOP);
+        assert!(!node.has_served_peer());
     }
 
     #[test]

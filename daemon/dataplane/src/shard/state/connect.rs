@@ -6,6 +6,7 @@
 
 mod admit;
 mod approval;
+mod linked_elsewhere;
 mod rate_limit;
 mod reply;
 
@@ -202,6 +203,9 @@ impl ShardState {
             return self.close_connection(key, Reason::ShuttingDown);
         }
         if plane.client_handler.namespace_rules(&namespace).is_none() {
+            if self.is_server_linked_elsewhere() {
+                return self.defer_to_linked_server(key);
+            }
             self.metrics.record_connect_outcome(ConnectOutcome::Refused);
             if let Some(connection) = self.connections.get_mut(key) {
                 let (name, ip) = (
@@ -298,6 +302,10 @@ impl ShardState {
         }
         let (admission, start) = match outcome {
             Ok(accepted) => accepted,
+            Err(ConnectError::Permanent { .. }) if self.is_login_decided_elsewhere(namespace) => {
+                self.defer_to_linked_server(key);
+                return None;
+            }
             Err(ConnectError::Permanent { message, data }) => {
                 self.metrics.record_connect_outcome(ConnectOutcome::Refused);
                 let data = data.as_deref().map(RawValue::get);
