@@ -12,6 +12,7 @@ namespace_filters=(
     operator::node_with_a_full_disk
     outages::returning_node
     recovery_soak::partition::
+    routes::no_response_is_false
     shared_state::change_is_forwarded_around_broken_link
     systemd::watchdog_
 )

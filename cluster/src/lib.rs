@@ -542,6 +542,16 @@ impl Cluster {
         alive.map(|peer| peer.name).collect()
     }
 
+    /// Returns whether this process has just resumed from a pause, and so does not know yet what
+    /// its peers have decided without it.
+    pub fn has_just_resumed(&self) -> bool {
+        let now_ms = self.core.uptime_ms();
+        self.core
+            .state_machine()
+            .listening_deadline_ms(now_ms)
+            .is_some()
+    }
+
     /// Returns a peer bit mask that selects only `peer`, or 0 if nothing is forwarded to it.
     pub fn mask_of_peer(&self, peer: &str) -> u64 {
         self.core.forward_queues.read().mask_of_peer(peer)

@@ -3,6 +3,7 @@
 mod ack_ids;
 pub(crate) mod actions;
 pub(crate) mod audience;
+pub mod availability;
 pub mod backpressure;
 pub(crate) mod conflated;
 mod dedup;
@@ -194,11 +195,10 @@ impl Hub {
         let Emit {
             request, options, ..
         } = emit;
-        if plane.is_closed() {
-            return Err(EmitError::NodeDraining);
-        }
-        if !request.local_only && plane.peers.is_joining_cluster() {
-            return Err(EmitError::NodeJoiningCluster);
+        match availability::check(plane) {
+            // Such an emit needs no peer.
+            Err(EmitError::NodeJoiningCluster) if request.local_only => {}
+            result => result?,
         }
         let unknown = || EmitError::UnknownNamespace(request.namespace.clone());
         let name = &request.namespace;

@@ -161,7 +161,7 @@ pub(crate) fn node_name_hash_of_socket_id(name: &str) -> Option<NodeNameHash> {
 }
 
 /// Returns whether a room's name has the form of a socket id.
-pub(crate) fn is_socket_id(name: &str) -> bool {
+pub fn is_socket_id(name: &str) -> bool {
     node_name_hash_of_socket_id(name).is_some()
 }
 

@@ -71,7 +71,11 @@ impl Gateway {
             None => drain.deadline,
         };
         let deadline = Instant::now() + drain_timeout;
-        node.advance_phase(NodePhase::Draining);
+        // A node that has not reached its peers must not begin to serve calls now.
+        node.advance_phase(match node.peers.is_joining_cluster() {
+            true => NodePhase::Closed,
+            false => NodePhase::Draining,
+        });
         let cluster = node.relay.cluster().cloned();
         if let Some(cluster) = &cluster {
             cluster.start_draining();

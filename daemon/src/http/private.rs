@@ -19,6 +19,7 @@
 //! | `backup` | streaming backup of the store |
 //! | `link` | WebSocket upgrade for linked servers |
 //! | `listener` | accepting and serving connections |
+//! | `connection` | whether a caller still waits, and when the node closes its connection |
 //! | `fast_path` | fast path for small emits, bypassing hyper |
 //! | `authorize`, `login` | authorization by API key or admin session; admin login |
 //! | `admin_page` | static files of the admin page |
@@ -40,6 +41,7 @@ pub(in crate::http) mod backup;
 mod body;
 mod certificate;
 pub(in crate::http) mod cluster;
+mod connection;
 mod detached;
 mod emit;
 mod emit_command;
@@ -81,6 +83,7 @@ use std::{collections::BTreeMap, panic::AssertUnwindSafe, path::PathBuf, sync::A
 
 use authorize::{CallerConnection, Principal};
 use bytes::Bytes;
+use connection::{CANCEL_ON_CLOSE_HEADER, ConnectionState};
 use detached::SpawnOnDropFuture;
 use emit_command::{IDEMPOTENCY_KEY_HEADER, validate_idempotency_key};
 use error::ApiError;
@@ -92,6 +95,7 @@ use tidings_common::{
     bearer::parse_bearer_token, clock::now_ms, prometheus, reloadable::Reloadable,
 };
 use tidings_config::{Channel, Config};
+use tidings_dataplane::hub::availability;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -192,6 +196,7 @@ async fn serve_request(
     api: Arc<PrivateApi>,
     request: Request<Incoming>,
     peer: CallerConnection,
+    connection: ConnectionState,
     shutdown: CancellationToken,
 ) -> Response {
     let (head, mut body) = request.into_parts();
@@ -209,7 +214,8 @@ async fn serve_request(
                     | Operation::HealthLive
                     | Operation::HealthDetailed
             );
-            handle_authorized_request(api.clone(), admitted, head, body, shutdown).await
+            handle_authorized_request(api.clone(), admitted, head, body, &connection, shutdown)
+                .await
         }
         Err(error) => {
             body::drain_unwanted_body(&head.headers, &mut body).await;
@@ -269,6 +275,7 @@ async fn handle_authorized_request(
     admitted: AuthorizedRequest,
     head: Parts,
     body: Incoming,
+    connection: &ConnectionState,
     shutdown: CancellationToken,
 ) -> Result<Response, ApiError> {
     let AuthorizedRequest {
@@ -290,6 +297,8 @@ async fn handle_authorized_request(
             .inspect_err(ApiError::report_malformed_emit)?;
         let body = body::open_body_stream(&head.headers, body).await?;
         let (out, lines) = mpsc::channel(stream::MAX_BUFFERED_CHUNKS);
+        let is_unfit =
+            availability::check(&api.node).is_err() || connection::lacks_quorum(&api.node);
         tokio::spawn(stream::serve_emit_stream(
             api,
             head.headers,
@@ -298,7 +307,11 @@ async fn handle_authorized_request(
             out,
             shutdown,
         ));
-        return Ok(response::ndjson_stream_response(lines));
+        let mut response = response::ndjson_stream_response(lines);
+        if is_unfit {
+            response::close_connection_after(&mut response);
+        }
+        return Ok(response);
     }
     let limit = match route.operation.is_admin_session_route() {
         true => login::MAX_BODY_BYTES.min(api.max_body_bytes),
@@ -328,12 +341,10 @@ async fn handle_authorized_request(
     if route.operation == Operation::Backup {
         return backup::stream_backup_response(&api).await;
     }
-    if head.headers.contains_key(CANCEL_ON_CLOSE_HEADER) && !route.operation.is_non_streaming_emit()
-    {
-        // A timer fires only after the sockets are polled. hyper then drops this future if the caller
-        // has closed the connection. Emits skip the delay, because their ids prevent a repeat.
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    if head.headers.contains_key(CANCEL_ON_CLOSE_HEADER) {
+        connection.require_open()?;
     }
+    let should_move = route.operation.is_cluster_call() && connection.should_move(&api.node);
     let work = async move {
         let target = path_params.first().cloned();
         let result = dispatch_operation(&api, route.operation, path_params, &query, id, body).await;
@@ -349,12 +360,12 @@ async fn handle_authorized_request(
     };
     // A panic fails only this request, not the connection.
     let work = SpawnOnDropFuture::new(AssertUnwindSafe(work).catch_unwind());
-    work.await.unwrap_or_else(|_| Err(ApiError::internal()))
+    let mut response = work.await.unwrap_or_else(|_| Err(ApiError::internal()))?;
+    if should_move {
+        response::close_connection_after(&mut response);
+    }
+    Ok(response)
 }
-
-/// Marks a request that must not start once its caller has given up. After a pause of this node, it
-/// could undo what the caller has since done at another.
-const CANCEL_ON_CLOSE_HEADER: &str = "tidings-cancel-on-close";
 
 /// Checks that the request's API key has `scope`.
 async fn require_api_key_scope(
@@ -390,6 +401,10 @@ async fn dispatch_operation(
     id: Option<String>,
     body: Bytes,
 ) -> Result<Response, ApiError> {
+    // Emits are checked one by one, so that a batch has a result for each.
+    if operation.is_cluster_call() && !operation.is_non_streaming_emit() {
+        availability::check(&api.node)?;
+    }
     let param = |index: usize| params.get(index).map(String::as_str).unwrap_or_default();
     let response = match operation {
         Operation::Health | Operation::HealthReady | Operation::HealthLive => {

@@ -9,7 +9,7 @@ use tidings_dataplane::{
     event::EmitRequest,
     handler::BoxFuture,
     hub::tail,
-    hub::{EmitError, LocalNode, publish::PendingEmit},
+    hub::{EmitError, LocalNode, availability, publish::PendingEmit},
     ingress::{
         pubsub::Message,
         relay::linked_servers::InterServerMessage,
@@ -442,10 +442,9 @@ impl ClientConnection {
                 report_failure("to act on sockets, the API key also needs the scope `admin`")
             }
             EmitterAction::SocketAction(mut target, mut act) => {
-                if let Err(error) = target
-                    .namespace
-                    .iter()
-                    .try_for_each(|it| local_node.require_namespace(it))
+                let mut namespaces = target.namespace.iter();
+                if let Err(error) = availability::check(local_node)
+                    .and_then(|()| namespaces.try_for_each(|it| local_node.require_namespace(it)))
                 {
                     return report_failure(&error.to_string());
                 }

@@ -5,13 +5,17 @@ import { startCluster } from "../lib/node.mjs";
 
 export const TIMEOUT_MS = 40_000;
 
-export async function startChat(defer, { gracePeriod = "1s", env } = {}) {
+export function startChat(defer, options) {
   const config = `
     auth.mode = "session"
-    cluster = { require_quorum = true, grace_period = "${gracePeriod}" }
     channels.chat = { rooms = ["chat:{id}"], class = "recoverable" }
     channels.team = { rooms = ["team:{id}"] }
     channels.score = { rooms = ["score:{id}"], class = "conflated" }`;
+  return startNodes(defer, config, options);
+}
+
+export async function startNodes(defer, settings, { gracePeriod = "1s", env } = {}) {
+  const config = `cluster = { require_quorum = true, grace_period = "${gracePeriod}" }\n${settings}`;
   const nodes = await startCluster(defer, 3, config, { hasFixedPorts: true, env });
   for (const node of nodes) {
     await until("the roster is agreed", async () => (await node.api("GET", "/cluster/slots")).rosterVersion > 0, TIMEOUT_MS, 200);

@@ -35,6 +35,7 @@ mod redis_replacement;
 mod relayed;
 mod removal_order;
 mod restored;
+mod routes;
 mod shared_state;
 mod slow_links;
 mod sse_clients;

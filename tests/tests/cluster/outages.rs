@@ -4,6 +4,7 @@ use tidings_tests::{ClientScript, cases};
 
 cases! {
     returning_node_applies_missed_removals: run_script("outages/removals.mjs"),
+    returning_node_keeps_confirmed_removals: run_script("outages/confirmed-removals.mjs"),
     returning_node_and_quiet_node_erase_old_payloads: run_script("history/erasure.mjs"),
     cluster_waits_for_its_quorum: run_script("outages/quorum.mjs"),
     reused_address_does_not_merge_clusters: run_script("outages/reused-address.mjs"),

@@ -19,7 +19,7 @@ impl Node {
     }
 
     /// Returns the end of the listening period, if the process was paused recently.
-    pub(super) fn listening_deadline_ms(&self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn listening_deadline_ms(&self, now_ms: u64) -> Option<u64> {
         // Other tasks may wake up before the one that ticks.
         match self.is_tick_overdue(now_ms) {
             true => Some(now_ms + self.remaining_listening_ms()),

@@ -14,10 +14,13 @@ use super::{
     linked_servers::{add_numeric_aliases, skips_own_clients},
     subscribers,
 };
-use crate::shard::{
-    command::Command,
-    context::DataPlane,
-    target::{ActionCommand, ActionSource, SocketAction},
+use crate::{
+    recovery::commands::{SocketChange, SocketCommand, Subject},
+    shard::{
+        command::Command,
+        context::DataPlane,
+        target::{ActionCommand, ActionSource, SocketAction},
+    },
 };
 
 /// Time after which a join whose records are not committed counts as unconfirmed.
@@ -166,5 +169,29 @@ pub(crate) fn add_numeric_aliases_to_action(plane: &DataPlane, command: &mut Act
         if let SocketAction::Leave(rooms) = &mut command.action {
             add_numeric_aliases(plane, namespace, rooms);
         }
+    }
+}
+
+/// Does the same for a command that this node has missed.
+pub(crate) fn add_numeric_aliases_to_stored_command(
+    plane: &DataPlane,
+    command: &mut SocketCommand,
+) {
+    let Some(namespace) = &command.namespace else {
+        return;
+    };
+    let selected = command.subjects.iter().filter_map(|subject| match subject {
+        Subject::Member(room) => Some(room.clone()),
+        Subject::User(_) | Subject::Login(_) => None,
+    });
+    let mut rooms = Vec::from_iter(selected);
+    let count = rooms.len();
+    add_numeric_aliases(plane, namespace, &mut rooms);
+    command
+        .subjects
+        .extend(rooms.drain(count..).map(Subject::Member));
+    add_numeric_aliases(plane, namespace, &mut command.except);
+    if let SocketChange::Join(rooms) | SocketChange::Leave(rooms) = &mut command.change {
+        add_numeric_aliases(plane, namespace, rooms);
     }
 }

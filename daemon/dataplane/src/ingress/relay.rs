@@ -13,6 +13,7 @@
 //! | `linked_servers` | messages between linked servers |
 //! | `server_directory` | exchanges the lists of linked servers |
 //! | `actions` | applies joins, leaves and disconnects on all nodes |
+//! | `confirmation` | decides whether a call on the whole cluster is confirmed |
 //! | `barrier` | waits until peers have applied what was forwarded |
 //! | `pubsub` | queries pub/sub subscriptions across nodes |
 //! | `acks` | collects acknowledgements across nodes |
@@ -41,6 +42,7 @@ mod admin_watchers;
 pub(super) mod barrier;
 mod client_proxy;
 mod compat;
+mod confirmation;
 mod emit;
 mod history_deletion;
 mod latest_values;
@@ -76,6 +78,7 @@ use crate::{ingress::pubsub::PubSub, peers::Peers};
 pub use acks::PendingClusterAcks;
 pub use admin_watchers::AdminUiView;
 pub use client_proxy::{ClientProxy, ProxyStats, WebSocketTunnel};
+pub use confirmation::find_nodes_out_of_contact;
 pub use history_deletion::DeletionError;
 pub use node_handle::LocalNodeHandle;
 use proxied_request::ProxiedRequest;

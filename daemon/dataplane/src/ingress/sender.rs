@@ -38,7 +38,7 @@ use crate::{
     event::Emit,
     handler::EffectSender,
     hub::{
-        EmitError, EmitReceipt, LocalNode,
+        EmitError, EmitReceipt, LocalNode, availability,
         linked_servers::{LinkThread, ShardCommands, add_numeric_aliases_to_emit},
         publish::PendingEmit,
     },
@@ -70,8 +70,8 @@ pub struct OrderedSender {
     append_policy: AppendPolicy,
     /// Whether recoverable events of different slots keep their order too, at a round trip each.
     orders_slots: bool,
-    /// Whether this is a batch that began before the node had joined. Its later emits must fail too.
-    is_premature_batch: bool,
+    /// An error if this is a batch that began before the node had joined. Its later emits must fail too.
+    batch_availability: Result<(), EmitError>,
     /// The appends in flight that started without the queue.
     appends: Appends,
     /// The clients that a linked server has recently taken out of a room.
@@ -96,7 +96,7 @@ impl OrderedSender {
             node,
             append_policy: AppendPolicy::SenderRetries,
             orders_slots: false,
-            is_premature_batch: false,
+            batch_availability: Ok(()),
             appends: Appends::default(),
             recent_leavers: VecDeque::new(),
             queue: None,
@@ -133,7 +133,7 @@ impl OrderedSender {
         batch.deadline = Some(Instant::now() + BATCH_ADMISSION_TIMEOUT);
         Self {
             append_policy: AppendPolicy::SenderRetriesBatch(batch),
-            is_premature_batch: node.peers.is_joining_cluster(),
+            batch_availability: availability::check(&node),
             ..Self::new(node)
         }
     }
@@ -149,9 +149,7 @@ impl OrderedSender {
         emit: impl Into<Emit>,
     ) -> Result<Submitted<PendingEmit>, EmitError> {
         let mut planned = self.node.hub.plan_emit(&self.node, emit.into())?;
-        if self.is_premature_batch {
-            return Err(EmitError::NodeJoiningCluster);
-        }
+        self.batch_availability.clone()?;
         let is_logged = planned.plan.is_logged();
         let follows_appends = planned.plan.has_live_room() || self.orders_slots;
         let kind = Kind::Emit {

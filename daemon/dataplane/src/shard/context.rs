@@ -52,7 +52,7 @@ pub enum NodePhase {
     Ready,
     /// The node rejects new clients and closes existing ones, but still delivers emits.
     Draining,
-    /// The node also rejects emits.
+    /// The node also rejects emits and other calls.
     Closed,
 }
 
@@ -159,7 +159,7 @@ impl DataPlane {
         self.phase() >= NodePhase::Draining
     }
 
-    /// Returns whether emits are rejected.
+    /// Returns whether emits and other calls are rejected.
     pub(crate) fn is_closed(&self) -> bool {
         self.phase() >= NodePhase::Closed
     }

@@ -165,6 +165,10 @@ impl SocketAction {
         matches!(self, Self::Join(_))
     }
 
+    pub(crate) fn is_removal(&self) -> bool {
+        matches!(self, Self::Leave(_) | Self::Disconnect { .. })
+    }
+
     /// Returns the rooms that are joined or left.
     pub(crate) fn rooms(&self) -> &[String] {
         match self {

@@ -32,7 +32,7 @@ const TOMBSTONE_GRACE_PERIOD: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 pub struct RevokedSessions {
     /// Revoked sessions that this node knew of.
     pub sessions: Vec<Session>,
-    /// Nodes that did not respond. The revocation is retried until they do.
+    /// Nodes that keep the revocation from being confirmed. They get it when they are reachable.
     pub unreachable_nodes: Vec<Arc<str>>,
     /// Set if sessions in MongoDB may still be valid.
     pub warning: Option<&'static str>,
@@ -42,12 +42,12 @@ impl Accounts {
     /// Stores a session. `replaced` is the previous session with the same id, if any.
     ///
     /// The returned task completes once all reachable nodes have the session and its existing
-    /// sockets have the new expiry.
+    /// sockets have the new expiry. It yields the unreachable nodes.
     pub(super) async fn store_session(
         &self,
         session: Session,
         replaced: Option<Session>,
-    ) -> Result<(Session, JoinHandle<()>), StoreError> {
+    ) -> Result<(Session, JoinHandle<Vec<Arc<str>>>), StoreError> {
         let stored = self.0.store.put_session(session).await?;
         let has_new_claims = replaced
             .as_ref()
@@ -63,15 +63,16 @@ impl Accounts {
         };
         let (node, announced) = (self.replicator_and_local_node(), stored.clone());
         let replication = tokio::spawn(async move {
-            if let Some((replicator, local)) = node {
-                if has_new_claims {
-                    let sessions = std::slice::from_ref(&announced);
-                    local.hub.replace_session_claims(sessions).await;
-                }
-                replicator
-                    .replicate_session(&local, &announced, superseded)
-                    .await;
+            let Some((replicator, local)) = node else {
+                return Vec::new();
+            };
+            if has_new_claims {
+                let sessions = std::slice::from_ref(&announced);
+                local.hub.replace_session_claims(sessions).await;
             }
+            replicator
+                .replicate_session(&local, &announced, superseded)
+                .await
         });
         Ok((stored, replication))
     }

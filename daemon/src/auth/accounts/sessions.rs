@@ -1,6 +1,6 @@
 //! Creating, listing and revoking sessions.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -60,15 +60,15 @@ impl Accounts {
         id: Option<String>,
         now_ms: u64,
     ) -> Result<Session, AccountError> {
-        self.create_session_with_claims(user, ttl, id, None, now_ms)
-            .await
+        let created = self.create_session_with_claims(user, ttl, id, None, now_ms);
+        Ok(created.await?.0)
     }
 
     /// Creates a session for `user`, who does not need an account here. `claims` is a JSON object.
     ///
     /// A caller-supplied `id` replaces the same user's session with that id, which changes its
-    /// expiry and claims. Another user's session is never replaced. All reachable nodes have the
-    /// session when this returns.
+    /// expiry and claims. Another user's session is never replaced. Returns the session, and the
+    /// unreachable nodes. All others have it by then.
     pub async fn create_session_with_claims(
         &self,
         user: &str,
@@ -76,7 +76,7 @@ impl Accounts {
         id: Option<String>,
         claims: Option<&str>,
         now_ms: u64,
-    ) -> Result<Session, AccountError> {
+    ) -> Result<(Session, Vec<Arc<str>>), AccountError> {
         validate_user_id(user)?;
         if claims.is_some_and(|it| it.len() > MAX_CLAIMS_BYTES || ClaimSet::parse(it).is_none()) {
             let allowed = "an object of at most 16 KiB, with each name only once";
@@ -89,17 +89,28 @@ impl Accounts {
             ..self.build_session(user, ttl, id, now_ms)?
         };
         // The id may exist on another node. If the lookup fails, trust the caller.
-        if has_custom_id
-            && let Ok(Some(existing)) = self.find_session(&session.id).await
-            && existing.claims != session.claims
-        {
-            // Its sockets may lose rooms.
-            let this = self.clone();
-            return self
-                .end_logins(async move { this.put_session(session, true, now_ms).await })
-                .await;
-        }
-        self.put_session(session, has_custom_id, now_ms).await
+        let (existing, mut unreachable) = match &self.0.cluster {
+            Some(cluster) if has_custom_id => {
+                cluster
+                    .session_lookup
+                    .look_up_on_reachable_nodes(&session.id)
+                    .await
+            }
+            _ => (None, Vec::new()),
+        };
+        let (session, unconfirmed) = match existing {
+            Some(existing) if existing.claims != session.claims => {
+                // Its sockets may lose rooms.
+                let this = self.clone();
+                self.end_logins(async move { this.put_session(session, true, now_ms).await })
+                    .await?
+            }
+            _ => self.put_session(session, has_custom_id, now_ms).await?,
+        };
+        unreachable.extend(unconfirmed);
+        unreachable.sort();
+        unreachable.dedup();
+        Ok((session, unreachable))
     }
 
     async fn put_session(
@@ -107,7 +118,7 @@ impl Accounts {
         session: Session,
         has_custom_id: bool,
         now_ms: u64,
-    ) -> Result<Session, AccountError> {
+    ) -> Result<(Session, Vec<Arc<str>>), AccountError> {
         let (session, replication) = {
             let _changes = self.0.write_lock.lock().await;
             let replaced = match has_custom_id {
@@ -120,9 +131,8 @@ impl Accounts {
             }
             self.store_session(session, replaced).await?
         };
-        // The task has no result, and continues if this future is dropped.
-        let _ = replication.await;
-        Ok(session)
+        // The task continues if this future is dropped. It fails only if the runtime shuts down.
+        Ok((session, replication.await.or(Err(AccountError::Busy))?))
     }
 
     /// Returns the session with this id, unless it has expired or been revoked.
@@ -139,6 +149,14 @@ impl Accounts {
         session
             .filter(|session| session.expires_ms > now_ms)
             .ok_or(missing)
+    }
+
+    /// Returns the nodes that do not confirm that a session is valid.
+    pub async fn find_nodes_without_session(&self, id: &str) -> Vec<Arc<str>> {
+        match &self.0.cluster {
+            Some(cluster) => cluster.session_lookup.find_nodes_without(id).await,
+            None => Vec::new(),
+        }
     }
 
     /// Returns a user's unexpired sessions, ordered by id.
@@ -199,15 +217,62 @@ impl Accounts {
         let revoked = match (own, shared) {
             (Ok(revoked), SharedLogout::Unknown) => return Ok(revoked),
             (Err(AccountError::NotFound(_)), SharedLogout::Unknown) => {
-                self.disconnect_shared_session(id, now_ms).await?
+                self.revoke_by_id(id, now_ms).await?
             }
             (
                 Err(AccountError::NotFound(_) | AccountError::PeerSessionLookupFailed(_)),
                 SharedLogout::Disconnected(revoked),
             ) => revoked,
+            (Err(AccountError::NotFound(_)), SharedLogout::Absent) => {
+                self.repeat_revocation(id, now_ms).await?
+            }
             (own, _) => own?,
         };
         Ok(RevokedSessions { warning, ..revoked })
+    }
+
+    /// Repeats the logout of a session that has ended here, which may never have been confirmed.
+    /// The session counts as not found only once it is.
+    async fn repeat_revocation(
+        &self,
+        id: &str,
+        now_ms: u64,
+    ) -> Result<RevokedSessions, AccountError> {
+        if self.0.cluster.is_some()
+            && self.0.is_clustered
+            && self.0.store.is_session_revoked(id).await?
+        {
+            let revoked = self.revoke_by_id(id, now_ms).await?;
+            if !revoked.unreachable_nodes.is_empty() {
+                return Ok(revoked);
+            }
+        }
+        Err(AccountError::NotFound("session"))
+    }
+
+    /// Disconnects a session's sockets on all nodes, and keeps offline ones from recovering. The
+    /// session need not be in the store.
+    pub(super) async fn revoke_by_id(
+        &self,
+        id: &str,
+        now_ms: u64,
+    ) -> Result<RevokedSessions, AccountError> {
+        let revocation = Revocation {
+            session_id: Some(id.to_owned()),
+            // The id alone selects the sockets.
+            user: String::new(),
+            revoked_ms: now_ms,
+            expires_ms: now_ms,
+        };
+        let this = self.clone();
+        self.end_logins(async move {
+            let ended = {
+                let _changes = this.0.write_lock.lock().await;
+                this.apply_revocation(revocation).await?
+            };
+            this.broadcast_revocation(ended).await
+        })
+        .await
     }
 
     async fn revoke_own_session(
@@ -256,7 +321,7 @@ impl Accounts {
             // Only a signed cookie comes without a user. Any other id may be made up, and must not
             // leave records in the store.
             (Ok(false), SharedLogout::Unknown) if user.is_none() => {
-                self.disconnect_shared_session(id, now_ms).await?;
+                self.revoke_by_id(id, now_ms).await?;
             }
             (Ok(_), _)
             | (Err(AccountError::PeerSessionLookupFailed(_)), SharedLogout::Disconnected(_)) => {}

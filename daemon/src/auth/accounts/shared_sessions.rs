@@ -5,7 +5,6 @@
 
 use tidings_dataplane::ingress::relay::EndedSessions;
 use tidings_mongo::MongoSessionError;
-use tidings_storage::Revocation;
 use tokio::time::timeout;
 
 use super::{AccountError, Accounts, RevokedSessions};
@@ -65,32 +64,8 @@ impl Accounts {
         if user.is_some() && user != owner.as_deref() {
             return Ok(SharedLogout::Absent);
         }
-        let revoked = self.disconnect_shared_session(id, now_ms).await?;
+        let revoked = self.revoke_by_id(id, now_ms).await?;
         Ok(SharedLogout::Disconnected(revoked))
-    }
-
-    /// Disconnects a shared session's sockets on all nodes, and keeps offline ones from recovering.
-    pub(super) async fn disconnect_shared_session(
-        &self,
-        id: &str,
-        now_ms: u64,
-    ) -> Result<RevokedSessions, AccountError> {
-        let revocation = Revocation {
-            session_id: Some(id.to_owned()),
-            // The id alone selects the sockets.
-            user: String::new(),
-            revoked_ms: now_ms,
-            expires_ms: now_ms,
-        };
-        let this = self.clone();
-        self.end_logins(async move {
-            let ended = {
-                let _changes = this.0.write_lock.lock().await;
-                this.apply_revocation(revocation).await?
-            };
-            this.broadcast_revocation(ended).await
-        })
-        .await
     }
 
     /// Broadcasts a user's logout, and warns unless MongoDB is known to have no sessions. They cannot

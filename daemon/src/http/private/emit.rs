@@ -7,13 +7,14 @@ use futures_util::{
     StreamExt,
     stream::{self, FuturesOrdered},
 };
+use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tidings_dataplane::{
     event::inline_attachments,
     handler::BoxFuture,
     hub::tail,
-    hub::{AckResponses, publish::PendingEmit},
+    hub::{AckResponses, LocalNode, publish::PendingEmit},
     ingress::{
         relay::PendingClusterAcks,
         sender::{OrderedSender, Submitted},
@@ -58,14 +59,10 @@ enum EmitStage {
 
 /// Response body of an emit with acknowledgements.
 #[derive(Serialize)]
-struct EmitAcksResponse<'a> {
+struct EmitAcksResponse {
     responses: Vec<Box<RawValue>>,
     #[serde(rename = "missing")]
     unacknowledged_sockets: Vec<Arc<str>>,
-    /// Nodes that did not report their clients' acknowledgements.
-    #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    #[serde(rename = "unreachable")]
-    unreachable_nodes: &'a [Arc<str>],
 }
 
 /// Derives the idempotency key of an item in a batch or stream from the request's key.
@@ -122,19 +119,25 @@ pub(super) async fn handle_emit_batch(
         pending.push_back(await_emit_result(api.clone(), stage));
         // Refusing the emits one by one would take the CPU from those that were admitted.
         if index == 0 && sender.is_batch_refused() {
-            return Err(ApiError::unavailable("the cluster is overloaded"));
+            return Err(ApiError::cluster_overloaded());
         }
     }
     let mut body = br#"{"results":["#.to_vec();
     let mut results = stream::iter(results).chain(pending).enumerate();
+    let mut closes_connection = false;
     while let Some((index, result)) = results.next().await {
+        closes_connection |= match &result {
+            Ok(EmitResponse::Receipt(_)) => false,
+            Ok(EmitResponse::Encoded(response)) => response.closes_connection,
+            Err(error) => error.closes_connection(),
+        };
         if index > 0 {
             body.push(b',');
         }
         write_result_item(&result, &mut body);
     }
     body.extend(b"]}");
-    Ok(JsonResponse::new(hyper::StatusCode::ACCEPTED, body))
+    Ok(JsonResponse::new(StatusCode::ACCEPTED, body).close_connection_if(closes_connection))
 }
 
 fn split_batch(body: &[u8]) -> Result<Vec<&RawValue>, ApiError> {
@@ -220,7 +223,7 @@ async fn start_idempotent_emit(
             return EmitStage::AwaitingEmitWithSameKey(Box::new(command), first);
         }
     };
-    match publish_emit(sender, command).await {
+    match publish_emit(api, sender, command).await {
         Ok(in_flight) => EmitStage::InFlight(in_flight, guard),
         Err(error) => EmitStage::Done(Err(error)),
     }
@@ -258,14 +261,17 @@ async fn await_original_emit_or_send(
             Some(KeyClaimOutcome::InFlight(other)) => first = other,
             Some(KeyClaimOutcome::Claimed(guard)) => {
                 return await_and_cache_response(
-                    publish_emit(&mut sender, command).await?,
+                    publish_emit(api, &mut sender, command).await?,
                     Some(guard),
                 )
                 .await;
             }
             None => {
-                return await_and_cache_response(publish_emit(&mut sender, command).await?, None)
-                    .await;
+                return await_and_cache_response(
+                    publish_emit(api, &mut sender, command).await?,
+                    None,
+                )
+                .await;
             }
         }
     }
@@ -281,6 +287,7 @@ fn claim_idempotency_key(api: &PrivateApi, command: &EmitCommand) -> Option<KeyC
 }
 
 async fn publish_emit(
+    api: &PrivateApi,
     sender: &mut OrderedSender,
     command: EmitCommand,
 ) -> Result<InFlightEmit, ApiError> {
@@ -288,7 +295,7 @@ async fn publish_emit(
         None => InFlightEmit::WithoutAck(sender.emit(command.request).await?),
         Some(timeout) => {
             let acks = sender.emit_with_ack(command.request, timeout).await?;
-            InFlightEmit::WithAck(Box::pin(collect_acks(acks)))
+            InFlightEmit::WithAck(Box::pin(collect_acks(api.node.local_node.clone(), acks)))
         }
     })
 }
@@ -311,8 +318,8 @@ async fn await_and_cache_response(
     Ok(EmitResponse::Encoded(response))
 }
 
-async fn collect_acks(acks: Submitted<PendingClusterAcks>) -> ApiResult {
-    let (responses, unreachable) = acks.wait_for_start().await?.collect().await;
+async fn collect_acks(local: Arc<LocalNode>, acks: Submitted<PendingClusterAcks>) -> ApiResult {
+    let (responses, unreachable) = acks.wait_for_start().await?.collect(&local).await;
     Ok(build_acks_response(responses, &unreachable))
 }
 
@@ -325,11 +332,11 @@ fn build_acks_response(responses: AckResponses, unreachable_nodes: &[Arc<str>]) 
         .iter()
         .map(|(_, args, attachments)| first_ack_arg(args, attachments))
         .collect();
-    JsonResponse::ok(&EmitAcksResponse {
+    let body = EmitAcksResponse {
         responses,
         unacknowledged_sockets: unacked_socket_ids,
-        unreachable_nodes,
-    })
+    };
+    JsonResponse::cluster_result(StatusCode::OK, body, unreachable_nodes)
 }
 
 /// Returns the first argument of an acknowledgement, like `emitWithAck`, or `null` if there is

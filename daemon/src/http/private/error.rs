@@ -34,6 +34,8 @@ pub(crate) struct ApiError {
     retry_after_secs: Option<u64>,
     /// Value of the `Allow` header of a 405 response.
     allowed_methods: Option<String>,
+    /// Whether every node would respond alike, although the status is 503.
+    is_cluster_wide: bool,
 }
 
 impl ApiError {
@@ -44,6 +46,7 @@ impl ApiError {
             message: message.into(),
             retry_after_secs: None,
             allowed_methods: None,
+            is_cluster_wide: false,
         }
     }
 
@@ -112,7 +115,7 @@ impl ApiError {
         )
     }
 
-    /// 408: the body timed out or was aborted.
+    /// 408: the body timed out, or the request was aborted.
     pub(super) fn incomplete_body(message: &str) -> Self {
         Self::new(StatusCode::REQUEST_TIMEOUT, "timeout", message)
     }
@@ -153,6 +156,14 @@ impl ApiError {
         Self::new(status, "unavailable", message).with_retry_after(DEFAULT_RETRY_AFTER_SECS)
     }
 
+    /// 503: the cluster cannot keep up, and reconnects would add to its load.
+    pub(super) fn cluster_overloaded() -> Self {
+        Self {
+            is_cluster_wide: true,
+            ..Self::unavailable("the cluster is overloaded")
+        }
+    }
+
     /// 500: an internal error, with details in the log.
     pub(super) fn internal() -> Self {
         Self::new(
@@ -167,9 +178,15 @@ impl ApiError {
         self.status
     }
 
+    /// Returns whether the connection ends with this error, because another node may serve the request.
+    pub(super) fn closes_connection(&self) -> bool {
+        self.status == StatusCode::SERVICE_UNAVAILABLE && !self.is_cluster_wide
+    }
+
     /// Returns the status and JSON body, without the error-specific headers.
     pub(in crate::http) fn to_json_response(&self) -> JsonResponse {
         JsonResponse::with_status(self.status, &ErrorBody::new(self.code, &self.message))
+            .close_connection_if(self.closes_connection())
     }
 
     /// Returns the complete HTTP response.

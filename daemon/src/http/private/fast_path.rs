@@ -31,7 +31,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{PrivateApi, emit::ApiResult, error::ApiError};
+use super::{PrivateApi, connection::ConnectionState, emit::ApiResult, error::ApiError};
 use crate::http::first_request::PrefixedStream;
 
 /// Maximum number of reads for one request, since many clients write the head and body separately.
@@ -64,22 +64,36 @@ pub(super) trait EmitHandler {
     fn record_response(&self, status: StatusCode);
 }
 
-impl EmitHandler for Arc<PrivateApi> {
+/// Executes the emits of one connection to the API.
+pub(super) struct ApiEmitHandler<'a> {
+    pub(super) api: &'a Arc<PrivateApi>,
+    pub(super) connection: &'a ConnectionState,
+}
+
+impl EmitHandler for ApiEmitHandler<'_> {
     async fn handle_emit(&self, emit: FastPathEmitRequest<'_>) -> ApiResult {
-        let caller = self
+        let Self { api, connection } = self;
+        let caller = api
             .accounts
             .api_keys()
             .verify(emit.bearer_token, now_ms())
             .await?;
         caller.require_scope(emit.required_scope)?;
+        if emit.cancels_on_close {
+            connection.require_open()?;
+        }
         let id = emit
             .idempotency_key
             .map(|id| String::from_utf8_lossy(id).into_owned());
-        super::dispatch_emit_request(self, emit.operation, &emit.path_params, id, emit.body).await
+        let response =
+            super::dispatch_emit_request(api, emit.operation, &emit.path_params, id, emit.body);
+        Ok(response
+            .await?
+            .close_connection_if(connection.should_move(&api.node)))
     }
 
     fn record_response(&self, status: StatusCode) {
-        self.metrics.record_response(status, true);
+        self.api.metrics.record_response(status, true);
     }
 }
 
@@ -147,7 +161,11 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin, P>(
                 () = wait_for_shutdown_deadline(limits.shutdown_grace_period, shutdown) => return None,
             }
         };
-        let is_last = shutdown.is_cancelled();
+        let is_last = shutdown.is_cancelled()
+            || match &outcome {
+                Ok(response) => response.closes_connection,
+                Err(error) => error.closes_connection(),
+            };
         let (status, bytes) = encoder.encode(outcome, is_last);
         handler.record_response(status);
         let written = async { stream.write_all(bytes).await.and(stream.flush().await) };

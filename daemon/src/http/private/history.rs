@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tidings_dataplane::{
@@ -11,7 +12,7 @@ use tidings_dataplane::{
         slot::{LogOffset, Position, slot_of_room},
     },
     event::{RoomName, inline_attachments},
-    ingress::relay::DeletionError,
+    ingress::relay::{DeletionError, find_nodes_out_of_contact},
     recovery::event::LoggedEvent,
 };
 use tidings_history::{
@@ -44,6 +45,8 @@ pub(super) async fn get_room_history(api: &PrivateApi, name: &str, query: &Query
     let (after, limit) = (after.transpose()?, pagination.limit);
     let key = room::room_log_key(&namespace, name);
     let log = api.node.recovery_service.event_log();
+    // The majority may have taken the room over, and stored later events.
+    let unreachable_before = find_nodes_out_of_contact(&api.node).await;
     let page = match query.value("order").as_deref() {
         None | Some("oldest") => read_oldest_first(log, &key, after, limit).await,
         Some("newest") => read_newest_first(log, &key, after, limit).await,
@@ -53,7 +56,16 @@ pub(super) async fn get_room_history(api: &PrivateApi, name: &str, query: &Query
             ));
         }
     };
-    let page = page.map_err(to_api_error)?;
+    let unreachable = match unreachable_before.is_empty() {
+        true => find_nodes_out_of_contact(&api.node).await,
+        false => unreachable_before,
+    };
+    let page = page.map_err(|error| match error {
+        HistoryError::InvalidRequest if !unreachable.is_empty() => ApiError::unavailable(
+            "this node cannot tell what follows `after` until it reaches its peers",
+        ),
+        error => to_api_error(error),
+    })?;
     let is_trimmed = log
         .is_room_trimmed(&key, page.read_up_to)
         .await
@@ -67,7 +79,7 @@ pub(super) async fn get_room_history(api: &PrivateApi, name: &str, query: &Query
     let has_gap = has_gap(log, &key, &page, is_trimmed)
         .await
         .map_err(to_api_error)?;
-    Ok(JsonResponse::ok(&HistoryPage {
+    let body = HistoryPage {
         room: name,
         namespace: &namespace,
         is_complete: !has_gap && events.len() == page.entries.len(),
@@ -79,7 +91,12 @@ pub(super) async fn get_room_history(api: &PrivateApi, name: &str, query: &Query
             .map(|it| offset(it.position)),
         last_read_offset: offset(page.read_up_to),
         is_trimmed,
-    }))
+    };
+    Ok(JsonResponse::cluster_result(
+        StatusCode::OK,
+        body,
+        &unreachable,
+    ))
 }
 
 /// Deletes a room's events and last values on all nodes.

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
+use hyper::StatusCode;
 use serde::Serialize;
 use tidings_dataplane::shard::target::{SocketInfo, SocketSelector, UserPageQuery};
 use tidings_protocol::reason::Transport;
@@ -11,7 +12,7 @@ use super::{
     emit::ApiResult,
     error::ApiError,
     query::{Pagination, Query},
-    response::{JsonResponse, with_unreachable_nodes},
+    response::JsonResponse,
 };
 use crate::auth::accounts::format_rfc3339;
 
@@ -106,10 +107,11 @@ pub(super) async fn list_rooms(api: &PrivateApi, query: &Query) -> ApiResult {
         .map(|(room, sockets)| RoomBody { room, sockets });
     let (rooms, next) = page.paginate(rooms, |it| &it.room);
     let body = RoomsPage { rooms, count, next };
-    Ok(JsonResponse::ok(&with_unreachable_nodes(
+    Ok(JsonResponse::cluster_result(
+        StatusCode::OK,
         body,
         &found.unresponsive_peers,
-    )))
+    ))
 }
 
 /// Lists the sockets in a room.
@@ -167,10 +169,11 @@ pub(super) async fn list_room_users(api: &PrivateApi, room: &str, query: &Query)
         users,
         next,
     };
-    Ok(JsonResponse::ok(&with_unreachable_nodes(
+    Ok(JsonResponse::cluster_result(
+        StatusCode::OK,
         body,
         &found.unresponsive_peers,
-    )))
+    ))
 }
 
 /// Lists all sockets, optionally of one namespace.
@@ -192,9 +195,15 @@ pub(super) async fn get_socket(api: &PrivateApi, id: &str) -> ApiResult {
         .list_sockets(&api.node, SocketSelector::for_socket(id))
         .await;
     // A room can have the same name as a socket id, so pick the socket itself.
-    let found = found.merged_value.iter().find(|socket| *socket.id == *id);
-    let found = found.ok_or_else(|| ApiError::not_found("there is no such socket"))?;
-    Ok(JsonResponse::ok(&socket_body(found)))
+    let socket = found.merged_value.iter().find(|socket| *socket.id == *id);
+    match (socket, &found.unresponsive_peers[..]) {
+        (Some(socket), _) => Ok(JsonResponse::ok(&socket_body(socket))),
+        (None, []) => Err(ApiError::not_found("there is no such socket")),
+        (None, unreachable) => Err(ApiError::unavailable(format!(
+            "the socket may be connected to a node that is unreachable: {}",
+            unreachable.join(", ")
+        ))),
+    }
 }
 
 /// Returns whether a user is connected, and lists the user's sockets.
@@ -262,7 +271,7 @@ async fn build_sockets_page<'a>(
         sockets,
         next,
     };
-    JsonResponse::ok(&with_unreachable_nodes(body, &found.unresponsive_peers))
+    JsonResponse::cluster_result(StatusCode::OK, body, &found.unresponsive_peers)
 }
 
 fn socket_body(socket: &SocketInfo) -> SocketBody<'_> {

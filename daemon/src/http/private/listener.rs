@@ -15,7 +15,13 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{PrivateApi, authorize::CallerConnection, fast_path, response::Response};
+use super::{
+    PrivateApi,
+    authorize::CallerConnection,
+    connection::{ConnectionState, SharedStream},
+    fast_path,
+    response::Response,
+};
 use crate::{
     accept_limit::{ConnectionPermit, accept_loop},
     auth::admin_rpc::BACKUP_PATH,
@@ -56,6 +62,7 @@ impl PrivateApi {
                     ip,
                     is_tls: tls.is_some(),
                 };
+                let (stream, state) = SharedStream::new(stream);
                 let stream: Box<dyn Stream> = match tls {
                     None => Box::new(stream),
                     Some(tls) => {
@@ -69,7 +76,8 @@ impl PrivateApi {
                         }
                     }
                 };
-                api.serve_connection(stream, permit, peer, &shutdown).await;
+                api.serve_connection(stream, permit, peer, state, &shutdown)
+                    .await;
             }
         };
         accept_loop("private", accept, serve, &shutdown).await;
@@ -81,6 +89,7 @@ impl PrivateApi {
         stream: Box<dyn Stream>,
         permit: ConnectionPermit,
         peer: CallerConnection,
+        state: ConnectionState,
         shutdown: &CancellationToken,
     ) {
         let limits = fast_path::ConnectionLimits {
@@ -89,7 +98,11 @@ impl PrivateApi {
             idle_timeout: IDLE_TIMEOUT,
             shutdown_grace_period: SHUTDOWN_GRACE_PERIOD,
         };
-        let Some((io, _permit)) = fast_path::serve(&self, stream, permit, limits, shutdown).await
+        let emits = fast_path::ApiEmitHandler {
+            api: &self,
+            connection: &state,
+        };
+        let Some((io, _permit)) = fast_path::serve(&emits, stream, permit, limits, shutdown).await
         else {
             return;
         };
@@ -99,6 +112,7 @@ impl PrivateApi {
                 self.clone(),
                 request,
                 peer,
+                state.clone(),
                 stop.clone(),
             ))
         });
@@ -153,9 +167,10 @@ pub(super) fn into_raw_stream(upgraded: Upgraded) -> Option<(Box<dyn Stream>, By
 
 /// Downcasts to a plain TCP stream, or returns the stream unchanged if it is something else.
 pub(super) fn try_into_tcp(stream: Box<dyn Stream>) -> Result<TcpStream, Box<dyn Stream>> {
-    if (&*stream as &dyn Any).is::<TcpStream>() {
+    if (&*stream as &dyn Any).is::<SharedStream>() {
         let stream: Box<dyn Any> = stream;
-        return Ok(*stream.downcast().expect("the type was just checked"));
+        let stream: Box<SharedStream> = stream.downcast().expect("the type was just checked");
+        return stream.try_into_inner().map_err(|it| Box::new(it) as _);
     }
     Err(stream)
 }

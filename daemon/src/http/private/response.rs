@@ -12,7 +12,9 @@ use http_body_util::{Either, Full};
 use hyper::{
     StatusCode,
     body::Frame,
-    header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, X_CONTENT_TYPE_OPTIONS},
+    header::{
+        CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue, X_CONTENT_TYPE_OPTIONS,
+    },
 };
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -36,6 +38,8 @@ pub(crate) struct JsonResponse {
     pub(super) status: StatusCode,
     /// JSON body. May be empty.
     pub(super) body: Bytes,
+    /// Whether another node may do better. Behind a load balancer, only a new connection reaches one.
+    pub(super) closes_connection: bool,
 }
 
 /// A response body streamed from a channel. Ends when the sender is dropped.
@@ -51,21 +55,13 @@ struct ClusterResult<'a, T> {
     unreachable: &'a [Arc<str>],
 }
 
-/// Adds an `unreachable` field that lists the nodes that did not reply, if any. The result is then
-/// incomplete.
-pub(super) fn with_unreachable_nodes(
-    body: impl Serialize,
-    unreachable: &[Arc<str>],
-) -> impl Serialize {
-    ClusterResult { body, unreachable }
-}
-
 impl JsonResponse {
     /// Creates a response from serialized JSON.
     pub(in crate::http) fn new(status: StatusCode, body: impl Into<Bytes>) -> Self {
         Self {
             status,
             body: body.into(),
+            closes_connection: false,
         }
     }
 
@@ -80,14 +76,26 @@ impl JsonResponse {
         Self::with_status(StatusCode::OK, value)
     }
 
+    /// Returns the result of a call on the whole cluster. It is incomplete if it lists nodes as
+    /// `unreachable`.
+    pub(super) fn cluster_result(
+        status: StatusCode,
+        body: impl Serialize,
+        unreachable: &[Arc<str>],
+    ) -> Self {
+        Self::with_status(status, &ClusterResult { body, unreachable })
+            .close_connection_if(!unreachable.is_empty())
+    }
+
+    /// Makes this the last response of its connection, if `condition` holds.
+    pub(super) fn close_connection_if(mut self, condition: bool) -> Self {
+        self.closes_connection |= condition;
+        self
+    }
+
     /// Returns 202 Accepted with `value`.
     pub(super) fn accepted(value: &impl Serialize) -> Self {
         Self::with_status(StatusCode::ACCEPTED, value)
-    }
-
-    /// Returns 201 Created with `value`.
-    pub(super) fn created(value: &impl Serialize) -> Self {
-        Self::with_status(StatusCode::CREATED, value)
     }
 
     /// Returns 204 No Content.
@@ -107,12 +115,19 @@ impl JsonResponse {
 
     /// Converts this into an HTTP response with a content type other than JSON.
     pub(super) fn into_response_with_content_type(self, content_type: &'static str) -> Response {
-        build_response(
-            self.status,
-            content_type,
-            Either::Left(Full::new(self.body)),
-        )
+        let body = Either::Left(Full::new(self.body));
+        let mut response = build_response(self.status, content_type, body);
+        if self.closes_connection {
+            close_connection_after(&mut response);
+        }
+        response
     }
+}
+
+/// Makes hyper close the connection after `response`.
+pub(super) fn close_connection_after(response: &mut Response) {
+    let close = HeaderValue::from_static("close");
+    response.headers_mut().insert(CONNECTION, close);
 }
 
 /// Returns an NDJSON response whose body is streamed from `lines`.

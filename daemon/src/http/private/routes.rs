@@ -78,6 +78,31 @@ impl Operation {
         )
     }
 
+    /// Returns whether this reads or changes the cluster's sockets, rooms or sessions. The other
+    /// operations are for operators, and work in every state of the node.
+    pub(super) fn is_cluster_call(self) -> bool {
+        !self.is_admin_session_route()
+            && !matches!(
+                self,
+                Self::Health
+                    | Self::HealthReady
+                    | Self::HealthLive
+                    | Self::HealthDetailed
+                    | Self::Metrics
+                    | Self::Description
+                    | Self::Overview
+                    | Self::Executors
+                    | Self::Report
+                    | Self::Flatten
+                    | Self::Cluster
+                    | Self::Slots
+                    | Self::Forget
+                    | Self::Backup
+                    | Self::Link
+                    | Self::Tail
+            )
+    }
+
     /// Returns whether this is one of the admin page's session routes.
     pub(super) fn is_admin_session_route(self) -> bool {
         matches!(

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tidings_common::clock::now_ms;
@@ -29,17 +30,26 @@ pub(super) async fn create(api: &PrivateApi, body: &[u8]) -> ApiResult {
     let ttl = ttl.map(Duration::from_secs);
     let claims = fields.raw_value("claims").map(RawValue::get);
     let claims = claims.filter(|claims| *claims != "null");
-    let session = api
+    let (session, unreachable) = api
         .accounts
         .create_session_with_claims(&user, ttl, id, claims, now_ms())
         .await?;
-    Ok(JsonResponse::created(&SessionView::from(&session)))
+    Ok(JsonResponse::cluster_result(
+        StatusCode::CREATED,
+        SessionView::from(&session),
+        &unreachable,
+    ))
 }
 
 /// Returns a session by id.
 pub(super) async fn get(api: &PrivateApi, id: &str) -> ApiResult {
     let session = api.accounts.require_valid_session(id, now_ms()).await?;
-    Ok(JsonResponse::ok(&SessionView::from(&session)))
+    let unreachable = api.accounts.find_nodes_without_session(id).await;
+    Ok(JsonResponse::cluster_result(
+        StatusCode::OK,
+        SessionView::from(&session),
+        &unreachable,
+    ))
 }
 
 /// Revokes a session and disconnects its sockets.
@@ -66,6 +76,7 @@ fn logout_response(revoked: &RevokedSessions) -> JsonResponse {
         (unreachable, warning) => JsonResponse::ok(&IncompleteLogout {
             unreachable,
             warning,
-        }),
+        })
+        .close_connection_if(!unreachable.is_empty()),
     }
 }

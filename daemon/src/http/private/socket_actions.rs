@@ -1,8 +1,11 @@
 //! API routes that disconnect sockets, or make them join or leave rooms.
 
+use hyper::StatusCode;
 use serde::Serialize;
 use tidings_dataplane::{
     event::RoomName,
+    ids::is_socket_id,
+    ingress::relay::ClusterQueryResult,
     shard::target::{SocketAction, SocketSelector},
 };
 
@@ -12,9 +15,8 @@ use super::{
     emit_command::{MAX_TARGETS_PER_EMIT, parse_application},
     error::ApiError,
     fields::{JsonBodyFields, format_backticked_list},
-    response::{JsonResponse, with_unreachable_nodes},
+    response::JsonResponse,
 };
-use crate::auth::accounts::AccountError;
 
 const SOCKET_SELECTOR_FIELDS: [&str; 3] = ["users", "sockets", "rooms"];
 
@@ -27,21 +29,27 @@ struct AffectedBody {
 /// Disconnects one socket.
 pub(super) async fn disconnect_socket(api: &PrivateApi, id: &str, body: &[u8]) -> ApiResult {
     let action = parse_disconnect_action(body)?;
-    let found = api
-        .node
-        .relay()
-        .queries
-        .list_sockets(&api.node, SocketSelector::for_socket(id))
-        .await;
-    // Without a quorum, the socket may well be connected to one of the missing nodes.
-    if !found.merged_value.iter().any(|socket| *socket.id == *id)
-        && !api.node.relay().lacks_quorum_for_removals(&api.node).await
-    {
-        let stored = api.node.relay().disconnect_offline_socket(&api.node, id);
-        stored.await.map_err(AccountError::Store)?;
-        return Err(ApiError::not_found("there is no such socket"));
+    let no_such_socket = || ApiError::not_found("there is no such socket");
+    if !is_socket_id(id) {
+        return Err(no_such_socket());
     }
-    apply_socket_action(api, SocketSelector::for_socket(id), action).await
+    let mut target = SocketSelector::for_socket(id);
+    // A room can have the same name as a socket id, and its other members stay.
+    let queries = &api.node.relay().queries;
+    let found = queries.list_sockets(&api.node, target.clone()).await;
+    let ids = found.merged_value.iter().map(|it| it.id.to_string());
+    target.except = ids.filter(|it| it != id).collect();
+    // A socket that was not found may be offline, or connected to an unreachable node.
+    let result = api
+        .node
+        .new_sender()
+        .apply_action(target, action)
+        .await
+        .await;
+    match result.merged_value == 0 && result.unresponsive_peers.is_empty() {
+        true => Err(no_such_socket()),
+        false => Ok(affected_response(&result)),
+    }
 }
 
 /// Disconnects all sockets of a user.
@@ -76,14 +84,14 @@ async fn apply_socket_action(
         api.node.require_namespace(namespace)?;
     }
     let confirmed = api.node.new_sender().apply_action(target, action).await;
-    let result = confirmed.await;
+    Ok(affected_response(&confirmed.await))
+}
+
+fn affected_response(result: &ClusterQueryResult<usize>) -> JsonResponse {
     let body = AffectedBody {
         sockets: result.merged_value,
     };
-    Ok(JsonResponse::accepted(&with_unreachable_nodes(
-        body,
-        &result.unresponsive_peers,
-    )))
+    JsonResponse::cluster_result(StatusCode::ACCEPTED, body, &result.unresponsive_peers)
 }
 
 fn parse_disconnect_action(body: &[u8]) -> Result<SocketAction, ApiError> {

@@ -14,6 +14,7 @@ use std::{
 pub use memory::memory_bytes;
 pub use routes::has_default_route;
 use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
     fs::{AtFlags, StatxFlags, statfs, statx},
     io::Errno,
     net::{SendFlags, SocketFlags, acceptfrom_with, sockopt},
@@ -56,6 +57,13 @@ pub fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
 pub async fn wait_for_hangup(socket: &UnixStream) {
     // Unlike `READABLE`, this completes only at a hangup.
     let _ = socket.ready(Interest::PRIORITY).await;
+}
+
+/// Returns whether the peer of a TCP stream has closed its end, even if there are unread bytes.
+pub fn has_peer_closed(stream: SockRef<'_>) -> bool {
+    // Errors and full hang-ups are reported without being asked for.
+    let mut fds = [PollFd::new(&*stream, PollFlags::RDHUP)];
+    matches!(poll(&mut fds, Some(&Timespec::default())), Ok(1..))
 }
 
 /// Returns the MTU of the route of a connected socket.

@@ -10,7 +10,8 @@ use std::{
 };
 
 use rustix::{
-    net::SendFlags,
+    io::Errno,
+    net::{RecvFlags, SendFlags, recv},
     process::{Signal, getpid, getppid, kill_process},
 };
 use sysctl::{Ctl, Sysctl};
@@ -56,6 +57,14 @@ pub async fn wait_for_hangup(socket: &UnixStream) {
         && !ready.is_read_closed()
     {
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns whether the peer of a TCP stream has closed its end. Unread bytes hide that.
+pub fn has_peer_closed(stream: socket2::SockRef<'_>) -> bool {
+    match recv(&*stream, &mut [0], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
+        Ok((len, _)) => len == 0,
+        Err(error) => ![Errno::AGAIN, Errno::INTR].contains(&error),
     }
 }
 

@@ -63,6 +63,22 @@ macro_rules! implementation_tests {
                 assert_eq!(sent, Err(Errno::PIPE));
             }
 
+            #[test]
+            fn close_by_the_peer_is_seen_without_a_read() {
+                let (mut stream, client) = connect();
+                let wait_for_input = |stream: &TcpStream| {
+                    poll(&mut [PollFd::new(stream, PollFlags::IN)], None).unwrap();
+                };
+                assert!(!os::has_peer_closed((&stream).into()));
+                rustix::net::send(&client, b"x", os::SEND_FLAGS).unwrap();
+                wait_for_input(&stream);
+                assert!(!os::has_peer_closed((&stream).into()));
+                assert_eq!(stream.read(&mut [0]).unwrap(), 1);
+                client.shutdown(Shutdown::Write).unwrap();
+                wait_for_input(&stream);
+                assert!(os::has_peer_closed((&stream).into()));
+            }
+
             #[tokio::test]
             async fn hangup_is_told_apart_from_unread_bytes() {
                 let (socket, mut peer) = UnixStream::pair().unwrap();

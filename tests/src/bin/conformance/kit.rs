@@ -305,7 +305,7 @@ async fn emit_with_ack(
             .await
     };
     let pending = pending.await.map_err(|error| error.to_string())?;
-    let (collected, unreachable) = pending.collect().await;
+    let (collected, unreachable) = pending.collect(node).await;
     let err = (!collected.unacked_socket_ids.is_empty() || !unreachable.is_empty())
         .then_some("operation has timed out");
     let responses: Vec<Value> = collected

@@ -11,7 +11,10 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
-use super::rpc::{PeerRequest, encode_json};
+use super::{
+    confirmation::find_unreachable_nodes,
+    rpc::{PeerRequest, encode_json},
+};
 use crate::{
     event::Emit,
     hub::{
@@ -33,6 +36,10 @@ pub struct PendingClusterAcks {
     local_acks: Vec<PendingAcks>,
     /// Bounded by the number of recipients. Closes when all peers have finished.
     peer_acks: UnboundedReceiver<PeerAcks>,
+    /// The peers that were alive when the emit started.
+    live_peers: Vec<Arc<str>>,
+    /// Those of them that may have recipients, but had no link.
+    unlinked_peers: Vec<Arc<str>>,
 }
 
 /// Emits to the whole cluster and requests acknowledgements.
@@ -49,6 +56,7 @@ pub(crate) async fn emit_with_ack(
     }
     let (hub, request) = (&local.hub, &emit.request);
     let mut local_acks = vec![hub.publish_with_ack(local, &emit, timeout).await?];
+    let (live_peers, mut unlinked_peers) = (local.peers.live_peer_names(), Vec::new());
     let (peer_acks_tx, peer_acks) = mpsc::unbounded_channel();
     let new_call = || RemoteAckRequest {
         ack_collection_id: u64::from_ne_bytes(tidings_common::random::bytes()),
@@ -58,7 +66,13 @@ pub(crate) async fn emit_with_ack(
         let call = new_call();
         let (acks, peers) = hub.publish_namespace_event_with_ack(local, &emit, call);
         local_acks.push(acks);
-        request_peer_acks(local, peers, call, &peer_acks_tx);
+        unlinked_peers.extend(request_peer_acks(
+            local,
+            &live_peers,
+            peers,
+            call,
+            &peer_acks_tx,
+        ));
     }
     if !request.local_only && local.peers.cluster().is_some() {
         let call = new_call();
@@ -70,25 +84,37 @@ pub(crate) async fn emit_with_ack(
             is_namespace_wide: is_namespace_wide(local, &emit),
         };
         let peers = local.peers.forward_emit(&emit, u64::MAX, options);
-        request_peer_acks(local, peers, call, &peer_acks_tx);
+        unlinked_peers.extend(request_peer_acks(
+            local,
+            &live_peers,
+            peers,
+            call,
+            &peer_acks_tx,
+        ));
     }
     Ok(PendingClusterAcks {
         local_acks,
         peer_acks,
+        live_peers,
+        unlinked_peers,
     })
 }
 
-/// Fetches a collection from each peer in the background.
+/// Fetches a collection from each peer in the background. Returns the live ones without a link.
 fn request_peer_acks(
     local: &LocalNode,
+    live_peers: &[Arc<str>],
     peer_mask: u64,
     call: RemoteAckRequest,
     acks_tx: &UnboundedSender<PeerAcks>,
-) {
+) -> Vec<Arc<str>> {
     let Some(cluster) = local.peers.cluster() else {
-        return;
+        return Vec::new();
     };
-    for name in cluster.peer_names_in_mask(peer_mask) {
+    let linked = cluster.peer_names_in_mask(peer_mask);
+    let mut unlinked = live_peers.to_vec();
+    unlinked.retain(|it| !linked.contains(it) && cluster.mask_of_peer(it) & peer_mask != 0);
+    for name in linked {
         if local.peers.server_directory.read().is_peer_stopping(&name) {
             continue;
         }
@@ -114,6 +140,7 @@ fn request_peer_acks(
             }
         });
     }
+    unlinked
 }
 
 impl PendingClusterAcks {
@@ -171,22 +198,25 @@ impl PendingClusterAcks {
     }
 
     /// Collects acknowledgements until all have arrived or the timeout passes. Also returns the
-    /// names of unresponsive peers.
-    pub async fn collect(self) -> (AckResponses, Vec<Arc<str>>) {
+    /// nodes that they lack.
+    pub async fn collect(mut self, local: &LocalNode) -> (AckResponses, Vec<Arc<str>>) {
+        let live_peers = std::mem::take(&mut self.live_peers);
+        let mut unresponsive = std::mem::take(&mut self.unlinked_peers);
         let responses = Mutex::new(Vec::new());
         let on_progress = |progress| {
             if let AckProgress::ClientAcked(ack) = progress {
                 responses.lock().push(ack);
             }
         };
-        let (unacked_socket_ids, unresponsive) = self.for_each_ack(true, on_progress).await;
+        let (unacked_socket_ids, silent_peers) = self.for_each_ack(true, on_progress).await;
+        unresponsive.extend(silent_peers);
         let responses = std::mem::take(&mut *responses.lock());
         (
             AckResponses {
                 responses,
                 unacked_socket_ids,
             },
-            unresponsive,
+            find_unreachable_nodes(local, live_peers, unresponsive).await,
         )
     }
 }

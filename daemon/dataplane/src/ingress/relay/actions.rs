@@ -3,7 +3,6 @@
 //! An action travels among the forwarded frames, and so keeps its place among the emits. A separate
 //! request fetches each peer's outcome, and enforces a removal whose frame is late or lost.
 
-mod dead_voters;
 mod inbox;
 
 use std::sync::Arc;
@@ -14,8 +13,9 @@ use tidings_common::clock::now_ms;
 
 use super::{
     ClusterQueryResult, compat,
+    confirmation::CallScope,
     linked_servers::send_fence,
-    offline_clients::{affects_offline_clients, to_stored_command},
+    offline_clients::{must_be_stored, to_stored_command},
     rpc::{PeerRequest, encode_json, request_peer},
 };
 use crate::{
@@ -26,7 +26,6 @@ use crate::{
     recovery::commands::{CommandPeriod, StoredCommand},
     shard::target::{ActionCommand, ActionSource, SocketAction},
 };
-pub(super) use dead_voters::DeadVoters;
 pub(super) use inbox::ActionInbox;
 
 /// The nodes to which an action is passed on. A server that is linked to several nodes sends a copy
@@ -45,7 +44,7 @@ pub(super) struct PeerAction {
     /// Pairs the frame with the request for its outcome.
     id: u64,
     pub(super) command: ActionCommand,
-    /// Present if the action also applies to clients that are offline.
+    /// Present if the action is stored, for clients and nodes that are offline.
     #[serde(rename = "removal")]
     period: Option<CommandPeriod>,
     /// The time of an action that has no `period`.
@@ -81,7 +80,7 @@ pub(crate) async fn start_action(
 ) -> impl Future<Output = ClusterQueryResult<usize>> {
     let is_stored = !scope.local_only
         && !skips_own_clients(&local, command.source == ActionSource::Adapter)
-        && affects_offline_clients(&local, &command);
+        && must_be_stored(&local, &command);
     let action = PeerAction {
         id: u64::from_ne_bytes(tidings_common::random::bytes()),
         period: is_stored.then(|| local.recovery_service.command_period(now_ms())),
@@ -95,19 +94,13 @@ pub(crate) async fn start_action(
         false => forward(&local, &action, &scope.skip_nodes),
     };
     async move {
-        let is_removal = matches!(
-            action.command.action,
-            SocketAction::Leave(_) | SocketAction::Disconnect { .. }
-        );
-        let dead = match is_removal
-            && action.command.source == ActionSource::Backend
-            && !scope.local_only
-        {
-            true => DeadVoters::find(&local, &[&current_peers[..], &other_peers].concat()).await,
-            false => DeadVoters::default(),
+        let call = match is_awaited_by_backend(&action.command) && !scope.local_only {
+            true => Some(CallScope::new(&local, [&current_peers[..], &other_peers].concat()).await),
+            false => None,
         };
+        let removal = call.as_ref().filter(|_| action.command.action.is_removal());
         let request = PeerRequest::ConfirmAction(PeerAction {
-            dead_voters: dead.names.clone(),
+            dead_voters: removal.map(|it| it.missing_voters(&[])).unwrap_or_default(),
             ..action.clone()
         });
         let confirm = async |peer: &str| -> Option<Confirmation> {
@@ -135,19 +128,18 @@ pub(crate) async fn start_action(
                 .unresponsive_peers
                 .extend((!outcome.is_confirmed).then(|| node.into()));
         }
-        let is_disputed = |name: &Arc<str>| {
+        let unconfirmed = &mut result.unresponsive_peers;
+        unconfirmed.extend(
             of_current
-                .iter()
+                .into_iter()
                 .flatten()
-                .any(|it| it.disputed_voters.contains(name))
-        };
-        let missing = dead
-            .names
-            .into_iter()
-            .filter(|it| dead.are_needed || is_disputed(it));
-        result.unresponsive_peers.extend(missing);
+                .flat_map(|it| it.disputed_voters),
+        );
+        match call {
+            Some(call) => *unconfirmed = call.unreachable_nodes(std::mem::take(unconfirmed)),
+            None => unconfirmed.sort(),
+        }
         if !result.unresponsive_peers.is_empty() {
-            result.unresponsive_peers.sort();
             local.hub.order_timeouts.report_with_nodes(
                 OrderTimeout::Confirmation,
                 Some(result.unresponsive_peers.join(",")),
@@ -155,6 +147,11 @@ pub(crate) async fn start_action(
         }
         result
     }
+}
+
+fn is_awaited_by_backend(command: &ActionCommand) -> bool {
+    command.source == ActionSource::Backend
+        && !matches!(command.action, SocketAction::CloseTransport)
 }
 
 /// Forwards an action. Returns the live peers that get its frame, and the other live peers.

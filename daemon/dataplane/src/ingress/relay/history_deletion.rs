@@ -3,22 +3,20 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tidings_common::clock::now_ms;
-use tidings_history::{HistoryError, RosterMember, RosterStatus, slots::Position};
+use tidings_history::{HistoryError, slots::Position};
 use tidings_storage::StoreError;
 
 use super::{
     ClusterRelay,
     compat::{ResponseError, decode_response},
+    confirmation::CallScope,
     rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
 };
 use crate::{
     cursor::room::room_log_key,
     hub::LocalNode,
     peers::{Peers, capabilities::Capability},
-    recovery::{
-        commands::{HistoryDeletion, StoredCommand},
-        quorum,
-    },
+    recovery::commands::{HistoryDeletion, StoredCommand},
 };
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
@@ -65,12 +63,9 @@ impl ClusterRelay {
             local.recovery_service.event_log(),
             room_log_key(namespace, room),
         );
-        let (mut reached, mut unreachable) = self.prepare_peers().await?;
-        let roster = log.roster_status().await;
-        let is_among = |names: &NodeNames, voter: &RosterMember| {
-            voter.id == log.node_id() || voter.name.as_ref().is_some_and(|it| names.contains(it))
-        };
-        if !self.is_quorum(&roster, |it| is_among(&reached, it)) {
+        let (reached, mut unreachable) = self.prepare_peers().await?;
+        let scope = CallScope::new(&local, reached.iter().cloned().collect()).await;
+        if !scope.has_quorum(&[]) {
             return Err(DeletionError::NoQuorum);
         }
         let events = log.plan_deletion(key.clone(), up_to).await?;
@@ -97,11 +92,9 @@ impl ClusterRelay {
                 tokio::time::timeout(SYNC_TIMEOUT, local.recovery_service.sync_commands());
             syncing.await.map_err(|_| DeletionError::Unconfirmed)??;
         }
-        let live = self
-            .cluster()
-            .map(|it| it.live_peer_names())
-            .unwrap_or_default();
-        reached.retain(|it| live.contains(it) && !unreachable.contains(it));
+        let live = self.peers.live_peer_names();
+        let is_unconfirmed = |it: &Arc<str>| !live.contains(it) || unreachable.contains(it);
+        let unconfirmed = Vec::from_iter(reached.into_iter().filter(is_unconfirmed));
 
         // The room's owner may be among the nodes that did not confirm.
         let oldest = log.read_room_page(key, None, 1).await;
@@ -110,10 +103,10 @@ impl ClusterRelay {
                 .iter()
                 .all(|it| it.position.seq > events.up_to.seq)
         });
-        if !is_gone || !self.is_quorum(&roster, |it| is_among(&reached, it)) {
+        if !is_gone || !scope.has_quorum(&unconfirmed) {
             return Err(DeletionError::Unconfirmed);
         }
-        unreachable.extend(quorum::missing_voters(&roster, |it| is_among(&reached, it)));
+        unreachable.extend(scope.missing_voters(&unconfirmed));
         Ok((events.up_to, unreachable))
     }
 
@@ -161,10 +154,6 @@ impl ClusterRelay {
             };
         }
         Ok((reached, unreachable))
-    }
-
-    fn is_quorum(&self, roster: &RosterStatus, counts: impl Fn(&RosterMember) -> bool) -> bool {
-        self.cluster().is_none() || quorum::is_quorum(roster, counts)
     }
 }
 

@@ -1,23 +1,16 @@
 //! Turns joins, leaves and disconnects into stored commands, so that they also reach clients that are
-//! offline. `recovery/recheck.rs` applies them.
+//! offline, or whose node is. `recovery/recheck.rs` and `replication/removals.rs` apply them.
 
 use std::sync::Arc;
 
-use tidings_common::clock::now_ms;
-use tidings_storage::StoreError;
-
 use super::{
     ClusterRelay,
-    actions::{DeadVoters, NodeScope, start_action},
+    actions::{NodeScope, start_action},
 };
 use crate::{
     event::{BROADCAST_ROOM, RoomClass, RoomName, SERVER_DELIVERY_ROOM},
     hub::LocalNode,
-    ids,
-    recovery::{
-        commands::{CommandPeriod, SocketChange, SocketCommand, StoredCommand, Subject},
-        unrecorded::UnrecordedChanges,
-    },
+    recovery::commands::{CommandPeriod, SocketChange, SocketCommand, StoredCommand, Subject},
     shard::target::{ActionCommand, ActionSource, SocketAction, SocketSelector},
 };
 
@@ -44,33 +37,23 @@ impl ClusterRelay {
             },
         ));
     }
+}
 
-    /// Returns whether too many voters are dead for a removal to be confirmed.
-    pub async fn lacks_quorum_for_removals(&self, local: &LocalNode) -> bool {
-        DeadVoters::find(local, &self.peers.live_peer_names())
-            .await
-            .are_needed
-    }
-
-    /// Keeps an offline socket from recovering, on any node.
-    pub async fn disconnect_offline_socket(
-        &self,
-        local: &LocalNode,
-        id: &str,
-    ) -> Result<(), StoreError> {
-        if !ids::is_socket_id(id) || !local.recovery_service.is_enabled() {
-            return Ok(());
+/// Returns whether an action must be stored: for clients that recover, or for a node that misses it.
+pub(super) fn must_be_stored(local: &LocalNode, command: &ActionCommand) -> bool {
+    let is_for_absent_nodes = || match command.action {
+        SocketAction::Leave(_) | SocketAction::Disconnect { .. } => true,
+        // It undoes a removal that the same node has missed.
+        SocketAction::Join(_) => {
+            let cluster_size = local.recovery_service.event_log().stats().cluster_size;
+            local.peers.live_peer_names().len() as u64 + 1 < cluster_size
         }
-        local
-            .recovery_service
-            .store_unrecorded_changes(UnrecordedChanges {
-                namespace: None,
-                socket_id: id.into(),
-                changes: vec![(SocketChange::Disconnect, now_ms())],
-                may_be_replaced: false,
-            })
-            .await
-    }
+        SocketAction::CloseTransport => false,
+    };
+    affects_offline_clients(local, command)
+        || command.source == ActionSource::Backend
+            && local.peers.cluster().is_some()
+            && is_for_absent_nodes()
 }
 
 /// Returns whether an action can affect a recovery.

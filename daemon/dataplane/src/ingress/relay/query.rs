@@ -1,7 +1,7 @@
 //! Cluster-wide queries.
 //!
 //! Each runs concurrently on this node and on all live peers. Results list the peers that did not
-//! respond; nodes known to be dead are skipped.
+//! respond. Those about sockets and rooms also list the dead nodes if `confirmation` needs them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,7 +11,11 @@ use serde_json::value::RawValue;
 use super::{
     LocalNodeHandle,
     compat::user_pages::request_user_pages,
-    rpc::{PeerRequest, add_room_counts, request_all_peers, request_peer},
+    confirmation::find_unreachable_nodes,
+    rpc::{
+        PeerRequest, REQUEST_TIMEOUT, add_room_counts, request_all_peers, request_peer,
+        request_peers,
+    },
 };
 use crate::{
     hub::{LocalNode, audience::Audience},
@@ -49,9 +53,10 @@ impl ClusterQueries {
         target: SocketSelector,
     ) -> ClusterQueryResult<Vec<SocketInfo>> {
         let request = PeerRequest::ListSockets(target.clone());
-        let (mut merged_value, (theirs, unresponsive_peers)) = self
-            .query_cluster(local.hub.list_sockets(target), &request)
-            .await;
+        let (mut merged_value, (theirs, unresponsive_peers)) = tokio::join!(
+            local.hub.list_sockets(target),
+            request_and_confirm::<Vec<SocketInfo>>(local, &request)
+        );
         merged_value.extend(theirs.into_iter().flatten());
         merged_value.sort_by(|a, b| (&a.id, &a.namespace).cmp(&(&b.id, &b.namespace)));
         ClusterQueryResult {
@@ -75,8 +80,10 @@ impl ClusterQueries {
             limit,
         };
         let here = local.hub.list_sockets_page(target, after, limit);
-        let ((mut count, mut sockets), (theirs, unresponsive_peers)) =
-            self.query_cluster(here, &request).await;
+        let ((mut count, mut sockets), (theirs, unresponsive_peers)) = tokio::join!(
+            here,
+            request_and_confirm::<(usize, Vec<SocketInfo>)>(local, &request)
+        );
         for (more, page) in theirs {
             count += more;
             sockets.extend(page);
@@ -94,13 +101,14 @@ impl ClusterQueries {
         local: &LocalNode,
         query: &UserPageQuery,
     ) -> ClusterQueryResult<UserPage> {
-        let (own, (theirs, unresponsive_peers)) = tokio::join!(
+        let asked = self.peers.live_peer_names();
+        let (own, (theirs, unresponsive)) = tokio::join!(
             local.hub.list_users_page(query),
-            request_user_pages(&self.peers, query)
+            request_user_pages(&self.peers, &asked, query)
         );
         ClusterQueryResult {
             merged_value: query.merge(theirs.into_iter().chain([own])),
-            unresponsive_peers,
+            unresponsive_peers: find_unreachable_nodes(local, asked, unresponsive).await,
         }
     }
 
@@ -113,9 +121,10 @@ impl ClusterQueries {
         let request = PeerRequest::ListRooms {
             namespace: namespace.to_owned(),
         };
-        let (mut merged_value, (theirs, unresponsive_peers)) = self
-            .query_cluster(local.hub.room_member_counts(namespace), &request)
-            .await;
+        let (mut merged_value, (theirs, unresponsive_peers)) = tokio::join!(
+            local.hub.room_member_counts(namespace),
+            request_and_confirm(local, &request)
+        );
         for rooms in theirs {
             add_room_counts(&mut merged_value, rooms);
         }
@@ -190,6 +199,22 @@ impl ClusterQueries {
         };
         tokio::join!(here, there)
     }
+}
+
+/// Sends a request to all live peers. Returns their responses, and the nodes that those lack.
+async fn request_and_confirm<T: DeserializeOwned>(
+    local: &LocalNode,
+    request: &PeerRequest,
+) -> (Vec<T>, Vec<Arc<str>>) {
+    let Some(cluster) = local.peers.cluster() else {
+        return (Vec::new(), Vec::new());
+    };
+    let asked = cluster.live_peer_names();
+    let (responses, unresponsive) = request_peers(cluster, &asked, request, REQUEST_TIMEOUT).await;
+    (
+        responses,
+        find_unreachable_nodes(local, asked, unresponsive).await,
+    )
 }
 
 /// Returns the audience on all nodes of each of `recipients`, which must be sorted. If a node does

@@ -39,8 +39,8 @@ impl EndedSessions {
 
 impl Replicator {
     /// Closes the sockets of ended sessions on this node and on peers, and keeps offline ones from
-    /// recovering. Returns the peers that did not acknowledge. After an error, the sockets are
-    /// closed and the peers notified, but offline clients may still recover at this node.
+    /// recovering. Returns the nodes that keep the logout from being confirmed. After an error, the
+    /// sockets are closed and the peers notified, but offline clients may still recover at this node.
     pub async fn end_sessions(
         self: &Arc<Self>,
         local: &LocalNode,
@@ -62,7 +62,7 @@ impl Replicator {
         let (_, stored, unreachable_peers) = tokio::join!(
             close_sockets(local, revocation, ended.sessions),
             storing,
-            self.replicate_records(records)
+            self.replicate_and_confirm(local, records)
         );
         stored.map(|()| unreachable_peers)
     }

@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 
 use super::{
     LocalNodeHandle, Replicator,
+    confirmation::{find_nodes_out_of_contact, find_unreachable_nodes},
     rpc::{PeerRequest, encode_json},
 };
 use crate::peers::Peers;
@@ -119,6 +120,41 @@ impl SessionLookup {
             Err(_) if self.store.is_session_revoked(id).await? => Ok(None),
             lookup => lookup,
         }
+    }
+
+    /// Like `look_up`, but instead of failing returns the nodes that may have the session.
+    pub async fn look_up_on_reachable_nodes(
+        self: &Arc<Self>,
+        id: &str,
+    ) -> (Option<Session>, Vec<Arc<str>>) {
+        // First, because a node that returns during the lookup is not asked.
+        let mut unreachable = match self.local_node.upgrade() {
+            Some(local) => find_nodes_out_of_contact(&local).await,
+            None => Vec::new(),
+        };
+        match self.look_up(id).await {
+            Ok(found) => return (found, Vec::new()),
+            Err(SessionLookupError::UnresponsivePeers(peers)) => unreachable.extend(peers),
+            Err(_) => {}
+        }
+        (None, unreachable)
+    }
+
+    /// Returns the nodes that do not confirm that a session is valid. It may have ended at those.
+    pub async fn find_nodes_without(&self, id: &str) -> Vec<Arc<str>> {
+        let (Some(cluster), Some(local)) = (self.peers.cluster(), self.local_node.upgrade()) else {
+            return Vec::new();
+        };
+        let request = encode_json(&PeerRequest::GetSession { id: id.to_owned() });
+        let asked = cluster.live_peer_names();
+        let outcome = cluster.request_peers(&asked, request, LOOKUP_TIMEOUT).await;
+        let mut unconfirmed = asked.clone();
+        for (peer, response) in outcome.responses {
+            if let Ok(Some(_)) = serde_json::from_slice::<Option<Session>>(&response) {
+                unconfirmed.retain(|it| *it != peer);
+            }
+        }
+        find_unreachable_nodes(&local, asked, unconfirmed).await
     }
 
     /// Stores a peer's session, and returns whether the store accepted it.

@@ -28,7 +28,7 @@ impl ResponseEncoder {
         if second != self.cached_date_header.1 {
             self.cached_date_header = (httpdate::fmt_http_date(SystemTime::now()), second);
         }
-        let (JsonResponse { status, body }, extra_headers) = match outcome {
+        let (JsonResponse { status, body, .. }, extra_headers) = match outcome {
             Ok(response) => (response, Vec::new()),
             Err(error) => (error.to_json_response(), error.extra_headers()),
         };

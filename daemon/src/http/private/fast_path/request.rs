@@ -6,6 +6,7 @@
 use std::mem::MaybeUninit;
 
 use super::super::{
+    connection::CANCEL_ON_CLOSE_HEADER,
     emit_command::IDEMPOTENCY_KEY_HEADER,
     parse_bearer_token,
     routes::{self, Operation, PathParams},
@@ -43,6 +44,8 @@ pub(in crate::http::private) struct FastPathEmitRequest<'a> {
     pub(super) bearer_token: &'a str,
     /// Value of the `Idempotency-Key` header, if present.
     pub(super) idempotency_key: Option<&'a [u8]>,
+    /// Whether the request has the header `Tidings-Cancel-On-Close`.
+    pub(super) cancels_on_close: bool,
     pub(super) body: &'a [u8],
     /// Total length of the request, in bytes.
     pub(super) request_len: usize,
@@ -74,6 +77,7 @@ fn try_parse_fast_path_emit(bytes: &[u8], limit: usize) -> Option<ParseResult<'_
         return None;
     }
     let (mut length, mut key, mut idempotency_key) = (None, None, None);
+    let mut cancels_on_close = false;
     for header in head.headers.iter() {
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);
         let candidate = if is("content-length") {
@@ -87,6 +91,7 @@ fn try_parse_fast_path_emit(bytes: &[u8], limit: usize) -> Option<ParseResult<'_
         {
             return None;
         } else {
+            cancels_on_close |= is(CANCEL_ON_CLOSE_HEADER);
             continue;
         };
         if candidate.replace(header.value).is_some() {
@@ -109,6 +114,7 @@ fn try_parse_fast_path_emit(bytes: &[u8], limit: usize) -> Option<ParseResult<'_
         required_scope: route.required_scope?,
         bearer_token,
         idempotency_key,
+        cancels_on_close,
         body,
         request_len,
     }))
@@ -127,7 +133,8 @@ mod tests {
     use super::*;
 
     const SAMPLE_QUOTE_REQUEST: &str = "POST /api/v1/quotes/EUR%2FUSD HTTP/1.1\r\nHost: a\r\nConnection: Keep-Alive\r\n\
-        AUTHORIZATION: bearer tk_a\r\nIdempotency-Key: k\r\nX-A: 1\r\ncontent-length: 2\r\n\r\n{}";
+        AUTHORIZATION: bearer tk_a\r\nIdempotency-Key: k\r\nX-A: 1\r\n\
+        Tidings-Cancel-On-Close: true\r\ncontent-length: 2\r\n\r\n{}";
 
     #[test]
     fn parses_emit_up_to_content_length() {
@@ -137,6 +144,7 @@ mod tests {
             required_scope: Scope::Emit,
             bearer_token: "tk_a",
             idempotency_key: Some(b"k"),
+            cancels_on_close: true,
             body: b"{}",
             request_len: SAMPLE_QUOTE_REQUEST.len(),
         };

@@ -15,7 +15,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Confirmation, PeerAction, dead_voters::find_disputed, start_locally};
+use super::{Confirmation, PeerAction, start_locally};
 use crate::{
     hub::{
         LocalNode,
@@ -23,7 +23,7 @@ use crate::{
         audience::short_hash,
         order::{ORDER_TIMEOUT, OrderTimeout},
     },
-    ingress::relay::rpc::REQUEST_TIMEOUT,
+    ingress::relay::{confirmation::find_disputed, rpc::REQUEST_TIMEOUT},
 };
 
 /// Limits of the actions of which only the frame or only the request has arrived. Beyond them, a
@@ -126,7 +126,7 @@ impl ActionInbox {
         // In this order, so that a node that returns after the check finds the removal in the store.
         Confirmation {
             outcome: outcome.await,
-            disputed_voters: find_disputed(local, &dead_voters, started_at.into()).await,
+            disputed_voters: find_disputed(&local.peers, &dead_voters, started_at.into()).await,
         }
     }
 

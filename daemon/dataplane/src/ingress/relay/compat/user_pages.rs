@@ -11,17 +11,18 @@ use crate::{
     shard::target::{SocketInfo, UserPage, UserPageQuery},
 };
 
-/// Returns the pages of the live peers, and the names of those that gave none.
+/// Returns the pages of the peers in `asked`, and the names of those that gave none.
 pub(in crate::ingress::relay) async fn request_user_pages(
     peers: &Peers,
+    asked: &[Arc<str>],
     query: &UserPageQuery,
 ) -> (Vec<UserPage>, Vec<Arc<str>>) {
     let Some(cluster) = peers.cluster() else {
         return Default::default();
     };
-    let (current, older): (Vec<_>, Vec<_>) = cluster
-        .live_peer_names()
-        .into_iter()
+    let (current, older): (Vec<_>, Vec<_>) = asked
+        .iter()
+        .cloned()
         .partition(|it| peers.table().support(it, Capability::UserPages) == Support::Yes);
     let for_page = PeerRequest::ListUsersPage(query.clone());
     let for_all = PeerRequest::ListSockets(query.target.clone());

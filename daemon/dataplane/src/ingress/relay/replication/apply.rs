@@ -2,14 +2,18 @@
 
 use std::{
     collections::HashMap,
+    future::pending,
+    slice::from_ref,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use tidings_common::clock::now_ms;
 use tidings_storage::{MergeOutcome, ReplicatedRecord};
+use tokio::{task::JoinHandle, time::Instant};
 
 use super::{Replica, message::SyncError};
 use crate::{
+    ingress::relay::confirmation::find_disputed,
     recovery::commands::rows::{decode_deletion, is_command_row},
     shard::target::NewUserByEndedSession,
 };
@@ -30,11 +34,14 @@ impl Replica {
         records: Arc<[ReplicatedRecord]>,
         forward_except: Option<Vec<Arc<str>>>,
     ) -> Result<(), SyncError> {
-        if let (Some(except), Some(cluster)) = (forward_except, self.replicator.peers.cluster()) {
-            for peer in cluster.live_peer_names() {
+        let (started_at, mut forwards) = (Instant::now(), Vec::new());
+        if let Some(except) = forward_except {
+            for peer in self.replicator.peers.live_peer_names() {
                 if peer != *from && !except.contains(&peer) {
-                    self.replicator
-                        .spawn_push_to_peer(peer, records.clone(), None);
+                    let push =
+                        self.replicator
+                            .spawn_push_to_peer(peer.clone(), records.clone(), None);
+                    forwards.push((peer, push));
                 }
             }
         }
@@ -43,6 +50,36 @@ impl Replica {
             .await?;
         self.rows_changed_by_push
             .fetch_add(merged.applied_record_count, Relaxed);
+        let is_logout = |record: &ReplicatedRecord| matches!(record, ReplicatedRecord::Revocation(it) if !is_command_row(it));
+        match records.iter().any(is_logout) {
+            true => self.wait_for_forwards(forwards, started_at).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Waits until each node that the sender takes for dead has the records, or is dead here too.
+    async fn wait_for_forwards(
+        &self,
+        forwards: Vec<(Arc<str>, JoinHandle<bool>)>,
+        started_at: Instant,
+    ) -> Result<(), SyncError> {
+        for (peer, push) in forwards {
+            let is_acknowledged = async {
+                if !push.await.unwrap_or(false) {
+                    pending().await
+                }
+            };
+            // Both are cancel-safe, and the push goes on.
+            tokio::select! {
+                biased;
+                () = is_acknowledged => {}
+                disputed = find_disputed(&self.replicator.peers, from_ref(&peer), started_at) => {
+                    if !disputed.is_empty() {
+                        return Err(SyncError::ForwardFailed(peer));
+                    }
+                }
+            }
+        }
         Ok(())
     }
 

@@ -99,6 +99,8 @@ pub(in crate::ingress::relay) enum SyncError {
     UnsupportedByPeer,
     #[error("the peer's response is not the expected one")]
     UnexpectedResponse,
+    #[error("node {0} is alive, but has not acknowledged the forwarded records")]
+    ForwardFailed(Arc<str>),
     #[error("the peer failed: {0}")]
     PeerFailed(String),
 }

@@ -7,14 +7,17 @@ use std::{
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tidings_storage::{AccountTable, ReplicatedRecord, Revocation, Session};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
 
 use super::{
     RETRY_BACKOFF, Replicator,
     members::PeerTaskSignals,
     message::{SyncError, SyncRequest},
 };
-use crate::hub::LocalNode;
+use crate::{hub::LocalNode, ingress::relay::confirmation::CallScope};
 
 /// Time after which other peers are asked to forward an unacknowledged push.
 const UNACKED_PUSH_FORWARD_DELAY: Duration = Duration::from_millis(500);
@@ -30,12 +33,34 @@ impl Replicator {
         self: &Arc<Self>,
         records: Vec<ReplicatedRecord>,
     ) -> Vec<Arc<str>> {
-        let Some(cluster) = self.peers.cluster() else {
+        self.spawn_push(records, self.peers.live_peer_names()).await
+    }
+
+    /// Like `replicate_records`, but returns all the nodes that keep the change from being confirmed.
+    pub(in crate::ingress::relay) async fn replicate_and_confirm(
+        self: &Arc<Self>,
+        local: &LocalNode,
+        records: Vec<ReplicatedRecord>,
+    ) -> Vec<Arc<str>> {
+        let peers = self.peers.live_peer_names();
+        let (unacked, scope) = tokio::join!(
+            self.spawn_push(records, peers.clone()),
+            CallScope::new(local, peers)
+        );
+        scope.unreachable_nodes(unacked)
+    }
+
+    async fn spawn_push(
+        self: &Arc<Self>,
+        records: Vec<ReplicatedRecord>,
+        peers: Vec<Arc<str>>,
+    ) -> Vec<Arc<str>> {
+        if self.peers.cluster().is_none() {
             return Vec::new();
-        };
-        let (this, peers) = (self.clone(), cluster.live_peer_names());
-        let pushing = tokio::spawn(async move { this.push_to_peers(records.into(), peers).await });
-        pushing.await.unwrap_or_default()
+        }
+        let (this, asked) = (self.clone(), peers.clone());
+        let pushing = tokio::spawn(async move { this.push_to_peers(records.into(), asked).await });
+        pushing.await.unwrap_or(peers)
     }
 
     /// Pushes the stored state of a user, admin, key or secret.
@@ -50,19 +75,20 @@ impl Replicator {
     }
 
     /// Replicates a new session or a changed expiry, and updates the session's sockets on all
-    /// nodes. `superseded` revokes an earlier version that would have lasted longer.
+    /// nodes. `superseded` revokes an earlier version that would have lasted longer. Returns the
+    /// nodes that keep the change from being confirmed.
     pub async fn replicate_session(
         self: &Arc<Self>,
         local: &LocalNode,
         session: &Session,
         superseded: Option<Revocation>,
-    ) {
+    ) -> Vec<Arc<str>> {
         let hub = &local.hub;
         let here = hub.renew_session(&session.user, &session.id, session.expires_ms);
         // The session goes first, so that the revocation closes no socket.
         let mut records = vec![ReplicatedRecord::Session(session.clone())];
         records.extend(superseded.map(ReplicatedRecord::Revocation));
-        tokio::join!(here, self.replicate_records(records));
+        tokio::join!(here, self.replicate_and_confirm(local, records)).1
     }
 
     async fn push_to_peers(
@@ -125,14 +151,15 @@ impl Replicator {
         pushed.is_ok()
     }
 
+    /// Starts a push to one peer. The task yields whether the peer acknowledged.
     pub(super) fn spawn_push_to_peer(
         self: &Arc<Self>,
         peer: Arc<str>,
         records: Arc<[ReplicatedRecord]>,
         forward_except: Option<Vec<Arc<str>>>,
-    ) {
+    ) -> JoinHandle<bool> {
         let this = self.clone();
-        tokio::spawn(async move { this.push_to_peer(&peer, &records, forward_except).await });
+        tokio::spawn(async move { this.push_to_peer(&peer, &records, forward_except).await })
     }
 
     /// Notifies a peer each time it has missed changes, retrying with backoff until it responds.

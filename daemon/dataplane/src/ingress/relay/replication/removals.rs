@@ -4,6 +4,8 @@
 //! node, so its later events come on a new link. Those wait until the peer's removals are applied.
 //! The exception is a peer whose held frames contain all those removals, each in its place.
 
+mod contact;
+
 use std::{
     collections::{HashMap, HashSet},
     sync::{
@@ -13,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use contact::Contact;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tidings_cluster::{Peer, proto::MIN_VOTERS_TO_AWAIT_QUORUM};
@@ -20,7 +23,7 @@ use tidings_common::{backoff::Backoff, clock::now_ms};
 use tidings_storage::{ReplicatedTable, Revocation};
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use super::{
@@ -31,19 +34,19 @@ use super::{
 use crate::{
     hub::{
         LocalNode,
+        actions::add_numeric_aliases_to_stored_command,
         order::{ORDER_TIMEOUT, OrderTimeout},
     },
+    ingress::relay::confirmation::CallScope,
     recovery::commands::{SocketChange, Subject, rows::decode_subject_row},
     shard::context::NodePhase,
 };
 
 /// Time for which a live peer's events wait for the next of its removals. Beyond it, a disk has failed.
 const PULL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time that the other peers then get to supply the removals.
+const FALLBACK_PULL_TIMEOUT: Duration = Duration::from_secs(3);
 const PULL_BACKOFF: Backoff = Backoff::new(MIN_BACKOFF, Duration::from_millis(100));
-
-/// Time within which a new link follows the pull that ends an outage. If none does, only the clock
-/// has jumped.
-const OUTAGE_END_MS: u64 = 30_000;
 
 /// The removals that this node has missed, and its progress in applying them.
 pub(super) struct MissedRemovals {
@@ -58,13 +61,6 @@ pub(super) struct MissedRemovals {
     page_stored: Notify,
 }
 
-/// Tracks the time without a quorum. It uses the wall clock, as the expiry of removals does.
-#[derive(Clone, Copy)]
-struct Contact {
-    last_pull_at_ms: u64,
-    long_outage_ended_at_ms: Option<u64>,
-}
-
 impl MissedRemovals {
     pub(super) fn new() -> Self {
         Self {
@@ -73,10 +69,7 @@ impl MissedRemovals {
             pulled_count: AtomicU64::new(0),
             shared_count: AtomicU64::new(0),
             page_stored: Notify::new(),
-            contact: Mutex::new(Contact {
-                last_pull_at_ms: now_ms(),
-                long_outage_ended_at_ms: None,
-            }),
+            contact: Mutex::new(Contact::new(now_ms())),
         }
     }
 
@@ -101,20 +94,6 @@ impl MissedRemovals {
     /// Notes that a pull makes progress, even if another pull has stored the same rows first.
     pub(super) fn on_page_stored(&self) {
         self.page_stored.notify_waiters();
-    }
-
-    /// Makes all clients start over if removals are known to be missing, as any may be among the removed.
-    async fn on_pull_timeout(&self, local: &LocalNode, peer: &Peer, has_begun: bool) {
-        local.hub.order_timeouts.report(OrderTimeout::Emit);
-        if !has_begun && self.unapplied.lock().is_empty() {
-            tracing::warn!(peer = %peer.name, "delivering a peer's events without having its latest removals");
-        } else {
-            tracing::warn!(peer = %peer.name, "timed out storing missed removals; this node's clients must reconnect without recovery");
-            local
-                .hub
-                .query_shards(|state| state.close_all_without_recovery())
-                .await;
-        }
     }
 
     /// Prepares the shards for the frames of the unapplied commands. Returns the time of the oldest.
@@ -155,6 +134,9 @@ impl MissedRemovals {
             matches!(it.change, SocketChange::Join(_)) || it.subjects.iter().any(is_missed)
         });
         commands.sort_by_key(|it| it.order_key());
+        for command in &mut commands {
+            add_numeric_aliases_to_stored_command(local, command);
+        }
         let commands: Arc<[_]> = commands.into();
         let effects = local
             .hub
@@ -168,26 +150,6 @@ impl MissedRemovals {
             .lock()
             .retain(|it, _| !missed.contains_key(it));
         Ok(())
-    }
-}
-
-impl Contact {
-    fn record_pull(&mut self, now_ms: u64, retention_ms: u64) {
-        if now_ms.saturating_sub(std::mem::replace(&mut self.last_pull_at_ms, now_ms))
-            > retention_ms
-        {
-            self.long_outage_ended_at_ms = Some(now_ms);
-        }
-    }
-
-    /// Returns `true` once for an outage in which removals may have expired.
-    fn take_long_outage(&mut self, now_ms: u64, retention_ms: u64) -> bool {
-        if now_ms.saturating_sub(self.last_pull_at_ms) > retention_ms {
-            self.record_pull(now_ms, retention_ms);
-        }
-        self.long_outage_ended_at_ms
-            .take()
-            .is_some_and(|at_ms| now_ms < at_ms + OUTAGE_END_MS)
     }
 }
 
@@ -211,8 +173,7 @@ impl Replica {
                 {
                     // No events are due before both nodes see each other.
                     Ok(false) => progress.notify_one(),
-                    Ok(true)
-                    | Err(SyncError::UnsupportedByPeer | SyncError::UnexpectedResponse) => return,
+                    Ok(true) | Err(SyncError::UnsupportedByPeer) => return,
                     Err(error) => {
                         tracing::debug!(peer = %peer.name, %error, "failed to pull removals; retrying")
                     }
@@ -220,19 +181,44 @@ impl Replica {
                 sleep(backoff.next_delay()).await;
             }
         });
-        let mut has_begun = false;
         loop {
             tokio::select! {
                 biased;
                 () = &mut pull => break,
                 () = progress.notified() => {}
-                () = self.missed_removals.page_stored.notified() => has_begun = true,
-                () = sleep(PULL_TIMEOUT) => break self.missed_removals.on_pull_timeout(&local, peer, has_begun).await,
+                () = self.missed_removals.page_stored.notified() => {}
+                () = sleep(PULL_TIMEOUT) => break self.on_pull_timeout(&local, peer).await,
             }
         }
         drop(pull);
         self.reset_clients_after_long_outage(&local, peer).await;
         self.share_removals(&local, &peer.name).await;
+    }
+
+    /// Makes all clients start over, as any may be among the removed, unless the other peers can
+    /// stand in for this one. A confirmed removal is stored on a quorum, and any two quorums overlap.
+    async fn on_pull_timeout(self: &Arc<Self>, local: &LocalNode, peer: &Peer) {
+        local.hub.order_timeouts.report(OrderTimeout::Emit);
+        let pull = async |name: Arc<str>| {
+            let pulled = timeout(
+                FALLBACK_PULL_TIMEOUT,
+                self.pull_removals(local, &name, None),
+            );
+            matches!(pulled.await, Ok(Ok(true))).then_some(name)
+        };
+        let mut others = local.peers.live_peer_names();
+        others.retain(|it| *it != peer.name);
+        let sources = join_all(others.into_iter().map(pull)).await;
+        let sources = CallScope::new(local, sources.into_iter().flatten().collect()).await;
+        if sources.has_quorum(&[]) {
+            tracing::warn!(peer = %peer.name, "timed out fetching a peer's removals; took them from the other nodes");
+        } else {
+            tracing::warn!(peer = %peer.name, "timed out fetching missed removals; this node's clients must reconnect without recovery");
+            local
+                .hub
+                .query_shards(|state| state.close_all_without_recovery())
+                .await;
+        }
     }
 
     /// Passes pulled removals on to the other peers. One that was cut off together with this node gets
@@ -352,7 +338,7 @@ impl Replica {
             .contact
             .lock()
             .take_long_outage(now_ms, retention_ms);
-        if was_cut_off && may_have_run_alone && recovery.is_enabled() {
+        if was_cut_off && may_have_run_alone {
             tracing::warn!(
                 "this node was cut off for longer than removals are kept; its clients must reconnect without recovery"
             );
@@ -367,32 +353,4 @@ impl Replica {
 /// A starting node catches up with all shared state before it accepts a client.
 fn may_have_clients(local: &LocalNode) -> bool {
     local.phase() != NodePhase::Starting
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_outage_is_reported_once_and_a_clock_step_is_not() {
-        const RETENTION_MS: u64 = 100_000;
-        for (pull_at_ms, link_at_ms, expected) in [
-            (0, 100_000, false),
-            (0, 100_001, true),
-            (200_000, 201_000, true),
-            (200_000, 230_000, false),
-        ] {
-            let mut contact = Contact {
-                last_pull_at_ms: 0,
-                long_outage_ended_at_ms: None,
-            };
-            contact.record_pull(pull_at_ms, RETENTION_MS);
-            assert_eq!(
-                contact.take_long_outage(link_at_ms, RETENTION_MS),
-                expected,
-                "{link_at_ms}"
-            );
-            assert!(!contact.take_long_outage(link_at_ms, RETENTION_MS));
-        }
-    }
 }

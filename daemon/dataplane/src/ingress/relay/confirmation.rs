@@ -1,0 +1,170 @@
+//! Decides whether a call on the whole cluster is confirmed.
+//!
+//! A call is confirmed once every live node has responded, and those nodes are a quorum. Without a
+//! quorum, the nodes that seem dead may be serving as the majority, so the result lists them too.
+
+use std::{sync::Arc, time::Duration};
+
+use tidings_cluster::{Cluster, proto::MIN_VOTERS_TO_AWAIT_QUORUM};
+use tidings_history::{RosterMember, RosterStatus, slots::NodeId};
+use tokio::time::{Instant, sleep};
+
+use crate::{hub::LocalNode, peers::Peers, recovery::quorum};
+
+/// Time for which a peer waits until it too takes a node for dead. Below the request's timeout.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// The nodes that a call is sent to, and the voters that it needs.
+pub(super) struct CallScope {
+    own_id: NodeId,
+    /// The peers that were alive when the call started.
+    peers: Vec<Arc<str>>,
+    /// `None` for a standalone node.
+    roster: Option<RosterStatus>,
+}
+
+impl CallScope {
+    /// Returns the scope of a call to this node and `peers`.
+    pub(super) async fn new(local: &LocalNode, peers: Vec<Arc<str>>) -> Self {
+        let log = local.recovery_service.event_log();
+        let roster = match local.peers.cluster() {
+            Some(_) => Some(log.roster_status().await),
+            None => None,
+        };
+        Self {
+            own_id: log.node_id(),
+            peers,
+            roster,
+        }
+    }
+
+    /// Returns the voters that the call is not sent to, and those among `unresponsive`.
+    pub(super) fn missing_voters(&self, unresponsive: &[Arc<str>]) -> Vec<Arc<str>> {
+        let has_responded = |voter: &RosterMember| self.has_responded(voter, unresponsive);
+        let rosters = self.roster.iter();
+        rosters
+            .flat_map(|it| quorum::missing_voters(it, has_responded))
+            .collect()
+    }
+
+    /// Returns whether the nodes other than `unresponsive` are a quorum.
+    pub(super) fn has_quorum(&self, unresponsive: &[Arc<str>]) -> bool {
+        let roster = self.roster.as_ref();
+        roster.is_none_or(|it| quorum::is_quorum(it, |it| self.has_responded(it, unresponsive)))
+    }
+
+    /// Returns the nodes that the call's result lacks, sorted. It is confirmed if there are none.
+    pub(super) fn unreachable_nodes(&self, mut unresponsive: Vec<Arc<str>>) -> Vec<Arc<str>> {
+        // One of two nodes never has a quorum, and must go on when the other fails.
+        if let Some(roster) = &self.roster
+            && roster.cluster_size >= MIN_VOTERS_TO_AWAIT_QUORUM as u64
+            && !self.has_quorum(&unresponsive)
+        {
+            // `cluster.size` can promise nodes that this one has never met, or that have left.
+            let known_count = roster.voters.len().max(self.peers.len() + 1) as u64;
+            let unknown = 1..=roster.cluster_size.saturating_sub(known_count);
+            unresponsive.extend(self.missing_voters(&[]));
+            unresponsive.extend(unknown.map(|it| format!("unknown-{it}").into()));
+        }
+        unresponsive.sort();
+        unresponsive.dedup();
+        unresponsive
+    }
+
+    fn has_responded(&self, voter: &RosterMember, unresponsive: &[Arc<str>]) -> bool {
+        let name = voter.name.as_ref();
+        voter.id == self.own_id
+            || name.is_some_and(|it| self.peers.contains(it) && !unresponsive.contains(it))
+    }
+}
+
+/// Returns the nodes that the result of a call to `peers` lacks, given those that did not respond.
+pub(super) async fn find_unreachable_nodes(
+    local: &LocalNode,
+    peers: Vec<Arc<str>>,
+    unresponsive: Vec<Arc<str>>,
+) -> Vec<Arc<str>> {
+    let scope = CallScope::new(local, peers).await;
+    scope.unreachable_nodes(unresponsive)
+}
+
+/// Returns the nodes that may have gone on without this one, for a call that asks no peer itself.
+pub async fn find_nodes_out_of_contact(local: &LocalNode) -> Vec<Arc<str>> {
+    let peers = local.peers.live_peer_names();
+    let silent = match local.peers.cluster().is_some_and(Cluster::has_just_resumed) {
+        true => peers.clone(),
+        false => Vec::new(),
+    };
+    find_unreachable_nodes(local, peers, silent).await
+}
+
+/// Returns those of the nodes that a peer takes for dead that stay alive for this node. It would
+/// send them later events without a new link, so nothing would make them fetch a removal first.
+pub(super) async fn find_disputed(
+    peers: &Peers,
+    dead_nodes: &[Arc<str>],
+    since: Instant,
+) -> Vec<Arc<str>> {
+    loop {
+        let is_alive = |name: &&Arc<str>| peers.live_peer_names().contains(name);
+        let disputed: Vec<_> = dead_nodes.iter().filter(is_alive).cloned().collect();
+        if disputed.is_empty() || since.elapsed() >= AGREEMENT_TIMEOUT {
+            return disputed;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(letters: &str) -> Vec<Arc<str>> {
+        letters.chars().map(|it| it.to_string().into()).collect()
+    }
+
+    /// Returns the scope of a call at node `a`. Each letter is a node.
+    fn scope(voters: &str, cluster_size: u64, peers: &str) -> CallScope {
+        let voters = names(voters).into_iter().map(|name| RosterMember {
+            id: NodeId(name.as_bytes()[0].into()),
+            name: Some(name),
+            is_alive: true,
+            is_ready: true,
+        });
+        CallScope {
+            own_id: NodeId(b'a'.into()),
+            peers: names(peers),
+            roster: Some(RosterStatus {
+                voters: voters.collect(),
+                cluster_size,
+                quorum_size: cluster_size / 2 + 1,
+                version: 1,
+            }),
+        }
+    }
+
+    #[test]
+    fn dead_voters_are_listed_unless_a_quorum_has_responded() {
+        for (voters, size, peers, unresponsive, expected) in [
+            ("ab", 2, "", "", ""),
+            ("ab", 2, "b", "b", "b"),
+            ("abc", 3, "bc", "", ""),
+            ("abc", 3, "b", "", ""),
+            ("abc", 3, "bc", "c", "c"),
+            ("abc", 3, "b", "b", "b c"),
+            ("abc", 3, "", "", "b c"),
+            ("abcd", 4, "b", "", "c d"),
+            ("abcde", 5, "bc", "", ""),
+            ("bcd", 3, "b", "", "c d"),
+            ("abc", 3, "xy", "", "b c"),
+            ("a", 3, "", "", "unknown-1 unknown-2"),
+            ("ab", 3, "", "", "b unknown-1"),
+            ("ab", 3, "b", "", ""),
+            ("a", 3, "bc", "", ""),
+        ] {
+            let unreachable = scope(voters, size, peers).unreachable_nodes(names(unresponsive));
+            assert_eq!(unreachable.join(" "), expected, "{voters} {peers}");
+        }
+    }
+}
