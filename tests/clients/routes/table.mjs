@@ -5,7 +5,7 @@
 // - `meanwhile()` is a change that the called node misses, if the state lets it.
 // - `verify(body)` checks a response that claims to cover the client's node. It runs during the fault.
 // - `verifyDelivery(body, wave)` does so for an emit, after the repair.
-// Both return `NO_PROMISE` if the response itself says that the call may have had no effect.
+// Both return `NO_PROMISE` if the response, or a client's `recovered: false`, says that the effect may be missing.
 import assert from "node:assert/strict";
 import { waitUntil } from "./cluster.mjs";
 
@@ -26,7 +26,9 @@ function expectDelivery(user, event, isRecoverable) {
   return async ({ kept }, { mayLoseLiveEvents }) => {
     if (isRecoverable) assert.equal(typeof kept, "boolean", "the response lacks `kept`");
     if (isRecoverable ? !kept : mayLoseLiveEvents) return NO_PROMISE;
-    await user.waitFor("the event arrives", () => countCopies() > 0);
+    const hasArrived = () => countCopies() > 0;
+    if (!isRecoverable) await user.waitFor("the event arrives", hasArrived);
+    else if (!(await user.recoversUntil("the event arrives", hasArrived))) return NO_PROMISE;
     assert.equal(countCopies(), 1, "the event arrived more than once");
   };
 }
@@ -90,7 +92,7 @@ function assertListsSocket(user, { count, sockets }) {
 
 function membershipRows(isJoin) {
   return Object.entries({ live: "a live room", chat: "a recoverable room" }).map(([prefix, name]) =>
-    clientRow({ ...CHANGE, name }, isJoin ? ["trades"] : ["trades", prefix], (user) => ({
+    clientRow({ ...CHANGE, name }, [...(prefix === "chat" ? ["trades"] : []), ...(isJoin ? [] : [prefix])], (user) => ({
       params: [`${prefix}:${user.id}`],
       body: { users: [user.id] },
       async verify({ sockets }) {

@@ -93,6 +93,16 @@ export class User {
     assert.ok(condition(), `the client was disconnected (${this.#disconnectReason}) before ${what}`);
   }
 
+  /** Waits for `condition`, and reconnects as a browser would. Returns false if the client is told that it has not recovered. */
+  async recoversUntil(what, condition) {
+    for (;;) {
+      await until(what, () => condition() || this.socket.disconnected, TIMEOUT_MS);
+      if (condition()) return true;
+      await waitUntil("the client reconnects", async () => (await outcomeOf(this.socket.connect())) === "connected");
+      if (!this.socket.recovered) return false;
+    }
+  }
+
   /** Returns whether an event to the user's room with this prefix reaches the client. */
   async receivesFrom(prefix) {
     await this.emit(prefix, "probe");
