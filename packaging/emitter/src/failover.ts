@@ -6,10 +6,6 @@ const MAX_BACKOFF_MS = 2000;
 const INITIAL_ATTEMPT_TIMEOUT_MS = 5000;
 /** How long a node may respond with temporary errors before the next one is tried. */
 const MAX_UNAVAILABLE_MS = 2000;
-/** Attempts that a search for a quorum may always make. One address may be a balancer in front of all nodes. */
-const MIN_SEARCH_ATTEMPTS = 4;
-/** Time between two moves from an isolated node to the same address, which may cost a request its timeouts. */
-const TRIAL_INTERVAL_MS = 30_000;
 
 /** A failed attempt that a retry may overcome. */
 export interface Failure {
@@ -27,49 +23,15 @@ export function classifyCode(code: string): Failure["kind"] | undefined {
 /** The nodes of one client. It stays with one, because only that one orders and deduplicates its live events. */
 export class NodeList {
   current: string;
-  /** An isolated node that was left although it responds. It may be the last survivor. */
-  private fallback: string | undefined;
-  /** When `leaveIsolated` last selected each address. */
-  private readonly triedAt = new Map<string, number>();
 
   constructor(readonly addresses: readonly string[]) {
     this.current = addresses[0];
   }
 
   /** Selects the next node, unless another request has already moved away from `failed`. */
-  moveFrom(failed: string, isSilent = false): void {
-    if (failed !== this.current) return;
-    // A request has no time to wait for several silent hosts.
-    this.select((isSilent && this.fallback) || this.rotationAfter(failed)[0]);
+  moveFrom(failed: string): void {
+    if (failed === this.current) this.current = this.addresses[this.addresses.indexOf(failed) + 1] ?? this.addresses[0];
   }
-
-  /** Leaves a node that may be cut off, unless all others were tried recently. */
-  leaveIsolated(isolated: string, now: number): void {
-    const isDue = (address: string): boolean => now - (this.triedAt.get(address) ?? -Infinity) >= TRIAL_INTERVAL_MS;
-    const next = this.rotationAfter(isolated).slice(0, -1).find(isDue);
-    if (isolated !== this.current || !next) return;
-    this.triedAt.set(next, now);
-    this.fallback = isolated;
-    this.current = next;
-  }
-
-  select(address: string): void {
-    this.current = address;
-    if (address === this.fallback) this.fallback = undefined;
-  }
-
-  /** Returns all addresses, from the one after `address` to `address` itself. */
-  rotationAfter(address: string): string[] {
-    const start = this.addresses.indexOf(address) + 1;
-    return [...this.addresses.slice(start), ...this.addresses.slice(0, start)];
-  }
-}
-
-/** Returns the addresses to try after a node has responded that it cannot reach several others. */
-export function planQuorumSearch(nodes: NodeList, isolated: string): string[] {
-  const rotation = nodes.rotationAfter(isolated);
-  const length = Math.max(rotation.length, MIN_SEARCH_ATTEMPTS) - 1;
-  return Array.from({ length }, (_, index) => rotation[index % rotation.length]);
 }
 
 /** The attempts to send one request. */
@@ -112,7 +74,7 @@ export class Attempts {
   }
 
   private move(): void {
-    this.nodes.moveFrom(this.address, this.timeoutCount > 0);
+    this.nodes.moveFrom(this.address);
     this.address = this.nodes.current;
     this.hasLostResponse = false;
     this.unavailableSince = undefined;

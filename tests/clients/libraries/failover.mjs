@@ -170,11 +170,11 @@ for (const backend of API_BACKENDS) {
   });
 
   test("keeps the deadline, and moves on in later calls", async (defer) => {
-    const { urls, counts } = await startAddresses(defer, alone, [hang, confirm], hang);
+    const { urls, counts } = await startAddresses(defer, alone, hang, confirm);
     const api = backend.api(urls, { timeout: 4000 });
     await assert.rejects(api.join("a", MEMBERS), unconfirmed("b", "c"));
     await api.join("a", MEMBERS);
-    assert.deepEqual(counts(), [1, 2, 0]);
+    assert.deepEqual(counts(), [2, 1, 1]);
   });
 
   test("returns the largest count of sockets", async (defer) => {
@@ -206,11 +206,12 @@ for (const backend of API_BACKENDS) {
   const session = { userId: "ann", sessionID: "id" };
   const unshared = { ...session, unreachable: ["b", "c"] };
 
-  test("returns a new session as it is, and moves on in later calls", async (defer) => {
-    const { urls, counts } = await startAddresses(defer, isolated(session), CLOSED_URL, respond(session));
-    const api = backend.api(urls);
-    assert.deepEqual([await api.createSession({ userId: "ann" }), counts()], [unshared, [1, 0, 0]]);
-    assert.deepEqual([await api.createSession({ userId: "ann" }), counts()], [session, [1, 0, 1]]);
+  test("creates a session at a node with a quorum, and only once at each address", async (defer) => {
+    const create = async (other) => {
+      const { urls, counts } = await startAddresses(defer, isolated(session), CLOSED_URL, other);
+      return [await backend.api(urls).createSession({ userId: "ann" }), counts()];
+    };
+    assert.deepEqual([await create(respond(session)), await create(CLOSED_URL)], [[session, [1, 0, 1]], [unshared, [1, 0, 0]]]);
   });
 
   test("repeats the replacement of a session", async (defer) => {
@@ -226,9 +227,9 @@ for (const backend of API_BACKENDS) {
 
   test("keeps creating sessions at a last survivor whose peers are silent", async (defer) => {
     const { urls, counts } = await startAddresses(defer, isolated(session), hang, hang);
-    const api = backend.api(urls);
+    const api = backend.api(urls, { timeout: 4000 });
     for (let round = 0; round < 5; round++) assert.deepEqual(await api.createSession({ userId: "ann" }), unshared);
-    assert.deepEqual(counts(), [5, 2, 2]);
+    assert.deepEqual([await api.getSession("id"), counts()], [unshared, [7, 1, 1]]);
   });
 }
 

@@ -68,7 +68,8 @@ export async function startBalancer(defer, node, poolSize, fault) {
     }
     if (pooled.size < poolSize) pooled.add(socket);
     await until("the pool is full", () => pooled.size === poolSize);
-    return exchange.forward();
+    // Without this hint, `fetch` closes a connection that a busy machine leaves idle for 4 s.
+    return [...(await exchange.forward()), { connection: "keep-alive", "keep-alive": "timeout=600" }];
   });
   return Object.assign(balancer, { url });
 }

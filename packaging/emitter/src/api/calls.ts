@@ -67,8 +67,8 @@ export class EmitCall extends SingleCall {
 export class ClusterCall extends SingleCall {
   constructor(
     request: Request,
-    /** Whether the request may be sent to other nodes after a response. */
-    readonly isRepeatable = true,
+    /** Whether the request may be sent to the same address again after a response. */
+    readonly isIdempotent = true,
   ) {
     super(request);
   }

@@ -1,4 +1,4 @@
-import { Attempts, NodeList, planQuorumSearch } from "../failover";
+import { Attempts, NodeList } from "../failover";
 import { type NodeOptions, readAddresses, readKey } from "../settings";
 import {
   BatchCall,
@@ -14,6 +14,7 @@ import {
 } from "./calls";
 import { ApiError } from "./error";
 import { Pool } from "./pool";
+import { QuorumSearch } from "./quorum-search";
 import { encodeEmit, encodeJson, encodePath, encodeQuery, type Request } from "./request";
 import { type Outcome, send } from "./transport";
 import type {
@@ -52,6 +53,7 @@ type EmitWithoutAck<Events> = (Emit<Events> & { ack?: undefined }) | TradingEmit
 /** A client of the HTTP API. Each call returns the node's response, or throws an `ApiError`. */
 export class Api<Events = AnyEvents> {
   private readonly nodes: NodeList;
+  private readonly search: QuorumSearch;
   private readonly pools: ReadonlyMap<string, Pool>;
   private readonly timeoutMs: number;
   /** A function, so that logging the client does not show the key. */
@@ -67,6 +69,7 @@ export class Api<Events = AnyEvents> {
     if (/[^ -~]/.test(key)) throw new TypeError("the API key must consist of printable ASCII characters");
     this.key = () => key;
     this.nodes = new NodeList(readAddresses(options));
+    this.search = new QuorumSearch(this.nodes.addresses);
     this.pools = new Map(this.nodes.addresses.map((address) => [address, new Pool(address)]));
     this.timeoutMs = Number(options.timeout ?? DEFAULT_TIMEOUT_MS);
     if (!(this.timeoutMs >= 1 && this.timeoutMs <= MAX_TIMEOUT_MS)) {
@@ -95,7 +98,7 @@ export class Api<Events = AnyEvents> {
   /** Creates a session, or replaces the one with the same `sessionID`. */
   async createSession(session: NewSession): Promise<Session> {
     const request: Request = { method: "POST", path: "/sessions", body: encodeJson(session), expects: "sessionID" };
-    // Without an id, each node would create another session.
+    // Without an id, each attempt leaves an unused session behind.
     return await this.run(new ClusterCall(request, Boolean(session?.sessionID)));
   }
 
@@ -190,11 +193,15 @@ export class Api<Events = AnyEvents> {
 
   /** Repeats a call at the other addresses, and stays with the first whose node is not isolated. */
   private async searchForQuorum(call: ClusterCall, { address: isolated, timeoutMs }: Attempts, deadline: number): Promise<void> {
-    for (const address of planQuorumSearch(this.nodes, isolated)) {
-      const now = performance.now();
-      if (!call.isRepeatable || now + MIN_ATTEMPT_MS > deadline) return this.nodes.leaveIsolated(isolated, now);
-      call.record(await this.send(address, call.request, Math.min(deadline - now, timeoutMs)));
-      if (!call.isIsolated) return this.nodes.select(address);
+    for (const address of this.search.plan(isolated, call.isIdempotent)) {
+      const remainingMs = deadline - performance.now();
+      if (remainingMs < MIN_ATTEMPT_MS) return;
+      const outcome = await this.send(address, call.request, Math.min(remainingMs, timeoutMs));
+      this.search.record(address, outcome);
+      call.record(outcome);
+      if (call.isIsolated) continue;
+      this.nodes.current = address;
+      return;
     }
   }
 }

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -16,12 +15,6 @@ INITIAL_ATTEMPT_TIMEOUT_SECONDS = 5.0
 
 MAX_UNAVAILABLE_SECONDS = 2.0
 """How long a node may respond with temporary errors before the next one is tried."""
-
-MIN_SEARCH_ATTEMPTS = 4
-"""Attempts that a search for a quorum may always make. One address may be a balancer in front of all nodes."""
-
-TRIAL_INTERVAL_SECONDS = 30.0
-"""Time between two moves from an isolated node to the same address, which may cost a request its timeouts."""
 
 FailureKind = Literal["connection_failed", "no_response", "draining", "unavailable"]
 
@@ -48,42 +41,11 @@ class NodeList:
     def __init__(self, addresses: Sequence[str]) -> None:
         self.addresses = addresses
         self.current = addresses[0]
-        # An isolated node that was left although it responds. It may be the last survivor.
-        self._fallback: str | None = None
-        # When `leave_isolated` last selected each address.
-        self._tried_at: dict[str, float] = {}
 
-    def move_from(self, failed: str, is_silent: bool = False) -> None:
+    def move_from(self, failed: str) -> None:
         """Selects the next node, unless another request has already moved away from `failed`."""
         if failed == self.current:
-            # A request has no time to wait for several silent hosts.
-            self.select((is_silent and self._fallback) or self.rotation_after(failed)[0])
-
-    def leave_isolated(self, isolated: str, now: float) -> None:
-        """Leaves a node that may be cut off, unless all others were tried recently."""
-        if isolated != self.current:
-            return
-        for address in self.rotation_after(isolated)[:-1]:
-            if now - self._tried_at.get(address, -math.inf) >= TRIAL_INTERVAL_SECONDS:
-                self._tried_at[address] = now
-                self._fallback, self.current = isolated, address
-                return
-
-    def select(self, address: str) -> None:
-        self.current = address
-        if address == self._fallback:
-            self._fallback = None
-
-    def rotation_after(self, address: str) -> list[str]:
-        """Returns all addresses, from the one after `address` to `address` itself."""
-        start = self.addresses.index(address) + 1
-        return [*self.addresses[start:], *self.addresses[:start]]
-
-
-def plan_quorum_search(nodes: NodeList, isolated: str) -> list[str]:
-    """Returns the addresses to try after a node has responded that it cannot reach several others."""
-    rotation = nodes.rotation_after(isolated)
-    return [rotation[index % len(rotation)] for index in range(max(len(rotation), MIN_SEARCH_ATTEMPTS) - 1)]
+            self.current = self.addresses[(self.addresses.index(failed) + 1) % len(self.addresses)]
 
 
 class Attempts:
@@ -131,7 +93,7 @@ class Attempts:
             self._move()
 
     def _move(self) -> None:
-        self._nodes.move_from(self.address, self._timeout_count > 0)
+        self._nodes.move_from(self.address)
         self.address = self._nodes.current
         self._has_lost_response = False
         self._unavailable_since = None

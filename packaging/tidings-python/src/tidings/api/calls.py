@@ -57,10 +57,10 @@ class EmitCall(Call[Accepted | Acknowledged]):
 class ClusterCall(Call[Response]):
     """A call whose response lists the nodes that it lacks. It keeps the most complete response of its attempts."""
 
-    def __init__(self, request: Request, is_repeatable: bool = True) -> None:
+    def __init__(self, request: Request, is_idempotent: bool = True) -> None:
         super().__init__(request)
-        self.is_repeatable = is_repeatable
-        """Whether the request may be sent to other nodes after a response."""
+        self.is_idempotent = is_idempotent
+        """Whether the request may be sent to the same address again after a response."""
 
     @property
     def is_isolated(self) -> bool:

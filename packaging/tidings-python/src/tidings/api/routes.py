@@ -44,9 +44,9 @@ class Routes:
         return BatchCall([self.emit(emit) for emit in emits])
 
     def create_session(self, session: Fields) -> Call[Session]:
-        # Without an id, each node would create another session.
+        # Without an id, each attempt leaves an unused session behind.
         has_id = isinstance(session, Mapping) and bool(session.get("sessionID"))
-        return ClusterCall(Request("POST", "/sessions", self._json(session), "sessionID"), is_repeatable=has_id)
+        return ClusterCall(Request("POST", "/sessions", self._json(session), "sessionID"), is_idempotent=has_id)
 
     def get_session(self, session_id: str) -> Call[Session]:
         return GetSessionCall(Request("GET", self._path("sessions", session_id), expects="sessionID"))
