@@ -338,6 +338,21 @@ impl Accounts {
         self.replicator().is_some_and(|it| it.has_legacy_peers())
     }
 
+    /// Returns the nodes that may be serving without this one.
+    pub async fn find_nodes_out_of_contact(&self) -> Vec<Arc<str>> {
+        match self
+            .0
+            .cluster
+            .as_ref()
+            .and_then(|it| it.local_node.upgrade())
+        {
+            Some(local) => {
+                tidings_dataplane::ingress::relay::find_nodes_out_of_contact(&local).await
+            }
+            None => Vec::new(),
+        }
+    }
+
     fn replicator(&self) -> Option<&Arc<Replicator>> {
         self.0.cluster.as_ref().map(|it| &it.replicator)
     }

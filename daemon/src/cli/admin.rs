@@ -95,9 +95,7 @@ pub(super) fn run_account_command(
                     name,
                     password,
                 },
-                |response: &Replicated<EmptyBody>| {
-                    added + &outdated_peers_note(response, kind.name())
-                },
+                |response: &Replicated<EmptyBody>| added + &replication_note(response, kind.name()),
             )
         }
         args::AccountCommand::Passwd {
@@ -182,7 +180,7 @@ pub(super) fn run_key_command(command: ApiKeyCommand) -> Result<String, CliError
                 |response: &Replicated<CreatedApiKey>| {
                     let CreatedApiKey { metadata, token } = &response.body;
                     let key = format_key_value_lines(&[("id", &metadata.id), ("key", token)]);
-                    let note = outdated_peers_note(response, "keys");
+                    let note = replication_note(response, "keys");
                     format!("{key}Save the key now: it cannot be shown again.\n{note}")
                 },
             )
@@ -193,7 +191,9 @@ pub(super) fn run_key_command(command: ApiKeyCommand) -> Result<String, CliError
         ApiKeyCommand::Revoke { id, target } => run_admin_call_and_format_result(
             &target,
             AdminCall::RevokeApiKey { id },
-            |_: &EmptyBody| "revoked the key\n".to_owned(),
+            |response: &Replicated<EmptyBody>| {
+                format!("revoked the key\n{}", replication_note(response, "keys"))
+            },
         ),
     }
 }
@@ -460,7 +460,7 @@ fn format_account_change(
 ) -> String {
     let (unreachable, note) = (
         unreachable_nodes_note(&response.body),
-        outdated_peers_note(response, kind.name()) + &warning_line(&response.body),
+        replication_note(response, kind.name()) + &warning_line(&response.body),
     );
     match response.body.sessions_ended {
         1 => format!("{action}; 1 session ended{unreachable}\n{note}"),
@@ -485,16 +485,19 @@ fn warning_line(response: &Revocation) -> String {
     warning.map_or_else(String::new, |it| format!("warning: {it}\n"))
 }
 
-/// Returns a note if peers on an older release did not receive the change.
-fn outdated_peers_note<T>(response: &Replicated<T>, noun: &str) -> String {
-    match response.is_partially_replicated {
-        true => {
-            format!(
-                "Not applied on all nodes: nodes that run an older release keep their own \
-                 {noun}.\n"
-            )
-        }
-        false => String::new(),
+/// Returns a note if some peers did not receive the change.
+fn replication_note<T>(response: &Replicated<T>, noun: &str) -> String {
+    let missing = response.nodes_out_of_contact.join(", ");
+    if response.is_partially_replicated {
+        format!(
+            "Not applied on all nodes: nodes that run an older release keep their own {noun}.\n"
+        )
+    } else if !missing.is_empty() {
+        format!(
+            "Not applied on all nodes: this node cannot reach {missing}, which get the change later.\n"
+        )
+    } else {
+        String::new()
     }
 }
 

@@ -14,6 +14,7 @@ use super::{
         status::detailed_health_body as detailed, tail,
     },
 };
+use crate::auth::accounts::AccountError;
 use crate::auth::admin_rpc::{
     AdminCall, BAD_SETTINGS_ERROR_CODE, CLUSTER_SLOTS_PATH, CLUSTER_STATUS_PATH, CallDecodeError,
     DETAILED_HEALTH_PATH, FORGET_NODE_PATH_PREFIX, HEALTH_PATH, REBALANCE_PATH, RELOAD_PATH,
@@ -100,7 +101,12 @@ async fn handle_account_request(
         return Err((503, "unavailable", message.to_owned()));
     }
     let result = perform_admin_call(&api.accounts, call, now_ms()).await;
-    result
-        .map(|body| JsonResponse::ok(&body))
-        .map_err(|error| (error.http_status(), error.code(), error.to_string()))
+    let is_synchronized = api.node.relay().replicator.is_store_synchronized();
+    result.map(|body| JsonResponse::ok(&body)).map_err(|error| match error {
+        AccountError::NotFound(what) if !is_synchronized => {
+            let message = format!("this node cannot tell whether that {what} exists until it has joined its cluster");
+            (503, "unavailable", message)
+        }
+        error => (error.http_status(), error.code(), error.to_string()),
+    })
 }

@@ -29,12 +29,18 @@ pub(crate) async fn perform_admin_call(
     call: AdminCall,
     now_ms: u64,
 ) -> Result<Value, AccountError> {
-    let is_partially_replicated =
-        accounts.has_peers_on_older_release() && call.modifies_accounts_or_keys();
+    let is_change = call.modifies_accounts_or_keys();
+    let is_partially_replicated = is_change && accounts.has_peers_on_older_release();
     let body = dispatch_admin_call(accounts, call, now_ms).await?;
+    // By now, the push has waited for longer than it takes to notice a partition.
+    let nodes_out_of_contact = match is_change {
+        true => accounts.find_nodes_out_of_contact().await,
+        false => Vec::new(),
+    };
     Ok(to_json(Replicated {
         body,
         is_partially_replicated,
+        nodes_out_of_contact,
     }))
 }
 
