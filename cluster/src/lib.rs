@@ -381,6 +381,11 @@ impl Cluster {
         }
     }
 
+    /// Replaces a frame for the peers that have not acknowledged it. Some may have received it.
+    pub fn replace_frame(&self, old: &[u8], new: &[u8]) {
+        self.core.replace_frame(old, new);
+    }
+
     /// Forwards a frame to the recipients for `rooms`. A peer that misses it learns of `topic`
     /// through [`ApplicationCallbacks::on_frames_lost`]. `encode` must not use the cluster.
     pub fn forward_with_topic(

@@ -417,6 +417,12 @@ impl ClusterCore {
         queues.peer_mask() & !self.state_machine().uninterested_peer_mask(rooms, now)
     }
 
+    /// Replaces a frame in the queues that still have it.
+    pub(crate) fn replace_frame(&self, old: &[u8], new: &[u8]) {
+        let (old, new) = (encode_length_prefixed(old), encode_length_prefixed(new));
+        self.forward_queues.read().replace(&old, &new);
+    }
+
     /// Queues an application frame for forwarding to each peer in `mask`.
     pub(crate) fn forward_frame(
         &self,

@@ -227,6 +227,13 @@ impl ForwardQueues {
         dropped_count
     }
 
+    /// Replaces a frame in every queue that still has it.
+    pub(super) fn replace(&self, old: &Bytes, new: &Bytes) {
+        for queue in &self.queues {
+            queue.log.lock().replace(old, new);
+        }
+    }
+
     /// Returns the log that a link sends, unless the link is not or no longer its peer's.
     pub(super) fn log_of_link(&self, link: LinkId) -> Option<&Mutex<ForwardLog>> {
         Some(&self.queues.iter().find(|it| it.link() == Some(link))?.log)

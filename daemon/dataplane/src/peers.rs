@@ -91,6 +91,8 @@ pub struct Peers {
     notify_room_announcement_acked: Notify,
     /// Number of replies sent to clients before all peers had acknowledged their rooms.
     announcement_ack_timeout_count: AtomicU64,
+    /// When a peer last left or failed, in Unix milliseconds, or 0.
+    pub(crate) last_peer_down_at_ms: AtomicU64,
 }
 
 impl Peers {
@@ -273,6 +275,7 @@ impl Peers {
         self.server_directory
             .update(|it| it.remove_peer(name, Instant::now()));
         self.table_mut().on_peer_down(name);
+        self.last_peer_down_at_ms.store(now_ms(), Ordering::Relaxed);
         // Its last values may have reached only other nodes.
         self.latest_value_fetch_queue.request_refresh();
     }

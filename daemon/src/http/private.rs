@@ -95,7 +95,7 @@ use tidings_common::{
     bearer::parse_bearer_token, clock::now_ms, prometheus, reloadable::Reloadable,
 };
 use tidings_config::{Channel, Config};
-use tidings_dataplane::hub::availability;
+use tidings_dataplane::{hub::availability, ingress::relay::may_be_cut_off};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -297,8 +297,7 @@ async fn handle_authorized_request(
             .inspect_err(ApiError::report_malformed_emit)?;
         let body = body::open_body_stream(&head.headers, body).await?;
         let (out, lines) = mpsc::channel(stream::MAX_BUFFERED_CHUNKS);
-        let is_unfit =
-            availability::check(&api.node).is_err() || connection::lacks_quorum(&api.node);
+        let should_move = availability::check(&api.node).is_err() || may_be_cut_off(&api.node);
         tokio::spawn(stream::serve_emit_stream(
             api,
             head.headers,
@@ -308,7 +307,7 @@ async fn handle_authorized_request(
             shutdown,
         ));
         let mut response = response::ndjson_stream_response(lines);
-        if is_unfit {
+        if should_move {
             response::close_connection_after(&mut response);
         }
         return Ok(response);

@@ -39,6 +39,19 @@ fn held_frames_use_memory_but_cause_no_backpressure() {
 }
 
 #[test]
+fn replaced_frames_keep_their_places() {
+    let mut queues = with_dead_peer(1000);
+    queues.replace(&"sent,".into(), &"-,".into());
+    link_peer(&mut queues, "b", 1, 2);
+    assert_eq!(take_chunk(&queues, 2).unwrap(), "-,held");
+    queues.replace(&"held".into(), &"replaced".into());
+    assert_eq!(queues.longest_backlog_bytes(), 0);
+    queues.on_peer_unlinked(0, 0);
+    link_peer(&mut queues, "b", 1, 3);
+    assert_eq!(take_chunk(&queues, 3).unwrap(), "-,replaced");
+}
+
+#[test]
 fn held_frames_reach_no_other_run_or_node() {
     for (name, generation) in [("b", 2), ("c", 1)] {
         let mut queues = with_dead_peer(1000);

@@ -58,6 +58,18 @@ impl ForwardLog {
         dropped_count
     }
 
+    /// Replaces the newest frame that equals `old`. The peer may have received it already.
+    pub(crate) fn replace(&mut self, old: &Bytes, new: &Bytes) {
+        let Some(index) = self.frames.iter().rposition(|it| it.0 == old) else {
+            return;
+        };
+        self.frames[index].0 = new.clone();
+        self.total_bytes = self.total_bytes - old.len() + new.len();
+        if index >= self.sent_count {
+            self.unsent_bytes = self.unsent_bytes - old.len() + new.len();
+        }
+    }
+
     /// Drops all frames, and returns their number.
     pub(crate) fn clear(&mut self) -> u64 {
         let count = self.frames.len() as u64;

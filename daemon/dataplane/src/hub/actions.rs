@@ -19,7 +19,7 @@ use crate::{
     shard::{
         command::Command,
         context::DataPlane,
-        target::{ActionCommand, ActionSource, SocketAction},
+        target::{ActionCommand, ActionSource, ActionTime, SocketAction},
     },
 };
 
@@ -54,12 +54,12 @@ impl Sum for ActionOutcome {
 
 impl Hub {
     /// Queues an action for the shards and subscribed servers, so that later events follow it.
-    /// Returns a future for its outcome. Older peers do not always send `issued_ms`.
+    /// Returns a future for its outcome. Older peers do not always send its `time`.
     pub(crate) async fn start_action(
         &self,
         plane: &DataPlane,
         mut command: ActionCommand,
-        issued_ms: Option<u64>,
+        time: Option<ActionTime>,
     ) -> impl Future<Output = ActionOutcome> + use<> {
         let mut in_servers = None;
         if command.source == ActionSource::Backend {
@@ -71,10 +71,7 @@ impl Hub {
         let mut in_shards = match skips_own_clients(plane, command.source == ActionSource::Adapter)
         {
             true => Vec::new(),
-            false => {
-                self.send_action_to_shards(Arc::new(command), issued_ms)
-                    .await
-            }
+            false => self.send_action_to_shards(Arc::new(command), time).await,
         };
         let mut applied = Vec::new();
         if must_wait && !in_shards.is_empty() {
@@ -104,7 +101,7 @@ impl Hub {
     async fn send_action_to_shards(
         &self,
         command: Arc<ActionCommand>,
-        issued_ms: Option<u64>,
+        time: Option<ActionTime>,
     ) -> Vec<oneshot::Receiver<ShardOutcome>> {
         let mut outcomes = Vec::with_capacity(self.shards.len());
         for shard in self.shards.iter() {
@@ -118,7 +115,7 @@ impl Hub {
             }
             let (command, (outcome_tx, outcome_rx)) = (command.clone(), oneshot::channel());
             permit.send(Command::from_closure(move |state| {
-                let _ = outcome_tx.send(state.apply_socket_action(&command, issued_ms));
+                let _ = outcome_tx.send(state.apply_socket_action(&command, time));
                 if let Some(metrics) = joining {
                     metrics.decrement_pending_join_batches();
                 }

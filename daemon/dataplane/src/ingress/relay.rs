@@ -78,7 +78,7 @@ use crate::{ingress::pubsub::PubSub, peers::Peers};
 pub use acks::PendingClusterAcks;
 pub use admin_watchers::AdminUiView;
 pub use client_proxy::{ClientProxy, ProxyStats, WebSocketTunnel};
-pub use confirmation::find_nodes_out_of_contact;
+pub use confirmation::{find_nodes_out_of_contact, may_be_cut_off};
 pub use history_deletion::DeletionError;
 pub use node_handle::LocalNodeHandle;
 use proxied_request::ProxiedRequest;

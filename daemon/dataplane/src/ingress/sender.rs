@@ -222,10 +222,11 @@ impl OrderedSender {
             action,
             source: ActionSource::Backend,
         };
-        let (result, node) = (
-            self.submit_action(command, NodeScope::default()).await,
-            self.node.clone(),
-        );
+        let scope = NodeScope {
+            is_retried_by_caller: matches!(self.append_policy, AppendPolicy::SenderRetries),
+            ..NodeScope::default()
+        };
+        let (result, node) = (self.submit_action(command, scope).await, self.node.clone());
         result.map(move |result| {
             result.unwrap_or_else(|_| ClusterQueryResult {
                 merged_value: 0,

@@ -160,6 +160,14 @@ pub enum SocketAction {
     CloseTransport,
 }
 
+/// When an action was issued, which matters once it has waited out an outage.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ActionTime {
+    pub(crate) issued_ms: u64,
+    /// Whether its caller may have repeated it at another node, and gone on from there.
+    pub(crate) is_unconfirmed: bool,
+}
+
 impl SocketAction {
     pub(crate) fn is_join(&self) -> bool {
         matches!(self, Self::Join(_))

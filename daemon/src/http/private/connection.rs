@@ -9,6 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tidings_dataplane::ingress::relay::may_be_cut_off;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
@@ -68,13 +69,8 @@ impl ConnectionState {
     /// Returns whether to close the connection although its call has succeeded. Behind a load
     /// balancer, the next one may reach a node whose events get to most clients.
     pub(super) fn should_move(&self, node: &Node) -> bool {
-        lacks_quorum(node) && self.opened_at.elapsed() >= LIFETIME_WITHOUT_QUORUM
+        may_be_cut_off(node) && self.opened_at.elapsed() >= LIFETIME_WITHOUT_QUORUM
     }
-}
-
-/// Returns whether this node may be cut off from most of its cluster.
-pub(super) fn lacks_quorum(node: &Node) -> bool {
-    node.relay().cluster().is_some() && !node.recovery_service.event_log().has_quorum()
 }
 
 impl AsyncRead for SharedStream {

@@ -336,6 +336,7 @@ impl<H: LinkThread> RequestHandler<H> {
         let scope = NodeScope {
             local_only: message.local_only,
             skip_nodes: message.skip_nodes,
+            is_retried_by_caller: false,
         };
         let action = match message.disconnect {
             Some(scope) => SocketAction::Disconnect {

@@ -24,7 +24,7 @@ use crate::{
     },
     peers::{capabilities::Capability, frame::tag},
     recovery::commands::{CommandPeriod, StoredCommand},
-    shard::target::{ActionCommand, ActionSource, SocketAction},
+    shard::target::{ActionCommand, ActionSource, ActionTime, SocketAction},
 };
 pub(super) use inbox::ActionInbox;
 
@@ -36,6 +36,8 @@ pub(crate) struct NodeScope {
     pub(crate) local_only: bool,
     /// Nodes that get the action directly from the server.
     pub(crate) skip_nodes: Vec<String>,
+    /// Whether the caller learns that an action is unconfirmed, and repeats it at another node.
+    pub(crate) is_retried_by_caller: bool,
 }
 
 /// An action between nodes.
@@ -53,6 +55,9 @@ pub(super) struct PeerAction {
     /// In the request for a removal's outcome: the voters that its sender does not ask.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     dead_voters: Vec<Arc<str>>,
+    /// In a frame: whether the caller was told that no quorum has confirmed the action.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_unconfirmed: bool,
 }
 
 /// A peer's response to the request for an action's outcome.
@@ -68,6 +73,10 @@ pub(super) struct Confirmation {
 impl PeerAction {
     pub(super) fn to_stored_command(&self) -> Option<StoredCommand> {
         to_stored_command(&self.command, self.period?)
+    }
+
+    fn to_frame(&self) -> Vec<u8> {
+        [&[tag::ACTION], &encode_json(self)[..]].concat()
     }
 }
 
@@ -87,6 +96,7 @@ pub(crate) async fn start_action(
         issued_ms: (!is_stored).then(now_ms),
         command,
         dead_voters: Vec::new(),
+        is_unconfirmed: false,
     };
     let own = start_locally(&local, action.clone()).await;
     let (current_peers, other_peers) = match scope.local_only {
@@ -135,6 +145,10 @@ pub(crate) async fn start_action(
                 .flatten()
                 .flat_map(|it| it.disputed_voters),
         );
+        if scope.is_retried_by_caller && call.as_ref().is_some_and(|it| it.is_cut_off(unconfirmed))
+        {
+            withdraw(&local, &action);
+        }
         match call {
             Some(call) => *unconfirmed = call.unreachable_nodes(std::mem::take(unconfirmed)),
             None => unconfirmed.sort(),
@@ -165,14 +179,29 @@ fn forward(
     let (legacy_mask, skip_mask) = (peers.mask_of(&legacy_peers), peers.mask_of(skip_nodes));
     send_fence(local);
     // This includes silent peers, whose frames are held for the grace period.
-    peers.forward_frame(!legacy_mask & !skip_mask, || {
-        [&[tag::ACTION], &encode_json(action)[..]].concat()
-    });
+    peers.forward_frame(!legacy_mask & !skip_mask, || action.to_frame());
     compat::actions::forward_server_action(local, legacy_mask & !skip_mask, &action.command);
     let gets_frame = |name: &Arc<str>| {
         !legacy_peers.contains(name) && !skip_nodes.iter().any(|it| **it == **name)
     };
     peers.live_peer_names().into_iter().partition(gets_frame)
+}
+
+/// Keeps the held frame of an unconfirmed action from undoing what its caller does at other nodes
+/// meanwhile. A removal stays, so that this node's later events do not pass it.
+fn withdraw(local: &LocalNode, action: &PeerAction) {
+    let replacement = match action.command.action.is_removal() {
+        true => PeerAction {
+            is_unconfirmed: true,
+            ..action.clone()
+        }
+        .to_frame(),
+        // An empty list, which changes nothing.
+        false => vec![tag::COMMITS],
+    };
+    if let Some(cluster) = local.peers.cluster() {
+        cluster.replace_frame(&action.to_frame(), &replacement);
+    }
 }
 
 /// Starts an action on this node. It takes effect even if the returned future is dropped.
@@ -184,10 +213,11 @@ async fn start_locally(
         .to_stored_command()
         .map(|it| local.recovery_service.store_commands(vec![it]));
     let issued_ms = action.period.map(|it| it.issued_ms).or(action.issued_ms);
-    let applied = local
-        .hub
-        .start_action(local, action.command, issued_ms)
-        .await;
+    let time = issued_ms.map(|issued_ms| ActionTime {
+        issued_ms,
+        is_unconfirmed: action.is_unconfirmed,
+    });
+    let applied = local.hub.start_action(local, action.command, time).await;
     async move {
         let mut outcome = applied.await;
         outcome.is_confirmed &= matches!(OptionFuture::from(stored).await, None | Some(Ok(())));

@@ -54,22 +54,38 @@ impl CallScope {
         roster.is_none_or(|it| quorum::is_quorum(it, |it| self.has_responded(it, unresponsive)))
     }
 
+    /// Returns whether the nodes that have not responded may be serving as the majority.
+    pub(super) fn is_cut_off(&self, unresponsive: &[Arc<str>]) -> bool {
+        let size = |roster: &RosterStatus| roster.cluster_size.max(self.known_node_count(roster));
+        self.roster
+            .as_ref()
+            .is_some_and(|it| needs_quorum(size(it)))
+            && !self.has_quorum(unresponsive)
+    }
+
     /// Returns the nodes that the call's result lacks, sorted. It is confirmed if there are none.
     pub(super) fn unreachable_nodes(&self, mut unresponsive: Vec<Arc<str>>) -> Vec<Arc<str>> {
-        // One of two nodes never has a quorum, and must go on when the other fails.
-        if let Some(roster) = &self.roster
-            && roster.cluster_size >= MIN_VOTERS_TO_AWAIT_QUORUM as u64
-            && !self.has_quorum(&unresponsive)
+        if let Some(roster) = self
+            .roster
+            .as_ref()
+            .filter(|_| self.is_cut_off(&unresponsive))
         {
             // `cluster.size` can promise nodes that this one has never met, or that have left.
-            let known_count = roster.voters.len().max(self.peers.len() + 1) as u64;
-            let unknown = 1..=roster.cluster_size.saturating_sub(known_count);
+            let unknown = 1..=roster
+                .cluster_size
+                .saturating_sub(self.known_node_count(roster));
             unresponsive.extend(self.missing_voters(&[]));
             unresponsive.extend(unknown.map(|it| format!("unknown-{it}").into()));
         }
         unresponsive.sort();
         unresponsive.dedup();
         unresponsive
+    }
+
+    /// A node that has stopped cleanly is not a voter until it returns to a quorum.
+    fn known_node_count(&self, roster: &RosterStatus) -> u64 {
+        let other_voters = roster.voters.iter().filter(|it| it.id != self.own_id);
+        other_voters.count().max(self.peers.len()) as u64 + 1
     }
 
     fn has_responded(&self, voter: &RosterMember, unresponsive: &[Arc<str>]) -> bool {
@@ -87,6 +103,17 @@ pub(super) async fn find_unreachable_nodes(
 ) -> Vec<Arc<str>> {
     let scope = CallScope::new(local, peers).await;
     scope.unreachable_nodes(unresponsive)
+}
+
+/// Returns whether other nodes may be serving as the majority. Cheap enough for every emit.
+pub fn may_be_cut_off(local: &LocalNode) -> bool {
+    let log = local.recovery_service.event_log();
+    local.peers.cluster().is_some() && !log.has_quorum() && needs_quorum(log.stats().cluster_size)
+}
+
+/// One of two nodes never has a quorum, and must go on when the other fails.
+fn needs_quorum(cluster_size: u64) -> bool {
+    cluster_size >= MIN_VOTERS_TO_AWAIT_QUORUM as u64
 }
 
 /// Returns the nodes that may have gone on without this one, for a call that asks no peer itself.
@@ -149,6 +176,9 @@ mod tests {
         for (voters, size, peers, unresponsive, expected) in [
             ("ab", 2, "", "", ""),
             ("ab", 2, "b", "b", "b"),
+            ("b", 1, "", "", ""),
+            ("bc", 2, "", "", "b c"),
+            ("bc", 2, "bc", "", ""),
             ("abc", 3, "bc", "", ""),
             ("abc", 3, "b", "", ""),
             ("abc", 3, "bc", "c", "c"),

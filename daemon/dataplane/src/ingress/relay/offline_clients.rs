@@ -1,7 +1,9 @@
 //! Turns joins, leaves and disconnects into stored commands, so that they also reach clients that are
 //! offline, or whose node is. `recovery/recheck.rs` and `replication/removals.rs` apply them.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
+
+use tidings_common::clock::now_ms;
 
 use super::{
     ClusterRelay,
@@ -44,16 +46,20 @@ pub(super) fn must_be_stored(local: &LocalNode, command: &ActionCommand) -> bool
     let is_for_absent_nodes = || match command.action {
         SocketAction::Leave(_) | SocketAction::Disconnect { .. } => true,
         // It undoes a removal that the same node has missed.
-        SocketAction::Join(_) => {
-            let cluster_size = local.recovery_service.event_log().stats().cluster_size;
-            local.peers.live_peer_names().len() as u64 + 1 < cluster_size
-        }
+        SocketAction::Join(_) => may_have_absent_node(local),
         SocketAction::CloseTransport => false,
     };
     affects_offline_clients(local, command)
         || command.source == ActionSource::Backend
             && local.peers.cluster().is_some()
             && is_for_absent_nodes()
+}
+
+/// Returns whether a node may return with its clients. A dead one can leave the roster within seconds.
+fn may_have_absent_node(local: &LocalNode) -> bool {
+    let (peers, recovery) = (&local.peers, &local.recovery_service);
+    now_ms() < peers.last_peer_down_at_ms.load(Relaxed) + recovery.command_retention_ms()
+        || peers.live_peer_names().len() as u64 + 1 < recovery.event_log().stats().cluster_size
 }
 
 /// Returns whether an action can affect a recovery.

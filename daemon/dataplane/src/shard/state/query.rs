@@ -15,7 +15,7 @@ use crate::{
     shard::{
         keys::SocketKey,
         queries::SocketQueries,
-        target::{ActionCommand, SocketAction},
+        target::{ActionCommand, ActionTime, SocketAction},
     },
 };
 
@@ -35,7 +35,7 @@ impl ShardState {
     pub(crate) fn apply_socket_action(
         &mut self,
         command: &ActionCommand,
-        issued_ms: Option<u64>,
+        time: Option<ActionTime>,
     ) -> (usize, Vec<oneshot::Receiver<()>>) {
         let found = self.queries().find_action_targets(command);
         if let SocketAction::Leave(rooms) = &command.action {
@@ -43,8 +43,8 @@ impl ShardState {
                 .target
                 .cancel_pending_joins(rooms, &mut self.removal_log);
         }
-        match issued_ms.filter(|_| !self.overtaking_commands.is_empty()) {
-            Some(issued_ms) => self.apply_action_after_outage(&found, &command.action, issued_ms),
+        match time.filter(|it| it.is_unconfirmed || !self.overtaking_commands.is_empty()) {
+            Some(time) => self.apply_action_after_outage(&found, &command.action, time),
             None => self.apply_action_to_sockets(&found, &command.action),
         }
         let joined = found.iter().filter(|_| command.action.is_join());

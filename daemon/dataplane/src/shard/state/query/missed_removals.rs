@@ -5,7 +5,10 @@ use std::collections::HashMap;
 use super::ShardState;
 use crate::{
     recovery::commands::{SocketChange, SocketCommand, Subject},
-    shard::{keys::SocketKey, target::SocketAction},
+    shard::{
+        keys::SocketKey,
+        target::{ActionTime, SocketAction},
+    },
 };
 
 impl ShardState {
@@ -83,7 +86,10 @@ impl ShardState {
         &mut self,
         keys: &[SocketKey],
         action: &SocketAction,
-        issued_ms: u64,
+        ActionTime {
+            issued_ms,
+            is_unconfirmed,
+        }: ActionTime,
     ) {
         let (is_late, is_join) = (
             self.overtaking_commands.has_overtaken(issued_ms),
@@ -97,12 +103,13 @@ impl ShardState {
             match &mut action {
                 SocketAction::Join(rooms) | SocketAction::Leave(rooms) => rooms.retain(|room| {
                     let has_rejoined =
-                        is_late && !is_join && log.has_subscribed_after(room, issued_ms);
+                        is_late && !is_join && log.has_subscribed_after(room, issued_ms)
+                            || is_unconfirmed && log.joined_ms(room) > issued_ms;
                     self.overtaking_commands
                         .admit(*key, room, is_join, issued_ms)
                         && !has_rejoined
                 }),
-                _ if is_late && log.connected_ms() > issued_ms => continue,
+                _ if (is_late || is_unconfirmed) && log.connected_ms() > issued_ms => continue,
                 _ => {}
             }
             self.apply_action_to_sockets(&[*key], &action);
