@@ -173,7 +173,8 @@ impl Accounts {
             ended.store_for_offline_clients(&self.0.store).await?;
         }
         let unreachable_nodes = match self.replicator_and_local_node() {
-            Some((replicator, local)) => replicator.end_sessions(&local, ended).await?,
+            // Boxed, because every logout's future holds several copies of this one.
+            Some((replicator, local)) => Box::pin(replicator.end_sessions(&local, ended)).await?,
             None => Vec::new(),
         };
         if revokes_tokens {
