@@ -56,6 +56,12 @@ impl LinkedNamespaces {
                 .get_metadata(SERVER_WAS_LINKED_METADATA_KEY)
                 .await?
                 .is_some();
+        if was_linked {
+            tracing::info!(
+                "linked servers handle all namespaces, because one has linked before; to serve the \
+                 built-in channels instead, list / in [[namespaces]]"
+            );
+        }
         let configured = match yieldable {
             true => Vec::new(),
             false => config.namespaces.clone(),

@@ -130,6 +130,7 @@ check("a repeated logout is not found only once it is confirmed", async (defer) 
     const response = await node.request("DELETE", path);
     assert.deepEqual([response.status, await response.json()], [200, { unreachable: ["node-1", "node-2"] }], attempt);
   }
+  assert.equal((await node.request("GET", "/api/v1/sockets/malformed")).status, 404);
   for (const it of paused) it.child.kill("SIGCONT");
   await until("the logout is confirmed", async () => (await node.request("DELETE", path)).status === 404, TIMEOUT_MS, 200);
   assert.equal((await paused[0].request("GET", path)).status, 404);

@@ -28,8 +28,10 @@ fn assess_linked_servers(linked: usize, waiting: u64) -> Finding {
             .to_owned(),
         _ => format!("no Socket.IO server is linked, and {waiting} clients are waiting for one"),
     };
-    Finding::warning(CHECK_LABEL, message)
-        .with_advice("start one with @tidings/socket.io; see docs/moving.md")
+    Finding::warning(CHECK_LABEL, message).with_advice(
+        "start one with @tidings/socket.io; see docs/moving.md. To serve the built-in channels \
+         instead, list / in [[namespaces]]",
+    )
 }
 
 #[cfg(test)]

@@ -64,6 +64,10 @@ pub(super) async fn get_room_history(api: &PrivateApi, name: &str, query: &Query
         HistoryError::InvalidRequest if !unreachable.is_empty() => ApiError::unavailable(
             "this node cannot tell what follows `after` until it reaches its peers",
         ),
+        error if !unreachable.is_empty() => ApiError::unavailable(format!(
+            "{error}; this node cannot reach {}, so retry at another",
+            unreachable.join(", ")
+        )),
         error => to_api_error(error),
     })?;
     let is_trimmed = log

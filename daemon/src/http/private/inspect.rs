@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use hyper::StatusCode;
 use serde::Serialize;
-use tidings_dataplane::shard::target::{SocketInfo, SocketSelector, UserPageQuery};
+use tidings_dataplane::{
+    ids::is_socket_id,
+    shard::target::{SocketInfo, SocketSelector, UserPageQuery},
+};
 use tidings_protocol::reason::Transport;
 
 use super::{
@@ -188,6 +191,7 @@ pub(super) async fn list_sockets(api: &PrivateApi, query: &Query) -> ApiResult {
 
 /// Returns one socket by id.
 pub(super) async fn get_socket(api: &PrivateApi, id: &str) -> ApiResult {
+    require_socket_id(id)?;
     let found = api
         .node
         .relay()
@@ -198,12 +202,21 @@ pub(super) async fn get_socket(api: &PrivateApi, id: &str) -> ApiResult {
     let socket = found.merged_value.iter().find(|socket| *socket.id == *id);
     match (socket, &found.unresponsive_peers[..]) {
         (Some(socket), _) => Ok(JsonResponse::ok(&socket_body(socket))),
-        (None, []) => Err(ApiError::not_found("there is no such socket")),
+        (None, []) => Err(no_such_socket()),
         (None, unreachable) => Err(ApiError::unavailable(format!(
             "the socket may be connected to a node that is unreachable: {}",
             unreachable.join(", ")
         ))),
     }
+}
+
+/// Fails unless `id` has the form of a socket id, because no node can have such a socket.
+pub(super) fn require_socket_id(id: &str) -> Result<(), ApiError> {
+    is_socket_id(id).then_some(()).ok_or_else(no_such_socket)
+}
+
+pub(super) fn no_such_socket() -> ApiError {
+    ApiError::not_found("there is no such socket")
 }
 
 /// Returns whether a user is connected, and lists the user's sockets.

@@ -4,7 +4,6 @@ use hyper::StatusCode;
 use serde::Serialize;
 use tidings_dataplane::{
     event::RoomName,
-    ids::is_socket_id,
     ingress::relay::ClusterQueryResult,
     shard::target::{SocketAction, SocketSelector},
 };
@@ -15,6 +14,7 @@ use super::{
     emit_command::{MAX_TARGETS_PER_EMIT, parse_application},
     error::ApiError,
     fields::{JsonBodyFields, format_backticked_list},
+    inspect::{no_such_socket, require_socket_id},
     response::JsonResponse,
 };
 
@@ -29,10 +29,7 @@ struct AffectedBody {
 /// Disconnects one socket.
 pub(super) async fn disconnect_socket(api: &PrivateApi, id: &str, body: &[u8]) -> ApiResult {
     let action = parse_disconnect_action(body)?;
-    let no_such_socket = || ApiError::not_found("there is no such socket");
-    if !is_socket_id(id) {
-        return Err(no_such_socket());
-    }
+    require_socket_id(id)?;
     let mut target = SocketSelector::for_socket(id);
     // A room can have the same name as a socket id, and its other members stay.
     let queries = &api.node.relay().queries;
