@@ -297,7 +297,7 @@ async fn handle_authorized_request(
             .inspect_err(ApiError::report_malformed_emit)?;
         let body = body::open_body_stream(&head.headers, body).await?;
         let (out, lines) = mpsc::channel(stream::MAX_BUFFERED_CHUNKS);
-        let should_move = availability::check(&api.node).is_err() || may_be_cut_off(&api.node);
+        let should_close = availability::check(&api.node).is_err() || may_be_cut_off(&api.node);
         tokio::spawn(stream::serve_emit_stream(
             api,
             head.headers,
@@ -307,7 +307,7 @@ async fn handle_authorized_request(
             shutdown,
         ));
         let mut response = response::ndjson_stream_response(lines);
-        if should_move {
+        if should_close {
             response::close_connection_after(&mut response);
         }
         return Ok(response);
@@ -343,7 +343,7 @@ async fn handle_authorized_request(
     if head.headers.contains_key(CANCEL_ON_CLOSE_HEADER) {
         connection.require_open()?;
     }
-    let should_move = route.operation.is_cluster_call() && connection.should_move(&api.node);
+    let should_close = route.operation.is_cluster_call() && connection.should_close(&api.node);
     let work = async move {
         let target = path_params.first().cloned();
         let result = dispatch_operation(&api, route.operation, path_params, &query, id, body).await;
@@ -360,7 +360,7 @@ async fn handle_authorized_request(
     // A panic fails only this request, not the connection.
     let work = SpawnOnDropFuture::new(AssertUnwindSafe(work).catch_unwind());
     let mut response = work.await.unwrap_or_else(|_| Err(ApiError::internal()))?;
-    if should_move {
+    if should_close {
         response::close_connection_after(&mut response);
     }
     Ok(response)

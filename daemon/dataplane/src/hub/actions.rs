@@ -169,7 +169,7 @@ pub(crate) fn add_numeric_aliases_to_action(plane: &DataPlane, command: &mut Act
     }
 }
 
-/// Does the same for a command that this node has missed.
+/// Adds the numeric aliases of its rooms to a stored command that this node has missed.
 pub(crate) fn add_numeric_aliases_to_stored_command(
     plane: &DataPlane,
     command: &mut SocketCommand,

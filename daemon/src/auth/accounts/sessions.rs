@@ -154,7 +154,7 @@ impl Accounts {
     /// Returns the nodes that do not confirm that a session is valid.
     pub async fn find_nodes_without_session(&self, id: &str) -> Vec<Arc<str>> {
         match &self.0.cluster {
-            Some(cluster) => cluster.session_lookup.find_nodes_without(id).await,
+            Some(cluster) => cluster.session_lookup.find_nodes_without_session(id).await,
             None => Vec::new(),
         }
     }

@@ -68,7 +68,7 @@ impl ConnectionState {
 
     /// Returns whether to close the connection although its call has succeeded. Behind a load
     /// balancer, the next one may reach a node whose events get to most clients.
-    pub(super) fn should_move(&self, node: &Node) -> bool {
+    pub(super) fn should_close(&self, node: &Node) -> bool {
         may_be_cut_off(node) && self.opened_at.elapsed() >= LIFETIME_WITHOUT_QUORUM
     }
 }

@@ -89,7 +89,7 @@ impl EmitHandler for ApiEmitHandler<'_> {
             super::dispatch_emit_request(api, emit.operation, &emit.path_params, id, emit.body);
         Ok(response
             .await?
-            .close_connection_if(connection.should_move(&api.node)))
+            .close_connection_if(connection.should_close(&api.node)))
     }
 
     fn record_response(&self, status: StatusCode) {

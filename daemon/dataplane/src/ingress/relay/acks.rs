@@ -38,7 +38,7 @@ pub struct PendingClusterAcks {
     peer_acks: UnboundedReceiver<PeerAcks>,
     /// The peers that were alive when the emit started.
     live_peers: Vec<Arc<str>>,
-    /// Those of them that may have recipients, but had no link.
+    /// The live peers that may have recipients, but had no link.
     unlinked_peers: Vec<Arc<str>>,
 }
 
@@ -58,6 +58,10 @@ pub(crate) async fn emit_with_ack(
     let mut local_acks = vec![hub.publish_with_ack(local, &emit, timeout).await?];
     let (live_peers, mut unlinked_peers) = (local.peers.live_peer_names(), Vec::new());
     let (peer_acks_tx, peer_acks) = mpsc::unbounded_channel();
+    let mut request_acks = |peer_mask, call| {
+        let unlinked = request_peer_acks(local, &live_peers, peer_mask, call, &peer_acks_tx);
+        unlinked_peers.extend(unlinked);
+    };
     let new_call = || RemoteAckRequest {
         ack_collection_id: u64::from_ne_bytes(tidings_common::random::bytes()),
         timeout,
@@ -66,13 +70,7 @@ pub(crate) async fn emit_with_ack(
         let call = new_call();
         let (acks, peers) = hub.publish_namespace_event_with_ack(local, &emit, call);
         local_acks.push(acks);
-        unlinked_peers.extend(request_peer_acks(
-            local,
-            &live_peers,
-            peers,
-            call,
-            &peer_acks_tx,
-        ));
+        request_acks(peers, call);
     }
     if !request.local_only && local.peers.cluster().is_some() {
         let call = new_call();
@@ -84,13 +82,7 @@ pub(crate) async fn emit_with_ack(
             is_namespace_wide: is_namespace_wide(local, &emit),
         };
         let peers = local.peers.forward_emit(&emit, u64::MAX, options);
-        unlinked_peers.extend(request_peer_acks(
-            local,
-            &live_peers,
-            peers,
-            call,
-            &peer_acks_tx,
-        ));
+        request_acks(peers, call);
     }
     Ok(PendingClusterAcks {
         local_acks,
@@ -100,7 +92,7 @@ pub(crate) async fn emit_with_ack(
     })
 }
 
-/// Fetches a collection from each peer in the background. Returns the live ones without a link.
+/// Fetches a collection from each peer in the background. Returns the live peers without a link.
 fn request_peer_acks(
     local: &LocalNode,
     live_peers: &[Arc<str>],
@@ -198,7 +190,7 @@ impl PendingClusterAcks {
     }
 
     /// Collects acknowledgements until all have arrived or the timeout passes. Also returns the
-    /// nodes that they lack.
+    /// unreachable nodes, whose acknowledgements may be missing.
     pub async fn collect(mut self, local: &LocalNode) -> (AckResponses, Vec<Arc<str>>) {
         let live_peers = std::mem::take(&mut self.live_peers);
         let mut unresponsive = std::mem::take(&mut self.unlinked_peers);

@@ -196,7 +196,7 @@ fn withdraw(local: &LocalNode, action: &PeerAction) {
             ..action.clone()
         }
         .to_frame(),
-        // An empty list, which changes nothing.
+        // A frame with an empty list of commits, which changes nothing at the peer.
         false => vec![tag::COMMITS],
     };
     if let Some(cluster) = local.peers.cluster() {

@@ -45,7 +45,7 @@ impl ClusterRelay {
 pub(super) fn must_be_stored(local: &LocalNode, command: &ActionCommand) -> bool {
     let is_for_absent_nodes = || match command.action {
         SocketAction::Leave(_) | SocketAction::Disconnect { .. } => true,
-        // It undoes a removal that the same node has missed.
+        // A stored join undoes an earlier removal that an absent node has also missed.
         SocketAction::Join(_) => may_have_absent_node(local),
         SocketAction::CloseTransport => false,
     };

@@ -201,7 +201,7 @@ impl ClusterQueries {
     }
 }
 
-/// Sends a request to all live peers. Returns their responses, and the nodes that those lack.
+/// Sends a request to all live peers. Returns their responses, and the unreachable nodes.
 async fn request_and_confirm<T: DeserializeOwned>(
     local: &LocalNode,
     request: &PeerRequest,

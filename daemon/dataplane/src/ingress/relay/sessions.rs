@@ -141,7 +141,7 @@ impl SessionLookup {
     }
 
     /// Returns the nodes that do not confirm that a session is valid. It may have ended at those.
-    pub async fn find_nodes_without(&self, id: &str) -> Vec<Arc<str>> {
+    pub async fn find_nodes_without_session(&self, id: &str) -> Vec<Arc<str>> {
         let (Some(cluster), Some(local)) = (self.peers.cluster(), self.local_node.upgrade()) else {
             return Vec::new();
         };
