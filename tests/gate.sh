@@ -3,7 +3,7 @@
 
 gate_parts=(workspace lints clients faults)
 
-# The tests in tests/tests that need namespaces, mounts, ptrace or a fake clock belong to `faults`, the others to `clients`.
+# The Rust tests in tests/ that need namespaces, mounts, ptrace or a fake clock belong to `faults`, the others to `clients`.
 namespace_filters=(
     address_fallback:: discovery:: elastic:: full_disk:: network:: pages:: readme:: relayed:: storage::
     conflation::value_missed_during_a_partition
@@ -32,10 +32,10 @@ if [[ $mode == long ]]; then profile=ci daemon=$target/ci/tidings; else profile=
 cargo_options=(--locked --profile "$profile" --workspace)
 # Node.js would parse the extra certificates at every start, and tests reach only their own servers.
 cargo_test=(env NODE_EXTRA_CA_CERTS= cargo test "${cargo_options[@]}" --no-fail-fast)
-behaviour_tests=("${cargo_test[@]}" --test node --test cluster --)
+behaviour_tests=("${cargo_test[@]}" --test node --test cluster --test trader --)
 
 build_programs() {
-    cargo build --quiet "${cargo_options[@]}" --bins --test node --test cluster
+    cargo build --quiet "${cargo_options[@]}" --bins --test node --test cluster --test trader
     # Write out the compiler's output, which could otherwise delay the nodes' disk flushes.
     sync
 }

@@ -12,9 +12,8 @@ long_parts=(
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
-# `node` and `cluster` run all the others, so a new test needs no entry here.
+# `node`, `cluster` and `trading` run all the others, so a new test needs no entry here.
 sled_filters=(sled_does_not_deadlock)
-trading_filters=(broker_scenarios:: trader_crashes::)
 reconnect_filters=(recovery_soak::{client_disconnects,reconnect_storm,rolling_restart}::)
 failover_filters=(recovery_soak::{node_crashes,frozen_owner,partition}::)
 churn_filters=(discovery:: elastic::replacing_)
@@ -49,8 +48,8 @@ run_long_part() {
         unit) step 'long unit and crate tests' tests --tests -- --ignored "${sled_filters[@]/#/--skip=}" ;;
         # The deadlock is a rare race. A hundred rounds are too many for one part, so two parts run fifty each.
         sled-*) step 'sled under churn' tests --tests -- --ignored "${sled_filters[@]}" ;;
-        node) step 'single-node soak tests' soak node "${trading_filters[@]/#/--skip=}" ;;
-        trading) step 'trading soak tests' soak node "${trading_filters[@]}" ;;
+        node) step 'single-node soak tests' soak node ;;
+        trading) step 'trading soak tests' soak trader ;;
         cluster) step 'cluster soak tests' cluster_soak "${cluster_filters[@]/#/--skip=}" ;;
         reconnects) step 'recovery of reconnecting clients' cluster_soak "${reconnect_filters[@]}" ;;
         failover) step 'recovery from node failures' cluster_soak "${failover_filters[@]}" ;;

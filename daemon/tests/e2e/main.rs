@@ -1,5 +1,5 @@
 //! End-to-end tests of the daemon's main job, with real nodes on loopback. They need no privileges
-//! and no other program; tests that do are in `tests/tests`.
+//! and no other program; tests that do are in `tests`.
 
 mod access;
 mod api;

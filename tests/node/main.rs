@@ -4,7 +4,6 @@
 //! They share one test binary, so that it is linked only once and idle tests leave the cores to
 //! others.
 
-mod accounts;
 mod acme;
 mod acme_orders;
 mod address_fallback;
@@ -14,9 +13,6 @@ mod admin_ui;
 mod applications;
 mod backlog;
 mod bad_input;
-mod broker_delays;
-mod broker_scenarios;
-mod brokers;
 mod client_conformance;
 mod client_quirks;
 mod clients;
@@ -31,14 +27,9 @@ mod emit_ordering;
 mod emitter;
 mod engine_io;
 mod example_page;
-mod exchange;
-mod exit_orders;
-mod fees;
-mod fills;
 mod first_request;
 mod flood;
 mod full_disk;
-mod halts;
 mod handler;
 mod hooks;
 mod huge_pages;
@@ -71,12 +62,10 @@ mod slow_reader;
 mod soak;
 mod soak_clients;
 mod socket_io;
-mod staging;
 mod startup;
 mod storage;
 mod subscriptions_model;
 mod systemd;
 mod systemd_units;
 mod tls;
-mod trader_crashes;
 mod webtransport;

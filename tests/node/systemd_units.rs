@@ -80,8 +80,8 @@ fn enabled_socket_starts_with_the_node() {
 #[test]
 fn installed_settings_cannot_conflict_with_pasted_examples() {
     for text in [
-        include_str!("../../../packaging/tidings-starter.toml"),
-        include_str!("../../../packaging/tidings-trader.toml"),
+        include_str!("../../packaging/tidings-starter.toml"),
+        include_str!("../../packaging/tidings-trader.toml"),
     ] {
         assert_eq!(
             text.lines()

@@ -1,6 +1,6 @@
 # Test cases for `promtool test rules`. Each has one metric sample per minute, the alerts that must be
 # firing at the end, and their annotations. No other alert may fire.
-rule_files: [../../../packaging/prometheus/tidings.rules.yml]
+rule_files: [../../packaging/prometheus/tidings.rules.yml]
 evaluation_interval: 1m
 
 tests:

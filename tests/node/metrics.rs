@@ -219,7 +219,7 @@ fn alerts_and_dashboard_use_only_existing_metrics() {
 
 #[test]
 fn every_alert_rule_passes_its_promtool_test() {
-    let cases = "tests/tests/node/alerts.yml";
+    let cases = "tests/node/alerts.yml";
     run_promtool(["test", "rules"], cases);
     let (rules, cases) = (
         read_repo_file("packaging/prometheus/tidings.rules.yml"),
