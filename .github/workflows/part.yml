@@ -47,9 +47,9 @@ jobs:
           path: |
             .tools
             tests/node_modules
-          key: tools-${{ inputs.part }}-${{ hashFiles('tests/package-lock.json', 'tests/requirements.txt', 'tests/install-*') }}
+          key: tools-${{ inputs.part }}-${{ hashFiles('tests/package-lock.json', 'tests/requirements.txt', 'tests/scripts/install-*') }}
       - if: inputs.part == 'coverage'
-        run: tests/coverage
+        run: tests/scripts/coverage
       - if: inputs.part != 'coverage'
         run: tests/run ${{ inputs.long && '--long' || '' }} "$PART"
         env:

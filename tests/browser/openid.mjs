@@ -7,7 +7,7 @@ import Provider from "oidc-provider";
 import { sleep, until } from "../clients/lib/check.mjs";
 import { docExample } from "../clients/lib/manual.mjs";
 import { atExit, startCluster } from "../clients/lib/node.mjs";
-import { createKey } from "../clients/logins/tokens.mjs";
+import { createKey } from "../clients/lib/tokens.mjs";
 import { openBrowser } from "./chromium.mjs";
 import { bundle, listen, startBalancer, startSite } from "./site.mjs";
 

@@ -4,7 +4,7 @@ import { until } from "../clients/lib/check.mjs";
 import { connectClient } from "../clients/lib/clients.mjs";
 import { docExample } from "../clients/lib/manual.mjs";
 import { atExit, startNode } from "../clients/lib/node.mjs";
-import { hs256, JWT_CONFIG } from "../clients/logins/tokens.mjs";
+import { hs256, JWT_CONFIG } from "../clients/lib/tokens.mjs";
 import { openBrowser } from "./chromium.mjs";
 import { bundle, startBalancer, startSite } from "./site.mjs";
 

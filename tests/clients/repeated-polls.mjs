@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
 import { startServer } from "./adapter/support.mjs";
-import { CHAT } from "./history/member.mjs";
+import { CHAT } from "./lib/member.mjs";
 import { check, collect, once, runChecks, until } from "./lib/check.mjs";
 import { connectClient, subscribe } from "./lib/clients.mjs";
 import { API_KEY, atExit, formCluster, Node, startCluster, startNode } from "./lib/node.mjs";

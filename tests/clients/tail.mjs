@@ -5,7 +5,7 @@ import { check, runChecks, until } from "./lib/check.mjs";
 import { connectClient, reconnect, subscribe, takeOffline, tryLogin } from "./lib/clients.mjs";
 import { serveJson } from "./lib/json-server.mjs";
 import { API_KEY, atExit, startCluster } from "./lib/node.mjs";
-import { hs256, JWT_CONFIG } from "./logins/tokens.mjs";
+import { hs256, JWT_CONFIG } from "./lib/tokens.mjs";
 
 /** @typedef {Record<string, any>} Line */
 /** @typedef {(cleanup: () => void) => void} Defer */

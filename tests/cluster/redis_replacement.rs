@@ -25,5 +25,5 @@ cases! {
     recoverable_events_survive_their_links_and_nodes: run("history/senders.mjs", &[]),
     one_name_links_a_server_to_every_node: run("link/one-name.mjs", &[]),
     applications_stay_apart: run("adapter/applications.mjs", &[]),
-    three_processes_behave_as_on_redis: run("differential/processes/main.mjs", &["--count=6"]),
+    three_processes_behave_as_on_redis: run("models/differential-redis/main.mjs", &["--count=6"]),
 }

@@ -13,10 +13,10 @@ def run_on_bare_system(*args):
     """Runs a copy of the scripts without a package manager. Returns the result and the calls of cargo."""
     with tempfile.TemporaryDirectory() as root:
         tests, programs, calls = Path(root, "tests"), Path(root, "bin"), Path(root, "calls")
-        tests.mkdir()
         programs.mkdir()
         calls.touch()
-        for name in ["run", "steps.sh", "setup.sh", "gate.sh", "long.sh", "isolate", "install-conda-tools"]:
+        shutil.copytree(TESTS / "scripts", tests / "scripts")
+        for name in ["run", "isolate"]:
             shutil.copy(TESTS / name, tests)
         shutil.copy(TESTS.parent / "Cargo.toml", root)
         for name in ["bash", "cc", "dirname", "getconf", "ln", "mkdir", "sed", "uname"]:
@@ -46,7 +46,7 @@ class Run(unittest.TestCase):
 
 class BackgroundSteps(unittest.TestCase):
     def run_steps(self, script):
-        command = ["bash", "-euc", f"source steps.sh; {script}"]
+        command = ["bash", "-euc", f"source scripts/steps.sh; {script}"]
         return subprocess.run(command, cwd=TESTS, capture_output=True, text=True, timeout=60)
 
     def test_failure_ends_the_run_with_its_output(self):

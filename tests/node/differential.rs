@@ -1,5 +1,5 @@
 //! Differential tests: random programs must behave on Tidings as they do on Socket.IO. The
-//! generator and the runner are in `tests/clients/differential`.
+//! generator and the runner are in `tests/models/differential`.
 
 use std::{env, time::Duration};
 
@@ -18,7 +18,7 @@ async fn random_programs_behave_as_on_socket_io() {
         count.parse().expect("DIFFERENTIAL_PROGRAMS is a number")
     });
     let node = NodeBuilder::on_tmpfs().start().await;
-    let output = ClientScript::javascript("differential/main.mjs")
+    let output = ClientScript::javascript("models/differential/main.mjs")
         .arg(node.private_url())
         .arg(node.public_url())
         .arg(format!("--count={count}"))
@@ -32,7 +32,7 @@ async fn random_programs_behave_as_on_socket_io() {
 
 #[tokio::test]
 async fn planted_faults_are_found_and_known_differences_are_documented() {
-    ClientScript::javascript("differential/self-test.mjs")
+    ClientScript::javascript("models/differential/self-test.mjs")
         .run()
         .await;
 }

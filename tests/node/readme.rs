@@ -33,7 +33,7 @@ case "$*" in
 esac
 "#;
 
-/// Stub for `npm` that links the installed packages. `tests/package` checks the real packaging.
+/// Stub for `npm` that links the installed packages. `tests/scripts/package` checks the real packaging.
 const NPM_STUB: &str = r#"
 case "$*" in
     "init --yes") echo '{}' >package.json ;;
@@ -77,7 +77,7 @@ fn every_readme_shell_block_is_covered() {
     assert_eq!(named, run.collect::<BTreeSet<_>>());
     let gate = read_command_block("gate");
     let command = gate.split('#').next().expect("a command").trim();
-    let parts = fs::read_to_string(repo_root().join("tests/gate.sh")).expect("file exists");
+    let parts = fs::read_to_string(repo_root().join("tests/scripts/gate.sh")).expect("file exists");
     assert!(parts.contains(command), "tests/run does not run {command}");
 }
 

@@ -15,7 +15,7 @@ cases! {
 }
 
 async fn run_seeds(seeds: RangeInclusive<u32>, steps: u32) {
-    ClientScript::javascript("subscriptions-model/main.mjs")
+    ClientScript::javascript("models/subscriptions/main.mjs")
         .arg(seeds.start().to_string())
         .arg(seeds.end().to_string())
         .arg(steps.to_string())

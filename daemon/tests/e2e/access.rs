@@ -1,4 +1,4 @@
-//! Tests who gets into a room, and what a request may cost. `tests/access` has the seeded test.
+//! Tests who gets into a room, and what a request may cost. `tests/models/access` has the seeded test.
 
 mod grants;
 mod limits;

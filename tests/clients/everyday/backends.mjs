@@ -8,7 +8,7 @@ import { connectClient, subscribe } from "../lib/clients.mjs";
 import { serveJson } from "../lib/json-server.mjs";
 import { API_KEY, startNode } from "../lib/node.mjs";
 import { installed } from "../link/installed.mjs";
-import { hs256, JWT_CONFIG } from "../logins/tokens.mjs";
+import { hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 
 /** @param {string} relative */
 const pathOf = (relative) => fileURLToPath(new URL(relative, import.meta.url));

@@ -4,7 +4,7 @@ import { isDeepStrictEqual } from "node:util";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { connectClient, subscribe } from "../lib/clients.mjs";
 import { Node, startCluster, startNode } from "../lib/node.mjs";
-import { hs256, JWT_CONFIG } from "../logins/tokens.mjs";
+import { hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 
 const CHANNEL = `${JWT_CONFIG}[channels.board]\nrooms = ["board"]\n`;
 const CONFLATED = `${CHANNEL}class = "conflated"\n`;

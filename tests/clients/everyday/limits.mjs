@@ -7,7 +7,7 @@ import { connectClient, createClient, outcomeOf, roomsOf, subscribe } from "../l
 import { serveJson } from "../lib/json-server.mjs";
 import { docExample } from "../lib/manual.mjs";
 import { API_KEY, startNode } from "../lib/node.mjs";
-import { hs256, JWT_CONFIG } from "../logins/tokens.mjs";
+import { hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 
 const CHAT = `[channels.chat]\nrooms = ["chat"]\nguests = true\n`;
 

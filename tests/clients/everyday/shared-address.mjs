@@ -5,7 +5,7 @@ import { check, latencyLimit, once, runChecks } from "../lib/check.mjs";
 import { connectClient, createClient, outcomeOf } from "../lib/clients.mjs";
 import { serveJson } from "../lib/json-server.mjs";
 import { startCluster, startNode } from "../lib/node.mjs";
-import { hs256, JWT_CONFIG } from "../logins/tokens.mjs";
+import { hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 
 const FLOOD_LIMIT = 500;
 const AUTO = { env: { TIDINGS_LIMITS__CONNECTIONS_PER_MINUTE_PER_IP: "auto" } };

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { connectClient, roomsOf, subscribe } from "../lib/clients.mjs";
 import { startCluster } from "../lib/node.mjs";
-import { hs256, JWT_CONFIG } from "../logins/tokens.mjs";
+import { hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 
 const CONFIG = `log.level = "info,tidings_dataplane::limits=trace"\n${JWT_CONFIG}[channels.price]\nrooms = ["price:{id}"]\n`;
 

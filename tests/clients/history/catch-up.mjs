@@ -6,7 +6,7 @@ import { connectClient, createClient, reconnect, roomsOf, takeOffline } from "..
 import { serveJson } from "../lib/json-server.mjs";
 import { docExample } from "../lib/manual.mjs";
 import { Node, startCluster, startNode } from "../lib/node.mjs";
-import { hs256, JWT_CONFIG } from "../logins/tokens.mjs";
+import { hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 
 // Rooms whose names end alike share a slot, and so a position in the offset.
 const channel = (name, more = "history = true") => `[channels.${name}]\nrooms = ["${name}:{id}"]\nclass = "recoverable"\n${more}\n`;

@@ -1,4 +1,4 @@
-// What a recovery makes of emits that skipped the client, and of commands that it missed. tests/ordering has the
+// What a recovery makes of emits that skipped the client, and of commands that it missed. tests/models/ordering has the
 // random cases. These need a full history, a connection that dies unnoticed, or large commands.
 import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
@@ -6,7 +6,7 @@ import Redis from "ioredis";
 import { check, once, runChecks, until } from "../lib/check.mjs";
 import { serveJson } from "../lib/json-server.mjs";
 import { startNode } from "../lib/node.mjs";
-import { CHAT, Member, range } from "./member.mjs";
+import { CHAT, Member, range } from "../lib/member.mjs";
 
 const BOTH = ["chat:item", "chat:all"];
 const note = (node, rooms, data, except) => node.api("POST", "/emit", { rooms, event: "note", data, except });

@@ -1,10 +1,10 @@
 // The recoverable events of a linked server whose link breaks, whose node stops, or whose nodes are far apart.
 import assert from "node:assert/strict";
-import { startUnevenNetwork } from "../../ordering/network.mjs";
+import { startUnevenNetwork } from "../lib/delayed-network.mjs";
 import { startServer, startTap, WAYS } from "../adapter/support.mjs";
 import { check, collect, runChecks, until } from "../lib/check.mjs";
 import { API_KEY, Node, startCluster, startNode } from "../lib/node.mjs";
-import { CHAT, Member, range } from "./member.mjs";
+import { CHAT, Member, range } from "../lib/member.mjs";
 
 const FAILOVER_MS = 30_000;
 process.env.TIDINGS_API_KEY = API_KEY;

@@ -6,7 +6,7 @@ import * as parser from "socket.io-parser";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { connectClient, reconnect, subscribe, takeOffline } from "../lib/clients.mjs";
 import { atExit, startCluster } from "../lib/node.mjs";
-import { hs256, JWT_CONFIG } from "../logins/tokens.mjs";
+import { hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 
 const [node] = await startCluster(atExit, 1, `${JWT_CONFIG}
 [channels.album]

@@ -5,7 +5,7 @@ import { startTap } from "../adapter/support.mjs";
 import { emitKept } from "../lib/age.mjs";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { formCluster, Node } from "../lib/node.mjs";
-import { CHAT, Member, range } from "./member.mjs";
+import { CHAT, Member, range } from "../lib/member.mjs";
 import { SETTLE_MS, SLOT_COUNT, sum, waitUntilReplicated } from "./replication.mjs";
 
 const { TIDINGS_PREVIOUS } = process.env;

@@ -5,7 +5,7 @@ import Redis from "ioredis";
 import { startTap } from "../adapter/support.mjs";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { formCluster, Node } from "../lib/node.mjs";
-import { CHAT, Member, range } from "./member.mjs";
+import { CHAT, Member, range } from "../lib/member.mjs";
 
 const SETTLE_MS = 20_000;
 

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { docExample } from "../lib/manual.mjs";
 import { startCluster, startNode } from "../lib/node.mjs";
-import { CHAT, Member } from "./member.mjs";
+import { CHAT, Member } from "../lib/member.mjs";
 
 const CONFIG = `${CHAT}\n${docExample("concepts.md", "user-channel")}`;
 const note = (node, target, data) => node.api("POST", "/emit", { ...target, event: "note", data });

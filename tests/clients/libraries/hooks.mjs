@@ -1,7 +1,7 @@
 // `verifyHook` and `verify_hook`, with requests that a real node has signed.
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
-import { Random } from "../differential/random.mjs";
+import { Random } from "../lib/random.mjs";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { connectClient } from "../lib/clients.mjs";
 import { serveJson } from "../lib/json-server.mjs";

@@ -1,4 +1,4 @@
-// Runs the cases of `@socket.io/redis-adapter` with `createAdapter()`. tests/official-package copies this file beside them.
+// Runs the cases of `@socket.io/redis-adapter` with `createAdapter()`. tests/scripts/official-package copies this file beside them.
 const { createAdapter } = require("@tidings/socket.io");
 const { startNode } = require("./official-node.cjs");
 

@@ -7,7 +7,7 @@ import { serveJson } from "../lib/json-server.mjs";
 import { atExit, startNode } from "../lib/node.mjs";
 import { pollingRequest } from "../lib/raw-websocket.mjs";
 import { folder } from "../link/installed.mjs";
-import { hs256, JWT_CONFIG, SECRET } from "./tokens.mjs";
+import { hs256, JWT_CONFIG, SECRET } from "../lib/tokens.mjs";
 
 const { connect } = await import(`${folder}/node_modules/@tidings/client/dist/index.js`);
 

@@ -6,7 +6,7 @@ import { takeOffline } from "../lib/clients.mjs";
 import { serveJson } from "../lib/json-server.mjs";
 import { atExit, startNode } from "../lib/node.mjs";
 import { folder } from "../link/installed.mjs";
-import { hs256, JWT_CONFIG, SECRET } from "./tokens.mjs";
+import { hs256, JWT_CONFIG, SECRET } from "../lib/tokens.mjs";
 
 const { connect } = await import(`${folder}/node_modules/@tidings/client/dist/index.js`);
 

@@ -10,7 +10,7 @@ import { atExit, startNode } from "../lib/node.mjs";
 import { folder } from "../link/installed.mjs";
 import "./client-mobile.mjs";
 import "./client-user-change.mjs";
-import { hs256, SECRET } from "./tokens.mjs";
+import { hs256, SECRET } from "../lib/tokens.mjs";
 
 const { connect } = await import(`${folder}/node_modules/@tidings/client/dist/index.js`);
 

@@ -7,7 +7,7 @@ import { connectClient, createClient, outcomeOf, roomsOf, subscribe, tryLogin, u
 import { serveJson } from "../lib/json-server.mjs";
 import { docExample } from "../lib/manual.mjs";
 import { createTempDir, spawnChild, startNode } from "../lib/node.mjs";
-import { hs256, JWT_CONFIG, nowSeconds } from "./tokens.mjs";
+import { hs256, JWT_CONFIG, nowSeconds } from "../lib/tokens.mjs";
 
 const PROJECTS = '[channels.project]\nrooms = ["project:{id}"]\nparams.id.claim = "projects"\n';
 const FAST_RECHECK = 'recheck = "500ms"\ncache = "0s"\n';

@@ -9,7 +9,7 @@ import { check, collect, latencyLimit, once, runChecks, until } from "../lib/che
 import { connectClient, createClient, reconnect, roomsOf, subscribe, takeOffline, tryLogin, userOf } from "../lib/clients.mjs";
 import { docExample } from "../lib/manual.mjs";
 import { Node, spawnChild, startCluster, startNode } from "../lib/node.mjs";
-import { createKey, hs256, JWT_CONFIG, nowSeconds, SECRET, startIssuer } from "./tokens.mjs";
+import { createKey, hs256, JWT_CONFIG, nowSeconds, SECRET, startIssuer } from "../lib/tokens.mjs";
 
 const PROJECTS = '[channels.project]\nrooms = ["project:{id}"]\nclass = "recoverable"\nparams.id.claim = "projects"\n';
 const ANN = { sub: "ann", projects: ["a", "b"] };

@@ -4,7 +4,7 @@ import { check, runChecks, until } from "../lib/check.mjs";
 import { connectClient, createClient, subscribe, tryLogin, userOf } from "../lib/clients.mjs";
 import { docExample } from "../lib/manual.mjs";
 import { startNode } from "../lib/node.mjs";
-import { createKey, nowSeconds, startIssuer } from "./tokens.mjs";
+import { createKey, nowSeconds, startIssuer } from "../lib/tokens.mjs";
 
 const UUID = "5f0c3a1e-7b52-4c8d-9e6f-2a1b3c4d5e6f";
 

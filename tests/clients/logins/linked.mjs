@@ -4,7 +4,7 @@ import { check, once, runChecks, until } from "../lib/check.mjs";
 import { connectClient, reconnect, subscribe } from "../lib/clients.mjs";
 import { API_KEY, startNode } from "../lib/node.mjs";
 import { installed } from "../link/installed.mjs";
-import { hs256, JWT_CONFIG } from "./tokens.mjs";
+import { hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 
 const CONFIG = `${JWT_CONFIG}[channels.project]\nrooms = ["project:{id}"]\n[[namespaces]]\nname = "/"\nlinked = true`;
 const CHAT_CONFIG = `${CONFIG}\n[channels.chat]\nrooms = ["chat"]\npresence = true\nclient_events = ["typing"]`;

@@ -12,7 +12,7 @@ import { check, runChecks, until } from "../lib/check.mjs";
 import { connectClient, tryLogin } from "../lib/clients.mjs";
 import { serveJson } from "../lib/json-server.mjs";
 import { createTempDir, Node, startNode } from "../lib/node.mjs";
-import { createKey, hs256, JWT_CONFIG } from "./tokens.mjs";
+import { createKey, hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 
 const directory = createTempDir("tls-");
 for (const options of [

@@ -5,7 +5,7 @@ import { connectClient, roomsOf, subscribe, tryLogin, userOf } from "../lib/clie
 import { serveJson } from "../lib/json-server.mjs";
 import { docExample } from "../lib/manual.mjs";
 import { Node, startCluster, startNode } from "../lib/node.mjs";
-import { hs256, JWT_CONFIG } from "./tokens.mjs";
+import { hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 
 const CONFIG = JWT_CONFIG + docExample("auth.md", "auth-permissions");
 

@@ -7,7 +7,7 @@ import { connectClient, reconnect, roomsOf, subscribe, takeOffline, tryLogin, us
 import { serveJson } from "../lib/json-server.mjs";
 import { API_KEY, startCluster, startNode } from "../lib/node.mjs";
 import { installed } from "../link/installed.mjs";
-import { hs256, JWT_CONFIG } from "./tokens.mjs";
+import { hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 
 const CONFIG = `${JWT_CONFIG}[channels.project]\nrooms = ["project:{id}"]\nclass = "recoverable"\nparams.id.claim = "projects"\n`;
 

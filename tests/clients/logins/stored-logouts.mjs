@@ -6,7 +6,7 @@ import { join, resolve } from "node:path";
 import { check, runChecks } from "../lib/check.mjs";
 import { connectClient, reconnect, subscribe, takeOffline } from "../lib/clients.mjs";
 import { Node, startNode } from "../lib/node.mjs";
-import { hs256, JWT_CONFIG } from "./tokens.mjs";
+import { hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 
 const CONFIG = `${JWT_CONFIG}[channels.news]\nrooms = ["news"]\nclass = "recoverable"\n`;
 

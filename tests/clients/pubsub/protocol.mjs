@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { io as connect } from "socket.io-client";
-import { Random } from "../differential/random.mjs";
+import { Random } from "../lib/random.mjs";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { atExit, BACKPLANE, startCluster, startNode } from "../lib/node.mjs";
 import { startRedis } from "../lib/redis.mjs";

@@ -5,7 +5,7 @@ import { fileURLToPath } from "node:url";
 import { Redis } from "ioredis";
 import { createClient } from "redis";
 import { io as connect } from "socket.io-client";
-import { Random } from "../differential/random.mjs";
+import { Random } from "../lib/random.mjs";
 import { PORTS } from "../lib/addresses.mjs";
 import { check, collect, runChecks, until } from "../lib/check.mjs";
 import { API_KEY, spawnChild, startNode } from "../lib/node.mjs";

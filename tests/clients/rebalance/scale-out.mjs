@@ -6,7 +6,7 @@ import assert from "node:assert/strict";
 import { parseArgs } from "node:util";
 import { sleep, until } from "../lib/check.mjs";
 import { atExit } from "../lib/node.mjs";
-import { startNginx } from "./nginx.mjs";
+import { startNginx } from "../lib/nginx.mjs";
 import { Cluster, rebalance, sum, TIMEOUT_MS } from "./support.mjs";
 
 const CLIENTS = 3000;

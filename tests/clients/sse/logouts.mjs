@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { check, runChecks } from "../lib/check.mjs";
 import { serveJson } from "../lib/json-server.mjs";
 import { atExit, startCluster, startNode } from "../lib/node.mjs";
-import { hs256, JWT_CONFIG } from "../logins/tokens.mjs";
+import { hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 import { requestStream } from "./stream.mjs";
 
 const CHANNEL = '[channels.news]\nrooms = ["news"]\nclass = "recoverable"\n';

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { EventSource } from "eventsource";
 import { check, runChecks, until } from "../lib/check.mjs";
 import { atExit, startCluster } from "../lib/node.mjs";
-import { hs256, JWT_CONFIG } from "../logins/tokens.mjs";
+import { hs256, JWT_CONFIG } from "../lib/tokens.mjs";
 
 const nodes = await startCluster(atExit, 3, `${JWT_CONFIG}
 [channels.chat]

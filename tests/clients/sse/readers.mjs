@@ -11,7 +11,7 @@ import { serveJson } from "../lib/json-server.mjs";
 import { docExample } from "../lib/manual.mjs";
 import { createTempDir, spawnChild } from "../lib/node.mjs";
 import { findTool } from "../lib/tools.mjs";
-import { hs256 } from "../logins/tokens.mjs";
+import { hs256 } from "../lib/tokens.mjs";
 
 /** Short, so that every reader must replace its token and keep its position. */
 const TOKEN_LIFETIME_S = 8;

@@ -3,8 +3,8 @@ import assert from "node:assert/strict";
 import { sleep, until } from "../lib/check.mjs";
 import { docExample } from "../lib/manual.mjs";
 import { atExit, startCluster } from "../lib/node.mjs";
-import { SECRET } from "../logins/tokens.mjs";
-import { startNginx } from "../rebalance/nginx.mjs";
+import { SECRET } from "../lib/tokens.mjs";
+import { startNginx } from "../lib/nginx.mjs";
 import { LAUNCHERS, Reader } from "./readers.mjs";
 
 const EVENTS_PER_PHASE = 400;

@@ -265,7 +265,7 @@ mod tests {
     }
 
     /// Rejects valid schemas that `openapi-typescript` 7 or `openapi-python-client` 0.29 misreads.
-    /// `tests/openapi` runs the generators themselves.
+    /// `tests/system/openapi` runs the generators themselves.
     #[test]
     fn schemas_suit_client_generators() {
         let document = build_document();

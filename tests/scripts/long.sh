@@ -1,0 +1,194 @@
+# The parts that `tests/run --long` adds to the gate. Sourced by tests/run, after gate.sh.
+# shellcheck shell=bash disable=SC2034,SC2154
+
+# An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, ee9443e is an early 0.1,
+# a72c3f7a resends on timers and has no grace period, and 0c7944ec does not list its capabilities. 3fb86e2d is 0.2.0,
+# and 81672d75 is 0.3.0.
+long_parts=(
+    builds msrv macos simulated-faults simulated-age simulations unit sled-1 sled-2 node trading cluster reconnects
+    failover churn balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d
+    upgrade-81672d75 aged chaos differential differential-redis latency ordering access mobile openapi alerts deploy
+    recipes systemd change-streams mongo-sessions portfolio
+)
+
+# Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
+# `node`, `cluster` and `trading` run all the others, so a new test needs no entry here.
+sled_filters=(sled_does_not_deadlock)
+reconnect_filters=(recovery_soak::{client_disconnects,reconnect_storm,rolling_restart}::)
+failover_filters=(recovery_soak::{node_crashes,frozen_owner,partition}::)
+churn_filters=(discovery:: elastic::replacing_)
+rebalance_filters=(rebalance::)
+upgrade_filters=(version_upgrade)
+cluster_filters=(
+    "${reconnect_filters[@]}" "${failover_filters[@]}" "${churn_filters[@]}" "${rebalance_filters[@]}"
+    "${upgrade_filters[@]}"
+)
+
+run_long_part() {
+    case $1 in
+        builds)
+            step 'docs' docs
+            step 'build without MongoDB' without_mongodb
+            ;;
+        msrv) step 'check with the oldest supported Rust' check_with rust-msrv ;;
+        macos)
+            step 'check for macOS' check_macos
+            step 'nodes with the code for macOS' cargo test --locked --workspace --test e2e \
+                --features tidings-util/portable
+            ;;
+        simulated-faults) step 'simulation of recovery under faults' simulate 20000 sim::invariants_hold_with_ ;;
+        simulated-age) step 'simulation of aged logs' simulate 20000 invariants_hold_in_aged_worlds ;;
+        simulations)
+            # One seed takes two seconds here, and at most 90 ms elsewhere.
+            step 'simulation of congestion' simulate 50 sim::congestion::
+            step 'other simulations' simulate 20000 sim:: --skip=sim::{invariants_hold_with_,congestion::} \
+                --skip=invariants_hold_{in_aged_worlds,through_outages}
+            step 'simulation of outages' simulate 2000 invariants_hold_through_outages
+            ;;
+        unit) step 'long unit and crate tests' tests --tests -- --ignored "${sled_filters[@]/#/--skip=}" ;;
+        # The deadlock is a rare race. A hundred rounds are too many for one part, so two parts run fifty each.
+        sled-*) step 'sled under churn' tests --tests -- --ignored "${sled_filters[@]}" ;;
+        node) step 'single-node soak tests' soak node ;;
+        trading) step 'trading soak tests' soak trader ;;
+        cluster) step 'cluster soak tests' cluster_soak "${cluster_filters[@]/#/--skip=}" ;;
+        reconnects) step 'recovery of reconnecting clients' cluster_soak "${reconnect_filters[@]}" ;;
+        failover) step 'recovery from node failures' cluster_soak "${failover_filters[@]}" ;;
+        churn) step 'replacement of many nodes' cluster_soak "${churn_filters[@]}" ;;
+        balancer)
+            TIDINGS_CLUSTERED=1 step 'protocol tests on three nodes' nodes node "$threads" engine_io:: socket_io::
+            TIDINGS_BINARY=$daemon step 'idle connections of proxies' node tests/clients/behind-proxy.mjs --long
+            ;;
+        rebalance) step 'growth to six nodes behind nginx' cluster_soak "${rebalance_filters[@]}" ;;
+        upgrade-*)
+            local commit=${1#upgrade-}
+            local program=$root/.tools/tidings-$commit
+            step "build of $commit" earlier_program "$commit" "$program"
+            TIDINGS_PREVIOUS=$program step "upgrade from $commit" cluster_soak "${upgrade_filters[@]}"
+            [[ $commit != 0c7944ec ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
+                step 'retries and removals during that upgrade' node tests/clients/history/upgrade.mjs
+            [[ $commit != 3fb86e2d ]] || step 'backend libraries with that release' libraries "$program"
+            [[ $commit != 3fb86e2d ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
+                step 'repeated polls with that release' node tests/clients/repeated-polls.mjs
+            [[ $commit != 3fb86e2d ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
+                step 'offsets during that upgrade' node tests/clients/history/upgrade-offsets.mjs
+            ;;
+        aged)
+            local program=$root/.tools/tidings-3fb86e2d
+            step 'build of 3fb86e2d' earlier_program 3fb86e2d "$program"
+            TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon step 'upgrade of nodes that 0.2.0 has aged' \
+                node tests/clients/history/upgrade-aged.mjs
+            ;;
+        change-streams)
+            local program=$root/.tools/tidings-3fb86e2d
+            step 'build of 3fb86e2d' earlier_program 3fb86e2d "$program"
+            TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon step 'change streams through failovers and restores' \
+                node tests/clients/change-streams/main.mjs
+            ;;
+        mongo-sessions)
+            TIDINGS_BINARY=$daemon step 'sessions and migrate with paused members and mongos' \
+                node tests/clients/mongo-sessions/faults.mjs
+            ;;
+        chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
+        ordering) step '2,000 programs against the ordering model' ordering --seeds 1-20 --jobs 2 ;;
+        access) step '1,000 seeds against the access model' access --seeds 1-1000 --jobs 2 ;;
+        mobile) step '84 phones on slow links' mobile --seeds 1-84 ;;
+        openapi) TIDINGS_BINARY=$daemon step 'client generators and Schemathesis' node tests/system/openapi/main.mjs ;;
+        alerts) TIDINGS_BINARY=$daemon step 'incidents against the alert rules' node tests/system/alerts/main.mjs ;;
+        portfolio)
+            TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
+                step 'portfolio example through an election' node tests/browser/portfolio-failover.mjs
+            ;;
+        differential)
+            DIFFERENTIAL_PROGRAMS=2000 step '2,000 programs against Socket.IO' nodes node 1 differential::random
+            ;;
+        differential-redis)
+            TIDINGS_BINARY=$daemon step '2,000 programs against Redis' \
+                node tests/models/differential-redis/main.mjs --count 2000
+            ;;
+        latency) step 'latency limits' bench/latency ;;
+        deploy)
+            step 'build of 3fb86e2d' earlier_program 3fb86e2d "$root/.tools/tidings-3fb86e2d"
+            step 'rollouts with Helm and Compose' as_root env TIDINGS="$daemon" tests/system/deploy/long
+            ;;
+        recipes)
+            step 'routine events with nginx, Caddy, Compose and the chart' \
+                as_root env TIDINGS="$daemon" TIDINGS_PACKAGES="$target/npm" tests/system/deploy/long -p 'routine_*.py'
+            ;;
+        systemd)
+            local commit=0c7944ec packages=$target/systemd/packages
+            local program=$root/.tools/tidings-$commit
+            step 'virtual machine' as_root tests/system/systemd/build-image .tools/systemd
+            step "build of $commit" earlier_program "$commit" "$program"
+            step 'Debian packages' tests/system/systemd/build-packages "$packages" "${daemon%/*}" "$commit" "$program"
+            step 'services under systemd' tests/system/systemd/run --packages "$packages" --logs "$target/systemd" \
+                --jobs $((cores > 1 ? 2 : 1))
+            ;;
+        *) echo "the part $1 has no steps" >&2; return 1 ;;
+    esac
+}
+
+tests() { "${cargo_test[@]}" "$@"; }
+
+# Usage: nodes TARGET THREADS FILTER...
+nodes() { tests --test "$1" -- --test-threads "$2" "${@:3}"; }
+
+# Usage: soak TARGET FILTER... Soak tests need the whole machine, so they run one at a time.
+soak() { nodes "$1" 1 --ignored "${@:2}"; }
+cluster_soak() { tests/isolate "${cargo_test[@]}" --test cluster -- --test-threads 1 --ignored "$@"; }
+
+mobile() { TIDINGS_PACKAGES=$target/npm tests/isolate tests/models/mobile/run --logs "$target/mobile" "$@" "$daemon"; }
+
+# Usage: libraries PROGRAM
+libraries() {
+    local script
+    for script in api failover crashes; do
+        TIDINGS_BINARY=$1 TIDINGS_PACKAGES=$(realpath "$target/npm") node "tests/clients/libraries/$script.mjs"
+    done
+}
+
+# Usage: check_with TOOLCHAIN CARGO_OPTION... Checks what `cargo test --workspace` compiles.
+check_with() {
+    PATH=$root/.tools/$1/bin:$PATH cargo check --quiet --locked --workspace --all-targets \
+        --target-dir "$target/$1" "${@:2}"
+}
+
+check_macos() {
+    local -x CC_aarch64_apple_darwin=$root/tests/scripts/macos-cc AR_aarch64_apple_darwin='zig ar'
+    PATH=$PATH:$root/.tools/zig/bin check_with rust-macos --target aarch64-apple-darwin
+}
+
+# Usage: simulate SEED_COUNT FILTER...
+simulate() { TIDINGS_SIM_SEEDS=$1 tests --tests -- "${@:2}"; }
+
+docs() {
+    RUSTDOCFLAGS='-D warnings' cargo doc --quiet --locked --workspace --no-deps --lib --bins --examples
+}
+
+# Checks a build without the MongoDB driver. It has its own target directory, because tests run the default binary.
+without_mongodb() {
+    local lean=$target/without-mongodb command code said
+    cargo build --quiet --locked --no-default-features --target-dir "$lean"
+    for command in check serve migrate; do
+        code=0
+        said=$(TIDINGS_MONGODB__URI=mongodb://127.0.0.1/app timeout 60 "$lean/debug/tidings" "$command" 2>&1) || code=$?
+        if [[ $code != 64 || $said != *'built without MongoDB'* ]]; then
+            printf 'tidings %s ended with %d:\n%s\n' "$command" "$code" "$said" >&2
+            return 1
+        fi
+    done
+}
+
+# Builds the daemon of an earlier commit, once.
+earlier_program() {
+    local commit=$1 program=$2 sources=$2.build
+    if [[ -x $program ]]; then
+        echo "already built: ${program#"$root"/}"
+        return
+    fi
+    rm -rf "$sources"
+    mkdir -p "$sources"
+    git -c safe.directory="$root" archive "$commit" | tar --extract --directory "$sources"
+    (cd "$sources" && cargo build --quiet --locked --bin tidings --target-dir target)
+    mv "$sources/target/debug/tidings" "$program"
+    rm -rf "$sources"
+}
