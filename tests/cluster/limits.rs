@@ -222,7 +222,7 @@ mod subscriptions {
 
     #[tokio::test]
     async fn requests_wait_for_the_rooms_of_other_nodes() {
-        tidings_tests::ClientScript::javascript("everyday/shared-rooms.mjs")
+        tidings_tests::ClientScript::javascript("scenarios/limits/shared-rooms.test.mjs")
             .run_with_own_nodes()
             .await;
     }

@@ -84,13 +84,13 @@ cases! {
 
 #[tokio::test]
 async fn a_servers_messages_follow_its_socket_actions() {
-    ClientScript::javascript("link/action-order.mjs")
+    ClientScript::javascript("scenarios/link/action-order.test.mjs")
         .run_with_own_nodes()
         .await;
 }
 
 async fn run_room_order_script(args: &[&str]) {
-    ClientScript::javascript("link/room-order.mjs")
+    ClientScript::javascript("scenarios/link/room-order.test.mjs")
         .args(args.iter().copied())
         .run_with_own_nodes()
         .await;
@@ -103,7 +103,7 @@ cases! {
 
 #[tokio::test]
 async fn actions_of_single_and_exiting_servers_take_effect() {
-    ClientScript::javascript("link/actions.mjs")
+    ClientScript::javascript("scenarios/link/actions.test.mjs")
         .run_with_own_nodes()
         .await;
 }

@@ -20,7 +20,7 @@ mod kit;
 mod limits;
 mod link;
 mod membership;
-mod mongo;
+mod mongodb;
 mod network;
 mod online;
 mod operator;

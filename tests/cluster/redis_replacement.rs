@@ -16,14 +16,14 @@ async fn run(script: &str, args: &[&str]) {
 }
 
 cases! {
-    pubsub_replies_as_redis_does: run("pubsub/protocol.mjs", &[]),
-    transactions_work_and_refusals_are_reported: run("pubsub/transactions.mjs", &[]),
-    messages_and_queries_reach_all_nodes: run("pubsub/cluster.mjs", &[]),
-    python_servers_share_clients_across_a_restart: run("pubsub/python.mjs", &[]),
-    servers_lose_nothing_silently_when_they_or_nodes_stop: run("adapter/outages.mjs", &[]),
-    rolling_restart_loses_no_broadcast: run("adapter/restarts.mjs", &[]),
-    recoverable_events_survive_their_links_and_nodes: run("history/senders.mjs", &[]),
-    one_name_links_a_server_to_every_node: run("link/one-name.mjs", &[]),
-    applications_stay_apart: run("adapter/applications.mjs", &[]),
+    pubsub_replies_as_redis_does: run("scenarios/pubsub/protocol.test.mjs", &[]),
+    transactions_work_and_refusals_are_reported: run("scenarios/pubsub/transactions.test.mjs", &[]),
+    messages_and_queries_reach_all_nodes: run("scenarios/pubsub/cluster.test.mjs", &[]),
+    python_servers_share_clients_across_a_restart: run("scenarios/pubsub/python.test.mjs", &[]),
+    servers_lose_nothing_silently_when_they_or_nodes_stop: run("scenarios/adapter/outages.test.mjs", &[]),
+    rolling_restart_loses_no_broadcast: run("scenarios/adapter/restarts.test.mjs", &[]),
+    recoverable_events_survive_their_links_and_nodes: run("scenarios/history/senders.test.mjs", &[]),
+    one_name_links_a_server_to_every_node: run("scenarios/link/one-name.test.mjs", &[]),
+    applications_stay_apart: run("scenarios/adapter/applications.test.mjs", &[]),
     three_processes_behave_as_on_redis: run("models/differential-redis/main.mjs", &["--count=6"]),
 }

@@ -8,7 +8,7 @@ use tidings_tests::{ClientScript, ClusterBuilder, eventually};
 
 #[tokio::test]
 async fn backup_passes_through_pipes() {
-    let script = ClientScript::javascript("backup-streams.mjs");
+    let script = ClientScript::javascript("scenarios/operations/backup-streams.test.mjs");
     script.run_with_own_nodes().await;
 }
 

@@ -14,7 +14,7 @@ cases! {
 }
 
 async fn run_script(args: &[&str]) {
-    ClientScript::javascript("routes/main.mjs")
+    ClientScript::javascript("scenarios/http-api/routes.test.mjs")
         .args(args.iter().copied())
         .run_timeout(SCRIPT_TIMEOUT)
         .run_with_own_nodes()

@@ -5,6 +5,7 @@ import globals from "globals";
 import ts from "typescript-eslint";
 
 const pages = ["**/page/**"];
+const browserTests = ["tests/browser/**", "tests/scenarios/{examples,manual}/**", "tests/scenarios/*/{openid,react}.test.mjs"];
 
 export default defineConfig(
   // check.py selects the files. A glob would not match scripts without an extension.
@@ -12,6 +13,6 @@ export default defineConfig(
   { ignores: pages, languageOptions: { globals: globals.nodeBuiltin } },
   { ignores: [...pages, "**/*.mjs"], languageOptions: { globals: globals.node } },
   // Browser tests run in Node and pass functions to the page.
-  { files: [...pages, "tests/browser/**"], languageOptions: { globals: globals.browser } },
+  { files: [...pages, ...browserTests], languageOptions: { globals: globals.browser } },
   { files: ["**/*.{ts,cts,mts,tsx}"], extends: [ts.configs.recommended] },
 );

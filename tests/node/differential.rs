@@ -32,7 +32,7 @@ async fn random_programs_behave_as_on_socket_io() {
 
 #[tokio::test]
 async fn planted_faults_are_found_and_known_differences_are_documented() {
-    ClientScript::javascript("models/differential/self-test.mjs")
+    ClientScript::javascript("scenarios/differential/planted-faults.test.mjs")
         .run()
         .await;
 }

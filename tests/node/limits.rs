@@ -506,10 +506,10 @@ async fn logins_are_limited_by_name_and_by_address() {
 
 #[tokio::test]
 async fn default_limits_admit_an_office() {
-    crate::logins::run_script("everyday/limits.mjs").await;
+    crate::logins::run_script("scenarios/limits/defaults.test.mjs").await;
 }
 
 #[tokio::test]
 async fn stale_tokens_do_not_lock_out_an_address() {
-    crate::logins::run_script("everyday/shared-address.mjs").await;
+    crate::logins::run_script("scenarios/limits/shared-address.test.mjs").await;
 }

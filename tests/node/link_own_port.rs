@@ -46,14 +46,14 @@ async fn last_events_arrive_over_tls() {
 
 #[tokio::test]
 async fn stream_frames_round_trip_and_survive_any_damage() {
-    ClientScript::javascript("link/stream-frames.mjs")
+    ClientScript::javascript("scenarios/link/stream-frames.test.mjs")
         .run()
         .await;
 }
 
 #[tokio::test]
 async fn response_parser_handles_any_split_and_any_damage() {
-    ClientScript::javascript("link/response-parser.mjs")
+    ClientScript::javascript("scenarios/link/response-parser.test.mjs")
         .run()
         .await;
 }

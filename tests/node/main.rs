@@ -42,7 +42,7 @@ mod logins;
 mod memory;
 mod metrics;
 mod migration_guide;
-mod mongo;
+mod mongodb;
 mod online_status;
 mod open_files;
 mod origins;

@@ -555,5 +555,5 @@ async fn default_budget_is_a_share_of_the_available_memory_and_caps_the_history(
 
 #[tokio::test]
 async fn restarts_add_no_resident_memory() {
-    crate::logins::run_script("restart-memory.mjs").await;
+    crate::logins::run_script("scenarios/operations/restart-memory.test.mjs").await;
 }

@@ -144,7 +144,7 @@ async fn certificate_outside_validity_period_degrades_health() {
 
 #[tokio::test]
 async fn names_and_renewals_are_reported() {
-    tidings_tests::ClientScript::javascript("certificates.mjs")
+    tidings_tests::ClientScript::javascript("scenarios/operations/certificates.test.mjs")
         .run_with_own_nodes()
         .await;
 }

@@ -88,7 +88,7 @@ run_lints() {
 run_clients() {
     local others=("${namespace_filters[@]}" "${heavy_filters[@]}")
     TIDINGS=$daemon step 'Helm chart and Compose file' "$python" -m unittest discover --quiet -s tests/system/deploy
-    step "the manual's site" node tests/browser/manual.mjs
+    step "the manual's site" node tests/scenarios/manual/site.test.mjs
     step 'test filters' check_filters "${others[@]}"
     step 'clients and services' without_namespaces "${behaviour_tests[@]}" --test-threads "$threads" \
         "${others[@]/#/--skip=}"

@@ -56,7 +56,7 @@ run_long_part() {
         churn) step 'replacement of many nodes' cluster_soak "${churn_filters[@]}" ;;
         balancer)
             TIDINGS_CLUSTERED=1 step 'protocol tests on three nodes' nodes node "$threads" engine_io:: socket_io::
-            TIDINGS_BINARY=$daemon step 'idle connections of proxies' node tests/clients/behind-proxy.mjs --long
+            TIDINGS_BINARY=$daemon step 'idle connections of proxies' node tests/scenarios/proxies/behind-proxy.test.mjs --long
             ;;
         rebalance) step 'growth to six nodes behind nginx' cluster_soak "${rebalance_filters[@]}" ;;
         upgrade-*)
@@ -65,28 +65,28 @@ run_long_part() {
             step "build of $commit" earlier_program "$commit" "$program"
             TIDINGS_PREVIOUS=$program step "upgrade from $commit" cluster_soak "${upgrade_filters[@]}"
             [[ $commit != 0c7944ec ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
-                step 'retries and removals during that upgrade' node tests/clients/history/upgrade.mjs
+                step 'retries and removals during that upgrade' node tests/scenarios/upgrades/retries.test.mjs
             [[ $commit != 3fb86e2d ]] || step 'backend libraries with that release' libraries "$program"
             [[ $commit != 3fb86e2d ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
-                step 'repeated polls with that release' node tests/clients/repeated-polls.mjs
+                step 'repeated polls with that release' node tests/scenarios/proxies/repeated-polls.test.mjs
             [[ $commit != 3fb86e2d ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
-                step 'offsets during that upgrade' node tests/clients/history/upgrade-offsets.mjs
+                step 'offsets during that upgrade' node tests/scenarios/upgrades/offsets.test.mjs
             ;;
         aged)
             local program=$root/.tools/tidings-3fb86e2d
             step 'build of 3fb86e2d' earlier_program 3fb86e2d "$program"
             TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon step 'upgrade of nodes that 0.2.0 has aged' \
-                node tests/clients/history/upgrade-aged.mjs
+                node tests/scenarios/upgrades/aged.test.mjs
             ;;
         change-streams)
             local program=$root/.tools/tidings-3fb86e2d
             step 'build of 3fb86e2d' earlier_program 3fb86e2d "$program"
             TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon step 'change streams through failovers and restores' \
-                node tests/clients/change-streams/main.mjs
+                node tests/scenarios/mongodb/change-streams.test.mjs
             ;;
         mongo-sessions)
             TIDINGS_BINARY=$daemon step 'sessions and migrate with paused members and mongos' \
-                node tests/clients/mongo-sessions/faults.mjs
+                node tests/scenarios/mongodb/session-faults.test.mjs
             ;;
         chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
         ordering) step '2,000 programs against the ordering model' ordering --seeds 1-20 --jobs 2 ;;
@@ -96,7 +96,7 @@ run_long_part() {
         alerts) TIDINGS_BINARY=$daemon step 'incidents against the alert rules' node tests/system/alerts/main.mjs ;;
         portfolio)
             TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
-                step 'portfolio example through an election' node tests/browser/portfolio-failover.mjs
+                step 'portfolio example through an election' node tests/scenarios/examples/portfolio-failover.test.mjs
             ;;
         differential)
             DIFFERENTIAL_PROGRAMS=2000 step '2,000 programs against Socket.IO' nodes node 1 differential::random
@@ -142,7 +142,7 @@ mobile() { TIDINGS_PACKAGES=$target/npm tests/isolate tests/models/mobile/run --
 libraries() {
     local script
     for script in api failover crashes; do
-        TIDINGS_BINARY=$1 TIDINGS_PACKAGES=$(realpath "$target/npm") node "tests/clients/libraries/$script.mjs"
+        TIDINGS_BINARY=$1 TIDINGS_PACKAGES=$(realpath "$target/npm") node "tests/scenarios/backend-libraries/$script.test.mjs"
     done
 }
 

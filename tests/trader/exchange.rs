@@ -24,18 +24,18 @@ async fn run_trader_script(script: &str) {
 }
 
 cases! {
-    requests_match_those_of_alpaca_py: run_trader_script("trading/alpaca_requests.py"),
-    requests_match_those_of_schwab_py: run_trader_script("trading/schwab_requests.py"),
-    requests_match_those_of_ibind: run_trader_script("trading/ibkr_requests.py"),
-    flatten_restores_a_held_stop: run_trader_script("trading/alpaca_flatten.py"),
-    flatten_keeps_stops_if_restricted: run_trader_script("trading/restricted_flatten.py"),
-    stop_moves_despite_an_error: run_trader_script("trading/alpaca_changes.py"),
-    accounts_are_separate: run_trader_script("trading/separate_accounts.py"),
-    accounts_stay_with_their_users: run_trader_script("trading/account_owners.py"),
-    discord_gets_each_message_once: run_trader_script("trading/discord_delivery.py"),
-    restore_keeps_trade_ids: run_trader_script("trading/restore.py"),
-    trades_list_unreadable_fills: run_trader_script("trading/unreadable_fills.py"),
-    login_takes_rate_limit_permits: run_trader_script("trading/login_rate_limit.py"),
+    requests_match_those_of_alpaca_py: run_trader_script("scenarios/trader/alpaca_requests.test.py"),
+    requests_match_those_of_schwab_py: run_trader_script("scenarios/trader/schwab_requests.test.py"),
+    requests_match_those_of_ibind: run_trader_script("scenarios/trader/ibkr_requests.test.py"),
+    flatten_restores_a_held_stop: run_trader_script("scenarios/trader/alpaca_flatten.test.py"),
+    flatten_keeps_stops_if_restricted: run_trader_script("scenarios/trader/restricted_flatten.test.py"),
+    stop_moves_despite_an_error: run_trader_script("scenarios/trader/alpaca_changes.test.py"),
+    accounts_are_separate: run_trader_script("scenarios/trader/separate_accounts.test.py"),
+    accounts_stay_with_their_users: run_trader_script("scenarios/trader/account_owners.test.py"),
+    discord_gets_each_message_once: run_trader_script("scenarios/trader/discord_delivery.test.py"),
+    restore_keeps_trade_ids: run_trader_script("scenarios/trader/restore.test.py"),
+    trades_list_unreadable_fills: run_trader_script("scenarios/trader/unreadable_fills.test.py"),
+    login_takes_rate_limit_permits: run_trader_script("scenarios/trader/login_rate_limit.test.py"),
     alpaca_client_trades_on_mock_exchange: run_client_script("trading/alpaca_client.py"),
     schwab_clients_trade_on_mock_exchange: run_client_script("trading/schwab_clients.py"),
     ibkr_client_trades_on_mock_exchange: run_client_script("trading/ibkr_client.py"),
@@ -44,5 +44,5 @@ cases! {
 #[tokio::test]
 #[ignore = "long: tests/run --long runs it"]
 async fn login_problems_reach_discord_once() {
-    run_trader_script("trading/login_problems.py").await;
+    run_trader_script("scenarios/trader/login_problems.test.py").await;
 }

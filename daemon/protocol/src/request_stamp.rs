@@ -2,7 +2,7 @@
 //!
 //! Engine.IO does not number its requests, but engine.io-client gives each a new `t` parameter to
 //! defeat caches. Other libraries send a constant or a plain clock reading, which two different
-//! requests can share. `tests/clients/repeated-polls.mjs` lists their forms and sources.
+//! requests can share. `tests/scenarios/proxies/repeated-polls.test.mjs` lists their forms and sources.
 
 /// Length of the time in a `yeast` id, and the most that its counter adds.
 const YEAST_TIME_LEN: usize = 7;

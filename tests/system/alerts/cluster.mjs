@@ -4,7 +4,7 @@ import { rmSync, writeFileSync } from "node:fs";
 import { check } from "../../clients/lib/check.mjs";
 import { formCluster, Node, startCluster } from "../../clients/lib/node.mjs";
 import { findTool } from "../../clients/lib/tools.mjs";
-import { emitNote } from "../../clients/outages/support.mjs";
+import { emitNote } from "../../scenarios/outages/support.mjs";
 import { Recording } from "./recording.mjs";
 import { assertDoctorFinds, CHAT_CONFIG, settle, waitFor } from "./support.mjs";
 

@@ -58,7 +58,7 @@ await run(
   "--suppress-health-check=all", "--request-timeout=90", "--max-redirects=0",
   // Invalid keys would lock the address out.
   "--generation-with-security-parameters=false",
-  // Schemathesis cannot write NDJSON. tests/clients/openapi.mjs covers this route.
+  // Schemathesis cannot write NDJSON. tests/scenarios/http-api/openapi.test.mjs covers this route.
   "--exclude-path=/api/v1/emit/stream",
 );
 await node.stop();

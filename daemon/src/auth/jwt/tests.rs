@@ -1,4 +1,4 @@
-//! Tests of the verifier alone. `tests/clients/logins` has tokens from other libraries.
+//! Tests of the verifier alone. `tests/scenarios/auth` has tokens from other libraries.
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use proptest::prelude::*;

@@ -56,7 +56,7 @@ fn match_class(mut class: &[u8], byte: u8) -> (bool, &[u8]) {
     }
 }
 
-// `tests/clients/pubsub/protocol.mjs` compares random patterns with a real Redis.
+// `tests/scenarios/pubsub/protocol.test.mjs` compares random patterns with a real Redis.
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{prop_assert_eq, proptest};
