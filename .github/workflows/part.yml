@@ -58,5 +58,7 @@ jobs:
         uses: actions/upload-artifact@v7
         with:
           name: logs-${{ inputs.part }}
-          path: target/chaos/
+          path: |
+            target/logs/
+            target/coverage/logs/
           if-no-files-found: ignore

@@ -220,13 +220,6 @@ mod subscriptions {
         assert_eq!(try_subscribe(&mut clients[1], "D").await, None);
     }
 
-    #[tokio::test]
-    async fn requests_wait_for_the_rooms_of_other_nodes() {
-        tidings_tests::ClientScript::javascript("scenarios/limits/shared-rooms.test.mjs")
-            .run_with_own_nodes()
-            .await;
-    }
-
     /// Checks that subscription counts are refreshed periodically, so that they stay in force after
     /// a single sync between nodes has expired.
     #[tokio::test]

@@ -83,32 +83,6 @@ cases! {
 }
 
 #[tokio::test]
-async fn a_servers_messages_follow_its_socket_actions() {
-    ClientScript::javascript("scenarios/link/action-order.test.mjs")
-        .run_with_own_nodes()
-        .await;
-}
-
-async fn run_room_order_script(args: &[&str]) {
-    ClientScript::javascript("scenarios/link/room-order.test.mjs")
-        .args(args.iter().copied())
-        .run_with_own_nodes()
-        .await;
-}
-
-cases! {
-    recoverable_events_keep_order_with_room_changes: run_room_order_script(&[]),
-    recoverable_events_keep_order_with_room_changes_on_another_link: run_room_order_script(&["--all-nodes"]),
-}
-
-#[tokio::test]
-async fn actions_of_single_and_exiting_servers_take_effect() {
-    ClientScript::javascript("scenarios/link/actions.test.mjs")
-        .run_with_own_nodes()
-        .await;
-}
-
-#[tokio::test]
 async fn server_options_hold_for_requests_that_reach_another_node() {
     let cluster = start_two_nodes().await;
     ClientScript::javascript("link/option-cluster.mjs")

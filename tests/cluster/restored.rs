@@ -4,13 +4,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use tidings_tests::{ClientScript, ClusterBuilder, eventually};
-
-#[tokio::test]
-async fn backup_passes_through_pipes() {
-    let script = ClientScript::javascript("scenarios/operations/backup-streams.test.mjs");
-    script.run_with_own_nodes().await;
-}
+use tidings_tests::{ClusterBuilder, eventually};
 
 #[tokio::test]
 async fn restored_node_rejoins_with_new_id() {

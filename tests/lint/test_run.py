@@ -18,8 +18,10 @@ def run_on_bare_system(*args):
         shutil.copytree(TESTS / "scripts", tests / "scripts")
         for name in ["run", "isolate"]:
             shutil.copy(TESTS / name, tests)
+        for name in ["scenarios", "models"]:
+            shutil.copytree(TESTS / name, tests / name)
         shutil.copy(TESTS.parent / "Cargo.toml", root)
-        for name in ["bash", "cc", "dirname", "getconf", "ln", "mkdir", "sed", "uname"]:
+        for name in ["bash", "cc", "dirname", "find", "getconf", "grep", "ln", "mkdir", "sed", "sort", "tr", "uname"]:
             (programs / name).symlink_to(shutil.which(name))
         (programs / "cargo").write_text(f'#!/bin/sh\necho "$*" >>"{calls}"\n')
         (programs / "cargo").chmod(0o755)
@@ -41,7 +43,7 @@ class Run(unittest.TestCase):
     def test_unknown_part_is_a_usage_error(self):
         result, calls = run_on_bare_system("--long", "short", "nothing")
         self.assertEqual((result.returncode, calls), (64, []), result)
-        self.assertIn("unknown part 'nothing'", result.stderr)
+        self.assertIn("no part, feature or test file matches 'nothing'", result.stderr)
 
 
 class BackgroundSteps(unittest.TestCase):

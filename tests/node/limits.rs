@@ -503,13 +503,3 @@ async fn logins_are_limited_by_name_and_by_address() {
         assert_eq!(statuses, [401, 401, 429], "{key}");
     }
 }
-
-#[tokio::test]
-async fn default_limits_admit_an_office() {
-    crate::logins::run_script("scenarios/limits/defaults.test.mjs").await;
-}
-
-#[tokio::test]
-async fn stale_tokens_do_not_lock_out_an_address() {
-    crate::logins::run_script("scenarios/limits/shared-address.test.mjs").await;
-}

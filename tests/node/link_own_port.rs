@@ -43,17 +43,3 @@ async fn last_events_arrive_over_tls() {
         .args(files.iter().map(String::as_str));
     script.env("TIDINGS_API_KEY", API_KEY).run().await;
 }
-
-#[tokio::test]
-async fn stream_frames_round_trip_and_survive_any_damage() {
-    ClientScript::javascript("scenarios/link/stream-frames.test.mjs")
-        .run()
-        .await;
-}
-
-#[tokio::test]
-async fn response_parser_handles_any_split_and_any_damage() {
-    ClientScript::javascript("scenarios/link/response-parser.test.mjs")
-        .run()
-        .await;
-}

@@ -552,8 +552,3 @@ async fn default_budget_is_a_share_of_the_available_memory_and_caps_the_history(
     .await;
     node.wait_for_log("recovery.memory does not fit").await;
 }
-
-#[tokio::test]
-async fn restarts_add_no_resident_memory() {
-    crate::logins::run_script("scenarios/operations/restart-memory.test.mjs").await;
-}

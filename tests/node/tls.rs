@@ -141,10 +141,3 @@ async fn certificate_outside_validity_period_degrades_health() {
         assert!(times[0].is_some() && times[0] < times[1], "{cert_health}");
     }
 }
-
-#[tokio::test]
-async fn names_and_renewals_are_reported() {
-    tidings_tests::ClientScript::javascript("scenarios/operations/certificates.test.mjs")
-        .run_with_own_nodes()
-        .await;
-}

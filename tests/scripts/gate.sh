@@ -3,31 +3,27 @@
 
 gate_parts=(workspace lints clients faults)
 
-# The Rust tests in tests/ that need namespaces, mounts, ptrace or a fake clock belong to `faults`, the others to `clients`.
+# The Rust tests that need namespaces, mounts, ptrace or a fake clock belong to `faults`, the others to `clients`.
 namespace_filters=(
     address_fallback:: discovery:: elastic:: full_disk:: network:: pages:: readme:: relayed:: storage::
     conflation::value_missed_during_a_partition
     health::{joining_node_with_hung_storage,only_the_minority_of_a_partition}
     membership::{cloned_node,new_nodes_wait,event_lost_in_partition}
     operator::node_with_a_full_disk
-    outages::returning_node
     recovery_soak::partition::
-    routes::no_response_is_false
     shared_state::change_is_forwarded_around_broken_link
     systemd::watchdog_
 )
-# The tests of `clients` that keep every core busy, and so run one at a time.
-heavy_filters=(
-    applications::examples_ link::options::options_hold_ logins::frameworks_
-    connect_storm:: reconnect_storm:: rebalance::clients_even_out sse_clients::
-)
+# The Rust tests of `clients` that keep every core busy, and so run one at a time.
+heavy_filters=(link::options::options_hold_ connect_storm:: reconnect_storm::)
 
 python=.tools/venv/bin/python
 cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # Tests with nodes often wait, but more than three per core starve each other on a slow processor.
 threads=${RUST_TEST_THREADS:-$((cores < 8 ? 3 * cores : 24))}
 
-if [[ $mode == long ]]; then profile=ci daemon=$target/ci/tidings; else profile=dev daemon=$target/debug/tidings; fi
+if [[ $mode == long ]]; then profile=ci; else profile=${TIDINGS_TEST_PROFILE:-dev}; fi
+daemon=$target/${profile/#dev/debug}/tidings
 # Cargo unifies features across the selected packages, so another selection would rebuild nearly everything.
 cargo_options=(--locked --profile "$profile" --workspace)
 # Node.js would parse the extra certificates at every start, and tests reach only their own servers.
@@ -38,17 +34,6 @@ build_programs() {
     cargo build --quiet "${cargo_options[@]}" --bins --test node --test cluster --test trader
     # Write out the compiler's output, which could otherwise delay the nodes' disk flushes.
     sync
-}
-
-chaos() {
-    TIDINGS_PACKAGES=$(realpath "$target/npm") tests/isolate tests/models/chaos/run --logs "$target/chaos" "$@" "$daemon"
-}
-access() { TIDINGS_PACKAGES=$(realpath "$target/npm") tests/models/access/run --logs "$target/access" "$@" "$daemon"; }
-ordering() { TIDINGS_PACKAGES=$(realpath "$target/npm") tests/models/ordering/run --logs "$target/ordering" "$@" "$daemon"; }
-
-# Keeps root from creating namespaces, so that a test in the wrong part fails for everyone.
-without_namespaces() {
-    if is_root; then setpriv --bounding-set -sys_admin,-net_admin --inh-caps -sys_admin,-net_admin "$@"; else "$@"; fi
 }
 
 # Fails if a test was renamed and its filter was not.
@@ -85,19 +70,29 @@ run_lints() {
     step 'bench report' python3 -m unittest discover --quiet -s bench -t bench
 }
 
+# shellcheck disable=SC2046  # One argument per file.
 run_clients() {
     local others=("${namespace_filters[@]}" "${heavy_filters[@]}")
     TIDINGS=$daemon step 'Helm chart and Compose file' "$python" -m unittest discover --quiet -s tests/system/deploy
-    step "the manual's site" node tests/scenarios/manual/site.test.mjs
     step 'test filters' check_filters "${others[@]}"
-    step 'clients and services' without_namespaces "${behaviour_tests[@]}" --test-threads "$threads" \
-        "${others[@]/#/--skip=}"
-    step 'heavy tests' without_namespaces "${behaviour_tests[@]}" --test-threads 1 "${heavy_filters[@]}"
-    step 'ordering test' ordering --seeds 1-5 --programs 1-50 --jobs 2
-    step 'access test' access --seeds 1-50
+    # These mostly wait for the exchange, so a few of them fit beside the others.
+    start_step "the trader's tests" tests/scripts/without-namespaces "${cargo_test[@]}" --test trader -- \
+        --test-threads $(((threads + 2) / 3)) "${others[@]/#/--skip=}"
+    step 'clients and services' tests/scripts/without-namespaces "${cargo_test[@]}" --test node --test cluster -- \
+        --test-threads "$threads" "${others[@]/#/--skip=}"
+    step 'scenarios and short models' run_scripts "$threads" tests/models/{subscriptions,differential,differential-redis}/run \
+        $(list_scenarios -long -alone -namespaces)
+    finish_step "the trader's tests"
+    step 'heavy tests' tests/scripts/without-namespaces "${behaviour_tests[@]}" --test-threads 1 "${heavy_filters[@]}"
+    step 'heavy scenarios' run_scripts 1 $(list_scenarios -long +alone -namespaces)
+    step 'ordering test' model ordering --seeds 1-5 --programs 1-50 --jobs 2
+    step 'access test' model access --seeds 1-50
 }
 
+# shellcheck disable=SC2046  # One argument per file.
 run_faults() {
     step 'tests in namespaces' tests/isolate "${behaviour_tests[@]}" --test-threads "$threads" "${namespace_filters[@]}"
-    step 'chaos test' chaos --seeds 5 --seconds 40 --short
+    step 'scenarios in namespaces' run_scripts "$threads" $(list_scenarios -long -alone +namespaces)
+    step 'heavy scenarios in namespaces' run_scripts 1 $(list_scenarios -long +alone +namespaces)
+    step 'chaos test' model chaos --seeds 5 --seconds 40 --short
 }

@@ -17,14 +17,36 @@ sled_filters=(sled_does_not_deadlock)
 reconnect_filters=(recovery_soak::{client_disconnects,reconnect_storm,rolling_restart}::)
 failover_filters=(recovery_soak::{node_crashes,frozen_owner,partition}::)
 churn_filters=(discovery:: elastic::replacing_)
-rebalance_filters=(rebalance::)
 upgrade_filters=(version_upgrade)
-cluster_filters=(
-    "${reconnect_filters[@]}" "${failover_filters[@]}" "${churn_filters[@]}" "${rebalance_filters[@]}"
-    "${upgrade_filters[@]}"
-)
+cluster_filters=("${reconnect_filters[@]}" "${failover_filters[@]}" "${churn_filters[@]}" "${upgrade_filters[@]}")
+
+# Usage: part_of_scenario FILE. Prints the part that runs a scenario with `needs: long`. A new one needs no entry here.
+part_of_scenario() {
+    local upgrade
+    upgrade=upgrade-$(previous_commit "$1")
+    case ${1#tests/scenarios/} in
+        upgrades/aged.*) echo aged ;;
+        mongodb/change-streams.*) echo change-streams ;;
+        mongodb/*) echo mongo-sessions ;;
+        examples/*) echo portfolio ;;
+        proxies/*) echo balancer ;;
+        rebalance/*) echo rebalance ;;
+        trader/*) echo trading ;;
+        *) if contains "$upgrade" "${long_parts[@]}"; then echo "$upgrade"; else echo cluster; fi ;;
+    esac
+}
 
 run_long_part() {
+    local file scenarios=() steps_before=$step_count
+    run_long_steps "$1"
+    ! part_needs "$1" programs || for file in $(list_scenarios +long); do
+        [[ $(part_of_scenario "$file") != "$1" ]] || scenarios+=("$file")
+    done
+    ((${#scenarios[@]} == 0)) || step "long scenarios of $1" run_scripts 1 "${scenarios[@]}"
+    ((step_count > steps_before)) || { echo "the part $1 has no tests" >&2; return 1; }
+}
+
+run_long_steps() {
     case $1 in
         builds)
             step 'docs' docs
@@ -48,82 +70,33 @@ run_long_part() {
         unit) step 'long unit and crate tests' tests --tests -- --ignored "${sled_filters[@]/#/--skip=}" ;;
         # The deadlock is a rare race. A hundred rounds are too many for one part, so two parts run fifty each.
         sled-*) step 'sled under churn' tests --tests -- --ignored "${sled_filters[@]}" ;;
-        node) step 'single-node soak tests' soak node ;;
+        node)
+            step 'single-node soak tests' soak node
+            step '20 seeds of the subscriptions model' model subscriptions --seeds 4-23 --steps 60
+            ;;
         trading) step 'trading soak tests' soak trader ;;
         cluster) step 'cluster soak tests' cluster_soak "${cluster_filters[@]/#/--skip=}" ;;
         reconnects) step 'recovery of reconnecting clients' cluster_soak "${reconnect_filters[@]}" ;;
         failover) step 'recovery from node failures' cluster_soak "${failover_filters[@]}" ;;
         churn) step 'replacement of many nodes' cluster_soak "${churn_filters[@]}" ;;
-        balancer)
-            TIDINGS_CLUSTERED=1 step 'protocol tests on three nodes' nodes node "$threads" engine_io:: socket_io::
-            TIDINGS_BINARY=$daemon step 'idle connections of proxies' node tests/scenarios/proxies/behind-proxy.test.mjs --long
-            ;;
-        rebalance) step 'growth to six nodes behind nginx' cluster_soak "${rebalance_filters[@]}" ;;
+        balancer) TIDINGS_CLUSTERED=1 step 'protocol tests on three nodes' nodes node "$threads" engine_io:: socket_io:: ;;
         upgrade-*)
             local commit=${1#upgrade-}
-            local program=$root/.tools/tidings-$commit
-            step "build of $commit" earlier_program "$commit" "$program"
-            TIDINGS_PREVIOUS=$program step "upgrade from $commit" cluster_soak "${upgrade_filters[@]}"
-            [[ $commit != 0c7944ec ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
-                step 'retries and removals during that upgrade' node tests/scenarios/upgrades/retries.test.mjs
-            [[ $commit != 3fb86e2d ]] || step 'backend libraries with that release' libraries "$program"
-            [[ $commit != 3fb86e2d ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
-                step 'repeated polls with that release' node tests/scenarios/proxies/repeated-polls.test.mjs
-            [[ $commit != 3fb86e2d ]] || TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
-                step 'offsets during that upgrade' node tests/scenarios/upgrades/offsets.test.mjs
+            step "build of $commit" earlier_program "$commit"
+            TIDINGS_PREVIOUS=$root/.tools/tidings-$commit step "upgrade from $commit" cluster_soak "${upgrade_filters[@]}"
             ;;
-        aged)
-            local program=$root/.tools/tidings-3fb86e2d
-            step 'build of 3fb86e2d' earlier_program 3fb86e2d "$program"
-            TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon step 'upgrade of nodes that 0.2.0 has aged' \
-                node tests/scenarios/upgrades/aged.test.mjs
-            ;;
-        change-streams)
-            local program=$root/.tools/tidings-3fb86e2d
-            step 'build of 3fb86e2d' earlier_program 3fb86e2d "$program"
-            TIDINGS_PREVIOUS=$program TIDINGS_BINARY=$daemon step 'change streams through failovers and restores' \
-                node tests/scenarios/mongodb/change-streams.test.mjs
-            ;;
-        mongo-sessions)
-            TIDINGS_BINARY=$daemon step 'sessions and migrate with paused members and mongos' \
-                node tests/scenarios/mongodb/session-faults.test.mjs
-            ;;
-        chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
-        ordering) step '2,000 programs against the ordering model' ordering --seeds 1-20 --jobs 2 ;;
-        access) step '1,000 seeds against the access model' access --seeds 1-1000 --jobs 2 ;;
-        mobile) step '84 phones on slow links' mobile --seeds 1-84 ;;
-        openapi) TIDINGS_BINARY=$daemon step 'client generators and Schemathesis' node tests/system/openapi/main.mjs ;;
-        alerts) TIDINGS_BINARY=$daemon step 'incidents against the alert rules' node tests/system/alerts/main.mjs ;;
-        portfolio)
-            TIDINGS_BINARY=$daemon TIDINGS_PACKAGES=$(realpath "$target/npm") \
-                step 'portfolio example through an election' node tests/scenarios/examples/portfolio-failover.test.mjs
-            ;;
-        differential)
-            DIFFERENTIAL_PROGRAMS=2000 step '2,000 programs against Socket.IO' nodes node 1 differential::random
-            ;;
-        differential-redis)
-            TIDINGS_BINARY=$daemon step '2,000 programs against Redis' \
-                node tests/models/differential-redis/main.mjs --count 2000
-            ;;
+        chaos) step 'chaos test with 30 seeds' model chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
+        ordering) step '2,000 programs against the ordering model' model ordering --seeds 1-20 --jobs 2 ;;
+        access) step '1,000 seeds against the access model' model access --seeds 1-1000 --jobs 2 ;;
+        mobile) step '84 phones on slow links' model mobile --seeds 1-84 ;;
+        differential) step '2,000 programs against Socket.IO' model differential --seeds 1-2000 ;;
+        differential-redis) step '2,000 programs against Redis' model differential-redis --seeds 1-2000 ;;
         latency) step 'latency limits' bench/latency ;;
-        deploy)
-            step 'build of 3fb86e2d' earlier_program 3fb86e2d "$root/.tools/tidings-3fb86e2d"
-            step 'rollouts with Helm and Compose' as_root env TIDINGS="$daemon" tests/system/deploy/long
-            ;;
-        recipes)
-            step 'routine events with nginx, Caddy, Compose and the chart' \
-                as_root env TIDINGS="$daemon" TIDINGS_PACKAGES="$target/npm" tests/system/deploy/long -p 'routine_*.py'
-            ;;
-        systemd)
-            local commit=0c7944ec packages=$target/systemd/packages
-            local program=$root/.tools/tidings-$commit
-            step 'virtual machine' as_root tests/system/systemd/build-image .tools/systemd
-            step "build of $commit" earlier_program "$commit" "$program"
-            step 'Debian packages' tests/system/systemd/build-packages "$packages" "${daemon%/*}" "$commit" "$program"
-            step 'services under systemd' tests/system/systemd/run --packages "$packages" --logs "$target/systemd" \
-                --jobs $((cores > 1 ? 2 : 1))
-            ;;
-        *) echo "the part $1 has no steps" >&2; return 1 ;;
+        openapi) step 'client generators and Schemathesis' openapi ;;
+        alerts) step 'incidents against the alert rules' alerts ;;
+        deploy) step 'rollouts with Helm and Compose' deploy ;;
+        recipes) step 'routine events with nginx, Caddy, Compose and the chart' deploy -p 'routine_*.py' ;;
+        systemd) step 'services under systemd' systemd ;;
     esac
 }
 
@@ -136,14 +109,20 @@ nodes() { tests --test "$1" -- --test-threads "$2" "${@:3}"; }
 soak() { nodes "$1" 1 --ignored "${@:2}"; }
 cluster_soak() { tests/isolate "${cargo_test[@]}" --test cluster -- --test-threads 1 --ignored "$@"; }
 
-mobile() { TIDINGS_PACKAGES=$target/npm tests/isolate tests/models/mobile/run --logs "$target/mobile" "$@" "$daemon"; }
+openapi() { TIDINGS_BINARY=$daemon node tests/system/openapi/main.mjs "$@"; }
+alerts() { TIDINGS_BINARY=$daemon node tests/system/alerts/main.mjs "$@"; }
 
-# Usage: libraries PROGRAM
-libraries() {
-    local script
-    for script in api failover crashes; do
-        TIDINGS_BINARY=$1 TIDINGS_PACKAGES=$(realpath "$target/npm") node "tests/scenarios/backend-libraries/$script.test.mjs"
-    done
+deploy() {
+    [[ $* == *routine_* ]] || earlier_program 3fb86e2d || return
+    as_root env TIDINGS="$daemon" TIDINGS_PACKAGES="$target/npm" tests/system/deploy/long "$@"
+}
+
+systemd() {
+    local commit=0c7944ec packages=$target/systemd/packages
+    as_root tests/system/systemd/build-image .tools/systemd &&
+        earlier_program "$commit" &&
+        tests/system/systemd/build-packages "$packages" "${daemon%/*}" "$commit" "$root/.tools/tidings-$commit" &&
+        tests/system/systemd/run --packages "$packages" --logs "$target/logs/systemd" --jobs $((cores > 1 ? 2 : 1)) "$@"
 }
 
 # Usage: check_with TOOLCHAIN CARGO_OPTION... Checks what `cargo test --workspace` compiles.
@@ -176,19 +155,4 @@ without_mongodb() {
             return 1
         fi
     done
-}
-
-# Builds the daemon of an earlier commit, once.
-earlier_program() {
-    local commit=$1 program=$2 sources=$2.build
-    if [[ -x $program ]]; then
-        echo "already built: ${program#"$root"/}"
-        return
-    fi
-    rm -rf "$sources"
-    mkdir -p "$sources"
-    git -c safe.directory="$root" archive "$commit" | tar --extract --directory "$sources"
-    (cd "$sources" && cargo build --quiet --locked --bin tidings --target-dir target)
-    mv "$sources/target/debug/tidings" "$program"
-    rm -rf "$sources"
 }

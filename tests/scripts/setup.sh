@@ -12,7 +12,9 @@ part_needs() {
         lints) groups=(packages linters) ;;
         macos | msrv) groups=("$1") ;;
         clients) groups=(packages services programs helm site) ;;
-        node | trading | balancer | differential* | ordering | access | alerts) groups=(packages services programs) ;;
+        node | trading | balancer | differential* | ordering | access | subscriptions | alerts)
+            groups=(packages services programs)
+            ;;
         deploy | recipes) groups=(packages services programs namespaces root helm kubernetes) ;;
         mobile) groups=(packages programs namespaces tun) ;;
         openapi) groups=(packages programs openapi) ;;
@@ -25,7 +27,7 @@ part_needs() {
 # Returns whether any selected part needs a group of requirements.
 needs() {
     local part
-    for part in "${parts[@]}"; do ! part_needs "$part" "$1" || return 0; done
+    for part in "${required_parts[@]}"; do ! part_needs "$part" "$1" || return 0; done
     return 1
 }
 
@@ -143,9 +145,9 @@ system_packages() {
     fi
     [[ ${#missing[@]} -gt 0 ]] || return 0
     {
-        echo "The selected parts (${parts[*]}) need the following, which tests/run cannot install here:"
+        echo "The selected tests (${selections[*]}) need the following, which tests/run cannot install here:"
         printf '  - %s\n' "${missing[@]}"
-        echo 'Provide these, or select other parts: see tests/run --help.'
+        echo 'Provide these, or select others: see tests/run --help.'
     } >&2
     return 1
 }
@@ -198,6 +200,12 @@ unpack_server() {
     mkdir -p ".tools/$program"
     update_apt_lists
     (cd ".tools/$program" && apt-get -qq download "$package" && dpkg-deb -x "$package"_*.deb .)
+}
+
+# Returns whether the libraries are unchanged since tests/scripts/package last installed them.
+are_packages_current() {
+    local stamp=$target/npm/.installed
+    [[ $stamp -nt .tools/venv/.tidings-pins && -z $(find packaging -name node_modules -prune -o -newer "$stamp" -type f -print) ]]
 }
 
 install_build_requirements() {

@@ -2,12 +2,14 @@
 # shellcheck shell=bash
 
 current=
+step_count=0
 # The unfinished background steps, indexed by process id.
 background_names=() background_logs=()
 
 # Usage: step NAME COMMAND... Prints the step's duration. The first failure ends the run.
 step() {
     current=$1
+    step_count=$((step_count + 1))
     shift
     local began=$SECONDS
     printf '\n==> %s\n' "$current"
@@ -51,12 +53,23 @@ collect_step() {
     return "$status"
 }
 
+# Usage: stop_children PID
+stop_children() {
+    local child
+    for child in $(pgrep -P "$1" 2>/dev/null); do
+        stop_children "$child"
+        kill "$child" 2>/dev/null || true
+    done
+}
+
 on_exit() {
     local pid
     for pid in "${!background_names[@]}"; do
         kill -- "-$pid" 2>/dev/null || true
         rm -f "${background_logs[pid]}"
     done
+    # A signal to this process alone has not reached the foreground step.
+    [[ -z $current ]] || stop_children $$
     [[ -z $current ]] || printf '\ntests/run: FAILED at "%s" after %d s\n' "$current" "$SECONDS" >&2
 }
 trap on_exit EXIT

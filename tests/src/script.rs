@@ -10,8 +10,8 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::node::{API_KEY, RunningNode, SessionCreds, tidings_binary_path};
-use crate::{create_tmpfs_dir, eventually_within};
+use crate::eventually_within;
+use crate::node::{API_KEY, RunningNode, SessionCreds};
 
 const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -98,15 +98,6 @@ impl ClientScript {
             String::from_utf8_lossy(&output.stderr)
         );
         stdout
-    }
-
-    /// Runs a script that starts its own nodes with `clients/lib/node.mjs`.
-    pub async fn run_with_own_nodes(self) {
-        let directory = create_tmpfs_dir("tidings-script-");
-        self.env("TIDINGS_BINARY", &tidings_binary_path().to_string_lossy())
-            .env("TIDINGS_SUITE", &directory.path().to_string_lossy())
-            .run()
-            .await;
     }
 
     /// Runs the script while the test goes on; see [`BackgroundScript`].

@@ -18,7 +18,7 @@ pub fn program_path(name: &str) -> PathBuf {
     let mut candidates = test.ancestors().skip(1).take(2).map(|dir| dir.join(name));
     candidates.find(|path| path.is_file()).unwrap_or_else(|| {
         panic!(
-            "no `{name}` beside {}: build it first, as CONTRIBUTING.md describes",
+            "no `{name}` beside {}: run this test with `tests/run PATH`",
             test.display()
         )
     })
@@ -55,7 +55,7 @@ fn assert_binary_is_up_to_date(binary: &Path) {
         if let Some(newest) = newest_mtime(&workspace.join(dir)) {
             assert!(
                 newest <= built,
-                "{} is older than {dir}: build it first, as CONTRIBUTING.md describes",
+                "{} is older than {dir}: run this test with `tests/run PATH`",
                 binary.display()
             );
         }

@@ -1,5 +1,6 @@
 // The applications in docs/examples, each started by its command, in Chromium.
-// ONLY selects an example, and SCREENSHOTS is a directory for a picture of each.
+// `--only` selects an example, and SCREENSHOTS is a directory for a picture of each.
+// needs: alone
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { existsSync, renameSync, writeFileSync } from "node:fs";
@@ -230,9 +231,9 @@ writeFileSync(join(COPY, "answer/model.mjs"), GATED_MODEL);
 const { context, closeBrowser } = await openBrowser();
 context.setDefaultTimeout(TIMEOUT_MS);
 try {
-  for (const scenario of [chat, notifications, answer, dashboard, portfolio]) {
-    if (scenario.name.includes(process.env.ONLY ?? "")) await test(context, scenario);
-  }
+  const examples = [chat, notifications, answer, dashboard, portfolio].filter(({ name }) => name.includes(process.env.ONLY ?? ""));
+  assert.ok(examples.length > 0, `no example matches ${process.env.ONLY}`);
+  for (const example of examples) await test(context, example);
 } finally {
   await closeBrowser();
 }

@@ -1,5 +1,6 @@
 // The portfolio example in Chromium, while a replica set of three loses its primary and the node restarts.
 // It is started as its README says under "With your own database and node".
+// needs: long
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";

@@ -1,8 +1,5 @@
 // Every route in every state: a response is true, is an error, or lists the nodes that it lacks.
-//
-//   TIDINGS_BINARY=target/debug/tidings tests/isolate node tests/scenarios/http-api/routes.test.mjs [--long]
-//
-// `--long` runs the slow states instead of the others. `ONLY=text` selects states by name.
+// needs: namespaces
 import assert from "node:assert/strict";
 import { check, runChecks } from "../../clients/lib/check.mjs";
 import { Calls } from "./calls.mjs";
@@ -18,7 +15,7 @@ check("every route has one entry in the table", () => {
   assert.deepEqual(entries.sort(), [...ROUTES.keys()].sort());
 });
 
-for (const { name, run, cluster, options } of process.argv.includes("--long") ? LONG_STATES : STATES) {
+for (const { name, run, cluster, options } of process.argv.includes("--slow") ? LONG_STATES : STATES) {
   check(name, async (defer) => {
     const nodes = await startNodes(defer, cluster);
     const calls = new Calls(nodes);

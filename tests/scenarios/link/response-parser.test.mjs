@@ -1,5 +1,5 @@
 // Property tests for the package's parser of HTTP responses (RFC 9112):
-//   tests/run tests/scenarios/link/response-parser.test.mjs [SEED]
+//   tests/run tests/scenarios/link/response-parser.test.mjs [-- SEED]
 import assert from "node:assert/strict";
 import { dependency } from "../../clients/link/own-port-kit.mjs";
 

@@ -1,5 +1,5 @@
 // Property tests for the package's codec of the stream connection (docs/link.md):
-//   tests/run tests/scenarios/link/stream-frames.test.mjs [SEED]
+//   tests/run tests/scenarios/link/stream-frames.test.mjs [-- SEED]
 import assert from "node:assert/strict";
 import { dependency } from "../../clients/link/own-port-kit.mjs";
 

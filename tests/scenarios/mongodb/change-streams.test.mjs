@@ -1,4 +1,5 @@
 // Change streams and snapshots through failovers, upgrades and restores. TIDINGS_PREVIOUS is the daemon of 0.2.0.
+// needs: long, previous=3fb86e2d
 import assert from "node:assert/strict";
 import { parseEnv } from "node:util";
 import { runInNewContext } from "node:vm";

@@ -1,4 +1,5 @@
 // Sessions and `tidings migrate` with paused members of a replica set, and behind mongos.
+// needs: long
 import assert from "node:assert/strict";
 import { MongoClient } from "mongodb";
 import { startReplicaSet, waitFor } from "./replica-set.mjs";

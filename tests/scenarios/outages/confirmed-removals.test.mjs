@@ -1,4 +1,5 @@
 // A removal that was confirmed without a paused node holds there, whatever its channels, its clients or its disk.
+// needs: namespaces
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { fileURLToPath } from "node:url";

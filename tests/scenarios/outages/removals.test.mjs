@@ -1,4 +1,5 @@
 // Removals while a client's node is paused, or while there is no quorum.
+// needs: namespaces
 import assert from "node:assert/strict";
 import { renameSync, writeFileSync } from "node:fs";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";

@@ -1,5 +1,4 @@
 // A poll or POST that a browser or proxy repeats ends the transport, so that the client recovers.
-// TIDINGS_PREVIOUS, the program of 0.2.0, adds a mixed cluster.
 import assert from "node:assert/strict";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
@@ -7,7 +6,8 @@ import { startServer } from "../../clients/adapter/support.mjs";
 import { CHAT } from "../../clients/lib/member.mjs";
 import { check, collect, once, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient, subscribe } from "../../clients/lib/clients.mjs";
-import { API_KEY, atExit, formCluster, Node, startCluster, startNode } from "../../clients/lib/node.mjs";
+import { API_KEY, atExit, startCluster, startNode } from "../../clients/lib/node.mjs";
+import { openRaw } from "./raw-polling.mjs";
 
 const NOW = Date.now();
 
@@ -44,29 +44,6 @@ const UNRELIABLE = {
 };
 
 const [stampOf] = Object.values(UNIQUE);
-
-/** Opens a connection at `holder` without a library. Its first poll and POST have `firstStamp`. */
-async function openRaw(holder, firstStamp, handshakeStamp = "Opening") {
-  let path = "/socket.io/?EIO=4&transport=polling";
-  const send = async (node, stamp, body) => {
-    const response = await fetch(node.url + path + (stamp ? `&t=${stamp}` : ""), { method: body ? "POST" : "GET", body });
-    return { status: response.status, body: await response.text() };
-  };
-  const sid = JSON.parse((await send(holder, handshakeStamp)).body.slice(1)).sid;
-  path += `&sid=${sid}`;
-  await send(holder, firstStamp, `40${JSON.stringify(await holder.session("ann"))}`);
-  const [, id] = (await send(holder, firstStamp)).body.match(/"sid":"(.+?)"/);
-  return {
-    id,
-    send,
-    isOpen: async () => (await holder.request("GET", `/api/v1/sockets/${id}`)).ok,
-    POST: async (node, stamp) => (await send(node, stamp, '42["ignored"]')).status,
-    async GET(node, stamp) {
-      await holder.emit(id, 0);
-      return (await send(node, stamp)).status;
-    },
-  };
-}
 
 /** Starts a proxy that repeats the first request which has "twice" in its body or response. */
 async function startRepeater(defer, targetOf) {
@@ -186,17 +163,5 @@ check("an application gets the event of a repeated POST once", async (defer) => 
   const [[reason]] = await Promise.all([once(serverSocket, "disconnect"), once(socket, "connect")]);
   assert.deepEqual([orders, reason], [[["twice"]], "transport error"]);
 });
-
-check("polls pass between this release and 0.2.0", async (defer) => {
-  const old = Object.assign(new Node(defer, CHAT), { program: process.env.TIDINGS_PREVIOUS });
-  const [current] = await formCluster([new Node(defer, CHAT), old]);
-  for (const [owner, entry] of [[old, current], [current, old]]) {
-    const client = await openRaw(owner, stampOf(0));
-    for (const [n, node] of [entry, entry, owner, entry, owner].entries()) {
-      assert.deepEqual([await client.GET(node, stampOf(n + 1)), await client.POST(node, stampOf(n + 1))], [200, 200]);
-    }
-    assert.equal(await client.GET(current, stampOf(5)), owner === current ? 400 : 200);
-  }
-}, { when: Boolean(process.env.TIDINGS_PREVIOUS) });
 
 await runChecks();

@@ -1,4 +1,5 @@
 // `tidings cluster rebalance` and `cluster.rebalance_on_join` on two nodes. Clients play the load balancer.
+// needs: alone
 import assert from "node:assert/strict";
 import { check, collect, runChecks, until } from "../../clients/lib/check.mjs";
 import { startNode } from "../../clients/lib/node.mjs";

@@ -1,7 +1,6 @@
 // Three nodes with 3,000 clients behind nginx grow to six. Within two minutes each has its share within 20 %, and every
 // client has received every event once and in order.
-//   node scale-out.mjs [--method least_conn] [--restart]
-// With --restart, `cluster.rebalance_on_join` replaces the command, and a node restarts during the rebalance.
+// needs: long, namespaces
 import assert from "node:assert/strict";
 import { parseArgs } from "node:util";
 import { sleep, until } from "../../clients/lib/check.mjs";

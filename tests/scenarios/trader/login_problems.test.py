@@ -1,4 +1,5 @@
 """A lasting login problem reaches Discord once and a metric, and is no failure of the broker."""
+# needs: long
 
 import json
 

@@ -192,8 +192,10 @@ class Service:
 
 
 def run_tests(*tests):
-    """Runs each test with a service of its own, and AAPL at 100."""
-    for test in tests:
+    """Runs each test whose name contains ONLY, with a service of its own, and AAPL at 100."""
+    selected = [test for test in tests if os.environ.get("ONLY", "") in test.__name__]
+    assert selected, "no test matches"
+    for test in selected:
         with ExitStack() as cleanup:
             service = Service(cleanup)
             service.control("prices/AAPL", price=100)

@@ -1,4 +1,5 @@
 // Nodes that TIDINGS_PREVIOUS, a build of 0.2.0, has aged are upgraded with all the events that they still hold.
+// needs: long, previous=3fb86e2d
 import assert from "node:assert/strict";
 import { rmSync } from "node:fs";
 import { join } from "node:path";

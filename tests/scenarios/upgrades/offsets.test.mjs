@@ -1,5 +1,6 @@
 // A client in 50 rooms recovers while a cluster is upgraded from TIDINGS_PREVIOUS, a build of 0.2.0, whose
 // nodes read only version 1 of offsets.
+// needs: long, previous=3fb86e2d
 import assert from "node:assert/strict";
 import { startTap } from "../../clients/adapter/support.mjs";
 import { emitKept } from "../../clients/lib/age.mjs";

@@ -1,4 +1,5 @@
 // Versions, retries and removals in a cluster that is upgraded from TIDINGS_PREVIOUS, a build of 0c7944ec.
+// needs: long, previous=0c7944ec
 import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";

@@ -1,0 +1,3 @@
+// Broadcasts keep their order with room changes when a server is linked to every node.
+process.argv.push("--all-nodes");
+await import("./room-order.test.mjs");

@@ -1,0 +1,4 @@
+// Three nodes grow to six behind nginx with `least_conn`.
+// needs: long, namespaces
+process.argv.push("--method=least_conn");
+await import("./scale-out.test.mjs");

@@ -1,0 +1,22 @@
+# Reads the line `// needs: …` of a scenario or a model. In Python, it is `# needs: …`.
+# shellcheck shell=bash
+
+# Usage: needs_of FILE. Prints the needs, separated by spaces.
+needs_of() { sed -nE 's%^(//|#) *[Nn]eeds:%%p' "$1" | tr ',\r\n' '   '; }
+
+# Usage: has_need FILE NEED
+has_need() { [[ " $(needs_of "$1") " == *" $2 "* ]]; }
+
+# Usage: previous_commit FILE. Prints the commit of `previous=COMMIT`, if the file has that need.
+previous_commit() { [[ ! $(needs_of "$1") =~ previous=([0-9a-f]+) ]] || echo "${BASH_REMATCH[1]}"; }
+
+# Usage: check_needs FILE...
+check_needs() {
+    local file need known='^(long|alone|namespaces|previous=[0-9a-f]{7,40})$'
+    for file in "$@"; do
+        for need in $(needs_of "$file"); do
+            [[ $need =~ $known ]] ||
+                usage_error "$file: unknown need '$need'; the needs are long, alone, namespaces and previous=COMMIT"
+        done
+    done
+}
