@@ -553,7 +553,11 @@ fn markdown_page_paths() -> Vec<PathBuf> {
     .iter()
     .map(|page| root.join(page))
     .collect();
-    for dir in ["docs", "docs/examples"] {
+    for dir in ["tests/models", "tests/system"] {
+        let folders = fs::read_dir(root.join(dir)).expect("read tests dir");
+        pages.extend(folders.map(|entry| entry.expect("read dir entry").path().join("README.md")));
+    }
+    for dir in ["docs", "docs/examples", "tests"] {
         let docs = fs::read_dir(root.join(dir)).expect("read docs dir");
         pages.extend(
             docs.map(|entry| entry.expect("read dir entry").path())
