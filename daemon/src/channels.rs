@@ -62,7 +62,7 @@ use tidings_dataplane::{
     event::{Conflation, RoomClass},
     handler::{
         AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
-        NamespaceRules, SocketContext, SocketView,
+        NamespaceRules, RoomReservation, SocketContext, SocketView,
     },
     ingress::relay::ClusterQueries,
     limits::RateLimiter,
@@ -338,10 +338,10 @@ impl ApplicationHandler for ChannelHandler {
 
     fn on_connected(&self, context: &mut SocketContext<'_>) {
         self.hooks.on_connect(&context.socket);
-        // A recovered socket is already in rooms, which must be counted again for this connection.
+        // A recovered socket takes over the rooms that `reserve_recovered_rooms` has counted.
         for room in context.rooms {
-            if self.is_channel_room(context.socket.namespace, room) {
-                self.subscriber(context).quota.add_joined(room);
+            if context.socket.join_log.granting_channels(room).is_some() {
+                self.subscriber(context).quota.add_recovered(room);
             }
         }
         if !context.socket.was_recovered {
@@ -410,6 +410,18 @@ impl ApplicationHandler for ChannelHandler {
 
     fn on_rooms_lost(&self, context: &mut SocketContext<'_>, rooms: &[Arc<str>]) {
         self.subscriber(context).quota.remove(rooms);
+    }
+
+    fn on_room_assigned(&self, context: &mut SocketContext<'_>, room: &str) {
+        self.subscriber(context).quota.exempt(room);
+    }
+
+    fn reserve_recovered_rooms(
+        &self,
+        user: Arc<str>,
+        rooms: Vec<Arc<str>>,
+    ) -> BoxFuture<Option<RoomReservation>> {
+        Box::pin(self.clone().reserve_for_recovery(user, rooms))
     }
 
     fn on_claims_changed(&self, context: &mut SocketContext<'_>) {

@@ -33,6 +33,9 @@ use crate::{
 /// A boxed future that can run on the control plane.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
+/// Holds rooms within a subscription limit until it is dropped.
+pub type RoomReservation = Box<dyn Any + Send + Sync>;
+
 /// Properties of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NamespaceRules {
@@ -137,6 +140,20 @@ pub trait ApplicationHandler: Send + Sync + 'static {
 
     /// Called when a socket has been evicted from rooms, or its pending joins have failed.
     fn on_rooms_lost(&self, _socket: &mut SocketContext<'_>, _rooms: &[Arc<str>]) {}
+
+    /// Called when a backend has joined a socket to a room that it had subscribed to.
+    fn on_room_assigned(&self, _socket: &mut SocketContext<'_>, _room: &str) {}
+
+    /// Counts the rooms that a recovering client has subscribed to against its user's limit, until
+    /// after [`ApplicationHandler::on_connected`]. Returns `None` if they do not fit, which fails the
+    /// recovery.
+    fn reserve_recovered_rooms(
+        &self,
+        _user: Arc<str>,
+        _rooms: Vec<Arc<str>>,
+    ) -> BoxFuture<Option<RoomReservation>> {
+        Box::pin(std::future::ready(Some(Box::new(()) as RoomReservation)))
+    }
 
     /// Called when the session of a socket has got other claims.
     fn on_claims_changed(&self, _socket: &mut SocketContext<'_>) {}
@@ -417,6 +434,10 @@ pub enum Effect {
     Broadcast(Box<Emit>, Option<BroadcastReply>),
     /// Runs a future on the control plane, then applies the effects that it returns.
     SpawnTask(BoxFuture<Vec<Effect>>),
+    /// Holds back the connection's later packets until `ResumeReading`, but no longer than this.
+    PauseReading(std::time::Duration),
+    /// Ends that pause.
+    ResumeReading,
     /// Runs a callback on the shard with the socket's current state, as for an event.
     RunCallback(SocketCallback),
     /// Runs a future that reads a snapshot for the socket, once its joins are committed and

@@ -289,46 +289,42 @@ impl RateLimiter {
     }
 
     /// Counts one more of `user`'s sockets in `room`, and returns whether the room is new for the
-    /// user. Each success must be paired with one [`Self::remove_subscription`].
+    /// user. Each success must be paired with one [`Self::remove_subscription`]. Without `peers`,
+    /// the counts that other nodes have sent apply.
     pub fn try_add_subscription(
         &self,
         user: &str,
-        room: &str,
-        now_ms: u64,
-    ) -> Result<bool, SubscriptionLimitError> {
-        self.try_add_shared_subscription(user, room, usize::MAX, now_ms)
-    }
-
-    /// Like [`Self::try_add_subscription`], but counts at most `max_peer_rooms` for other nodes.
-    pub fn try_add_shared_subscription(
-        &self,
-        user: &str,
-        room: &str,
-        max_peer_rooms: usize,
+        room: &Arc<str>,
+        peers: Option<&PeerSubscriptions>,
         now_ms: u64,
     ) -> Result<bool, SubscriptionLimitError> {
         let limit = self.0.rules.load().subscriptions_per_user;
-        let added = self
-            .0
-            .subscriptions
-            .add(user, room, limit, max_peer_rooms, now_ms);
+        let added = self.0.subscriptions.add(user, room, limit, peers, now_ms);
         added.inspect_err(|_| {
             self.record_rejection(LimitKind::Subscriptions);
             log_rejection(Cause::SubscriptionLimit, || user.to_owned());
         })
     }
 
-    /// Returns whether the counts of other nodes may keep `user` from some of `rooms`.
-    pub fn is_limited_by_peers<'a>(
+    /// Like [`Self::try_add_subscription`], for a room that a socket has regardless of the limit.
+    pub fn add_subscription(&self, user: &str, room: &Arc<str>) {
+        let added = self.0.subscriptions.add(user, room, 0, None, 0);
+        added.expect("nothing is rejected without a limit");
+    }
+
+    /// Returns whether the limit for a socket's request of `rooms` depends on the user's rooms on
+    /// other nodes. A socket's first request does not if it has one room and no count forbids it.
+    pub fn needs_peer_rooms<'a>(
         &self,
         user: &str,
         rooms: impl Iterator<Item = &'a Arc<str>>,
+        is_first_request: bool,
         now_ms: u64,
     ) -> bool {
         let limit = self.0.rules.load().subscriptions_per_user;
         self.0
             .subscriptions
-            .is_limited_by_peers(user, rooms, limit, now_ms)
+            .needs_peer_rooms(user, rooms, is_first_request, limit, now_ms)
     }
 
     /// Compares `rooms`, which must be distinct, with those of `user` on this node.

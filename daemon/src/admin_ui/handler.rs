@@ -10,7 +10,7 @@ use tidings_dataplane::{
     event::RoomClass,
     handler::{
         AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
-        Effect, NamespaceRules, SocketContext, SocketView,
+        Effect, NamespaceRules, RoomReservation, SocketContext, SocketView,
     },
     ingress::relay::ClusterQueries,
     limits::RateLimiter,
@@ -202,6 +202,20 @@ impl ApplicationHandler for AdminUiHandler {
         if !self.is_admin_namespace(context.socket.namespace) {
             self.inner_handler.on_rooms_lost(context, rooms);
         }
+    }
+
+    fn on_room_assigned(&self, context: &mut SocketContext<'_>, room: &str) {
+        if !self.is_admin_namespace(context.socket.namespace) {
+            self.inner_handler.on_room_assigned(context, room);
+        }
+    }
+
+    fn reserve_recovered_rooms(
+        &self,
+        user: Arc<str>,
+        rooms: Vec<Arc<str>>,
+    ) -> BoxFuture<Option<RoomReservation>> {
+        self.inner_handler.reserve_recovered_rooms(user, rooms)
     }
 
     fn on_claims_changed(&self, context: &mut SocketContext<'_>) {

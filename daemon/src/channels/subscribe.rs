@@ -5,7 +5,7 @@
 //! | parse | `subscribe` | a stored list |
 //! | limit | `limit` | |
 //! | authorize | `authorize` | the `subscribe:` hook |
-//! | join | `join` | peers, at the room limit; the snapshot, during which the membership is pending |
+//! | join | `join` | the user's rooms on peers; the snapshot, during which the membership is pending |
 //! | load | `grant_and_load` | the record, peers and earlier events |
 //! | acknowledge | `acknowledge` | |
 //!

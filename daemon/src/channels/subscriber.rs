@@ -8,7 +8,8 @@ use std::{collections::HashSet, sync::Arc};
 
 use tidings_dataplane::{handler::SocketContext, limits::PeerSubscriptions};
 
-use self::{quota::RoomQuota, waiting::WaitingRequests};
+pub(super) use self::quota::RoomQuota;
+use self::waiting::WaitingRequests;
 use super::{ChannelHandler, access::socket_user_id, batches::Batch};
 
 pub(super) struct Subscriber {

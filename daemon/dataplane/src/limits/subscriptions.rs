@@ -1,14 +1,13 @@
 //! Counts each user's distinct rooms, across all sockets and shards.
 //!
 //! Peers receive only the count, with a TTL that is refreshed while the user has subscriptions. A
-//! room that a user is in on two nodes therefore counts twice, until that would exceed the limit.
-//! The node then asks its peers about the rooms in question.
+//! room that a user is in on two nodes therefore counts twice, and a node has no count until the user
+//! has rooms there. Where that matters, the node asks its peers for the user's rooms.
 
 mod peers;
 
 use std::{
     collections::{HashMap, HashSet},
-    hash::{BuildHasher, RandomState},
     sync::Arc,
 };
 
@@ -20,7 +19,7 @@ pub use self::peers::PeerSubscriptions;
 pub(crate) use self::peers::SubscriptionMatches;
 use super::{
     sync::{CountUpdate, ttls_to_expiry_times},
-    window::{RemoteHits, sum_remote_hits},
+    window::RemoteHits,
 };
 
 pub(super) const LOCK_STRIPE_COUNT: usize = 16;
@@ -30,7 +29,7 @@ const REMOTE_COUNT_TTL_MS: u32 = 30_000;
 /// Estimated memory of a typical user, besides the rooms.
 const USER_BYTES: usize = 256;
 /// Estimated memory of one room of one user.
-const SUBSCRIPTION_BYTES: usize = 32;
+const SUBSCRIPTION_BYTES: usize = 40;
 
 /// The user has reached the subscription limit. The attempt was not counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,8 +45,6 @@ pub(super) struct SubscriptionCounts {
     lock_stripes: StripedLocks<Mutex<SubscriptionStripe>, LOCK_STRIPE_COUNT>,
     /// Notified when a user's number of rooms has changed.
     sync_needed: Arc<Notify>,
-    /// Rooms are kept as keyed hashes of their names.
-    room_hasher: RandomState,
 }
 
 #[derive(Debug, Default)]
@@ -64,11 +61,13 @@ struct SubscriptionStripe {
 #[derive(Debug, Default)]
 struct UserSubscriptions {
     /// Number of the user's sockets in each room; never 0.
-    socket_count_by_room: HashMap<u64, u32>,
+    socket_count_by_room: HashMap<Arc<str>, u32>,
     /// Counts received from peers.
     peer_counts: Box<[RemoteHits]>,
     /// Whether peers have been sent a non-zero count.
     was_sent_to_peers: bool,
+    /// Whether the peers were asked for their rooms, so that empty `peer_counts` mean none.
+    has_asked_peers: bool,
 }
 
 impl SubscriptionCounts {
@@ -76,7 +75,6 @@ impl SubscriptionCounts {
         Self {
             lock_stripes: StripedLocks::default(),
             sync_needed: unsynced.clone(),
-            room_hasher: RandomState::new(),
         }
     }
 
@@ -85,57 +83,53 @@ impl SubscriptionCounts {
     pub(super) fn add(
         &self,
         user: &str,
-        room: &str,
+        room: &Arc<str>,
         limit: u32,
-        max_peer_rooms: usize,
+        peers: Option<&PeerSubscriptions>,
         now_ms: u64,
     ) -> Result<bool, SubscriptionLimitError> {
-        let room = self.room_hasher.hash_one(room);
         let mut guard = self.lock_stripe(user);
         let stripe = &mut *guard;
-        match stripe.users.get_mut(user) {
-            Some(entry) => {
-                if let Some(sockets) = entry.socket_count_by_room.get_mut(&room) {
-                    *sockets += 1;
-                    return Ok(false);
-                }
-                let remote =
-                    max_peer_rooms.min(sum_remote_hits(&entry.peer_counts, now_ms) as usize);
-                if limit > 0 && entry.socket_count_by_room.len() + remote >= limit as usize {
-                    return Err(SubscriptionLimitError { limit });
-                }
-                entry.socket_count_by_room.insert(room, 1);
-            }
-            None => {
-                let socket_count_by_room = HashMap::from([(room, 1)]);
-                let fresh = UserSubscriptions {
-                    socket_count_by_room,
-                    ..UserSubscriptions::default()
-                };
-                stripe.users.insert(user.into(), fresh);
-            }
+        let entry = match stripe.users.get_mut(user) {
+            Some(entry) => entry,
+            None => stripe.users.entry(user.into()).or_default(),
+        };
+        // Replace the name too, so that it is the one that the newest socket shares.
+        let sockets = entry.socket_count_by_room.remove(room).unwrap_or(0);
+        if let Some(peers) = peers {
+            entry.note_response(peers, now_ms);
         }
-        stripe.subscription_count += 1;
-        stripe.mark_unsynced(user);
-        self.sync_needed.notify_one();
-        Ok(true)
+        let fits = sockets > 0 || limit == 0 || entry.has_space(room, limit, peers, now_ms);
+        if !fits {
+            if entry.socket_count_by_room.is_empty() {
+                // Only peers can refuse a first room, and the next sync removes the entry.
+                stripe.mark_unsynced(user);
+            }
+            return Err(SubscriptionLimitError { limit });
+        }
+        entry.socket_count_by_room.insert(room.clone(), sockets + 1);
+        if sockets == 0 {
+            stripe.subscription_count += 1;
+            stripe.mark_unsynced(user);
+            self.sync_needed.notify_one();
+        }
+        Ok(sockets == 0)
     }
 
     pub(super) fn remove(&self, user: &str, room: &str) {
-        let room = self.room_hasher.hash_one(room);
         let mut guard = self.lock_stripe(user);
         let stripe = &mut *guard;
         let Some(entry) = stripe.users.get_mut(user) else {
             return;
         };
-        let Some(sockets) = entry.socket_count_by_room.get_mut(&room) else {
+        let Some(sockets) = entry.socket_count_by_room.get_mut(room) else {
             return;
         };
         *sockets -= 1;
         if *sockets > 0 {
             return;
         }
-        entry.socket_count_by_room.remove(&room);
+        entry.socket_count_by_room.remove(room);
         stripe.subscription_count -= 1;
         // In a cluster, keep the entry until the next sync, so that the peers' counts are not lost.
         if entry.socket_count_by_room.is_empty() && stripe.unsynced_users.is_none() {

@@ -103,7 +103,12 @@ fn zero_limit_is_disabled_and_stores_nothing() {
     assert!(limits.take_changed_windows(START_TIME_MS).is_empty());
     for room in 0..1_000 {
         assert_eq!(
-            limits.try_add_subscription("ann", &room.to_string(), START_TIME_MS),
+            limits.try_add_subscription(
+                "ann",
+                &room.to_string().as_str().into(),
+                None,
+                START_TIME_MS
+            ),
             Ok(true)
         );
     }
@@ -322,35 +327,35 @@ fn restore_skips_unknown_rows() {
 fn a_room_counts_once_for_all_sockets_of_a_user() {
     let limits = RateLimiter::new(test_limit_rules());
     assert_eq!(
-        limits.try_add_subscription("ann", "a", START_TIME_MS),
+        limits.try_add_subscription("ann", &"a".into(), None, START_TIME_MS),
         Ok(true)
     );
     assert_eq!(
-        limits.try_add_subscription("ann", "a", START_TIME_MS),
+        limits.try_add_subscription("ann", &"a".into(), None, START_TIME_MS),
         Ok(false)
     );
     assert_eq!(
-        limits.try_add_subscription("ann", "b", START_TIME_MS),
+        limits.try_add_subscription("ann", &"b".into(), None, START_TIME_MS),
         Ok(true)
     );
     assert_eq!(
         limits
-            .try_add_subscription("ann", "c", START_TIME_MS)
+            .try_add_subscription("ann", &"c".into(), None, START_TIME_MS)
             .unwrap_err()
             .limit,
         2
     );
     assert_eq!(
-        limits.try_add_subscription("bob", "c", START_TIME_MS),
+        limits.try_add_subscription("bob", &"c".into(), None, START_TIME_MS),
         Ok(true)
     );
     limits.remove_subscription("ann", "a");
     limits
-        .try_add_subscription("ann", "c", START_TIME_MS)
+        .try_add_subscription("ann", &"c".into(), None, START_TIME_MS)
         .unwrap_err();
     limits.remove_subscription("ann", "a");
     assert_eq!(
-        limits.try_add_subscription("ann", "c", START_TIME_MS),
+        limits.try_add_subscription("ann", &"c".into(), None, START_TIME_MS),
         Ok(true)
     );
     limits.remove_subscription("ann", "never");
@@ -372,7 +377,7 @@ fn concurrent_threads_share_one_limit_without_leaking_entries() {
                         .filter(|_| {
                             for room in ["a", "b", "c"] {
                                 if limits
-                                    .try_add_subscription("ann", room, START_TIME_MS)
+                                    .try_add_subscription("ann", &room.into(), None, START_TIME_MS)
                                     .is_ok()
                                 {
                                     assert!(limits.subscription_count("ann") <= 2);
@@ -408,7 +413,7 @@ proptest! {
             if subscribe {
                 let known = rooms.contains(&room);
                 let expected = (known || rooms.len() < 2).then_some(!known);
-                prop_assert_eq!(limits.try_add_subscription(&name, &room_name, START_TIME_MS).ok(), expected);
+                prop_assert_eq!(limits.try_add_subscription(&name, &room_name.as_str().into(), None, START_TIME_MS).ok(), expected);
                 if expected.is_some() {
                     *model.entry((user, room)).or_default() += 1;
                 }
@@ -431,7 +436,7 @@ proptest! {
 fn memory_estimate_follows_the_counts() {
     let limits = RateLimiter::new(test_limit_rules());
     limits
-        .try_add_subscription("ann", "a", START_TIME_MS)
+        .try_add_subscription("ann", &"a".into(), None, START_TIME_MS)
         .unwrap();
     assert!(limits.memory_bytes() > 0);
     limits.remove_subscription("ann", "a");

@@ -16,6 +16,7 @@ pub(super) enum AttemptResult {
     MissedJoin,
     UncertainRooms,
     ClassChanged,
+    SubscriptionLimit,
     InvalidOffset,
     HistoryIncomplete,
     ReplayTooLarge,
@@ -26,7 +27,7 @@ pub(super) enum AttemptResult {
 }
 
 /// The outcome and reason labels of each result.
-const LABELS: [(AttemptResult, [&str; 2]); 14] = [
+const LABELS: [(AttemptResult, [&str; 2]); 15] = [
     (AttemptResult::Recovered, ["recovered", "none"]),
     (AttemptResult::NoRecord, ["failed", "no_record"]),
     (AttemptResult::OtherUser, ["failed", "other_user"]),
@@ -34,6 +35,10 @@ const LABELS: [(AttemptResult, [&str; 2]); 14] = [
     (AttemptResult::MissedJoin, ["failed", "missed_join"]),
     (AttemptResult::UncertainRooms, ["failed", "uncertain_rooms"]),
     (AttemptResult::ClassChanged, ["failed", "class_changed"]),
+    (
+        AttemptResult::SubscriptionLimit,
+        ["failed", "subscription_limit"],
+    ),
     (AttemptResult::InvalidOffset, ["failed", "invalid_offset"]),
     (
         AttemptResult::HistoryIncomplete,

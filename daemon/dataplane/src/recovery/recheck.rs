@@ -3,6 +3,8 @@
 //! **Invariant:** a node records a command before it applies it to its sockets, and a returning client
 //! is checked again after its socket exists. One of the two therefore sees the other.
 
+use std::sync::Arc;
+
 use tidings_common::clock::now_ms;
 use tidings_protocol::reason::Reason;
 
@@ -87,7 +89,32 @@ impl RecoveryService {
             }
         }
         returning.is_record_outdated |= has_new_permissions || !cut_short.is_empty();
-        Ok(RecoveryStartMode::ResumeFromRecord(returning))
+        Ok(self.reserve_subscriptions(returning, handler).await)
+    }
+
+    /// Starts a client as a new one if its user has since subscribed to so many other rooms that its
+    /// own no longer fit.
+    async fn reserve_subscriptions(
+        &self,
+        mut returning: Box<ReturningClient>,
+        handler: &dyn ApplicationHandler,
+    ) -> RecoveryStartMode {
+        let rooms = returning.rooms.iter().map(String::as_str);
+        let subscribed: Vec<Arc<str>> = rooms
+            .filter(|room| returning.join_log.granting_channels(room).is_some())
+            .map(Arc::from)
+            .collect();
+        let user = returning.identity_if_recovery_fails.user.clone();
+        if let Some(user) = user.filter(|_| !subscribed.is_empty()) {
+            returning.room_reservation = handler.reserve_recovered_rooms(user, subscribed).await;
+            if returning.room_reservation.is_none() {
+                self.metrics
+                    .record(&returning, AttemptResult::SubscriptionLimit);
+                self.release_taken_over_record(&returning, false).await;
+                return self.start_new_recovery_record(returning.client_reported_offset);
+            }
+        }
+        RecoveryStartMode::ResumeFromRecord(returning)
     }
 
     /// Returns the rooms that a client was removed from while offline, or why it cannot recover.

@@ -13,7 +13,7 @@ use crate::{
         slot::{Position, SlotNo},
     },
     event::RESERVED_ROOM_PREFIX,
-    handler::AdmittedClient,
+    handler::{AdmittedClient, RoomReservation},
     login::JoinLog,
 };
 
@@ -30,6 +30,8 @@ pub(crate) struct ReturningClient {
     pub(crate) limit_key: Option<Arc<str>>,
     pub(crate) rooms: Vec<String>,
     pub(crate) join_log: JoinLog,
+    /// Keeps the user's other clients from taking the place of its subscriptions.
+    pub(crate) room_reservation: Option<RoomReservation>,
     pub(crate) catch_ups: Option<CatchUpLog>,
     pub(crate) saved_cursor: SavedCursor,
     /// Whether the client gets an emit through each of its rooms, to tell subscriptions apart.

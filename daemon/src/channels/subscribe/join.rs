@@ -28,7 +28,8 @@ impl ChannelHandler {
                 format!("earlier events need history = true in the channel {name:?}"),
             ));
         }
-        if self.needs_peer_rooms(context, &request) {
+        let assigned = self.assigned_rooms(context);
+        if self.needs_peer_rooms(context, &request, &assigned) {
             self.wait_for_peer_rooms(context, request);
             return Ok(());
         }
@@ -36,7 +37,7 @@ impl ChannelHandler {
             removed.extend(context.socket.join_log.lost_rooms(LossReason::Removed));
             request.lost_rooms = request.take_rooms(|room| removed.contains(room));
         }
-        self.reserve_rooms(context, &mut request)?;
+        self.reserve_rooms(context, &mut request, &assigned)?;
         report_rejected_values(context, &request);
         request.ticket = context.request_ticket();
 
@@ -67,18 +68,31 @@ impl ChannelHandler {
         Ok(())
     }
 
+    /// Returns the channels' rooms that a backend, a hook or the login has given a socket. They never
+    /// count against the subscription limit.
+    fn assigned_rooms<'a>(&self, context: &SocketContext<'a>) -> HashSet<&'a Arc<str>> {
+        let socket = &context.socket;
+        let is_assigned = |room: &&Arc<str>| {
+            socket.join_log.granting_channels(room).is_none()
+                && self.is_channel_room(socket.namespace, room)
+        };
+        context.rooms.iter().filter(is_assigned).collect()
+    }
+
     /// Counts a request's new rooms against the subscription limit and the memory budget.
     fn reserve_rooms(
         &self,
         context: &mut SocketContext<'_>,
         request: &mut SubscribeRequest,
+        assigned: &HashSet<&Arc<str>>,
     ) -> StepResult {
         let (budget, own_rooms, mut added) = (context.memory_budget, context.rooms, Vec::new());
         let subscriber = self.subscriber(context);
-        let (quota, lookup) = (&mut subscriber.quota, &mut subscriber.peer_lookup);
+        let (quota, lookup) = (&mut subscriber.quota, &subscriber.peer_lookup);
+        let peers = lookup.as_ref().and_then(|it| it.response.as_ref());
         request.reject("subscription_limit", |rooms| {
             quota
-                .try_add(rooms, lookup.as_mut().and_then(|it| it.response.as_mut()))
+                .try_add(rooms, |room| assigned.contains(room), peers)
                 .map(|new| added.extend(new))
                 .err()
                 .map(|it| it.to_string())

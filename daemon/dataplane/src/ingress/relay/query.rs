@@ -3,7 +3,7 @@
 //! Each runs concurrently on this node and on all live peers. Results list the peers that did not
 //! respond. Those about sockets and rooms also list the dead nodes if `confirmation` needs them.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -134,18 +134,22 @@ impl ClusterQueries {
         }
     }
 
-    /// Asks all peers which of the distinct `rooms` a user has subscribed to. A peer of an earlier
-    /// release counts as unresponsive.
+    /// Asks all peers for the rooms that a user has subscribed to, and at least for the distinct
+    /// `rooms`. A peer of an earlier release counts as unresponsive.
     pub async fn match_subscriptions(
         &self,
         user: Arc<str>,
         rooms: Vec<Arc<str>>,
+        timeout: Duration,
     ) -> PeerSubscriptions {
         let Some(cluster) = self.peers.cluster() else {
             return PeerSubscriptions::default();
         };
-        let request = PeerRequest::MatchSubscriptions { user, rooms };
-        let (responses, unresponsive) = request_all_peers(cluster, &request).await;
+        let (peers, request) = (
+            cluster.live_peer_names(),
+            PeerRequest::MatchSubscriptions { user, rooms },
+        );
+        let (responses, unresponsive) = request_peers(cluster, &peers, &request, timeout).await;
         PeerSubscriptions::merge(responses, unresponsive.is_empty())
     }
 

@@ -50,7 +50,7 @@ fn standalone_node_has_nothing_to_sync() {
     let limits = RateLimiter::new(test_limit_rules());
     count_allowed_events(&limits, 3, START_TIME_MS);
     limits
-        .try_add_subscription("ann", "a", START_TIME_MS)
+        .try_add_subscription("ann", &"a".into(), None, START_TIME_MS)
         .unwrap();
     assert_eq!(limits.take_unsynced_counts(START_TIME_MS), []);
 }
@@ -80,7 +80,7 @@ fn sync_task_is_woken_only_by_changes() {
         assert!(!is_woken());
     }
     limits
-        .try_add_subscription("ann", "a", START_TIME_MS)
+        .try_add_subscription("ann", &"a".into(), None, START_TIME_MS)
         .unwrap();
     assert!(is_woken());
     limits.remove_subscription("ann", "a");
@@ -92,7 +92,7 @@ fn existing_counts_are_synced_when_enabled() {
     let limits = RateLimiter::new(test_limit_rules());
     count_allowed_events(&limits, 2, START_TIME_MS);
     limits
-        .try_add_subscription("ann", "a", START_TIME_MS)
+        .try_add_subscription("ann", &"a".into(), None, START_TIME_MS)
         .unwrap();
     limits.enable_peer_sync();
     let all = [
@@ -202,27 +202,35 @@ fn peer_counts_are_kept_only_for_known_keys_and_expire() {
 #[test]
 fn subscriptions_of_all_nodes_count_together() {
     let (a, b) = (clustered_rate_limiter(), clustered_rate_limiter());
-    a.try_add_subscription("ann", "1", START_TIME_MS).unwrap();
-    b.try_add_subscription("ann", "1", START_TIME_MS).unwrap();
+    a.try_add_subscription("ann", &"1".into(), None, START_TIME_MS)
+        .unwrap();
+    b.try_add_subscription("ann", &"1".into(), None, START_TIME_MS)
+        .unwrap();
     sync_both_ways(&a, &b, START_TIME_MS);
-    a.try_add_subscription("ann", "2", START_TIME_MS).unwrap();
-    a.try_add_subscription("ann", "3", START_TIME_MS).unwrap();
+    a.try_add_subscription("ann", &"2".into(), None, START_TIME_MS)
+        .unwrap();
+    a.try_add_subscription("ann", &"3".into(), None, START_TIME_MS)
+        .unwrap();
     sync_both_ways(&a, &b, START_TIME_MS);
-    assert_eq!(a.try_add_subscription("ann", "2", START_TIME_MS), Ok(false));
-    a.try_add_subscription("ann", "4", START_TIME_MS)
+    assert_eq!(
+        a.try_add_subscription("ann", &"2".into(), None, START_TIME_MS),
+        Ok(false)
+    );
+    a.try_add_subscription("ann", &"4".into(), None, START_TIME_MS)
         .unwrap_err();
-    b.try_add_subscription("ann", "2", START_TIME_MS)
+    b.try_add_subscription("ann", &"2".into(), None, START_TIME_MS)
         .unwrap_err();
     a.remove_subscription("ann", "3");
     sync_both_ways(&a, &b, START_TIME_MS);
-    b.try_add_subscription("ann", "2", START_TIME_MS).unwrap();
+    b.try_add_subscription("ann", &"2".into(), None, START_TIME_MS)
+        .unwrap();
 }
 
 #[test]
 fn subscription_counts_are_resent_to_peers_until_they_reach_zero() {
     let limits = clustered_rate_limiter();
     limits
-        .try_add_subscription("ann", "1", START_TIME_MS)
+        .try_add_subscription("ann", &"1".into(), None, START_TIME_MS)
         .unwrap();
     let mut times = 0;
     for turn in 0..4 * SYNC_INTERVALS_PER_FULL_RESEND as u64 {
@@ -237,7 +245,7 @@ fn subscription_counts_are_resent_to_peers_until_they_reach_zero() {
         [build_count_update(b"sann", &[])]
     );
     limits
-        .try_add_subscription("ann", "1", START_TIME_MS)
+        .try_add_subscription("ann", &"1".into(), None, START_TIME_MS)
         .unwrap();
     limits.remove_subscription("ann", "1");
     assert_eq!(limits.take_unsynced_counts(START_TIME_MS), []);
@@ -249,19 +257,19 @@ fn subscription_counts_are_resent_to_peers_until_they_reach_zero() {
 fn remote_subscriptions_survive_a_brief_unsubscribe() {
     let limits = clustered_rate_limiter();
     limits
-        .try_add_subscription("ann", "1", START_TIME_MS)
+        .try_add_subscription("ann", &"1".into(), None, START_TIME_MS)
         .unwrap();
     limits.take_unsynced_counts(START_TIME_MS);
     limits.apply_remote_counts(b"sann", &[(30_000, 3)], START_TIME_MS);
     limits.remove_subscription("ann", "1");
     limits
-        .try_add_subscription("ann", "2", START_TIME_MS)
+        .try_add_subscription("ann", &"2".into(), None, START_TIME_MS)
         .unwrap();
     limits
-        .try_add_subscription("ann", "3", START_TIME_MS)
+        .try_add_subscription("ann", &"3".into(), None, START_TIME_MS)
         .unwrap_err();
     limits
-        .try_add_subscription("ann", "3", START_TIME_MS + 30_000)
+        .try_add_subscription("ann", &"3".into(), None, START_TIME_MS + 30_000)
         .unwrap();
 }
 

@@ -157,6 +157,7 @@ impl RecoveryService {
         let has_other_login = last_session.as_deref() != admission.session_id.as_deref()
             || saved.device.as_deref() != admission.login.as_ref().and_then(|it| it.device_key());
         Ok(Some(ReturningClient {
+            room_reservation: None,
             last_session,
             last_device: saved.device.map(String::from),
             limit_key: saved.limit_key,

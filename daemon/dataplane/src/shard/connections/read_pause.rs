@@ -14,6 +14,8 @@ pub(crate) struct ReadPause {
     awaits_connect_task_start: bool,
     /// Earliest time at which reading may resume.
     earliest_resume_at: Option<Instant>,
+    /// The time until which the handler holds the input back.
+    handler_deadline: Option<Instant>,
     /// Buffered input, in order.
     unread_input: VecDeque<UnreadInput>,
 }
@@ -32,11 +34,18 @@ impl ReadPause {
         self.earliest_resume_at = self.earliest_resume_at.max(Some(at));
     }
 
+    pub(crate) fn replace_handler_deadline(&mut self, at: Instant) -> Option<Instant> {
+        self.handler_deadline.replace(at)
+    }
+
     /// Returns whether no reason to pause remains.
     pub(crate) fn is_over(&self, now: Instant) -> bool {
         !self.awaits_server_queue_space
             && !self.awaits_connect_task_start
-            && self.earliest_resume_at.is_none_or(|at| at <= now)
+            && self
+                .earliest_resume_at
+                .max(self.handler_deadline)
+                .is_none_or(|at| at <= now)
     }
 
     /// Moves `input` to the end of the buffer.
@@ -59,6 +68,7 @@ impl ReadPause {
         self.awaits_connect_task_start
             && !self.awaits_server_queue_space
             && self.earliest_resume_at.is_none()
+            && self.handler_deadline.is_none()
             && self.has_pending_post()
     }
 }

@@ -91,9 +91,10 @@ async fn run_namespace_connect(
             .borrow_mut()
             .apply_admission_decision(connection, &namespace, outcome)?;
         let entered = (namespace.clone(), auth.clone(), extensions);
-        let (socket, returning) = state
+        let (socket, mut returning) = state
             .borrow_mut()
             .create_socket(connection, entered, admission, start)?;
+        let _room_reservation = returning.as_mut().and_then(|it| it.room_reservation.take());
         let missed = match returning {
             None => {
                 state.borrow_mut().write_recovery_record(socket);

@@ -191,6 +191,8 @@ impl ShardState {
                     // Not tied to the connection: the request completes even if that closes.
                     self.job_backlog.submit(job, None, &self.connections);
                 }
+                Effect::PauseReading(duration) => self.set_handler_pause(key, Some(duration)),
+                Effect::ResumeReading => self.set_handler_pause(key, None),
                 Effect::RunCallback(decision) => {
                     self.call_handler_from(key.index, decision, origin)
                 }

@@ -52,6 +52,12 @@ impl ShardState {
         let socket = &self.sockets[key.index];
         if change == JoinChange::Added && socket.is_connected() {
             self.send_latest_conflated_value(key.index, socket.namespace, room);
+        } else if *grantor == Grantor::Backend
+            && change == JoinChange::Granted
+            && socket.handler_state.is_some()
+        {
+            let handler = self.data_plane.client_handler.clone();
+            self.call_handler(key.index, |context| handler.on_room_assigned(context, room));
         }
         Some(change)
     }

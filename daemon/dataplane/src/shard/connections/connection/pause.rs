@@ -70,6 +70,19 @@ impl ConnectionTable {
         }
     }
 
+    /// Pauses reading until `at`, which replaces the time that the handler has set before.
+    pub(crate) fn pause_reading_for_handler(
+        &mut self,
+        key: ConnectionKey,
+        at: Instant,
+        timers: &mut Timers,
+    ) {
+        if let Some(pause) = self.pause_reading(key) {
+            let earlier = pause.replace_handler_deadline(at);
+            timers.rearm(TimerKey::ResumeReading(key), earlier, Some(at));
+        }
+    }
+
     /// Ends a pause for which no reason remains, and returns the input that it has buffered.
     pub(crate) fn try_end_read_pause(
         &mut self,

@@ -4,13 +4,19 @@
 //! resumes. A pause starts after the event that reached the limit; input that was read along with
 //! it is buffered in its `ReadPause`.
 
-use std::{collections::VecDeque, time::Instant};
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
 
 use tidings_protocol::reason::Reason;
 
 use crate::{
     linked_servers::message::ClientNumber,
-    shard::{keys::ConnectionKey, state::ShardState},
+    shard::{
+        keys::{ConnectionKey, SocketKey},
+        state::ShardState,
+    },
 };
 
 impl ShardState {
@@ -21,6 +27,20 @@ impl ShardState {
             self.try_resume_reading(key, Instant::now());
             // A poll response may have been held back for the POST.
             self.outboxes().schedule_flush(key);
+        }
+    }
+
+    /// Pauses a socket's connection for at most `duration`, or else ends that pause after this turn.
+    pub(in crate::shard) fn set_handler_pause(
+        &mut self,
+        key: SocketKey,
+        duration: Option<Duration>,
+    ) {
+        let connection = self.sockets[key.index].connection_key;
+        if duration.is_some() || self.connections.is_reading_paused(connection) {
+            let until = Instant::now() + duration.unwrap_or_default();
+            self.connections
+                .pause_reading_for_handler(connection, until, &mut self.timers);
         }
     }
 
