@@ -3,11 +3,14 @@
 //!
 //! A client that floods the node can neither flood the log nor make it use more memory.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{
+    Once,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
 use parking_lot::Mutex;
 
-use crate::utf8::truncate_utf8;
+use crate::{clock::now_ms, utf8::truncate_utf8};
 
 /// Minimum time between two log lines.
 const LOG_INTERVAL_MS: u64 = 60_000;
@@ -33,6 +36,59 @@ pub struct LogSummary {
     pub occurrence_count: u64,
     /// Description of one of the counted occurrences, shown as an example.
     pub example_message: String,
+}
+
+/// The state of one use of [`warn_throttled!`](crate::warn_throttled).
+pub struct ThrottledWarning {
+    throttle: LogThrottle,
+    log: fn(LogSummary),
+    registration: Once,
+}
+
+/// The warnings that have occurred, and so may have suppressed occurrences.
+static WARNINGS: Mutex<Vec<&ThrottledWarning>> = Mutex::new(Vec::new());
+
+/// Logs a warning that can recur for each client, room or event: at most once a minute, with the
+/// `count` of its occurrences, and optionally with one field that describes one of them.
+#[macro_export]
+macro_rules! warn_throttled {
+    ($($field:ident = $value:expr,)? $message:literal $(,)?) => {{
+        static WARNING: $crate::log_throttle::ThrottledWarning =
+            $crate::log_throttle::ThrottledWarning::new(|summary| {
+                let count = summary.occurrence_count;
+                ::tracing::warn!(count, $($field = %summary.example_message,)? $message);
+            });
+        WARNING.record(|| <[String]>::concat(&[$($value.to_string())?]));
+    }};
+}
+
+impl ThrottledWarning {
+    /// Creates a warning that `log` writes.
+    pub const fn new(log: fn(LogSummary)) -> Self {
+        Self {
+            throttle: LogThrottle::new(),
+            log,
+            registration: Once::new(),
+        }
+    }
+
+    /// Counts one occurrence, and logs it unless the last line is too recent.
+    pub fn record(&'static self, example: impl FnOnce() -> String) {
+        self.registration.call_once(|| WARNINGS.lock().push(self));
+        if let Some(summary) = self.throttle.record_occurrence(now_ms(), example) {
+            (self.log)(summary);
+        }
+    }
+}
+
+/// Logs the occurrences that [`warn_throttled!`](crate::warn_throttled) has suppressed. Call this
+/// every few seconds.
+pub fn log_suppressed_warnings(now_ms: u64) {
+    for warning in WARNINGS.lock().iter() {
+        if let Some(summary) = warning.throttle.take_due_summary(now_ms) {
+            (warning.log)(summary);
+        }
+    }
 }
 
 impl LogThrottle {
@@ -157,5 +213,19 @@ mod tests {
             .record_occurrence(NOW_MS, || "ä".repeat(MAX_EXAMPLE_BYTES))
             .unwrap();
         assert_eq!(logged.example_message.len(), MAX_EXAMPLE_BYTES);
+    }
+
+    #[test]
+    fn suppressed_warnings_are_logged_later_with_their_count() {
+        static COUNTS: Mutex<Vec<u64>> = Mutex::new(Vec::new());
+        static WARNING: ThrottledWarning =
+            ThrottledWarning::new(|summary| COUNTS.lock().push(summary.occurrence_count));
+        for _ in 0..100 {
+            WARNING.record(String::new);
+        }
+        log_suppressed_warnings(now_ms());
+        assert_eq!(*COUNTS.lock(), [1]);
+        log_suppressed_warnings(now_ms() + LOG_INTERVAL_MS);
+        assert_eq!(*COUNTS.lock(), [1, 99]);
     }
 }

@@ -252,7 +252,7 @@ fn to_connect_error(error: AuthError, request: &ConnectRequest) -> ConnectError 
             ConnectError::Permanent { message, data }
         }
         AuthError::SessionLookupFailed(error) => {
-            tracing::warn!(%error, "failed to look up a session");
+            tidings_common::warn_throttled!(error = error, "failed to look up a session");
             ConnectError::Transient(Reason::Unavailable)
         }
         AuthError::Unavailable => ConnectError::Transient(Reason::Unavailable),

@@ -246,9 +246,8 @@ fn to_event_error(snapshots: &SnapshotReader, find: &FindQuery, error: &FindErro
             snapshot_unavailable_error()
         }
         FindError::ResultTooLarge(_) => {
-            tracing::error!(
+            tidings_common::warn_throttled!(
                 collection = find.collection,
-                bytes = find.max_result_bytes,
                 "a snapshot is larger than half of limits.outbox; its channel needs a lower \
                  snapshot.limit, or fewer snapshot.fields"
             );

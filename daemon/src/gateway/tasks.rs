@@ -96,7 +96,7 @@ pub(super) async fn publish_emits_from_handlers(
         };
         let result = publish.await;
         if let Err(error) = &result {
-            tracing::warn!(%error, "a handler's emit was rejected");
+            tidings_common::warn_throttled!(error = error, "a handler's emit was rejected");
         }
         if let Some((reply, socket)) = reply {
             socket.send(vec![reply(result.is_ok())]).await;
@@ -126,6 +126,7 @@ pub(super) async fn run_housekeeping(
             }
             _ = load.tick() => {
                 rejection_log::log_suppressed_rejections();
+                tidings_common::log_throttle::log_suppressed_warnings(now_ms());
                 tidings_common::tail::expire_watches(std::time::Instant::now());
                 if let Some(cluster) = node.relay.cluster() {
                     cluster.set_client_count(node.connection_count());

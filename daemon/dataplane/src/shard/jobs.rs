@@ -61,7 +61,9 @@ impl JobBacklog {
         connections: &ConnectionTable,
     ) -> bool {
         if self.jobs.len() >= MAX_BACKLOG_JOBS {
-            tracing::warn!("the control plane is overloaded; a client's request was dropped");
+            tidings_common::warn_throttled!(
+                "the control plane is overloaded; a client's request was dropped"
+            );
             return false;
         }
         self.jobs.push_back(QueuedJob {

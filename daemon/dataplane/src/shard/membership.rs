@@ -12,7 +12,7 @@ use super::{
     context::DataPlane,
     delivery::DeliveryState,
     keys::{SocketIndex, SocketKey},
-    rooms::{JoinOutcome, LeaveOutcome, MAX_ROOMS_PER_SOCKET, Rooms},
+    rooms::{JoinOutcome, LeaveOutcome, Rooms},
     sockets::SocketTable,
     timers::Timers,
 };
@@ -179,12 +179,9 @@ impl Memberships<'_> {
         let (namespace, name) = (socket.namespace, &socket.namespace_name);
         let plane = &self.data_plane;
         let joined = self.rooms.join(namespace, room, index);
-        if joined == JoinOutcome::TooManyRooms && self.rooms.rejected_join_count().is_power_of_two()
-        {
-            let (socket, limit) = (&*socket.id, MAX_ROOMS_PER_SOCKET);
-            tracing::warn!(
-                socket,
-                limit,
+        if joined == JoinOutcome::TooManyRooms {
+            tidings_common::warn_throttled!(
+                socket = socket.id,
                 "a join was refused: the socket is in too many rooms"
             );
         }

@@ -5,5 +5,5 @@ mod members;
 
 pub(super) use self::{
     interest_barrier::{BarrierAction, BarrierPollResult, LossNotice, PeerAckBarrier},
-    members::{JoinOutcome, LeaveOutcome, MAX_ROOMS_PER_SOCKET, Rooms},
+    members::{JoinOutcome, LeaveOutcome, Rooms},
 };

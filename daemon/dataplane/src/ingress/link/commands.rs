@@ -302,8 +302,8 @@ impl<H: LinkThread> RequestHandler<H> {
         let node = self.local_node.clone();
         tokio::spawn(async move {
             if !relay.wait_for_barrier(&node).await {
-                tracing::warn!(
-                    backend = &*server.info.name,
+                tidings_common::warn_throttled!(
+                    backend = server.info.name,
                     "a node has not confirmed a barrier in time; the linked server may miss its events"
                 );
             }
@@ -428,7 +428,10 @@ impl<H: LinkThread> RequestHandler<H> {
                 let pending = match pending.wait_for_start().await {
                     Ok(pending) => pending,
                     Err(error) => {
-                        return tracing::warn!(%error, "failed to send a linked server's emit");
+                        return tidings_common::warn_throttled!(
+                            error = error,
+                            "failed to send a linked server's emit"
+                        );
                     }
                 };
                 let on_progress = |progress| match progress {

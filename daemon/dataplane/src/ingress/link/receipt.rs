@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use tidings_common::{clock::now_ms, log_throttle::LogThrottle};
-
 use crate::{
     hub::{EmitError, publish::PendingEmit},
     ingress::sender::Submitted,
@@ -33,13 +31,10 @@ impl Receipt {
 
     /// Waits for an emit's commit, and logs a failure.
     pub(super) async fn send_after_commit(self, pending: Submitted<PendingEmit>) {
-        static FAILURE_LOG: LogThrottle = LogThrottle::new();
         let Err(error) = pending.wait_for_commit().await else {
             return self.send(None);
         };
-        if let Some(summary) = FAILURE_LOG.record_occurrence(now_ms(), String::new) {
-            tracing::warn!(%error, count = summary.occurrence_count, "failed to commit a linked server's emit");
-        }
+        tidings_common::warn_throttled!(error = error, "failed to commit a linked server's emit");
         self.fail(&error);
     }
 }

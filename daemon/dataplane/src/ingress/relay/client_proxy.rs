@@ -344,7 +344,10 @@ impl ClientProxy {
         let _ = holder.mailbox.send(lookup).await;
         let options = options.await.ok().flatten().ok_or(Rejection::UnknownSid)?;
         let (socket_pair_end, stream) = create_socket_pair().map_err(|error| {
-            tracing::warn!(%error, "failed to create a socket pair for a proxied WebSocket");
+            tidings_common::warn_throttled!(
+                error = error,
+                "failed to create a socket pair for a proxied WebSocket"
+            );
             Rejection::Unavailable
         })?;
         let per_message_deflate = options

@@ -17,7 +17,10 @@ impl ClusterRelay {
         };
         for bytes in frames {
             if let Err(error) = self.apply_frame(&local, from, bytes).await {
-                tracing::warn!(peer = %from.name, %error, "failed to decode a frame forwarded by a peer");
+                tidings_common::warn_throttled!(
+                    error = format_args!("{}: {error}", from.name),
+                    "failed to decode a frame forwarded by a peer"
+                );
             }
         }
     }

@@ -109,6 +109,11 @@ async fn write_records(store: &Store, records: Vec<ReplicatedRecord>) -> Result<
     let storing = store.merge_peer_records(records, now_ms(), true);
     // A join or connect that follows the command must not fall into the same millisecond.
     let (stored, ()) = tokio::join!(storing, tokio::time::sleep(Duration::from_millis(1)));
-    let warn = |error: &_| tracing::warn!(%error, "failed to store a command; offline clients may miss it");
+    let warn = |error: &tidings_storage::StoreError| {
+        tidings_common::warn_throttled!(
+            error = error,
+            "failed to store a command; offline clients may miss it"
+        )
+    };
     stored.map(drop).inspect_err(warn)
 }

@@ -76,7 +76,7 @@ impl RecoveryService {
                 RecordWriteOutcome::TransientFailure(Reason::ShuttingDown)
             }
             Err(error) => {
-                tracing::warn!(%error, "failed to write a recovery record");
+                tidings_common::warn_throttled!(error = error, "failed to write a recovery record");
                 RecordWriteOutcome::NotCommitted { room_subscriptions }
             }
         }

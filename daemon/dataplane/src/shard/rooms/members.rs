@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Maximum number of rooms that one socket can be in.
-pub(crate) const MAX_ROOMS_PER_SOCKET: usize = 200_000;
+const MAX_ROOMS_PER_SOCKET: usize = 200_000;
 
 /// Number of a socket's memberships that are searched linearly. Most sockets have no more, and so
 /// need no index.
@@ -70,8 +70,6 @@ pub struct Rooms {
     memberships_by_socket: Vec<Vec<Membership>>,
     /// Index of a room in a socket's memberships, for entries beyond `MAX_LINEAR_SCAN_MEMBERSHIPS`.
     membership_position_index: HashMap<(SocketIndex, u32), usize>,
-    /// Number of joins refused at a socket's room limit.
-    rejected_join_count: u64,
     membership_count: usize,
 }
 
@@ -93,7 +91,6 @@ impl Rooms {
         }
         let membership_slot = self.memberships_by_socket[socket as usize].len();
         if membership_slot >= MAX_ROOMS_PER_SOCKET {
-            self.rejected_join_count += 1;
             return JoinOutcome::TooManyRooms;
         }
         let index = existing.unwrap_or_else(|| self.insert_room(namespace, name));
@@ -250,11 +247,6 @@ impl Rooms {
             .rooms_of_socket(socket)
             .filter(|room| ***room != *BROADCAST_ROOM);
         rooms.cloned().collect()
-    }
-
-    /// Returns the number of joins refused so far at a socket's room limit.
-    pub(crate) fn rejected_join_count(&self) -> u64 {
-        self.rejected_join_count
     }
 
     /// Returns the index of `room` in a socket's memberships.

@@ -217,8 +217,9 @@ impl ShardState {
         }) {
             return false;
         }
-        let room = RoomName::new(room)
-            .inspect_err(|error| tracing::warn!(%error, "failed to join a socket to a room"));
+        let room = RoomName::new(room).inspect_err(|error| {
+            tidings_common::warn_throttled!(error = error, "failed to join a socket to a room")
+        });
         let Ok(room) = room else {
             return false;
         };
@@ -266,7 +267,9 @@ impl ShardState {
         let (plane, shard) = (&self.data_plane, &self.data_plane.shards[self.index]);
         let reply = reply.map(|it| (it, shard.effect_sender(key, self.removal_log.ticket())));
         if let Err(error) = plane.handler_emit_tx.try_send(HandlerEmit { emit, reply }) {
-            tracing::warn!("the handlers' emit queue is full; an emit was dropped");
+            tidings_common::warn_throttled!(
+                "the handlers' emit queue is full; an emit was dropped"
+            );
             if let Some((reply, _)) = error.into_inner().reply {
                 self.apply_effects(key, vec![reply(false)]);
             }

@@ -74,7 +74,9 @@ impl ShardState {
     /// Handles a packet that a server sends to a client.
     fn handle_server_packet(&mut self, key: ConnectionKey, packet: Packet, volatile: bool) {
         let Ok(envelope) = socket::decode_envelope(&packet.text) else {
-            return tracing::warn!("ignored an invalid packet from a linked server");
+            return tidings_common::warn_throttled!(
+                "ignored an invalid packet from a linked server"
+            );
         };
         let room_index = &self.data_plane.room_index;
         let Some(index) = self
