@@ -229,10 +229,8 @@ impl Hub {
         Ok(namespace)
     }
 
-    /// Returns the bitmask of shards with members in any of `rooms`. A name that looks like a
-    /// socket id selects all shards.
+    /// Returns the bitmask of shards with members in any of `rooms`.
     pub(crate) fn shard_mask_for_rooms(&self, namespace: NamespaceId, rooms: &[Arc<str>]) -> u64 {
-        let every = u64::MAX >> (64 - self.shards.len());
         // Include shards with pending joins: a linked server may join a socket to a room and emit
         // to it right away.
         let joining = self.shards.iter().enumerate();
@@ -240,10 +238,8 @@ impl Hub {
             mask | u64::from(shard.metrics.has_pending_room_joins()) << index
         });
         rooms.iter().fold(joining, |mask, room| {
-            mask | match crate::ids::node_name_hash_of_socket_id(room) {
-                Some(_) => every,
-                None => self.room_index.shards_by_room.shard_mask(namespace, room),
-            }
+            mask | self.room_index.shards_by_room.shard_mask(namespace, room)
+                | self.room_index.shards_by_socket_id.shard_mask(room)
         })
     }
 

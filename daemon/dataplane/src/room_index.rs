@@ -5,6 +5,7 @@ mod latest_values;
 pub(crate) mod namespaces;
 mod presence;
 mod registry;
+mod socket_ids;
 mod value_contents;
 
 pub(crate) use latest_values::{LatestValue, LatestValues};
@@ -13,7 +14,10 @@ pub(crate) use presence::{
     PeerSyncProgress, Presence, PresenceChangePage, PresenceEvent, UserInRoom,
 };
 pub(crate) use registry::RoomRegistry;
+pub(crate) use socket_ids::SocketIdRegistry;
 pub(crate) use value_contents::ValueContent;
+
+use std::sync::Arc;
 
 use crate::event::EncodedEmit;
 
@@ -22,6 +26,7 @@ use crate::event::EncodedEmit;
 pub struct RoomIndex {
     /// The shards that have members in each room.
     pub shards_by_room: RoomRegistry,
+    pub(crate) shards_by_socket_id: Arc<SocketIdRegistry>,
     /// The latest value of each conflated room.
     pub(crate) latest_values: LatestValues,
     deleted_values: deleted_values::DeletedValues,
@@ -35,6 +40,7 @@ impl RoomIndex {
     pub fn new(max_last_value_bytes: usize) -> Self {
         Self {
             shards_by_room: RoomRegistry::default(),
+            shards_by_socket_id: Arc::default(),
             latest_values: LatestValues::new(max_last_value_bytes),
             deleted_values: deleted_values::DeletedValues::default(),
             namespaces: Namespaces::default(),

@@ -29,6 +29,7 @@ use slab::Slab;
 use tokio::sync::oneshot;
 
 use self::name_index::NameIndex;
+use crate::room_index::SocketIdRegistry;
 use crate::{
     event::{AckRequest, NamespaceId},
     recovery::socket_state::RecoveryState,
@@ -59,6 +60,9 @@ pub(crate) struct SocketTable {
     index_by_id: HashMap<Arc<str>, SocketIndex>,
     /// The sockets whose entry in `index_by_id` a newer one has taken.
     predecessors_by_id: NameIndex,
+    /// Lists this shard for each key of `index_by_id`.
+    node_ids: Arc<SocketIdRegistry>,
+    shard: usize,
     /// Sockets by user. A socket's user and session never change.
     by_user: NameIndex,
     by_session: NameIndex,
@@ -76,9 +80,11 @@ pub(crate) struct SocketTable {
     scan_count: std::cell::Cell<usize>,
 }
 
-impl Default for SocketTable {
-    fn default() -> Self {
+impl SocketTable {
+    pub(super) fn new(node_ids: Arc<SocketIdRegistry>, shard: usize) -> Self {
         Self {
+            node_ids,
+            shard,
             slab: Slab::with_capacity(INITIAL_TABLE_CAPACITY),
             index_by_id: HashMap::new(),
             predecessors_by_id: NameIndex::default(),
@@ -92,9 +98,7 @@ impl Default for SocketTable {
             scan_count: Default::default(),
         }
     }
-}
 
-impl SocketTable {
     /// Adds a socket and returns its index.
     pub(super) fn insert(&mut self, mut socket: Socket) -> SocketIndex {
         socket.generation = self.next_generation();
@@ -273,6 +277,7 @@ impl SocketTable {
     }
 
     fn add_to_id_index(&mut self, id: &Arc<str>, index: SocketIndex) {
+        self.node_ids.add(id, self.shard);
         if let Some(predecessor) = self.index_by_id.insert(id.clone(), index) {
             self.predecessors_by_id.insert(Some(id), predecessor);
         }
@@ -281,6 +286,7 @@ impl SocketTable {
     fn remove_from_id_index(&mut self, id: &str, index: SocketIndex) {
         if self.index_by_id.get(id) == Some(&index) {
             self.index_by_id.remove(id);
+            self.node_ids.remove(id, self.shard);
         } else {
             self.predecessors_by_id.remove(Some(id), index);
         }

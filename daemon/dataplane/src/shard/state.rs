@@ -116,13 +116,13 @@ impl ShardState {
         let limits = OutboxLimits::new(settings.max_outbox_bytes, settings.max_backlog_bytes);
         Self {
             connections: ConnectionTable::new(settings.max_payload_bytes, limits),
+            sockets: SocketTable::new(data_plane.room_index.shards_by_socket_id.clone(), index),
             recovery_tracker: RecoveryTracker::new(data_plane.clone()),
             job_backlog: JobBacklog::new(data_plane.control_plane_job_tx.clone(), wake.clone()),
             data_plane,
             index,
             metrics,
             counters: LocalCounters::default(),
-            sockets: SocketTable::default(),
             rooms: Rooms::default(),
             removal_log: RemovalLog::default(),
             overtaking_commands: OvertakingCommands::default(),

@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn selection_scans_only_for_everybody() {
-        let (mut table, mut rooms) = (SocketTable::default(), Rooms::default());
+        let (mut table, mut rooms) = (SocketTable::new(Default::default(), 0), Rooms::default());
         for (id, user, namespace, room) in [
             ("s0", "ann", 0, "a"),
             ("s1", "ann", 1, "a"),
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn socket_is_found_until_it_is_removed_even_if_another_takes_its_id() {
-        let mut table = SocketTable::default();
+        let mut table = SocketTable::new(Default::default(), 0);
         let mut left = vec![
             table.insert(socket("s", "ann", 0)),
             table.insert(socket("s", "ann", 0)),
