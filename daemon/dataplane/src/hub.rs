@@ -29,6 +29,7 @@ use std::{
 
 pub use crate::event::IDEMPOTENCY_WINDOW;
 use ack_ids::AckIdGenerator;
+use backpressure::EmitDelay;
 use tidings_common::histogram::Histogram;
 
 use crate::{
@@ -245,7 +246,12 @@ impl Hub {
 
     /// Sends an emit to the shards in `mask`, waiting for mailbox space, and returns how many got
     /// it.
-    async fn send_to_shards(&self, mask: u64, emit: Arc<EncodedEmit>) -> usize {
+    async fn send_to_shards(
+        &self,
+        mask: u64,
+        emit: Arc<EncodedEmit>,
+        delay: &mut EmitDelay,
+    ) -> usize {
         let mut shard_count = 0;
         for (index, shard) in self.shards.iter().enumerate() {
             if mask & (1 << index) == 0 {
@@ -253,7 +259,7 @@ impl Hub {
             }
             // All recoverable rooms share one feed, which must not stall on one room's clients.
             if !matches!(emit.delivery_mode, DeliveryMode::Recoverable { .. }) {
-                backpressure::wait_for_lagging_rooms(&shard.metrics, &emit).await;
+                delay.wait_for_lagging_rooms(&shard.metrics, &emit).await;
             }
             shard_count += usize::from(shard.send_emit(emit.clone()).await);
         }

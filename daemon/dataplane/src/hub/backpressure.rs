@@ -1,6 +1,8 @@
 //! Delays emitters while their clients or the node's memory do not keep up.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::{
     event::EncodedEmit,
@@ -12,19 +14,48 @@ use crate::{
 const MAX_WAIT: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Delays an emitter that outpaces most of a shard's clients, rather than have them closed.
-pub(super) async fn wait_for_lagging_rooms(metrics: &ShardMetrics, emit: &EncodedEmit) {
-    wait_while(|| metrics.lagging_rooms.contains_room_of(emit)).await;
+/// The time that one emit has waited, for all its rooms and shards together.
+#[derive(Default)]
+pub(super) struct EmitDelay {
+    started_at: Option<Instant>,
+}
+
+impl EmitDelay {
+    /// Delays an emitter that outpaces most of a shard's clients, rather than have them closed.
+    pub(super) async fn wait_for_lagging_rooms(
+        &mut self,
+        metrics: &ShardMetrics,
+        emit: &EncodedEmit,
+    ) {
+        self.wait_while(|| metrics.lagging_rooms.contains_room_of(emit))
+            .await;
+    }
+
+    async fn wait_while(&mut self, is_overloaded: impl Fn() -> bool) {
+        while is_overloaded()
+            && self.started_at.get_or_insert_with(Instant::now).elapsed() < MAX_WAIT
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
 }
 
 /// Delays the next emit of a stream while memory is full. Rejecting it would break the order.
 pub async fn wait_for_memory(budget: &MemoryBudget) {
-    wait_while(|| budget.requires(ShedAction::RejectEmit)).await;
+    let is_full = || budget.requires(ShedAction::RejectEmit);
+    EmitDelay::default().wait_while(is_full).await;
 }
 
-async fn wait_while(is_overloaded: impl Fn() -> bool) {
-    let mut started_at = None;
-    while is_overloaded() && started_at.get_or_insert_with(Instant::now).elapsed() < MAX_WAIT {
-        tokio::time::sleep(POLL_INTERVAL).await;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn lagging_shards_share_one_wait() {
+        let (mut delay, started_at) = (EmitDelay::default(), Instant::now());
+        for _shard in 0..16 {
+            delay.wait_while(|| true).await;
+        }
+        assert!((MAX_WAIT..2 * MAX_WAIT).contains(&started_at.elapsed()));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{hash::BuildHasher, sync::Arc};
 
-use super::{Hub, plan::ConflatedPart, subscribers::EmitPart, tail};
+use super::{Hub, backpressure::EmitDelay, plan::ConflatedPart, subscribers::EmitPart, tail};
 use crate::{
     event::{Conflation, DeliveryMode, Emit, EncodedEmit, EncodedEvent, EventKind, NamespaceId},
     room_index::ValueContent,
@@ -33,7 +33,12 @@ pub(super) struct ConflatedEmit<'a> {
 
 impl Hub {
     /// Stores and delivers an emit's values, except in the rooms that have a newer one.
-    pub(super) async fn emit_conflated(&self, plane: &DataPlane, conflated: ConflatedEmit<'_>) {
+    pub(super) async fn emit_conflated(
+        &self,
+        plane: &DataPlane,
+        conflated: ConflatedEmit<'_>,
+        delay: &mut EmitDelay,
+    ) {
         let values = self.store_emitted_values(plane, &conflated);
         let Some(newest) = values.last() else {
             return;
@@ -44,7 +49,7 @@ impl Hub {
         EmitPart::of(conflated.emit, conflated.id, &rooms, exclusions).send_to_subscribers(plane);
         self.room_index.enforce_last_value_limit(newest);
         for value in values {
-            self.send_value_to_shards(value).await;
+            self.send_value_to_shards(value, delay).await;
         }
     }
 
@@ -97,14 +102,15 @@ impl Hub {
 
     /// Delivers a room's withheld values.
     pub(crate) async fn release_latest_value(&self, namespace: NamespaceId, room: &Arc<str>) {
+        let mut delay = EmitDelay::default();
         for emit in self.room_index.latest_values.release(namespace, room) {
-            self.send_value_to_shards(emit).await;
+            self.send_value_to_shards(emit, &mut delay).await;
         }
     }
 
-    async fn send_value_to_shards(&self, emit: Arc<EncodedEmit>) {
+    async fn send_value_to_shards(&self, emit: Arc<EncodedEmit>, delay: &mut EmitDelay) {
         let mask = self.shard_mask_for_rooms(emit.namespace_id, &emit.rooms);
-        self.send_to_shards(mask, emit).await;
+        self.send_to_shards(mask, emit, delay).await;
     }
 
     fn encode_value(&self, value: ConflatedValue<'_>) -> Arc<EncodedEmit> {

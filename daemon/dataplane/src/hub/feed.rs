@@ -13,6 +13,7 @@ use tokio::{sync::mpsc, task::coop::unconstrained};
 use self::decoder::EntryDecoder;
 use super::{
     LocalNode,
+    backpressure::EmitDelay,
     subscribers::{DeliveredCopies, EmitPart, start_room_feed},
     tail,
 };
@@ -170,6 +171,8 @@ async fn deliver_log_entry(
         encoded_event: decoded.encoded_event,
         delivery_mode,
     });
-    node.hub.send_to_shards(shards, emit).await;
+    node.hub
+        .send_to_shards(shards, emit, &mut EmitDelay::default())
+        .await;
     Ok(())
 }

@@ -14,6 +14,7 @@ use std::{
 
 use super::{
     EmitError, Hub,
+    backpressure::EmitDelay,
     conflated::ConflatedEmit,
     dedup::{self, EmitOrigin},
     disputed_rooms::{exclude_logged_rooms, exclude_rooms},
@@ -161,8 +162,9 @@ impl Hub {
         let has_live_room = planned.plan.has_live_room();
         let first_delivered_by = self.check_for_retry(planned);
         if first_delivered_by.is_none() {
-            self.deliver_conflated(plane, planned).await;
-            self.deliver_live(plane, planned).await;
+            let mut delay = EmitDelay::default();
+            self.deliver_conflated(plane, planned, &mut delay).await;
+            self.deliver_live(plane, planned, &mut delay).await;
         }
         // Last, so that no peer delays local clients.
         if first_delivered_by != Some(EmitOrigin::Local) || is_database_change_emit_id(&planned.id)
@@ -261,7 +263,12 @@ impl Hub {
             .check_and_record(planned.dedup_key.as_ref()?, origin, Instant::now())
     }
 
-    async fn deliver_conflated(&self, plane: &DataPlane, planned: &mut PlannedEmit) {
+    async fn deliver_conflated(
+        &self,
+        plane: &DataPlane,
+        planned: &mut PlannedEmit,
+        delay: &mut EmitDelay,
+    ) {
         let (parts, peers) = (&planned.plan.conflated, &plane.peers);
         if parts.is_empty() {
             return;
@@ -277,7 +284,7 @@ impl Hub {
             parts,
             version,
         };
-        self.emit_conflated(plane, conflated).await;
+        self.emit_conflated(plane, conflated, delay).await;
         if !emit.request.local_only && peers.cluster().is_some() {
             let name = emit.request.event.name.as_str();
             for part in parts {
@@ -289,7 +296,12 @@ impl Hub {
         }
     }
 
-    async fn deliver_live(&self, plane: &DataPlane, planned: &mut PlannedEmit) {
+    async fn deliver_live(
+        &self,
+        plane: &DataPlane,
+        planned: &mut PlannedEmit,
+        delay: &mut EmitDelay,
+    ) {
         let Some(part) = planned.plan.live.take() else {
             return;
         };
@@ -318,7 +330,7 @@ impl Hub {
             encoded_event: encoded_event.into(),
             delivery_mode: part.mode,
         };
-        self.send_to_shards(shards, Arc::new(encoded)).await;
+        self.send_to_shards(shards, Arc::new(encoded), delay).await;
     }
 }
 

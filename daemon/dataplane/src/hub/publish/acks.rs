@@ -9,6 +9,7 @@ use crate::{
         AckReport, AckRequest, ClientAck, DeliveryMode, Emit, EncodedEmit, EncodedEvent, EventKind,
         ExcludedRooms, Exclusions, unique_rooms_or_broadcast,
     },
+    hub::backpressure::EmitDelay,
     hub::{EmitError, Hub, subscribers::EmitPart, tail},
     shard::context::DataPlane,
 };
@@ -77,7 +78,10 @@ impl Hub {
             &request.event.name,
             emit_id,
         );
-        let delivering_shard_count = server_count + self.send_to_shards(mask, Arc::new(emit)).await;
+        let delivering_shard_count = server_count
+            + self
+                .send_to_shards(mask, Arc::new(emit), &mut EmitDelay::default())
+                .await;
         Ok(PendingAcks {
             report_rx,
             delivering_shard_count,
