@@ -57,7 +57,7 @@ use tidings_dataplane::{
     ingress::relay::{AccountObserver, AdminUiView, ClusterRelay, ClusterServices},
     limits::RateLimiter,
     linked_servers::LinkedServers,
-    recovery::service::RecoveryService,
+    recovery::{copies::MultiRoomEmits, service::RecoveryService},
     room_index::RoomIndex,
     shard::{
         context::{DataPlane, NodePhase, NodeStatus},
@@ -325,6 +325,7 @@ where
     let (handler_emit_tx, emit_queue) = mpsc::channel(EMIT_QUEUE_CAPACITY);
     let plane = Arc::new(DataPlane {
         settings: shard_settings(config),
+        multi_room_emits: MultiRoomEmits::new(memory_budget.limit_bytes(), shards.len()),
         client_handler: application.client_handler,
         shards,
         room_index,

@@ -137,8 +137,8 @@ pub(crate) enum DeliveryMode {
     Recoverable {
         /// The entry's location in the log.
         offset: LogOffset,
-        /// The emit's id, if it was copied to several rooms. A socket gets only one of the copies.
-        multi_room_emit_id: Option<Bytes>,
+        /// The emit's number, if it was copied to several rooms. A socket gets only one of the copies.
+        multi_room_emit_number: Option<u64>,
         /// Whether this stands in for an entry that excludes the socket, and only moves its cursor.
         is_skipped: bool,
     },
@@ -225,7 +225,7 @@ impl EncodedEmit {
             .into(),
             delivery_mode: DeliveryMode::Recoverable {
                 offset: *offset,
-                multi_room_emit_id: None,
+                multi_room_emit_number: None,
                 is_skipped: true,
             },
         }))

@@ -31,7 +31,7 @@
 pub mod catch_up;
 mod classes;
 pub(crate) mod commands;
-pub(crate) mod copies;
+pub mod copies;
 pub mod event;
 pub mod metrics;
 pub mod quorum;

@@ -127,6 +127,7 @@ pub(super) async fn run_housekeeping(
             _ = load.tick() => {
                 rejection_log::log_suppressed_rejections();
                 tidings_common::log_throttle::log_suppressed_warnings(now_ms());
+                node.multi_room_emits.sweep();
                 tidings_common::tail::expire_watches(std::time::Instant::now());
                 if let Some(cluster) = node.relay.cluster() {
                     cluster.set_client_count(node.connection_count());

@@ -160,7 +160,9 @@ async fn deliver_log_entry(
     }
     let delivery_mode = DeliveryMode::Recoverable {
         offset,
-        multi_room_emit_id,
+        // Here, because only the feed sees the copies for all shards in their order.
+        multi_room_emit_number: multi_room_emit_id
+            .map(|id| node.multi_room_emits.number_of(&id, &room, entry.position)),
         is_skipped: false,
     };
     let emit = Arc::new(EncodedEmit {

@@ -3,16 +3,21 @@
 //!
 //! Copies arrive in any order, and some much later, when the emitter retries for rooms that had no
 //! owner. Each such emit gets a number, and each socket tracks the numbers that it has received.
+//! The node has one table, because every shard gets each copy for a large room.
 //! Early eviction can cause a duplicate, but never a loss.
 
 use std::{
     collections::{HashMap, VecDeque},
     hash::{BuildHasher, RandomState},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tidings_common::{
     expiring_map::shrink_if_sparse,
     memory::{MemoryCharge, MemoryUse},
@@ -24,16 +29,27 @@ use crate::{cursor::slot::Position, event::IDEMPOTENCY_WINDOW};
 pub(super) const DUPLICATE_DETECTION_WINDOW: Duration =
     IDEMPOTENCY_WINDOW.saturating_add(Duration::from_secs(5));
 
-/// Maximum number of copies tracked; the oldest are evicted first.
-const MAX_TRACKED_COPIES: usize = 64 << 10;
+/// Copies are tracked in this fraction of the node's memory; the oldest are evicted first.
+const MEMORY_DIVISOR: usize = 16;
+
+/// Maximum number of tracked copies for each shard that the node has.
+const MAX_COPIES_PER_SHARD: usize = 64 << 10;
 
 /// Estimated memory of a tracked copy, with its share of its emit.
 const COPY_BYTES: usize = 128;
 
 /// Assigns numbers to the recent emits that were copied to several rooms, so that a shard can deliver
-/// each to a socket only once. Names are kept as keyed hashes.
+/// each to a socket only once.
 #[derive(Debug)]
-pub(crate) struct MultiRoomEmitTracker {
+pub struct MultiRoomEmits {
+    tracker: Mutex<MultiRoomEmitTracker>,
+    /// A copy of the tracker's field, which shards read for each recipient.
+    oldest_number: AtomicU64,
+}
+
+/// The table of [`MultiRoomEmits`]. Names are kept as keyed hashes.
+#[derive(Debug)]
+struct MultiRoomEmitTracker {
     hasher: RandomState,
     numbers_by_id: HashMap<u64, u64>,
     /// By emit number and room.
@@ -43,7 +59,7 @@ pub(crate) struct MultiRoomEmitTracker {
     max_copies: usize,
     last_emit_number: u64,
     /// The lowest number that may still be in use.
-    pub(crate) oldest_emit_number: u64,
+    oldest_emit_number: u64,
     charge: MemoryCharge,
 }
 
@@ -55,14 +71,45 @@ struct TrackedCopy {
     arrived_at: Instant,
 }
 
+impl MultiRoomEmits {
+    /// Creates the table of a node with this memory budget.
+    pub fn new(budget_bytes: usize, shard_count: usize) -> Self {
+        let max_copies = budget_bytes / MEMORY_DIVISOR / COPY_BYTES;
+        let tracker = MultiRoomEmitTracker::new(max_copies.min(shard_count * MAX_COPIES_PER_SHARD));
+        Self {
+            tracker: Mutex::new(tracker),
+            oldest_number: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns the number of the emit `id`, of which a copy is at `position` in `room`.
+    pub(crate) fn number_of(&self, id: &Bytes, room: &Arc<str>, position: Position) -> u64 {
+        let mut tracker = self.tracker.lock();
+        let number = tracker.get_or_assign_emit_number(id, room, position, Instant::now());
+        self.oldest_number
+            .store(tracker.oldest_emit_number, Relaxed);
+        number
+    }
+
+    /// Returns the lowest number that may still be in use.
+    pub(crate) fn oldest_number(&self) -> u64 {
+        self.oldest_number.load(Relaxed)
+    }
+
+    /// Removes expired emits and frees their memory. Call this every few seconds.
+    pub fn sweep(&self) {
+        self.tracker.lock().sweep(Instant::now());
+    }
+}
+
 impl MultiRoomEmitTracker {
-    pub(crate) fn new(max_bytes: usize) -> Self {
+    fn new(max_copies: usize) -> Self {
         Self {
             hasher: RandomState::new(),
             numbers_by_id: HashMap::new(),
             positions_by_copy: HashMap::new(),
             copies: VecDeque::new(),
-            max_copies: (max_bytes / COPY_BYTES).min(MAX_TRACKED_COPIES),
+            max_copies,
             last_emit_number: 0,
             oldest_emit_number: 0,
             charge: MemoryUse::Caches.charge(0),
@@ -70,7 +117,7 @@ impl MultiRoomEmitTracker {
     }
 
     /// Returns the number of the emit that a copy belongs to, assigning one if needed.
-    pub(crate) fn get_or_assign_emit_number(
+    fn get_or_assign_emit_number(
         &mut self,
         id: &Bytes,
         room: &Arc<str>,
@@ -107,13 +154,7 @@ impl MultiRoomEmitTracker {
         emit_number
     }
 
-    /// Returns whether no emit is tracked, so that `sweep` has no work.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.copies.is_empty()
-    }
-
-    /// Removes expired emits and frees their memory. Call periodically.
-    pub(crate) fn sweep(&mut self, now: Instant) {
+    fn sweep(&mut self, now: Instant) {
         self.remove_expired(now);
         shrink_if_sparse(&mut self.numbers_by_id);
         shrink_if_sparse(&mut self.positions_by_copy);
@@ -178,10 +219,7 @@ mod tests {
 
     impl Fixture {
         fn new() -> Self {
-            let (tracker, now) = (
-                MultiRoomEmitTracker::new(CAPACITY * COPY_BYTES),
-                Instant::now(),
-            );
+            let (tracker, now) = (MultiRoomEmitTracker::new(CAPACITY), Instant::now());
             Self { tracker, now }
         }
 
@@ -281,7 +319,7 @@ mod tests {
         tracker.sweep(now);
         assert_eq!(tracker.charge.bytes(), COPY_BYTES);
         tracker.sweep(now + 2 * DUPLICATE_DETECTION_WINDOW);
-        assert!(tracker.is_empty());
+        assert!(tracker.copies.is_empty());
         assert_eq!(tracker.numbers_by_id.capacity(), 0);
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     linked_servers::LinkedServers,
     memory_budget::MemoryBudget,
     peers::Peers,
-    recovery::service::RecoveryService,
+    recovery::{copies::MultiRoomEmits, service::RecoveryService},
     room_index::RoomIndex,
     shard::{
         command::ShardHandle,
@@ -82,6 +82,8 @@ pub struct DataPlane {
     pub memory_budget: Arc<MemoryBudget>,
     /// The recovery API.
     pub recovery_service: RecoveryService,
+    /// The recent emits to several recoverable rooms.
+    pub multi_room_emits: MultiRoomEmits,
     /// The other nodes.
     pub peers: Arc<Peers>,
     /// Bounded queue of jobs for the control plane. Overflow waits in each shard's backlog.

@@ -11,11 +11,10 @@ use tidings_history::slots::RecoveryRecordOwner;
 use tidings_protocol::reason::Reason;
 
 use crate::{
-    cursor::slot::{LogOffset, Position, slot_of_room},
+    cursor::slot::{LogOffset, Position, SlotNo, slot_of_room},
     handler::AdmittedClient,
     peers::capabilities::Capability,
     recovery::{
-        copies::MultiRoomEmitTracker,
         replay::MissedEvent,
         socket_state::{
             RecoveryRecordKey, RecoveryRecordRelease, RecoveryStartMode, RecoveryState,
@@ -35,9 +34,6 @@ pub(super) use self::{
     record_write::RecordWrite,
 };
 
-/// All shards together track copies in this fraction of the node's memory.
-const COPIES_MEMORY_DIVISOR: usize = 16;
-
 /// The recovery state of one shard that outlives or spans its sockets.
 pub(crate) struct RecoveryTracker {
     data_plane: Arc<DataPlane>,
@@ -45,7 +41,6 @@ pub(crate) struct RecoveryTracker {
     sockets_by_record_owner: HashMap<u64, SocketIndex>,
     /// Records of closed sockets, to be released by the control plane.
     pending_record_releases: Vec<RecoveryRecordRelease>,
-    pub(super) multi_room_emit_tracker: MultiRoomEmitTracker,
     /// Sockets whose records may lack skips, oldest first.
     pub(super) sockets_with_skips: Vec<SocketKey>,
     /// The last result of `may_compact_records`.
@@ -54,14 +49,10 @@ pub(crate) struct RecoveryTracker {
 
 impl RecoveryTracker {
     pub(crate) fn new(data_plane: Arc<DataPlane>) -> Self {
-        let max_bytes = data_plane.memory_budget.limit_bytes()
-            / COPIES_MEMORY_DIVISOR
-            / data_plane.shards.len();
         Self {
             data_plane,
             sockets_by_record_owner: HashMap::new(),
             pending_record_releases: Vec::new(),
-            multi_room_emit_tracker: MultiRoomEmitTracker::new(max_bytes),
             sockets_with_skips: Vec::new(),
             compacts_records: false,
         }
@@ -170,23 +161,17 @@ impl RecoveryTracker {
         }));
     }
 
-    /// Records that a socket receives the copy of emit `id` at `position` in `room`. Returns
-    /// `false` if it already got that emit through another room.
-    pub(crate) fn mark_multi_room_emit_received(
-        &mut self,
+    /// Records that a socket receives a copy of the emit with this number, from a log in `slot`.
+    /// Returns `false` if it already got that emit through another room.
+    fn mark_multi_room_emit_received(
+        &self,
         socket: &mut RecoveryState,
-        id: &Bytes,
-        room: &Arc<str>,
-        LogOffset { slot, position }: LogOffset,
+        number: u64,
+        slot: SlotNo,
     ) -> bool {
-        let now = Instant::now();
-        socket.unused_slots.record_copy(slot, now);
-        let number = self
-            .multi_room_emit_tracker
-            .get_or_assign_emit_number(id, room, position, now);
-        socket
-            .received_multi_room_emits
-            .insert(number, self.multi_room_emit_tracker.oldest_emit_number)
+        socket.unused_slots.record_copy(slot, Instant::now());
+        let oldest = self.data_plane.multi_room_emits.oldest_number();
+        socket.received_multi_room_emits.insert(number, oldest)
     }
 
     /// Records the copies among a room's earlier events, so that no other room repeats them.
@@ -199,7 +184,12 @@ impl RecoveryTracker {
         let mut hashes = Vec::new();
         for event in events {
             if let Some(id) = event.copy_id() {
-                self.mark_multi_room_emit_received(socket, id, room, event.offset());
+                let LogOffset { slot, position } = event.offset();
+                let number = self
+                    .data_plane
+                    .multi_room_emits
+                    .number_of(id, room, position);
+                self.mark_multi_room_emit_received(socket, number, slot);
                 hashes.extend(event.copy_hash());
             }
         }
@@ -219,11 +209,11 @@ impl RecoveryTracker {
         copies: &[(Bytes, (Arc<str>, Position))],
     ) {
         for (id, (room, position)) in copies {
-            let offset = LogOffset {
-                slot: slot_of_room(room),
-                position: *position,
-            };
-            self.mark_multi_room_emit_received(socket, id, room, offset);
+            let number = self
+                .data_plane
+                .multi_room_emits
+                .number_of(id, room, *position);
+            self.mark_multi_room_emit_received(socket, number, slot_of_room(room));
         }
     }
 }

@@ -194,7 +194,6 @@ impl ShardState {
             || !self.removal_log.is_empty()
             || !self.overtaking_commands.is_empty()
             || self.sockets.has_ended_sessions()
-            || !self.recovery_tracker.multi_room_emit_tracker.is_empty()
     }
 
     /// Housekeeping, once a second: expires sessions, final responses and waits for servers, and
@@ -204,7 +203,6 @@ impl ShardState {
         self.sockets.expire_ended_sessions(now);
         self.removal_log.sweep();
         self.overtaking_commands.sweep(now_ms);
-        self.recovery_tracker.multi_room_emit_tracker.sweep(now);
         self.write_lasting_skips();
         let servers = &self.data_plane.linked_servers;
         let late = self.linked_clients.connections_past_wait_timeout(

@@ -33,7 +33,7 @@ impl RecoveryTracker {
     ) -> EntryOutcome {
         let DeliveryMode::Recoverable {
             offset,
-            multi_room_emit_id,
+            multi_room_emit_number,
             is_skipped,
         } = &emit.delivery_mode
         else {
@@ -51,12 +51,9 @@ impl RecoveryTracker {
         if recovery.was_replayed(room, offset.position) {
             return EntryOutcome::Drop;
         }
-        let copy = multi_room_emit_id
-            .as_ref()
-            .filter(|_| !socket.wants_room_names);
+        let copy = multi_room_emit_number.filter(|_| !socket.wants_room_names);
         let is_sent = !is_skipped
-            && copy
-                .is_none_or(|id| self.mark_multi_room_emit_received(recovery, id, room, *offset));
+            && copy.is_none_or(|it| self.mark_multi_room_emit_received(recovery, it, offset.slot));
         match (update, is_sent) {
             (CursorUpdate::Advance, true) => socket.advance_cursor(room, *offset),
             (CursorUpdate::Advance, false) => {

@@ -244,7 +244,7 @@ mod tests {
             DeliveryMode::Recoverable {
                 is_skipped: false,
                 offset,
-                multi_room_emit_id: None
+                multi_room_emit_number: None
             }
         )));
     }

@@ -49,7 +49,7 @@ impl ShardState {
                 let _ = call.report_tx.send(AckReport::SentToSockets(sent));
             }
             DeliveryMode::Recoverable {
-                multi_room_emit_id: Some(_),
+                multi_room_emit_number: Some(_),
                 ..
             } => self.deliver_copy(emit),
             DeliveryMode::Live
@@ -163,7 +163,7 @@ impl ShardState {
         self.queue_output(|it| it.queue_emit(index, emit));
         if let DeliveryMode::Recoverable {
             offset,
-            multi_room_emit_id: Some(_),
+            multi_room_emit_number: Some(_),
             ..
         } = &emit.delivery_mode
             && let Some(socket) = self.sockets.get_by_index_mut(index)
