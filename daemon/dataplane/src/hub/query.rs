@@ -43,16 +43,38 @@ impl Hub {
         limit: usize,
     ) -> (usize, Vec<SocketInfo>) {
         let (target, after) = (Arc::new(target), after.map(Arc::<str>::from));
-        let inspect = move |state: &mut ShardState| {
+        let find =
+            move |state: &mut ShardState| state.find_sockets_page(&target, after.as_deref(), limit);
+        // Every shard offers a whole page, so first choose among their ids.
+        let (mut count, mut chosen, find_ids) = (0, Vec::new(), find.clone());
+        for (shard, (found, ids)) in self
+            .query_shards(move |state| (state.index, find_ids(state)))
+            .await
+        {
+            count += found;
+            chosen.extend(ids.into_iter().map(|(id, key)| (id, shard, key)));
+        }
+        if chosen.len() > limit {
+            chosen.select_nth_unstable_by(limit, |a, b| a.0.cmp(&b.0));
+            chosen.truncate(limit);
+        }
+        let (chosen_count, chosen) = (chosen.len(), Arc::new(chosen));
+        let describe = move |state: &mut ShardState| {
+            let own = chosen.iter().filter(|(_, shard, _)| *shard == state.index);
             state
                 .queries()
-                .list_sockets_page(&target, after.as_deref(), limit)
+                .describe_sockets(own.map(|(_, _, key)| *key))
         };
-        let (mut count, mut sockets) = (0, Vec::new());
-        for (found, page) in self.query_shards(inspect).await {
-            count += found;
-            sockets.extend(page);
+        let mut pages = self.query_shards(describe).await;
+        if pages.iter().map(Vec::len).sum::<usize>() < chosen_count {
+            // Sockets have left meanwhile, and a short page would pass for the last one.
+            let find_and_describe = move |state: &mut ShardState| {
+                let keys = find(state).1.into_iter().map(|(_, key)| key);
+                state.queries().describe_sockets(keys)
+            };
+            pages = self.query_shards(find_and_describe).await;
         }
+        let mut sockets: Vec<_> = pages.into_iter().flatten().collect();
         sockets.sort_by(|a, b| a.id.cmp(&b.id));
         (count, sockets)
     }

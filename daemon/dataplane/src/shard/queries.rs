@@ -32,25 +32,31 @@ impl SocketQueries<'_> {
     /// Returns the connected sockets that match `target`.
     pub(crate) fn list_sockets(&self, target: &SocketSelector) -> Vec<SocketInfo> {
         let found = self.find_connected_sockets(target);
-        let node = self.data_plane.node_name();
-        self.sockets
-            .describe_for_operator(&found, self.connections, self.rooms, node)
+        self.describe_sockets(found.into_iter())
     }
 
     /// Returns the number of matching sockets, and the `limit` lowest ids after `after`, unsorted.
-    pub(crate) fn list_sockets_page(
+    pub(super) fn find_page(
         &self,
         target: &SocketSelector,
         after: Option<&str>,
         limit: usize,
-    ) -> (usize, Vec<SocketInfo>) {
+    ) -> (usize, Vec<SocketKey>) {
         let mut found = self.find_connected_sockets(target);
-        let (total, node) = (found.len(), self.data_plane.node_name());
+        let total = found.len();
         self.sockets.retain_page(&mut found, after, limit);
-        let page = self
-            .sockets
-            .describe_for_operator(&found, self.connections, self.rooms, node);
-        (total, page)
+        (total, found)
+    }
+
+    /// Describes those of `keys` that still exist.
+    pub(crate) fn describe_sockets(
+        &self,
+        keys: impl Iterator<Item = SocketKey>,
+    ) -> Vec<SocketInfo> {
+        let keys: Vec<_> = keys.filter(|it| self.sockets.contains(*it)).collect();
+        let node = self.data_plane.node_name();
+        self.sockets
+            .describe_for_operator(&keys, self.connections, self.rooms, node)
     }
 
     /// Returns the users of the matching sockets, and the sockets of one page of them.
@@ -60,10 +66,7 @@ impl SocketQueries<'_> {
         let users = found.iter().filter_map(user_of).cloned().collect();
         let page = query.select(&users);
         found.retain(|key| user_of(key).is_some_and(|user| page.contains(&**user)));
-        let node = self.data_plane.node_name();
-        let sockets =
-            self.sockets
-                .describe_for_operator(&found, self.connections, self.rooms, node);
+        let sockets = self.describe_sockets(found.into_iter());
         UserPage { users, sockets }
     }
 

@@ -12,6 +12,7 @@ mod membership;
 mod name_index;
 mod overload;
 mod packets;
+mod pages;
 mod removal_buffer;
 mod select;
 mod sessions;
@@ -28,11 +29,11 @@ use std::{
 use slab::Slab;
 use tokio::sync::oneshot;
 
-use self::name_index::NameIndex;
-use crate::room_index::SocketIdRegistry;
+use self::{name_index::NameIndex, pages::PageIndex};
 use crate::{
     event::{AckRequest, NamespaceId},
     recovery::socket_state::RecoveryState,
+    room_index::SocketIdRegistry,
     shard::{
         connections::Connection,
         keys::{INITIAL_TABLE_CAPACITY, SocketIndex, SocketKey},
@@ -63,6 +64,7 @@ pub(crate) struct SocketTable {
     /// Lists this shard for each key of `index_by_id`.
     node_ids: Arc<SocketIdRegistry>,
     shard: usize,
+    page_index: Option<PageIndex>,
     /// Sockets by user. A socket's user and session never change.
     by_user: NameIndex,
     by_session: NameIndex,
@@ -85,6 +87,7 @@ impl SocketTable {
         Self {
             node_ids,
             shard,
+            page_index: None,
             slab: Slab::with_capacity(INITIAL_TABLE_CAPACITY),
             index_by_id: HashMap::new(),
             predecessors_by_id: NameIndex::default(),
@@ -278,12 +281,18 @@ impl SocketTable {
 
     fn add_to_id_index(&mut self, id: &Arc<str>, index: SocketIndex) {
         self.node_ids.add(id, self.shard);
+        if let Some(page_index) = &mut self.page_index {
+            page_index.insert(id, index);
+        }
         if let Some(predecessor) = self.index_by_id.insert(id.clone(), index) {
             self.predecessors_by_id.insert(Some(id), predecessor);
         }
     }
 
-    fn remove_from_id_index(&mut self, id: &str, index: SocketIndex) {
+    fn remove_from_id_index(&mut self, id: &Arc<str>, index: SocketIndex) {
+        if let Some(page_index) = &mut self.page_index {
+            page_index.remove(id, index);
+        }
         if self.index_by_id.get(id) == Some(&index) {
             self.index_by_id.remove(id);
             self.node_ids.remove(id, self.shard);

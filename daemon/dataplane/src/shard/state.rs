@@ -217,6 +217,7 @@ impl ShardState {
         self.close_slow_readers(now);
         self.metrics.lagging_rooms.clear();
         self.sockets.drop_abandoned_acks();
+        self.sockets.drop_idle_page_index(now);
         self.handle_due_logins(now_ms);
     }
 

@@ -162,4 +162,38 @@ mod tests {
             table.remove(index);
         }
     }
+
+    #[test]
+    fn paging_scans_once_and_follows_later_changes() {
+        let (mut table, rooms) = (SocketTable::new(Default::default(), 0), Rooms::default());
+        let insert = |table: &mut SocketTable, id: &str, is_connected: bool| {
+            let mut socket = socket(id, "ann", 0);
+            socket.held.for_connect = (!is_connected).then(Box::default);
+            table.insert(socket)
+        };
+        let [_, b, _, _, _, e] =
+            ["d", "b", "a", "c", "f", "e"].map(|id| insert(&mut table, id, id != "e"));
+        let page = |table: &mut SocketTable, after| {
+            let found = table.find_page_by_index((&SocketSelector::all(), None), &rooms, after, 2);
+            let (count, keys) = found.unwrap();
+            (
+                count,
+                keys.iter()
+                    .map(|it| &*table[it.index].id)
+                    .collect::<String>(),
+            )
+        };
+        assert_eq!(page(&mut table, "a"), (5, "bc".into()));
+        assert_eq!(page(&mut table, "c"), (5, "df".into()));
+        table.remove(b);
+        insert(&mut table, "aa", false);
+        insert(&mut table, "g", true);
+        table[e].held.for_connect = None;
+        assert_eq!(page(&mut table, "a"), (6, "cd".into()));
+        assert_eq!(page(&mut table, "d"), (6, "ef".into()));
+        assert_eq!(page(&mut table, "f"), (6, "g".into()));
+        assert_eq!(table.scan_count.get(), 1);
+        table.drop_idle_page_index(std::time::Instant::now() + std::time::Duration::from_secs(61));
+        assert!(table.page_index.is_none());
+    }
 }

@@ -12,14 +12,36 @@ use super::ShardState;
 use crate::{
     handler::Effect,
     login::LossReason,
+    room_index::UNKNOWN_NAMESPACE_ID,
     shard::{
         keys::SocketKey,
         queries::SocketQueries,
-        target::{ActionCommand, ActionTime, SocketAction},
+        target::{ActionCommand, ActionTime, SocketAction, SocketSelector},
     },
 };
 
 impl ShardState {
+    /// Returns the number of matching sockets, and the `limit` lowest ids after `after`, unsorted.
+    pub(crate) fn find_sockets_page(
+        &mut self,
+        target: &SocketSelector,
+        after: Option<&str>,
+        limit: usize,
+    ) -> (usize, Vec<(Arc<str>, SocketKey)>) {
+        let namespaces = &self.data_plane.room_index.namespaces;
+        let namespace = target.namespace.as_ref();
+        let namespace = namespace.map(|it| namespaces.id_of(it).unwrap_or(UNKNOWN_NAMESPACE_ID));
+        // Most callers stop at the first page, for which an index is not worth building.
+        let indexed = after.and_then(|after| {
+            self.sockets
+                .find_page_by_index((target, namespace), &self.rooms, after, limit)
+        });
+        let (count, keys) =
+            indexed.unwrap_or_else(|| self.queries().find_page(target, after, limit));
+        let with_id = |key: SocketKey| (self.sockets[key.index].id.clone(), key);
+        (count, keys.into_iter().map(with_id).collect())
+    }
+
     pub(crate) fn queries(&self) -> SocketQueries<'_> {
         SocketQueries {
             data_plane: &self.data_plane,
