@@ -540,6 +540,11 @@ impl Cluster {
         self.core.state_machine().peer_addresses().collect()
     }
 
+    /// Returns the sum of the numbers of rooms in which each peer has members.
+    pub fn peer_room_count(&self) -> usize {
+        self.core.state_machine().peer_room_count()
+    }
+
     /// Returns the names of the live peers.
     pub fn live_peer_names(&self) -> Vec<Arc<str>> {
         let peers = self.core.state_machine().peer_snapshots();

@@ -16,7 +16,8 @@ const MAX_SIZE_STEP_BYTES: usize = 64 << 10;
 crate::named! {
     /// A purpose for which memory is counted.
     pub enum MemoryUse {
-        /// State of connected clients, including their rooms and recovery records.
+        /// State of connected clients, including their rooms and recovery records, presence, and the
+        /// rooms of peers.
         Connections = "connections",
         /// Output on its way to clients, including replays.
         ClientQueues = "client_queues",

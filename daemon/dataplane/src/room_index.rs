@@ -54,6 +54,11 @@ impl RoomIndex {
             .enforce_limit(newest, &self.shards_by_room);
     }
 
+    /// Returns the estimated memory of presence, which has the users of all nodes.
+    pub fn presence_bytes(&self) -> usize {
+        self.presence.memory_bytes()
+    }
+
     /// Evicts the last values of all rooms without members.
     pub fn evict_unused_last_values(&self) {
         self.latest_values.evict_unused(&self.shards_by_room);

@@ -25,6 +25,8 @@ const SOCKET_BYTES: usize = 2000;
 const MEMBERSHIP_BYTES: usize = 150;
 const ROOM_BYTES: usize = 300;
 const ROOM_FEED_BYTES: usize = 600;
+/// Typical memory of a room in which one peer has members.
+const PEER_ROOM_BYTES: usize = 26;
 
 /// Minimum time between two rounds of closing clients, each of which visits all connections.
 const SHED_INTERVAL: Duration = Duration::from_millis(20);
@@ -142,9 +144,13 @@ fn sample(node: &Node, charges: &mut [MemoryCharge], feeds: &mut FeedEstimator) 
     let room_count = node.room_index.shards_by_room.len();
     let feed_count = feeds.estimate(room_count, history.room_feeds as usize);
     let recovery_bytes = history.connected_record_bytes as usize + feed_count * ROOM_FEED_BYTES;
+    let peer_room_count = node.relay.cluster().map_or(0, |it| it.peer_room_count());
+    let room_bytes = room_count * ROOM_BYTES
+        + peer_room_count * PEER_ROOM_BYTES
+        + node.room_index.presence_bytes();
     set(
         MemoryUse::Connections,
-        client_state_bytes(node) + room_count * ROOM_BYTES + recovery_bytes,
+        client_state_bytes(node) + room_bytes + recovery_bytes,
     );
     set(
         MemoryUse::History,

@@ -56,6 +56,14 @@ impl Node {
         nodes
     }
 
+    /// Returns the sum of the numbers of rooms that peers have announced.
+    pub(crate) fn peer_room_count(&self) -> usize {
+        self.inbound_links
+            .iter()
+            .map(|it| it.peer_rooms.len())
+            .sum()
+    }
+
     /// Returns the addresses of the live peers.
     pub(crate) fn peer_addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.members.peers().map(|(_, peer)| peer.address)

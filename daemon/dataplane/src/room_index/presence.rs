@@ -168,6 +168,12 @@ impl Presence {
         self.cluster_view_changed.notify_one();
     }
 
+    /// Returns the estimated memory of all nodes' users.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let state = self.state();
+        state.local_users.memory_bytes() + state.cluster_view.memory_bytes()
+    }
+
     fn state(&self) -> MutexGuard<'_, PresenceState> {
         self.state.lock()
     }

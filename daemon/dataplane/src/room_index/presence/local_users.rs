@@ -12,6 +12,9 @@ use super::UserInRoom;
 /// Maximum changes per page. Small in tests, to exercise paging.
 const MAX_CHANGES_PER_PAGE: usize = if cfg!(test) { 3 } else { 1000 };
 
+/// Typical memory of a user in a room, in the table and the change log.
+const USER_BYTES: usize = 200;
+
 /// A range of one node's presence changes, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PresenceChangePage {
@@ -54,6 +57,10 @@ struct LocalUserEntry {
 }
 
 impl LocalUsers {
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.users.len() * USER_BYTES
+    }
+
     /// Records that one of a user's sockets joined the room. Returns `true` if it is the user's
     /// first there.
     pub(super) fn add_socket(&mut self, room_user: &UserInRoom) -> bool {

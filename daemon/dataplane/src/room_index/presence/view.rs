@@ -26,6 +26,11 @@ const MAX_LISTED_USERS: usize = 1000;
 /// have only a count, because sending every name to every member takes quadratic time.
 const MAX_BATCHED_USERS: usize = if cfg!(test) { 5 } else { 500 };
 
+/// Typical memory of a user in a room, apart from the claims.
+const USER_BYTES: usize = 170;
+/// Typical memory of one peer's report of that user, including the names.
+const PEER_USER_BYTES: usize = 150;
+
 /// Returns the interval of a namespace's room, if its events are batched.
 pub(crate) type BatchInterval<'a> = &'a dyn Fn(&str, &str) -> Option<Duration>;
 
@@ -77,6 +82,8 @@ pub(super) struct PresenceView {
     node_count_by_user: HashMap<UserInRoom, usize>,
     /// The users whose join has been announced to clients, by room.
     announced_users_by_room: HashMap<NamespacedRoom, BTreeMap<Arc<str>, Claims>>,
+    /// The size of the claims in `announced_users_by_room`.
+    claim_bytes: usize,
     /// Users who have left a room, each with the time at which that is announced unless they
     /// rejoin.
     leave_announcement_time_by_user: HashMap<UserInRoom, Instant>,
@@ -106,6 +113,12 @@ impl PendingEvent {
 }
 
 impl PresenceView {
+    pub(super) fn memory_bytes(&self) -> usize {
+        let user_count = self.node_count_by_user.len() + self.leave_announcement_queue.len();
+        let peer_user_count: usize = self.users_by_peer.values().map(|it| it.users.len()).sum();
+        user_count * USER_BYTES + peer_user_count * PEER_USER_BYTES + self.claim_bytes
+    }
+
     /// Counts a user as present on one more node.
     pub(super) fn add_user(&mut self, room_user: &UserInRoom) {
         let node_counts = self
@@ -208,11 +221,13 @@ impl PresenceView {
                     .announced_users_by_room
                     .entry(room.clone())
                     .or_default();
-                users.insert(who.user.clone(), who.claims.clone());
+                let replaced = users.insert(who.user.clone(), who.claims.clone());
+                self.claim_bytes += who.claims.byte_len();
+                self.claim_bytes -= replaced.map_or(0, |it| it.byte_len());
             }
             PendingEvent::UserLeft(who) => {
                 if let Some(users) = self.announced_users_by_room.get_mut(room) {
-                    users.remove(&who.user);
+                    self.claim_bytes -= users.remove(&who.user).map_or(0, |it| it.byte_len());
                     if users.is_empty() {
                         self.announced_users_by_room.remove(room);
                     }
