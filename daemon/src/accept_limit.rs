@@ -100,7 +100,10 @@ pub(crate) async fn accept_loop<S, A, F, W>(
                 connections.spawn(serve(stream, connection_permit));
             }
             (Err(error), _) => {
-                tracing::warn!(port, %error, "failed to accept a connection");
+                tidings_common::warn_throttled!(
+                    error = format_args!("{port}: {error}"),
+                    "failed to accept a connection"
+                );
                 // The process may be out of file descriptors, so free one.
                 idle_connections.evict_oldest(Instant::now());
                 tokio::time::sleep(ACCEPT_BACKOFF).await;

@@ -12,6 +12,7 @@ mod listening;
 mod memory;
 mod rebalance;
 mod settings;
+mod sizing;
 mod tasks;
 
 use std::{
@@ -33,15 +34,15 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub use drain::DrainReport;
 pub(crate) use listening::LISTEN_BACKLOG;
 pub use listening::{ListenAddresses, bind};
-pub(crate) use settings::{
-    RESERVED_FILE_DESCRIPTORS, access_policy, client_fd_limit, open_mongo_sessions,
-    raise_open_file_limit, rate_limit_rules,
-};
+pub use settings::open_mongo;
+pub(crate) use settings::{access_policy, open_mongo_sessions, rate_limit_rules};
 use settings::{
-    create_mongo_session_cache, create_shard_handles, default_connection_options,
-    linked_server_settings, public_listener_settings, shard_settings,
+    create_mongo_session_cache, default_connection_options, linked_server_settings,
+    public_listener_settings, shard_settings,
 };
-pub use settings::{open_file_limit, open_mongo};
+pub(crate) use sizing::{
+    client_file_capacity, max_shard_count, raise_open_file_limit, reserved_files,
+};
 
 use tidings_common::{
     clock::now_ms,
@@ -129,10 +130,15 @@ pub enum StartError {
     },
     /// The limit on open files leaves none for clients.
     #[error(
-        "the limit on open files is {0}, which leaves none for clients: the node reserves \
-         {RESERVED_FILE_DESCRIPTORS}; raise the hard limit with LimitNOFILE= or ulimit -Hn"
+        "the limit on open files is {limit}, which leaves none for clients: the node reserves \
+         {reserved}; raise the hard limit with LimitNOFILE= or ulimit -Hn"
     )]
-    OpenFileLimitTooLow(u64),
+    OpenFileLimitTooLow {
+        /// The process's limit.
+        limit: u64,
+        /// Number of files that are not for clients.
+        reserved: u64,
+    },
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     SpawnThread(#[source] io::Error),
@@ -270,6 +276,9 @@ pub async fn build_gateway<F>(
 where
     F: AsyncFnOnce(AppDependencies) -> Result<Application, String>,
 {
+    let memory_budget = Arc::new(memory::create_budget(config));
+    let (shards, mailboxes) =
+        sizing::create_shard_handles(config.node.shards, memory_budget.limit_bytes())?;
     let (server_cert, acme_client) = load_certificate(config)?;
     let certificate = Arc::new(CertificateHolder::new(server_cert, acme_client.is_some()));
     let (store, report) = open_store_and_log(config).await?;
@@ -298,7 +307,6 @@ where
     // Peer requests are served once the node is attached to its handle, further down.
     let started = cluster::start(config, &store, generation, relay.clone()).await?;
     let (cluster, peer_tracking) = started.unzip();
-    let memory_budget = Arc::new(memory::create_budget(config));
     tidings_dataplane::recovery::store_adapter::shrink_stored_history(
         &store,
         memory_budget.limit_bytes(),
@@ -315,7 +323,6 @@ where
     .await?;
     // A standalone node never sees ids from another boot.
     let boot = cluster.as_ref().map_or(0, |_| generation);
-    let (shards, mailboxes) = create_shard_handles(config);
     let last_value_bytes = config
         .limits
         .effective_last_values(memory_budget.limit_bytes());
@@ -365,7 +372,7 @@ where
         public_addr: OnceLock::new(),
         cluster_health: Default::default(),
     });
-    let access_policy = Reloadable::new(access_policy(config));
+    let access_policy = Reloadable::new(access_policy(config, node.shards.len()));
     let public_state = PublicListenerState::new(
         node.clone(),
         public_listener_settings(config, test_options),

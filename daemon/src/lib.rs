@@ -13,11 +13,12 @@
 //! | `stderr`, `stop_signals` | common | output with journal priorities; SIGTERM and SIGINT |
 //! | `service` | common | runs a command as a systemd service would |
 //! | `bearer` | common | PURE: the `Bearer` scheme of `Authorization` |
-//! | `dial` | common | outgoing connections (Happy Eyeballs) |
 //! | `histogram`, `prometheus` | common | latency histograms; Prometheus text format |
 //! | `reloadable`, `locks` | common | values swapped on reload; striped locks |
 //! | `tail` | common | records activity for `tidings tail` |
 //! | `log_throttle`, `rejection_log` | common | rate-limited logging, also of rejected clients |
+//! | `open_files` | common | keeps the last file descriptors for what matters most |
+//! | `dial` | common | outgoing connections (Happy Eyeballs) |
 //! | `memory` | common | counters of the memory in use, by purpose |
 //! | `backoff` | util | delays and queues for services that are overloaded |
 //! | `small_map` | common | an ordered map without spare capacity, for per-client tables |

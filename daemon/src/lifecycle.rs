@@ -124,7 +124,7 @@ async fn run_node(
     mode: RunMode,
     activated: SystemdActivatedSockets,
 ) -> Result<bool, StartError> {
-    gateway::raise_open_file_limit()?;
+    gateway::raise_open_file_limit();
     let mut stop = StopSignals::new().map_err(StartError::SpawnThread)?;
     // From here on, SIGHUP no longer terminates the process.
     let hangup = signal(SignalKind::hangup()).map_err(StartError::SpawnThread)?;
@@ -155,7 +155,8 @@ async fn run_node(
     let _ = gateway.node().public_addr.set(bound.addresses.public);
     let quic = match bound.quic_socket.take().zip(config.listen.quic) {
         Some((socket, address)) => {
-            let (node, files) = (gateway.node().clone(), gateway::client_fd_limit());
+            let node = gateway.node().clone();
+            let files = gateway::client_file_capacity(node.shards.len());
             let quic = WebTransportListener::new(node, socket, files).await;
             Some(quic.map_err(quic_error_mapper(address))?)
         }
@@ -172,7 +173,6 @@ async fn run_node(
         logins,
         gateway.channels().clone(),
         gateway.access_policy().clone(),
-        gateway::client_fd_limit(),
         &config,
     );
     let api = Arc::new(api.with_reload_channel(reload));
@@ -522,7 +522,7 @@ fn announce_ready(
     listening
         .write_file(dir)
         .map_err(data_dir_error_mapper(&config.node.data_dir))?;
-    let files = gateway::open_file_limit();
+    let files = tidings_common::open_files::open_file_limit();
     tracing::info!(%public, %private, redis, pubsub, quic, files, version = VERSION, commit = version::commit(), "ready");
     if let Some(plan) = demo {
         demo::print_welcome(public, private, dir, plan);

@@ -31,7 +31,7 @@ use std::{sync::Arc, time::Duration};
 use client::{ClientConnection, MAX_CONCURRENT_LARGE_COMMANDS};
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
-use tidings_common::utf8::truncate_utf8;
+use tidings_common::{open_files::FileUse, utf8::truncate_utf8};
 use tidings_dataplane::hub::LocalNode;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -123,7 +123,12 @@ impl RedisServer {
 }
 
 async fn accept(listener: &TcpListener) -> std::io::Result<TcpStream> {
-    let (stream, _) = listener.accept().await?;
+    let stream = loop {
+        let (stream, _) = listener.accept().await?;
+        if FileUse::RedisBackend.admits(&stream) {
+            break stream;
+        }
+    };
     let _ = stream.set_nodelay(true);
     // Without keepalive, a peer whose machine vanished would hold its connection permit forever.
     let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE_IDLE_TIME);

@@ -11,6 +11,8 @@ use tokio::{
     time::sleep,
 };
 
+use crate::open_files::FileUse;
+
 /// Delay between connection attempts (RFC 8305, section 5).
 const CONNECT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
@@ -52,7 +54,10 @@ async fn connect_to_first_reachable(addresses: Vec<SocketAddr>) -> io::Result<Tc
             attempts.spawn(async move {
                 let with_address =
                     |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
-                TcpStream::connect(address).await.map_err(with_address)
+                let stream = TcpStream::connect(address).await;
+                stream
+                    .and_then(|it| FileUse::Outgoing.admit(it))
+                    .map_err(with_address)
             });
         }
         let joined = if remaining.len() == 0 {

@@ -14,6 +14,7 @@ pub mod locks;
 pub mod log_line;
 pub mod log_throttle;
 pub mod memory;
+pub mod open_files;
 pub mod passwords;
 pub mod pem;
 pub mod prometheus;

@@ -241,7 +241,8 @@ settings! {
         /// commands such as `tidings user` connect to. If the default directory does not exist,
         /// non-root users get ~/.local/share/tidings instead.
         data_dir: PathBuf = PathBuf::from("/var/lib/tidings"), DIR_PATH_TYPE;
-        /// Number of threads that serve client connections, at most 64. 0 means one per CPU core.
+        /// Number of threads that serve client connections, at most 64. 0 means one per CPU core,
+        /// but no more than one per 32 MiB of limits.memory.
         shards: usize = 0, NON_NEGATIVE_INTEGER_TYPE;
     }
 

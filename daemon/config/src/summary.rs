@@ -53,7 +53,7 @@ impl SummaryWriter {
 
 fn describe_node(config: &Config) -> [String; 2] {
     let threads = match config.node.shards {
-        0 => "one thread per core".to_owned(),
+        0 => "up to one thread per core".to_owned(),
         1 => "one thread".to_owned(),
         count => format!("{count} threads"),
     };

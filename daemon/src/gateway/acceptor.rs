@@ -17,13 +17,12 @@ use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::fcntl_dupfd_cloexec,
 };
-use tidings_common::{clock::now_ms, log_throttle::LogThrottle};
-use tidings_dataplane::shard::command::{Command, ListenerKind, ShardHandle};
+use tidings_common::open_files::{FileUse, open_file_limit};
+use tidings_dataplane::shard::command::{Command, ListenerKind};
 use tidings_util::os;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::client_fd_limit;
 use crate::node::Node;
 
 /// Unsent bytes above which the kernel takes no more for a client. It would otherwise copy up to
@@ -50,10 +49,8 @@ struct Acceptor {
     listener: TcpListener,
     /// Becomes readable when the node shuts down.
     shutdown_pipe: PipeReader,
-    /// Maximum number of open streams on the node.
-    max_open_streams: usize,
-    /// Accepted streams that have not been handed to a shard yet. Bounded by `max_open_streams`.
-    undispatched_streams: VecDeque<(TcpStream, SocketAddr)>,
+    /// Accepted streams that have not been handed to a shard yet. Bounded by the limit on open files.
+    undispatched_streams: VecDeque<(TcpStream, SocketAddr, ListenerKind)>,
 }
 
 /// Starts the acceptor thread, and adds a task to `tasks` that stops it when `stop` is cancelled.
@@ -64,14 +61,12 @@ pub(super) fn spawn_acceptor_thread(
     stop: CancellationToken,
 ) -> io::Result<()> {
     os::configure_listener(&listener, MAX_UNSENT_KERNEL_BYTES)?;
-    let max_open_streams = client_fd_limit();
-    preallocate_fd_table(&listener, max_open_streams);
+    preallocate_fd_table(&listener);
     let (shutdown_pipe, mut shutdown_writer) = io::pipe()?;
     let acceptor = Acceptor {
         node,
         listener,
         shutdown_pipe,
-        max_open_streams,
         undispatched_streams: VecDeque::new(),
     };
     std::thread::Builder::new()
@@ -90,10 +85,12 @@ pub(super) fn spawn_acceptor_thread(
 /// The kernel doubles the table when it is full, and then waits for all CPUs to stop using the old
 /// one. That takes 10 ms or more each time, which is enough to overflow the listen backlog during a
 /// reconnect storm.
-fn preallocate_fd_table(listener: &TcpListener, limit: usize) {
+fn preallocate_fd_table(listener: &TcpListener) {
     /// A larger table would use more than half a megabyte for descriptors that may never be needed.
-    const MAX_PREALLOCATED_FDS: usize = 64 << 10;
-    let number = limit.min(MAX_PREALLOCATED_FDS) as i32;
+    const MAX_PREALLOCATED_FDS: u64 = 64 << 10;
+    let number = open_file_limit()
+        .saturating_sub(1)
+        .min(MAX_PREALLOCATED_FDS) as i32;
     // If this fails, the table grows on demand.
     let _ = fcntl_dupfd_cloexec(listener, number);
 }
@@ -119,7 +116,7 @@ impl Acceptor {
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
+                    tidings_common::warn_throttled!(error = error, "cannot accept a connection");
                     std::thread::sleep(ACCEPT_ERROR_BACKOFF);
                     return accepted_count;
                 }
@@ -141,31 +138,20 @@ impl Acceptor {
         polled.is_err() || fds[1].revents().is_empty()
     }
 
-    /// Queues a stream for dispatch. At the descriptor limit the node could not even send an error,
-    /// so the stream is closed.
-    fn enqueue_stream(&mut self, accepted: (TcpStream, SocketAddr)) {
-        let open: usize = self
-            .node
-            .shards
-            .iter()
-            .map(ShardHandle::open_stream_count)
-            .sum();
-        if open + self.undispatched_streams.len() < self.max_open_streams {
-            return self.undispatched_streams.push_back(accepted);
-        }
-        static LOG: LogThrottle = LogThrottle::new();
-        if let Some(summary) = LOG.record_occurrence(now_ms(), || accepted.1.to_string()) {
-            tracing::warn!(
-                count = summary.occurrence_count,
-                peer = summary.example_message,
-                "closed new connections at the limit on open files; raise it with LimitNOFILE= or \
-                 ulimit -Hn"
-            );
-        }
+    /// Queues a stream for dispatch, or closes it if not even a health check may have its descriptor.
+    fn enqueue_stream(&mut self, (stream, peer): (TcpStream, SocketAddr)) {
+        let kind = if FileUse::Client.admits(&stream) {
+            ListenerKind::Tcp
+        } else if FileUse::HealthCheck.admits(&stream) {
+            ListenerKind::TcpAtFileLimit
+        } else {
+            return;
+        };
+        self.undispatched_streams.push_back((stream, peer, kind));
     }
 
     fn dispatch_to_shards(&mut self) {
-        while let Some((stream, peer)) = self.undispatched_streams.pop_front() {
+        while let Some((stream, peer, kind)) = self.undispatched_streams.pop_front() {
             let shards = &self.node.shards;
             let Some(shard) = shards.iter().min_by_key(|shard| shard.load_score()) else {
                 return;
@@ -176,7 +162,7 @@ impl Acceptor {
                 .metrics
                 .open_stream_count
                 .fetch_add(1, Ordering::Relaxed);
-            let accept = Command::ServeAcceptedStream(stream, peer, ListenerKind::Tcp);
+            let accept = Command::ServeAcceptedStream(stream, peer, kind);
             let sent = shard.mailbox.try_send(accept);
             if let Err(error) = sent {
                 shard
@@ -184,7 +170,7 @@ impl Acceptor {
                     .open_stream_count
                     .fetch_sub(1, Ordering::Relaxed);
                 if let TrySendError::Full(Command::ServeAcceptedStream(stream, peer, _)) = error {
-                    return self.undispatched_streams.push_front((stream, peer));
+                    return self.undispatched_streams.push_front((stream, peer, kind));
                 }
             }
         }

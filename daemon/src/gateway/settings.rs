@@ -9,19 +9,15 @@ use tidings_dataplane::{
     },
     limits::LimitRules,
     linked_servers::{self, options::OptionCaps},
-    shard::{
-        command::{Command, ShardHandle},
-        context::ShardSettings,
-    },
+    shard::context::ShardSettings,
 };
 use tidings_mongo::{
     Mongo, MongoConfig, MongoSessions,
     session::{Cipher, SessionFormat},
 };
 use tidings_storage::Store;
-use tokio::sync::mpsc;
 
-use super::{StartError, TestOptions};
+use super::{StartError, TestOptions, sizing::client_file_capacity};
 use crate::{
     auth::mongo_sessions::{CacheTtls, MongoSessionCache},
     http::{
@@ -31,30 +27,8 @@ use crate::{
     },
 };
 
-/// Number of file descriptors reserved for everything other than clients.
-pub(crate) const RESERVED_FILE_DESCRIPTORS: u64 = 256;
-
-/// Maximum number of shards. The room registry stores them as a 64-bit mask.
-const MAX_SHARDS: usize = 64;
-
 /// Time allowed for the body of a client's POST to arrive, as in Engine.IO.
 const POST_BODY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Creates a handle for each shard, and the receiving end of its mailbox.
-pub(super) fn create_shard_handles(
-    config: &Config,
-) -> (Arc<[ShardHandle]>, Vec<mpsc::Receiver<Command>>) {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let count = if config.node.shards == 0 {
-        cores
-    } else {
-        config.node.shards
-    };
-    let (shards, mailboxes): (Vec<_>, Vec<_>) = (0..count.clamp(1, MAX_SHARDS))
-        .map(|_| ShardHandle::new())
-        .unzip();
-    (shards.into(), mailboxes)
-}
 
 /// Returns the settings that all shards share.
 pub(super) fn shard_settings(config: &Config) -> ShardSettings {
@@ -113,13 +87,13 @@ pub(super) fn public_listener_settings(
 }
 
 /// Returns the access policy of the public listener.
-pub(crate) fn access_policy(config: &Config) -> AccessPolicy {
+pub(crate) fn access_policy(config: &Config, shard_count: usize) -> AccessPolicy {
     let origins = config
         .http
         .origins
         .iter()
         .filter_map(|origin| origin.to_string().parse().ok());
-    let files = client_fd_limit();
+    let files = client_file_capacity(shard_count);
     let max_connections = match config.limits.connections {
         0 => files,
         limit => limit.min(files),
@@ -167,28 +141,6 @@ pub(super) fn linked_server_settings(config: &Config) -> linked_servers::LinkSet
             allows_compression: config.link.allow_compression,
         },
     }
-}
-
-/// Raises the limit on open files as far as the system allows. Fails if no client would fit.
-pub(crate) fn raise_open_file_limit() -> Result<(), StartError> {
-    if let Err(error) = tidings_util::os::raise_open_file_limit() {
-        tracing::warn!("failed to raise the limit on open files: {error}");
-    }
-    match client_fd_limit() {
-        0 => Err(StartError::OpenFileLimitTooLow(open_file_limit())),
-        _ => Ok(()),
-    }
-}
-
-/// Returns the process's limit on open files.
-pub fn open_file_limit() -> u64 {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    limit.current.unwrap_or(u64::MAX)
-}
-
-/// Returns the number of file descriptors available for clients.
-pub(crate) fn client_fd_limit() -> usize {
-    open_file_limit().saturating_sub(RESERVED_FILE_DESCRIPTORS) as usize
 }
 
 /// Creates the MongoDB client, if one is configured. Does not wait for a connection.

@@ -146,8 +146,6 @@ pub(crate) struct PrivateApi {
     acme_domain: Option<String>,
     /// Source of the metrics of tokens and forwarded logins.
     logins: Logins,
-    /// Number of file descriptors available for clients.
-    client_fd_limit: usize,
     /// Clients per second of a rebalance whose request names no rate.
     rebalance_rate: usize,
     /// Channel to the task that reloads the settings.
@@ -162,7 +160,6 @@ impl PrivateApi {
         logins: Logins,
         channels: Reloadable<BTreeMap<String, Channel>>,
         access_policy: Reloadable<AccessPolicy>,
-        client_fd_limit: usize,
         config: &Config,
     ) -> Self {
         let node_budget_bytes = node.memory_budget.limit_bytes();
@@ -183,7 +180,6 @@ impl PrivateApi {
             linked_clients_need_session: !config.is_auth_left_to_linked_server()
                 && config.auth.mode != tidings_config::AuthMode::None,
             acme_domain: config.acme.domains.first().cloned(),
-            client_fd_limit,
             logins,
             rebalance_rate: config.cluster.rebalance_rate,
             reload_tx: None,

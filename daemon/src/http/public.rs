@@ -121,6 +121,13 @@ pub(crate) async fn handle_request(
     reply
 }
 
+pub(super) fn is_health_check<B>(state: &PublicListenerState, request: &Request<B>) -> bool {
+    matches!(
+        route_for_path(state, request.uri().path()),
+        Route::Health(_)
+    )
+}
+
 /// Returns whether a request is for Server-Sent Events. Every other route takes precedence, as does
 /// the client of a server that has not linked yet.
 pub(super) fn is_sse_request<B>(state: &PublicListenerState, request: &Request<B>) -> bool {

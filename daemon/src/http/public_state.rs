@@ -12,6 +12,7 @@ use tidings_dataplane::{
     handler::ApplicationHandler,
     shard::{command::ListenerKind, thread::Shard},
 };
+use tokio::task::spawn_local;
 
 use super::{
     body_budget::BodyMemoryBudget, client_ip::TrustedProxies, origin::OriginPolicy,
@@ -71,6 +72,8 @@ pub(crate) struct PublicListenerState {
 pub(crate) struct PublicConnectionContext {
     pub(crate) listener_state: Arc<PublicListenerState>,
     pub(crate) shard: Rc<Shard>,
+    /// Whether the connection has a descriptor that clients may not keep.
+    pub(crate) serves_only_health: bool,
 }
 
 impl PublicListenerState {
@@ -104,7 +107,11 @@ impl PublicListenerState {
         let ctx = PublicConnectionContext {
             listener_state: self.clone(),
             shard: shard.clone(),
+            serves_only_health: ingress == ListenerKind::TcpAtFileLimit,
         };
-        tokio::task::spawn_local(serve::serve_connection(ctx, stream, address, ingress));
+        match ctx.serves_only_health {
+            true => spawn_local(serve::serve_health_check(ctx, stream, address)),
+            false => spawn_local(serve::serve_connection(ctx, stream, address, ingress)),
+        };
     }
 }

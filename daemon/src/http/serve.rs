@@ -4,7 +4,7 @@
 
 use std::{
     cell::Cell,
-    convert::Infallible,
+    collections::VecDeque,
     future::{pending, poll_fn},
     net::SocketAddr,
     pin::{Pin, pin},
@@ -21,6 +21,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use tidings_common::{
     memory::MemoryUse,
     rejection_log::{Cause, log_rejection},
@@ -34,6 +35,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     first_request::{self, InitialConnectionData, PrefixedStream},
@@ -57,6 +59,10 @@ const FIRST_HEADER_READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// (nginx 60 s, Traefik 90 s, Caddy 120 s), so that the node never closes one just as a request is
 /// sent on it.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(130);
+
+/// Time allowed for a whole connection, and maximum number of those, at the limit on open files.
+const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_HEALTH_CHECKS: usize = 32;
 
 /// Typical memory of hyper's buffers and state for one connection.
 const HTTP_CONNECTION_BYTES: usize = 20 << 10;
@@ -92,6 +98,34 @@ impl Drop for InFlightRequestGuard<'_> {
         self.0
             .in_flight_request_count
             .set(self.0.in_flight_request_count.get() - 1);
+    }
+}
+
+/// Answers a health check at the limit on open files. Any other request gets no response, since an
+/// event stream would not retry after an error status.
+pub(crate) async fn serve_health_check(
+    ctx: PublicConnectionContext,
+    stream: std::net::TcpStream,
+    address: SocketAddr,
+) {
+    /// Oldest first. The oldest makes way, so that slow or silent clients keep out no health check.
+    static OPEN: Mutex<VecDeque<CancellationToken>> = Mutex::new(VecDeque::new());
+    let closed = CancellationToken::new();
+    let _end = closed.clone().drop_guard();
+    {
+        let mut open = OPEN.lock();
+        open.retain(|it| !it.is_cancelled());
+        if open.len() == MAX_HEALTH_CHECKS {
+            open.pop_front().inspect(CancellationToken::cancel);
+        }
+        open.push_back(closed.clone());
+    }
+    let serving = serve_connection(ctx, stream, address, ListenerKind::Tcp);
+    tokio::select! {
+        // `serving` must start, because it takes over the stream's count.
+        biased;
+        _ = timeout(HEALTH_CHECK_TIMEOUT, serving) => {}
+        () = closed.cancelled() => {}
     }
 }
 
@@ -172,6 +206,7 @@ async fn serve_plaintext(
     warn_on_unexpected_proxy_header(&prefix, peer);
     let mut rejection = None;
     if let Some((request, length)) = websocket_request
+        && !ctx.serves_only_health
         && let Some((response, purpose)) =
             public::handle_websocket_handshake(ctx, peer, &request).await
     {
@@ -263,7 +298,10 @@ async fn serve_with_hyper<I>(
         let (ctx, first_response) = (ctx.clone(), first_response.take());
         async move {
             let _request_guard = InFlightRequestGuard::new(&ctx.shard);
-            Ok::<_, Infallible>(match first_response {
+            if ctx.serves_only_health && !public::is_health_check(&ctx.listener_state, &request) {
+                return Err("no file is left for a client");
+            }
+            Ok(match first_response {
                 Some(response) => response.map(PublicBody::Full),
                 None if public::is_sse_request(&ctx.listener_state, &request) => {
                     // Boxed, so that a pending poll does not carry this future's state.
@@ -284,6 +322,7 @@ async fn serve_with_hyper<I>(
         .header_read_timeout(IDLE_TIMEOUT)
         .max_buf_size(ctx.listener_state.settings.max_header_bytes.max(8192))
         .half_close(false)
+        .keep_alive(!ctx.serves_only_health)
         .serve_connection(io, service)
         .with_upgrades();
     let mut serving = pin!(poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {

@@ -232,7 +232,8 @@ impl ConfigReloader {
         self.accounts.cookie_keyring().replace(cookie_keyring);
         let api_key = config.auth.api_key.as_ref().map(Secret::expose);
         self.accounts.api_keys().replace_configured_key(api_key);
-        self.access_policy.replace(gateway::access_policy(&config));
+        self.access_policy
+            .replace(gateway::access_policy(&config, self.node.shards.len()));
         self.rate_limits
             .replace_rules(gateway::rate_limit_rules(&config));
         self.channels.replace(config.channels.clone());

@@ -41,6 +41,8 @@ const LINKED_SERVER_SHARD_LOAD_BIAS: isize = 64;
 pub enum ListenerKind {
     /// The public TCP listener.
     Tcp,
+    /// The public TCP listener, when no file is left for a client. Only a health check is served.
+    TcpAtFileLimit,
     /// QUIC, which is already encrypted. The shard gets one end of a local socket pair.
     Quic,
     /// A linked server's stream connection. The shard gets one end of a local socket pair.

@@ -52,10 +52,12 @@ impl MovableTcpStream {
     }
 }
 
-/// Creates a Unix socket pair. The second end stands in for a client's TCP stream, which works
+/// Creates a Unix socket pair for a client, unless files are short. The second end stands in for a client's TCP stream, which works
 /// because a shard uses only generic socket operations.
 pub fn create_socket_pair() -> io::Result<(UnixStream, std::net::TcpStream)> {
     let (end, other) = std::os::unix::net::UnixStream::pair()?;
+    // The second end has the higher descriptor.
+    let other = tidings_common::open_files::FileUse::Client.admit(other)?;
     for socket in [&end, &other] {
         socket.set_nonblocking(true)?;
     }

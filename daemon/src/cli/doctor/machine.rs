@@ -3,12 +3,13 @@
 use std::{path::Path, time::UNIX_EPOCH};
 
 use tidings_cluster::SOCKET_BUFFER_BYTES;
+use tidings_common::open_files::FileUse;
 use tidings_util::os;
 
 use super::{CheckContext, Finding};
 use crate::{
     auth::accounts::format_rfc3339,
-    gateway::{LISTEN_BACKLOG, RESERVED_FILE_DESCRIPTORS},
+    gateway::{LISTEN_BACKLOG, max_shard_count, reserved_files},
 };
 
 /// Minimum number of clients that the open file limit should allow.
@@ -19,24 +20,43 @@ pub(super) fn check_open_file_limit(context: &CheckContext) -> Vec<Finding> {
     let report = context.node_probe.health_report();
     let node_limit = report.and_then(|report| report.open_files.limit);
     let required = context.config.limits.connections as u64;
+    // A higher limit can give the node more shards.
+    let shard_count =
+        max_shard_count(context.config.node.shards).max(report.map_or(0, |it| it.shards.len()));
+    // Such as those of backends.
+    let other_files = report.and_then(|it| {
+        Some(
+            it.open_files
+                .open?
+                .saturating_sub(it.connections.open as u64),
+        )
+    });
+    let reserved =
+        reserved_files(shard_count).max(other_files.unwrap_or(0) + FileUse::Client.headroom());
     vec![assess_file_limit(
         node_limit,
         os::max_open_file_limit(),
         required,
+        reserved,
     )]
 }
 
-fn assess_file_limit(node_limit: Option<u64>, shell_limit: u64, required: u64) -> Finding {
+fn assess_file_limit(
+    node_limit: Option<u64>,
+    shell_limit: u64,
+    required: u64,
+    reserved: u64,
+) -> Finding {
     const CHECK_LABEL: &str = "open files";
     let limit = node_limit.unwrap_or(shell_limit);
-    let capacity = limit.saturating_sub(RESERVED_FILE_DESCRIPTORS);
+    let capacity = limit.saturating_sub(reserved);
     let source_note = match node_limit {
         Some(_) => "",
         None if tidings_common::service::is_in_transient_unit() => "",
         None => " (measured in this shell; a service has its own limit)",
     };
     if required > capacity || capacity < MIN_CLIENT_CAPACITY {
-        let enough = required.max(MIN_CLIENT_CAPACITY) + RESERVED_FILE_DESCRIPTORS;
+        let enough = required.max(MIN_CLIENT_CAPACITY) + reserved;
         let shortfall_note = match required {
             0 => String::new(),
             required => format!(", but limits.connections is {required}"),
@@ -153,15 +173,15 @@ mod tests {
 
     #[test]
     fn low_open_file_limit_warning_states_required_limit() {
-        let found = assess_file_limit(Some(1024), 9, 0);
+        let found = assess_file_limit(Some(1024), 9, 0, 256);
         assert_eq!(found.severity, Severity::Warning);
         assert!(found.advice.unwrap().starts_with("set LimitNOFILE=1256 "));
-        let found = assess_file_limit(None, 20_000, 50_000);
+        let found = assess_file_limit(None, 20_000, 50_000, 256);
         let capacity = "enough for 19744 clients, but limits.connections is 50000";
         assert!(found.message.contains(capacity), "{}", found.message);
         assert!(found.message.ends_with("a service has its own limit)"));
         assert_eq!(
-            assess_file_limit(Some(20_000), 9, 19_744).severity,
+            assess_file_limit(Some(20_000), 9, 19_744, 256).severity,
             Severity::Ok
         );
     }

@@ -30,11 +30,9 @@ pub(crate) struct DetailedHealthBody {
     pub(crate) commit: Option<String>,
     pub(crate) uptime_seconds: u64,
     pub(crate) storage: StorageBody,
-    #[serde(skip_deserializing)]
     pub(crate) connections: ConnectionsBody,
     pub(crate) rooms: usize,
     /// The metrics of each shard, under names derived from those in Prometheus.
-    #[serde(skip_deserializing)]
     pub(crate) shards: Vec<Map<String, Value>>,
     pub(crate) recovery: RecoveryBody,
     #[serde(skip_deserializing)]
@@ -80,7 +78,8 @@ pub(crate) enum StorageStatus {
 }
 
 /// Client connections.
-#[derive(Default, Serialize)]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct ConnectionsBody {
     pub(crate) open: usize,
     pub(crate) limit: usize,

@@ -74,7 +74,6 @@ pub(super) fn accept_linked_server_websocket(
             let connection = StreamConnection {
                 local_node: node.local_node.clone(),
                 peer: SocketAddr::new(caller.ip, 0),
-                fd_limit: api.client_fd_limit,
                 read_ahead_bytes,
                 drain_token: shutdown,
                 api_key_revocation_watcher,

@@ -4,10 +4,11 @@ use std::{any::Any, convert::Infallible, net::IpAddr, pin::pin, sync::Arc, time:
 
 use bytes::Bytes;
 use hyper::{
-    Method, Request, body::Incoming, server::conn::http1, service::service_fn, upgrade::Upgraded,
+    Method, Request, body::Incoming, header::UPGRADE, server::conn::http1, service::service_fn,
+    upgrade::Upgraded,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tidings_common::{reloadable::Reloadable, tls::ServerCert};
+use tidings_common::{open_files::FileUse, reloadable::Reloadable, tls::ServerCert};
 use tidings_dataplane::handler::BoxFuture;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -19,6 +20,7 @@ use super::{
     PrivateApi,
     authorize::CallerConnection,
     connection::{ConnectionState, SharedStream},
+    error::ApiError,
     fast_path,
     response::Response,
 };
@@ -33,6 +35,9 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time that an in-flight response gets to complete after shutdown begins.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
+
+/// Time that a connection at the limit on open files has for its request's head, and for a stream.
+const SINGLE_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum size of hyper's read buffer, unless `limits.header` is larger.
 const READ_BUFFER_BYTES: usize = 64 << 10;
@@ -54,8 +59,16 @@ impl PrivateApi {
         let serve = |(stream, ip): (TcpStream, IpAddr), mut permit: ConnectionPermit| {
             let (api, tls, shutdown) = (self.clone(), tls.clone(), shutdown.clone());
             async move {
+                let keep_alive = FileUse::Backend.admits(&stream);
+                let stop = match keep_alive {
+                    true => shutdown.clone(),
+                    false if FileUse::SingleRequest.admits(&stream) => {
+                        cancel_after(&shutdown, SINGLE_REQUEST_TIMEOUT)
+                    }
+                    false => return,
+                };
                 let first_byte = permit.wait_for_first_byte(&stream);
-                if shutdown.run_until_cancelled(first_byte).await != Some(true) {
+                if stop.run_until_cancelled(first_byte).await != Some(true) {
                     return;
                 }
                 let peer = CallerConnection {
@@ -70,14 +83,28 @@ impl PrivateApi {
                             TLS_HANDSHAKE_TIMEOUT,
                             tls.load_full().tls_acceptor.accept(stream),
                         );
-                        match shutdown.run_until_cancelled(handshake).await {
+                        match stop.run_until_cancelled(handshake).await {
                             Some(Ok(Ok(stream))) => Box::new(stream),
                             _ => return,
                         }
                     }
                 };
-                api.serve_connection(stream, permit, peer, state, &shutdown)
-                    .await;
+                if keep_alive {
+                    return api
+                        .serve_connection(stream, permit, peer, state, &shutdown)
+                        .await;
+                }
+                let (prefix, header_limit) = (Bytes::new(), api.max_header_bytes);
+                let handler = refuse_upgrades(api.request_handler(peer, state, stop));
+                let io = PrefixedStream { prefix, stream };
+                Box::pin(serve_with_hyper(
+                    io,
+                    header_limit,
+                    false,
+                    handler,
+                    &shutdown,
+                ))
+                .await;
             }
         };
         accept_loop("private", accept, serve, &shutdown).await;
@@ -106,8 +133,18 @@ impl PrivateApi {
         else {
             return;
         };
-        let (stop, header_limit) = (shutdown.clone(), self.max_header_bytes);
-        let handler: RequestHandler = Box::new(move |request| {
+        let header_limit = self.max_header_bytes;
+        let handler = self.request_handler(peer, state, shutdown.clone());
+        serve_with_hyper(io, header_limit, true, handler, shutdown).await;
+    }
+
+    fn request_handler(
+        self: Arc<Self>,
+        peer: CallerConnection,
+        state: ConnectionState,
+        stop: CancellationToken,
+    ) -> RequestHandler {
+        Box::new(move |request| {
             Box::pin(super::serve_request(
                 self.clone(),
                 request,
@@ -115,8 +152,7 @@ impl PrivateApi {
                 state.clone(),
                 stop.clone(),
             ))
-        });
-        serve_with_hyper(io, header_limit, handler, shutdown).await;
+        })
     }
 
     /// Serves the admin socket, like [`PrivateApi::serve`]. Write access to the socket is the only
@@ -140,6 +176,7 @@ impl PrivateApi {
                 serve_with_hyper(
                     PrefixedStream { prefix, stream },
                     READ_BUFFER_BYTES,
+                    true,
                     handler,
                     &shutdown,
                 )
@@ -148,6 +185,29 @@ impl PrivateApi {
         };
         accept_loop("admin", accept, serve, &shutdown).await;
     }
+}
+
+/// Keeps a link from holding a descriptor that is meant for single requests.
+fn refuse_upgrades(handler: RequestHandler) -> RequestHandler {
+    Box::new(move |request| match request.headers().get(UPGRADE) {
+        // Some HTTP clients offer an upgrade to HTTP/2 with every request.
+        Some(protocol) if protocol != "h2c" => {
+            let error = ApiError::unavailable("this node is at its limit on open files");
+            Box::pin(std::future::ready(error.to_http_response()))
+        }
+        _ => handler(request),
+    })
+}
+
+/// Returns a token that is cancelled with `parent`, or after `delay`.
+fn cancel_after(parent: &CancellationToken, delay: Duration) -> CancellationToken {
+    let token = parent.child_token();
+    let guard = token.clone().drop_guard();
+    tokio::spawn(async move {
+        tokio::time::sleep(delay).await;
+        drop(guard);
+    });
+    token
 }
 
 /// A connection's byte stream. Used as a trait object so that hyper is instantiated only once.
@@ -182,6 +242,7 @@ type RequestHandler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<Response> + Sen
 async fn serve_with_hyper(
     io: HyperIoStream,
     header_limit: usize,
+    keep_alive: bool,
     handler: RequestHandler,
     shutdown: &CancellationToken,
 ) {
@@ -192,7 +253,12 @@ async fn serve_with_hyper(
     let mut hyper_connection = pin!(
         http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(IDLE_TIMEOUT)
+            .keep_alive(keep_alive)
+            .header_read_timeout(if keep_alive {
+                IDLE_TIMEOUT
+            } else {
+                SINGLE_REQUEST_TIMEOUT
+            })
             .max_buf_size(READ_BUFFER_BYTES.max(header_limit))
             .serve_connection(TokioIo::new(io), service)
             .with_upgrades()

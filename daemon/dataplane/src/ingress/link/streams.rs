@@ -35,7 +35,7 @@ use super::{CloseReason, HANDSHAKE_TIMEOUT, PING_INTERVAL, READ_BUFFER_BYTES};
 use crate::{
     hub::LocalNode,
     shard::{
-        command::{Command, ListenerKind, ShardHandle},
+        command::{Command, ListenerKind},
         metrics::OpenStreamGuard,
     },
     transport::websocket::create_socket_pair,
@@ -55,8 +55,6 @@ pub struct StreamConnection {
     pub local_node: Arc<LocalNode>,
     /// The server's address, which counts as the peer address of every stream.
     pub peer: SocketAddr,
-    /// Number of file descriptors available for clients.
-    pub fd_limit: usize,
     /// Bytes that were read along with the upgrade request.
     pub read_ahead_bytes: Bytes,
     /// Cancelled when the node drains.
@@ -98,7 +96,6 @@ impl StreamConnection {
         let mut streams = StreamTable {
             local_node: self.local_node,
             peer: self.peer,
-            fd_limit: self.fd_limit,
             frames_tx,
             bridges: HashMap::new(),
         };
@@ -150,7 +147,6 @@ impl StreamConnection {
 struct StreamTable {
     local_node: Arc<LocalNode>,
     peer: SocketAddr,
-    fd_limit: usize,
     frames_tx: mpsc::Sender<Vec<u8>>,
     bridges: HashMap<u32, Arc<Bridge>>,
 }
@@ -182,9 +178,9 @@ impl StreamTable {
     fn open(&mut self, id: u32) {
         let bridge = Arc::new(Bridge::new(id, self.frames_tx.clone()));
         self.bridges.insert(id, bridge.clone());
-        let (node, peer, fd_limit) = (self.local_node.clone(), self.peer, self.fd_limit);
+        let (node, peer) = (self.local_node.clone(), self.peer);
         tokio::spawn(async move {
-            let connected = connect_to_shard(&node, peer, fd_limit).await;
+            let connected = connect_to_shard(&node, peer).await;
             match connected {
                 Some((socket, _counted)) => bridge.run(socket).await,
                 None => bridge.send(Frame::End).await,
@@ -204,14 +200,9 @@ impl Drop for StreamTable {
 async fn connect_to_shard(
     node: &LocalNode,
     peer: SocketAddr,
-    fd_limit: usize,
 ) -> Option<(UnixStream, OpenStreamGuard)> {
     let shard = node.shards.iter().min_by_key(|shard| shard.load_score())?;
     let mailbox_permit = shard.mailbox.reserve().await.ok()?;
-    let open_files: usize = node.shards.iter().map(ShardHandle::open_stream_count).sum();
-    if open_files + 2 > fd_limit {
-        return None;
-    }
     let (socket, stream) = create_socket_pair().ok()?;
     // The shard decrements this for its own end of the pair.
     shard.metrics.open_stream_count.fetch_add(1, Relaxed);
