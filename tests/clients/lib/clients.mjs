@@ -41,7 +41,8 @@ export async function tryLogin(node, auth, options) {
 export function reconnect(node, socket) {
   socket.io.uri = node.url;
   // The engine stores the first address in the manager's options.
-  socket.io.opts.port = new URL(node.url).port;
+  const { hostname, port } = new URL(node.url);
+  Object.assign(socket.io.opts, { hostname, port });
   return outcomeOf(socket.connect());
 }
 

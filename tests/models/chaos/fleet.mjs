@@ -2,6 +2,7 @@
 import { execFileSync } from "node:child_process";
 import { ARCHIVE_CHANNELS } from "../../clients/lib/archive.mjs";
 import { until } from "../../clients/lib/check.mjs";
+import { buildCoresLibrary, LARGE_MACHINE_CORES } from "../../clients/lib/cores.mjs";
 import { buildSlowSyncLibrary } from "./disk.mjs";
 import { Machine } from "./machine.mjs";
 import { execute, inParallel, sleep } from "./support.mjs";
@@ -25,6 +26,8 @@ export class Fleet {
   /** The number of addresses by which the seeds lead to each machine. */
   addressCount = 1;
   #machinesAdded = 0;
+  /** Returns the `shardCount` and the preloaded `libraries` of a new machine. */
+  #drawSize = () => ({ shardCount: 2, libraries: [] });
 
   constructor(program, logDir, random, network) {
     if (process.pid !== 1) throw new Error("not in namespaces of its own: use tests/models/chaos/run");
@@ -38,9 +41,15 @@ export class Fleet {
     this.network = network;
   }
 
+  /** Gives all later machines many cores, and each of them 1 to 16 shards. */
+  useLargeMachines(random) {
+    const libraries = [buildCoresLibrary(LARGE_MACHINE_CORES, "/run")];
+    this.#drawSize = () => ({ shardCount: random.integer(1, 16), libraries });
+  }
+
   /** Adds machines with empty disks, without starting their nodes. */
   add(count) {
-    const create = () => new Machine(++this.#machinesAdded, this.program, this.logDir, this.addressCount);
+    const create = () => new Machine(++this.#machinesAdded, this.program, this.logDir, this.addressCount, this.#drawSize());
     const added = Array.from({ length: count }, create);
     this.machines = [...this.machines, ...added];
     added.forEach((machine) => this.network.add(machine));
@@ -108,7 +117,7 @@ export class Fleet {
     for (; this.machines.includes(machine); await sleep(PROBE_INTERVAL_MS)) await machine.probe();
   }
 
-  #settings({ name, address, clusterAddress, addresses, disk }) {
+  #settings({ name, address, clusterAddress, addresses, disk, shardCount }) {
     const cluster = `
       [cluster]
       key = "chaos0test0cluster0key0123456789abcdefghij"
@@ -118,7 +127,7 @@ export class Fleet {
       require_quorum = ${this.requiresQuorum}
       size = ${MIN_CLUSTER_SIZE}`;
     return `
-      node = { name = "${name}", data_dir = "${disk.dataDir}", shards = 2 }
+      node = { name = "${name}", data_dir = "${disk.dataDir}", shards = ${shardCount} }
       listen = { public = "${address}:8080", private = "${address}:8081", redis = "${address}:6379" }
       engine = { ping_interval = "2s", ping_timeout = "${this.pingTimeout}" }
       limits = { connections_per_minute_per_ip = 100000 }

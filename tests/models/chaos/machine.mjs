@@ -38,7 +38,9 @@ export class Machine {
   #process;
   #lastPort = 7946;
 
-  constructor(number, program, logDir, addressCount) {
+  constructor(number, program, logDir, addressCount, { shardCount, libraries }) {
+    this.shardCount = shardCount;
+    this.libraries = libraries;
     this.name = `node-${number}`;
     this.address = `127.0.1.${number}`;
     this.clusterAddress = `${this.address}:7946`;
@@ -66,7 +68,7 @@ export class Machine {
 
   start(settings) {
     fs.writeFileSync(this.env.TIDINGS_CONFIG, settings);
-    const libraries = [findTool("lib/libfaketimeMT.so.1"), SLOW_SYNC_LIBRARY];
+    const libraries = [findTool("lib/libfaketimeMT.so.1"), SLOW_SYNC_LIBRARY, ...this.libraries];
     const serve = ["env", `LD_PRELOAD=${libraries.join(":")}`, this.program, "serve"];
     const args = ["--mount", "sh", "-c", WITH_BOOT_ID, `${this.dir}/boot_id`, ...serve];
     this.boot = { hasCrashed: false, lossCount: 0 };

@@ -1,6 +1,7 @@
 // One run of the chaos test, started by `run`. The seed determines the operations and their
 // parameters, but not the timing of the processes.
 import fs from "node:fs";
+import { hasLargeMachines } from "../../clients/lib/cores.mjs";
 import { Random } from "../../clients/lib/random.mjs";
 import { idInSlot } from "../../clients/lib/age.mjs";
 import { ARCHIVE_SLOTS, copyStore } from "../../clients/lib/archive.mjs";
@@ -24,6 +25,7 @@ const { seed, program, emulator, seconds, operations, dir, oldStore } = JSON.par
 const random = new Random(seed);
 // The load balancer has a source of its own, because its number of draws depends on timing.
 const fleet = new Fleet(program, dir, new Random(-seed), new Network(emulator, seed));
+if (hasLargeMachines(seed)) fleet.useLargeMachines(new Random(seed << 16));
 const backend = new Backend(fleet);
 const publisher = new Publisher(fleet);
 const workers = new Workers(backend.clients);

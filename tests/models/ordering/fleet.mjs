@@ -2,6 +2,7 @@
 import { EventEmitter, once as nextEvent } from "node:events";
 import { io } from "socket.io-client";
 import { once } from "../../clients/lib/check.mjs";
+import { buildCoresLibrary } from "../../clients/lib/cores.mjs";
 import { Node } from "../../clients/lib/node.mjs";
 import { Hooks } from "./hooks.mjs";
 import { startEvenNetwork, startUnevenNetwork } from "../../clients/lib/delayed-network.mjs";
@@ -42,8 +43,9 @@ export class Fleet {
     const { defer, setup, options, nodes } = this;
     this.hooks = await new Hooks().start(defer);
     this.refusingHook = await new RefusingHook().start(defer);
+    const LD_PRELOAD = setup.cores && buildCoresLibrary(setup.cores);
     for (let index = 0; index < setup.nodeCount; index++) {
-      const env = { TIDINGS_NODE__NAME: `node-${index}`, TIDINGS_NODE__SHARDS: String(setup.shards) };
+      const env = { TIDINGS_NODE__NAME: `node-${index}`, TIDINGS_NODE__SHARDS: String(setup.shards[index]), LD_PRELOAD };
       nodes.push(new Node(defer, formatConfig(setup, this.hooks.url, this.refusingHook.url), { env, hasFixedPorts: true }));
       nodes[index].program = this.isOlder(index) ? options.older : options.program;
     }

@@ -1,6 +1,7 @@
 // Runs the programs of one seed at the same time, on shared nodes.
 import fs from "node:fs";
 import path from "node:path";
+import { hasLargeMachines, LARGE_MACHINE_CORES } from "../../clients/lib/cores.mjs";
 import { Random } from "../../clients/lib/random.mjs";
 import { sleep } from "../../clients/lib/check.mjs";
 import { Execution } from "./execute.mjs";
@@ -22,6 +23,10 @@ export async function runSeed(seed, options) {
   // An older node may not serve event streams.
   const excluded = options.older ? [...options.without, "sse"] : options.without;
   const setup = drawSetup(new Random(seed), shapes[(seed - 1) % shapes.length], excluded);
+  if (hasLargeMachines(seed)) {
+    const random = new Random(-seed);
+    Object.assign(setup, { cores: LARGE_MACHINE_CORES, shards: setup.shards.map(() => random.integer(1, 16)) });
+  }
   const cleanups = [];
   const fleet = new Fleet((cleanup) => cleanups.push(cleanup), setup, options);
   const dir = path.join(logs, `seed-${seed}`);

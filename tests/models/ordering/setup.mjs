@@ -27,7 +27,8 @@ export function drawSetup(random, shape, excluded) {
   const ways = WAYS.filter((way) => features[way] !== false);
   const rttMs = { delay: random.pick([2, 10, 30]), crash: random.pick([2, 10]), drain: random.pick([2, 30]) }[shape];
   const stopSignal = { crash: "SIGKILL", drain: "SIGTERM" }[shape];
-  return { shape, nodeCount: shape === "single" ? 1 : 3, rttMs, stopSignal, ...features, ways };
+  const nodeCount = shape === "single" ? 1 : 3;
+  return { shape, nodeCount, rttMs, stopSignal, ...features, shards: Array(nodeCount).fill(features.shards), ways };
 }
 
 export function formatConfig({ compression, presence, linked }, hookUrl, refusingHookUrl) {

@@ -5,6 +5,7 @@ import { sleep, until } from "../../clients/lib/check.mjs";
 import { Backend, CHANNELS, IDS, roomNames, ROOMS } from "./backend.mjs";
 import { Network } from "./network.mjs";
 import { Page } from "./page.mjs";
+import { QuotaModel } from "./quota.mjs";
 
 const USERS = ["ann", "bob", "cy", "dee"];
 const PAUSES_MS = [0, 0, 10, 80, 160, 400];
@@ -53,6 +54,12 @@ export async function runScenario(defer, seed, steps, log) {
 
   for (const page of pages) while (page.mounted.length > 0) page.unmount(0);
   await settle(pages, () => findLeftoverRooms(backend, pages));
+
+  for (const page of pages) page.client.close();
+  const quota = await new QuotaModel(backend, fork(), log).start();
+  await quota.run(steps / 2);
+  await quota.restart(random.pick(["SIGKILL", "SIGTERM"]));
+  await quota.run(steps / 2);
 }
 
 async function browse(page, random, steps, log) {

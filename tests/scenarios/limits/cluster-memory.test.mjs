@@ -1,0 +1,24 @@
+// What a node holds for the clients of its peers counts towards its budget, as docs/memory.md says.
+import { check, runChecks, until } from "../../clients/lib/check.mjs";
+import { connectClient, subscribe } from "../../clients/lib/clients.mjs";
+import { startCluster } from "../../clients/lib/node.mjs";
+
+const ROOM_COUNT = 100;
+const CONFIG = `auth.mode = "none"
+limits.subscriptions_per_user = 0
+channels.plain.rooms = ["plain:{id}"]
+channels.lobby = { rooms = ["lobby:{id}"], presence = true }`;
+
+for (const [channel, bytesPerRoom] of [["plain", 26], ["lobby", 26 + 320]]) {
+  check(`a peer's rooms of the channel ${channel}`, async (defer) => {
+    const [node, peer] = await startCluster(defer, 2, CONFIG);
+    const counted = () => node.metric('memory_bytes{use="connections"}');
+    const socket = await connectClient(peer, {});
+    await subscribe(socket, channel, { ids: Array.from({ length: ROOM_COUNT }, (_, index) => `r${index}`) });
+    await until("the rooms count", async () => (await counted()) >= ROOM_COUNT * bytesPerRoom);
+    socket.close();
+    await until("the rooms count no more", async () => (await counted()) < ROOM_COUNT * 26, 30_000);
+  });
+}
+
+await runChecks();
