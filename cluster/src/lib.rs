@@ -552,6 +552,13 @@ impl Cluster {
         alive.map(|peer| peer.name).collect()
     }
 
+    /// Returns the peers that have just appeared. If this node was cut off, other nodes that it still
+    /// takes for dead may follow them.
+    pub fn regained_peer_names(&self) -> Vec<Arc<str>> {
+        let now_ms = self.core.uptime_ms();
+        self.core.state_machine().regained_peer_names(now_ms)
+    }
+
     /// Returns whether this process has just resumed from a pause, and so does not know yet what
     /// its peers have decided without it.
     pub fn has_just_resumed(&self) -> bool {

@@ -9,6 +9,9 @@ use super::RoomInterestSummary;
 /// Maximum number of peers: each is one bit of a `u64` mask.
 pub(crate) const MAX_PEERS: usize = 64;
 
+/// Time after which a node that has regained a peer would also have heard from all other live nodes.
+const RETURN_SETTLE_TIME_MS: u64 = 5000;
+
 /// Lifecycle state of a node. It only moves forward.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NodeLifecycle {
@@ -100,6 +103,20 @@ impl Members {
     /// Returns the peers in slot order.
     pub(crate) fn peers(&self) -> impl Iterator<Item = (u8, &Peer)> {
         self.peers.iter().map(|(slot, peer)| (*slot, peer))
+    }
+
+    /// Returns the peers that became so too recently to show that this node was in contact while it
+    /// took others for dead. Those that it had when it became ready, at `ready_at_ms`, are not.
+    pub(crate) fn regained_peers(
+        &self,
+        ready_at_ms: u64,
+        now_ms: u64,
+    ) -> impl Iterator<Item = &Peer> {
+        let last_loss_ms = self.freed_at_ms_by_peer_slot.values().copied().max();
+        let since_ms = last_loss_ms.unwrap_or(0).max(ready_at_ms);
+        self.peers.values().filter(move |peer| {
+            peer.joined_at_ms > since_ms && now_ms < peer.joined_at_ms + RETURN_SETTLE_TIME_MS
+        })
     }
 
     pub(crate) fn peer(&self, slot: u8) -> Option<&Peer> {

@@ -73,6 +73,8 @@ pub(crate) enum ProtocolError {
 pub(crate) struct Node {
     settings: NodeSettings,
     lifecycle: NodeLifecycle,
+    /// Time at which the node stopped joining; `u64::MAX` until then.
+    ready_at_ms: u64,
     /// Time since which the process has run without being suspended.
     unpaused_since_ms: u64,
     /// End of the period after a pause in which no peer is declared dead.
@@ -121,6 +123,7 @@ impl Node {
     pub(crate) fn new(settings: NodeSettings, now_ms: u64) -> Self {
         Self {
             lifecycle: NodeLifecycle::Joining,
+            ready_at_ms: u64::MAX,
             unpaused_since_ms: now_ms,
             listening_until_ms: 0,
             awaits_quorum: false,

@@ -107,6 +107,23 @@ async function callCutOffNode(calls, { called, home, third }, { outlastsGracePer
   await calls.requireService("afterwards");
 }
 
+/** The quorum returns before the client's node does. */
+async function callPartlyReturnedNode(calls, { called, home, third }) {
+  await calls.prepareStock(1);
+  await calls.makeChanges();
+  const repair = cutOff(called);
+  await waitForLivePeers([called], 0);
+  await waitForLivePeers([home, third], 1);
+  await home.pause();
+  repair();
+  await waitForLivePeers([called], 1);
+  const wave = await calls.sendNext("with one of its peers", { mayLoseLiveEvents: true });
+  await wave.written;
+  home.child.kill("SIGCONT");
+  await wave.judged;
+  await calls.requireService("afterwards");
+}
+
 async function callPausedNode(calls, { called, home, third }, { extraPauseMs = 0 } = {}) {
   const [during, older] = [await calls.prepare(), await calls.prepare()];
   await called.pause();
@@ -148,6 +165,7 @@ async function callDrainingNode(calls, { called }) {
 /** `run(calls, nodes, options)` sends the waves. `cluster` has the options of `startNodes`. */
 export const STATES = [
   { name: "cut off", run: callCutOffNode },
+  { name: "partly returned", run: callPartlyReturnedNode },
   { name: "empty disk", run: callJoiningNode, options: { hasEmptyDisk: true, sessionCount: 200 } },
   { name: "joining", run: callJoiningNode },
   { name: "draining", run: callDrainingNode },

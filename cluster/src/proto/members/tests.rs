@@ -146,3 +146,25 @@ fn lifecycle_names_round_trip() {
     draining.lifecycle = NodeLifecycle::Draining;
     assert_eq!(apply_gossip(&mut members, vec![draining]), ["=0"]);
 }
+
+#[test]
+fn peer_counts_as_regained_until_the_others_would_have_returned() {
+    let mut members = Members::default();
+    let mut regained_after = |a: bool, b: bool, now_ms| {
+        members.set_gossip_view(vec![
+            gossip_member("a", 1, 1, a),
+            gossip_member("b", 1, 2, b),
+        ]);
+        members.reconcile_peers_with_gossip(OWN_NAME, now_ms);
+        members.regained_peers(100, now_ms).count()
+    };
+    assert_eq!(regained_after(true, true, 100), 0);
+    assert_eq!(regained_after(true, false, 200), 0);
+    assert_eq!(regained_after(false, false, 300), 0);
+    assert_eq!(regained_after(true, false, 1000), 1);
+    assert_eq!(regained_after(true, false, 5999), 1);
+    assert_eq!(regained_after(true, false, 6000), 0);
+    assert_eq!(regained_after(true, true, 7000), 1);
+    // "b" was there when "a" failed.
+    assert_eq!(regained_after(false, true, 8000), 0);
+}

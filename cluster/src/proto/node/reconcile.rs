@@ -211,6 +211,7 @@ impl Node {
             && !self.is_waiting_for_quorum(now_ms);
         if is_free && self.last_tick_at_ms.is_some() && self.has_joined_cluster(now_ms) {
             self.lifecycle = NodeLifecycle::Ready;
+            self.ready_at_ms = now_ms;
             self.actions
                 .push(Action::PublishLifecycle(NodeLifecycle::Ready));
             self.update_counter_owners(now_ms);

@@ -64,6 +64,11 @@ impl Node {
             .sum()
     }
 
+    pub(crate) fn regained_peer_names(&self, now_ms: u64) -> Vec<Arc<str>> {
+        let peers = self.members.regained_peers(self.ready_at_ms, now_ms);
+        peers.map(|it| it.name.clone()).collect()
+    }
+
     /// Returns the addresses of the live peers.
     pub(crate) fn peer_addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.members.peers().map(|(_, peer)| peer.address)

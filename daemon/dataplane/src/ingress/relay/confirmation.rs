@@ -1,7 +1,8 @@
 //! Decides whether a call on the whole cluster is confirmed.
 //!
 //! A call is confirmed once every live node has responded, and those nodes are a quorum. Without a
-//! quorum, the nodes that seem dead may be serving as the majority, so the result lists them too.
+//! quorum, the nodes that seem dead may be serving as the majority, so the result lists them too. It
+//! also does while the quorum has only just returned, since the nodes do not all return at once.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,6 +21,8 @@ pub(super) struct CallScope {
     own_id: NodeId,
     /// The peers that were alive when the call started.
     peers: Vec<Arc<str>>,
+    /// Those of them that this node may just have been cut off from.
+    regained_peers: Vec<Arc<str>>,
     /// `None` for a standalone node.
     roster: Option<RosterStatus>,
 }
@@ -35,6 +38,11 @@ impl CallScope {
         Self {
             own_id: log.node_id(),
             peers,
+            regained_peers: local
+                .peers
+                .cluster()
+                .map(Cluster::regained_peer_names)
+                .unwrap_or_default(),
             roster,
         }
     }
@@ -60,7 +68,11 @@ impl CallScope {
         self.roster
             .as_ref()
             .is_some_and(|it| needs_quorum(size(it)))
-            && !self.has_quorum(unresponsive)
+            && (!self.has_quorum(unresponsive) || self.may_mistake_voters_for_dead())
+    }
+
+    fn may_mistake_voters_for_dead(&self) -> bool {
+        !self.has_quorum(&self.regained_peers) && !self.missing_voters(&[]).is_empty()
     }
 
     /// Returns the nodes that the call's result lacks, sorted. It is confirmed if there are none.
@@ -162,6 +174,7 @@ mod tests {
         CallScope {
             own_id: NodeId(b'a'.into()),
             peers: names(peers),
+            regained_peers: Vec::new(),
             roster: Some(RosterStatus {
                 voters: voters.collect(),
                 cluster_size,
@@ -195,6 +208,20 @@ mod tests {
         ] {
             let unreachable = scope(voters, size, peers).unreachable_nodes(names(unresponsive));
             assert_eq!(unreachable.join(" "), expected, "{voters} {peers}");
+        }
+    }
+
+    #[test]
+    fn dead_voters_are_listed_while_the_quorum_has_only_just_returned() {
+        for (voters, peers, regained, expected) in [
+            ("abc", "b", "b", "c"),
+            ("abc", "bc", "bc", ""),
+            ("abcde", "bcd", "d", ""),
+            ("abcde", "bcd", "cd", "e"),
+        ] {
+            let mut scope = scope(voters, voters.len() as u64, peers);
+            scope.regained_peers = names(regained);
+            assert_eq!(scope.unreachable_nodes(Vec::new()).join(" "), expected);
         }
     }
 }
