@@ -160,7 +160,7 @@ async fn deliver_log_entry(
     }
     let delivery_mode = DeliveryMode::Recoverable {
         offset,
-        // Here, because only the feed sees the copies for all shards in their order.
+        // Only the feed sees the copies for all shards in order, so it numbers them.
         multi_room_emit_number: multi_room_emit_id
             .map(|id| node.multi_room_emits.number_of(&id, &room, entry.position)),
         is_skipped: false,

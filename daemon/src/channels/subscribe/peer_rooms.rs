@@ -1,8 +1,8 @@
 //! Asks other nodes for a user's rooms, where the counts that they send cannot decide on the limit.
 //!
-//! Those counts arrive only after the user's first room on this node. They may also include the very
-//! rooms that are requested, as for the half-open socket of a phone that has changed networks. A
-//! socket has one query at a time, and no response is retained.
+//! A peer's count arrives only after the user's first room on this node. It may also include the
+//! requested rooms, as for the half-open socket of a phone that has changed networks. A socket has
+//! one query at a time, and no response is retained.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -26,7 +26,7 @@ const MAX_PRESENT_ROOMS: usize = 1_000;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Ends the pause of a connection whose socket has left, or whose query was dropped.
 const MAX_READ_PAUSE: Duration = QUERY_TIMEOUT.saturating_add(Duration::from_secs(1));
-/// Shorter, because clients often recover from the failure of a peer that is not yet taken for dead.
+/// Shorter than `QUERY_TIMEOUT`, because clients often recover before their failed node counts as dead.
 const RECOVERY_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends the queries of all sockets.
@@ -100,7 +100,7 @@ impl ChannelHandler {
         rooms: impl Iterator<Item = &'a Arc<str>>,
         is_first_request: bool,
     ) -> bool {
-        // Such a user has one connection.
+        // An anonymous user has one connection, and so no rooms on other nodes.
         !is_anonymous(user)
             && self
                 .limits

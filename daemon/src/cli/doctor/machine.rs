@@ -23,7 +23,7 @@ pub(super) fn check_open_file_limit(context: &CheckContext) -> Vec<Finding> {
     // A higher limit can give the node more shards.
     let shard_count =
         max_shard_count(context.config.node.shards).max(report.map_or(0, |it| it.shards.len()));
-    // Such as those of backends.
+    // The open files that no client holds, such as the connections of backends.
     let other_files = report.and_then(|it| {
         Some(
             it.open_files

@@ -9,8 +9,7 @@ use crate::{
         AckReport, AckRequest, ClientAck, DeliveryMode, Emit, EncodedEmit, EncodedEvent, EventKind,
         ExcludedRooms, Exclusions, unique_rooms_or_broadcast,
     },
-    hub::backpressure::EmitDelay,
-    hub::{EmitError, Hub, subscribers::EmitPart, tail},
+    hub::{EmitError, Hub, backpressure::EmitDelay, subscribers::EmitPart, tail},
     shard::context::DataPlane,
 };
 

@@ -21,7 +21,7 @@ pub(super) struct CallScope {
     own_id: NodeId,
     /// The peers that were alive when the call started.
     peers: Vec<Arc<str>>,
-    /// Those of them that this node may just have been cut off from.
+    /// The live peers that have only just returned, possibly from a partition.
     regained_peers: Vec<Arc<str>>,
     /// `None` for a standalone node.
     roster: Option<RosterStatus>,

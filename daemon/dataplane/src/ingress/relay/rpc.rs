@@ -57,7 +57,7 @@ pub(super) enum PeerRequest {
     /// Lists the rooms of a namespace with their member counts.
     #[serde(rename = "Rooms")]
     ListRooms { namespace: String },
-    /// Returns the rooms that a user has subscribed to. Of too many, only `rooms` are named.
+    /// Returns the rooms that a user has subscribed to. If there are too many, names only `rooms`.
     MatchSubscriptions {
         user: Arc<str>,
         rooms: Vec<Arc<str>>,
