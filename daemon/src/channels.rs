@@ -9,6 +9,7 @@
 //! | `summary` | PURE: finds channels that differ between nodes |
 //! | `access` | admits users and guests, and checks their rights to rooms |
 //! | `renewal` | renews the login of a connected socket |
+//! | `recovery` | tells a client its `pid`, and whether it has recovered |
 //! | `client_events` | relays events between the members of a room |
 //! | `params` | PURE: maps an event's argument to rooms |
 //! | `subscribe` | the steps of every subscription |
@@ -34,6 +35,7 @@ mod linked;
 pub(crate) mod metrics;
 mod params;
 mod rate_limit;
+mod recovery;
 mod renewal;
 mod reply;
 mod snapshot;
@@ -170,6 +172,9 @@ impl ChannelHandler {
         let batch = self.count_event(context, event)?;
         if socket.sends_requests && name == LEAVE_EVENT_NAME {
             return self.leave_named_rooms(context, event);
+        }
+        if name == recovery::EVENT_NAME {
+            return Ok(EventOutcome::Reply(recovery::reply(&socket)));
         }
         if self.is_channel_event(namespace, name) {
             if let Some(channel) = name.strip_prefix("unsubscribe:") {
@@ -372,6 +377,7 @@ impl ApplicationHandler for ChannelHandler {
         self.is_channel_event(namespace, event)
             || self.is_client_event(namespace, event)
             || self.is_refresh_event(namespace, event)
+            || event == recovery::EVENT_NAME
     }
 
     fn has_linked_namespaces(&self) -> bool {

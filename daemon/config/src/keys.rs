@@ -336,7 +336,8 @@ settings! {
         /// rotate, put the new secret first. The environment variable SESSION_SECRET appends one.
         /// If the list is empty, the node generates a secret and stores it.
         secrets: Vec<Secret> = Vec::new(), SECRET_LIST_TYPE, secret, reloadable;
-        /// Time a new connection has to join a namespace before it is closed.
+        /// Time a new connection has to join a namespace before it is closed. A refused one has
+        /// at least 45 s, as in Socket.IO, unless this is below 10 s.
         connect_timeout: Duration = Duration::from_secs(10), POSITIVE_DURATION_TYPE;
         /// Lifetime of a session, unless a different one is given when it is created.
         session_ttl: Duration = Duration::from_secs(24 * 60 * 60), POSITIVE_DURATION_TYPE;

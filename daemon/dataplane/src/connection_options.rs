@@ -9,6 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::compression::CompressionSettings;
 
+/// The default of Socket.IO's `connectTimeout`, for which it also keeps a refused connection.
+pub(crate) const SOCKET_IO_CONNECT_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The default of `auth.connect_timeout`.
+const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The options of one connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionOptions {
@@ -39,6 +45,17 @@ pub struct ConnectionTimeouts {
     /// Whether `connect_timeout` runs until a CONNECT has been accepted, as in Socket.IO, so that
     /// it includes the time that a linked server's middlewares take.
     pub connect_timeout_includes_approval: bool,
+}
+
+impl ConnectionTimeouts {
+    /// Returns the time from the handshake to the close of a refused connection. A connect timeout
+    /// that was lowered applies here too.
+    pub(crate) fn refusal_timeout(&self) -> Duration {
+        match self.connect_timeout < DEFAULT_CONNECT_TIMEOUT {
+            true => self.connect_timeout,
+            false => self.connect_timeout.max(SOCKET_IO_CONNECT_TIMEOUT),
+        }
+    }
 }
 
 /// The options that a node needs to serve a poll, POST or upgrade. Peers exchange them, because

@@ -20,6 +20,7 @@ use tidings_common::claims::Claims;
 use tidings_history::History;
 use tidings_protocol as protocol;
 use tidings_protocol::{
+    client_library::ClientLibrary,
     engine::RawMessage,
     reason::{Reason, Transport},
 };
@@ -239,15 +240,9 @@ pub struct Handshake {
     /// Whether the client used TLS, as reported by trusted proxies.
     #[serde(default)]
     pub secure: bool,
-    /// Whether the client library still reconnects after a close frame, so that it can be sent the
-    /// close reason.
-    #[serde(default)]
-    #[serde(rename = "hears_why")]
-    pub reconnects_after_close_frame: bool,
-    /// Whether the client library accepts any number of packets in one poll response.
-    #[serde(default)]
-    #[serde(rename = "reads_all")]
-    pub accepts_unlimited_poll_packets: bool,
+    /// The client's library. Known only on the node that holds the connection.
+    #[serde(skip, default = "ClientLibrary::other")]
+    pub library: &'static ClientLibrary,
     /// The request's `Cookie` headers, unless its origin may not use them.
     pub cookie: Option<String>,
     /// The headers that the handler authenticates with.
@@ -344,6 +339,8 @@ pub struct SocketView<'a> {
     pub sends_requests: bool,
     /// Whether the socket was recovered and gets the events that it missed.
     pub was_recovered: bool,
+    /// The secret `pid` with which the client can recover the socket, if any.
+    pub private_session_id: Option<&'a str>,
     /// The CONNECT payload, if the handler retains it.
     pub auth_payload: Option<&'a RawValue>,
     /// The connection's handshake.

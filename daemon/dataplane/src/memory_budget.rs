@@ -135,6 +135,13 @@ impl MemoryBudget {
         self.extra_last_value_bytes() > 0 && !self.has_room_for_client()
     }
 
+    /// Returns whether clients take three quarters of the memory that they may have, or the node
+    /// has begun to shed load.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.unsheddable_excess_bytes(NEW_CLIENT_PERCENT * 3 / 4) > 0
+            || self.requires(ShedAction::ClearCaches)
+    }
+
     fn has_room_for_client(&self) -> bool {
         self.unsheddable_excess_bytes(NEW_CLIENT_PERCENT) == 0
             && !self.requires(ShedAction::RejectClient)

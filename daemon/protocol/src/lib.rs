@@ -6,6 +6,7 @@
 //! - [`engine`]: Engine.IO packets, polling payloads and the handshake
 //! - [`socket`]: Socket.IO packets, events, acknowledgements and binary placeholders
 //! - [`reason`]: transports and disconnect reasons
+//! - [`client_library`]: recognition of client libraries, and what each of them needs
 //! - `poll_response`, `poll_body`: responses to long-polling requests
 //! - [`request_stamp`]: recognition of repeated long-polling requests
 //!
@@ -17,6 +18,7 @@
 
 #[cfg(test)]
 mod arbitrary;
+pub mod client_library;
 pub mod engine;
 pub mod frame;
 mod json;

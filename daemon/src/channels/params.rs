@@ -82,6 +82,8 @@ pub(super) struct ValidatedSubscriptions {
 
 /// Parses an event's first argument as an object. Rejects an argument that names another user.
 pub(super) fn parse_params(arg: Option<&RawValue>, user: &str) -> Result<RawParams, EventError> {
+    // PHP encodes an empty map as `[]`.
+    let arg = arg.filter(|it| it.get() != "[]");
     let read = serde_json::from_str::<Option<RawParams>>(arg.unwrap_or(RawValue::NULL).get());
     let params = read.map_err(|_| {
         let message = "the argument must be an object";

@@ -9,8 +9,8 @@ use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
     body::{Body as _, Incoming},
     header::{
-        ACCEPT_LANGUAGE, CACHE_CONTROL, CONNECTION, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue,
-        ORIGIN, RETRY_AFTER, SEC_WEBSOCKET_EXTENSIONS, SET_COOKIE, USER_AGENT,
+        ACCEPT, ACCEPT_LANGUAGE, CACHE_CONTROL, CONNECTION, CONTENT_ENCODING, CONTENT_TYPE,
+        HeaderValue, RETRY_AFTER, SEC_WEBSOCKET_EXTENSIONS, SET_COOKIE, USER_AGENT,
     },
 };
 use tidings_common::{
@@ -28,6 +28,7 @@ use tidings_dataplane::{
     shard::{connections::HandshakeLimitStatus, polling},
 };
 use tidings_protocol::{
+    client_library::{ClientLibrary, HandshakeSignature, Retry},
     poll_response::{PollResponse, PostResponse, Rejection},
     reason::Transport,
     request_stamp::RequestStamp,
@@ -39,7 +40,7 @@ use super::{
     body_budget::{BodyMemoryPermit, BudgetExhausted},
     client_options,
     negotiation::{self, DeflateOffer},
-    origin::OriginAccess,
+    origin::{self, OriginAccess},
     public::{ClientInfo, json_response},
     public_body::PublicBody,
     public_state::PublicConnectionContext,
@@ -110,6 +111,9 @@ struct EngineIoQuery {
     sid: Option<String>,
     /// The `t` parameter, if it identifies the request.
     stamp: Option<RequestStamp>,
+    /// Whether there is a `t` parameter of any form.
+    has_timestamp: bool,
+    wants_base64: bool,
     wants_state_recovery: bool,
     /// Result of the linked server's admission check, for a handshake.
     admission_headers: AdmissionHeaders,
@@ -129,7 +133,11 @@ impl EngineIoQuery {
                 "transport" => parsed.transport = Some(value.into_owned()),
                 // As in Engine.IO, an empty one means none.
                 "sid" if !value.is_empty() => parsed.sid = Some(value.into_owned()),
-                "t" => parsed.stamp = RequestStamp::parse(&value, now_ms()),
+                "t" => {
+                    parsed.has_timestamp = true;
+                    parsed.stamp = RequestStamp::parse(&value, now_ms());
+                }
+                "b64" => parsed.wants_base64 = true,
                 "recovery" => parsed.wants_state_recovery = value != "0",
                 _ => {}
             }
@@ -252,7 +260,7 @@ async fn dispatch_request(
     let handshake = Arc::new(build_handshake(ctx, client, &query, &request));
     let options = client_options::for_handshake(ctx, &handshake);
     check_transport_allowed(&options.transport, transport)?;
-    let rate_limit_class = check_connection_limits(ctx, client)?;
+    let rate_limit_class = check_connection_limits(ctx, client, handshake.library)?;
     let (reply_tx, response) = oneshot::channel();
     let cookie = {
         let mut state = ctx.shard.state.borrow_mut();
@@ -406,7 +414,7 @@ async fn accept_websocket<B>(
     let purpose = UpgradeTarget::NewConnection {
         transport,
         is_raw_engine_io,
-        rate_limit_status: check_connection_limits(ctx, client)?,
+        rate_limit_status: check_connection_limits(ctx, client, handshake.library)?,
         handshake,
         per_message_deflate: accepted_deflate(&options.transport),
         options,
@@ -524,8 +532,7 @@ fn check_node_capacity(
         return Err(Rejection::ShuttingDown);
     }
     let access = ctx.listener_state.access_policy.load();
-    let limit = access.max_connections;
-    if limit > 0 && node.connection_count() >= limit {
+    if !node.has_room_for_connection(access.max_connections) {
         node.limits.record_rejection(LimitKind::Connections);
         log_rejection(Cause::ConnectionLimit, || client.ip.to_string());
         return Err(Rejection::Unavailable);
@@ -541,6 +548,7 @@ fn check_node_capacity(
 pub(super) fn check_connection_limits(
     ctx: &PublicConnectionContext,
     client: &ClientInfo,
+    library: &ClientLibrary,
 ) -> Result<HandshakeLimitStatus, Rejection> {
     check_node_capacity(ctx, client)?;
     let (node, access) = (&ctx.listener_state.node, &ctx.listener_state.access_policy);
@@ -549,8 +557,15 @@ pub(super) fn check_connection_limits(
     {
         return Ok(HandshakeLimitStatus::Exempt);
     }
-    // Make an exception for a client that lost its connection here and may be recovering it.
     let exemptions = node.recovery_service.reconnect_limit_exemptions();
+    // The flood limit has room for refused clients, and must count their CONNECTs.
+    if library.retry == Retry::Immediately
+        && !node.limits.has_flood_limit()
+        && exemptions.try_exempt_refused_client(client.ip)
+    {
+        return Ok(HandshakeLimitStatus::Exempt);
+    }
+    // Make an exception for a client that lost its connection here and may be recovering it.
     match node.limits.try_admit_handshake(client.ip, now_ms()) {
         Ok(status) => Ok(status),
         Err(_) if exemptions.try_use_exemption(client.ip) => {
@@ -571,6 +586,7 @@ pub(super) fn build_sse_handshake<B>(
 ) -> Handshake {
     Handshake {
         is_sse: true,
+        library: ClientLibrary::other(),
         url: None,
         headers: None,
         ..build_handshake(ctx, client, &EngineIoQuery::parse(None), request)
@@ -609,8 +625,7 @@ fn build_handshake<B>(
     Handshake {
         ip: client.ip,
         secure: client.is_tls,
-        reconnects_after_close_frame: client_reconnects_on_close_frame(headers),
-        accepts_unlimited_poll_packets: client_accepts_unlimited_packets(headers),
+        library: recognize_library(headers, query),
         auth_headers: handler
             .auth_header_names()
             .iter()
@@ -625,24 +640,15 @@ fn build_handshake<B>(
     }
 }
 
-/// Returns whether the client reconnects promptly after a close frame.
-///
-/// The Java and Android clients (OkHttp) stop reading, and the .NET client ignores the frame, so
-/// both stay away until their heartbeat times out. The .NET client is recognized by its lack of
-/// identifying headers.
-fn client_reconnects_on_close_frame(headers: &HeaderMap) -> bool {
-    let agent = headers.get(USER_AGENT).map(HeaderValue::as_bytes);
-    let is_named = agent.is_some()
-        || headers.contains_key(ORIGIN)
-        || headers.contains_key(SEC_WEBSOCKET_EXTENSIONS);
-    is_named && !agent.is_some_and(|agent| agent.starts_with(b"okhttp/"))
-}
-
-/// Returns whether the client accepts any number of packets in a poll response. This holds for
-/// browsers, recognized by `Accept-Language`, and for the JavaScript client under Node.js.
-fn client_accepts_unlimited_packets(headers: &HeaderMap) -> bool {
-    let agent = headers.get(USER_AGENT);
-    headers.contains_key(ACCEPT_LANGUAGE) || agent.is_some_and(|it| it == "node-XMLHttpRequest")
+fn recognize_library(headers: &HeaderMap, query: &EngineIoQuery) -> &'static ClientLibrary {
+    ClientLibrary::recognize(&HandshakeSignature {
+        user_agent: headers.get(USER_AGENT).map_or(&[], HeaderValue::as_bytes),
+        origin: origin::sent_by_client(headers).map(HeaderValue::as_bytes),
+        has_accept: headers.contains_key(ACCEPT),
+        has_accept_language: headers.contains_key(ACCEPT_LANGUAGE),
+        has_extensions: headers.contains_key(SEC_WEBSOCKET_EXTENSIONS),
+        is_unstamped_base64: query.wants_base64 && !query.has_timestamp,
+    })
 }
 
 /// Reads a request body of at most `limit` bytes, with a timeout. The permit counts its memory.

@@ -1,8 +1,8 @@
 //! Origin checks and CORS headers. Pure.
 //!
 //! A browser sends the user's cookies with cross-site requests, so a page on another site must not
-//! get access just because its visitor is logged in here. Clients other than browsers send no
-//! `Origin` and are always allowed.
+//! get access just because its visitor is logged in here. Other clients are always allowed:
+//! they send no `Origin`, or one that no browser can send.
 
 mod forwarded;
 
@@ -107,6 +107,9 @@ impl OriginPolicy {
         let (None, Ok(text)) = (lines.next(), line.to_str()) else {
             return OriginVerdict::Rejected;
         };
+        if is_impossible_in_browser(line) {
+            return self.check_forwarded(headers);
+        }
         let origin = WebOrigin::from_str(text).ok();
         let host = headers.get(HOST).and_then(|host| host.to_str().ok());
         if origin
@@ -316,6 +319,29 @@ impl WebOrigin {
             .and_then(|names| names.strip_suffix('.'));
         let named = names.is_some_and(|names| !names.is_empty());
         named && self.scheme == parent.scheme && self.port == parent.port
+    }
+}
+
+/// Returns the `Origin` that the client sent, to this node or to an application's port.
+pub(super) fn sent_by_client(headers: &HeaderMap) -> Option<&HeaderValue> {
+    headers
+        .get(ORIGIN)
+        .or_else(|| headers.get(FORWARDED_ORIGIN))
+}
+
+/// Returns whether an `Origin` is a WebSocket URL, or an HTTP URL with a path. A browser sends only
+/// the scheme, host and port of a page (RFC 6454, section 6.2), and no page has a WebSocket URL.
+pub(super) fn is_impossible_in_browser(origin: &HeaderValue) -> bool {
+    let Some((scheme, rest)) = origin.to_str().ok().and_then(|it| it.split_once("://")) else {
+        return false;
+    };
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    // A list of origins has slashes too, but an invalid authority before them.
+    let is_url = || parse_host_and_port(authority, None).is_some() && !path.contains("://");
+    match scheme {
+        "ws" | "wss" => is_url(),
+        "http" | "https" => !path.is_empty() && is_url(),
+        _ => false,
     }
 }
 

@@ -27,7 +27,7 @@ use tidings_dataplane::{
         websocket::DetachedWebSocket,
     },
 };
-use tidings_protocol::reason::Reason;
+use tidings_protocol::{client_library::ClientLibrary, reason::Reason};
 
 use self::{
     query::StreamQuery,
@@ -157,7 +157,7 @@ impl StreamRequest {
         if ctx.listener_state.node.phase() == NodePhase::Starting {
             return Err(Reason::Unavailable.into());
         }
-        let limit_status = engine::check_connection_limits(ctx, info)?;
+        let limit_status = engine::check_connection_limits(ctx, info, ClientLibrary::other())?;
         let handshake = engine::build_sse_handshake(ctx, info, request);
         let namespace = self.query.namespace.clone();
         let mut client = SseClient::open(ctx.shard.clone(), namespace, handshake, limit_status);

@@ -37,7 +37,7 @@ export function enforceCors(option: NonNullable<Options["cors"]>): Cors {
   const allowsAny = typeof option === "object" && [option.origin].flat().some((it) => it === true || it === "*");
   return (request, response, next: (error?: unknown) => void) => {
     addHeaders(request, response, (error?: unknown) => {
-      const { origin } = request.headers;
+      const origin = browserOrigin(request);
       if (error || origin === undefined) return next(error);
       const allowed = String(response.getHeader("access-control-allow-origin") ?? "");
       if (allowsAny || allowed === "*") {
@@ -59,9 +59,17 @@ export function enforceCors(option: NonNullable<Options["cors"]>): Cors {
 export function originHeaders(request: IncomingMessage, protocol: number): Record<string, string> {
   const { origin } = request.headers;
   if (origin === undefined) return {};
+  // The node recognizes some client libraries by such an origin.
+  if (browserOrigin(request) === undefined) return { [FORWARDED_ORIGIN]: origin };
   const check = corsResults.get(request) ?? (isOwnPage(request, requestedHosts(request.headers)) ? "own" : "unchecked");
   if (protocol >= ORIGIN_CHECK_PROTOCOL) return { [FORWARDED_ORIGIN]: origin, [ORIGIN_CHECK]: check };
   return check === "unchecked" ? { origin } : { [FORWARDED_ORIGIN]: origin };
+}
+
+/** Returns a request's `Origin`, unless no browser can send it: a WebSocket URL, or an HTTP URL with a path. */
+function browserOrigin({ headers: { origin } }: IncomingMessage): string | undefined {
+  const [, scheme, path] = /^(http|ws)s?:\/\/(?:[\w.-]+|\[[\da-fA-F:.]+\])(?::\d+)?(\/.*)?$/.exec(origin ?? "") ?? [];
+  return (scheme === "ws" || path !== undefined) && !path?.includes("://") ? undefined : origin;
 }
 
 /**
@@ -71,8 +79,7 @@ export function originHeaders(request: IncomingMessage, protocol: number): Recor
 function isOwnPage(request: IncomingMessage, hosts: (string | undefined)[]): boolean {
   const { headers } = request;
   if (headers["sec-fetch-site"] === "same-origin") return true;
-  // Some native clients send their WebSocket URL as the origin.
-  const [, tls, page] = /^(?:http|ws)(s?):\/\/(.+)$/.exec(headers.origin?.toLowerCase() ?? "") ?? [];
+  const [, tls, page] = /^http(s?):\/\/(.+)$/.exec(headers.origin?.toLowerCase() ?? "") ?? [];
   // Many proxies do not report TLS, so an HTTPS page may appear to use plain HTTP. The reverse is a foreign page.
   if (page === undefined || (!tls && isOverTls(request))) return false;
   const defaultPort = tls ? /:443$/ : /:80$/;

@@ -83,8 +83,7 @@ mod tests {
     fn json_contains_no_secrets() {
         let handshake = Handshake {
             auth_headers: Box::default(),
-            reconnects_after_close_frame: false,
-            accepts_unlimited_poll_packets: false,
+            library: tidings_protocol::client_library::ClientLibrary::other(),
             ip: [192, 0, 2, 7].into(),
             secure: true,
             cookie: Some("connect.sid=secret".into()),

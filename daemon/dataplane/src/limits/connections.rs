@@ -42,13 +42,18 @@ pub(crate) struct HandshakeQuota<'a> {
 }
 
 impl RateLimiter {
+    /// Returns whether handshakes count against the flood limit, and token logins against their user.
+    pub fn has_flood_limit(&self) -> bool {
+        self.rules().connections_per_user.is_some()
+    }
+
     /// Counts a handshake whose credentials are not known yet.
     pub fn try_admit_handshake(
         &self,
         ip: IpAddr,
         now_ms: u64,
     ) -> Result<HandshakeLimitStatus, RetryAfter> {
-        if self.rules().connections_per_user.is_none() {
+        if !self.has_flood_limit() {
             self.try_count_handshake(ip, now_ms)?;
             return Ok(HandshakeLimitStatus::Counted);
         }

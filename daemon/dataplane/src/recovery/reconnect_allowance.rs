@@ -1,4 +1,4 @@
-//! Lets clients that are likely to be recovering reconnect beyond their address's handshake limit.
+//! Lets clients that are likely to be returning reconnect beyond their address's handshake limit.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -16,6 +16,8 @@ const LIMIT_EXEMPT_RECOVERIES_PER_MINUTE: u32 = 30;
 /// Maximum number of addresses tracked.
 const MAX_TRACKED_ADDRESSES: usize = 100_000;
 const MAX_RECONNECTS_PER_ADDRESS: usize = 1000;
+/// Time within which a refused client is expected back.
+const REFUSED_CLIENT_WINDOW: Duration = Duration::from_secs(60);
 
 /// Tracks the disconnected clients that may reconnect beyond their address's limit.
 #[derive(Debug, Default)]
@@ -27,8 +29,50 @@ pub struct ReconnectLimitExemptions {
     orphaned_client_attempts_by_ip: Mutex<HashMap<IpAddr, usize>>,
     /// The current minute, and each user's recoveries in it.
     recoveries_this_minute: Mutex<(u64, HashMap<Arc<str>, u32>)>,
-    /// For each address, the expiry of each lost connection's allowance.
-    exemption_expiries_by_ip: Mutex<HashMap<IpAddr, VecDeque<u64>>>,
+    /// One allowance for each lost connection that could be recovered.
+    lost_connections: AllowancesByAddress,
+    /// One allowance for each refused client that the node has closed, and that returns by itself.
+    refused_clients: AllowancesByAddress,
+}
+
+/// For each address, the expiry of each of its allowances.
+#[derive(Debug, Default)]
+struct AllowancesByAddress(Mutex<HashMap<IpAddr, VecDeque<u64>>>);
+
+impl AllowancesByAddress {
+    fn grant(&self, ip: IpAddr, window: Duration) {
+        let until = now_ms() + window.as_millis() as u64;
+        let mut expected = self.0.lock();
+        if expected.len() < MAX_TRACKED_ADDRESSES || expected.contains_key(&ip) {
+            let times = expected.entry(ip).or_default();
+            times.push_back(until);
+            if times.len() > MAX_RECONNECTS_PER_ADDRESS {
+                times.pop_front();
+            }
+        }
+    }
+
+    fn try_use(&self, ip: IpAddr) -> bool {
+        let now = now_ms();
+        let mut expected = self.0.lock();
+        let Some(times) = expected.get_mut(&ip) else {
+            return false;
+        };
+        while times.front().is_some_and(|until| *until <= now) {
+            times.pop_front();
+        }
+        let redeemed = times.pop_back().is_some();
+        if times.is_empty() {
+            expected.remove(&ip);
+        }
+        redeemed
+    }
+
+    fn remove_expired(&self, now: u64) {
+        let mut expiries = self.0.lock();
+        expiries.retain(|_, times| times.back().is_some_and(|until| *until > now));
+        shrink_if_sparse(&mut expiries);
+    }
 }
 
 impl ReconnectLimitExemptions {
@@ -47,20 +91,29 @@ impl ReconnectLimitExemptions {
 
     /// Grants `ip` one reconnect within `window`, after it lost a recoverable connection.
     pub(crate) fn grant_exemption(&self, ip: IpAddr, window: Duration) {
-        let until = now_ms() + window.as_millis() as u64;
-        let mut expected = self.exemption_expiries_by_ip.lock();
-        if expected.len() < MAX_TRACKED_ADDRESSES || expected.contains_key(&ip) {
-            let times = expected.entry(ip).or_default();
-            times.push_back(until);
-            if times.len() > MAX_RECONNECTS_PER_ADDRESS {
-                times.pop_front();
-            }
-        }
+        self.lost_connections.grant(ip, window);
+    }
+
+    /// Grants `ip` one free handshake for a refused client. Such clients return for as long as
+    /// their app runs, and a few of them would otherwise lock out their address.
+    pub(crate) fn expect_refused_client(&self, ip: IpAddr) {
+        self.refused_clients.grant(ip, REFUSED_CLIENT_WINDOW);
+    }
+
+    /// Uses up one of those handshakes, and returns whether there was one.
+    pub fn try_exempt_refused_client(&self, ip: IpAddr) -> bool {
+        self.refused_clients.try_use(ip)
     }
 
     /// Allows reconnects from unknown clients within `window`, after a restart or a peer's loss.
     pub fn exempt_orphaned_clients(&self, window: Duration) {
         *self.orphaned_client_deadline.lock() = Some(Instant::now() + window);
+    }
+
+    /// Like `try_exempt_recovery`, for a login without recovery. That is exempt only while the
+    /// clients of a previous run or a lost node are expected.
+    pub(crate) fn try_exempt_login(&self, user: &Arc<str>) -> bool {
+        self.expects_orphaned_clients() && self.try_exempt_recovery(user)
     }
 
     fn expects_orphaned_clients(&self) -> bool {
@@ -71,7 +124,7 @@ impl ReconnectLimitExemptions {
     /// Uses up one allowance for `ip`, and returns whether there was one. Each lost connection
     /// grants one attempt.
     pub fn try_use_exemption(&self, ip: IpAddr) -> bool {
-        self.try_exempt_lost_connection(ip) || self.try_exempt_orphaned_client(ip)
+        self.lost_connections.try_use(ip) || self.try_exempt_orphaned_client(ip)
     }
 
     fn try_exempt_orphaned_client(&self, ip: IpAddr) -> bool {
@@ -87,29 +140,11 @@ impl ReconnectLimitExemptions {
         *count <= MAX_RECONNECTS_PER_ADDRESS
     }
 
-    fn try_exempt_lost_connection(&self, ip: IpAddr) -> bool {
-        let now = now_ms();
-        let mut expected = self.exemption_expiries_by_ip.lock();
-        let Some(times) = expected.get_mut(&ip) else {
-            return false;
-        };
-        while times.front().is_some_and(|until| *until <= now) {
-            times.pop_front();
-        }
-        let redeemed = times.pop_back().is_some();
-        if times.is_empty() {
-            expected.remove(&ip);
-        }
-        redeemed
-    }
-
     /// Removes expired allowances and the counts of past minutes.
     pub fn remove_expired(&self) {
         let now = now_ms();
-        let mut expiries = self.exemption_expiries_by_ip.lock();
-        expiries.retain(|_, times| times.back().is_some_and(|until| *until > now));
-        shrink_if_sparse(&mut expiries);
-        drop(expiries);
+        self.lost_connections.remove_expired(now);
+        self.refused_clients.remove_expired(now);
         let mut recoveries = self.recoveries_this_minute.lock();
         if recoveries.0 < now / 60_000 {
             recoveries.1 = HashMap::new();
@@ -156,6 +191,6 @@ mod tests {
         allowance.recoveries_this_minute.lock().0 -= 1;
         allowance.remove_expired();
         assert_eq!(allowance.recoveries_this_minute.lock().1.capacity(), 0);
-        assert_eq!(allowance.exemption_expiries_by_ip.lock().capacity(), 0);
+        assert_eq!(allowance.lost_connections.0.lock().capacity(), 0);
     }
 }

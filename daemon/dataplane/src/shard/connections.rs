@@ -11,8 +11,9 @@ pub mod state_machine;
 mod transport;
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
+    time::Instant,
 };
 
 use slab::Slab;
@@ -47,6 +48,9 @@ pub struct ConnectionTable {
     keys_by_sid: HashMap<Arc<str>, ConnectionKey>,
     /// Includes every connection that was behind with its output at its last flush.
     keys_to_sweep: BTreeSet<ConnectionKey>,
+    /// The connections that stay open only because their clients would reconnect, each with the
+    /// time from which a crowded node may close it.
+    grace_ends_of_refused: BTreeMap<ConnectionKey, Instant>,
     /// The last generation assigned to a connection or, as its id, to a stream.
     last_generation: u32,
     /// Decoders that streams borrow while a message is arriving.
@@ -65,6 +69,7 @@ impl ConnectionTable {
             slab: Slab::with_capacity(INITIAL_TABLE_CAPACITY),
             keys_by_sid: HashMap::new(),
             keys_to_sweep: BTreeSet::new(),
+            grace_ends_of_refused: BTreeMap::new(),
             last_generation: 0,
             decoder_pool: DecoderPool::new(max_payload_bytes),
             outbox_limits,
@@ -87,6 +92,7 @@ impl ConnectionTable {
         let connection = self.slab.remove(unpack_connection_key(key).0);
         self.keys_by_sid.remove(connection.sid());
         self.keys_to_sweep.remove(&key);
+        self.grace_ends_of_refused.remove(&key);
         connection
     }
 
@@ -242,21 +248,6 @@ impl ConnectionTable {
     fn next_generation(&mut self) -> u32 {
         self.last_generation = self.last_generation.wrapping_add(1);
         self.last_generation
-    }
-
-    /// Restores the deadline of a connection that has cancelled its CONNECT before any login.
-    pub(crate) fn close_soon_if_awaiting_login(
-        &mut self,
-        key: ConnectionKey,
-        limits: &RateLimiter,
-        timers: &mut Timers,
-    ) {
-        if self
-            .get_mut(key)
-            .is_some_and(|it| it.handshake_quota(limits).is_awaiting_login())
-        {
-            self.schedule_close_after_rejection(key, timers);
-        }
     }
 
     /// Counts a connection's handshake against its address. Returns `false` if that is at its

@@ -4,11 +4,12 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU8, Ordering},
+        atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
 
+use tidings_common::open_files::{FileUse, open_file_limit};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -109,6 +110,8 @@ pub struct NodeStatus {
     startup_ended: CancellationToken,
     /// Whether a shard or the control plane is unresponsive.
     is_unresponsive: AtomicBool,
+    /// The limit on connections at the last handshake, or 0 for none.
+    connection_limit: AtomicUsize,
 }
 
 impl Default for NodeStatus {
@@ -118,6 +121,7 @@ impl Default for NodeStatus {
             phase: AtomicU8::new(NodePhase::Starting as u8),
             startup_ended: CancellationToken::new(),
             is_unresponsive: AtomicBool::new(false),
+            connection_limit: AtomicUsize::new(0),
         }
     }
 }
@@ -180,5 +184,30 @@ impl DataPlane {
     pub fn connection_count(&self) -> usize {
         let count = |shard: &ShardHandle| shard.metrics.connection_count.load(Ordering::Relaxed);
         self.shards.iter().map(count).sum()
+    }
+
+    /// Returns whether one more connection fits within `limit`, where 0 is none. Refused
+    /// connections do not count, because they are closed once the node is crowded.
+    pub fn has_room_for_connection(&self, limit: usize) -> bool {
+        if self.status.connection_limit.load(Ordering::Relaxed) != limit {
+            self.status.connection_limit.store(limit, Ordering::Relaxed);
+        }
+        let refused =
+            |it: &ShardHandle| it.metrics.refused_connection_count.load(Ordering::Relaxed);
+        let count = self.connection_count();
+        limit == 0
+            || count < limit
+            || count < limit + self.shards.iter().map(refused).sum::<usize>()
+    }
+
+    /// Returns whether clients take over three quarters of the connections, files or memory that
+    /// they may have.
+    pub(crate) fn is_crowded(&self) -> bool {
+        let limit = self.status.connection_limit.load(Ordering::Relaxed);
+        let streams: usize = self.shards.iter().map(ShardHandle::open_stream_count).sum();
+        let files = open_file_limit().saturating_sub(FileUse::Client.headroom());
+        limit > 0 && self.connection_count() > limit / 4 * 3
+            || streams as u64 > files / 4 * 3
+            || self.memory_budget.is_crowded()
     }
 }

@@ -25,6 +25,8 @@ pub struct ShardMetrics {
     pub open_stream_count: AtomicUsize,
     /// Engine.IO connections.
     pub connection_count: AtomicUsize,
+    /// The part of `connection_count` that is kept open after a refusal.
+    pub(crate) refused_connection_count: AtomicUsize,
     /// Links to linked servers that this thread serves.
     pub server_link_count: AtomicUsize,
     /// Sockets, one per connection and namespace.

@@ -13,6 +13,7 @@
 //! | `options` | looks up a connection's options for its HTTP requests |
 //! | `input` | WebSocket messages, polls and POSTs, upgrades, and backpressure |
 //! | `connect` | a CONNECT, from the packet to the reply |
+//! | `refusal` | refusals for good and for now, as each client library needs them |
 //! | `effects` | calls to the handler, and the effects that it requests |
 //! | `membership` | what follows a join: the interest barrier, snapshots and earlier events |
 //! | `deliver` | emits from the mailbox |
@@ -48,6 +49,7 @@ mod options;
 mod output;
 mod query;
 mod records;
+mod refusal;
 mod sessions;
 
 use std::{
@@ -215,6 +217,7 @@ impl ShardState {
             self.close_connection(key, Reason::Unavailable);
         }
         self.close_slow_readers(now);
+        self.close_refused_if_crowded(now);
         self.metrics.lagging_rooms.clear();
         self.sockets.drop_abandoned_acks();
         self.sockets.drop_idle_page_index(now);
@@ -229,6 +232,9 @@ impl ShardState {
         self.metrics
             .membership_count
             .store(self.rooms.membership_count(), Relaxed);
+        self.metrics
+            .refused_connection_count
+            .store(self.connections.refused_count(), Relaxed);
         self.metrics
             .publish_counters(&self.counters, self.admin_reporter.dropped_event_count());
     }

@@ -9,7 +9,7 @@ use hyper::{
     header::{HeaderName, HeaderValue},
 };
 
-use super::{OriginPolicy, OriginVerdict};
+use super::{OriginPolicy, OriginVerdict, is_impossible_in_browser};
 
 /// The `Origin` that the client sent to the application's port.
 pub(super) const FORWARDED_ORIGIN: HeaderName = HeaderName::from_static("tidings-origin");
@@ -34,9 +34,10 @@ pub enum OriginAccess {
 }
 
 impl OriginPolicy {
-    /// Checks a request that has no `Origin` header.
+    /// Checks a request that has no browser's `Origin` header.
     pub(super) fn check_forwarded(&self, headers: &HeaderMap) -> OriginVerdict {
-        let Some(origin) = headers.get(FORWARDED_ORIGIN) else {
+        let origin = headers.get(FORWARDED_ORIGIN);
+        let Some(origin) = origin.filter(|it| !is_impossible_in_browser(it)) else {
             return match headers.contains_key(FORWARDING_SERVER) && self.rules.is_empty() {
                 true => OriginVerdict::Forwarded(OriginAccess::Full),
                 false => OriginVerdict::SameOrigin,

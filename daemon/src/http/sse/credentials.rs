@@ -8,7 +8,7 @@ use serde_json::json;
 use tidings_dataplane::transport::sse::EventId;
 
 use super::query::StreamQuery;
-use crate::auth::logins::has_token_scheme;
+use crate::{auth::logins::has_token_scheme, http::origin};
 
 /// Returns the `auth` of the stream's CONNECT, as JSON.
 pub(super) fn auth_payload(headers: &HeaderMap, query: &StreamQuery, id: &EventId) -> String {
@@ -31,7 +31,10 @@ pub(super) fn auth_payload(headers: &HeaderMap, query: &StreamQuery, id: &EventI
 /// Returns whether a foreign page has caused a request that `http.origins` cannot check, as with an
 /// image or a frame. Browsers send `Sec-Fetch-Site` only over HTTPS and to loopback.
 pub(super) fn is_from_unchecked_origin(headers: &HeaderMap) -> bool {
-    if headers.contains_key(ORIGIN) {
+    if headers
+        .get(ORIGIN)
+        .is_some_and(|it| !origin::is_impossible_in_browser(it))
+    {
         return false;
     }
     if let Some(site) = headers.get("sec-fetch-site") {

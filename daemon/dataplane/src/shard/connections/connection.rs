@@ -6,6 +6,7 @@ mod linked;
 mod namespaces;
 mod output;
 mod pause;
+mod refusal;
 mod upgrade;
 
 use std::{
@@ -206,9 +207,7 @@ impl Connection {
     /// Stops the state machine, and takes the sockets for their teardown.
     pub(crate) fn begin_close(&mut self) -> impl Iterator<Item = SocketIndex> + use<> {
         self.state_machine.mark_closed();
-        std::mem::take(&mut self.sockets)
-            .into_iter()
-            .map(|(_, index)| index)
+        self.take_sockets()
     }
 
     /// Hands the transport and the remaining output to `closing`.
@@ -222,7 +221,7 @@ impl Connection {
             sid: self.sid,
             outbox: self.outbox,
             response_limits: ResponseLimits::for_client(&self.handshake, max_payload_bytes),
-            reconnects_after_close_frame: self.handshake.reconnects_after_close_frame,
+            library: self.handshake.library,
             is_upgrading: self.state_machine.is_upgrading(),
             is_closed_by_client: self.state_machine.is_closed_by_client(),
         };

@@ -119,6 +119,8 @@ pub(crate) struct ConnectionStateMachine {
     connect_deadline: Option<Instant>,
     /// Whether `connect_deadline` holds until a CONNECT has been accepted.
     connect_deadline_includes_approval: bool,
+    /// The reason for a close that is due at `connect_deadline`. Messages are ignored until then.
+    delayed_close_reason: Option<Reason>,
     partial_packet: Option<Box<PartialBinaryPacket>>,
     is_raw_engine_io: bool,
     is_closed: bool,
@@ -146,6 +148,7 @@ impl ConnectionStateMachine {
             heartbeat: HeartbeatState::NextPingAt(now + timing.ping_interval),
             connect_deadline: (!is_raw_engine_io).then(|| now + timing.connect_timeout),
             connect_deadline_includes_approval: timing.connect_timeout_includes_approval,
+            delayed_close_reason: None,
             partial_packet: None,
             is_raw_engine_io,
             is_closed: false,
@@ -200,7 +203,7 @@ impl ConnectionStateMachine {
 
     /// Cancels the connect timeout while the node decides on a CONNECT.
     pub(crate) fn on_admission_started(&mut self) {
-        if !self.connect_deadline_includes_approval {
+        if !self.connect_deadline_includes_approval && !self.is_close_delayed() {
             self.connect_deadline = None;
         }
     }
@@ -216,15 +219,32 @@ impl ConnectionStateMachine {
         self.connect_deadline = None;
     }
 
-    /// Gives a rejected client without any namespace a moment to read the error before it is
-    /// closed.
-    pub(crate) fn on_connect_rejected(&mut self, timing: &ConnectionTimeouts, now: Instant) {
-        const CLOSE_DELAY_AFTER_REJECTION: Duration = Duration::from_secs(2);
-        if self.connect_deadline_includes_approval && self.connect_deadline.is_some() {
-            return;
+    /// Moves the connect timeout of a client without any namespace, unless its linked server has
+    /// set it.
+    pub(crate) fn restart_connect_timeout(&mut self, deadline: Instant) {
+        if !self.connect_deadline_includes_approval || self.connect_deadline.is_none() {
+            self.connect_deadline = Some(deadline);
         }
-        let by = now + CLOSE_DELAY_AFTER_REJECTION.min(timing.connect_timeout);
-        self.connect_deadline = Some(self.connect_deadline.map_or(by, |old| old.min(by)));
+    }
+
+    /// Returns whether the client is expected to send a CONNECT, and has sent none.
+    pub(crate) fn awaits_first_connect(&self) -> bool {
+        !self.is_raw_engine_io && self.connect_packet_count == 0
+    }
+
+    pub(crate) fn has_connect_timed_out(&self, now: Instant) -> bool {
+        self.connect_deadline.is_some_and(|at| at <= now)
+    }
+
+    /// Ignores the client's messages from now on, and closes the connection at `deadline`.
+    pub(crate) fn delay_close(&mut self, reason: Reason, deadline: Instant) {
+        self.delayed_close_reason = Some(reason);
+        self.connect_deadline = Some(deadline);
+        self.partial_packet = None;
+    }
+
+    pub(crate) fn is_close_delayed(&self) -> bool {
+        self.delayed_close_reason.is_some()
     }
 
     /// Starts an upgrade probe. Returns `false` if the connection is closed, already probing or
@@ -336,8 +356,9 @@ impl ConnectionStateMachine {
             }
             HeartbeatState::NextPingAt(_) | HeartbeatState::AwaitingPongUntil(_) => {}
         }
-        if self.connect_deadline.is_some_and(|at| at <= now) {
-            self.close_with_reason(Reason::ConnectTimeout, out);
+        if self.has_connect_timed_out(now) {
+            let reason = self.delayed_close_reason.unwrap_or(Reason::ConnectTimeout);
+            self.close_with_reason(reason, out);
         }
     }
 
@@ -357,6 +378,7 @@ impl ConnectionStateMachine {
             return self.on_upgrade_probe_packet(&packet, out);
         }
         match packet {
+            Packet::Message(_) | Packet::Binary(_) if self.is_close_delayed() => {}
             Packet::Message(text) => self.on_text_message(text, out),
             Packet::Binary(bytes) => self.on_binary_message(bytes, out),
             Packet::Pong(_) => {

@@ -263,7 +263,7 @@ impl ClientTransport {
 impl ResponseLimits {
     /// Returns the limits for the client that sent `handshake`.
     pub(super) fn for_client(handshake: &Handshake, max_bytes: usize) -> Self {
-        let max_packets = match handshake.accepts_unlimited_poll_packets {
+        let max_packets = match handshake.library.accepts_unlimited_poll_packets {
             true => usize::MAX,
             false => engine::MAX_PACKETS_PER_POLL_RESPONSE,
         };

@@ -38,6 +38,7 @@ impl SocketTable {
             wants_room_names: socket.wants_room_names,
             sends_requests: socket.sends_requests,
             was_recovered: socket.is_recovered,
+            private_session_id: socket.private_session_id(),
             auth_payload: socket.auth_payload.as_deref(),
             handshake: connection.handshake(),
             connection_id: connection.sid(),

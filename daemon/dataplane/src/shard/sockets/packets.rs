@@ -63,15 +63,19 @@ impl Socket {
         }
     }
 
-    /// Encodes the CONNECT reply, with the node's `pid` or else the linked server's.
-    pub(crate) fn encode_connect_reply(&self) -> Frame {
-        let from_server = || {
-            self.linked_server_state
+    /// Returns the node's `pid` for the socket, or else the linked server's.
+    pub(crate) fn private_session_id(&self) -> Option<&str> {
+        match self.recovery_record() {
+            Some(record) => Some(&record.private_session_id),
+            None => self
+                .linked_server_state
                 .as_ref()?
                 .server_recovery_id
-                .as_deref()
-        };
-        let pid = self.recovery_record().map(|it| &*it.private_session_id);
+                .as_deref(),
+        }
+    }
+
+    pub(crate) fn encode_connect_reply(&self) -> Frame {
         // The client must not send one user's buffered emits as another.
         let user = self
             .sends_requests
@@ -79,7 +83,7 @@ impl Socket {
         socket::encode_connect_reply(
             &self.namespace_name,
             &self.id,
-            pid.or_else(from_server),
+            self.private_session_id(),
             user.as_deref(),
         )
     }

@@ -26,6 +26,7 @@ const MIN_AGE_FOR_RATE_LIMIT_EXEMPTION: std::time::Duration = std::time::Duratio
 
 impl ShardState {
     /// Closes a connection: ends its sockets, shuts down its transport and removes its state.
+    /// For some client libraries, the last two steps follow up to 2 s later.
     pub(crate) fn close_connection(&mut self, key: ConnectionKey, reason: Reason) {
         let is_forced_reconnect = matches!(
             reason,
@@ -37,6 +38,9 @@ impl ShardState {
         {
             // The client must reconnect through no fault of its own.
             connection.refund_handshake_quota(&self.data_plane.limits);
+        }
+        if self.prepare_library_for_close(key, reason) {
+            return;
         }
         self.drain_unread_input(key, reason);
         let Some(connection) = self.connections.get_mut(key) else {

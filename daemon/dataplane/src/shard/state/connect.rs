@@ -44,7 +44,6 @@ use crate::{
         rooms::BarrierAction,
         sockets::{ConnectPhase, HeldEvents, LinkedSocket, Socket},
     },
-    transport::outbox::DropPolicy,
 };
 
 /// The decision on a CONNECT: the client's identity and recovery state, or an error.
@@ -77,6 +76,7 @@ async fn run_namespace_connect(
     }
     let mut outcome = decide_admission(&state, connection, request, recovery).await?;
     loop {
+        rate_limit::exempt_login_after_restart(&mut state.borrow_mut(), connection, &outcome);
         let exceeds_limit = rate_limit::counts_against_address(&outcome) && {
             let state = &mut *state.borrow_mut();
             !state
@@ -201,11 +201,11 @@ impl ShardState {
     ) {
         let plane = self.data_plane.clone();
         if plane.is_draining() {
-            return self.close_connection(key, Reason::ShuttingDown);
+            return self.defer_connect(key, &namespace, Reason::ShuttingDown);
         }
         if plane.client_handler.namespace_rules(&namespace).is_none() {
             if self.is_server_linked_elsewhere() {
-                return self.defer_to_linked_server(key);
+                return self.defer_to_linked_server(key, &namespace);
             }
             self.metrics.record_connect_outcome(ConnectOutcome::Refused);
             if let Some(connection) = self.connections.get_mut(key) {
@@ -216,7 +216,7 @@ impl ShardState {
                 rejection_log::log_rejection(Cause::Namespace, || format!("{name} from {ip}"));
             }
             let error_frame = socket::encode_connect_error(&namespace, "Invalid namespace", None);
-            return self.send_frames(key, &[error_frame], DropPolicy::Never);
+            return self.refuse_connect(key, error_frame);
         }
         let room_index = &self.data_plane.room_index;
         let joined = self
@@ -230,12 +230,12 @@ impl ShardState {
         if !is_linked && connection.handshake().is_limited_to_linked_namespaces {
             self.metrics.record_connect_outcome(ConnectOutcome::Refused);
             let error_frame = connection.reject_unchecked_origin(&namespace);
-            return self.send_frames(key, &[error_frame], DropPolicy::Never);
+            return self.refuse_connect(key, error_frame);
         }
         if is_linked && connection.handshake().headers.is_none() {
             // The connection predates the first linked server, so the headers that the server needs
             // were not retained.
-            return self.close_connection(key, Reason::Unavailable);
+            return self.defer_connect(key, &namespace, Reason::Unavailable);
         }
         if joined || !connection.can_begin_connect(&namespace) {
             return self.close_connection(key, Reason::ParseError);
@@ -247,17 +247,18 @@ impl ShardState {
                     .handshake_quota(&plane.limits)
                     .try_count_connect();
         if !is_within_limits {
-            return self.close_connection(key, Reason::RateLimited);
+            return self.defer_connect(key, &namespace, Reason::RateLimited);
         }
         // Closing a connection that is in use would lock an admitted client out.
         if connection.socket_indexes().next().is_none()
             && !plane.memory_budget.try_admit_subscriptions(1)
         {
-            return self.close_connection(key, Reason::Unavailable);
+            return self.defer_connect(key, &namespace, Reason::Unavailable);
         }
         let namespace: Arc<str> = namespace.into();
         connection.begin_connect(namespace.clone());
         let handshake = connection.handshake().clone();
+        self.connections.unmark_refused(key);
         // The packet's decoder has checked the syntax.
         let auth_payload = auth.and_then(|auth| RawValue::from_string(auth).ok());
         let request = ConnectRequest {
@@ -290,11 +291,10 @@ impl ShardState {
         let connection = self.connections.get_mut(key);
         if !connection.is_some_and(|it| it.finish_connect(namespace)) {
             // The client disconnected or left the namespace meanwhile.
-            self.connections.close_soon_if_awaiting_login(
-                key,
-                &self.data_plane.limits,
-                &mut self.timers,
-            );
+            let (connection, limits) = (self.connections.get_mut(key), &self.data_plane.limits);
+            if connection.is_some_and(|it| it.handshake_quota(limits).is_awaiting_login()) {
+                self.connections.hold_refused(key, &mut self.timers);
+            }
             if let Ok((admission, start)) = &outcome {
                 self.recovery_tracker
                     .release_claimed_record(admission, start, &self.loop_status);
@@ -304,22 +304,20 @@ impl ShardState {
         let (admission, start) = match outcome {
             Ok(accepted) => accepted,
             Err(ConnectError::Permanent { .. }) if self.is_login_decided_elsewhere(namespace) => {
-                self.defer_to_linked_server(key);
+                self.defer_to_linked_server(key, namespace);
                 return None;
             }
             Err(ConnectError::Permanent { message, data }) => {
                 self.metrics.record_connect_outcome(ConnectOutcome::Refused);
                 let data = data.as_deref().map(RawValue::get);
                 let error_frame = socket::encode_connect_error(namespace, &message, data);
-                self.send_frames(key, &[error_frame], DropPolicy::Never);
-                self.connections
-                    .schedule_close_after_rejection(key, &mut self.timers);
+                self.refuse_connect(key, error_frame);
                 return None;
             }
             Err(ConnectError::Transient(reason)) => {
                 self.metrics
                     .record_connect_outcome(ConnectOutcome::Deferred);
-                self.close_connection(key, reason);
+                self.defer_connect(key, namespace, reason);
                 return None;
             }
         };
@@ -342,7 +340,7 @@ impl ShardState {
                 .record_connect_outcome(ConnectOutcome::Deferred);
             self.recovery_tracker
                 .release_claimed_record(&admission, &start, &self.loop_status);
-            self.close_connection(key, reason);
+            self.defer_connect(key, namespace, reason);
             return None;
         }
         self.connections.get_mut(key)?.on_namespace_joined();
@@ -370,7 +368,7 @@ impl ShardState {
                 .record_connect_outcome(ConnectOutcome::Deferred);
             self.recovery_tracker
                 .release_claimed_record(&admission, &start, &self.loop_status);
-            self.close_connection(connection_key, Reason::Unavailable);
+            self.defer_connect(connection_key, &name, Reason::Unavailable);
             return None;
         };
         let user = admission.user.as_deref();

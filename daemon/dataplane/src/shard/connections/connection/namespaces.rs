@@ -1,6 +1,6 @@
 //! A connection's sockets, and its CONNECTs that are being decided.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use tidings_common::rejection_log::{self, Cause};
 use tidings_protocol::{frame::Frame, socket};
@@ -12,7 +12,6 @@ use crate::{
     shard::{
         connections::ConnectionTable,
         keys::{ConnectionKey, SocketIndex},
-        timers::Timers,
     },
 };
 
@@ -36,6 +35,12 @@ impl Connection {
 
     pub(crate) fn remove_socket(&mut self, index: SocketIndex) {
         self.sockets.retain(|(_, other)| *other != index);
+    }
+
+    /// Takes the sockets, for their teardown.
+    pub(crate) fn take_sockets(&mut self) -> impl Iterator<Item = SocketIndex> + use<> {
+        let sockets = std::mem::take(&mut self.sockets);
+        sockets.into_iter().map(|(_, index)| index)
     }
 
     /// Returns whether there is room for another namespace, and no CONNECT to this one is pending.
@@ -106,23 +111,5 @@ impl ConnectionTable {
     ) -> Option<SocketIndex> {
         let namespace = room_index.namespaces.id_of(namespace)?;
         self.get(key)?.socket_in_namespace(namespace)
-    }
-
-    /// Gives a rejected client without other namespaces a short time to retry before its connection
-    /// is closed.
-    pub(crate) fn schedule_close_after_rejection(
-        &mut self,
-        key: ConnectionKey,
-        timers: &mut Timers,
-    ) {
-        let Some(connection) = self.get_mut(key) else {
-            return;
-        };
-        if connection.sockets.is_empty() && connection.connecting_namespaces.is_empty() {
-            connection
-                .state_machine
-                .on_connect_rejected(&connection.options.timeouts, Instant::now());
-            connection.rearm_timer(key, timers);
-        }
     }
 }

@@ -3,6 +3,7 @@
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use tidings_protocol::{
+    client_library::ClientLibrary,
     engine,
     poll_response::{PollResponse, Rejection},
     reason::Reason,
@@ -39,7 +40,7 @@ pub(crate) struct ClosedConnection {
     pub(crate) sid: Arc<str>,
     pub(crate) outbox: Outbox,
     pub(crate) response_limits: ResponseLimits,
-    pub(crate) reconnects_after_close_frame: bool,
+    pub(crate) library: &'static ClientLibrary,
     pub(crate) is_upgrading: bool,
     pub(crate) is_closed_by_client: bool,
 }
@@ -93,9 +94,7 @@ impl ClosingTransports {
         connection: ClosedConnection,
         reason: Reason,
     ) {
-        // Every client library reconnects at once if the stream ends without a close frame.
-        let sends_close_frame = connection.reconnects_after_close_frame || !reason.is_transient();
-        let close_code = sends_close_frame.then(|| reason.close_code_and_reason());
+        let close_code = connection.library.close_frame(reason);
         let polling = match transport.0 {
             TransportState::Polling(polling) => polling,
             TransportState::OpeningSse(reply_tx) => {

@@ -114,8 +114,7 @@ pub(super) fn parse_connect_options(
     let handler = &plane.client_handler;
     // In a linked namespace, these two names are the application's.
     let [with_rooms, sends_requests] = [with_rooms, with_requests].map(|value| {
-        value.is_some_and(|it| it.get() == "true")
-            && !handler.is_namespace_linked(&request.namespace)
+        parse_flag(value) == Some(true) && !handler.is_namespace_linked(&request.namespace)
     });
     let extensions = Extensions {
         wants_room_names: with_rooms || sends_requests,
@@ -125,15 +124,24 @@ pub(super) fn parse_connect_options(
     let rules = handler.namespace_rules(&request.namespace);
     let can_recover = rules.is_some_and(|rules| rules.has_recoverable_rooms)
         && request.handshake.accepts_recovery
-        && recovery.is_none_or(|it| it.get() != "false");
+        && parse_flag(recovery) != Some(false);
     let recovery_request = match can_recover {
         true => RecoveryRequest::Enabled {
-            recovery_id: pid.and_then(parse_json_string),
+            recovery_id: pid.and_then(parse_json_string).filter(|it| !it.is_empty()),
             offset: offset.and_then(parse_offset),
         },
         false => RecoveryRequest::Disabled,
     };
     (extensions, recovery_request)
+}
+
+/// Returns the value of a boolean, which may be quoted because Java's `auth` holds only strings.
+fn parse_flag(member: Option<&RawValue>) -> Option<bool> {
+    match member?.get() {
+        "true" | r#""true""# => Some(true),
+        "false" | r#""false""# => Some(false),
+        _ => None,
+    }
 }
 
 /// Returns the text of an offset. A value of another type is the page's own, and has replaced the

@@ -74,8 +74,7 @@ impl ShardState {
         tail::report_not_admitted(&self.sockets[key.index], cause);
         self.metrics.record_connect_outcome(ConnectOutcome::Refused);
         self.tear_down_socket(key.index, Reason::ServerDisconnect);
-        self.connections
-            .schedule_close_after_rejection(connection, &mut self.timers);
+        self.connections.hold_refused(connection, &mut self.timers);
     }
 
     /// Closes the connection because no decision is available, so that the client retries.

@@ -22,13 +22,13 @@ impl ShardState {
             && self.is_server_linked_elsewhere()
     }
 
-    pub(super) fn defer_to_linked_server(&mut self, key: ConnectionKey) {
+    pub(super) fn defer_to_linked_server(&mut self, key: ConnectionKey, namespace: &str) {
         if let Some(connection) = self.connections.get_mut(key) {
             let ip = connection.handshake().ip;
             rejection_log::log_rejection(Cause::LinkedElsewhere, || ip.to_string());
         }
         self.metrics
             .record_connect_outcome(ConnectOutcome::Deferred);
-        self.close_connection(key, Reason::Unavailable);
+        self.defer_connect(key, namespace, Reason::Unavailable);
     }
 }

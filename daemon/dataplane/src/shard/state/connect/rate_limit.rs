@@ -1,4 +1,4 @@
-//! Applies an address's limit to guests and sessions on a node that also takes token logins.
+//! Applies an address's limit to a CONNECT, once its login is known.
 
 use std::time::Duration;
 
@@ -7,12 +7,39 @@ use tidings_protocol::reason::Reason;
 use super::AdmissionResult;
 use crate::{
     handler::AdmittedClient,
+    ids::is_anonymous,
     recovery::socket_state::RecoveryStartMode,
-    shard::{keys::ConnectionKey, metrics::ConnectOutcome, state::cell::ShardStateCell},
+    shard::{
+        keys::ConnectionKey,
+        metrics::ConnectOutcome,
+        state::{ShardState, cell::ShardStateCell},
+    },
 };
 
 /// Time for which a client above its address's limit waits, and counts against the flood limit.
 const REJECTION_DELAY: Duration = Duration::from_secs(10);
+
+/// Takes a valid login off its address's limit after a restart, as if the client had recovered.
+pub(super) fn exempt_login_after_restart(
+    state: &mut ShardState,
+    key: ConnectionKey,
+    outcome: &AdmissionResult,
+) {
+    let Ok((admission, start)) = outcome else {
+        return;
+    };
+    let plane = &state.data_plane;
+    let exemptions = plane.recovery_service.reconnect_limit_exemptions();
+    if let Some(user) = admission.user.as_ref().filter(|it| !is_anonymous(it))
+        && !matches!(start, RecoveryStartMode::ResumeFromRecord(_))
+        && !(external_user(admission).is_some() && plane.limits.has_flood_limit())
+        && let Some(connection) = state.connections.get_mut(key)
+        && !connection.is_exempt_from_handshake_limit()
+        && exemptions.try_exempt_login(user)
+    {
+        connection.refund_handshake_quota(&plane.limits);
+    }
+}
 
 /// Returns whether a CONNECT has admitted a new guest or session, which counts against its address.
 pub(super) fn counts_against_address(outcome: &AdmissionResult) -> bool {

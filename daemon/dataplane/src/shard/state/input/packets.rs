@@ -44,6 +44,7 @@ impl ShardState {
     }
 
     pub(in crate::shard) fn handle_connection_timers(&mut self, key: ConnectionKey, now: Instant) {
+        self.hold_if_client_sends_no_connect(key, now);
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
