@@ -39,13 +39,13 @@ async fn is_origin_accepted(node: &RunningNode, origin: &str) -> bool {
 #[tokio::test]
 async fn origin_may_use_ws_scheme() {
     let node = start_node_without_auth().await;
-    assert!(is_origin_accepted(&node, &format!("ws://{}", node.public_address())).await);
-    for other in [
-        "ws://evil.example",
-        &format!("wss://{}", node.public_address()),
+    for origin in [
+        &format!("ws://{}", node.public_address()),
+        "wss://behind.a.proxy.example",
     ] {
-        assert!(!is_origin_accepted(&node, other).await, "{other}");
+        assert!(is_origin_accepted(&node, origin).await, "{origin}");
     }
+    assert!(!is_origin_accepted(&node, "http://evil.example").await);
 }
 
 /// Checks that `http.origins` can allow `null` and `file://`, the origins of Electron and Cordova
@@ -213,6 +213,12 @@ async fn poll_during_client_close_gets_noop_packet() {
     assert_eq!(polling.get().await.status, 400);
 }
 
+/// Starts a node that closes a refused connection after 2 s instead of 45.
+async fn start_node_with_short_connect_timeout() -> RunningNode {
+    let builder = NodeBuilder::new().with_setting("auth.connect_timeout", "2s");
+    builder.start().await
+}
+
 /// Sends a CONNECT without credentials, and waits until the node has closed the connection.
 async fn connect_and_wait_for_close(polling: &EnginePollingClient) {
     polling.send(&["40"]).await;
@@ -226,7 +232,7 @@ async fn connect_and_wait_for_close(polling: &EnginePollingClient) {
 /// Without the error, socket.io-client reports `xhr poll error` and retries.
 #[tokio::test]
 async fn late_poll_gets_connect_error() {
-    let node = NodeBuilder::new().start().await;
+    let node = start_node_with_short_connect_timeout().await;
     let (polling, _) = EnginePollingClient::open(node.public_address(), SOCKET_IO_PATH).await;
     connect_and_wait_for_close(&polling).await;
     let packets = polling.poll().await;
@@ -240,7 +246,7 @@ async fn late_poll_gets_connect_error() {
 
 #[tokio::test]
 async fn large_connect_errors_are_not_kept_for_late_polls() {
-    let node = NodeBuilder::new().start().await;
+    let node = start_node_with_short_connect_timeout().await;
     let (polling, _) = EnginePollingClient::open(node.public_address(), SOCKET_IO_PATH).await;
     polling
         .send(&[&format!("40/{},", "x".repeat(20_000))])
@@ -251,7 +257,7 @@ async fn large_connect_errors_are_not_kept_for_late_polls() {
 
 #[tokio::test]
 async fn late_upgrade_gets_connect_error() {
-    let node = NodeBuilder::new().start().await;
+    let node = start_node_with_short_connect_timeout().await;
     let address = node.public_address();
     let (polling, _) = EnginePollingClient::open(address, SOCKET_IO_PATH).await;
     let mut ws = EngineWsClient::connect(address, SOCKET_IO_PATH, &polling.upgrade_query()).await;

@@ -273,7 +273,16 @@ mod connections {
         tokio::time::sleep(Duration::from_secs(4)).await;
         alice.drop_connection();
         wait_for_disconnect(&node).await;
-        let opened = RawHttpClient::get(node.public_address(), POLLING_HANDSHAKE_PATH).await;
+        // Without any header, the client would count as .NET.
+        let (address, headers) = (node.public_address(), [("Accept", "*/*")]);
+        let opened = RawHttpClient::request_on_new_connection(
+            address,
+            "GET",
+            POLLING_HANDSHAKE_PATH,
+            &headers,
+            b"",
+        )
+        .await;
         let body = opened.text();
         let opened: Value = serde_json::from_str(&body[1..]).expect("an open packet");
         let target = format!(
@@ -312,6 +321,9 @@ mod connections {
             let mut node = NodeBuilder::new()
                 .with_setting(RATE_LIMIT_CONFIG_KEY, 10)
                 .with_setting("log.level", "info,tidings::gateway=trace")
+                .with_setting("channels.lobby.rooms", json!(["lobby"]))
+                .with_setting("channels.lobby.class", "recoverable")
+                .with_setting("channels.lobby.guests", true)
                 .start()
                 .await;
             let mut office = Vec::new();
@@ -338,18 +350,13 @@ mod connections {
                     .await;
                 assert!(client.is_recovered());
             }
-            // A new client completes the handshake, but is closed at CONNECT.
+            // A guest completes the handshake, but is closed at CONNECT.
             let mut stranger = node
                 .client_builder()
                 .open_engine_connection()
                 .await
                 .expect("Engine.IO handshake");
-            stranger
-                .send(format!(
-                    "40{}",
-                    node.create_session("new").await.auth_payload()
-                ))
-                .await;
+            stranger.send("40").await;
             assert_eq!(stranger.wait_for_close().await, None);
         }
     }

@@ -46,6 +46,8 @@ enum OnCloseFrame {
     ReconnectsUnlessNormal,
     /// It stops reading without an event. Only the end of the stream makes it reconnect.
     Stalls,
+    /// Like `Stalls`, and its CONNECT can be late, because the application may block its thread.
+    StallsAndBlocks,
 }
 
 /// A library's reaction to a transport that closes before the reply to its CONNECT.
@@ -66,7 +68,7 @@ static LIBRARIES: [ClientLibrary; 5] = [
     ClientLibrary {
         name: "OkHttp",
         matches: |it| it.user_agent.starts_with(b"okhttp/"),
-        on_close_frame: OnCloseFrame::Stalls,
+        on_close_frame: OnCloseFrame::StallsAndBlocks,
         retry: Retry::AfterBackoff,
         accepts_unlimited_poll_packets: false,
     },
@@ -144,8 +146,12 @@ impl ClientLibrary {
     pub fn close_frame(&self, reason: Reason) -> Option<(u16, &'static str)> {
         let (code, text) = reason.close_code_and_reason();
         match (self.on_close_frame, reason) {
-            (OnCloseFrame::Stalls, _) if reason.is_transient() => None,
-            (OnCloseFrame::Stalls, Reason::PingTimeout) => None,
+            (OnCloseFrame::Stalls | OnCloseFrame::StallsAndBlocks, _)
+                if reason.is_transient() || reason == Reason::PingTimeout =>
+            {
+                None
+            }
+            (OnCloseFrame::StallsAndBlocks, Reason::ConnectTimeout) => None,
             (OnCloseFrame::ReconnectsUnlessNormal, Reason::ConnectTimeout) => Some((1000, text)),
             _ => Some((code, text)),
         }
@@ -212,6 +218,8 @@ mod tests {
                 Some((1000, "replaced"))
             );
         }
+        let java = recognize(&["agent okhttp/3.13.1"]);
+        assert_eq!(java.close_frame(Reason::ConnectTimeout), None);
         let cpp = recognize(&["agent WebSocket++/0.8.2"]);
         assert_eq!(
             cpp.close_frame(Reason::ConnectTimeout),

@@ -232,6 +232,8 @@ impl EngineWsClient {
     pub(crate) async fn recv_without_timeout(&mut self) -> IncomingMessage {
         loop {
             return match self.stream.next().await {
+                // Libraries drop the transport at the node's reconnect marker, which is no packet.
+                Some(Ok(Message::Text(text))) if text == "retry" => IncomingMessage::Closed(None),
                 Some(Ok(Message::Text(text))) => IncomingMessage::Text(text.as_str().to_owned()),
                 Some(Ok(Message::Binary(bytes))) => IncomingMessage::Binary(bytes),
                 Some(Ok(Message::Close(frame))) => IncomingMessage::Closed(

@@ -39,6 +39,8 @@ for (const dependency of Object.keys(DEPENDENCIES)) {
     for (const options of [{}, { userAgent: "Shop/4.2" }]) {
       const client = new DotNetClient(node, auth, options);
       await until("the error arrives", () => client.errors.length > 0);
+      // An application may connect again from its error handler.
+      assert.ok(performance.now() - client.handshakeTimes[0] > 1990);
       assert.deepEqual(client.errors, [{ message: "try again later: unavailable", data: { code: "unavailable" } }]);
     }
   });
@@ -135,6 +137,24 @@ check("a refused client can log in on the same connection", async (defer) => {
   await until("it connects", () => client.connectCount === 1);
   await connectClient(node, await node.session("bob"));
   assert.equal(await outcomeOf(createClient(node, await node.session("eve"))), "websocket error");
+});
+
+check("refusals are no way past the limit on connections", async (defer) => {
+  const node = await startNode(defer, "[limits]\nconnections = 4\n");
+  const clients = [];
+  for (let count = 0; count < 8; count++) {
+    const client = new DotNetClient(node, ENDED_SESSION);
+    clients.push(client);
+    await until("it is refused", () => client.errors.length === 1);
+  }
+  const [persistent, ...others] = clients;
+  const repeating = setInterval(() => persistent.websocket.send("40/unknown,", () => {}), 200);
+  defer(() => clearInterval(repeating));
+  const auth = JSON.stringify(await node.session("ann"));
+  for (const client of others) client.websocket.send(`40${auth}`, () => {});
+  const isClosed = ({ websocket }) => websocket.readyState === websocket.CLOSED;
+  await until("the rest are closed", () => clients.every((it) => it.connectCount > 0 || isClosed(it)));
+  assert.ok(others.filter((it) => it.connectCount > 0).length <= 4);
 });
 
 await runChecks({ deadlineMs: 150_000 });

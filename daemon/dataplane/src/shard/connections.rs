@@ -13,7 +13,6 @@ mod transport;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
-    time::Instant,
 };
 
 use slab::Slab;
@@ -48,9 +47,7 @@ pub struct ConnectionTable {
     keys_by_sid: HashMap<Arc<str>, ConnectionKey>,
     /// Includes every connection that was behind with its output at its last flush.
     keys_to_sweep: BTreeSet<ConnectionKey>,
-    /// The connections that stay open only because their clients would reconnect, each with the
-    /// time from which a crowded node may close it.
-    grace_ends_of_refused: BTreeMap<ConnectionKey, Instant>,
+    refusals: BTreeMap<ConnectionKey, connection::Refusal>,
     /// The last generation assigned to a connection or, as its id, to a stream.
     last_generation: u32,
     /// Decoders that streams borrow while a message is arriving.
@@ -69,7 +66,7 @@ impl ConnectionTable {
             slab: Slab::with_capacity(INITIAL_TABLE_CAPACITY),
             keys_by_sid: HashMap::new(),
             keys_to_sweep: BTreeSet::new(),
-            grace_ends_of_refused: BTreeMap::new(),
+            refusals: BTreeMap::new(),
             last_generation: 0,
             decoder_pool: DecoderPool::new(max_payload_bytes),
             outbox_limits,
@@ -92,7 +89,7 @@ impl ConnectionTable {
         let connection = self.slab.remove(unpack_connection_key(key).0);
         self.keys_by_sid.remove(connection.sid());
         self.keys_to_sweep.remove(&key);
-        self.grace_ends_of_refused.remove(&key);
+        self.refusals.remove(&key);
         connection
     }
 

@@ -200,6 +200,11 @@ impl DataPlane {
             || count < limit + self.shards.iter().map(refused).sum::<usize>()
     }
 
+    /// Like `has_room_for_connection`, with the limit of the last handshake.
+    pub(crate) fn has_room_at_last_limit(&self) -> bool {
+        self.has_room_for_connection(self.status.connection_limit.load(Ordering::Relaxed))
+    }
+
     /// Returns whether clients take over three quarters of the connections, files or memory that
     /// they may have.
     pub(crate) fn is_crowded(&self) -> bool {

@@ -38,10 +38,6 @@ pub(super) async fn run_connection(
             incoming = ws.recv_without_timeout() => match incoming {
                 IncomingMessage::Text(text) if text == "2" => ws.send("3").await,
                 IncomingMessage::Text(text) if text == "6" => {}
-                // Like socket.io-client, drop the transport after anything that is no packet.
-                IncomingMessage::Text(text) if !text.starts_with(|it: char| it.is_ascii_digit()) => {
-                    return drop(read.send(IncomingMessage::Closed(None)).await);
-                }
                 incoming => {
                     let last = matches!(incoming, IncomingMessage::Closed(_));
                     if read.send(incoming).await.is_err() || last {

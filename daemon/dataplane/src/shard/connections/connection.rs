@@ -42,6 +42,7 @@ use crate::{
 };
 
 pub(crate) use self::backlog::{OutboxLimits, QueueError};
+pub(super) use self::refusal::Refusal;
 pub use crate::limits::HandshakeLimitStatus;
 
 /// An Engine.IO connection.
@@ -71,6 +72,8 @@ pub(crate) struct Connection {
     options: Arc<ConnectionOptions>,
     /// Whether the handshake counts against the address's limit.
     handshake_limit_status: HandshakeLimitStatus,
+    /// Whether the connection has been refused before.
+    was_refused: bool,
     opened_at: Instant,
     pace: ReadPace,
     /// Time by which a client with a backlog must read something; `None` without a backlog.
@@ -129,6 +132,7 @@ impl Connection {
             handshake,
             options,
             handshake_limit_status,
+            was_refused: false,
             opened_at: now,
             pace: ReadPace::default(),
             slow_reader_deadline: None,

@@ -218,6 +218,9 @@ impl ShardState {
             let error_frame = socket::encode_connect_error(&namespace, "Invalid namespace", None);
             return self.refuse_connect(key, error_frame);
         }
+        if !self.try_readmit(key) {
+            return self.defer_connect(key, &namespace, Reason::Unavailable);
+        }
         let room_index = &self.data_plane.room_index;
         let joined = self
             .connections
@@ -258,7 +261,6 @@ impl ShardState {
         let namespace: Arc<str> = namespace.into();
         connection.begin_connect(namespace.clone());
         let handshake = connection.handshake().clone();
-        self.connections.unmark_refused(key);
         // The packet's decoder has checked the syntax.
         let auth_payload = auth.and_then(|auth| RawValue::from_string(auth).ok());
         let request = ConnectRequest {

@@ -53,20 +53,33 @@ impl ShardState {
         }
     }
 
+    /// Counts a refused connection again, because its client sends another CONNECT. Returns `false`
+    /// if the node has no room for it.
+    pub(super) fn try_readmit(&mut self, key: ConnectionKey) -> bool {
+        if !self.connections.is_refused(key) {
+            return true;
+        }
+        let has_room = self.data_plane.has_room_at_last_limit();
+        if has_room {
+            self.connections.unmark_refused(key);
+            self.publish_metrics();
+        }
+        has_room
+    }
+
     /// Does what the client's library needs before a close. Returns `true` if the close is delayed:
     /// the connection has then lost its sockets, and a timer closes it.
     pub(super) fn prepare_library_for_close(&mut self, key: ConnectionKey, reason: Reason) -> bool {
-        let Some(connection) = self
-            .connections
-            .get(key)
-            .filter(|it| !it.is_close_delayed())
-        else {
+        let Some(connection) = self.connections.get(key) else {
             return false;
         };
         let is_deferral = reason.is_transient() && reason != Reason::SlowReader;
-        let needs_delay = match connection.retry() {
-            Retry::AfterBackoff => false,
-            Retry::Never => is_deferral && self.try_report_deferral(key, reason),
+        let (needs_delay, error) = match connection.retry() {
+            _ if connection.is_close_delayed() => (false, self.connections.take_final_error(key)),
+            Retry::Never if is_deferral => {
+                let error = self.announce_deferral(key, reason);
+                (error.is_some(), error)
+            }
             Retry::Immediately => {
                 if reason == Reason::ConnectTimeout && connection.age() >= SOCKET_IO_CONNECT_TIMEOUT
                 {
@@ -76,28 +89,38 @@ impl ShardState {
                         .reconnect_limit_exemptions();
                     exemptions.expect_refused_client(connection.handshake().ip);
                 }
-                is_deferral
+                (is_deferral, None)
             }
+            Retry::AfterBackoff | Retry::Never => (false, None),
         };
         // A draining node rejects the next handshake, which makes every library wait.
-        needs_delay && reason != Reason::ShuttingDown && self.try_delay_close(key, reason)
+        if needs_delay
+            && reason != Reason::ShuttingDown
+            && self.try_delay_close(key, reason, error.clone())
+        {
+            return true;
+        }
+        if let Some(error) = error {
+            self.send_frames(key, &[error], DropPolicy::Never);
+        }
+        false
     }
 
-    /// Sends a CONNECT_ERROR if the client waits for its first namespace, and returns whether it
-    /// did. Libraries that would retry by themselves leave at the marker, and never read the error.
-    fn try_report_deferral(&mut self, key: ConnectionKey, reason: Reason) -> bool {
-        let Some(namespace) = self.first_awaited_namespace(key) else {
-            return false;
-        };
+    /// If the client waits for its first namespace, sends the marker at which other libraries
+    /// reconnect, and returns the CONNECT_ERROR for a client that stays.
+    fn announce_deferral(&mut self, key: ConnectionKey, reason: Reason) -> Option<Frame> {
+        let namespace = self.first_awaited_namespace(key)?;
+        self.send_frames(key, &[Frame::text(RECONNECT_MARKER)], DropPolicy::Never);
         let (_, code) = reason.close_code_and_reason();
         let (message, data) = (
             format!("try again later: {code}"),
             format!(r#"{{"code":"{code}"}}"#),
         );
-        let error_frame = socket::encode_connect_error(&namespace, &message, Some(&data));
-        let frames = [Frame::text(RECONNECT_MARKER), error_frame];
-        self.send_frames(key, &frames, DropPolicy::Never);
-        true
+        Some(socket::encode_connect_error(
+            &namespace,
+            &message,
+            Some(&data),
+        ))
     }
 
     /// Returns the namespace that a client waits for, unless it is connected to any.
@@ -114,10 +137,15 @@ impl ShardState {
         admitted.or_else(|| connection.undecided_namespace())
     }
 
-    fn try_delay_close(&mut self, key: ConnectionKey, reason: Reason) -> bool {
+    fn try_delay_close(
+        &mut self,
+        key: ConnectionKey,
+        reason: Reason,
+        error: Option<Frame>,
+    ) -> bool {
         if !self
             .connections
-            .try_delay_close(key, reason, &mut self.timers)
+            .try_delay_close(key, reason, error, &mut self.timers)
         {
             return false;
         }

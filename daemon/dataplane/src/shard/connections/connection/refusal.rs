@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidings_protocol::{client_library::Retry, reason::Reason};
+use tidings_protocol::{client_library::Retry, frame::Frame, reason::Reason};
 
 use super::Connection;
 use crate::shard::{connections::ConnectionTable, keys::ConnectionKey, timers::Timers};
@@ -15,6 +15,14 @@ const REFUSAL_GRACE: Duration = Duration::from_secs(2);
 
 /// Minimum time between the handshakes of a client whose close is delayed.
 const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The state of a connection that stays open only because its client would reconnect.
+pub(in crate::shard::connections) struct Refusal {
+    /// The time from which a crowded node may close the connection.
+    grace_end: Instant,
+    /// The CONNECT_ERROR to send at a delayed close.
+    final_error: Option<Frame>,
+}
 
 impl Connection {
     /// Returns the reaction of the client's library to a close before the reply to its CONNECT.
@@ -52,11 +60,22 @@ impl ConnectionTable {
             return;
         };
         let timeout = connection.options.timeouts.refusal_timeout();
-        let grace_end = Instant::now() + REFUSAL_GRACE.min(timeout);
+        // Otherwise a client could stay by being refused again and again.
+        let grace = match std::mem::replace(&mut connection.was_refused, true) {
+            true => Duration::ZERO,
+            false => REFUSAL_GRACE.min(timeout),
+        };
+        let grace_end = Instant::now() + grace;
         let deadline = grace_end.max(connection.opened_at + timeout);
         connection.state_machine.restart_connect_timeout(deadline);
         connection.rearm_timer(key, timers);
-        self.grace_ends_of_refused.insert(key, grace_end);
+        self.refusals.insert(
+            key,
+            Refusal {
+                grace_end,
+                final_error: None,
+            },
+        );
     }
 
     /// Cancels a young connection's CONNECTs, and closes it once it has reached the minimum age.
@@ -65,6 +84,7 @@ impl ConnectionTable {
         &mut self,
         key: ConnectionKey,
         reason: Reason,
+        final_error: Option<Frame>,
         timers: &mut Timers,
     ) -> bool {
         let Some(connection) = self.get_mut(key).filter(|it| it.age() < MIN_RETRY_INTERVAL) else {
@@ -74,29 +94,36 @@ impl ConnectionTable {
         connection.connecting_namespaces = Vec::new();
         connection.state_machine.delay_close(reason, deadline);
         connection.rearm_timer(key, timers);
-        self.grace_ends_of_refused.insert(key, deadline);
+        self.refusals.insert(
+            key,
+            Refusal {
+                grace_end: deadline,
+                final_error,
+            },
+        );
         true
+    }
+
+    pub(crate) fn take_final_error(&mut self, key: ConnectionKey) -> Option<Frame> {
+        self.refusals.get_mut(&key)?.final_error.take()
     }
 
     /// Counts a connection as an ordinary one again, because its client tries another CONNECT.
     pub(crate) fn unmark_refused(&mut self, key: ConnectionKey) {
-        self.grace_ends_of_refused.remove(&key);
+        self.refusals.remove(&key);
     }
 
     pub(crate) fn is_refused(&self, key: ConnectionKey) -> bool {
-        self.grace_ends_of_refused.contains_key(&key)
+        self.refusals.contains_key(&key)
     }
 
     pub(crate) fn refused_count(&self) -> usize {
-        self.grace_ends_of_refused.len()
+        self.refusals.len()
     }
 
     /// Returns the refused connections whose clients have had time to read their errors.
     pub(crate) fn refused_past_grace(&self, now: Instant) -> Vec<ConnectionKey> {
-        let expired = self
-            .grace_ends_of_refused
-            .iter()
-            .filter(|(_, at)| **at <= now);
+        let expired = self.refusals.iter().filter(|(_, it)| it.grace_end <= now);
         expired.map(|(key, _)| *key).collect()
     }
 }
