@@ -232,13 +232,26 @@ impl EncodedEmit {
     }
 }
 
-/// Deviations from the usual encoding of an event, which only linked servers ask for.
+/// The party that has written an event's arguments.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum EventAuthor {
+    /// A backend, a hook or a linked server.
+    #[default]
+    Application,
+    Node,
+    /// Other clients, as in their events and in presence.
+    Client,
+}
+
+/// Deviations from the usual encoding of an event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EncodingOptions {
     /// Whether clients get the event's name as a number.
     pub(crate) has_numeric_name: bool,
     /// Whether permessage-deflate leaves the event plain.
     pub(crate) is_uncompressed: bool,
+    /// Decides how a raw event stream shows the event.
+    pub(crate) author: EventAuthor,
 }
 
 impl EncodingOptions {

@@ -34,10 +34,7 @@ use tidings_common::histogram::Histogram;
 
 use crate::{
     cursor::slot::{LogOffset, SlotNo},
-    event::{
-        ClientAck, DeliveryMode, Emit, EmitRequest, EncodedEmit, InvalidRoomName, NamespaceId,
-        RoomName,
-    },
+    event::{ClientAck, DeliveryMode, Emit, EncodedEmit, InvalidRoomName, NamespaceId, RoomName},
     room_index::{RoomIndex, UNKNOWN_NAMESPACE_ID},
     shard::{command::ShardHandle, context::DataPlane},
 };
@@ -146,7 +143,7 @@ impl Hub {
     pub async fn emit(
         &self,
         plane: &DataPlane,
-        request: EmitRequest,
+        request: impl Into<Emit>,
     ) -> Result<EmitReceipt, EmitError> {
         self.publish(plane, request).await?.wait_for_commit().await
     }

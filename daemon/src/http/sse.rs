@@ -48,6 +48,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(50);
 pub(super) struct AcceptedStream {
     client: SseClient,
     details: ConnectDetails,
+    needs_reload: bool,
     encoder: SseEncoder,
     is_chunked: bool,
 }
@@ -117,7 +118,10 @@ pub(super) async fn handle_request(
             *head.status_mut() = StatusCode::NO_CONTENT;
             (head, None)
         }
-        Err(refusal) => (refusal.into_response(wanted.id, wanted.has_id), None),
+        Err(refusal) => (
+            refusal.into_response(wanted.query.format, wanted.id, wanted.has_id),
+            None,
+        ),
     }
 }
 
@@ -196,9 +200,17 @@ impl StreamRequest {
             }
         }
         Ok(AcceptedStream {
+            needs_reload: !recovered
+                || !details.subscriptions.is_empty()
+                || client.listens_to_live_room(),
             client,
             details,
-            encoder: SseEncoder::new(id, &self.query.until, random_retry_delay()),
+            encoder: SseEncoder::new(
+                self.query.format,
+                id,
+                &self.query.until,
+                random_retry_delay(),
+            ),
             is_chunked: request.version() != Version::HTTP_10,
         })
     }
@@ -240,6 +252,7 @@ impl AcceptedStream {
             head: encode_response_head(&head),
             is_chunked: self.is_chunked,
             connect_details: to_json_text(&self.details),
+            needs_reload: self.needs_reload,
             encoder: self.encoder,
         };
         self.client.start(stream, response);

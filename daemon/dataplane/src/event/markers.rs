@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use super::{
-    ApplicationScope, Emit, EmitOptions, EmitRequest, EncodingOptions, ExcludedRooms, Exclusions,
-    NAMED_APPLICATIONS_ROOM,
+    ApplicationScope, Emit, EmitOptions, EmitRequest, EncodingOptions, EventAuthor, ExcludedRooms,
+    Exclusions, NAMED_APPLICATIONS_ROOM,
 };
 
 const MARKER_PREFIX: &str = "\u{1}\u{1}emit:";
@@ -93,11 +93,12 @@ fn decode_option(options: &mut EmitOptions, marker: &str) {
     let EncodingOptions {
         has_numeric_name,
         is_uncompressed,
+        author,
     } = encoding;
     match marker {
         ADAPTER => *is_from_adapter = true,
         EVERYWHERE => *is_everywhere = true,
-        BEST_EFFORT => *is_best_effort = true,
+        BEST_EFFORT => (*is_best_effort, *author) = (true, EventAuthor::Client),
         NUMERIC_NAME => *has_numeric_name = true,
         UNCOMPRESSED => *is_uncompressed = true,
         _ => match marker.strip_prefix(SENDER_PREFIX) {
@@ -121,6 +122,8 @@ pub(crate) fn encode_options(options: &EmitOptions) -> Vec<String> {
     let EncodingOptions {
         has_numeric_name,
         is_uncompressed,
+        // Only clients' events are best-effort, and the node's own stay on their node.
+        author: _,
     } = encoding;
     let flags = [
         is_from_adapter.then_some(ADAPTER),
@@ -158,6 +161,7 @@ pub(crate) fn encode_for_server(
     let EncodingOptions {
         has_numeric_name: _,
         is_uncompressed,
+        author: _,
     } = encoding;
     let rooms = exclusions.iter().map(|room| &**room);
     rooms.chain(is_uncompressed.then_some(UNCOMPRESSED))
@@ -177,12 +181,13 @@ mod tests {
             logged_rooms in vec(".{0,9}", 0..3),
             exclusions in vec("\u{1}{0,2}[a-z:]{0,4}", 0..3),
         ) {
+            let author = if flags[2] { EventAuthor::Client } else { EventAuthor::Application };
             let options = EmitOptions { is_resent: false,
                 server_id: server_id.map(Arc::from),
                 is_from_adapter: flags[0],
                 is_everywhere: flags[1],
                 is_best_effort: flags[2],
-                encoding: EncodingOptions { has_numeric_name: flags[3], is_uncompressed: flags[4] },
+                encoding: EncodingOptions { has_numeric_name: flags[3], is_uncompressed: flags[4], author },
                 logged_rooms: logged_rooms.into_iter().map(Arc::from).collect(),
             };
             let mut encoded = [exclusions.clone(), encode_options(&options)].concat();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{EmitRequest, EncodingOptions};
+use super::{EmitRequest, EncodingOptions, EventAuthor};
 
 /// An emit inside a node. Its request has no markers.
 #[derive(Clone, Debug)]
@@ -40,11 +40,17 @@ pub(crate) enum ApplicationScope {
 }
 
 impl Emit {
-    /// Makes the emit one that is never stored, and is dropped rather than overflow an outbox.
-    /// Unlike a volatile one, it waits for a client that is briefly busy.
+    /// Makes the emit a client's, which is never stored, and is dropped rather than overflow an
+    /// outbox. Unlike a volatile one, it waits for a client that is briefly busy.
     pub fn into_best_effort(mut self) -> Self {
         self.request.volatile = true;
         self.options.is_best_effort = true;
+        self.written_by_clients()
+    }
+
+    /// Marks the emit's arguments as chosen by clients.
+    pub(crate) fn written_by_clients(mut self) -> Self {
+        self.options.encoding.author = EventAuthor::Client;
         self
     }
 }

@@ -1,11 +1,12 @@
 //! PURE: the frame in which an event waits in the outbox of an event stream.
 //!
 //! ```text
-//! frame = packet rooms offset name-start name-end rooms-length offset-length
+//! frame = packet rooms offset author name-start name-end rooms-length offset-length
 //! ```
 //!
 //! All recipients share the packet, which has neither attachments nor its closing bracket. The four
-//! numbers have 32 bits each. They give the boundaries of the fields, so no JSON is searched.
+//! numbers have 32 bits each. They give the boundaries of the fields, so no JSON is searched. The
+//! author is one byte.
 
 use std::sync::{
     Arc,
@@ -15,7 +16,7 @@ use std::sync::{
 use tidings_common::memory::{MemoryTransfer, MemoryUse, shared_buffer_bytes};
 use tidings_protocol::{frame::OutgoingFrame, socket::EventTemplate};
 
-use super::{EncodedEvent, ExtraArgs, inline_attachments};
+use super::{EncodedEvent, EventAuthor, ExtraArgs, inline_attachments};
 
 const BOUNDARY_BYTES: usize = 4 * size_of::<u32>();
 
@@ -29,6 +30,7 @@ pub(crate) struct SseFields<'a> {
     /// A JSON array.
     pub(crate) rooms: &'a [u8],
     pub(crate) offset: Option<&'a str>,
+    pub(crate) author: EventAuthor,
 }
 
 /// A binary event with its attachments as base64.
@@ -72,7 +74,12 @@ impl EncodedEvent {
         let (name, [rooms, offset]) = (template.name_range(), extra.rooms_and_offset());
         let boundaries = [name.start, name.end, rooms.len(), offset.len()];
         let boundaries = boundaries.map(|it| (it as u32).to_be_bytes());
-        let suffix = [rooms, offset, boundaries.as_flattened()];
+        let suffix = [
+            rooms,
+            offset,
+            &[self.options.author as u8],
+            boundaries.as_flattened(),
+        ];
         template.frames()[0].with_suffix(template.prefix_len(), &suffix)
     }
 
@@ -97,6 +104,12 @@ impl<'a> SseFields<'a> {
         let (rest, boundaries) = end.split_last_chunk::<BOUNDARY_BYTES>()?;
         let [name_start, name_end, rooms_len, offset_len] =
             std::array::from_fn(|at| u32::from_be_bytes(boundaries.as_chunks().0[at]) as usize);
+        let (author, rest) = rest.split_last()?;
+        let authors = [
+            EventAuthor::Application,
+            EventAuthor::Node,
+            EventAuthor::Client,
+        ];
         let (rest, offset) = rest.split_at(rest.len().checked_sub(offset_len)?);
         let (rest, rooms) = rest.split_at(rest.len().checked_sub(rooms_len)?);
         let packet = if own.is_empty() { rest } else { shared };
@@ -105,6 +118,7 @@ impl<'a> SseFields<'a> {
             args: packet.get(name_end + ",".len()..).unwrap_or_default(),
             rooms: if rooms.is_empty() { b"[]" } else { rooms },
             offset: str::from_utf8(offset).ok().filter(|it| !it.is_empty()),
+            author: authors.into_iter().find(|it| *it as u8 == *author)?,
         })
     }
 }
@@ -133,6 +147,7 @@ mod tests {
             args: b"[1],2",
             rooms: br#"["]},"]"#,
             offset: Some("1*B"),
+            author: EventAuthor::Application,
         });
         assert_eq!(SseFields::read(&frame), expected);
         assert_eq!(SseFields::read(&frame.to_frame().into()), expected);

@@ -61,7 +61,7 @@ impl Hub {
     pub async fn publish(
         &self,
         plane: &DataPlane,
-        request: EmitRequest,
+        request: impl Into<Emit>,
     ) -> Result<PendingEmit, EmitError> {
         let mut planned = self.plan_emit(plane, request.into())?;
         Ok(self

@@ -9,6 +9,7 @@ use tidings_protocol::{
 use tokio::sync::mpsc;
 
 use crate::{
+    event::{BROADCAST_ROOM, RoomClass},
     handler::Handshake,
     shard::{
         connections::{HandshakeLimitStatus, SseOpenError, state_machine::PacketSource},
@@ -81,6 +82,33 @@ impl SseClient {
     /// Returns the error with which the socket has ended since the last reply, if any.
     pub fn check_socket(&mut self) -> Result<(), SseOpenError> {
         self.reply_rx.try_recv().map_or(Ok(()), |it| it.map(drop))
+    }
+
+    /// Returns whether the socket listens to a room whose events a recovery does not replay. Its
+    /// user's room counts only if it has no other.
+    pub fn listens_to_live_room(&self) -> bool {
+        let state = self.shard.state.borrow();
+        let mut sockets = state
+            .connections
+            .get(self.key)
+            .into_iter()
+            .flat_map(|it| it.socket_indexes());
+        let Some(index) = sockets.next() else {
+            return true;
+        };
+        let socket = &state.sockets[index];
+        let own_room = format!("user:{}", socket.user.as_deref().unwrap_or_default());
+        let rooms = state.rooms().rooms_of_socket(index).map(|it| &**it);
+        let mut rooms = Vec::from_iter(
+            rooms.filter(|it| ![BROADCAST_ROOM, &socket.id, &own_room].contains(it)),
+        );
+        if rooms.is_empty() {
+            rooms.push(&own_room);
+        }
+        let handler = &state.data_plane.client_handler;
+        rooms
+            .iter()
+            .any(|room| handler.room_class(&self.namespace, room) == RoomClass::Live)
     }
 
     /// Returns whether the connection still exists.

@@ -1,6 +1,7 @@
 //! A response with Server-Sent Events. It is written from the same outbox as a WebSocket.
 
 mod encoder;
+mod format;
 mod id;
 
 use std::{io, time::Duration};
@@ -11,6 +12,7 @@ use tidings_protocol::reason::Reason;
 pub(crate) use self::encoder::LOGOUT_PACKET;
 pub use self::{
     encoder::{SERVER_DISCONNECT_REASON, SseEncoder, close_reason_name, encode_disconnect},
+    format::SseFormat,
     id::{EventId, MAX_ID_BYTES},
 };
 use super::{
@@ -33,6 +35,8 @@ pub struct SseResponse {
     pub is_chunked: bool,
     /// The argument of the first event, as JSON.
     pub connect_details: String,
+    /// Whether the client may have missed events before this response.
+    pub needs_reload: bool,
     /// Encodes the events.
     pub encoder: SseEncoder,
 }
@@ -66,7 +70,9 @@ impl SseStream {
         };
         stream.socket.set_delivery_timeout(timeout);
         stream.unwritten.push_coalesced_frames(response.head, 0);
-        stream.queue_chunk(|encoder, out| encoder.write_connect(&response.connect_details, out));
+        stream.queue_chunk(|encoder, out| {
+            encoder.write_connect(&response.connect_details, response.needs_reload, out)
+        });
         Ok(stream)
     }
 

@@ -5,7 +5,7 @@ use hyper::{
     header::{ACCEPT, AUTHORIZATION, HOST, ORIGIN, REFERER},
 };
 use serde_json::json;
-use tidings_dataplane::transport::sse::EventId;
+use tidings_dataplane::transport::sse::{EventId, SseFormat};
 
 use super::query::StreamQuery;
 use crate::{auth::logins::has_token_scheme, http::origin};
@@ -14,7 +14,8 @@ use crate::{auth::logins::has_token_scheme, http::origin};
 pub(super) fn auth_payload(headers: &HeaderMap, query: &StreamQuery, id: &EventId) -> String {
     let header = headers.get(AUTHORIZATION).and_then(|it| it.to_str().ok());
     let token = header.filter(|it| has_token_scheme(it));
-    let mut auth = json!({ "withRooms": true });
+    // A raw event cannot name its rooms, so an emit to several must arrive once.
+    let mut auth = json!({ "withRooms": query.format == SseFormat::Json });
     for (name, value) in [
         ("token", token.or(query.token.as_deref())),
         ("userId", query.user_id.as_deref()),

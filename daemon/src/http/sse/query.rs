@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
-use tidings_dataplane::transport::sse::EventId;
+use tidings_dataplane::transport::sse::{EventId, SseFormat};
 
 /// Maximum size of a query, apart from the token and event ids.
 const MAX_QUERY_BYTES: usize = 4 << 10;
@@ -19,6 +19,7 @@ pub(super) struct StreamQuery {
     pub(super) subscriptions: BTreeMap<String, [Map<String, Value>; 2]>,
     /// Names of the events that end the stream.
     pub(super) until: Vec<String>,
+    pub(super) format: SseFormat,
     pub(super) resume: Option<String>,
     pub(super) token: Option<String>,
     pub(super) user_id: Option<String>,
@@ -36,6 +37,11 @@ impl StreamQuery {
             namespace: fields.take_one("namespace")?.unwrap_or_else(|| "/".into()),
             subscriptions: channels.map(|name| (name, Default::default())).collect(),
             until: fields.take_set("until")?,
+            format: match fields.take_one("format")?.as_deref() {
+                None | Some("json") => SseFormat::Json,
+                Some("raw") => SseFormat::Raw,
+                Some(_) => return Err("format must be json or raw".into()),
+            },
             // Polyfills append their newest id to the first URL.
             resume: fields
                 .take_one("lastEventId")?

@@ -14,7 +14,9 @@ use serde_json::Value;
 use tidings_common::random;
 use tidings_dataplane::{
     shard::connections::SseOpenError,
-    transport::sse::{EventId, SERVER_DISCONNECT_REASON, close_reason_name, encode_disconnect},
+    transport::sse::{
+        EventId, SERVER_DISCONNECT_REASON, SseFormat, close_reason_name, encode_disconnect,
+    },
 };
 use tidings_protocol::{poll_response::Rejection, reason::Reason};
 
@@ -75,12 +77,17 @@ impl Refusal {
 
     /// Builds the response. `id` is where the stream was to start, and `has_id` says whether the
     /// client has presented one.
-    pub(super) fn into_response(self, mut id: EventId, has_id: bool) -> Response<Full<Bytes>> {
+    pub(super) fn into_response(
+        self,
+        format: SseFormat,
+        mut id: EventId,
+        has_id: bool,
+    ) -> Response<Full<Bytes>> {
         match self {
             Self::Permanent { code, message } => permanent_error_response(&code, &message),
             Self::Transient { reason, wait } => {
                 let retry = wait + random_retry_delay();
-                let event = encode_disconnect(has_id.then_some(&id), &reason, retry);
+                let event = encode_disconnect(format, has_id.then_some(&id), &reason, retry);
                 let mut response = event_stream_response(event);
                 let seconds = HeaderValue::from(retry.as_secs());
                 response.headers_mut().insert(RETRY_AFTER, seconds);
@@ -90,6 +97,7 @@ impl Refusal {
                 id.finish();
                 let retry = random_retry_delay();
                 event_stream_response(encode_disconnect(
+                    format,
                     Some(&id),
                     SERVER_DISCONNECT_REASON,
                     retry,

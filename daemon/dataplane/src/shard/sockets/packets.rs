@@ -7,7 +7,7 @@ use tidings_protocol::{frame::Frame, socket};
 
 use super::Socket;
 use crate::{
-    event::{EncodedEvent, EncodingOptions, Event, EventKind, ExtraArgs},
+    event::{EncodedEvent, EncodingOptions, Event, EventAuthor, EventKind, ExtraArgs},
     ids::is_anonymous,
     login::LossReason,
 };
@@ -19,13 +19,16 @@ const BACKLOG_ERROR_MESSAGE: &str = "the server sent more than limits.backlog al
 const BACKLOG_ERROR_CODE: &str = "backlog_exceeded";
 
 impl Socket {
-    /// Encodes an event of the node or its handler, which has no options.
+    /// Encodes an event of the node or its handler.
     pub(crate) fn encode_node_event(&self, event: &Event) -> EncodedEvent {
         EncodedEvent::new(
             &self.namespace_name,
             event,
             EventKind::Plain,
-            EncodingOptions::default(),
+            EncodingOptions {
+                author: EventAuthor::Node,
+                ..Default::default()
+            },
         )
     }
 

@@ -1,13 +1,14 @@
-//! PURE: rewrites a connection's packets as Server-Sent Events (WHATWG HTML, section 9.2).
-//!
-//! Events are unnamed: their names could otherwise break a line, or run a page's `onerror`.
+//! PURE: rewrites a connection's packets as Server-Sent Events, and keeps the stream's id.
 
 use std::{io::Write, time::Duration};
 
 use serde_json::{Value, json};
 use tidings_protocol::{frame::OutgoingFrame, reason::Reason};
 
-use super::EventId;
+use super::{
+    EventId,
+    format::{DataCursor, SseFormat},
+};
 use crate::{event::SseFields, transport::outbox::Outbox};
 
 /// Output that is encoded at a time. It bounds the copy that a blocked client holds.
@@ -21,13 +22,14 @@ pub(crate) const LOGOUT_PACKET: &str = "41logout";
 
 /// The state of one stream's output.
 pub struct SseEncoder {
+    format: SseFormat,
     id: EventId,
     /// Names of the events that end the stream, as JSON.
     final_event_names: Box<[String]>,
     /// Time for which the client waits before it reconnects.
     retry: Duration,
-    /// Length of the encoded part of the front event's arguments; 0 between events.
-    encoded_args_len: usize,
+    /// The rest of the front event's data; `None` between events.
+    data_cursor: Option<DataCursor>,
     /// The reason to report once the outbox is empty.
     close_reason: Option<Reason>,
     /// Whether `disconnect` was encoded, after which packets are ignored.
@@ -36,22 +38,28 @@ pub struct SseEncoder {
 
 impl SseEncoder {
     /// Creates an encoder that continues from `id`, and ends after any event in `until`.
-    pub fn new(id: EventId, until: &[String], retry: Duration) -> Self {
+    pub fn new(format: SseFormat, id: EventId, until: &[String], retry: Duration) -> Self {
         let to_json = |name: &String| Value::from(name.as_str()).to_string();
         Self {
+            format,
             id,
             final_event_names: until.iter().map(to_json).collect(),
             retry,
-            encoded_args_len: 0,
+            data_cursor: None,
             close_reason: None,
             is_disconnected: false,
         }
     }
 
-    /// Encodes a stream's first event, whose argument is the JSON `details`.
-    pub(super) fn write_connect(&self, details: &str, out: &mut Vec<u8>) {
+    /// Encodes a stream's first events. The argument of `connect` is the JSON `details`.
+    pub(super) fn write_connect(&self, details: &str, needs_reload: bool, out: &mut Vec<u8>) {
         write_retry(self.retry, out);
-        write_status(Some(&self.id), "connect", details, out);
+        if needs_reload && self.format == SseFormat::Raw {
+            // First, because a client that has the id of `connect` would resume without a reload.
+            self.format.write_status(None, "reload", "", out);
+        }
+        self.format
+            .write_status(Some(&self.id), "connect", details, out);
     }
 
     /// Makes the stream end after the packets that are queued.
@@ -75,7 +83,7 @@ impl SseEncoder {
             if !outbox.is_empty() {
                 outbox.rewrite_front(|frame| {
                     self.encode_packet(frame, out);
-                    self.encoded_args_len == 0
+                    self.data_cursor.is_none()
                 });
             } else if let Some(reason) = self.close_reason {
                 if reason == Reason::Replaced {
@@ -91,8 +99,10 @@ impl SseEncoder {
         match frame.payload_parts()[0] {
             _ if frame.is_binary() => {}
             b"2" => {
-                out.extend_from_slice(b"event: ping\n");
-                write_status(Some(&self.id), "ping", "", out);
+                if self.format == SseFormat::Json {
+                    out.extend_from_slice(b"event: ping\n");
+                }
+                self.format.write_status(Some(&self.id), "ping", "", out);
             }
             packet @ [b'4', b'1', ..] => {
                 match packet == LOGOUT_PACKET.as_bytes() {
@@ -102,6 +112,7 @@ impl SseEncoder {
                 self.disconnect(SERVER_DISCONNECT_REASON, out);
             }
             [b'4', b'2' | b'5', ..] => match SseFields::read(frame) {
+                Some(event) if self.format.omits(&event) => {}
                 Some(event) => self.encode_event(&event, out),
                 None => debug_assert!(false, "a stream's events come from `sse_frame`"),
             },
@@ -118,45 +129,51 @@ impl SseEncoder {
         {
             return self.id.restart(None);
         }
-        let (args, start) = (event.args, self.encoded_args_len);
-        if start == 0 {
-            self.start_event(event, out);
-        }
-        let starts_character = |at: &usize| args[*at] & 0xc0 != 0x80;
-        let end = (start + STEP_BYTES..args.len()).find(starts_character);
-        write_on_one_line(&args[start..end.unwrap_or(args.len())], out);
-        self.encoded_args_len = end.unwrap_or(0);
-        if end.is_none() {
-            write_event_end(Some(&self.id), event.rooms, out);
+        let cursor = self
+            .data_cursor
+            .unwrap_or_else(|| self.start_event(event, out));
+        self.data_cursor = cursor.write_step(event.args, STEP_BYTES, out);
+        if self.data_cursor.is_none() {
+            self.format.end_event(Some(&self.id), event.rooms, out);
             if self.id.is_final() {
                 self.disconnect("until", out);
             }
         }
     }
 
-    fn start_event(&mut self, event: &SseFields<'_>, out: &mut Vec<u8>) {
+    fn start_event(&mut self, event: &SseFields<'_>, out: &mut Vec<u8>) -> DataCursor {
         let mut final_names = self.final_event_names.iter();
         if final_names.any(|it| it.as_bytes() == event.name) {
             self.id.finish();
         } else if let Some(offset) = event.offset {
             self.id.set_offset(offset);
         }
-        write_event_start(event.name, out);
+        self.format.start_event(event, out)
     }
 
     fn disconnect(&mut self, reason: &str, out: &mut Vec<u8>) {
         self.is_disconnected = true;
-        out.extend(encode_disconnect(Some(&self.id), reason, self.retry));
+        out.extend(encode_disconnect(
+            self.format,
+            Some(&self.id),
+            reason,
+            self.retry,
+        ));
     }
 }
 
 /// Encodes a stream's last event. The client is to reconnect unless `id` marks an end.
-pub fn encode_disconnect(id: Option<&EventId>, reason: &str, retry: Duration) -> Vec<u8> {
+pub fn encode_disconnect(
+    format: SseFormat,
+    id: Option<&EventId>,
+    reason: &str,
+    retry: Duration,
+) -> Vec<u8> {
     let has_ended = id.is_some_and(|it| it.is_final() || it.is_logged_out());
     let details = json!({ "reason": reason, "reconnect": !has_ended });
     let mut out = Vec::new();
     write_retry(retry, &mut out);
-    write_status(id, "disconnect", &details.to_string(), &mut out);
+    format.write_status(id, "disconnect", &details.to_string(), &mut out);
     out
 }
 
@@ -170,57 +187,6 @@ pub fn close_reason_name(reason: Reason) -> &'static str {
 
 fn write_retry(retry: Duration, out: &mut Vec<u8>) {
     writeln!(out, "retry: {}", retry.as_millis()).expect("writing to a Vec cannot fail");
-}
-
-fn write_status(id: Option<&EventId>, name: &str, args: &str, out: &mut Vec<u8>) {
-    write_event_start(format!("\"{name}\"").as_bytes(), out);
-    write_on_one_line(args.as_bytes(), out);
-    write_event_end(id, b"[]", out);
-}
-
-fn write_event_start(name: &[u8], out: &mut Vec<u8>) {
-    out.extend_from_slice(br#"data: {"event":"#);
-    write_on_one_line(name, out);
-    out.extend_from_slice(br#","args":["#);
-}
-
-/// Writes the id last, because some clients adopt it before the event is complete. Repeats an
-/// unchanged id too, because some do not carry it over to the next event.
-fn write_event_end(id: Option<&EventId>, rooms: &[u8], out: &mut Vec<u8>) {
-    out.extend_from_slice(br#"],"rooms":"#);
-    write_on_one_line(rooms, out);
-    out.push(b'}');
-    if let Some(id) = id {
-        out.extend_from_slice(b"\nid: ");
-        out.extend_from_slice(id.as_str().as_bytes());
-    }
-    out.extend_from_slice(b"\n\n");
-}
-
-/// Copies JSON without the characters at which Python's `str.splitlines` ends a line. CR and LF
-/// can only be between tokens, the others only in strings, and control characters are escaped.
-fn write_on_one_line(mut json: &[u8], out: &mut Vec<u8>) {
-    let may_start_break = |byte: u8| (byte < b' ') | (byte == 0xc2) | (byte == 0xe2);
-    // Without an early exit, this loop is vectorized.
-    if json
-        .iter()
-        .fold(0, |found, it| found | u8::from(may_start_break(*it)))
-        != 0
-    {
-        while let Some(at) = json.iter().position(|it| may_start_break(*it)) {
-            let (replacement, len): (&[u8], _) = match json[at..] {
-                [b'\r' | b'\n', ..] => (b" ", 1),
-                [0xc2, 0x85, ..] => (br"\u0085", 2),
-                [0xe2, 0x80, 0xa8, ..] => (br"\u2028", 3),
-                [0xe2, 0x80, 0xa9, ..] => (br"\u2029", 3),
-                _ => (&json[at..=at], 1),
-            };
-            out.extend_from_slice(&json[..at]);
-            out.extend_from_slice(replacement);
-            json = &json[at + len..];
-        }
-    }
-    out.extend_from_slice(json);
 }
 
 #[cfg(test)]
@@ -241,7 +207,12 @@ mod tests {
         };
         let arg = json!("é".repeat(2 * STEP_BYTES)).to_string();
         for policy in [DropPolicy::WhenFull, DropPolicy::ReplaceByKey(1)] {
-            let mut encoder = SseEncoder::new(EventId::for_stream(""), &[], Duration::ZERO);
+            let mut encoder = SseEncoder::new(
+                SseFormat::Json,
+                EventId::for_stream(""),
+                &[],
+                Duration::ZERO,
+            );
             let (mut outbox, mut text) = (Outbox::default(), Vec::new());
             outbox.push(frame(&arg), policy, 0);
             while encoder.has_work(&outbox) {

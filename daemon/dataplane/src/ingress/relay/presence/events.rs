@@ -11,7 +11,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use tidings_common::claims::Claims;
 
 use crate::{
-    event::{EmitRequest, Event},
+    event::{Emit, EmitRequest, Event},
     hub::LocalNode,
     room_index::{PresenceEvent, UserInRoom},
 };
@@ -59,7 +59,8 @@ pub(super) async fn run_presence_notifier(local: &LocalNode) {
         let changed = presence.cluster_view_changed.notified();
         match next {
             Ok(event) => {
-                if let Err(error) = local.hub.emit(local, to_emit_request(event)).await {
+                let emit = Emit::from(to_emit_request(event)).written_by_clients();
+                if let Err(error) = local.hub.emit(local, emit).await {
                     tracing::debug!(%error, "failed to emit a presence event");
                 }
             }

@@ -1,0 +1,102 @@
+// The raw format, read by the npm package eventsource, which follows WHATWG HTML, section 9.2.
+import assert from "node:assert/strict";
+import { EventSource } from "eventsource";
+import { check, runChecks, until } from "../../clients/lib/check.mjs";
+import { connectClient, subscribe } from "../../clients/lib/clients.mjs";
+import { startCluster, startNode } from "../../clients/lib/node.mjs";
+
+const CONFIG = `[channels]
+recoverable = { rooms = ["recoverable:{id}"], class = "recoverable", presence = true, client_events = ["card"] }
+live = { rooms = ["live:{id}"], presence = true, client_events = ["card"] }
+conflated = { rooms = ["conflated:{id}"], class = "conflated" }`;
+
+/** Opens a stream with the channel's room `a`. Its `events` has the types and data of all events, in order. */
+async function openStream(node, channel, { resume = "", more = "" } = {}) {
+  const { sessionID } = await node.session("ann");
+  const query = `format=raw&token=${sessionID}&subscribe=${channel}&${channel}.id=a&resume=${resume}${more}`;
+  const source = new EventSource(`${node.url}/events?${query}`);
+  node.defer(() => source.close());
+  const dispatch = source.dispatchEvent.bind(source);
+  source.events = [];
+  source.dispatchEvent = (event) => {
+    if ("data" in event) source.events.push([event.type, event.data]);
+    source.id = event.lastEventId ? encodeURIComponent(event.lastEventId) : source.id;
+    return dispatch(event);
+  };
+  source.types = () => source.events.map(([type]) => type);
+  source.waitFor = (type) => until(() => `${type} follows ${source.types()}`, () => source.types().includes(type));
+  await source.waitFor("tidings:connect");
+  return source;
+}
+
+check("the type is the name, and the data is the first argument, also in a replay", async (defer) => {
+  const node = await startNode(defer, CONFIG);
+  const large = "<li>é\"\\</li>\n".repeat(9000);
+  const cases = [
+    ["card", ["a\r\nb\rc\n\nevent: x\nid: 7\n", "second"], "card", "a\nb\nc\n\nevent: x\nid: 7\n"],
+    ["message", [" <p>\u2028</p>"], "message", " <p>\u2028</p>"],
+    ["large", [large], "large", large],
+    ["json", [{ text: "a\nb" }, 2], "json", '{"text":"a\\nb"}'],
+    ["empty", [], "empty", ""],
+    ["a\ndata: b", [1], "a%0Adata: b", "1"],
+    ["tidings:reload", [1], "tidings%3Areload", "1"],
+    ["rooms:lost", [1], "rooms:lost", "1"],
+  ];
+  const [live, away] = [await openStream(node, "recoverable"), await openStream(node, "recoverable")];
+  away.close();
+  for (const [event, args] of cases) await node.api("POST", "/emit", { room: "recoverable:a", event, args });
+  const resumed = await openStream(node, "recoverable", { resume: away.id });
+  await Promise.all([live, resumed].map((it) => it.waitFor("rooms:lost")));
+  assert.deepEqual(live.events.slice(2), cases.map((it) => it.slice(2)));
+  assert.deepEqual(resumed.events.slice(1), cases.map((it) => it.slice(2)));
+});
+
+for (const channel of ["recoverable", "live"]) {
+  check(`a ${channel} room's presence and client events are omitted, from any node`, async (defer) => {
+    const nodes = await startCluster(defer, 2, CONFIG);
+    const stream = await openStream(nodes[0], channel, { more: "&until=card" });
+    const witness = await connectClient(nodes[0], await nodes[0].session("eve"));
+    const seen = [];
+    witness.onAny((name, { user }) => seen.push(`${name} ${user}`));
+    await subscribe(witness, channel, { id: "a" });
+    for (const [index, node] of nodes.entries()) {
+      const member = await connectClient(node, await node.session(`user${index}`));
+      await subscribe(member, channel, { id: "a" });
+      await member.emitWithAck("card", { room: `${channel}:a`, data: "<script>" });
+      await until("others get both", () => ["card", "presence:join"].every((name) => seen.includes(`${name} user${index}`)));
+    }
+    await nodes[1].emit(`${channel}:a`, "<li>", "card");
+    await stream.waitFor("tidings:disconnect");
+    assert.deepEqual(stream.types(), ["tidings:reload", "tidings:connect", "card", "tidings:disconnect"]);
+    assert.equal(stream.events[2][1], "<li>");
+  });
+}
+
+for (const channel of ["recoverable", "conflated", "live"]) {
+  check(`a resumed stream with a ${channel} room gets a reload only if it may have missed events`, async (defer) => {
+    const node = await startNode(defer, CONFIG);
+    const first = await openStream(node, channel);
+    first.close();
+    const resumed = await openStream(node, channel, { resume: first.id });
+    assert.equal(resumed.types().includes("tidings:reload"), channel === "live");
+    assert.equal(JSON.parse(resumed.events.at(-1)[1]).recovered, true);
+  });
+}
+
+check("an emit to two rooms arrives once, and a removal is the node's event", async (defer) => {
+  const node = await startNode(defer, CONFIG);
+  const stream = await openStream(node, "recoverable", { more: "&recoverable.id=b" });
+  await node.api("POST", "/emit", { rooms: ["recoverable:a", "recoverable:b"], event: "card", data: "<li>" });
+  await node.api("POST", "/rooms/recoverable:a/leave", { users: ["ann"] });
+  await stream.waitFor("tidings:rooms:lost");
+  assert.deepEqual(stream.types().slice(2), ["card", "tidings:rooms:lost"]);
+});
+
+check("a temporary refusal is the node's event too, and an unknown format is an error", async (defer) => {
+  const node = await startNode(defer, CONFIG, { env: { TIDINGS_LIMITS__CONNECTIONS_PER_MINUTE_PER_IP: "1" } });
+  await openStream(node, "live");
+  assert.match(await (await fetch(`${node.url}/events?format=raw`)).text(), /^retry: \d+\nevent: tidings:disconnect\ndata: \{.*"rate_limited"/);
+  assert.equal((await fetch(`${node.url}/events?format=html`)).status, 400);
+});
+
+await runChecks({ concurrency: 4 });
