@@ -17,7 +17,7 @@ pub mod accounts;
 pub(crate) mod admin_rpc;
 pub mod admins;
 pub mod cookie;
-mod forward_auth;
+pub(crate) mod forward_auth;
 pub(crate) mod jwt;
 pub mod keys;
 pub mod logins;

@@ -74,7 +74,10 @@ use tidings_protocol::reason::Reason;
 use unsubscribe::LEAVE_EVENT_NAME;
 
 use self::metrics::SUBSCRIPTIONS;
-use crate::{auth::logins::Logins, hooks::Hooks};
+use crate::{
+    auth::{forward_auth::Removed, logins::Logins},
+    hooks::Hooks,
+};
 
 /// Maximum size of an unknown event's name in its error message.
 const MAX_ECHOED_NAME_BYTES: usize = 256;
@@ -435,7 +438,17 @@ impl ApplicationHandler for ChannelHandler {
     }
 
     fn on_login_recheck_due(&self, context: &mut SocketContext<'_>) {
-        self.recheck_login(context);
+        self.recheck_login(context, 0, |this, login| {
+            login.map_or(Vec::new(), |it| this.renewal_effects(it, None))
+        });
+    }
+
+    fn on_removal(&self, users: &[&str], rooms: &[&str]) {
+        if let Some(clock) = self.logins.removal_clock() {
+            let users = users.iter().copied().map(Removed::User);
+            let members = rooms.iter().copied().map(Removed::MembersOf);
+            users.chain(members).for_each(|it| clock.record(it));
+        }
     }
 
     fn on_shared_session_expired(&self, session: &str) {

@@ -216,6 +216,10 @@ pub trait ApplicationHandler: Send + Sync + 'static {
         false
     }
 
+    /// Called before the node removes sockets from rooms or disconnects them, even if it holds none of
+    /// them. They are those of `users`, and some members of `rooms`.
+    fn on_removal(&self, _users: &[&str], _rooms: &[&str]) {}
+
     /// Returns whether to retain the query and headers for [`SocketView::handshake`].
     fn keeps_handshake(&self) -> bool {
         false

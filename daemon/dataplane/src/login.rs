@@ -53,6 +53,8 @@ pub struct Recheck {
     pub retry_delay_ms: u64,
     /// The `Authorization` header to send. A secret: `Debug` does not print it.
     pub authorization: Option<Arc<str>>,
+    /// The place of the last check's request among this node's checks and removals.
+    pub request_number: u64,
 }
 
 impl Login {
@@ -80,6 +82,11 @@ impl Login {
             Self::External(login) => Some(login),
             Self::Guest | Self::Session(_) => None,
         }
+    }
+
+    /// Returns the schedule of a login that the application has confirmed, and can confirm again.
+    pub fn recheck(&self) -> Option<&Recheck> {
+        self.as_external()?.recheck.as_ref()
     }
 
     /// Returns the [`device_logout_key`] of a login that names its device.

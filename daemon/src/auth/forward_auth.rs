@@ -4,6 +4,7 @@
 //! the number of concurrent requests is limited. A reconnect storm thus stays at the node.
 
 mod client;
+mod removals;
 
 use std::{
     net::IpAddr,
@@ -38,6 +39,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::removals::{RemovalClock, Removed};
 use super::accounts::is_valid_user_id;
 
 /// Maximum size of a response. It stays in memory as the claims of the client's sockets.
@@ -92,6 +94,8 @@ struct Confirmation {
     device_key: Option<Arc<str>>,
     claims: Claims,
     requested_at_ms: u64,
+    /// The request's place among the removals.
+    request_number: u64,
     received_at: Instant,
     expires_at_ms: Option<u64>,
 }
@@ -104,6 +108,7 @@ pub(super) struct ForwardAuth {
     client: ApplicationClient,
     /// Knows when users have logged out.
     store: Store,
+    pub(super) removals: RemovalClock,
     checks: RecentChecks,
     checks_in_flight: Singleflight<Arc<ForwardedCredentials>, CheckResult>,
     waiting_clients: Semaphore,
@@ -123,6 +128,7 @@ impl ForwardAuth {
             settings: settings.clone(),
             client: ApplicationClient::new(settings)?,
             store,
+            removals: RemovalClock::new(),
             checks: RecentChecks::new((QUEUE_TIMEOUT + settings.timeout).max(settings.cache)),
             checks_in_flight: Singleflight::default(),
             waiting_clients: Semaphore::new(MAX_WAITING_CLIENTS),
@@ -130,6 +136,11 @@ impl ForwardAuth {
             shutdown: CancellationToken::new(),
             outcome_counts: Default::default(),
         }))
+    }
+
+    /// Returns the cookies that are forwarded. If there are none, all are.
+    pub(super) fn cookie_names(&self) -> &[String] {
+        &self.settings.cookies
     }
 
     /// Returns the headers that a connection must retain for its checks, besides its credentials.
@@ -178,14 +189,24 @@ impl ForwardAuth {
         })
     }
 
-    /// Returns the user and the login that the application confirms.
+    /// Returns the user and the login that the application confirms, in a request whose number is
+    /// above `newer_than`.
     pub(super) async fn authenticate(
         self: &Arc<Self>,
         credentials: ForwardedCredentials,
+        newer_than: u64,
     ) -> Result<(String, ExternalLogin), ForwardError> {
         let _permit = self.waiting_clients.try_acquire().map_err(busy_error)?;
         let authorization = credentials.authorization.clone();
-        let confirmed = self.join_or_start_check(credentials).await?;
+        let credentials = Arc::new(credentials);
+        // A request that was already in flight may be too old, but its successor cannot be.
+        let confirmed = loop {
+            let check = self.join_or_start_check(credentials.clone(), newer_than);
+            let confirmed = check.await?;
+            if confirmed.request_number > newer_than {
+                break confirmed;
+            }
+        };
         let now_ms = now_ms();
         if confirmed.expires_at_ms.is_some_and(|at| at <= now_ms) {
             return Err(ForwardError::Rejected("the login has expired"));
@@ -215,6 +236,7 @@ impl ForwardAuth {
                     .min(MAX_RECHECK_RETRY_DELAY)
                     .as_millis() as u64,
                 authorization,
+                request_number: confirmed.request_number,
             }),
         };
         Ok((confirmed.user, login))
@@ -224,11 +246,12 @@ impl ForwardAuth {
     pub(super) async fn recheck(
         self: &Arc<Self>,
         credentials: ForwardedCredentials,
+        newer_than: u64,
     ) -> Result<(String, ExternalLogin), ForwardError> {
         let _permit = self.waiting_rechecks.try_acquire().map_err(busy_error)?;
         let result = self
             .shutdown
-            .run_until_cancelled(self.authenticate(credentials))
+            .run_until_cancelled(self.authenticate(credentials, newer_than))
             .await;
         result.unwrap_or_else(|| Err(ForwardError::Unavailable("the node is stopping".to_owned())))
     }
@@ -241,13 +264,14 @@ impl ForwardAuth {
 
     async fn join_or_start_check(
         self: &Arc<Self>,
-        credentials: ForwardedCredentials,
+        credentials: Arc<ForwardedCredentials>,
+        newer_than: u64,
     ) -> CheckResult {
-        let credentials = Arc::new(credentials);
         let role = {
             // Held while joining, so that a check cannot succeed between the two lookups.
             let mut checks = self.checks.0.lock();
             if let Some(login) = checks.get_mut(&credentials, Instant::now())
+                && login.request_number > newer_than
                 && self.is_reusable(login)
             {
                 return Ok(login.clone());
@@ -274,13 +298,14 @@ impl ForwardAuth {
         login.received_at.elapsed() < self.settings.cache
             && login.expires_at_ms.is_none_or(|at| at > now_ms())
             && self.store.user_revoked_at_ms(&login.user) < Some(login.requested_at_ms)
+            && self.removals.last_removal(Removed::User(&login.user)) < login.request_number
     }
 
     async fn check(&self, credentials: &ForwardedCredentials) -> CheckResult {
         // Before the wait in the queue, so that a logout during it revokes the login.
-        let requested_at_ms = now_ms();
+        let (requested_at_ms, request_number) = (now_ms(), self.removals.next_number());
         let result = self.client.fetch(credentials).await.and_then(|response| {
-            parse_response(&response, &self.settings, requested_at_ms)
+            parse_response(&response, &self.settings, requested_at_ms, request_number)
                 .inspect(|_| self.client.warn_if_cookie_is_set(&response))
         });
         let outcome = match result {
@@ -330,6 +355,7 @@ fn parse_response(
     response: &Response<Bytes>,
     settings: &ForwardAuthSettings,
     requested_at_ms: u64,
+    request_number: u64,
 ) -> CheckResult {
     let not_logged_in = ForwardError::Rejected("the application does not accept the login");
     let status = response.status();
@@ -361,6 +387,7 @@ fn parse_response(
         user,
         claims: Claims::from_json(Some(body.into())),
         requested_at_ms,
+        request_number,
         received_at: Instant::now(),
         expires_at_ms: parse_expiry_ms(&claims, &settings.expires_claim),
     })

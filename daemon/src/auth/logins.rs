@@ -18,7 +18,7 @@ use tidings_dataplane::{
 use tidings_storage::{Store, json};
 
 use super::{
-    forward_auth::{ForwardAuth, ForwardError, ForwardedCredentials},
+    forward_auth::{ForwardAuth, ForwardError, ForwardedCredentials, RemovalClock},
     jwt::{JwtVerifier, MAX_TOKEN_BYTES, TokenError, VerifiedToken, strip_bearer_scheme},
 };
 use crate::auth::sessions::{
@@ -128,6 +128,16 @@ impl Logins {
     /// Returns whether clients may present a token.
     pub(crate) fn accepts_tokens(&self) -> bool {
         self.0.jwt.is_enabled() || self.0.forward.is_some()
+    }
+
+    /// Returns the order of answers and removals, if the node asks the application about logins.
+    pub(crate) fn removal_clock(&self) -> Option<&RemovalClock> {
+        Some(&self.0.forward.as_ref()?.removals)
+    }
+
+    /// Returns whether a cookie of the application can log a client in.
+    pub(crate) fn accepts_cookies(&self) -> bool {
+        self.0.forward.is_some() || self.0.jwt.cookie_names().next().is_some()
     }
 
     /// Returns the request headers that a connection must retain for its login.
@@ -279,18 +289,24 @@ impl Logins {
         match self.method_for_token(token, handshake) {
             Method::Forward(credentials) => {
                 let forward = self.0.forward.as_ref().ok_or(AuthError::Unavailable)?;
-                forward.recheck(credentials).await.map_err(to_auth_error)
+                let now = forward.removals.next_number();
+                forward
+                    .recheck(credentials, now)
+                    .await
+                    .map_err(to_auth_error)
             }
             _ => self.verify_token(strip_bearer_scheme(token)).await,
         }
     }
 
-    /// Asks the application whether a connected client is still logged in as `user`.
+    /// Asks the application whether a connected client is still logged in as `user`. A recent answer
+    /// is reused if its request's number is above `newer_than`.
     pub(crate) async fn recheck(
         &self,
         user: &str,
         handshake: &Handshake,
         authorization: Option<Arc<str>>,
+        newer_than: u64,
     ) -> RecheckOutcome {
         let Some(forward) = &self.0.forward else {
             return RecheckOutcome::Unknown;
@@ -299,7 +315,7 @@ impl Logins {
             return RecheckOutcome::Ended;
         };
         match forward
-            .recheck(credentials)
+            .recheck(credentials, newer_than)
             .await
             .inspect_err(log_forward_failure)
         {
@@ -389,10 +405,7 @@ impl Logins {
             AuthError::Rejected {
                 code: code @ RejectionCode::MissingCredentials,
                 ..
-            } if self.accepts_tokens() => rejection_error(
-                code,
-                "no login: auth needs the string token, or sessionID and userId",
-            ),
+            } if self.accepts_tokens() => rejection_error(code, self.describe_missing_login()),
             error => error,
         })?;
         let has_session = !identity.session_id.is_empty();
@@ -409,6 +422,22 @@ impl Logins {
             login: Login::for_session(identity.claims),
             initial_rooms: Vec::new(),
         })
+    }
+
+    fn describe_missing_login(&self) -> String {
+        let others = "auth needs the string token, or sessionID and userId";
+        if !self.accepts_cookies() {
+            return format!("no login: {others}");
+        }
+        let forwarded = self.0.forward.iter().flat_map(|it| it.cookie_names());
+        let names: Vec<_> = (self.0.jwt.cookie_names())
+            .chain(forwarded.map(String::as_str))
+            .collect();
+        let cookie = match names.is_empty() {
+            true => "no cookie".to_owned(),
+            false => format!("no cookie named {}", names.join(" or ")),
+        };
+        format!("no login: the request has {cookie}; without one, {others}")
     }
 
     async fn verify_token(&self, token: &str) -> Result<(String, ExternalLogin), AuthError> {
@@ -452,7 +481,7 @@ impl Logins {
     ) -> Result<(String, ExternalLogin), AuthError> {
         let forward = self.0.forward.as_ref().ok_or(AuthError::Unavailable)?;
         forward
-            .authenticate(credentials)
+            .authenticate(credentials, 0)
             .await
             .map_err(to_auth_error)
     }

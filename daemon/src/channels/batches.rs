@@ -37,6 +37,8 @@ pub(super) struct Batch {
     /// Number and size of the further requests that the batch has paid for.
     credit: u32,
     credit_bytes: usize,
+    /// The outcome of asking the application for claims, if one of the batch's requests has.
+    pub(super) was_login_confirmed: Option<bool>,
     paused_until_ms: u64,
     /// Number of requests that arrived during the pause.
     late_count: u32,
@@ -79,6 +81,7 @@ impl Batch {
             if !is_paid {
                 (self.number, self.credit, self.credit_bytes) =
                     (number, MAX_BATCH_SIZE, MAX_BATCH_BYTES);
+                self.was_login_confirmed = None;
             }
             self.credit -= 1;
             self.credit_bytes = self.credit_bytes.saturating_sub(bytes);

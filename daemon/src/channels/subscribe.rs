@@ -3,7 +3,7 @@
 //! | step | function | may wait for |
 //! |---|---|---|
 //! | parse | `subscribe` | a stored list |
-//! | limit | `limit` | |
+//! | limit | `limit` | the login's current claims |
 //! | authorize | `authorize` | the `subscribe:` hook |
 //! | join | `join` | the user's rooms on peers; the snapshot, during which the membership is pending |
 //! | load | `grant_and_load` | the record, peers and earlier events |
@@ -17,6 +17,7 @@
 
 mod acknowledge;
 mod authorize;
+mod current_claims;
 mod join;
 mod peer_rooms;
 mod request;
@@ -30,7 +31,7 @@ use tidings_common::clock::now_ms;
 use tidings_config::Channel;
 use tidings_dataplane::{
     handler::{ClientEvent, Effect, SocketContext, SocketView},
-    login::LossReason,
+    login::{Login, LossReason},
 };
 
 pub(super) use self::{
@@ -64,18 +65,21 @@ impl ChannelHandler {
         let (channels, socket, args) = (self.channels.load(), context.socket, &event.event.args);
         let channel = find_channel(&channels, channel_name)?;
         let params = parse_params(args.first().copied(), &socket_user_id(context))?;
-        check_channel_access(&socket, channel)?;
+        let stored = channel
+            .stored
+            .as_ref()
+            .filter(|_| lacks_variable_values(channel, &params));
+        // Claims that the application can renew are checked later.
+        if stored.is_some() || socket.login.and_then(Login::recheck).is_none() {
+            check_channel_access(&socket, channel)?;
+        }
         let reply_mode = event.ack_id.map_or(ReplyMode::ErrorsOnly, ReplyMode::Ack);
         let mut request = SubscribeRequest::new(context, channel_name, reply_mode);
         request.is_batched = batch.is_some();
         request.parse_options(args.get(1).copied(), socket.sends_requests)?;
         tail::report_ignored_options(&socket, event, channel, &params);
 
-        let Some(stored) = channel
-            .stored
-            .as_ref()
-            .filter(|_| lacks_variable_values(channel, &params))
-        else {
+        let Some(stored) = stored else {
             return self.limit(context, channel, &params, request);
         };
         if request.history.is_some() {
@@ -103,7 +107,15 @@ impl ChannelHandler {
             &socket_user_id(context),
             context.socket.login,
         )?;
+        if !request.has_awaited_claims
+            && let Some(need) = self.find_claims_need(context, channel, &selection, &request)?
+        {
+            // An unsubscribe during the wait looks for these.
+            request.accepted = selection.accepted_subscriptions;
+            return self.wait_for_claims(context, params.clone(), request, need);
+        }
         request.select(selection);
+        request.drop_unsubscribed_values();
         if request.is_batched {
             self.subscriber(context)
                 .batch()

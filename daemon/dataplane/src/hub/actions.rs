@@ -66,6 +66,7 @@ impl Hub {
             add_numeric_aliases_to_action(plane, &mut command);
             in_servers = subscribers::start_socket_action(plane, &command.target, &command.action);
         }
+        command.report_removal(&*plane.client_handler);
         let (is_join, peers) = (command.action.is_join(), plane.peers.clone());
         let must_wait = must_report_before_next_command(plane, &command);
         let mut in_shards = match skips_own_clients(plane, command.source == ActionSource::Adapter)

@@ -31,6 +31,22 @@ pub(crate) struct SocketCommand {
 }
 
 impl SocketCommand {
+    /// Tells the handler who is affected, if the command is a removal.
+    pub(crate) fn report_removal(&self, handler: &dyn crate::handler::ApplicationHandler) {
+        for subject in &self.subjects {
+            match (subject, &self.change) {
+                (_, SocketChange::Join(_)) | (Subject::Login(_), _) => {}
+                (Subject::User(user), _) => handler.on_removal(&[user], &[]),
+                (Subject::Member(room), SocketChange::Disconnect) => {
+                    handler.on_removal(&[], &[room])
+                }
+                (Subject::Member(_), SocketChange::Leave(rooms)) => {
+                    handler.on_removal(&[], &Vec::from_iter(rooms.iter().map(String::as_str)))
+                }
+            }
+        }
+    }
+
     /// Sorts commands by time. A join that follows a removal is never in the same millisecond.
     pub(crate) fn order_key(&self) -> (u64, bool) {
         (

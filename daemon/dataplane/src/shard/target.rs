@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use tidings_protocol::reason::Transport;
 
 use crate::{
-    handler::Handshake,
+    event::BROADCAST_ROOM,
+    handler::{ApplicationHandler, Handshake},
     linked_servers::{application::ApplicationName, message::ClientNumber},
     login::RemovalLog,
 };
@@ -192,6 +193,26 @@ pub(crate) struct ActionCommand {
     pub(crate) target: SocketSelector,
     pub(crate) action: SocketAction,
     pub(crate) source: ActionSource,
+}
+
+impl ActionCommand {
+    /// Tells the handler who is affected, if the action is a removal.
+    pub(crate) fn report_removal(&self, handler: &dyn ApplicationHandler) {
+        let (target, left) = (&self.target, self.action.rooms());
+        if !self.action.is_removal() {
+            return;
+        }
+        let rooms = match &self.action {
+            _ if target.rooms.is_empty() && !target.everybody => Vec::new(),
+            SocketAction::Disconnect { .. } if target.everybody => vec![BROADCAST_ROOM],
+            SocketAction::Disconnect { .. } => target.rooms.iter().map(String::as_str).collect(),
+            _ => left.iter().map(String::as_str).collect(),
+        };
+        handler.on_removal(
+            &Vec::from_iter(target.users.iter().map(String::as_str)),
+            &rooms,
+        );
+    }
 }
 
 /// The sender of an action. Servers and adapters tell each other of theirs, so those apply only to

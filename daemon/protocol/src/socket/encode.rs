@@ -12,17 +12,17 @@ use super::super::frame::Frame;
 use super::super::json;
 
 /// Encodes a CONNECT reply with the socket id `sid`. `pid` is the secret with which the client can
-/// recover the connection, if recovery is enabled. `user` is raw JSON, for clients that ask for it.
+/// recover the connection, if recovery is enabled. `members` are further ones, as raw JSON.
 pub fn encode_connect_reply(
     namespace: &str,
     sid: &str,
     pid: Option<&str>,
-    user: Option<&str>,
+    members: Option<&str>,
 ) -> Frame {
     let (namespace, comma) = namespace_and_separator(namespace);
     let (sid, pid) = (json::quote(sid), pid.map(json::quote));
     let (pid_key, pid) = pid.as_deref().map_or(("", ""), |it| (",\"pid\":", it));
-    let (user_key, user) = user.map_or(("", ""), |it| (",\"user\":", it));
+    let (separator, members) = members.map_or(("", ""), |it| (",", it));
     Frame::from_text_parts(&[
         "40",
         namespace,
@@ -31,8 +31,8 @@ pub fn encode_connect_reply(
         &sid,
         pid_key,
         pid,
-        user_key,
-        user,
+        separator,
+        members,
         "}",
     ])
 }

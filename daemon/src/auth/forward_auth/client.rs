@@ -103,9 +103,17 @@ impl ApplicationClient {
         }
     }
 
-    /// Warns, once, if the response to a valid login sets a cookie.
+    /// Warns, once, if the response to a valid login renews a cookie that expires.
     pub(super) fn warn_if_cookie_is_set(&self, response: &Response<Bytes>) {
-        if response.headers().contains_key(SET_COOKIE) {
+        let cookies = response.headers().get_all(SET_COOKIE);
+        let mut attributes = cookies
+            .iter()
+            .flat_map(|it| it.as_bytes().split(|byte| *byte == b';').skip(1));
+        let is_expiry = |attribute: &[u8]| {
+            let attribute = attribute.trim_ascii().to_ascii_lowercase();
+            attribute.starts_with(b"expires=") || attribute.starts_with(b"max-age=")
+        };
+        if attributes.any(is_expiry) {
             self.set_cookie_warning.call_once(|| {
                 tracing::warn!(
                     "the route of auth.forward sets a cookie, which no browser receives; if that \

@@ -102,10 +102,7 @@ impl ChannelHandler {
         mut request: SubscribeRequest,
     ) -> StepResult {
         let name = request.channel_name.clone();
-        let unsubscribed = std::mem::take(&mut request.unsubscribed_rooms);
-        request
-            .accepted
-            .retain(|it| !it.rooms.iter().any(|room| unsubscribed.contains(room)));
+        request.drop_unsubscribed_values();
         reject_cancelled(context, &mut request);
 
         // The claims and the channels may have changed during the wait.

@@ -32,6 +32,8 @@ pub(in crate::channels) struct SubscribeRequest {
     /// The number of a numbered request.
     pub(super) number: Option<u32>,
     pub(super) is_batched: bool,
+    /// Whether the application was asked for the login's claims on behalf of this request.
+    pub(super) has_awaited_claims: bool,
     pub(super) history: Option<HistoryOption>,
     /// For each room, the last event of an interrupted replay. Present if the client can continue.
     pub(super) received: Option<HashMap<Arc<str>, LogOffset>>,
@@ -77,6 +79,7 @@ impl SubscribeRequest {
             reply_mode,
             number: None,
             is_batched: false,
+            has_awaited_claims: false,
             history: None,
             received: None,
             log_ends: None,
@@ -142,6 +145,13 @@ impl SubscribeRequest {
                 .filter_map(|it| offsets.remove_entry(&**it))
                 .collect();
         }
+    }
+
+    /// Drops the values whose rooms the client has unsubscribed from during a wait.
+    pub(super) fn drop_unsubscribed_values(&mut self) {
+        let unsubscribed = std::mem::take(&mut self.unsubscribed_rooms);
+        self.accepted
+            .retain(|it| !it.rooms.iter().any(|room| unsubscribed.contains(room)));
     }
 
     /// Returns the accepted values, as the client knows them.

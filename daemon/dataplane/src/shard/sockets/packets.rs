@@ -9,7 +9,7 @@ use super::Socket;
 use crate::{
     event::{EncodedEvent, EncodingOptions, Event, EventAuthor, EventKind, ExtraArgs},
     ids::is_anonymous,
-    login::LossReason,
+    login::{Login, LossReason},
 };
 
 const ROOMS_LOST_EVENT_NAME: &str = "rooms:lost";
@@ -79,15 +79,19 @@ impl Socket {
     }
 
     pub(crate) fn encode_connect_reply(&self) -> Frame {
-        // The client must not send one user's buffered emits as another.
-        let user = self
-            .sends_requests
-            .then(|| json!(self.user.as_deref().filter(|it| !is_anonymous(it))).to_string());
+        let members = self.sends_requests.then(|| {
+            // The client must not send one user's buffered emits as another.
+            let user = json!(self.user.as_deref().filter(|it| !is_anonymous(it)));
+            match self.login.as_deref().and_then(Login::recheck) {
+                Some(_) => format!(r#""user":{user},"recheck":true"#),
+                None => format!(r#""user":{user}"#),
+            }
+        });
         socket::encode_connect_reply(
             &self.namespace_name,
             &self.id,
             self.private_session_id(),
-            user.as_deref(),
+            members.as_deref(),
         )
     }
 

@@ -58,6 +58,14 @@ impl ShardState {
         cause: Option<&RequestTicket>,
     ) -> Option<Vec<Arc<str>>> {
         let socket = self.sockets.get(key)?;
+        if let Some(user) = socket
+            .user
+            .as_deref()
+            .filter(|_| reason == LossReason::Removed)
+        {
+            // A removal by a hook or a linked server has not been reported yet.
+            self.data_plane.client_handler.on_removal(&[user], &[]);
+        }
         for room in &rooms {
             self.removal_log.record_for_socket(&socket.id, room, cause);
         }

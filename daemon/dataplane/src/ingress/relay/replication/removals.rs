@@ -136,6 +136,7 @@ impl MissedRemovals {
         commands.sort_by_key(|it| it.order_key());
         for command in &mut commands {
             add_numeric_aliases_to_stored_command(local, command);
+            command.report_removal(&*local.client_handler);
         }
         let commands: Arc<[_]> = commands.into();
         let effects = local
