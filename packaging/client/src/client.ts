@@ -6,13 +6,15 @@ import { Login } from "./login.js";
 import { Subscriptions } from "./subscriptions.js";
 import type { ClientError, ConnectOptions, Status, SubscribeOptions, Unsubscribe } from "./types.js";
 
+const SUBSCRIBE_OPTIONS = ["after", "last", "all", "onEvent", "onReset", "onSubscribed", "onStatus", "onError"];
+
 export interface Client {
   /** The Socket.IO socket, for sending events and for those that belong to no subscription. */
   readonly socket: Socket;
   readonly status: Status;
   /** Subscribes to a channel until the returned function is called. */
   subscribe<Events = unknown, Snapshot = unknown>(channel: string, params?: object, options?: SubscribeOptions<Events, Snapshot>): Unsubscribe;
-  /** Presents a new token from `getToken` now. Resolves when that is done; failures go to `onError`. */
+  /** Updates the login now, with a new token from `getToken` or by its cookie. Resolves when that is done; failures go to `onError`. */
   refresh(): Promise<void>;
   /** Reports each change of `status` until the returned function is called. */
   onStatus(observer: (status: Status) => void): () => void;
@@ -62,6 +64,7 @@ export function connect(url: string, options: ConnectOptions = {}): Client {
     },
     subscribe(channel: string, params?: object, handlers: object = {}): Unsubscribe {
       if (status === "closed") throw new Error("the client is closed");
+      warnOfUnknownOptions(handlers);
       const listener = new Listener(handlers, onError);
       const unsubscribe = subscriptions.add(channel, params ?? {}, handlers, listener);
       return Object.defineProperty(unsubscribe, "status", { get: () => listener.status }) as Unsubscribe;
@@ -97,6 +100,12 @@ function enableAutoConnect(socket: Socket): void {
 function liftParserLimits(socket: Socket): void {
   const { opts = {} } = (socket.io as unknown as { decoder: { opts?: Record<string, unknown> } }).decoder;
   for (const name of Object.keys(opts)) if (name.startsWith("max")) opts[name] = Infinity;
+}
+
+function warnOfUnknownOptions(options: object): void {
+  for (const name of Object.keys(options).filter((it) => !SUBSCRIBE_OPTIONS.includes(it))) {
+    console.warn(`tidings: subscribe ignores the unknown option "${name}"; it knows ${SUBSCRIBE_OPTIONS.join(", ")}`);
+  }
 }
 
 function logError({ code, message, cause }: ClientError): void {

@@ -1,6 +1,6 @@
 // Tracks which login each buffered emit was made under, and fails those of other users at a connect.
 import type { Socket } from "socket.io-client";
-import { onRepliedUser, type Packet } from "./protocol.js";
+import { onConnectReply, type Packet } from "./protocol.js";
 import { type Credentials, identityOf, subjectOf } from "./token.js";
 import type { ClientError } from "./types.js";
 
@@ -31,7 +31,7 @@ export class EmitAuthors {
     private readonly loadCredentials: () => Promise<Credentials>,
     private readonly onError: (error: ClientError) => void,
   ) {
-    onRepliedUser(socket, (user) => (this.repliedUser = user));
+    onConnectReply(socket, ({ user }) => (this.repliedUser = user));
     const emit = socket.emit.bind(socket);
     socket.emit = (...args) => {
       emit(...args);

@@ -50,6 +50,11 @@ export class Listener {
     this.loading?.abort();
   }
 
+  /** Makes the start begin with a reset, because the state that the page has brought lacks events. */
+  markRenderedStateStale(): void {
+    if (this.state === "new") this.state = "stale";
+  }
+
   resetIfStale(): void {
     if (this.state === "stale") void this.call(() => this.handlers.onReset?.());
   }

@@ -1,6 +1,6 @@
 // Ends a connection that is dead: it closed during its handshake, expired in a sleep, or is silent after a request.
 import type { Socket } from "socket.io-client";
-import { LEAVE_EVENT, onRepliedUser, type Reply } from "./protocol.js";
+import { LEAVE_EVENT, onConnectReply, type Reply } from "./protocol.js";
 import { MAX_TIMER_MS } from "./token.js";
 
 const MAX_REQUEST_SILENCE_MS = 60_000;
@@ -29,7 +29,7 @@ export class Liveness {
     /** Called when a connection in doubt turns out to be alive. */
     private readonly onAlive: () => void,
   ) {
-    onRepliedUser(socket, (user) => (this.canProbe = user !== undefined));
+    onConnectReply(socket, ({ user }) => (this.canProbe = user !== undefined));
     const open = socket.io.open.bind(socket.io);
     socket.io.open = (callback) => {
       const manager = open(callback);

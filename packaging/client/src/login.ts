@@ -2,7 +2,7 @@
 import type { Socket } from "socket.io-client";
 import { Connector } from "./connector.js";
 import { EmitAuthors } from "./emit-authors.js";
-import type { Reply } from "./protocol.js";
+import { onConnectReply, type Reply } from "./protocol.js";
 import { type Credentials, identityOf, renewalDelayMs } from "./token.js";
 import type { ClientError, ConnectOptions } from "./types.js";
 
@@ -29,6 +29,8 @@ export class Login {
   private credentials: Credentials = {};
   /** Identity of the last credentials that the node accepted. */
   private identity?: string;
+  /** Whether the node can ask the application about this login again. */
+  private canRecheck = false;
   private failures = 0;
   /** Timer of the next renewal or retry. */
   private timer?: ReturnType<typeof setTimeout>;
@@ -66,6 +68,7 @@ export class Login {
       this.cancel();
       return disconnect();
     };
+    onConnectReply(socket, ({ recheck }) => (this.canRecheck = Boolean(recheck)));
     socket.auth = (send) => void this.authenticate(send);
     socket.on("connect", () => this.handleConnect());
     socket.on("connect_error", (error) => this.handleConnectError(error));
@@ -79,7 +82,7 @@ export class Login {
     clearTimeout(this.timer);
   }
 
-  /** Renews the token. Offline, the next connection does. */
+  /** Renews the token, or the claims of a cookie. Offline, the next connection does. */
   refresh(): Promise<void> {
     if (this.options.getToken) this.authors.handleRefresh();
     this.connector?.invalidate();
@@ -87,7 +90,7 @@ export class Login {
       this.cancel();
       this.reconnect();
     }
-    this.isOutdated = Boolean(this.options.getToken);
+    this.isOutdated = true;
     const renewIfOutdated = (): Promise<void> | void => (this.isOutdated && this.socket.connected ? this.renew() : undefined);
     return (this.renewal = this.renewal.then(renewIfOutdated, renewIfOutdated));
   }
@@ -145,8 +148,9 @@ export class Login {
   }
 
   private scheduleRenewal(maxDelayMs = Infinity): void {
-    const delay = Math.min(renewalDelayMs(this.credentials.token, Date.now()) ?? Infinity, maxDelayMs);
-    if (delay < Infinity && this.options.getToken) this.timer = setTimeout(() => void this.refresh(), delay);
+    const tokenDelay = this.options.getToken && renewalDelayMs(this.credentials.token, Date.now());
+    const delay = Math.min(tokenDelay ?? Infinity, maxDelayMs);
+    if (delay < Infinity) this.timer = setTimeout(() => void this.refresh(), delay);
   }
 
   private async renew(): Promise<void> {
@@ -157,7 +161,8 @@ export class Login {
     try {
       const token = await this.options.getToken?.();
       if (generation !== this.generation) return;
-      if ((token || undefined) !== this.credentials.token) error = await this.present(token);
+      const isNew = this.options.getToken && (token || undefined) !== this.credentials.token;
+      error = await (isNew ? this.present(token) : this.recheck());
     } catch (cause) {
       error = tokenError(cause);
     }
@@ -176,11 +181,26 @@ export class Login {
       this.identity = identityOf(this.credentials);
       this.events.onRenewed();
     } else if (!reply || reply.error.code === "user_mismatch") {
-      this.socket.io.engine.close();
-      this.authors.beginLogin();
+      this.reconnectAsAnyUser();
     } else {
       return reply.error;
     }
+  }
+
+  /** Gets the current claims for unchanged credentials. Only a new connection can present a new cookie. */
+  private async recheck(): Promise<ClientError | undefined> {
+    if (this.canRecheck) {
+      const reply: Reply = await this.socket.emitWithAck("auth:refresh", {});
+      if (!reply.ok) return reply.error;
+      this.events.onRenewed();
+    } else if (!this.options.getToken && Object.keys(this.credentials).length === 0) {
+      this.reconnectAsAnyUser();
+    }
+  }
+
+  private reconnectAsAnyUser(): void {
+    this.socket.io.engine.close();
+    this.authors.beginLogin();
   }
 }
 

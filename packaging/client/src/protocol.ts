@@ -44,6 +44,13 @@ export interface RoomEvent {
   isIncomplete?: boolean;
 }
 
+/** What a CONNECT reply adds for this client. Older nodes and linked namespaces add nothing. */
+interface ConnectReply {
+  user?: string | null;
+  /** Whether `auth:refresh` without a token asks the application again. */
+  recheck?: boolean;
+}
+
 interface Marks {
   $rooms?: string[];
   $seq?: number;
@@ -58,11 +65,11 @@ interface SocketInternals {
   io: { decoder: { on(event: "decoded", listener: (packet: Packet) => void): void } };
 }
 
-/** Reports the `user` of each CONNECT reply. Older nodes and linked namespaces send none. */
-export function onRepliedUser(socket: Socket, observer: (user?: string | null) => void): void {
+/** Reports each CONNECT reply, which Socket.IO does not expose. */
+export function onConnectReply(socket: Socket, observer: (reply: ConnectReply) => void): void {
   const { io, nsp } = socket as unknown as SocketInternals;
   io.decoder.on("decoded", (packet) => {
-    if (packet.type === PACKET_TYPE.connect && packet.nsp === nsp) observer(packet.data?.user);
+    if (packet.type === PACKET_TYPE.connect && packet.nsp === nsp) observer(packet.data ?? {});
   });
 }
 

@@ -31,12 +31,16 @@ export function useSubscription<Events = unknown, Snapshot = unknown>(
   const key = params === null ? null : subscriptionKey(channel, params ?? {}, options);
   const latest = useRef({ key, options });
   const hasStarted = useRef(false);
+  /** Whether the state still is the rendered one, to which `after` refers. */
+  const isRendered = useRef(true);
   useInsertionEffect(() => {
     latest.current = { key, options };
   });
   useEffect(() => {
     // Component state also outlives the effect in a hidden <Activity> and across a hot reload.
-    if (hasStarted.current) options.onReset?.();
+    const isReset = hasStarted.current;
+    if (isReset) options.onReset?.();
+    isRendered.current &&= !isReset;
     hasStarted.current = false;
     setReported(undefined);
     if (params === null) return;
@@ -44,6 +48,7 @@ export function useSubscription<Events = unknown, Snapshot = unknown>(
     const handlers = (): SubscribeOptions => (latest.current.key === key ? latest.current.options : {});
     return client.subscribe(channel, params, {
       ...options,
+      after: isRendered.current ? options.after : undefined,
       onEvent: (name, ...args) => handlers().onEvent?.(name, ...args),
       onReset: () => handlers().onReset?.(),
       onError: options.onError && ((error) => handlers().onError?.(error)),

@@ -37,6 +37,8 @@ export class Subscription {
   /** Rooms that were joined ahead of the request for their earlier events. */
   private joinedAhead: string[] = [];
   private readonly history: object;
+  /** The offset of a rendered page, until the subscription has started. */
+  private after?: string;
   /** Rooms that a backend has taken from this socket. Absent until the first acknowledgement. */
   private removed?: Set<string>;
   private hasHistory = false;
@@ -56,11 +58,16 @@ export class Subscription {
   ) {
     this.key = subscriptionKey(channel, params, options);
     this.history = historyOf(options);
+    this.after = options.after ?? undefined;
   }
 
   get needsHistory(): boolean {
     if (this.listener.isClosed) return false;
-    return this.need === "resume" || (this.need === "start" && Object.keys(this.history).length > 0);
+    return this.need === "resume" || (this.need === "start" && Object.keys(this.initialRange).length > 0);
+  }
+
+  private get initialRange(): object {
+    return this.after === undefined ? this.history : { after: this.after };
   }
 
   get neededRooms(): string[] {
@@ -76,7 +83,7 @@ export class Subscription {
   get options(): object {
     if (!this.needsHistory) return this.joinOptions;
     const offsets = Object.fromEntries([...this.rooms].map(([name, { offset }]) => [name, offset]));
-    const range = this.need === "start" ? this.history : { offsets };
+    const range = this.need === "start" ? this.initialRange : { offsets };
     return { ...range, ...this.joinOptions, received: this.replay?.offsets ?? {} };
   }
 
@@ -159,7 +166,12 @@ export class Subscription {
       this.failures = 0;
     }
     [this.isJoined, this.joinedAhead, this.replay] = [!this.lacksQuota, [], undefined];
-    if (need === "start") {
+    const hasGap = this.after !== undefined && !ack.complete;
+    this.after = undefined;
+    if (hasGap) {
+      this.listener.markRenderedStateStale();
+      this.restart();
+    } else if (need === "start") {
       if (kept.length || !lost.length) this.start(ack, events);
     } else if (!isUnchanged || !ack.complete) {
       this.restart();

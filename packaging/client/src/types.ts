@@ -40,6 +40,8 @@ interface UntypedHandlers {
 type TypedHandler<Events> = ((...event: EventArgs<Events>) => void) | CallableFunction;
 
 export interface SubscribeOptions<Events = unknown, Snapshot = unknown> {
+  /** The offset up to which a rendered page has the room's events. Later ones are delivered, or else `onReset` is called. */
+  after?: string | null;
   /** Number of earlier events to get from each room. The channel needs `history = true`. */
   last?: number;
   /** Whether to get all earlier events that the node still has. */
