@@ -110,6 +110,9 @@ fn run_command(command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Check(settings) => {
             let config = load_config(settings.config.as_deref())?;
+            if let Some(warning) = lifecycle::unread_file_warning(settings.config.as_deref()) {
+                eprintln!("tidings: {warning}");
+            }
             tidings_common::tls::load_server_cert(config.tls.as_ref())?;
             token::load_verifier(&config)?;
             let dir = &config.node.data_dir;

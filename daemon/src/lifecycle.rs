@@ -95,6 +95,16 @@ enum RunMode {
     },
 }
 
+/// Returns a warning if no settings file is named, although the working directory has one.
+pub(crate) fn unread_file_warning(config_file: Option<&std::path::Path>) -> Option<&'static str> {
+    let variable = std::env::var_os(tidings_config::CONFIG_FILE_VAR).filter(|it| !it.is_empty());
+    let is_unread = config_file.is_none()
+        && variable.is_none()
+        && std::path::Path::new("tidings.toml").is_file();
+    is_unread
+        .then_some("no settings file was read; to use ./tidings.toml, pass --config tidings.toml")
+}
+
 fn init_and_run_node(config: Config, mode: RunMode) -> ExitCode {
     // Must come first: it modifies the environment, which is safe only while there is one thread.
     let activated = SystemdActivatedSockets::take_from_env();
@@ -132,6 +142,12 @@ async fn run_node(
         RunMode::Serve { config_file } => (Some(config_file), None),
         RunMode::Demo { trader_setup } => (None, Some(trader_setup)),
     };
+    if let Some(warning) = served
+        .as_ref()
+        .and_then(|it| unread_file_warning(it.as_deref()))
+    {
+        tracing::warn!("{warning}");
+    }
     let demo = demo.as_ref().map(Option::as_ref);
     tidings_common::service::data_dir::check_sandbox(&config.node.data_dir)
         .and_then(|()| tidings_common::files::create_dir_durably(&config.node.data_dir))

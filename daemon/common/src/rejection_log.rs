@@ -72,6 +72,14 @@ causes! {
     Path:
         "rejected a client: it requested Socket.IO at the wrong path",
         "listen.path";
+    /// A client connected to the private listener.
+    ClientAtPrivatePort:
+        "rejected a client: it connected to the port of the HTTP API, not to the public one",
+        "listen.public";
+    /// A backend called the public listener.
+    BackendAtPublicPort:
+        "rejected an API request: it was sent to the clients' port, not to the private one",
+        "listen.private";
     /// The client uses Socket.IO 2 or older.
     Version:
         "rejected a client: unsupported protocol version, only Socket.IO 3 and 4 are supported",
@@ -130,6 +138,13 @@ causes! {
         "http.client_ip_header";
     /// The client presented no valid session.
     InvalidSession: "rejected a client: it has no valid session", "auth.mode";
+    /// The client presented nothing, on a node that takes the application's cookies.
+    MissingCookie:
+        "rejected a client: it sent no login cookie; check the cookie's name and domain, and the \
+         page's withCredentials",
+        "auth.forward.cookies, auth.jwt.cookie";
+    /// The client's token or session was valid once.
+    EndedLogin: "rejected a client: its token or session has expired or was revoked", "none: log in again";
     /// The client's token was rejected.
     InvalidToken: "rejected a client's token; `tidings token check` explains why", "auth.jwt";
     /// The application did not accept the client's credentials.
@@ -181,6 +196,9 @@ pub const HANDSHAKE_CAUSES: [(Cause, &str); 10] = [
     (Cause::Transport, "transport"),
     (Cause::Version, "version"),
 ];
+
+/// Counts the logins that have succeeded, to tell logged-out visitors from a broken setup.
+pub static ACCEPTED_LOGINS: RejectionCounter = RejectionCounter::new();
 
 /// The number of rejections of one kind, and the time of the latest.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ mod event;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use hyper::header::HeaderName;
+use hyper::header::{HeaderName, HeaderValue};
 
 use super::defaults::MAIN_NAMESPACE;
 use super::keys::settings;
@@ -35,6 +35,8 @@ settings! {
         secret: Option<Secret> = None, OPTIONAL_SECRET_TYPE, secret;
         /// File that contains the signing secret.
         secret_file: Option<PathBuf> = None, OPTIONAL_FILE_PATH_TYPE;
+        /// Headers to add to each request, such as a Host that the application accepts.
+        headers: Vec<(HeaderName, HeaderValue)> = Vec::new(), HEADER_TABLE_TYPE, secret;
         /// Whether "connect" events include the client's `auth` object and its claims.
         include_auth: bool = false, BOOLEAN_TYPE;
         /// Headers of the client's first request that "connect" events include.
@@ -90,10 +92,21 @@ pub(super) fn unreachable_event_warnings(config: &Config) -> impl Iterator<Item 
         hook.events.iter().filter_map(move |event| {
             let message = match event.as_str() {
                 "connection" => "the event for a new client is called \"connect\"".to_owned(),
+                _ if is_channel_unsubscribe(config, hook, event) => {
+                    "the node handles that itself, and calls no hook".to_owned()
+                }
                 _ => describe_missed_channels(config, hook, event)?,
             };
             Some(format!("hooks.events contains {event:?}, but {message}"))
         })
+    })
+}
+
+/// Returns whether `event` names the unsubscribe of a channel in the hook's namespace.
+fn is_channel_unsubscribe(config: &Config, hook: &Hook, event: &str) -> bool {
+    event.strip_prefix("unsubscribe:").is_some_and(|pattern| {
+        let mut channels = config.channels.iter();
+        channels.any(|(name, it)| it.namespace == hook.namespace && matches_name(pattern, name))
     })
 }
 

@@ -9,7 +9,7 @@ use std::{
 use serde_json::json;
 use tidings_common::{
     claims::{ClaimSet, Claims},
-    rejection_log::{Cause, log_rejection},
+    rejection_log::{ACCEPTED_LOGINS, Cause, log_rejection},
 };
 use tidings_config::{AccessRules, Applicant, Approval, Channel};
 use tidings_dataplane::{
@@ -25,7 +25,7 @@ use tidings_protocol::reason::Reason;
 
 use super::{ChannelHandler, params::EventError, reply::to_raw_json, user_room_name};
 use crate::auth::{
-    logins::has_explicit_credentials,
+    logins::{Logins, has_explicit_credentials},
     sessions::{AuthError, RejectionCode, rejection_error},
 };
 
@@ -56,8 +56,9 @@ impl ChannelHandler {
                 {
                     let message = "a channel gives the room of this user id to another user";
                     let error = rejection_error(RejectionCode::InvalidUser, message);
-                    return Err(to_connect_error(error, request));
+                    return Err(to_connect_error(error, request, &self.logins));
                 }
+                ACCEPTED_LOGINS.record();
                 client.initial_rooms = own_room.into_iter().collect();
                 Ok(client)
             }
@@ -69,7 +70,7 @@ impl ChannelHandler {
                     ..AdmittedClient::default()
                 })
             }
-            Err(error) => Err(to_connect_error(error, request)),
+            Err(error) => Err(to_connect_error(error, request, &self.logins)),
         }
     }
 
@@ -233,13 +234,17 @@ fn with_applicant<T>(
 }
 
 /// Converts an authentication error for the protocol. Also logs it, since pages often hide it.
-fn to_connect_error(error: AuthError, request: &ConnectRequest) -> ConnectError {
+fn to_connect_error(error: AuthError, request: &ConnectRequest, logins: &Logins) -> ConnectError {
     match error {
         AuthError::Rejected { code, message } => {
             let cause = match code {
-                RejectionCode::InvalidToken
-                | RejectionCode::ExpiredToken
-                | RejectionCode::RevokedToken => Cause::InvalidToken,
+                RejectionCode::InvalidToken => Cause::InvalidToken,
+                RejectionCode::ExpiredToken
+                | RejectionCode::RevokedToken
+                | RejectionCode::ExpiredSession => Cause::EndedLogin,
+                RejectionCode::MissingCredentials if logins.accepts_cookies() => {
+                    Cause::MissingCookie
+                }
                 RejectionCode::Unauthorized => Cause::RejectedByApplication,
                 RejectionCode::InvalidUser => Cause::InvalidUserId,
                 _ => Cause::InvalidSession,

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::{Method, Request, StatusCode, Uri, header::CONTENT_TYPE};
+use hyper::{HeaderMap, Method, Request, StatusCode, Uri, header::CONTENT_TYPE};
 use tidings_common::{
     backoff::{Backoff, RequestPermit, RequestQueue},
     clock::now_ms,
@@ -53,7 +53,9 @@ pub(crate) enum HookError {
         /// Whether the request may have reached the application.
         maybe_delivered: bool,
     },
-    #[error("the hook returned {0}; redirects are not followed")]
+    #[error(
+        "the hook returned {0}; redirects are not followed: check the URL, or set X-Forwarded-Proto in the hook's headers"
+    )]
     Redirect(StatusCode),
     #[error("the hook returned {status}{hint}", hint = misconfiguration_hint(.status))]
     HttpErrorStatus {
@@ -67,7 +69,11 @@ pub(crate) enum HookError {
 /// Returns a hint at the likely misconfiguration behind an HTTP status.
 fn misconfiguration_hint(status: &StatusCode) -> &'static str {
     match status.as_u16() {
-        401 | 403 => ": is the secret the same on both sides?",
+        400 => ": does the application accept the URL's host? The hook's headers can set another",
+        401 => ": is the secret the same on both sides?",
+        403 => {
+            ": is the route exempt from CSRF protection and host checks, and is the secret the same on both sides?"
+        }
         404 | 405 => ": is the URL's path correct?",
         _ => "",
     }
@@ -122,6 +128,8 @@ pub(super) struct HookClient {
     uri: Uri,
     signing_secret: Secret,
     timeout: Duration,
+    /// The configured headers, which cannot replace the signature.
+    headers: HeaderMap,
     pub(super) queue: RequestQueue,
 }
 
@@ -139,6 +147,7 @@ impl HookClient {
                 .parse()
                 .map_err(|_| "the URL is invalid")?,
             signing_secret,
+            headers: hook.headers.iter().cloned().collect(),
             timeout: hook.timeout,
             // Each event's timeout must span a few probes.
             queue: RequestQueue::new(
@@ -193,7 +202,7 @@ impl HookClient {
     async fn send_once(&self, body: &Bytes) -> Result<Bytes, HookError> {
         let signature =
             wire::compute_signature_header(self.signing_secret.expose(), now_ms() / 1000, body);
-        let request = Request::builder()
+        let mut request = Request::builder()
             .method(Method::POST)
             .uri(self.uri.clone())
             .header(CONTENT_TYPE, "application/json")
@@ -203,6 +212,12 @@ impl HookClient {
                 reason: format_error_chain(&error),
                 maybe_delivered: false,
             })?;
+        for (name, value) in &self.headers {
+            request
+                .headers_mut()
+                .entry(name)
+                .or_insert_with(|| value.clone());
+        }
         let response = self.http_client.send(request).await?;
         let status = response.status();
         if status.is_redirection() {

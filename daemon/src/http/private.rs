@@ -91,6 +91,7 @@ use futures_util::FutureExt;
 use hyper::{HeaderMap, Request, body::Incoming, header::AUTHORIZATION, http::request::Parts};
 use idempotency::IdempotencyCache;
 use query::Query;
+use tidings_common::rejection_log::{Cause, log_rejection, redact_path};
 use tidings_common::{
     bearer::parse_bearer_token, clock::now_ms, prometheus, reloadable::Reloadable,
 };
@@ -252,7 +253,8 @@ async fn route_and_authorize(
     if target + headers.sum::<usize>() > api.max_header_bytes {
         return Err(ApiError::header_too_large(api.max_header_bytes));
     }
-    let (route, path_params) = routes::find_route(head.method.as_str(), head.uri.path())?;
+    let (route, path_params) = routes::find_route(head.method.as_str(), head.uri.path())
+        .map_err(|error| wrong_port_error(head).unwrap_or(error))?;
     if route.operation.is_admin_session_route() {
         authorize::require_same_origin(head)?;
     }
@@ -481,6 +483,19 @@ async fn dispatch_emit_request(
         Operation::EmitBatch => emit::handle_emit_batch(api, id.as_deref(), body).await,
         _ => trading_routes::handle_request(api, operation, params, id, body).await,
     }
+}
+
+/// Returns the error for a request that has no route here, if it is a client's.
+fn wrong_port_error(head: &Parts) -> Option<ApiError> {
+    let is_engine_io = head.uri.query().is_some_and(|it| it.contains("EIO="));
+    (is_engine_io || matches!(head.uri.path(), "/events" | "/auth/login")).then(|| {
+        log_rejection(Cause::ClientAtPrivatePort, || {
+            redact_path(head.uri.path()).to_string()
+        });
+        ApiError::not_found(
+            "this port is for the HTTP API; clients connect to listen.public, by default port 8080",
+        )
+    })
 }
 
 #[cfg(test)]

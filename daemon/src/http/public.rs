@@ -95,6 +95,9 @@ pub(crate) async fn handle_request(
         }
         Route::NotFound => {
             log_wrong_socket_io_path(state, peer, &request);
+            if request.uri().path().starts_with("/api/v1/") {
+                return wrong_port_response(headers).map(PublicBody::Full);
+            }
             return not_found_response().map(PublicBody::Full);
         }
         Route::EngineIo { is_raw_engine_io } => Some(is_raw_engine_io),
@@ -405,6 +408,18 @@ pub(super) fn method_not_allowed_response(
     let headers = response.headers_mut();
     headers.insert(ALLOW, HeaderValue::from_static(allow));
     response
+}
+
+/// Builds the 404 response for a request to the HTTP API, and logs one that is likely a backend's.
+fn wrong_port_response(headers: &HeaderMap) -> Response<Full<Bytes>> {
+    if headers.contains_key(hyper::header::AUTHORIZATION) {
+        rejection_log::log_rejection(Cause::BackendAtPublicPort, || {
+            "a path under /api/v1/".to_owned()
+        });
+    }
+    let message =
+        "this port is for clients; the HTTP API is at listen.private, by default port 8081";
+    error_response(StatusCode::NOT_FOUND, "not_found", message)
 }
 
 /// Builds a 404 response.

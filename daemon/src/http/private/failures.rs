@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tidings_common::rejection_log::{HANDSHAKE_CAUSES, RejectionCounter};
+use tidings_common::rejection_log::{ACCEPTED_LOGINS, Cause, HANDSHAKE_CAUSES, RejectionCounter};
 use tidings_history::HistoryStats;
 
 use super::PrivateApi;
@@ -18,9 +18,37 @@ const LOSS_REPORT_WINDOW: Duration = Duration::from_secs(60 * 60);
 /// Largest lag of a change stream that is not reported, as in the `TidingsChangesLate` alert.
 const MAX_STREAM_LAG_SECS: u64 = 60;
 
+/// Causes besides those of handshakes that point to a mistake or an outage.
+const SETUP_CAUSES: [Cause; 8] = [
+    Cause::ClientAtPrivatePort,
+    Cause::BackendAtPublicPort,
+    Cause::ApplicationUnavailable,
+    Cause::KeysUnavailable,
+    Cause::InvalidToken,
+    Cause::TokenNotYetValid,
+    Cause::InvalidUserId,
+    Cause::InvalidLoginExpiry,
+];
+/// Causes that any logged-out visitor has. They are reported only while no login succeeds.
+const LOGGED_OUT_CAUSES: [Cause; 3] = [
+    Cause::MissingCookie,
+    Cause::RejectedByApplication,
+    Cause::InvalidSession,
+];
+/// Number of such rejections from which they are reported.
+const MIN_LOGGED_OUT_COUNT: u64 = 3;
+
 pub(super) fn recent_failures(api: &PrivateApi) -> Vec<FailureBody> {
     let mut failures = Vec::new();
-    for (cause, _) in HANDSHAKE_CAUSES {
+    let last_login = ACCEPTED_LOGINS.time_since_last();
+    let are_logins_failing = last_login.is_none_or(|age| age >= REJECTION_REPORT_WINDOW);
+    let is_suspicious =
+        |it: &Cause| are_logins_failing && it.counter().count() >= MIN_LOGGED_OUT_COUNT;
+    let causes = HANDSHAKE_CAUSES
+        .map(|(cause, _)| cause)
+        .into_iter()
+        .chain(SETUP_CAUSES);
+    for cause in causes.chain(LOGGED_OUT_CAUSES.into_iter().filter(is_suspicious)) {
         let (message, setting) = cause.words();
         let remedy = format!("the log has an example; setting: {setting}");
         failures.extend(describe_rejections(cause.counter(), message, &remedy));
