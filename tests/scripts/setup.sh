@@ -18,6 +18,7 @@ part_needs() {
         deploy | recipes) groups=(packages services programs namespaces root helm kubernetes) ;;
         mobile) groups=(packages programs namespaces tun) ;;
         openapi) groups=(packages programs openapi) ;;
+        rails) groups=(packages services programs rails) ;;
         systemd) groups=(packages programs root machine) ;;
         *) groups=(packages services programs namespaces) ;;
     esac
@@ -66,9 +67,15 @@ servers=(promtool:prometheus pebble:pebble nginx:nginx caddy:caddy)
 has_server() { has "$1" || compgen -G ".tools/$1/usr/*bin/$1" >/dev/null; }
 can_get_server() { has_server "${1%:*}" || { has apt-get && { apt-cache show "${1#*:}" || can_become_root; }; }; }
 
+# PostgreSQL comes from conda-forge unless the system has it, because Debian's package starts a service. Root must run it
+# as another user, though, who may have no access to the checkout.
+has_postgres() { has initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; }
+can_run_conda_postgres() { ! is_root || setpriv --reuid 65534 --regid 65534 --clear-groups test -x "$root" 2>/dev/null; }
+
 # Prints the names that tests/scripts/install-conda-tools must provide.
 conda_tools() {
     ! needs helm || echo helm docker-compose
+    ! needs services || has_postgres || ! can_run_conda_postgres || echo postgres
     ! needs site || echo mdbook
     ! needs kubernetes || echo kube-apiserver etcd
     ! needs macos || echo rust-macos zig
@@ -103,6 +110,13 @@ find_missing() {
         require redis-server redis-tools link_first .tools/bin/redis-server redis-server redis-check-rdb valkey-server
         for entry in "${servers[@]}"; do require "${entry%:*}" '' can_get_server "$entry"; done
         require 'micromamba, to install MongoDB' '' can_get_conda_tool mongod
+        can_run_conda_postgres || require PostgreSQL postgresql has_postgres
+    fi
+    if needs rails; then
+        # Debian's package `rails` also needs Debian's own Node.js.
+        for entry in railties:ruby-railties activerecord:ruby-activerecord pg:ruby-pg puma:puma; do
+            require "the gem ${entry%:*}" "${entry#*:}" ruby -e "gem '${entry%:*}'"
+        done
     fi
     if needs namespaces; then
         require_programs ip:iproute2 nft:nftables hostname:hostname {unshare,runuser}:util-linux
