@@ -12,6 +12,13 @@ from contextlib import ExitStack
 from services import HERE, run_node, run_postgres, run_process, wait_until
 
 MANAGE = [sys.executable, str(HERE / "manage.py")]
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+def stop(number: int, _frame: object) -> None:
+    for other in STOP_SIGNALS:  # A second signal would interrupt the clean-up.
+        signal.signal(other, signal.SIG_IGN)
+    sys.exit(128 + number)
 
 
 def is_listening(port: int) -> bool:
@@ -42,8 +49,8 @@ def serve(stack: ExitStack) -> str:
 def main() -> int | str:
     if sys.argv[1:] not in ([], ["test"]):
         return "usage: run board [test]"
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda number, _: sys.exit(128 + number))
+    for number in STOP_SIGNALS:
+        signal.signal(number, stop)
     with ExitStack() as stack:
         os.environ.update(stack.enter_context(run_postgres()), BOARD_SECRET_KEY=secrets.token_hex())
         return subprocess.call([*MANAGE, "test", "board"]) if sys.argv[1:] else serve(stack)

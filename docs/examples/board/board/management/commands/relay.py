@@ -2,6 +2,7 @@
 
 import logging
 import time
+from contextlib import suppress
 
 from django.core.management import BaseCommand
 from django.db import connection
@@ -29,7 +30,7 @@ def send_pending(api: Api) -> None:
 
 class Command(BaseCommand):
     def handle(self, *args: object, **options: object) -> None:
-        with Api(timeout=5) as api, connection.cursor() as cursor:
+        with suppress(KeyboardInterrupt), Api(timeout=5) as api, connection.cursor() as cursor:
             cursor.execute("SELECT pg_advisory_lock(hashtext('outbox'))")  # a second relay waits here
             cursor.execute("LISTEN outbox")
             while True:
