@@ -25,7 +25,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 57] = [
+const TESTED_EXAMPLE_NAMES: [&str; 66] = [
     "api-node",
     "api-python",
     "auth-auth0",
@@ -42,6 +42,7 @@ const TESTED_EXAMPLE_NAMES: [&str; 57] = [
     "backend",
     "backend-python",
     "ban",
+    "board-caddy",
     "chat-nginx",
     "chat-page",
     "chat-server",
@@ -59,6 +60,11 @@ const TESTED_EXAMPLE_NAMES: [&str; 57] = [
     "framework-flask-app",
     "framework-passport",
     "framework-passport-app",
+    "framework-rails",
+    "framework-rails-app",
+    "framework-rails-outbox",
+    "framework-rails-relay",
+    "framework-rails-table",
     "history-settings",
     "hook-express",
     "hook-fastapi",
@@ -82,6 +88,9 @@ const TESTED_EXAMPLE_NAMES: [&str; 57] = [
     "sse-settings",
     "subscribe",
     "subscribe-python",
+    "turbo-element",
+    "turbo-event",
+    "turbo-page",
     "user-channel",
 ];
 
