@@ -8,7 +8,7 @@ long_parts=(
     builds msrv macos simulated-faults simulated-age simulations unit sled-1 sled-2 node trading cluster reconnects
     failover churn balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d
     upgrade-81672d75 aged chaos differential differential-redis latency ordering access mobile openapi alerts deploy
-    recipes systemd change-streams mongo-sessions portfolio
+    recipes systemd change-streams mongo-sessions portfolio rails
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -28,6 +28,7 @@ part_of_scenario() {
         upgrades/aged.*) echo aged ;;
         mongodb/change-streams.*) echo change-streams ;;
         mongodb/*) echo mongo-sessions ;;
+        examples/rails.*) echo rails ;;
         examples/*) echo portfolio ;;
         proxies/*) echo balancer ;;
         rebalance/*) echo rebalance ;;

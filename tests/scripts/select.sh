@@ -141,6 +141,7 @@ requirement_of() {
             if rust_file_needs_namespaces "$1"; then echo faults; else echo clients; fi
             ;;
         *.rs) echo workspace ;;
+        tests/scenarios/examples/rails.*) echo rails ;;
         tests/scenarios/*) if has_need "$1" namespaces; then echo faults; else echo clients; fi ;;
         tests/system/deploy/test_*) echo clients ;;
         */test_*.py) echo lints ;;

@@ -10,6 +10,7 @@ import { folder as packages } from "../../clients/link/installed.mjs";
 
 export const TIMEOUT_MS = 60_000;
 const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
+const INSTALLED = ["node_modules", ".venv", ".installed"];
 
 /**
  * Copies the examples, and provides their dependencies from this checkout instead of a registry.
@@ -18,7 +19,7 @@ const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
 export function installExamples() {
   const copy = createTempDir("examples-");
   const source = join(ROOT, "docs/examples");
-  cpSync(source, copy, { recursive: true, filter: (path) => basename(path) !== "node_modules" });
+  cpSync(source, copy, { recursive: true, filter: (path) => !INSTALLED.includes(basename(path)) });
   mkdirSync(join(copy, "node_modules/@tidings"), { recursive: true });
   writeFileSync(join(copy, "node_modules/.package-lock.json"), "{}");
   const manifest = (directory) => JSON.parse(readFileSync(join(directory, "package.json"), "utf8"));
