@@ -303,6 +303,10 @@ impl ApplicationHandler for AdminUiHandler {
         self.inner_handler.on_raw_engine_io_message(message)
     }
 
+    fn on_removal(&self, users: &[&str], rooms: &[&str]) {
+        self.inner_handler.on_removal(users, rooms);
+    }
+
     fn keeps_handshake(&self) -> bool {
         self.monitor.reports_clients_and_events || self.inner_handler.keeps_handshake()
     }

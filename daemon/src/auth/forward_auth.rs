@@ -437,6 +437,7 @@ mod tests {
             user: "ann".into(),
             claims: Claims::from_json(Some("x".repeat(MAX_RESPONSE_BYTES).into())),
             requested_at_ms: 0,
+            request_number: 0,
             received_at: Instant::now(),
             expires_at_ms: None,
         }));
