@@ -9,7 +9,9 @@ memory    the loads of the memory suite
 network   the loads of the network suite
 chat      the loads of the chat suite
 growth    the loads of the growth suite
-fleet     clients and backends on several nodes at once
+scale     the loads of the scale suite
+fleet     clients on several nodes at once
+poller    many connections in one epoll loop; wire has their HTTP and WebSocket framing
 usage     CPU time, packets, wake-ups and system calls
 callgrind instructions and allocations, by task
 perf      CPU time, by task

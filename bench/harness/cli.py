@@ -76,7 +76,9 @@ def _arguments() -> argparse.Namespace:
     once = ", ".join(f"`{name}`" for name, it in SUITES.items() if it.default_rounds == 1)
     parser.add_argument("--rounds", type=int, help=f"times each is run (default 5; {once}: 1)")
     parser.add_argument(
-        "--seconds", type=float, help="length of a measurement (default 10; `chat`: 60; at least 5)"
+        "--seconds",
+        type=float,
+        help="length of a measurement (default 10; `chat`: 60; at least 5, but 2 in `scale`)",
     )
     parser.add_argument(
         "--only", action="append", choices=FAMILIES, help="this server only; may be given again"

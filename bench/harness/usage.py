@@ -29,14 +29,13 @@ class Usage:
     cpu_seconds_by_pid: dict[int, float] = field(default_factory=dict)
     counts: dict[str, float] = field(default_factory=dict)
 
-    def without(self, idle: "Usage", seconds: float) -> "Usage":
-        """Subtracts the usage of so many idle seconds."""
-        scale = seconds / idle.seconds
+    def without(self, other: "Usage", times: float) -> "Usage":
+        """Subtracts a multiple of another usage of the same processes."""
         cpu = self.cpu_seconds_by_pid.items()
         return Usage(
             self.seconds,
-            {pid: used - scale * idle.cpu_seconds_by_pid[pid] for pid, used in cpu},
-            {name: max(0, used - scale * idle.counts[name]) for name, used in self.counts.items()},
+            {pid: used - times * other.cpu_seconds_by_pid[pid] for pid, used in cpu},
+            {name: used - times * other.counts[name] for name, used in self.counts.items()},
         )
 
     def counts_per(self, operations: int) -> dict[str, float]:

@@ -1,4 +1,4 @@
-"""Nodes with the default channels and HS256 tokens, alone, in a cluster or unconnected."""
+"""Nodes with the default channels and HS256 tokens, alone or in a cluster."""
 
 import time
 from collections.abc import Mapping
@@ -39,31 +39,6 @@ class ThreeNodes(DefaultNode):
             node.copied_slots() == share and node.is_in_step(self.count - 1)
             for node, share in zip(self.members, shares, strict=True)
         )
-
-
-class TwoNodes(ThreeNodes):
-    """A cluster in which each node stores every recoverable event."""
-
-    name = "2 nodes"
-    count = 2
-
-
-class TwelveNodes(ThreeNodes):
-    """A larger cluster."""
-
-    name = "12 nodes"
-    count = 12
-
-
-class UnconnectedNodes(DefaultNode):
-    """Twelve nodes that share only the machine."""
-
-    name = "12 unconnected"
-    count = 12
-
-    @property
-    def is_cluster(self) -> bool:
-        return False
 
 
 class LiveNode(DefaultNode):

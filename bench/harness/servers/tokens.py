@@ -25,8 +25,8 @@ class TokenTidings(Tidings):
         return path
 
 
-def sign_token(user: str) -> str:
-    now = int(time.time())
+def sign_token(user: str, issued_at: float | None = None) -> str:
+    now = int(issued_at or time.time())
     parts = ({"alg": "HS256", "typ": "JWT"}, {"sub": user, "iat": now, "exp": now + LIFETIME_S})
     signed = ".".join(_encode(json.dumps(part).encode()) for part in parts)
     return f"{signed}.{_encode(hmac.digest(SECRET.encode(), signed.encode(), 'sha256'))}"

@@ -93,7 +93,13 @@ SUITES = {
     "compression": Suite("bytes, CPU and memory with permessage-deflate", compression.suite),
     "delivery": Suite("CPU per delivery by clients, rooms and shards", delivery.suite),
     "cluster": Suite("several nodes beside Socket.IO with Redis; more nodes, rooms", cluster.suite),
-    "scale": Suite("CPU per operation on 1, 2, 3 and 12 nodes", scale.suite, rows=scale.ROWS),
+    "scale": Suite(
+        "cost per operation on 1, 2, 3 and 12 equally busy nodes",
+        scale.suite,
+        default_rounds=1,
+        default_seconds=2,
+        rows=scale.ROWS,
+    ),
     "kept": Suite("events kept across nodes, beside Socket.IO with Redis streams", kept.suite),
     "replicated": Suite(
         "replicated events beside JetStream and a bare loop", replicated.suite, rows=replicated.ROWS
