@@ -446,9 +446,16 @@ impl ApplicationHandler for ChannelHandler {
     fn on_removal(&self, users: &[&str], rooms: &[&str]) {
         if let Some(clock) = self.logins.removal_clock() {
             let users = users.iter().copied().map(Removed::User);
-            let members = rooms.iter().copied().map(Removed::MembersOf);
+            let members = rooms.iter().map(|it| {
+                it.strip_prefix("user:")
+                    .map_or(Removed::Anyone, Removed::User)
+            });
             users.chain(members).for_each(|it| clock.record(it));
         }
+    }
+
+    fn tracks_removals(&self) -> bool {
+        self.logins.removal_clock().is_some()
     }
 
     fn on_shared_session_expired(&self, session: &str) {

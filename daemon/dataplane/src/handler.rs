@@ -217,8 +217,13 @@ pub trait ApplicationHandler: Send + Sync + 'static {
     }
 
     /// Called before the node removes sockets from rooms or disconnects them, even if it holds none of
-    /// them. They are those of `users`, and some members of `rooms`.
+    /// them. It selects the sockets of `users`, and the members of `rooms`.
     fn on_removal(&self, _users: &[&str], _rooms: &[&str]) {}
+
+    /// Returns whether `on_removal` must also be called for a hook's removal at another node.
+    fn tracks_removals(&self) -> bool {
+        false
+    }
 
     /// Returns whether to retain the query and headers for [`SocketView::handshake`].
     fn keeps_handshake(&self) -> bool {

@@ -307,6 +307,10 @@ impl ApplicationHandler for AdminUiHandler {
         self.inner_handler.on_removal(users, rooms);
     }
 
+    fn tracks_removals(&self) -> bool {
+        self.inner_handler.tracks_removals()
+    }
+
     fn keeps_handshake(&self) -> bool {
         self.monitor.reports_clients_and_events || self.inner_handler.keeps_handshake()
     }

@@ -364,6 +364,10 @@ fn parse_response(
         401 | 403 => return Err(not_logged_in),
         300..=399 if settings.reject_on_redirect => return Err(not_logged_in),
         300..=399 => return Err(ForwardError::Redirected(status)),
+        404 | 405 => {
+            let cause = format!("it returned {status}; check the path in auth.forward.url");
+            return Err(ForwardError::Unavailable(cause));
+        }
         _ => return Err(ForwardError::Unavailable(format!("it returned {status}"))),
     }
     let not_json = || ForwardError::Unavailable("its response is not a JSON object".to_owned());

@@ -107,9 +107,7 @@ impl ChannelHandler {
             &socket_user_id(context),
             context.socket.login,
         )?;
-        if !request.has_awaited_claims
-            && let Some(need) = self.find_claims_need(context, channel, &selection, &request)?
-        {
+        if let Some(need) = self.find_claims_need(context, channel, &selection, &request)? {
             // An unsubscribe during the wait looks for these.
             request.accepted = selection.accepted_subscriptions;
             return self.wait_for_claims(context, params.clone(), request, need);

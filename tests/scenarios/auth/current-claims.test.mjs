@@ -63,6 +63,37 @@ for (const selector of [{ users: ["bob"] }, { rooms: ["user:bob"] }, { rooms: ["
   });
 }
 
+const UNNAMED_REMOVALS = {
+  "a disconnect of one socket": (site, socket) => site.node.api("POST", `/sockets/${socket.id}/disconnect`, {}),
+  "a hook's leave": (_, socket) => socket.emitWithAck("quit"),
+};
+for (const [name, remove] of Object.entries(UNNAMED_REMOVALS)) {
+  check(`after ${name}, another node asks again`, async (defer) => {
+    const toResult = ({ id }) => ({ id, ack: [], do: [{ leave: ["project:apollo"] }] });
+    const url = await serveJson(defer, (_, body) => [200, { results: JSON.parse(body).events.map(toResult) }]);
+    const hook = `[[hooks]]\nurl = "${url}"\nevents = ["quit"]\nsecret = "what both sides know"`;
+    const site = await startSite(defer, 3, `cache = "1m"\n${hook}`);
+    const [member, idle] = [await site.open("bob"), await site.open("bob", site.nodes[1])];
+    await subscribe(member, "project", { id: "apollo" });
+    site.users.bob.projects = [];
+    await remove(site, member);
+    assert.equal(await subscribe(idle, "project", { id: "apollo" }), "forbidden");
+  });
+}
+
+check("a removal from another room outdates the answer that a subscription waits for", async (defer) => {
+  const site = await startSite(defer);
+  const bob = await site.open("bob");
+  let release;
+  site.hold = new Promise((done) => (release = done));
+  site.users.bob.projects = ["apollo", "gemini"];
+  const result = subscribe(bob, "project", { id: "gemini" });
+  await until("the application has read the claims", () => site.requestCount === 2);
+  await site.remove();
+  release();
+  assert.equal(await result, "forbidden");
+});
+
 check("an answer that was under way during a removal admits nobody", async (defer) => {
   const site = await startSite(defer);
   let release;

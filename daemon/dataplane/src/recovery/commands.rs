@@ -37,12 +37,7 @@ impl SocketCommand {
             match (subject, &self.change) {
                 (_, SocketChange::Join(_)) | (Subject::Login(_), _) => {}
                 (Subject::User(user), _) => handler.on_removal(&[user], &[]),
-                (Subject::Member(room), SocketChange::Disconnect) => {
-                    handler.on_removal(&[], &[room])
-                }
-                (Subject::Member(_), SocketChange::Leave(rooms)) => {
-                    handler.on_removal(&[], &Vec::from_iter(rooms.iter().map(String::as_str)))
-                }
+                (Subject::Member(room), _) => handler.on_removal(&[], &[room]),
             }
         }
     }

@@ -198,16 +198,12 @@ pub(crate) struct ActionCommand {
 impl ActionCommand {
     /// Tells the handler who is affected, if the action is a removal.
     pub(crate) fn report_removal(&self, handler: &dyn ApplicationHandler) {
-        let (target, left) = (&self.target, self.action.rooms());
         if !self.action.is_removal() {
             return;
         }
-        let rooms = match &self.action {
-            _ if target.rooms.is_empty() && !target.everybody => Vec::new(),
-            SocketAction::Disconnect { .. } if target.everybody => vec![BROADCAST_ROOM],
-            SocketAction::Disconnect { .. } => target.rooms.iter().map(String::as_str).collect(),
-            _ => left.iter().map(String::as_str).collect(),
-        };
+        let target = &self.target;
+        let everybody = target.everybody.then_some(BROADCAST_ROOM);
+        let rooms = Vec::from_iter(target.rooms.iter().map(String::as_str).chain(everybody));
         handler.on_removal(
             &Vec::from_iter(target.users.iter().map(String::as_str)),
             &rooms,

@@ -5,7 +5,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::SeqCst},
 };
 
-/// Number of entries that all users and rooms share. A collision only costs a needless request.
+/// Number of entries that all users share. A collision only costs a needless request.
 const TABLE_SIZE: usize = 1 << 15;
 
 /// The subject of a removal.
@@ -13,8 +13,8 @@ const TABLE_SIZE: usize = 1 << 15;
 pub(crate) enum Removed<'a> {
     /// A user, who has lost rooms or connections.
     User(&'a str),
-    /// Some members of a room, who may have no socket on this node.
-    MembersOf(&'a str),
+    /// Users whom the removal does not name. Their sockets may be on other nodes.
+    Anyone,
 }
 
 /// Numbers requests and removals in one sequence, and keeps the last removal of each subject.

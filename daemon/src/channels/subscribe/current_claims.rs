@@ -1,14 +1,14 @@
 //! Asks the application for a login's current claims, where older ones could decide a request wrongly.
 //!
 //! That is so if a removal has followed the last answer, or if that answer refuses the request. Each
-//! request asks at most once, and so does each batch. The rate limit therefore bounds the questions.
+//! request or batch asks once, and again only after another removal. The rate limit therefore bounds
+//! the questions that a client can cause.
 
 use std::time::Duration;
 
 use tidings_common::clock::now_ms;
 use tidings_config::{Approval, Channel};
 use tidings_dataplane::{
-    event::BROADCAST_ROOM,
     handler::{Effect, SocketContext},
     login::Login,
 };
@@ -21,7 +21,6 @@ use crate::{
         access::{check_channel_access, socket_user_id},
         params::{EventError, RawParams, Subscription, ValidatedSubscriptions},
         renewal::unconfirmed_login_error,
-        user_room_name,
     },
 };
 
@@ -50,16 +49,17 @@ impl ChannelHandler {
         let Some((recheck, clock)) = recheck.zip(self.logins.removal_clock()) else {
             return Ok(None);
         };
-        let user = socket_user_id(context);
-        let own_room = user_room_name(&user);
-        let rooms = accepted.iter().flat_map(|it| &it.rooms).map(|it| &**it);
-        let subjects = rooms
-            .chain([&*own_room, BROADCAST_ROOM])
-            .map(Removed::MembersOf);
-        let removals = subjects
-            .chain([Removed::User(&user)])
-            .map(|it| clock.last_removal(it));
-        let last_removal = removals.max().unwrap_or_default();
+        let own_removal = clock.last_removal(Removed::User(&socket_user_id(context)));
+        if request.has_awaited_claims {
+            // Only this user's removal repeats the question, so that others' cannot starve the request.
+            return Ok(
+                (own_removal > recheck.request_number).then_some(ClaimsNeed {
+                    newer_than: own_removal,
+                    has_fallback: false,
+                }),
+            );
+        }
+        let last_removal = own_removal.max(clock.last_removal(Removed::Anyone));
         let is_outdated = last_removal > recheck.request_number;
 
         let permitted_count = self.count_permitted(context, channel, accepted, request);

@@ -44,6 +44,13 @@ pub(super) async fn start(
             start_action(node, command, NodeScope::default())
                 .await
                 .await;
+        } else if node.client_handler.tracks_removals() && node.peers.cluster().is_some() {
+            // The socket has left already. Leaving no rooms only tells the peers of a removal.
+            let notice = ActionCommand {
+                action: SocketAction::Leave(Vec::new()),
+                ..command
+            };
+            start_action(node, notice, NodeScope::default()).await.await;
         }
     }
 }
