@@ -202,7 +202,7 @@ impl StreamRequest {
         Ok(AcceptedStream {
             needs_reload: !recovered
                 || !details.subscriptions.is_empty()
-                || client.listens_to_live_room(),
+                || client.listens_to_unrecoverable_room(),
             client,
             details,
             encoder: SseEncoder::new(

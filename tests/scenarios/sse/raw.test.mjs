@@ -78,7 +78,7 @@ for (const channel of ["recoverable", "conflated", "live"]) {
     const first = await openStream(node, channel);
     first.close();
     const resumed = await openStream(node, channel, { resume: first.id });
-    assert.equal(resumed.types().includes("tidings:reload"), channel === "live");
+    assert.equal(resumed.types().includes("tidings:reload"), channel !== "recoverable");
     assert.equal(JSON.parse(resumed.events.at(-1)[1]).recovered, true);
   });
 }

@@ -86,7 +86,7 @@ impl SseClient {
 
     /// Returns whether the socket listens to a room whose events a recovery does not replay. Its
     /// user's room counts only if it has no other.
-    pub fn listens_to_live_room(&self) -> bool {
+    pub fn listens_to_unrecoverable_room(&self) -> bool {
         let state = self.shard.state.borrow();
         let mut sockets = state
             .connections
@@ -108,7 +108,7 @@ impl SseClient {
         let handler = &state.data_plane.client_handler;
         rooms
             .iter()
-            .any(|room| handler.room_class(&self.namespace, room) == RoomClass::Live)
+            .any(|room| handler.room_class(&self.namespace, room) != RoomClass::Recoverable)
     }
 
     /// Returns whether the connection still exists.
