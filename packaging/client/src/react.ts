@@ -31,16 +31,20 @@ export function useSubscription<Events = unknown, Snapshot = unknown>(
   const key = params === null ? null : subscriptionKey(channel, params ?? {}, options);
   const latest = useRef({ key, options });
   const hasStarted = useRef(false);
-  /** Whether the state still is the rendered one, to which `after` refers. */
-  const isRendered = useRef(true);
+  const previous = useRef({ key, after: options.after });
+  /** An `after` that refers to a state which has since been discarded. */
+  const spentAfter = useRef<SubscribeOptions["after"]>(undefined);
   useInsertionEffect(() => {
     latest.current = { key, options };
   });
   useEffect(() => {
     // Component state also outlives the effect in a hidden <Activity> and across a hot reload.
     const isReset = hasStarted.current;
-    if (isReset) options.onReset?.();
-    isRendered.current &&= !isReset;
+    if (isReset) {
+      options.onReset?.();
+      spentAfter.current = key === previous.current.key ? options.after : previous.current.after;
+    }
+    previous.current = { key, after: options.after };
     hasStarted.current = false;
     setReported(undefined);
     if (params === null) return;
@@ -48,7 +52,7 @@ export function useSubscription<Events = unknown, Snapshot = unknown>(
     const handlers = (): SubscribeOptions => (latest.current.key === key ? latest.current.options : {});
     return client.subscribe(channel, params, {
       ...options,
-      after: isRendered.current ? options.after : undefined,
+      after: options.after === spentAfter.current ? undefined : options.after,
       onEvent: (name, ...args) => handlers().onEvent?.(name, ...args),
       onReset: () => handlers().onReset?.(),
       onError: options.onError && ((error) => handlers().onError?.(error)),

@@ -58,7 +58,7 @@ export class Subscription {
   ) {
     this.key = subscriptionKey(channel, params, options);
     this.history = historyOf(options);
-    this.after = options.after ?? undefined;
+    this.after = options.after || undefined;
   }
 
   get needsHistory(): boolean {

@@ -19,10 +19,10 @@ const CHAT = `
   import { NODE, token } from "./app.js";
 
   const client = connect(NODE, { auth: { token } });
-  function Chat({ id }) {
+  function Chat({ id, after }) {
     const [text, setText] = useState("");
     const onEvent = (_, piece) => setText((shown) => shown + piece);
-    useSubscription(client, "chat", id && { id }, { last: 5, onEvent, onReset: () => setText("") });
+    useSubscription(client, "chat", id && { id }, { last: 5, after, onEvent, onReset: () => setText("") });
     return <p>{text}</p>;
   }
   function Members({ channel }) {
@@ -31,7 +31,7 @@ const CHAT = `
   }
   const root = createRoot(document.getElementById("root"));
   globalThis.showMembers = (channels) => root.render(<StrictMode>{channels.map((it, key) => <Members key={key} channel={it} />)}</StrictMode>);
-  globalThis.show = (ids) => root.render(<StrictMode>{ids.map((id, key) => <Chat key={key} id={id} />)}</StrictMode>);`;
+  globalThis.show = (ids, after) => root.render(<StrictMode>{ids.map((id, key) => <Chat key={key} id={id} after={after} />)}</StrictMode>);`;
 
 const site = await startSite();
 const node = await startNode(atExit, `http.origins = ["${site.url}"]\n${JWT_CONFIG}`);
@@ -105,8 +105,8 @@ try {
   await chatNode.emit("chat:tea", "a");
   await chatNode.emit("chat:coffee", "x");
   await page.reload();
-  const showChats = async (ids, text) => {
-    await page.evaluate((shown) => globalThis.show(shown), ids);
+  const showChats = async (ids, text, after) => {
+    await page.evaluate((args) => globalThis.show(...args), [ids, after]);
     await waitForText("p", text);
   };
   await showChats(["tea"], "a");
@@ -115,6 +115,16 @@ try {
   await chatNode.emit("chat:tea", "b");
   await waitForText("p", "x,ab");
   await showChats([null, "tea"], ",ab");
+
+  // Each navigation brings the offset of its own rendering. An earlier one is not used for another room.
+  await showChats([], "");
+  let upTo;
+  for (const id of ["tea", "coffee"]) {
+    ({ upTo } = await chatNode.api("GET", `/rooms/chat:${id}/history?order=newest&limit=1`));
+    await chatNode.emit(`chat:${id}`, `+${id}`);
+    await showChats([id], `+${id}`, upTo);
+  }
+  await showChats(["tea"], "ab+tea", upTo);
 
   await page.evaluate(() => globalThis.showMembers(["lobby", "hall"]));
   await waitForText("p", "live 1 ann,live 1 ann");
