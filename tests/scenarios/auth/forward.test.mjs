@@ -76,7 +76,7 @@ check("401 and 403 reject for good, and other failures make the client retry", a
   assert.match(await node.metrics(), /auth_forward_requests_total\{outcome="failed"\} 6\n/);
   await until("the unreadable expiry is logged", () => node.log.includes("ignored the expiry of a login"));
   assert.ok(!node.log.includes("secret-cookie"));
-  assert.match((await node.run(["doctor"])).stdout, /logins .*: reachable/);
+  assert.match((await node.run(["doctor"])).stdout, /logins .*: its host is reachable/);
 });
 
 check("the application gets the listed cookies and foreign tokens, and nothing else", async (defer) => {
@@ -158,7 +158,7 @@ check("Retry-After holds for one address after a 429, and for all after a 503", 
 
 check("forwarding headers cannot be forged, and a route that sets cookies causes a warning", async (defer) => {
   const { app, node } = await startWithApplication(defer);
-  app.respond = () => [200, { id: 7 }, { "set-cookie": "sid=renewed" }];
+  app.respond = () => [200, { id: 7 }, { "set-cookie": "sid=renewed; Max-Age=60" }];
   const sent = { "user-agent": "Browser/1", "x-forwarded-for": "192.0.2.1", "x-real-ip": "192.0.2.1", "x-forwarded-proto": "https" };
   await connectClient(node, { token: "opaque" }, { extraHeaders: sent });
   assert.deepEqual(Object.keys(sent).map((name) => app.requests[0][name]), ["Browser/1", "127.0.0.1", "127.0.0.1", "http"]);

@@ -84,6 +84,10 @@ scenario("nginx with a wrong port", { edit: replacing(/:\d+ max_fails/, ":1 max_
 scenario("nginx under a prefix", {
   edit: replacing(/location ~.*\n.*/, "location /live/ { proxy_pass http://tidings/;"), path: "/live/socket.io", origin: PAGE,
 }, ...ALL_OK);
+scenario("nginx on the application's host", {
+  edit: replacing("events$|auth/|health(/|$)", "tidings/events$"),
+  settings: `${TRUSTING}listen.sse_path = "/tidings/events"\n`,
+}, /ok +events +\/tidings\/events/);
 scenario("nginx that streams", { settings: WITHOUT_LOGINS }, /ok +events.*without buffering/);
 scenario("nginx that buffers", {
   settings: WITHOUT_LOGINS, edit: replacing(/proxy_buffering .*/, "proxy_ignore_headers X-Accel-Buffering;"),

@@ -29,7 +29,7 @@ pub(super) async fn check_logins(context: &CheckContext) -> Vec<Finding> {
                 Ok(()) if forward.proxy.is_some() => {
                     Finding::ok(CHECK_LABEL, format!("{url}: its proxy is reachable"))
                 }
-                Ok(()) => Finding::ok(CHECK_LABEL, format!("{url}: reachable")),
+                Ok(()) => Finding::ok(CHECK_LABEL, format!("{url}: its host is reachable")),
                 Err(error) => {
                     Finding::warning(CHECK_LABEL, format!("{url}: cannot connect: {error}"))
                         .with_advice("start the application, or correct auth.forward.url")

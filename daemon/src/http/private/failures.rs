@@ -56,7 +56,7 @@ pub(super) fn recent_failures(api: &PrivateApi) -> Vec<FailureBody> {
     failures.extend(describe_rejections(
         &SUBSCRIPTIONS.failed,
         &SUBSCRIPTIONS.describe_last_failure(),
-        "tidings tail shows the error; check the channel's hook or snapshot, and limits.memory",
+        "tidings tail shows the error; check the channel's hook or snapshot, auth.forward and limits.memory",
     ));
     failures.extend(describe_rejections(
         &api.metrics.refused_keys,

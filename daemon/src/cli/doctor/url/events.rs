@@ -12,12 +12,15 @@ use super::{
 
 const CHECK_LABEL: &str = "events";
 
+/// The `listen.sse_path` that the manual suggests on an application's own host.
+const SHARED_HOST_PATH: &str = "/tidings/events";
+
 const BUFFERING_ADVICE: &str = "no proxy may buffer or compress the stream (nginx: proxy_buffering \
     off; proxy_pass_header X-Accel-Buffering; gzip off. Caddy: no encode for this path)";
 
 pub(super) async fn check_events(client: &Client) -> Vec<Finding> {
-    let path = client.url.events_path();
-    let finding = match request_stream(client, &path).await {
+    let (path, reply) = find_stream(client).await;
+    let finding = match reply {
         // A stream with `Retry-After` is a refusal, which ends at once and so passes any buffer.
         Ok(reply) if reply.is_event_stream() && reply.header("retry-after").is_empty() => {
             return vec![assess_stream(&path, &reply)];
@@ -32,6 +35,21 @@ pub(super) async fn check_events(client: &Client) -> Vec<Finding> {
     let buffering = Finding::skipped("buffering", "not checked: no event stream was opened")
         .with_advice("if events arrive late, see proxy_buffering in docs/proxies.md");
     vec![finding, buffering]
+}
+
+/// Returns the path that serves streams and its response, or else those of the default path.
+async fn find_stream(client: &Client) -> (String, io::Result<Reply>) {
+    let serves_streams =
+        |it: &Reply| it.is_event_stream() || (it.node_error().is_some() && it.status != 404);
+    let path = client.url.events_path();
+    let reply = request_stream(client, &path).await;
+    if reply.as_ref().is_ok_and(|it| !serves_streams(it)) {
+        let other = request_stream(client, SHARED_HOST_PATH).await;
+        if other.as_ref().is_ok_and(serves_streams) {
+            return (SHARED_HOST_PATH.to_owned(), other);
+        }
+    }
+    (path, reply)
 }
 
 /// Offers compression as a browser does. Asks again without it if that made an error unreadable.
