@@ -31,6 +31,7 @@ pub(crate) async fn run(core: Arc<ClusterCore>) {
             match &action {
                 Action::PeerUp { name, .. } => silent_peers.retain(|it| it != name),
                 Action::PeerDown { name, .. } => silent_peers.push(name.clone()),
+                Action::TickAt(time_ms) => due = due.min(core.instant_from_uptime_ms(*time_ms)),
                 _ => {}
             }
             execute_action(&core, action);
@@ -71,6 +72,8 @@ fn execute_action(core: &Arc<ClusterCore>, action: Action) {
                 link.connection().close(0_u32.into(), b"hangup");
             }
         }
+        // `run` has moved its timer.
+        Action::TickAt(_) => {}
         Action::WakeLinkWriter(id) => {
             if let Some(Link::Outbound(link)) = core.link_by_id(id) {
                 link.control_frame_notify.notify_one();

@@ -23,6 +23,8 @@ pub(crate) enum Action {
     /// `next_frame` has a frame for this outbound link. Not emitted again until `next_frame` has
     /// returned `None`.
     WakeLinkWriter(LinkId),
+    /// Call `tick` no later than this time, whatever its last call returned.
+    TickAt(u64),
     /// A peer has joined. `PeerLifecycleChanged` follows immediately, and `PeerLinked` once there
     /// is a link.
     PeerUp {

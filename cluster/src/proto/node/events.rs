@@ -67,12 +67,13 @@ impl Node {
         }
         self.recompute_derived_state(now_ms);
         let due = self.dialer.next_retry_at_ms(now_ms).into_iter();
-        let round_deadline = self
+        let (last_seq, acked_seq) = (self.last_room_change_seq(), self.acked_join_seq());
+        let next_round = self
             .announcement_rounds
-            .blocked_until_ms(self.acked_join_seq(), now_ms);
+            .next_due_ms(last_seq, acked_seq, now_ms);
         let due = due
             .chain(self.room_interest.next_expiry_ms())
-            .chain(round_deadline)
+            .chain(next_round)
             .min();
         due.unwrap_or(u64::MAX)
             .clamp(now_ms + 1, now_ms + MAX_TICK_INTERVAL_MS)

@@ -2,6 +2,7 @@
 
 use super::links::{InboundLinkState, OutboundLinkState};
 use super::{Node, ProtocolError};
+use crate::proto::interest::rounds::Release;
 use crate::proto::{Action, ControlFrame, LinkId};
 
 impl Node {
@@ -126,8 +127,14 @@ impl Node {
     /// Starts the next round of announcements if it is due. Returns whether there is more to send.
     pub(super) fn release_room_changes(&mut self, now_ms: u64) -> bool {
         let (last_seq, acked_seq) = (self.last_room_change_seq(), self.acked_join_seq());
-        self.announcement_rounds
-            .release(last_seq, acked_seq, now_ms)
+        let peer_count = self.peer_mask.count_ones();
+        let release = self
+            .announcement_rounds
+            .release(last_seq, acked_seq, peer_count, now_ms);
+        if let Release::RetryAt(time_ms) = release {
+            self.actions.push(Action::TickAt(time_ms));
+        }
+        release == Release::Released
     }
 
     /// Wakes the writers that have frames pending.

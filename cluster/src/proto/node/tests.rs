@@ -91,6 +91,32 @@ fn joins_during_a_round_leave_together_after_its_ack_or_timeout() {
 }
 
 #[test]
+fn busy_node_holds_a_join_until_the_tick_that_it_requests() {
+    let mut node = node_linked_with_b();
+    for seq in 1..=4 {
+        node.join_room(RoomKey(seq), 0);
+        assert_eq!(drain_link_frames(&mut node, LinkId(1)).len(), 1);
+        node.on_control_frame(LinkId(2), ack_frame(seq), 0).unwrap();
+    }
+    _ = node.take_actions();
+    node.join_room(RoomKey(5), 0);
+    node.join_room(RoomKey(6), 0);
+    assert_eq!(node.take_actions(), [Action::TickAt(1)]);
+    assert_eq!(node.tick(0, 0), 1);
+    assert_eq!(drain_link_frames(&mut node, LinkId(1)), []);
+    node.tick(1, 0);
+    let changes = [5, 6]
+        .map(|it| RoomInterestChange::Join(RoomKey(it)))
+        .to_vec();
+    let delta = ControlFrame::RoomDelta {
+        base_seq: 4,
+        changes,
+    };
+    assert_eq!(drain_link_frames(&mut node, LinkId(1)), [delta]);
+    assert_eq!(node.acked_join_seq(), 4);
+}
+
+#[test]
 fn node_without_seeds_is_ready_immediately() {
     let mut node = Node::new(test_settings("a", 1, false), 0);
     assert_eq!(node.lifecycle(), NodeLifecycle::Joining);

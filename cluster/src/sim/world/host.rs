@@ -268,6 +268,8 @@ impl SimWorld {
                 self.begin_dial(host, address);
                 true
             }
+            // The next regular tick must release the changes too, so this tests the worst case.
+            Action::TickAt(_) => true,
             Action::WakeLinkWriter(link) => {
                 let after = self.rng.next_below(30);
                 self.schedule_event(after, Event::LinkWritable(link));
