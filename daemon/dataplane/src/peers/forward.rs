@@ -70,25 +70,30 @@ impl Peers {
 
     /// Records a commit in a room with members on `peers`. Call before its emitter gets the result.
     pub(crate) fn record_commit(&self, commit: EmitDependency, peers: u64) {
-        let mut commits = self.unsent_commits.lock();
-        commits.add(commit, peers);
-        if let Some(cluster) = self.cluster().filter(|_| commits.is_full()) {
-            let mut bytes = vec![tag::COMMITS];
-            frame::append_dependencies(&mut bytes, &commits.take_all());
-            cluster.forward_frame(
-                !peer_mask_from_names(
-                    cluster,
-                    &self.live_peers_that_may_lack(Capability::OrderedActions),
-                ),
-                &bytes,
-            );
+        let mut unsent = self.unsent_commits.lock();
+        unsent.add(commit, peers);
+        if !unsent.is_full() {
+            return;
+        }
+        let legacy_mask = self.mask_of(&self.live_peers_that_may_lack(Capability::OrderedActions));
+        for (peer, commits) in unsent.take_by_peer() {
+            self.forward_frame(peer & !legacy_mask, || {
+                let mut bytes = vec![tag::COMMITS];
+                frame::append_dependencies(&mut bytes, &commits);
+                bytes
+            });
         }
     }
 
-    /// Forwards to all peers a frame that names the commits since the last such frame.
-    pub(crate) fn forward_fence(&self, encode: impl FnOnce(&[EmitDependency]) -> Vec<u8>) {
+    /// Forwards to every peer a frame that names its commits since the last such frame.
+    pub(crate) fn forward_fence(&self, encode: impl Fn(&[EmitDependency]) -> Vec<u8>) {
         let mut unsent = self.unsent_commits.lock();
-        self.forward_frame(u64::MAX, || encode(&unsent.take_all()));
+        let mut others = u64::MAX;
+        for (peer, commits) in unsent.take_by_peer() {
+            self.forward_frame(peer, || encode(&commits));
+            others &= !peer;
+        }
+        self.forward_frame(others, || encode(&[]));
     }
 
     /// Forwards a frame that names the commits which `peers` have not been told of.
