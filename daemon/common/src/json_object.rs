@@ -8,12 +8,21 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
+mod split;
+
 /// Maximum number of fields in an object. Bounds the quadratic check for duplicates.
 const MAX_FIELDS: usize = 1000;
 
 /// The fields of a JSON object in source order, with unparsed values. Duplicate names are rejected.
 #[derive(Debug, Default)]
 pub struct RawJsonObject<'a>(pub Vec<(Cow<'a, str>, &'a RawValue)>);
+
+impl<'a> RawJsonObject<'a> {
+    /// Like `serde_json::from_str`, but validates each value of an ordinary object only once.
+    pub fn parse(text: &'a str) -> Result<Self, serde_json::Error> {
+        split::split_object(text).map_or_else(|| serde_json::from_str(text), Ok)
+    }
+}
 
 /// A field name that borrows from the input unless it contains escapes.
 #[derive(Deserialize)]

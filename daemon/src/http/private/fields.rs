@@ -65,8 +65,7 @@ impl<'a> JsonBodyFields<'a> {
                 describe_json_type(value)
             )));
         }
-        let object: Result<RawJsonObject<'a>, _> = serde_json::from_str(text);
-        object
+        RawJsonObject::parse(text)
             .map(|object| Self(object.0))
             .map_err(|error| match error.is_data() {
                 true => ApiError::invalid_params(format!("the body {error}")),
