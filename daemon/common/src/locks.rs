@@ -2,8 +2,10 @@
 
 use std::{
     array,
-    hash::{BuildHasher, Hash, RandomState},
+    hash::{BuildHasher, Hash},
 };
+
+use foldhash::fast::RandomState;
 
 /// A fixed set of locks over which keys are spread to reduce contention. The hasher is randomly
 /// seeded, so clients cannot target one stripe.
@@ -17,7 +19,7 @@ pub struct StripedLocks<L, const N: usize> {
 impl<L: Default, const N: usize> Default for StripedLocks<L, N> {
     fn default() -> Self {
         Self {
-            hasher: RandomState::new(),
+            hasher: RandomState::default(),
             stripes: array::from_fn(|_| L::default()),
         }
     }

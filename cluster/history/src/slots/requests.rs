@@ -124,7 +124,7 @@ impl SlotProtocol {
         // Use an id that is unique across boots, as a late response may be meant for an earlier
         // boot.
         let id = self.id_generator.next_id();
-        self.send_or_queue(id, pending);
+        self.send_or_queue(id, Box::new(pending));
     }
 
     pub(super) fn on_request_refused(&mut self, from: NodeId, id: u64) {

@@ -18,6 +18,16 @@ use serde_json::value::RawValue;
 
 use super::{MAX_FIELDS, RawJsonObject};
 
+/// The bytes that decide where a string, an array or an object ends.
+static IS_DELIMITER: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0);
+    while byte < 128 {
+        table[byte as usize] = matches!(byte, b'"' | b'\\' | b'{' | b'}' | b'[' | b']');
+        byte += 1;
+    }
+    table
+};
+
 /// Splits a valid object that has fields, and no escapes in their names.
 pub(super) fn split_object(text: &str) -> Option<RawJsonObject<'_>> {
     let mut fields: Vec<(Cow<'_, str>, &RawValue)> = Vec::new();
@@ -62,18 +72,16 @@ fn value_len(text: &[u8]) -> Option<usize> {
         let ends_scalar = |byte: &u8| matches!(byte, b',' | b'}') || is_whitespace(*byte);
         return text.iter().position(ends_scalar);
     }
-    let (mut rest, mut depth) = (text.iter(), 0_usize);
+    let (mut rest, mut depth, mut is_in_string) = (text.iter(), 0_usize, false);
     loop {
-        match rest.find(|it| matches!(it, b'"' | b'{' | b'}' | b'[' | b']'))? {
+        match rest.find(|it| IS_DELIMITER[usize::from(**it)])? {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = rest.next(),
+            _ if is_in_string => {}
             b'{' | b'[' => depth += 1,
-            b'}' | b']' => depth -= 1,
-            _ => {
-                while *rest.find(|it| matches!(it, b'"' | b'\\'))? == b'\\' {
-                    rest.next();
-                }
-            }
+            _ => depth -= 1,
         }
-        if depth == 0 {
+        if depth == 0 && !is_in_string {
             return Some(text.len() - rest.len());
         }
     }

@@ -28,7 +28,7 @@ impl SlotProtocol {
         self.requests.holds_emits = holds_emits;
     }
 
-    pub(super) fn send_or_queue(&mut self, id: u64, pending: PendingRequest) {
+    pub(super) fn send_or_queue(&mut self, id: u64, pending: Box<PendingRequest>) {
         let is_first = self.requests.waiting_slots.is_empty();
         match self.usable_route(pending.slot, pending.request.class()) {
             Some(route) if is_first && self.has_room(route, 0) => {
@@ -140,7 +140,7 @@ impl SlotProtocol {
         }
     }
 
-    fn send_request(&mut self, request_id: u64, mut pending: PendingRequest, route: Route) {
+    fn send_request(&mut self, request_id: u64, mut pending: Box<PendingRequest>, route: Route) {
         self.forget_outdated_announcement(pending.slot);
         let (context, request) = (&mut self.node_context, pending.request.clone());
         let window = self.requests.windows.entry(route).or_default();

@@ -113,8 +113,9 @@ pub(super) struct SlotQueue {
 /// All unanswered requests of this node.
 #[derive(Clone, Debug, Default)]
 pub(in crate::slots) struct RequestTable {
-    /// By wire id, which increases with the time of submission.
-    pub(super) pending: BTreeMap<u64, PendingRequest>,
+    /// By wire id, which increases with the time of submission. Boxed, since each removal of the
+    /// oldest moves its neighbours.
+    pub(super) pending: BTreeMap<u64, Box<PendingRequest>>,
     pub(super) queues: Vec<SlotQueue>,
     /// Slots that may have queued requests.
     pub(super) waiting_slots: BTreeSet<SlotNo>,
@@ -151,7 +152,7 @@ impl RequestTable {
             || earlier.any(|it| it.waiter != Waiter::Nobody && it.request.retried_room().is_some())
     }
 
-    pub(super) fn insert(&mut self, id: u64, pending: PendingRequest) {
+    pub(super) fn insert(&mut self, id: u64, pending: Box<PendingRequest>) {
         let (queue, class) = (
             &mut self.queues[usize::from(pending.slot)],
             pending.request.class(),
@@ -173,7 +174,7 @@ impl RequestTable {
     }
 
     /// Takes a request out of the table, and out of its queue or window.
-    pub(super) fn remove(&mut self, id: u64) -> Option<PendingRequest> {
+    pub(super) fn remove(&mut self, id: u64) -> Option<Box<PendingRequest>> {
         let pending = self.pending.remove(&id)?;
         let (queue, class) = (
             &mut self.queues[usize::from(pending.slot)],
@@ -203,7 +204,7 @@ impl RequestTable {
     /// Moves a request back to an earlier stage, or drops it if nobody waits for it. After an emit,
     /// the slot sends no other until `probe_at_ms`, and until those in flight have ended.
     pub(super) fn take_back(&mut self, id: u64, mut stage: Stage, probe_at_ms: u64) {
-        let Some(pending) = self.remove(id) else {
+        let Some(mut pending) = self.remove(id) else {
             return;
         };
         if pending.request.class() == RequestClass::Emit {
@@ -212,7 +213,8 @@ impl RequestTable {
             stage = Stage::Queued;
         }
         if pending.waiter != Waiter::Nobody {
-            self.insert(id, PendingRequest { stage, ..pending });
+            pending.stage = stage;
+            self.insert(id, pending);
         }
     }
 
