@@ -1,4 +1,4 @@
-// The page with login of docs/WEBSOCKET_API.md, in headless Chromium.
+// The page with login of docs/examples/login-page.md, in headless Chromium.
 //
 //   node tests/browser/example.mjs URL NAME PASSWORD
 //

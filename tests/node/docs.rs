@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use tidings_tests::node::API_KEY;
 use tidings_tests::{
-    DEFAULT_TIMEOUT, EngineWsClient, NodeBuilder, RawHttpClient, RunningNode, SessionCreds, cases,
+    DEFAULT_TIMEOUT, EngineWsClient, NodeBuilder, RawHttpClient, RunningNode, SessionCreds,
     eventually, port,
 };
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Lines};
@@ -25,7 +25,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 66] = [
+const TESTED_EXAMPLE_NAMES: [&str; 63] = [
     "api-node",
     "api-python",
     "auth-auth0",
@@ -39,8 +39,6 @@ const TESTED_EXAMPLE_NAMES: [&str; 66] = [
     "auth-own-token",
     "auth-permissions",
     "auth-supabase",
-    "backend",
-    "backend-python",
     "ban",
     "board-caddy",
     "chat-nginx",
@@ -87,7 +85,6 @@ const TESTED_EXAMPLE_NAMES: [&str; 66] = [
     "sse-python",
     "sse-settings",
     "subscribe",
-    "subscribe-python",
     "turbo-element",
     "turbo-event",
     "turbo-page",
@@ -164,28 +161,20 @@ async fn concepts_channels_are_valid_config() {
     assert_eq!(response["error"]["code"], "unknown_event");
 }
 
-cases! {
-    javascript_subscribe_example: assert_subscribe_example_output("subscribe"),
-    python_subscribe_example: assert_subscribe_example_output("subscribe-python"),
+async fn start_quick_start_node() -> RunningNode {
+    let tables = find_code_block_or_panic("test", "quick-start-settings").text;
+    NodeBuilder::new().toml_tables(&tables).start().await
 }
 
-async fn assert_subscribe_example_output(name: &str) {
-    let node = NodeBuilder::new().start().await;
-    let mut example = RunningExample::start(name, &node, &node.create_session("alice").await);
-    example.expect_output_up_to_line(1).await;
-    node.api_post("quotes/AAPL", json!({"price": 190.5})).await;
-    node.api_post("users/alice/portfolio", json!({"cash": 1200}))
-        .await;
-    node.report_executed_trade("alice", json!({"orderId": "o-1"}))
-        .await;
-    let failed = json!({"orderId": "o-2", "reason": "insufficient funds"});
-    node.api_post("users/alice/trades/failed", failed).await;
-    example.expect_remaining_lines().await;
+/// Writes the manual's `subscribe.mjs`, which its JavaScript clients import.
+pub(super) fn write_subscribe_module(dir: &Path) {
+    let code = find_code_block_or_panic("test", "subscribe").text;
+    fs::write(dir.join("subscribe.mjs"), code).expect("write to temp dir");
 }
 
 #[tokio::test]
 async fn error_example_distinguishes_transient_from_fatal() {
-    let mut node = NodeBuilder::new().start().await;
+    let mut node = start_quick_start_node().await;
     let session = node.create_session("alice").await;
     let mut example = RunningExample::start("errors", &node, &session);
     example.expect_output_up_to_line(3).await;
@@ -198,7 +187,7 @@ async fn error_example_distinguishes_transient_from_fatal() {
 
 #[tokio::test]
 async fn python_error_example_prints_rejection_reason() {
-    let node = NodeBuilder::new().start().await;
+    let node = start_quick_start_node().await;
     let session = node.create_session("alice").await;
     RunningExample::start("errors-python", &node, &session)
         .expect_remaining_lines()
@@ -207,34 +196,17 @@ async fn python_error_example_prints_rejection_reason() {
 
 #[tokio::test]
 async fn recovery_example_receives_missed_events() {
-    let mut node = NodeBuilder::new().start().await;
+    let mut node = start_quick_start_node().await;
+    let shipped = |id| json!({"room": "orders:alice", "event": "shipped", "data": {"orderId": id}});
     let mut example = RunningExample::start("recovery", &node, &node.create_session("alice").await);
-    example.expect_output_up_to_line(1).await;
-    eventually("alice has subscribed", async || {
-        let room = node.api_get("/api/v1/rooms/trades%3Aalice").await;
-        room["count"] == 1
-    })
-    .await;
-    node.report_executed_trade("alice", json!({"orderId": "o-1"}))
-        .await;
     example.expect_output_up_to_line(2).await;
+    node.api_post("emit", shipped("o-1")).await;
+    example.expect_output_up_to_line(3).await;
     wait_for_websocket_upgrade(&node).await;
     assert!(node.terminate_and_wait().await.success());
     node.start_again().await;
-    node.report_executed_trade("alice", json!({"orderId": "o-2"}))
-        .await;
+    node.api_post("emit", shipped("o-2")).await;
     example.expect_remaining_lines().await;
-}
-
-#[tokio::test]
-async fn backend_examples_print_documented_output() {
-    let node = NodeBuilder::new().start().await;
-    let session = node.create_session("somebody").await;
-    for name in ["backend", "backend-python"] {
-        let mut example = RunningExample::start(name, &node, &session);
-        example.expect_remaining_lines().await;
-        example.expect_successful_exit().await;
-    }
 }
 
 #[tokio::test]
@@ -263,7 +235,7 @@ async fn python_linked_server_example_acks_events() {
 
 #[tokio::test]
 async fn emitter_examples_print_documented_output() {
-    let node = NodeBuilder::new().start().await;
+    let node = start_quick_start_node().await;
     let session = node.create_session("alice").await;
     for name in ["api-node", "api-python", "emitter-node", "emitter-python"] {
         let mut example = RunningExample::start(name, &node, &session);
@@ -406,6 +378,7 @@ impl RunningExample {
         std::os::unix::fs::symlink(own_packages, app.join("node_modules"))
             .expect("write to temp dir");
         fs::write(app.join(file), code.text).expect("write to temp dir");
+        write_subscribe_module(&app);
         let port = env.iter().find(|(name, _)| *name == "PORT");
         let server_args = port.filter(|_| file.ends_with(".php"));
         let server_args =
@@ -416,8 +389,6 @@ impl RunningExample {
             .envs(env.iter().copied())
             .current_dir(app)
             .env("GATEWAY", format!("http://{}", node.public_address()))
-            .env("API", format!("http://{}", node.private_address()))
-            .env("API_KEY", API_KEY)
             .env("TIDINGS_URL", format!("http://{}", node.private_address()))
             .env("TIDINGS_API_KEY", API_KEY)
             .env("SESSION_ID", &session.session_id)

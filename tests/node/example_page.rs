@@ -1,5 +1,5 @@
-//! Runs the login page example from `docs/WEBSOCKET_API.md` in a browser, served from a separate
-//! origin.
+//! Runs the login page example from `docs/examples/login-page.md` in a browser, served from a
+//! separate origin.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -9,7 +9,7 @@ use serde_json::json;
 use tidings_tests::process::Process;
 use tidings_tests::{ClientScript, NodeBuilder, port};
 
-use super::docs::{find_code_block_or_panic, repo_root};
+use super::docs::{find_code_block_or_panic, repo_root, write_subscribe_module};
 use super::migration_guide::{BROWSER_TIMEOUT, wait_until_port_listens};
 
 #[tokio::test]
@@ -25,6 +25,7 @@ async fn example_page_logs_in_and_recovers_after_crash() {
     let page = find_code_block_or_panic("test", "page").text;
     let page = page.replace("http://127.0.0.1:8080", &node.public_url());
     fs::write(dir.path().join("index.html"), page).expect("write to temp dir");
+    write_subscribe_module(dir.path());
     let packages = repo_root().join("tests/node_modules");
     symlink(packages, dir.path().join("node_modules")).expect("create symlink");
     let mut command = Command::new("python3");

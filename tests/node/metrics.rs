@@ -37,7 +37,7 @@ const METRICS_PAGE_HEADER: &str = "\
 
 A node serves these metrics at `/metrics` on its private listener, and the trader on its own port.
 Most metrics of an unused feature are absent. [Operations](operations.md#metrics) covers alerts.
-Other pages explain the reasons for [bad health](http-api.md#health-reasons) and
+Other pages explain the reasons for [bad health](operations.md#health-reasons) and
 [failed recoveries](trouble.md#a-client-does-not-recover), and the labels of [memory](memory.md).
 ";
 

@@ -4,7 +4,7 @@
 //! A command block has `run=NAME` after its language and replaces `@NAME` in the page's script
 //! below. A block that no test can run has `needs=WHAT` instead.
 
-use super::docs::{CodeBlock, find_code_block_or_panic, read_code_blocks};
+use super::docs::{CodeBlock, find_code_block_or_panic, read_code_blocks, write_subscribe_module};
 use super::readme::ShellSandbox;
 
 /// Shell prelude that provides the user and directories of the installed package. It answers
@@ -100,7 +100,7 @@ END
 @output
 END
         "#;
-    websocket_api_page_commands: "docs/WEBSOCKET_API.md",
+    login_page_commands: "docs/examples/login-page.md",
         r#"
         { @serve
         } &
@@ -331,7 +331,9 @@ fn run_doc_page_script(page: &str, script: &str) {
         expanded += &substitute_placeholders(&block.text);
         remaining = after.to_owned();
     }
-    let output = ShellSandbox::new().run_script(&(expanded + &remaining));
+    let sandbox = ShellSandbox::new();
+    write_subscribe_module(sandbox.home_path());
+    let output = sandbox.run_script(&(expanded + &remaining));
     assert!(!output.contains("\"error\""), "{output}");
 }
 

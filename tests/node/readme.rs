@@ -181,7 +181,7 @@ impl ShellSandbox {
         sandbox
     }
 
-    fn home_path(&self) -> &Path {
+    pub(super) fn home_path(&self) -> &Path {
         self.0.path()
     }
 

@@ -1,4 +1,4 @@
-// The node's numbered requests, as docs/WEBSOCKET_API.md describes them.
+// The node's numbered requests, as docs/client-libraries.md describes them.
 import type { Socket } from "socket.io-client";
 import type { Ack, ClientError } from "./types.js";
 

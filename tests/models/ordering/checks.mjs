@@ -4,10 +4,10 @@
 // A violation has a `kind`, by which the report groups it, and a `detail`.
 import { BACKEND_NODE, classOf, keyOf } from "./program.mjs";
 
-/** How long a live event waits for a recoverable one: "Ordering" in docs/http-api.md. */
+/** How long a live event waits for a recoverable one: "When events change places" in docs/edge-cases.md. */
 const STORE_WAIT_MS = 1000;
 const PEER_WAIT_MS = 50;
-/** How long a sender is behind before its appends pass its live events: "When events change places" in docs/guarantees.md. */
+/** How long a sender is behind before its appends pass its live events: "A sender that falls behind" in docs/edge-cases.md. */
 const EARLY_APPEND_MS = 250;
 
 /** Returns what the client must still receive, although no removal sets a deadline for it. */

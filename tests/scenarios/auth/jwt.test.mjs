@@ -34,6 +34,7 @@ check("the manual's ten lines give member-only rooms, and its client gets their 
   const app = `const tokens = ${JSON.stringify(tokens)};
     export const NODE = "${node.url}", getToken = async () => tokens.shift();`;
   const files = { "app.js": app, "client.js": docExample("auth.md", "auth-client"), "package.json": '{"type": "module"}' };
+  files["subscribe.mjs"] = docExample("WEBSOCKET_API.md", "subscribe");
   for (const [name, content] of Object.entries(files)) writeFileSync(join(node.home, name), content);
   symlinkSync(fileURLToPath(new URL("../../node_modules", import.meta.url)), join(node.home, "node_modules"));
   const client = spawnChild("node", ["client.js"], { cwd: node.home, stdio: ["ignore", "pipe", "inherit"] });

@@ -114,7 +114,7 @@ for (const [name, { source, alg = "RS256", jwk, claims, foreign, role }] of Obje
     const channel = `[channels.staff]\nrooms = ["staff"]\nrequire = { "${role[0]}" = "${role[1]}" }\n`;
     // With this address, the node contacts no provider.
     const env = { TIDINGS_AUTH__JWT__JWKS_URL: `${issuer.url}/keys` };
-    const node = await startNode(defer, docExample("auth.md", `auth-${name}`) + channel, { env });
+    const node = await startNode(defer, docExample("frameworks.md", `auth-${name}`) + channel, { env });
     const sign = (changes) => key.sign({ ...claims, exp: nowSeconds() + 600, ...changes }, { typ: "JWT" });
     const socket = await connectClient(node, await sign());
     assert.equal(await userOf(node, socket), claims.oid ?? claims.sub);

@@ -69,7 +69,7 @@ const config = `
 const nodes = await startCluster(atExit, 3, config);
 const balancer = await startBalancer(nodes[2]);
 site.script = await bundle(
-  `${docExample("auth.md", "auth-client")}
+  `${docExample("auth.md", "auth-client").replace(/import .*subscribe.mjs";/, () => docExample("WEBSOCKET_API.md", "subscribe"))}
   window.recoveries = [];
   socket.on("connect", () => recoveries.push(socket.recovered));`,
   `export const NODE = "${balancer.url}";

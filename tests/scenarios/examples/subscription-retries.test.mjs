@@ -7,6 +7,7 @@ import { createServer } from "node:http";
 import { Server } from "socket.io";
 import { io } from "socket.io-client";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
+import { docExample } from "../../clients/lib/manual.mjs";
 import { spawnChild } from "../../clients/lib/node.mjs";
 import { findTool } from "../../clients/lib/tools.mjs";
 
@@ -14,6 +15,7 @@ import { findTool } from "../../clients/lib/tools.mjs";
 
 const ROOT = new URL("../../../", import.meta.url);
 const AsyncFunction = (async () => {}).constructor;
+const { keepSubscribed } = await import(`data:text/javascript,${encodeURIComponent(docExample("WEBSOCKET_API.md", "subscribe"))}`);
 const ERRORS = [
   { code: "unavailable", message: "try later" },
   { code: "rate_limited", message: "too many events", retryAfter: 1 },
@@ -31,12 +33,13 @@ async function runJavaScript(defer, code, url) {
     },
     ...Object.fromEntries(elements),
     NODE: url,
+    keepSubscribed,
     addEventListener: ignore,
     console: { log: ignore, error: ignore, clear: ignore },
     fetch: async () => new Response("a token"),
     localStorage: {},
   };
-  const script = code.match(/<script>([^]*)<\/script>/)?.[1] ?? code.replaceAll(/^import .*/gm, "");
+  const script = (code.match(/<script type="module">([^]*)<\/script>/)?.[1] ?? code).replaceAll(/^ *import .*/gm, "");
   await new AsyncFunction(...Object.keys(scope), `{${script}}`)(...Object.values(scope));
 }
 
@@ -69,11 +72,12 @@ async function assertRetries(defer, language, code) {
 }
 
 const manual = readdirSync(new URL("docs", ROOT)).filter((name) => name.endsWith(".md"));
-for (const page of ["README.md", "docs/examples/README.md", ...manual.map((name) => `docs/${name}`)]) {
+for (const page of ["README.md", "docs/examples/README.md", "docs/examples/login-page.md", ...manual.map((name) => `docs/${name}`)]) {
   const blocks = readFileSync(new URL(page, ROOT), "utf8").matchAll(/^```(\w+) ?(.*)\n([^]*?)^```/gm);
   for (const [, language, name, code] of blocks) {
-    // The subscriptions of `errors` are invalid on purpose.
-    const when = /\.(emit|emitWithAck|call)\(f?["'`]subscribe:/.test(code) && name !== "test=errors";
+    // The subscriptions of `errors` are invalid on purpose, and `subscribe` only defines `keepSubscribed`.
+    const subscribes = /\.(emit|emitWithAck|call)\(f?["'`]subscribe:|keepSubscribed\(/.test(code);
+    const when = subscribes && !["test=errors", "test=subscribe"].includes(name);
     check(`${page}, ${name}`, (defer) => assertRetries(defer, language, code), { when });
   }
 }
