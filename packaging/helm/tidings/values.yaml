@@ -1,7 +1,8 @@
 # docs/kubernetes.md explains how to install, scale and upgrade.
 
 image:
-  # No image is published. Build packaging/Containerfile and push it to your registry.
+  # A release's chart names its image here. With a checkout, build packaging/Containerfile and push
+  # it to your registry.
   repository: tidings
   # Defaults to the chart's appVersion.
   tag: ""
