@@ -206,7 +206,7 @@ fn alerts_and_dashboard_use_only_existing_metrics() {
     for file in [rules, dashboard] {
         let text = read_repo_file(file);
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let words = words.filter(|it| it.starts_with("tidings_"));
+        let words = words.filter(|it| it.starts_with("tidings_") || it.starts_with("process_"));
         let parts = ["_bucket", "_count"];
         let families = words.map(|it| parts.iter().fold(it, |it, part| it.trim_end_matches(part)));
         let named: BTreeSet<&str> = families.collect();
@@ -215,6 +215,30 @@ fn alerts_and_dashboard_use_only_existing_metrics() {
         assert!(unknown.is_empty(), "{file} names {unknown:?}");
     }
     run_promtool(["check", "rules"], rules);
+}
+
+#[test]
+fn dashboard_starts_with_health_and_shows_resources_and_recoveries() {
+    let dashboard = read_repo_file("packaging/grafana/tidings.json");
+    let dashboard: Value = serde_json::from_str(&dashboard).expect("valid JSON");
+    let panels = dashboard["panels"].as_array().expect("a list of panels");
+    let find_panel = |metric: &str| {
+        let mut panels = panels.iter();
+        let panel = panels.find(|it| it["targets"].to_string().contains(metric));
+        panel.unwrap_or_else(|| panic!("no panel shows {metric}"))
+    };
+    let health = &find_panel("tidings_health_reason")["gridPos"];
+    assert!(health["x"] == 0 && health["y"] == 0, "health at {health}");
+    for metric in [
+        "process_cpu_seconds_total",
+        "process_resident_memory_bytes",
+        "tidings_memory_bytes",
+        "tidings_memory_limit_bytes",
+        "tidings_memory_shed_total",
+        "tidings_recoveries_total",
+    ] {
+        find_panel(metric);
+    }
 }
 
 #[test]
