@@ -60,6 +60,17 @@ async function main(page) {
     await page.locator('.sparkline path[d*="L"]').first().waitFor({ state: 'attached' });
   });
 
+  await step('the figures say which node they cover', async () => {
+    await page.getByText('These figures are for node north. Only the table of nodes covers the whole cluster.').waitFor();
+    for (const id of ['latency', 'errors', 'limits', 'health', 'closes']) {
+      await page.locator(`#${id}`).getByRole('heading', { name: 'this node' }).waitFor();
+    }
+    await pretend(page, '**/overview', (it) => (it.cluster.clustered = false));
+    await page.getByText('These figures are for node north.', { exact: true }).waitFor();
+    await page.unroute('**/overview');
+    await page.getByText('Only the table of nodes').waitFor();
+  });
+
   await step('all nodes and their links are shown', async () => {
     await page.locator('#nodes tbody tr').nth(1).getByText('linked', { exact: true }).waitFor();
     await page.locator('#nodes tbody tr').nth(1).getByText(/\d ms/).waitFor();
@@ -111,6 +122,7 @@ async function main(page) {
     const account = page.getByRole('row', { name: /^ann ann alpaca, paper ok/ });
     await account.getByText('not yet').first().waitFor();
     await page.getByText('Brokers answered').waitFor();
+    await page.getByText('Only traders that report to this node are shown.').waitFor();
     await pictures(page, 'orders');
     const late = ({ executors: [trader] }) => (trader.atMs -= 180_000);
     await pretend(page, '**/executors', late);

@@ -24,8 +24,8 @@ export class OrdersView {
     const shown = JSON.stringify(all.map(({ name, report, silent }) => [name, report, silent]));
     if (shown === this.#shown) return;
     this.#shown = shown;
-    const none = make('p', { className: 'quiet' }, 'No trader reports to this node.');
-    replace(this.element, ...(all.length ? all.map((it) => executor(it, this.refresh)) : [none]));
+    const scope = all.length ? 'Only traders that report to this node are shown.' : 'No trader reports to this node.';
+    replace(this.element, make('p', { className: 'quiet' }, scope), ...all.map((it) => executor(it, this.refresh)));
   };
 }
 

@@ -41,6 +41,7 @@ export class OverviewView {
     });
     const part = (name) => (this.#parts[name] = make('div', { id: name }));
     this.element.append(
+      part('scope'),
       make('dl', { className: 'tiles' }, ...tiles),
       part('nodes'), part('backends'), part('latency'),
       make('div', { className: 'columns' }, part('errors'), part('limits'), part('health'), part('closes')));
@@ -55,6 +56,7 @@ export class OverviewView {
       tile.line.show(history.series[name], SLOTS);
     }
     const { node, now, cluster, storage, memory, recovery, mongodb } = overview;
+    this.#put('scope', scope, { name: node.name, clustered: cluster.clustered });
     this.#put('nodes', nodes, { node, now, cluster });
     this.#parts.backends.hidden = !overview.backends;
     if (overview.backends) this.#put('backends', backends, overview.backends);
@@ -85,11 +87,16 @@ export class OverviewView {
       return bound === Infinity ? `more than ${milliseconds(buckets.at(-2)?.[0] * 1000)}` : milliseconds(bound * 1000);
     };
     const shares = [[0.5, '50 % within'], [0.99, '99 % within'], [1, 'All within']];
-    replace(part, card('Emit-to-write latency',
+    replace(part, card('Emit-to-write latency on this node',
       facts(shares.map(([share, name]) => [name, below(share) ?? 'nothing was written']))));
     part.hidden = false;
     this.#buckets = buckets;
   };
+}
+
+function scope({ name, clustered }) {
+  const exception = clustered ? ' Only the table of nodes covers the whole cluster.' : '';
+  return make('p', {}, `These figures are for node ${name}.${exception}`);
 }
 
 function nodes({ node, now, cluster }) {
@@ -125,7 +132,7 @@ function nodes({ node, now, cluster }) {
 const known = (value, format) => (value === undefined ? null : format(value));
 
 function backends({ linked, clientsWaiting }) {
-  const title = 'Linked Socket.IO servers';
+  const title = 'Socket.IO servers linked to this node';
   const waiting = clientsWaiting
     ? make('p', { className: 'notice' }, `${count(clientsWaiting)} clients are waiting for a server.`)
     : null;
@@ -141,7 +148,7 @@ function backends({ linked, clientsWaiting }) {
 
 function errors(totals) {
   const rows = Object.entries(ERRORS).map(([name, title]) => ({ title, value: totals[name] }));
-  return card('Errors since the start', table('Errors', [
+  return card('Errors since this node started', table('Errors', [
     { title: 'Error', show: ({ title }) => title },
     { title: 'Count', number: true, show: ({ value }) => count(value) },
   ], rows));
@@ -152,7 +159,7 @@ function limits(all) {
     if (limit === 0) return 'off';
     return key === 'limits.outbox' ? bytes(limit) : count(limit);
   };
-  return card('Limits', table('Limits', [
+  return card('Limits on this node', table('Limits', [
     { title: 'Setting', wide: true, show: ({ key }) => make('code', {}, key) },
     { title: 'Limit', number: true, show: value },
     { title: 'Times hit', number: true, show: ({ held }) => count(held) },
@@ -179,13 +186,14 @@ function health({ node, now, storage, memory, recovery, mongodb, cluster }) {
     pairs.push(['Emits to peers', count(cluster.totals.forwarded)], ['Emits from peers', count(cluster.totals.received)],
       ['Dropped for peers', count(cluster.totals.dropped)]);
   }
-  return card('Health', facts(pairs));
+  return card('Health of this node', facts(pairs));
 }
 
 function closes(all) {
   const rows = Object.entries(all).filter(([, value]) => value > 0).sort(([, one], [, other]) => other - one);
-  if (!rows.length) return card('Closed connections', make('p', { className: 'quiet' }, 'None since the start.'));
-  return card('Closed connections', table('Closed connections', [
+  const title = 'Closed connections on this node';
+  if (!rows.length) return card(title, make('p', { className: 'quiet' }, 'None since the start.'));
+  return card(title, table('Closed connections', [
     { title: 'Reason', show: ([name]) => words(name) },
     { title: 'Count', number: true, show: ([, value]) => count(value) },
   ], rows));
