@@ -18,7 +18,7 @@ if (!screenshots) {
 }
 
 const WIDE = { width: 1280, height: 900 };
-const NARROW = { width: 360, height: 780 };
+const NARROW = { width: 320, height: 780 };
 const HISTOGRAM = 'tidings_emit_write_seconds';
 const outside = []; // What was asked of anybody but the node.
 let looks = 0;
@@ -128,6 +128,22 @@ async function main(page) {
     await pretend(page, '**/executors', late);
     await page.getByText('silent for 3 min').waitFor();
     await page.unroute('**/executors');
+  });
+
+  await step('long warnings fit on a phone', async () => {
+    await pretend(page, '**/executors', ({ executors: [trader] }) => {
+      trader.report.accounts[0].loginEnds = '2020-12-24T12:00:00Z';
+    });
+    await page.getByText('expired').waitFor();
+    await pictures(page, 'expired');
+    await page.unroute('**/executors');
+    await pretend(page, '**/overview', (it) => (it.cluster.peers[0].alive = false));
+    await page.getByRole('link', { name: 'Users' }).click();
+    await find(page, 'nobody');
+    await page.getByText('not connected on the nodes that answered').waitFor();
+    await pictures(page, 'incomplete');
+    await page.unroute('**/overview');
+    await page.getByRole('link', { name: 'Orders' }).click();
   });
 
   await step('an account is left: first its orders, then its positions', async () => {
