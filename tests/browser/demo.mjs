@@ -102,6 +102,16 @@ async function main(page) {
 
   await step('nothing sticks out, light, dark or on a phone', () => screenshotsOf(page));
 
+  await step('the longest symbol fits too', async () => {
+    const symbol = 'W'.repeat(32);
+    await watch(page, symbol);
+    await priceOf(page, symbol).waitFor();
+    await watch(page, symbol);
+    await page.locator('#watch-error', { hasText: symbol }).waitFor();
+    await screenshotsOf(page, 'long-symbol-');
+    await page.getByRole('button', { name: `Stop watching ${symbol}` }).click();
+  });
+
   await step('a reload stays logged in', async () => {
     await page.reload();
     await state(page, ['live']);
@@ -222,19 +232,23 @@ async function portfolioAddsUp(page) {
 
 // -- the frame
 
-async function screenshotsOf(page) {
+async function screenshotsOf(page, prefix = '') {
   const looks = [
     ['light', { width: 1280, height: 900 }],
     ['dark', { width: 1280, height: 900 }],
     ['light', { width: 390, height: 844 }],
+    ['light', { width: 320, height: 568 }],
   ];
   for (const [colorScheme, size] of looks) {
     await page.emulateMedia({ colorScheme });
     await page.setViewportSize(size);
-    const name = `${colorScheme}-${size.width}.png`;
+    const name = `${prefix}${colorScheme}-${size.width}.png`;
     await page.screenshot({ path: join(screenshots, name), fullPage: size.width < 500 });
     const overflow = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
     if (overflow > 0) throw new Error(`${name}: ${overflow} px stick out to the right`);
+    const overflowing = await page.locator('.card').evaluateAll((cards) =>
+      cards.filter((card) => card.scrollWidth > card.clientWidth).map((card) => card.className));
+    if (overflowing.length) throw new Error(`${name}: content sticks out of ${overflowing.join(', ')}`);
   }
   await page.emulateMedia({ colorScheme: 'light' });
   await page.setViewportSize(looks[0][1]);
