@@ -56,6 +56,19 @@ fn linked_server_authenticates_in_backend_mode_or_without_namespaces() {
 }
 
 #[test]
+fn ipv4_mapped_proxies_are_read_as_ipv4() {
+    for (written, read) in [
+        ("::ffff:127.0.0.1", "127.0.0.1/32"),
+        ("[::ffff:10.1.2.3]/104", "10.0.0.0/8"),
+        ("::ffff:0:0/96", "0.0.0.0/0"),
+        ("2001:db8::/96", "2001:db8::/96"),
+    ] {
+        let config = load_config(&format!("http.trusted_proxies = ['{written}']"), &[]).unwrap();
+        assert_eq!(config.http.trusted_proxies[0].to_string(), read);
+    }
+}
+
+#[test]
 fn file_overrides_defaults() {
     let config = load_config(
         r#"

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 use tidings_cluster::address::HostPort;
 use toml::Value;
 
@@ -187,6 +187,16 @@ fn parse_ip_network(text: &str) -> Option<IpNet> {
     network
         .map(|network| network.trunc())
         .or_else(|| Some(IpNet::from(text.parse::<std::net::IpAddr>().ok()?)))
+        .map(|network| unmap_ipv4_network(network).map_or(network, IpNet::V4))
+}
+
+/// Converts a network such as `::ffff:10.0.0.0/104`, since peers' addresses are compared as IPv4.
+fn unmap_ipv4_network(network: IpNet) -> Option<Ipv4Net> {
+    let IpNet::V6(network) = network else {
+        return None;
+    };
+    let prefix_len = network.prefix_len().checked_sub(96)?;
+    Ipv4Net::new(network.addr().to_ipv4_mapped()?, prefix_len).ok()
 }
 
 fn parse_transports(raw: RawSetting<'_>) -> Result<EnabledTransports, InvalidValue> {
