@@ -462,10 +462,12 @@ impl From<IpAddr> for IpPrefix {
     fn from(ip: IpAddr) -> Self {
         match ip.to_canonical() {
             IpAddr::V4(ip) => Self::V4(ip.octets()),
-            IpAddr::V6(ip) => {
-                let [a, b, c, d, e, f, g, h, ..] = ip.octets();
-                Self::V6([a, b, c, d, e, f, g, h])
-            }
+            IpAddr::V6(ip) => match ip.octets() {
+                // A NAT64 gateway puts all IPv4 clients into one /96: `64:ff9b::` (RFC 6052), or one
+                // in `64:ff9b:1::/48` (RFC 8215).
+                [0, 0x64, 0xff, 0x9b, 0, 0 | 1, _, _, 0, 0, 0, 0, ipv4 @ ..] => Self::V4(ipv4),
+                [prefix @ .., _, _, _, _, _, _, _, _] => Self::V6(prefix),
+            },
         }
     }
 }

@@ -126,6 +126,17 @@ fn counts_per_ipv4_address_and_ipv6_prefix() {
 }
 
 #[test]
+fn nat64_clients_count_by_their_ipv4_address() {
+    let limits = RateLimiter::new(test_limit_rules());
+    let rejected = |ip, count| count_rejected_handshakes(&limits, ip, count);
+    assert_eq!(rejected("64:ff9b::192.0.2.1", 3), 0);
+    assert_eq!(rejected("64:ff9b::192.0.2.2", 3), 0);
+    assert_eq!(rejected("64:ff9b:1:fffe::192.0.2.3", 3), 0);
+    assert_eq!(rejected("64:ff9b:1:fffe::192.0.2.4", 3), 0);
+    assert_eq!(rejected("192.0.2.1", 1), 1);
+}
+
+#[test]
 fn refunded_handshake_is_not_counted() {
     let limits = RateLimiter::new(test_limit_rules());
     for _ in 0..50 {
