@@ -160,6 +160,19 @@ check("a key that is replaced under the same id is fetched, and no token is reje
   assert.equal(issuer.fetches, 3);
 });
 
+// Java's BigInteger.toByteArray() drops leading zeros and adds a sign byte. Keycloak has published the first.
+check("a coordinate without its leading zero, or with an extra one, is accepted", async (defer) => {
+  const { issuer, login } = await startWithIssuer(defer, 'jwks_cooldown = "200ms"');
+  const bytes = (coordinate) => Buffer.from(coordinate, "base64url");
+  let key;
+  do key = createKey("ES256", "short");
+  while (bytes(key.jwk.x)[0] !== 0);
+  const x = bytes(key.jwk.x).subarray(1).toString("base64url");
+  const y = Buffer.concat([Buffer.of(0), bytes(key.jwk.y)]).toString("base64url");
+  issuer.keys = [{ ...key.jwk, x, y }];
+  await until("the key works", async () => (await login(key)) === "ann");
+});
+
 check("a withdrawn key is forgotten in the background", async (defer) => {
   const { first, second, issuer, login } = await startWithIssuer(defer, 'jwks_refresh = "200ms"');
   assert.equal(await login(first), "ann");

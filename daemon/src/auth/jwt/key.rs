@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{
     Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind,
     jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyOperations, PublicKeyUse},
@@ -109,7 +110,8 @@ impl VerificationKey {
     }
 }
 
-/// Rewrites what some issuers publish and `Jwk` rejects: a numeric id, and ordinary base64.
+/// Rewrites what some issuers publish against the standard: a numeric id, ordinary base64, and
+/// coordinates of the wrong length.
 fn normalize_jwk(jwk: &Value) -> Option<Value> {
     let mut members = jwk.as_object()?.clone();
     members.remove("alg");
@@ -124,7 +126,25 @@ fn normalize_jwk(jwk: &Value) -> Option<Value> {
             _ => continue,
         };
     }
+    let coordinate_bytes = match members.get("crv").and_then(Value::as_str) {
+        Some("P-256") => 32,
+        Some("P-384") => 48,
+        _ => return Some(members.into()),
+    };
+    for name in ["x", "y"] {
+        let value = members.get_mut(name)?;
+        *value = pad_coordinate(value.as_str()?, coordinate_bytes)?.into();
+    }
     Some(members.into())
+}
+
+/// Gives a coordinate its curve's length (RFC 7518, 6.2.1.2). An issuer that encodes it as an
+/// integer drops its leading zeros, or adds one as a sign.
+fn pad_coordinate(encoded: &str, length: usize) -> Option<String> {
+    let decoded = URL_SAFE_NO_PAD.decode(encoded).ok()?;
+    let digits = strip_leading_zeros(&decoded);
+    let zeros = vec![0; length.checked_sub(digits.len())?];
+    Some(URL_SAFE_NO_PAD.encode([&zeros, digits].concat()))
 }
 
 /// A key and all algorithms that suit it.
