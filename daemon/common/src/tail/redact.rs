@@ -1,6 +1,7 @@
 //! PURE: removes credentials that an application has put into names and payloads. Those of
 //! handshakes and logins are never recorded.
 
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::Value;
 
 use super::Line;
@@ -27,11 +28,11 @@ const SECRET_NAME_PARTS: [&str; 13] = [
 /// Names that are secret only as a whole.
 const SECRET_NAMES: [&str; 6] = ["auth", "sid", "connectsid", "pid", "pass", "pwd"];
 
-/// The beginnings of a JWT and of an API key.
-const SECRET_PREFIXES: [&str; 2] = ["eyJ", "tk_"];
-
-/// Length below which a word with such a beginning is an ordinary name.
+/// Length below which a JWT, or the secret part of an API key, is taken for an ordinary name.
 const MIN_SECRET_BYTES: usize = 16;
+
+/// Length of the id in an API key.
+const KEY_ID_BYTES: usize = 10;
 
 pub(super) fn redact_line(line: &mut Line) {
     for text in line.texts_mut() {
@@ -81,14 +82,80 @@ fn redact_text(text: &str) -> String {
     let mut follows_label = false;
     for piece in text.split_inclusive(is_separator) {
         let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
-        let has_secret = |prefix: &&str| {
-            word.find(prefix)
-                .is_some_and(|at| word.len() - at >= MIN_SECRET_BYTES)
-        };
-        let is_secret = follows_label || SECRET_PREFIXES.iter().any(has_secret);
+        let is_secret = follows_label || contains_jwt(word) || contains_api_key(word);
         redacted.extend([if is_secret { PLACEHOLDER } else { word }, separator]);
         follows_label =
             piece.eq_ignore_ascii_case("bearer ") || (separator == "=" && is_secret_name(word));
     }
     redacted
+}
+
+/// Returns whether `word` contains base64 that decodes to the start of a JSON object. A name such as
+/// `surveyJobs` has the same first letters, but does not decode to text.
+fn contains_jwt(word: &str) -> bool {
+    word.match_indices("eyJ").any(|(at, _)| {
+        let Some(start) = word[at..].get(..MIN_SECRET_BYTES) else {
+            return false;
+        };
+        let start = start.replace('+', "-").replace('/', "_");
+        let length = start.find(['.', '%']).unwrap_or(start.len()) / 4 * 4;
+        let decoded = URL_SAFE_NO_PAD.decode(&start[..length]).unwrap_or_default();
+        let text = String::from_utf8_lossy(&decoded);
+        // The last character may be cut off.
+        let text = text
+            .strip_suffix(char::REPLACEMENT_CHARACTER)
+            .unwrap_or(&text);
+        decoded.len() > 3 && !text.contains(char::REPLACEMENT_CHARACTER)
+    })
+}
+
+/// Returns whether `word` contains `tk_<id>_<secret>`.
+fn contains_api_key(word: &str) -> bool {
+    word.match_indices("tk_").any(|(at, _)| {
+        let parts = word[at..].split(|it: char| !it.is_ascii_alphanumeric());
+        let mut lengths = parts.skip(1).map(str::len);
+        lengths.next() == Some(KEY_ID_BYTES) && lengths.next() >= Some(MIN_SECRET_BYTES)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn names_that_resemble_secrets_are_shown() {
+        for name in [
+            "repo:gtk_widgets_and_more",
+            "gtk_components_library",
+            "tk_widgets_and_more_of_them",
+            "surveyJobsCompletedToday",
+            "surveyJobs.completed.today",
+            "honeyJar_collection_2024",
+        ] {
+            assert_eq!(redact_text(name), name);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn jwt_is_hidden_anywhere_in_a_word(before in "[a-z0-9_%.]{0,8}", field in r"\pL\PC{0,9}") {
+            let header = serde_json::json!({ format!("a{field}"): 1 }).to_string();
+            let header = URL_SAFE_NO_PAD.encode(header);
+            prop_assert_eq!(redact_text(&format!("{before}{header}.e30.c2lnbmF0dXJl")), "***");
+        }
+
+        #[test]
+        fn api_key_is_hidden_anywhere_in_a_word(
+            key in "[a-z0-9_%.]{0,8}tk_[0-9A-Za-z]{10}_[0-9A-Za-z]{32}[a-z_.]{0,8}",
+        ) {
+            prop_assert_eq!(redact_text(&key), "***");
+        }
+
+        #[test]
+        fn any_text_is_accepted(text in r"(eyJ|tk_|[a-z.%]{1,9}|\PC){0,12}") {
+            prop_assert_eq!(redact_text(&text).is_empty(), text.is_empty());
+        }
+    }
 }
