@@ -102,32 +102,47 @@ impl AccountOwners {
         number: &str,
     ) -> Result<Option<String>, OwnershipError> {
         let mut owners = self.owners_by_name.lock();
-        let bound = owners.get(name).and_then(|it| it.bound_number.as_deref());
-        let is_entitled = [bound, account.broker_account_number.as_deref()].contains(&Some(number));
-        let mut warning = None;
-        for (other_name, other) in owners
-            .iter()
-            .filter(|(_, it)| it.user != account.gateway_user)
-        {
-            let is_holder = other.has_account(account, number);
-            match &other.settings {
-                _ if is_holder && !is_entitled => return Err(OwnershipError::OwnedByOtherUser),
-                Some(other) if !is_entitled && is_same_login(account, other) => {
-                    return Err(OwnershipError::SharedLogin);
-                }
-                Some(_) if is_holder => {
-                    warning = Some(format!(
-                        "broker account {number} is shared with another user's account {other_name}"
-                    ));
-                }
-                _ => {}
-            }
-        }
+        let warning = check_claim(&owners, name, account, number)?;
         if let Some(owner) = owners.get_mut(name) {
             owner.bound_number.get_or_insert_with(|| number.to_owned());
         }
         Ok(warning)
     }
+
+    /// Returns whether other users' accounts leave this account free to claim `number`.
+    pub(crate) fn may_claim(&self, name: &str, account: &AccountSettings, number: &str) -> bool {
+        check_claim(&self.owners_by_name.lock(), name, account, number).is_ok()
+    }
+}
+
+fn check_claim(
+    owners: &BTreeMap<String, Owner>,
+    name: &str,
+    account: &AccountSettings,
+    number: &str,
+) -> Result<Option<String>, OwnershipError> {
+    let bound = owners.get(name).and_then(|it| it.bound_number.as_deref());
+    let is_entitled = [bound, account.broker_account_number.as_deref()].contains(&Some(number));
+    let mut warning = None;
+    for (other_name, other) in owners
+        .iter()
+        .filter(|(_, it)| it.user != account.gateway_user)
+    {
+        let is_holder = other.has_account(account, number);
+        match &other.settings {
+            _ if is_holder && !is_entitled => return Err(OwnershipError::OwnedByOtherUser),
+            Some(other) if !is_entitled && is_same_login(account, other) => {
+                return Err(OwnershipError::SharedLogin);
+            }
+            Some(_) if is_holder => {
+                warning = Some(format!(
+                    "broker account {number} is shared with another user's account {other_name}"
+                ));
+            }
+            _ => {}
+        }
+    }
+    Ok(warning)
 }
 
 impl Owner {

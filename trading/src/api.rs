@@ -46,7 +46,7 @@ use strict::{parse_body, reject_unused_query_or_body};
 pub(crate) struct Api {
     pub(crate) api_keys: ApiKeys,
     /// Secret with which the gateway signs hook requests.
-    pub(crate) hook_secret: Option<Secret>,
+    pub(crate) hook_secrets: Vec<Secret>,
     pub(crate) oauth_flow: Arc<OAuthFlow>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) discord: Arc<DiscordChannels>,

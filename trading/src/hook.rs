@@ -80,12 +80,13 @@ impl Api {
     /// Verifies the signature, handles each event, and returns an acknowledgement or refusal for
     /// each.
     pub(crate) async fn handle_hook(&self, request: &HttpRequest) -> ApiResult {
-        let secret = self
-            .hook_secret
-            .as_ref()
-            .ok_or_else(|| not_found_error("hook_secret"))?;
+        if self.hook_secrets.is_empty() {
+            return Err(not_found_error("hook_secret"));
+        }
         let signature = request.header("tidings-signature").unwrap_or_default();
-        if !verify_signature(secret.expose(), signature, request.body(), now_ms() / 1_000) {
+        let (body, now) = (request.body(), now_ms() / 1_000);
+        let mut secrets = self.hook_secrets.iter();
+        if !secrets.any(|secret| verify_signature(secret.expose(), signature, body, now)) {
             let message = "the signature does not match hook_secret, or has expired".to_owned();
             return Err((StatusCode::UNAUTHORIZED, "unauthorized", message));
         }

@@ -94,6 +94,8 @@ struct SettingsFile {
     api_keys: BTreeMap<String, ScopedKeyFileSection>,
     hook_secret: Option<SecretSource>,
     hook_secret_file: Option<PathBuf>,
+    previous_hook_secret: Option<SecretSource>,
+    previous_hook_secret_file: Option<PathBuf>,
     token_key: Option<SecretSource>,
     token_key_file: Option<PathBuf>,
     discord_url: Option<SecretSource>,
@@ -120,9 +122,9 @@ pub(crate) struct Settings {
     pub(crate) data_dir: PathBuf,
     /// API keys accepted by the trader.
     pub(crate) api_keys: ApiKeys,
-    /// Secret for verifying the gateway's hook requests. Setting it lets users' clients place
-    /// orders.
-    pub(crate) hook_secret: Option<Secret>,
+    /// Secrets for verifying the gateway's hook requests: the current one, and during a rotation the
+    /// previous one. With one, users' clients can place orders.
+    pub(crate) hook_secrets: Vec<Secret>,
     /// Key that encrypts broker logins and the accounts added through the API.
     pub(crate) token_encryption_key: Option<Secret>,
     /// Discord webhook for operator notifications.
@@ -175,6 +177,16 @@ impl Settings {
         let api_key = resolve_required_secret("api_key", file.api_key, file.api_key_file)?;
         let hook_secret =
             resolve_optional_secret("hook_secret", file.hook_secret, file.hook_secret_file)?;
+        let previous_hook_secret = resolve_optional_secret(
+            "previous_hook_secret",
+            file.previous_hook_secret,
+            file.previous_hook_secret_file,
+        )?;
+        if hook_secret.is_none() && previous_hook_secret.is_some() {
+            let name = "hook_secret".into();
+            return Err(SettingsError::MissingSetting { name });
+        }
+        let hook_secrets = Vec::from_iter(hook_secret.into_iter().chain(previous_hook_secret));
         let discord_url =
             resolve_discord_url("discord_url", file.discord_url, file.discord_url_file)?;
         let token_encryption_key =
@@ -215,9 +227,7 @@ impl Settings {
             {
                 SettingsError::KeyTooShort("token_key".into())
             }
-            () if (hook_secret.as_ref())
-                .is_some_and(|it| it.expose().len() < MIN_HOOK_SECRET_LEN) =>
-            {
+            () if (hook_secrets.iter()).any(|it| it.expose().len() < MIN_HOOK_SECRET_LEN) => {
                 SettingsError::HookSecretTooShort
             }
             () => {
@@ -225,7 +235,7 @@ impl Settings {
                     listen_address: file.listen,
                     data_dir: file.data_dir,
                     api_keys: ApiKeys::new(api_key, file.api_keys)?,
-                    hook_secret,
+                    hook_secrets,
                     token_encryption_key,
                     discord_url,
                     discord_hosts: DiscordHosts::parse(file.discord_hosts)?,

@@ -53,6 +53,17 @@ def wrong_account_shows_no_figures(service: Service) -> None:
     assert not service.account("bob")["unreadableRows"]
 
 
+def wrong_account_hides_the_owners_number(service: Service) -> None:
+    service.add("zoe")
+    service.wait_until_connected("zoe")
+    number = service.account("zoe")["number"]
+    for name, fields in {"bob": {}, "cat": {"number": "PA999"}, "dan": {"environment": "live"}}.items():
+        service.add(name, key="zoe", **fields)
+        assert_refused(service, name, "another user")
+        order = service.api("POST", f"accounts/{name}/orders", 409, **MARKET)
+        assert number not in str([service.account(name), order]), name
+
+
 def refused_choice_can_be_changed(service: Service) -> None:
     service.control("schwab", more_accounts=1)
 
@@ -112,6 +123,7 @@ def paper_login_repairs_the_account(service: Service) -> None:
 run_tests(
     first_user_keeps_the_account,
     wrong_account_shows_no_figures,
+    wrong_account_hides_the_owners_number,
     refused_choice_can_be_changed,
     start_order_decides_nothing,
     own_login_repairs_the_account,

@@ -156,12 +156,14 @@ class Service:
         return response.json()
 
     def hook(self, user, event, **argument):
+        return self.send_hook(KEY, user, event, argument).json()["results"][0]
+
+    def send_hook(self, secret, user, event, argument):
         events = [{"id": "1", "event": event, "user": user, "args": [argument]}]
         body, now = json.dumps({"events": events}), int(time.time())
-        signature = hmac.new(KEY.encode(), f"{now}.{body}".encode(), "sha256").hexdigest()
+        signature = hmac.new(secret.encode(), f"{now}.{body}".encode(), "sha256").hexdigest()
         headers = {"tidings-signature": f"t={now},v1={signature}"}
-        response = requests.post(f"{self.url}/hook", body, headers=headers, timeout=TIMEOUT_SECONDS)
-        return response.json()["results"][0]
+        return requests.post(f"{self.url}/hook", body, headers=headers, timeout=TIMEOUT_SECONDS)
 
     def control(self, path, **body):
         """Changes the exchange, as its customer `ann`."""

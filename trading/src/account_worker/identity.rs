@@ -45,8 +45,8 @@ impl AccountIdentity {
         }
     }
 
-    /// Records the number that the broker reports.
-    pub(super) fn set_account_number(&self, number: String) {
-        *self.account_number.lock() = Some(number);
+    /// Records the number that the broker reports, or `None` if the account's user must not see it.
+    pub(super) fn set_account_number(&self, number: Option<&str>) {
+        *self.account_number.lock() = number.map(str::to_owned);
     }
 }

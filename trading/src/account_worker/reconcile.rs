@@ -98,12 +98,15 @@ impl AccountWorker {
                 }
             }
         };
-        self.identity
-            .set_account_number(funds.account_number.clone());
+        // The account's user sees its number and its reason, and must not learn another user's number.
+        let number = funds.account_number.as_str();
+        let may_claim = owners.may_claim(&self.account_name, &self.account_settings, number);
+        let visible_number = may_claim.then_some(number);
+        self.identity.set_account_number(visible_number);
         // A key for the wrong environment must not bind the account name to its number.
         let mismatch = self
-            .find_settings_mismatch(&funds)
-            .or_else(|| self.claim_account(owners, &funds.account_number));
+            .find_settings_mismatch(&funds, visible_number)
+            .or_else(|| self.claim_account(owners, number));
         let is_right = mismatch.is_none();
         let status = mismatch.map_or(
             AccountVerification::Confirmed,
@@ -112,7 +115,7 @@ impl AccountWorker {
         if let AccountVerification::CredentialsMismatch(reason) = &status
             && status != self.connection.verification_status()
         {
-            tracing::warn!(account = %self.account_name, "{reason}");
+            tracing::warn!(account = %self.account_name, number, "{reason}");
         }
         self.connection.set_verification_status(status);
         self.positions.record_positions(&funds.positions);
@@ -121,21 +124,28 @@ impl AccountWorker {
     }
 
     /// Returns how the broker's account differs from the configured number or environment.
-    fn find_settings_mismatch(&self, funds: &AccountSnapshot) -> Option<String> {
-        let number = &funds.account_number;
+    fn find_settings_mismatch(
+        &self,
+        funds: &AccountSnapshot,
+        visible_number: Option<&str>,
+    ) -> Option<String> {
+        let account = match visible_number {
+            Some(number) => format!("account {number}"),
+            None => "an account that another user has".to_owned(),
+        };
         if let Some(configured) = &self.account_settings.broker_account_number
-            && configured != number
+            && *configured != funds.account_number
         {
             return Some(format!(
-                "its configured number is {configured}, but its key is for account {number}"
+                "its configured number is {configured}, but its key is for {account}"
             ));
         }
         match (funds.is_live, self.account_settings.environment) {
             (true, TradingEnvironment::Paper) => Some(format!(
-                "account {number} uses real money: no orders are sent unless its environment is \"live\""
+                "{account} uses real money: no orders are sent unless its environment is \"live\""
             )),
             (false, TradingEnvironment::Live) => Some(format!(
-                "account {number} is a paper account, but its environment is \"live\""
+                "{account} is a paper account, but its environment is \"live\""
             )),
             _ => None,
         }

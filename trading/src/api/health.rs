@@ -91,7 +91,7 @@ impl Api {
                 health,
                 account_count: api.account_workers.len(),
                 // A gateway that may place orders (it has the hook secret) may also flatten.
-                accepts_commands: api.hook_secret.is_some(),
+                accepts_commands: !api.hook_secrets.is_empty(),
                 handled_ids: handled_ids.clone(),
             });
             // Errors are ignored: the next report supersedes this one, and older gateways lack the
@@ -100,7 +100,10 @@ impl Api {
                 let reply = StatusReply::deserialize(response).unwrap_or_default();
                 // The settings may have been reloaded during the request.
                 let api = shared.load_full();
-                let command = reply.commands.iter().filter(|_| api.hook_secret.is_some());
+                let command = reply
+                    .commands
+                    .iter()
+                    .filter(|_| !api.hook_secrets.is_empty());
                 handled_ids = command
                     .map(|command| api.start_flatten_from_admin_page(command))
                     .collect();

@@ -95,7 +95,7 @@ impl AccountSupervisor {
         let oauth = OAuthFlow::new(client.clone(), BTreeMap::new(), pending_logins.clone());
         let api = Api {
             api_keys: settings.api_keys.clone(),
-            hook_secret: settings.hook_secret.clone(),
+            hook_secrets: settings.hook_secrets.clone(),
             oauth_flow: Arc::new(oauth),
             metrics: Arc::default(),
             discord,
@@ -239,7 +239,7 @@ impl AccountSupervisor {
         self.owners.retain_accounts(exists);
         self.api.replace(Api {
             api_keys: self.settings.api_keys.clone(),
-            hook_secret: self.settings.hook_secret.clone(),
+            hook_secrets: self.settings.hook_secrets.clone(),
             oauth_flow: Arc::new(oauth),
             account_workers,
             ..Api::clone(&self.api.load())

@@ -128,6 +128,10 @@ fn no_secret_may_be_empty() {
             "hook_secret is empty",
         ),
         (
+            format!("previous_hook_secret = 'sixteen characters'\n{VALID_SETTINGS}"),
+            "hook_secret",
+        ),
+        (
             format!("hook_secret = 'short'\n{VALID_SETTINGS}"),
             "hook_secret has fewer than 16",
         ),
