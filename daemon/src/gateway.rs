@@ -47,6 +47,7 @@ pub(crate) use sizing::{
 use tidings_common::{
     clock::now_ms,
     reloadable::Reloadable,
+    service::notify_systemd,
     tls::{self, CertificateHolder, ServerCert, TlsError},
 };
 use tidings_config::{Channel, Config};
@@ -250,8 +251,7 @@ async fn open_store_and_log(config: &Config) -> Result<(Store, OpenReport), Star
             Err(_) => {
                 let extension =
                     NotifyState::ExtendTimeoutUsec(SYSTEMD_TIMEOUT_EXTENSION.as_micros() as u32);
-                // This does nothing when not running under systemd.
-                let _ = sd_notify::notify(&[extension]);
+                notify_systemd(&[extension]);
             }
         }
     };

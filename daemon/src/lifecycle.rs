@@ -38,6 +38,7 @@ use socket_activation::SystemdActivatedSockets;
 use tidings_common::{
     files::ignore_not_found,
     log_line::escape,
+    service::{data_dir, notify_systemd},
     stderr,
     stop_signals::StopSignals,
     version::{self, VERSION},
@@ -149,7 +150,7 @@ async fn run_node(
         tracing::warn!("{warning}");
     }
     let demo = demo.as_ref().map(Option::as_ref);
-    tidings_common::service::data_dir::check_sandbox(&config.node.data_dir)
+    data_dir::check_usable(&config.node.data_dir)
         .and_then(|()| tidings_common::files::create_dir_durably(&config.node.data_dir))
         .map_err(data_dir_error_mapper(&config.node.data_dir))?;
     for warning in config.warnings() {
@@ -545,11 +546,6 @@ fn announce_ready(
     }
     notify_systemd(&[sd_notify::NotifyState::Ready]);
     Ok(())
-}
-
-fn notify_systemd(states: &[sd_notify::NotifyState<'_>]) {
-    // Errors are ignored: the process may not be running under systemd.
-    let _ = sd_notify::notify(states);
 }
 
 /// Sets up logging to standard error with the configured level and format.

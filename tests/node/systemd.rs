@@ -21,6 +21,27 @@ async fn notifies_systemd_of_start_and_stop() {
     assert!(node.wait_for_exit(Duration::from_secs(10)).await.success());
 }
 
+/// sd_notify(3): a name that starts with `@` is in the abstract namespace.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn notifies_an_abstract_socket() {
+    use std::os::{
+        linux::net::SocketAddrExt,
+        unix::net::{SocketAddr, UnixDatagram},
+    };
+
+    let name = format!("tidings-test-{}", std::process::id());
+    let address = SocketAddr::from_abstract_name(&name).expect("a short name");
+    let socket = UnixDatagram::bind_addr(&address).expect("bind the socket");
+    let timeout = Some(tidings_tests::DEFAULT_TIMEOUT);
+    socket.set_read_timeout(timeout).expect("set the timeout");
+    let node = NodeBuilder::new().env("NOTIFY_SOCKET", &format!("@{name}"));
+    let _node = node.start().await;
+    let mut message = [0; 64];
+    let length = socket.recv(&mut message).expect("a notification");
+    assert_eq!(&message[..length], b"READY=1\n");
+}
+
 #[tokio::test]
 async fn watchdog_is_fed_only_while_all_shards_respond() {
     let manager = FakeSystemd::new();

@@ -211,8 +211,7 @@ pub async fn run() -> ExitCode {
         Command::Serve(ConfigArg { config }) => {
             let work = serve::serve(&config, |address| {
                 print_listen_address("accepting orders", address);
-                // Errors are ignored: the trader may not be running under systemd.
-                let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+                tidings_common::service::notify_systemd(&[sd_notify::NotifyState::Ready]);
             });
             Box::pin(run_until_shutdown_signal(async { Ok(work.await?) })).await
         }

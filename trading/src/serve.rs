@@ -75,7 +75,7 @@ pub(crate) async fn serve(
     if let Err(error) = tidings_util::os::raise_open_file_limit() {
         tracing::warn!("failed to raise the limit on open files: {error}");
     }
-    tidings_common::service::data_dir::check_sandbox(&settings.data_dir)
+    tidings_common::service::data_dir::check_usable(&settings.data_dir)
         .map_err(ServeError::UnusableDataDir)?;
     let (journal, records) = Journal::open(&settings.data_dir)?;
     let listen = settings.listen_address;

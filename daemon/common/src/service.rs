@@ -16,8 +16,10 @@ use std::{
 };
 
 pub mod data_dir;
+mod notify;
 mod unit;
 
+pub use notify::notify_systemd;
 pub use unit::{Access, ServiceUnit};
 
 /// Variable that marks the transient unit. The prefix `TIDINGS_` is reserved for settings.

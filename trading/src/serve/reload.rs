@@ -4,6 +4,7 @@
 use std::{collections::BTreeSet, io};
 
 use sd_notify::NotifyState;
+use tidings_common::service::notify_systemd;
 
 use super::AccountSupervisor;
 use crate::{
@@ -22,8 +23,7 @@ impl AccountSupervisor {
         let began = NotifyState::monotonic_usec_now().ok();
         let states = [Some(NotifyState::Reloading), began];
         let states: Vec<_> = states.into_iter().flatten().collect();
-        // Errors are ignored: the trader may not be running under systemd.
-        let _ = sd_notify::notify(&states);
+        notify_systemd(&states);
         let outcome = self.load_and_apply_settings().await;
         match &outcome {
             Ok(ReloadOutcome {
@@ -41,7 +41,7 @@ impl AccountSupervisor {
             }
             Err(error) => tracing::error!("not reloaded: {error}"),
         }
-        let _ = sd_notify::notify(&[NotifyState::Ready]);
+        notify_systemd(&[NotifyState::Ready]);
         outcome
     }
 
@@ -65,7 +65,7 @@ impl AccountSupervisor {
             .set_url(new.discord_url.clone());
         let old = &mut self.settings;
         old.api_keys = new.api_keys;
-        old.hook_secret = new.hook_secret;
+        old.hook_secrets = new.hook_secrets;
         old.discord_url = new.discord_url;
         old.discord_hosts = new.discord_hosts;
         // A first `token_key` can be adopted, since nothing is encrypted yet.
@@ -122,7 +122,7 @@ fn diff_settings(old: &Settings, new: &Settings) -> (ReloadOutcome, Vec<String>)
     let is_first_key = old.token_encryption_key.is_none();
     for (name, has_changed, can_change) in [
         ("api_key or api_keys", old.api_keys != new.api_keys, true),
-        ("hook_secret", old.hook_secret != new.hook_secret, true),
+        ("hook_secret", old.hook_secrets != new.hook_secrets, true),
         ("discord_url", old.discord_url != new.discord_url, true),
         (
             "discord_hosts",

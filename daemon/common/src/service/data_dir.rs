@@ -1,17 +1,18 @@
-//! Detects a data directory that a service's sandbox makes unusable.
+//! Detects a data directory that its owner, or a service's sandbox, makes unusable.
 
 use std::{env, io, path::Path};
 
 use rustix::{
     fs::{self, Access, StatVfsMountFlags},
     io::Errno,
+    process::{getgid, getuid},
 };
 
 /// Directories that `ProtectHome=yes` hides.
 const HOME_DIRS: [&str; 3] = ["/home", "/root", "/run/user"];
 
 /// Fails with advice if systemd started this process, and `dir` is read-only or hidden.
-pub fn check_sandbox(dir: &Path) -> io::Result<()> {
+fn check_sandbox(dir: &Path) -> io::Result<()> {
     let is_read_only = || {
         fs::statvfs(nearest_existing(dir))
             .is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY))
@@ -29,11 +30,25 @@ pub fn check_service_access(dir: &Path) -> io::Result<()> {
     if !super::is_in_transient_unit() {
         return Ok(());
     }
+    check_usable(dir)
+}
+
+/// Fails with advice if this process could neither write to `dir` nor create it.
+pub fn check_usable(dir: &Path) -> io::Result<()> {
     check_sandbox(dir)?;
-    Ok(fs::access(
-        nearest_existing(dir),
-        Access::WRITE_OK | Access::EXEC_OK,
-    )?)
+    match fs::access(nearest_existing(dir), Access::WRITE_OK | Access::EXEC_OK) {
+        Err(Errno::ACCESS) => Err(wrong_owner_error(getuid().as_raw(), getgid().as_raw())),
+        checked => Ok(checked?),
+    }
+}
+
+fn wrong_owner_error(uid: u32, gid: u32) -> io::Error {
+    let message = format!(
+        "{}; create the directory, and give it to this process's user with `chown -R {uid}:{gid}`. \
+         If it is mounted into a container, do that on the host, or add `:U` to Podman's `-v`",
+        Errno::ACCESS,
+    );
+    io::Error::new(io::ErrorKind::PermissionDenied, message)
 }
 
 fn nearest_existing(dir: &Path) -> &Path {
