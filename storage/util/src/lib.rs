@@ -7,8 +7,10 @@
 //! | [`files`] | owner-only files and durable changes |
 //! | [`os`] | everything that differs between Linux and macOS |
 //! | [`singleflight`] | lets concurrent callers share one request |
+//! | [`tls_error`] | readable messages for TLS errors |
 
 pub mod backoff;
 pub mod files;
 pub mod os;
 pub mod singleflight;
+pub mod tls_error;

@@ -62,5 +62,5 @@ pub fn format_error_chain(error: &dyn Error) -> String {
         text = format!("{text}: {error}");
         cause = error.source();
     }
-    text
+    crate::tls_error::clarify(text)
 }

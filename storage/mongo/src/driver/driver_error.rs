@@ -1,6 +1,7 @@
 //! Classifies the driver's errors as `MongoError`s.
 
 use mongodb::error::{Error, ErrorKind, WriteFailure};
+use tidings_util::tls_error;
 
 use super::error::{ErrorDetail, MongoError};
 use super::error_text::{shorten, summarize_topology};
@@ -37,7 +38,7 @@ impl From<Error> for MongoError {
             _ => Self::Failed,
         };
         variant(ErrorDetail {
-            message: describe_error(&error),
+            message: tls_error::clarify(describe_error(&error)),
             code: server_error_code(&error),
         })
     }

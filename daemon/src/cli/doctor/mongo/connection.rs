@@ -5,7 +5,11 @@ use tidings_mongo::MongoError;
 use super::{CHECK_LABEL, Finding};
 
 /// Parts of error messages, with their remedy. The first match applies.
-const ADVICE_BY_CAUSE: [(&[&str], &str); 8] = [
+const ADVICE_BY_CAUSE: [(&[&str], &str); 9] = [
+    (
+        &["unsupported signature"],
+        "give MongoDB a certificate from a CA with a supported key and signature",
+    ),
     (
         &["UnknownIssuer", "BadSignature"],
         "name the CA of MongoDB's certificate in mongodb.uri: tlsCAFile=/path/to/ca.pem; the \

@@ -3,7 +3,7 @@
 use std::io;
 
 use rustls::CertificateError;
-use tidings_common::{clock::now_ms, tls::ValidityPeriod};
+use tidings_common::{clock::now_ms, tls::ValidityPeriod, tls_error};
 
 use super::{Client, Finding};
 use crate::cli::doctor::certificate::assess_certificate_expiry;
@@ -89,7 +89,7 @@ fn explain_tls_error(host: &str, error: &io::Error) -> Finding {
              intermediate certificates too, as in fullchain.pem",
         ),
         other => (
-            format!("is self-signed or invalid: {other}"),
+            tls_error::clarify(format!("is self-signed or invalid: {other}")),
             "serve a server certificate that a CA has issued",
         ),
     };
