@@ -70,7 +70,8 @@ class Chart(unittest.TestCase):
         objects = render()
         headless = objects["Service", "tidings-headless"]["spec"]
         self.assertEqual((headless["clusterIP"], headless["publishNotReadyAddresses"]), ("None", True))
-        self.assertEqual(variables(objects)["TIDINGS_CLUSTER__SEEDS"], "tidings-headless.live.svc:7946")
+        # With `ndots:2`, musl would not search for `tidings-headless.live.svc` (src/network/lookup_name.c).
+        self.assertEqual(variables(objects)["TIDINGS_CLUSTER__SEEDS"], "tidings-headless:7946")
         self.assertEqual(objects["StatefulSet", "tidings"]["spec"]["podManagementPolicy"], "Parallel")
 
     def test_pubsub_is_optional_and_only_for_backends(self):
