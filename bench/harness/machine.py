@@ -44,7 +44,16 @@ def cpu_seconds(pid: int) -> float:
 
 def memory_kib(pid: int, field: str) -> int:
     """`VmRSS`, what is resident, or `VmHWM`, the most that ever was."""
-    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
+    return _read_kib(pid, "status", field)
+
+
+def proportional_kib(pid: int) -> int:
+    """Returns the PSS. Unlike `VmRSS`, a sum of these counts a shared page once."""
+    return _read_kib(pid, "smaps_rollup", "Pss")
+
+
+def _read_kib(pid: int, file: str, field: str) -> int:
+    for line in Path(f"/proc/{pid}/{file}").read_text().splitlines():
         name, _, value = line.partition(":")
         if name == field:
             return int(value.split()[0])

@@ -73,8 +73,9 @@ def _read_memory(cluster: Several) -> dict[str, Any]:
     if isinstance(cluster, Deployment):
         for node in cluster.members:
             counted.update(node.series("tidings_memory_bytes"))
-    fields = {"resident_kib": "VmRSS", "anonymous_kib": "RssAnon", "peak_kib": "VmHWM"}
-    return {"counted_bytes": counted} | {
+    proportional = sum(map(machine.proportional_kib, cluster.pids))
+    fields = {"anonymous_kib": "RssAnon", "peak_kib": "VmHWM"}
+    return {"counted_bytes": counted, "resident_kib": proportional} | {
         name: sum(machine.memory_kib(pid, field) for pid in cluster.pids)
         for name, field in fields.items()
     }

@@ -1,6 +1,6 @@
 """The cost of recoverable channels, which are the default, beside live ones.
 
-Memory is the growth of `VmRSS`, summed over all nodes, per client that has logged in with an HS256
+Memory is the growth of PSS, summed over all nodes, per client that has logged in with an HS256
 token and subscribed to `trades`. In the fan-out, each client is in a shared room and in its own.
 Idle CPU is that of the control thread, while ten events per second keep the history awake.
 """
@@ -11,7 +11,7 @@ from contextlib import closing
 from itertools import count
 from typing import Any
 
-from .. import load
+from .. import load, machine
 from ..figures import CPU_PER_DELIVERY, FANOUT, at
 from ..fleet import Fleet
 from ..memory.net import fetch
@@ -128,7 +128,7 @@ def _sample_control_thread(node: Tidings, fleet: Fleet, seconds: float) -> float
 
 def _measure_memory(nodes: DefaultNode, _: load.Options) -> dict[str, float]:
     def resident_kib() -> float:
-        return sum(node.resident_bytes() for node in nodes.members) / 1024
+        return sum(machine.proportional_kib(node.pid) for node in nodes.members)
 
     time.sleep(STARTUP_S)
     empty = resident_kib()
