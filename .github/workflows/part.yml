@@ -1,4 +1,4 @@
-# Runs one part of `tests/run` on Linux, for test.yml and weekly.yml.
+# Runs one part of `tests/run` on Linux, for test.yml, weekly.yml and release.yml.
 name: part
 on:
   workflow_call:
@@ -11,19 +11,23 @@ on:
         description: Whether to pass `--long`
         type: boolean
         default: false
+      release:
+        description: The machine whose files from release.yml to test with `--release`. The part runs there too.
+        type: string
+        default: ""
 
 permissions:
   contents: read
 
 jobs:
   test:
-    runs-on: ubuntu-24.04
+    runs-on: ${{ inputs.release || 'ubuntu-24.04' }}
     # The tests install Debian's packages, and create namespaces and mounts as root.
     container:
       image: rust:1.95.0-bookworm
       # Tests use /dev/shm only while 4 GiB of it are free.
       options: --privileged --init --shm-size 8g --tmpfs /run:exec --sysctl net.ipv6.conf.all.disable_ipv6=0
-    timeout-minutes: ${{ inputs.long && 120 || 60 }}
+    timeout-minutes: ${{ (inputs.long || inputs.release) && 120 || 60 }}
     steps:
       - uses: actions/checkout@v7
         with:
@@ -36,28 +40,33 @@ jobs:
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
-      # The weekly parts are too many for the cache's quota.
-      - if: ${{ !inputs.long }}
+      # The other workflows' parts are too many for the cache's quota.
+      - if: ${{ !inputs.long && !inputs.release }}
         uses: Swatinem/rust-cache@v2
         with:
           key: ${{ inputs.part }}
-      - if: ${{ !inputs.long }}
+      - if: ${{ !inputs.long && !inputs.release }}
         uses: actions/cache@v5
         with:
           path: |
             .tools
             tests/node_modules
           key: tools-${{ inputs.part }}-${{ hashFiles('tests/package-lock.json', 'tests/requirements.txt', 'tests/scripts/install-*') }}
+      - if: inputs.release
+        uses: actions/download-artifact@v8
+        with:
+          name: ${{ inputs.release }}
+          path: target/offered
       - if: inputs.part == 'coverage'
         run: tests/scripts/coverage
       - if: inputs.part != 'coverage'
-        run: tests/run ${{ inputs.long && '--long' || '' }} "$PART"
+        run: tests/run ${{ inputs.long && '--long' || '' }} ${{ inputs.release && '--release target/offered' || '' }} "$PART"
         env:
           PART: ${{ inputs.part }}
       - if: failure()
         uses: actions/upload-artifact@v7
         with:
-          name: logs-${{ inputs.part }}
+          name: logs-${{ inputs.part }}${{ inputs.release && format('-{0}', inputs.release) || '' }}
           path: |
             target/logs/
             target/coverage/logs/

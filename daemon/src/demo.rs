@@ -23,7 +23,7 @@ use crate::{
     gateway::Gateway,
 };
 
-/// Names and passwords of the demo users. The demo listens on loopback only.
+/// Names and passwords of the demo users. Outside a container, the demo listens on loopback only.
 const DEMO_USERS: [(&str, &str); 2] = [("alice", "alice-demo"), ("bob", "bob-demo")];
 
 /// Random seed of the simulated market. Arbitrary but fixed, so that every run produces the same
@@ -161,11 +161,15 @@ fn market_event_to_emit_request(event: MarketEvent) -> EmitRequest {
 
 /// Prints the demo's URL, logins and next steps.
 pub fn print_welcome(
-    public: SocketAddr,
+    mut public: SocketAddr,
     private: SocketAddr,
     dir: &Path,
     plan: Option<&TraderSetup>,
 ) {
+    // Browsers refuse to open 0.0.0.0.
+    if public.ip().is_unspecified() {
+        public.set_ip(private.ip());
+    }
     let users: String = DEMO_USERS
         .iter()
         .map(|(name, password)| format!("    {name}   {password}\n"))
@@ -173,8 +177,8 @@ pub fn print_welcome(
     let orders = match plan {
         // The demo looks for the trader beside itself, so both need the same profile.
         None => format!(
-            "To place orders from the page, stop the demo and build the trader:\n    cargo build \
-             -p tidings-trader{}",
+            "To place orders from the page, the demo needs tidings-trader in its own directory. In a \
+             checkout, stop the demo and run\n    cargo build -p tidings-trader{}",
             if cfg!(debug_assertions) {
                 ""
             } else {

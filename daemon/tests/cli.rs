@@ -12,6 +12,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tidings_harness::programs::tidings_binary_path;
 use tidings_storage::{Session, Store, StoreConfig};
 
 /// Runs `tidings` with an empty environment.
@@ -20,7 +21,7 @@ fn run_tidings(arguments: &[&str], input: &str) -> Output {
 }
 
 fn run_tidings_with_env(arguments: &[&str], input: &str, env: &[(&str, &str)]) -> Output {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_tidings"))
+    let mut child = Command::new(tidings_binary_path())
         .args(arguments)
         .env_clear()
         .envs(env.iter().copied())
@@ -185,7 +186,7 @@ fn printed_config_matches_packaged_config_file() {
 
 #[test]
 fn broken_pipe_is_not_an_error() {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_tidings"))
+    let mut child = Command::new(tidings_binary_path())
         .arg("config")
         .stdout(Stdio::piped())
         .spawn()
@@ -330,7 +331,7 @@ struct RunningDaemon(Child);
 
 impl RunningDaemon {
     fn start(data_dir: &Path) -> Self {
-        let mut serve = Command::new(env!("CARGO_BIN_EXE_tidings"));
+        let mut serve = Command::new(tidings_binary_path());
         serve.arg("serve").env_clear().stderr(Stdio::null());
         serve.env("TIDINGS_NODE__DATA_DIR", data_dir);
         for listener in ["PUBLIC", "PRIVATE"] {

@@ -24,7 +24,21 @@ class Release(unittest.TestCase):
         self.assertIn("--check-tag", jobs["tag"]["steps"][-1]["run"])
         self.assertEqual(jobs["test"]["uses"], "./.github/workflows/test.yml")
         needs = {frozenset(job["needs"]) for job in jobs.values() if "write" in job.get("permissions", {}).values()}
-        self.assertEqual(needs, {frozenset(["tag", "test", "build"])})
+        self.assertEqual(needs, {frozenset(["tag", "test", "test-files"])})
+
+    def test_every_release_part_tests_the_files(self):
+        job = yaml.safe_load(read(".github/workflows/release.yml"))["jobs"]["test-files"]
+        parts = re.findall(r"^#   (\S+)", read("tests/scripts/release.sh"), re.MULTILINE)
+        self.assertEqual({it["part"] for it in job["strategy"]["matrix"]["include"]}, set(parts))
+        self.assertEqual((job["needs"], job["with"]["release"]), ("build", "${{ matrix.machine }}"))
+
+    def test_manual_start_runs_every_job_and_publishes_nothing(self):
+        jobs = yaml.safe_load(read(".github/workflows/release.yml"))["jobs"]
+        self.assertEqual([name for name, job in jobs.items() if "if" in job], [])
+        [draft] = [it for it in jobs["page"]["steps"] if "gh release" in it.get("run", "")]
+        self.assertEqual(draft["if"], "github.event_name == 'push'")
+        registry = "${{ github.event_name == 'push' && 'ghcr.io' || 'localhost:5000' }}"
+        self.assertEqual(jobs["registry"]["env"]["REGISTRY"], registry)
 
     def test_release_does_not_wait_for_macos(self):
         for name in ["release", "test", "part"]:

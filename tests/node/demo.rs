@@ -111,7 +111,10 @@ async fn demo_runs_without_trader_binary() {
     assert!(copied.expect("run cp").success());
     let demo = RunningDemo::start_from_binary(&program).await;
     let log = demo.process.log();
-    assert!(log.contains("cargo build -p tidings-trader\n"), "{log}");
+    assert!(log.contains("cargo build -p tidings-trader"), "{log}");
+    let listening =
+        std::fs::read_to_string(demo.temp_dir.path().join("tidings-demo/listening.json"));
+    assert!(!listening.expect("read listening.json").contains("0.0.0.0"));
     let address = format!("127.0.0.1:{}", demo.page_port);
     let login = br#"{"username": "alice", "password": "alice-demo"}"#;
     let headers = [("Content-Type", "application/json")];

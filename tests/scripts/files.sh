@@ -43,6 +43,7 @@ run_file() {
         */test_*.py) TIDINGS=$daemon unit_tests "$python" -m unittest discover -v -s "${1%/*}" -p "${1##*/}" "${@:2}" ;;
         tests/system/deploy/*) unit_tests deploy -p "${1##*/}" "${@:2}" ;;
         tests/system/systemd/scenarios/*.mjs) systemd "$(basename "$1" .mjs)" "${@:2}" ;;
+        tests/system/page-sizes) echo "left to --release: $1" ;;
         tests/system/*) ONLY=$only "$(requirement_of "$1")" "${@:2}" ;;
         *) ONLY=$only run_script "$@" ;;
     esac

@@ -12,11 +12,11 @@ previous_commit() { [[ ! $(needs_of "$1") =~ previous=([0-9a-f]+) ]] || echo "${
 
 # Usage: check_needs FILE...
 check_needs() {
-    local file need known='^(long|alone|namespaces|previous=[0-9a-f]{7,40})$'
+    local file need known='^(long|alone|namespaces|preload|previous=[0-9a-f]{7,40})$'
     for file in "$@"; do
         for need in $(needs_of "$file"); do
             [[ $need =~ $known ]] ||
-                usage_error "$file: unknown need '$need'; the needs are long, alone, namespaces and previous=COMMIT"
+                usage_error "$file: unknown need '$need'; the needs are long, alone, namespaces, preload and previous=COMMIT"
         done
     done
 }

@@ -8,7 +8,7 @@
 part_needs() {
     local groups
     case $1 in
-        workspace | builds | simulat* | unit | sled-*) groups=(none) ;;
+        workspace | e2e | builds | simulat* | unit | sled-*) groups=(none) ;;
         lints) groups=(packages linters) ;;
         macos | msrv) groups=("$1") ;;
         clients) groups=(packages services programs helm site) ;;
@@ -19,6 +19,7 @@ part_needs() {
         mobile) groups=(packages programs namespaces tun) ;;
         openapi) groups=(packages programs openapi) ;;
         rails) groups=(packages services programs rails) ;;
+        page-sizes) groups=(packages emulator) ;;
         systemd) groups=(packages programs root machine) ;;
         *) groups=(packages services programs namespaces) ;;
     esac
@@ -130,6 +131,7 @@ find_missing() {
     fi
     ! needs tun || [[ $mode == setup ]] || require 'write access to /dev/net/tun' '' test -w /dev/net/tun
     ! needs root || require 'root or sudo' '' can_become_root
+    ! needs emulator || require_programs qemu-aarch64:qemu-user
     if needs machine; then
         require 'Linux on x86-64' '' test "$(uname -sm)" = 'Linux x86_64'
         require_programs qemu-system-x86_64:qemu-system-x86 mmdebstrap:mmdebstrap mkfs.ext4:e2fsprogs socat:socat \

@@ -3,7 +3,7 @@
 use std::{
     fs::{self, DirBuilder},
     io,
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     os::unix::{
         fs::{DirBuilderExt, MetadataExt},
         net::UnixStream,
@@ -18,6 +18,9 @@ use crate::demo::trader::TraderSetup;
 
 /// Per-IP connection limit, raised so that reloading the demo page repeatedly does not hit it.
 const CONNECTIONS_PER_MINUTE_PER_IP: u32 = 120;
+
+/// Variable that the container image sets. The prefix `TIDINGS_` is reserved for settings.
+const IMAGE_VAR: &str = "IN_TIDINGS_IMAGE";
 
 /// Error from preparing the demo's data directory.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +50,7 @@ pub(super) fn prepare_demo(
     let mut config = demo_config(
         config,
         std::env::temp_dir().join("tidings-demo"),
+        page_host(),
         options.port,
     );
     prepare_data_dir(&config.node, options.fresh)?;
@@ -62,10 +66,19 @@ pub(super) fn prepare_demo(
     Ok((config, trader))
 }
 
-fn demo_config(mut config: Config, dir: PathBuf, port: Option<u16>) -> Config {
+/// Returns the page's address. The passwords are public, so it is loopback, except in a container:
+/// a published port does not reach the container's loopback.
+fn page_host() -> IpAddr {
+    match std::env::var_os(IMAGE_VAR) {
+        Some(_) => Ipv4Addr::UNSPECIFIED.into(),
+        None => Ipv4Addr::LOCALHOST.into(),
+    }
+}
+
+fn demo_config(mut config: Config, dir: PathBuf, host: IpAddr, port: Option<u16>) -> Config {
     let port = port.unwrap_or(config.listen.public.port());
     config.node.data_dir = dir;
-    config.listen.public = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    config.listen.public = SocketAddr::from((host, port));
     config.listen.private = SocketAddr::from((Ipv4Addr::LOCALHOST, api_port(port)));
     config.tls = None;
     config.acme.domains.clear();
@@ -173,9 +186,18 @@ mod tests {
     }
 
     #[test]
-    fn listens_on_loopback_only() {
+    fn api_stays_on_loopback() {
+        let host = Ipv4Addr::UNSPECIFIED.into();
+        let listen = demo_config(Config::default(), "/tmp/demo".into(), host, None).listen;
+        let addresses = [listen.public, listen.private].map(|address| address.to_string());
+        assert_eq!(addresses, ["0.0.0.0:8080", "127.0.0.1:8081"]);
+    }
+
+    #[test]
+    fn api_has_the_next_port() {
         let listen = |port| {
-            let config = demo_config(Config::default(), "/tmp/demo".into(), port);
+            let host = Ipv4Addr::LOCALHOST.into();
+            let config = demo_config(Config::default(), "/tmp/demo".into(), host, port);
             assert_eq!(config.warnings(), [""; 0]);
             [config.listen.public, config.listen.private].map(|address| address.to_string())
         };

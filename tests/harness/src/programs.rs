@@ -8,8 +8,14 @@ use std::sync::OnceLock;
 use std::time::SystemTime;
 use std::{env, fs};
 
+/// Variable for a directory whose programs replace Cargo's. `tests/run --release` sets it.
+const PROGRAMS_VAR: &str = "RELEASED_PROGRAMS";
+
 /// Returns the path of a program of this workspace.
 pub fn program_path(name: &str) -> PathBuf {
+    if let Some(dir) = env::var_os(PROGRAMS_VAR).filter(|_| name.starts_with("tidings")) {
+        return Path::new(&dir).join(name);
+    }
     // Older versions of Cargo set this only at compile time, and none does for another package.
     if let Some(path) = env::var_os(format!("CARGO_BIN_EXE_{name}")) {
         return path.into();
@@ -28,7 +34,8 @@ pub fn program_path(name: &str) -> PathBuf {
 pub fn tidings_binary_path() -> PathBuf {
     let path = program_path("tidings");
     // This package tests the daemon, but Cargo does not rebuild the daemon for it.
-    if env::var("CARGO_PKG_NAME").is_ok_and(|name| name == "tidings-tests") {
+    let is_other_package = env::var("CARGO_PKG_NAME").is_ok_and(|name| name == "tidings-tests");
+    if is_other_package && env::var_os(PROGRAMS_VAR).is_none() {
         static CHECKED: OnceLock<()> = OnceLock::new();
         CHECKED.get_or_init(|| assert_binary_is_up_to_date(&path));
     }

@@ -1,5 +1,5 @@
 // Expired and deleted payloads leave the disk within a day. libfaketime moves the nodes' wall clock.
-// needs: namespaces
+// needs: namespaces, preload
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { renameSync, writeFileSync } from "node:fs";

@@ -1,4 +1,5 @@
 // A node that sees 64 cores.
+// needs: preload
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { check, once, runChecks, until } from "../../clients/lib/check.mjs";

@@ -1,4 +1,5 @@
 // At the limit on open files, storage, backends and health checks go on, whoever holds the files.
+// needs: preload
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { chmodSync } from "node:fs";

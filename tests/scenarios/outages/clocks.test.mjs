@@ -1,4 +1,5 @@
 // Reports of clocks that differ between nodes.
+// needs: preload
 import assert from "node:assert/strict";
 import { renameSync, writeFileSync } from "node:fs";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";

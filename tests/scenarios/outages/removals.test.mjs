@@ -1,5 +1,5 @@
 // Removals while a client's node is paused, or while there is no quorum.
-// needs: namespaces
+// needs: namespaces, preload
 import assert from "node:assert/strict";
 import { renameSync, writeFileSync } from "node:fs";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";

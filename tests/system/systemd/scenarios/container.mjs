@@ -8,7 +8,7 @@ const IMPORT_INSTEAD_OF_BUILD = `podman() {
   [[ $1 == build ]] || { command podman "$@"; return; }
   install -D target/release/tidings image/usr/bin/tidings
   install -d -o 8080 -g 8080 -m 700 image/var/lib/tidings
-  cp --parents $(ldd target/release/tidings | grep -o '/[^ ]*') image
+  ldd target/release/tidings | grep -o '/[^ ]*' | xargs --no-run-if-empty cp --parents --target-directory image
   tar -cf image.tar -C image .
   mapfile -t changes < <(sed -nE 's/^(ENTRYPOINT|CMD|STOPSIGNAL) /--change=&/p' packaging/Containerfile)
   command podman import --quiet --change 'USER 8080:8080' "\${changes[@]}" image.tar tidings

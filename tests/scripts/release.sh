@@ -1,0 +1,35 @@
+# The parts of `tests/run --release`, which tests the files that packaging/release has built. Sourced by tests/run.
+#
+#   e2e          the end-to-end tests of `cargo test --workspace`
+#   clients      that part of the gate
+#   chaos        five seeds
+#   systemd      the Debian packages, the archive and the image in a virtual machine; on x86-64
+#   page-sizes   the program under QEMU, with pages of 4 and 16 KiB; on arm64
+# shellcheck shell=bash disable=SC2034,SC2154
+
+release_parts=(e2e clients chaos)
+if [[ $(uname -m) == aarch64 ]]; then release_parts+=(page-sizes); else release_parts+=(systemd); fi
+
+# Unpacks the archive for this machine, and makes all tests use its programs.
+use_released_programs() {
+    RELEASED_PROGRAMS=$(realpath -m "$target/released")
+    export RELEASED_PROGRAMS
+    rm -rf "$RELEASED_PROGRAMS"
+    mkdir -p "$RELEASED_PROGRAMS"
+    (cd "$release" && sha256sum --check --quiet SHA256SUMS)
+    tar --extract --strip-components 1 --directory "$RELEASED_PROGRAMS" --file "$release"/tidings-*-linux-"$(uname -m)".tar.gz
+    daemon=$RELEASED_PROGRAMS/tidings
+    "$daemon" --version
+}
+
+run_release_part() {
+    case $1 in
+        e2e) step 'end-to-end tests' tests --test e2e --test cli ;;
+        chaos)
+            echo 'A static program ignores LD_PRELOAD, so clock steps and slow disks have no effect here.'
+            step 'chaos test' model chaos --seeds 1-5 --seconds 120 --jobs 5
+            ;;
+        systemd) RELEASE_FILES=$release step 'services under systemd' systemd ;;
+        page-sizes) TIDINGS_BINARY=$daemon step 'page sizes' node tests/system/page-sizes/main.mjs ;;
+    esac
+}
