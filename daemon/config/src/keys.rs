@@ -332,8 +332,9 @@ settings! {
         /// Name of the cookie that holds the signed session id. The default matches
         /// express-session.
         cookie: String = "connect.sid".into(), COOKIE_NAME_TYPE;
-        /// Secrets for signing session cookies. The first one signs and all of them verify, so to
-        /// rotate, put the new secret first. The environment variable SESSION_SECRET appends one.
+        /// Secrets for signing session cookies. The first one signs and all of them verify. To
+        /// rotate, append the new secret and reload every node; then move it to the front and
+        /// reload them again. The environment variable SESSION_SECRET appends one.
         /// If the list is empty, the node generates a secret and stores it.
         secrets: Vec<Secret> = Vec::new(), SECRET_LIST_TYPE, secret, reloadable;
         /// Time a new connection has to join a namespace before it is closed. A refused one has
