@@ -410,6 +410,9 @@ pub(super) fn method_not_allowed_response(
     response
 }
 
+/// By this exact text, released libraries tell a wrong address from a session that has already ended.
+const UNKNOWN_PATH_MESSAGE: &str = "there is nothing at this path";
+
 /// Builds the 404 response for a request to the HTTP API, and logs one that is likely a backend's.
 fn wrong_port_response(headers: &HeaderMap) -> Response<Full<Bytes>> {
     if headers.contains_key(hyper::header::AUTHORIZATION) {
@@ -417,16 +420,16 @@ fn wrong_port_response(headers: &HeaderMap) -> Response<Full<Bytes>> {
             "a path under /api/v1/".to_owned()
         });
     }
-    let message =
-        "this port is for clients; the HTTP API is at listen.private, by default port 8081";
-    error_response(StatusCode::NOT_FOUND, "not_found", message)
+    let hint = "this port is for clients; the HTTP API is at listen.private, by default port 8081";
+    let error =
+        serde_json::json!({"code": "not_found", "message": UNKNOWN_PATH_MESSAGE, "hint": hint});
+    json_response(
+        StatusCode::NOT_FOUND,
+        serde_json::json!({ "error": error }).to_string(),
+    )
 }
 
 /// Builds a 404 response.
 pub(crate) fn not_found_response() -> Response<Full<Bytes>> {
-    error_response(
-        StatusCode::NOT_FOUND,
-        "not_found",
-        "there is nothing at this path",
-    )
+    error_response(StatusCode::NOT_FOUND, "not_found", UNKNOWN_PATH_MESSAGE)
 }

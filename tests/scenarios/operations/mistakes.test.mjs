@@ -68,7 +68,7 @@ check("check warns of a hook for an unsubscribe", async (defer) => {
 
 check("each port names the other one", async (defer) => {
   const node = await startNode(defer, "");
-  const failure = async (url, options) => fetch(url, options).then(async (it) => `${it.status} ${(await it.json()).error.message}`);
+  const failure = async (url, options) => fetch(url, options).then(async (it) => `${it.status} ${await it.text()}`);
   assert.match(await failure(`${node.url}/api/v1/emit`, { method: "POST", headers: { authorization: `Bearer ${API_KEY}` } }), /^404 .*listen\.private/);
   for (const path of ["/socket.io/?EIO=4&transport=polling", "/events"]) assert.match(await failure(node.privateUrl + path), /^404 .*listen\.public/);
   assert.match(await doctor(node), /to the port of the HTTP API.*to the clients' port/);
