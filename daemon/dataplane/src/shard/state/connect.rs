@@ -295,7 +295,7 @@ impl ShardState {
             // The client disconnected or left the namespace meanwhile.
             let (connection, limits) = (self.connections.get_mut(key), &self.data_plane.limits);
             if connection.is_some_and(|it| it.handshake_quota(limits).is_awaiting_login()) {
-                self.connections.hold_refused(key, &mut self.timers);
+                self.connections.close_abandoned(key, &mut self.timers);
             }
             if let Ok((admission, start)) = &outcome {
                 self.recovery_tracker

@@ -53,13 +53,27 @@ impl Connection {
 impl ConnectionTable {
     /// Keeps a connection without any namespace until its refusal timeout.
     pub(crate) fn hold_refused(&mut self, key: ConnectionKey, timers: &mut Timers) {
+        self.hold_unused(key, Duration::MAX, timers);
+    }
+
+    /// Closes a connection without any namespace soon. Its client has withdrawn its login, and does
+    /// not wait for an answer.
+    pub(crate) fn close_abandoned(&mut self, key: ConnectionKey, timers: &mut Timers) {
+        self.hold_unused(key, REFUSAL_GRACE, timers);
+    }
+
+    fn hold_unused(&mut self, key: ConnectionKey, max_timeout: Duration, timers: &mut Timers) {
         let is_unused = |it: &&mut Connection| {
             it.sockets.is_empty() && it.connecting_namespaces.is_empty() && !it.is_close_delayed()
         };
         let Some(connection) = self.get_mut(key).filter(is_unused) else {
             return;
         };
-        let timeout = connection.options.timeouts.refusal_timeout();
+        let timeout = connection
+            .options
+            .timeouts
+            .refusal_timeout()
+            .min(max_timeout);
         // Otherwise a client could stay by being refused again and again.
         let grace = match std::mem::replace(&mut connection.was_refused, true) {
             true => Duration::ZERO,
