@@ -1,5 +1,6 @@
 // Where `Api` and `Emitter` retry. Proxies in front of one node play several nodes; crashes.test.mjs has real ones.
 import assert from "node:assert/strict";
+import { setImmediate } from "node:timers/promises";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { atExit, startNode } from "../../clients/lib/node.mjs";
 import { API_BACKENDS, LANGUAGES } from "./backends.mjs";
@@ -235,6 +236,12 @@ for (const backend of API_BACKENDS) {
 
 const POOL_SIZE = 16;
 const times = (count, call) => Promise.all(Array.from({ length: count }, call));
+
+async function fillPool(api) {
+  await times(POOL_SIZE, () => api.presence("a"));
+  // `fetch` frees a connection one turn of the event loop after its response: undici, lib/dispatcher/client-h1.js.
+  await setImmediate();
+}
 const failEach = ({ body }) => [202, { results: body.map(() => refuse("unavailable")()[1]) }];
 
 for (const backend of API_BACKENDS) {
@@ -248,7 +255,7 @@ for (const backend of API_BACKENDS) {
       for (const callCount of [1, POOL_SIZE / 2]) {
         const balancer = await startBalancer(defer, node, POOL_SIZE, fault);
         const api = backend.api(balancer.url);
-        await times(POOL_SIZE, () => api.presence("a"));
+        await fillPool(api);
         await times(callCount, () => call(api));
         assert.ok(balancer.faultCount >= 1 && balancer.faultCount <= callCount, `${balancer.faultCount} faults in ${callCount} calls`);
       }
@@ -260,7 +267,7 @@ for (const backend of API_BACKENDS) {
   check(`${backend.name} Api closes all its connections to a balancer after one fault`, async (defer) => {
     const balancer = await startBalancer(defer, node, POOL_SIZE, refuse("unavailable"));
     const api = backend.api(balancer.url);
-    await times(POOL_SIZE, () => api.presence("a"));
+    await fillPool(api);
     await api.emit(note("a", 1));
     await times(POOL_SIZE, () => api.emit(note("a", 2)));
     assert.equal(balancer.faultCount, 1);
