@@ -102,47 +102,45 @@ impl AccountOwners {
         number: &str,
     ) -> Result<Option<String>, OwnershipError> {
         let mut owners = self.owners_by_name.lock();
-        let warning = check_claim(&owners, name, account, number)?;
+        let is_entitled = is_entitled(owners.get(name), account, number);
+        let mut warning = None;
+        for (other_name, other) in owners
+            .iter()
+            .filter(|(_, it)| it.user != account.gateway_user)
+        {
+            let is_holder = other.has_account(account, number);
+            match &other.settings {
+                _ if is_holder && !is_entitled => return Err(OwnershipError::OwnedByOtherUser),
+                Some(other) if !is_entitled && is_same_login(account, other) => {
+                    return Err(OwnershipError::SharedLogin);
+                }
+                Some(_) if is_holder => {
+                    warning = Some(format!(
+                        "broker account {number} is shared with another user's account {other_name}"
+                    ));
+                }
+                _ => {}
+            }
+        }
         if let Some(owner) = owners.get_mut(name) {
             owner.bound_number.get_or_insert_with(|| number.to_owned());
         }
         Ok(warning)
     }
 
-    /// Returns whether other users' accounts leave this account free to claim `number`.
-    pub(crate) fn may_claim(&self, name: &str, account: &AccountSettings, number: &str) -> bool {
-        check_claim(&self.owners_by_name.lock(), name, account, number).is_ok()
+    /// Returns whether `number` is another user's broker account, which this account does not share.
+    pub(crate) fn is_foreign(&self, name: &str, account: &AccountSettings, number: &str) -> bool {
+        let owners = self.owners_by_name.lock();
+        let mut others = owners.values().filter(|it| it.user != account.gateway_user);
+        !is_entitled(owners.get(name), account, number)
+            && others.any(|it| it.has_account(account, number))
     }
 }
 
-fn check_claim(
-    owners: &BTreeMap<String, Owner>,
-    name: &str,
-    account: &AccountSettings,
-    number: &str,
-) -> Result<Option<String>, OwnershipError> {
-    let bound = owners.get(name).and_then(|it| it.bound_number.as_deref());
-    let is_entitled = [bound, account.broker_account_number.as_deref()].contains(&Some(number));
-    let mut warning = None;
-    for (other_name, other) in owners
-        .iter()
-        .filter(|(_, it)| it.user != account.gateway_user)
-    {
-        let is_holder = other.has_account(account, number);
-        match &other.settings {
-            _ if is_holder && !is_entitled => return Err(OwnershipError::OwnedByOtherUser),
-            Some(other) if !is_entitled && is_same_login(account, other) => {
-                return Err(OwnershipError::SharedLogin);
-            }
-            Some(_) if is_holder => {
-                warning = Some(format!(
-                    "broker account {number} is shared with another user's account {other_name}"
-                ));
-            }
-            _ => {}
-        }
-    }
-    Ok(warning)
+/// Returns whether an account is bound to `number`, or configured for it.
+fn is_entitled(owner: Option<&Owner>, account: &AccountSettings, number: &str) -> bool {
+    let bound = owner.and_then(|it| it.bound_number.as_deref());
+    [bound, account.broker_account_number.as_deref()].contains(&Some(number))
 }
 
 impl Owner {

@@ -77,7 +77,9 @@ impl AccountWorker {
         loop {
             sleep(WAITING_ORDER_CHECK_INTERVAL).await;
             let now = now_ms();
-            outage = self.last_error().map(|description| {
+            outage = self.last_error().map(|error| {
+                // Without the remedy, which is for the operator and may list a login's accounts.
+                let description = self.connection.broker_error_message().unwrap_or(error);
                 let (since, is_notified) = outage.unwrap_or((now, false));
                 let is_long = now > since + OUTAGE_NOTICE_DELAY_MS;
                 if is_long && !is_notified {

@@ -100,8 +100,8 @@ impl AccountWorker {
         };
         // The account's user sees its number and its reason, and must not learn another user's number.
         let number = funds.account_number.as_str();
-        let may_claim = owners.may_claim(&self.account_name, &self.account_settings, number);
-        let visible_number = may_claim.then_some(number);
+        let is_foreign = owners.is_foreign(&self.account_name, &self.account_settings, number);
+        let visible_number = (!is_foreign).then_some(number);
         self.identity.set_account_number(visible_number);
         // A key for the wrong environment must not bind the account name to its number.
         let mismatch = self
@@ -131,7 +131,7 @@ impl AccountWorker {
     ) -> Option<String> {
         let account = match visible_number {
             Some(number) => format!("account {number}"),
-            None => "an account that another user has".to_owned(),
+            None => "another user's account".to_owned(),
         };
         if let Some(configured) = &self.account_settings.broker_account_number
             && *configured != funds.account_number

@@ -8,7 +8,6 @@ pub(crate) fn select_account<'a>(
     available: &'a [String],
     selected: Option<&str>,
 ) -> Result<&'a str, BrokerError> {
-    let list = |available: &[String]| available.join(" or ");
     match (available, selected) {
         ([], _) => Err(BrokerError::OutcomeUnknown(
             "the broker login has no accounts".into(),
@@ -20,10 +19,10 @@ pub(crate) fn select_account<'a>(
                 .map(String::as_str)
                 .ok_or_else(|| BrokerError::ManualActionRequired {
                     problem: format!("the broker login has no access to account {selected}"),
-                    remedy: format!(
-                        "log in as its owner, or set the account's `number` in the settings to {}",
-                        list(available)
-                    ),
+                    // The login is probably another user's, so its accounts are not listed.
+                    remedy:
+                        "log in as its owner, or correct the account's `number` in the settings"
+                            .into(),
                 })
         }
         ([one], None) => Ok(one),
@@ -31,7 +30,7 @@ pub(crate) fn select_account<'a>(
             problem: "the broker login has several accounts, and none is selected".into(),
             remedy: format!(
                 "set the account's `number` in the settings to {}",
-                list(several)
+                several.join(" or ")
             ),
         }),
     }
@@ -47,7 +46,8 @@ mod tests {
         let reason = select_account(&both, None).unwrap_err().to_string();
         assert!(reason.contains("11111111 or 22222222"), "{reason}");
         assert_eq!(select_account(&both, Some("22222222")), Ok("22222222"));
-        assert!(select_account(&both, Some("3")).is_err());
+        let reason = select_account(&both, Some("3")).unwrap_err().to_string();
+        assert!(!reason.contains("1111"), "{reason}");
         assert_eq!(select_account(&both[..1], None), Ok("11111111"));
         // A selection must match even if there is only one account.
         assert!(select_account(&both[..1], Some("22222222")).is_err());
