@@ -100,12 +100,9 @@ fn contains_jwt(word: &str) -> bool {
         let start = start.replace('+', "-").replace('/', "_");
         let length = start.find(['.', '%']).unwrap_or(start.len()) / 4 * 4;
         let decoded = URL_SAFE_NO_PAD.decode(&start[..length]).unwrap_or_default();
-        let text = String::from_utf8_lossy(&decoded);
         // The last character may be cut off.
-        let text = text
-            .strip_suffix(char::REPLACEMENT_CHARACTER)
-            .unwrap_or(&text);
-        decoded.len() > 3 && !text.contains(char::REPLACEMENT_CHARACTER)
+        let error = std::str::from_utf8(&decoded).err();
+        decoded.len() > 3 && error.is_none_or(|it| it.error_len().is_none())
     })
 }
 
