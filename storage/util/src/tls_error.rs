@@ -1,16 +1,21 @@
 //! PURE: readable messages for TLS errors that rustls reports only as a dump of its data.
 
-/// Start of the names of rustls' errors for a signature that it cannot verify. Some libraries pass
-/// these errors on only as text.
-const UNSUPPORTED_SIGNATURE: &str = "UnsupportedSignatureAlgorithm";
+/// The start of each dump, and its cause. Some libraries pass these errors on only as text.
+const CAUSES: [(&str, &str); 2] = [
+    (
+        "UnsupportedSignatureAlgorithm",
+        "its CA uses an unsupported signature, such as P-521, ECDSA with SHA-512, or SHA-1; use RSA or \
+         P-256 with SHA-256",
+    ),
+    (
+        "Other(OtherError(CaUsedAsEndEntity",
+        "it is a CA's certificate, as `openssl req -x509` makes by default; add `-addext \
+         basicConstraints=CA:false`",
+    ),
+];
 
-/// Replaces the list of algorithm ids at the end of `message`, if it has one, with the cause.
+/// Replaces the dump at the end of `message`, if it has one, with the cause.
 pub fn clarify(message: String) -> String {
-    match message.split_once(UNSUPPORTED_SIGNATURE) {
-        Some((context, _)) => format!(
-            "{context}its CA uses an unsupported signature, such as P-521 or ECDSA with SHA-512; use \
-             RSA, P-256, P-384 or Ed25519"
-        ),
-        None => message,
-    }
+    let explain = |(dump, cause)| Some(format!("{}{cause}", message.split_once(dump)?.0));
+    CAUSES.into_iter().find_map(explain).unwrap_or(message)
 }

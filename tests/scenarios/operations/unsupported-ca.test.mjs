@@ -1,4 +1,4 @@
-// What doctor says about a private CA whose signatures ring cannot verify.
+// What doctor says about certificates from a private CA that rustls cannot verify.
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
@@ -8,13 +8,13 @@ import { check, runChecks } from "../../clients/lib/check.mjs";
 import { createTempDir, Node } from "../../clients/lib/node.mjs";
 
 /** Starts an HTTPS server. Returns its address, and the file of the CA that has signed its certificate. */
-async function startServer(defer, curve, digest) {
+async function startServer(defer, { curve = "P-256", digest = "sha256", isCa = false }) {
   const cwd = createTempDir("ca-");
   const request = (options) => execFileSync("openssl", `req -x509 -nodes -newkey ec ${options}`.split(" "), { cwd, stdio: "pipe" });
   request(`-pkeyopt ec_paramgen_curve:${curve} -subj /CN=ca -keyout ca.key -out ca.pem`);
   request(
     `-pkeyopt ec_paramgen_curve:P-256 -subj /CN=server -keyout key.pem -out cert.pem -CA ca.pem -CAkey ca.key -${digest} ` +
-      "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:false",
+      `-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:${isCa}`,
   );
   const server = createServer({ key: readFileSync(`${cwd}/key.pem`), cert: readFileSync(`${cwd}/cert.pem`) });
   defer(() => server.close());
@@ -22,17 +22,21 @@ async function startServer(defer, curve, digest) {
   return { address: `127.0.0.1:${server.address().port}`, ca: `${cwd}/ca.pem` };
 }
 
-for (const [curve, digest] of [["P-521", "sha256"], ["P-256", "sha512"]]) {
-  check(`a CA with ${curve} and ${digest} is named as the cause`, async (defer) => {
-    const { address, ca } = await startServer(defer, curve, digest);
+for (const [mistake, options, cause] of [
+  ["a CA with P-521", { curve: "P-521" }, /unsupported signature, such as P-521/],
+  ["a CA that signs with ECDSA and SHA-512", { digest: "sha512" }, /unsupported signature, such as P-521/],
+  ["a server with a CA's certificate", { isCa: true }, /basicConstraints=CA:false/],
+]) {
+  check(`${mistake} is named as the cause`, async (defer) => {
+    const { address, ca } = await startServer(defer, options);
     for (const [config, ...args] of [
       [`auth.jwt = { issuer = "https://${address}", audience = "shop", ca = "${ca}" }`],
       [`mongodb.uri = "mongodb://${address}/app?tls=true&tlsCAFile=${ca}&serverSelectionTimeoutMS=2000"`],
       ["", "--url", `https://${address}`],
     ]) {
       const { stdout } = await new Node(defer, config, { env: { SSL_CERT_FILE: ca } }).run(["doctor", ...args]);
-      assert.match(stdout, /unsupported signature, such as P-521/);
-      assert.doesNotMatch(stdout, /algorithm_id/);
+      assert.match(stdout, cause);
+      assert.doesNotMatch(stdout, /algorithm_id|OtherError/);
     }
   });
 }
