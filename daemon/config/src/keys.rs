@@ -334,7 +334,8 @@ settings! {
         cookie: String = "connect.sid".into(), COOKIE_NAME_TYPE;
         /// Secrets for signing session cookies. The first one signs and all of them verify. To
         /// rotate, append the new secret and reload every node; then move it to the front and
-        /// reload them again. The environment variable SESSION_SECRET appends one.
+        /// reload them again. The environment variable SESSION_SECRET appends one, so
+        /// list that one too during a rotation.
         /// If the list is empty, the node generates a secret and stores it.
         secrets: Vec<Secret> = Vec::new(), SECRET_LIST_TYPE, secret, reloadable;
         /// Time a new connection has to join a namespace before it is closed. A refused one has
