@@ -37,6 +37,7 @@ jobs:
   build:
     needs: tag
     strategy:
+      fail-fast: false
       matrix:
         machine: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.machine }}

@@ -164,7 +164,7 @@ class Stage(CompleteTree):
             self.assertTrue((ROOT / url.removeprefix(AT_TAG)).is_file(), url)
 
     def test_chart_uses_the_image_that_the_workflow_pushes(self):
-        self.assertIn("image=ghcr.io/${GITHUB_REPOSITORY,,}:$version", read(".github/workflows/release.yml"))
+        self.assertIn("image=$REGISTRY/${GITHUB_REPOSITORY,,}\n", read(".github/workflows/release.yml"))
         self.stage()
         expected = yaml.safe_load(read("packaging/helm/tidings/values.yaml"))
         expected["image"]["repository"] = "ghcr.io/example/tidings"

@@ -4,7 +4,7 @@
 #   clients      that part of the gate
 #   chaos        five seeds
 #   systemd      the Debian packages, the archive and the image in a virtual machine; on x86-64
-#   page-sizes   the program under QEMU, with pages of 4 and 16 KiB; on arm64
+#   page-sizes   the program under QEMU, with pages of 4, 16 and 64 KiB; on arm64
 # shellcheck shell=bash disable=SC2034,SC2154
 
 release_parts=(e2e clients chaos)
@@ -20,6 +20,14 @@ use_released_programs() {
     tar --extract --strip-components 1 --directory "$RELEASED_PROGRAMS" --file "$release"/tidings-*-linux-"$(uname -m)".tar.gz
     daemon=$RELEASED_PROGRAMS/tidings
     "$daemon" --version
+    ! needs packages || install_released_packages
+}
+
+# Replaces the packages that tests/scripts/package has made from the checkout.
+install_released_packages() {
+    rm "$target/npm/.installed"
+    npm install --silent --no-audit --no-fund --prefix "$target/npm" "$release"/*.tgz
+    "$python" -m pip install --quiet --disable-pip-version-check --force-reinstall --no-deps "$release"/*.whl
 }
 
 run_release_part() {

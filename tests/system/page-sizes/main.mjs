@@ -1,5 +1,5 @@
 // Runs the arm64 program in TIDINGS_BINARY under QEMU. Apple's and the Raspberry Pi 5's kernels have pages of 16 KiB,
-// which an allocator that assumes 4 KiB does not survive.
+// and some servers' of 64 KiB. An allocator that assumes 4 KiB does not survive those.
 import assert from "node:assert/strict";
 import { chmodSync } from "node:fs";
 import { resolve } from "node:path";
@@ -12,7 +12,7 @@ rooms = ["orders:{user}"]
 class = "recoverable"
 `;
 
-for (const pageSize of [4096, 16_384]) {
+for (const pageSize of [4096, 16_384, 65_536]) {
   check(`with pages of ${pageSize} bytes, a missed event survives a restart`, async (defer) => {
     const emulated = `#!/bin/sh\nexec qemu-aarch64 -p ${pageSize} '${resolve(process.env.TIDINGS_BINARY)}' "$@"\n`;
     const node = new Node(defer, CONFIG, { files: { emulated } });
