@@ -109,7 +109,9 @@ mod tests {
         };
         let mut commits = UnsentCommits::default();
         commits.add(commit("a"), 0b001);
-        commits.add(commit("b"), 0b100 | 1 << 63);
+        commits.add(commit("b"), 0b100);
+        // A peer whose last member has left still needs the room's earlier commits.
+        commits.add(commit("b"), 1 << 63);
         assert_eq!(commits.take(0b001), [commit("a")]);
         let expected = [(0b001, "a"), (0b100, "b"), (1 << 63, "b")];
         assert_eq!(
