@@ -25,7 +25,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 63] = [
+const TESTED_EXAMPLE_NAMES: [&str; 64] = [
     "api-node",
     "api-python",
     "auth-auth0",
@@ -67,6 +67,7 @@ const TESTED_EXAMPLE_NAMES: [&str; 63] = [
     "hook-express",
     "hook-fastapi",
     "hook-php",
+    "keep-subscribed",
     "link-python",
     "mongodb-built-in",
     "mongodb-events",
@@ -168,8 +169,22 @@ async fn start_quick_start_node() -> RunningNode {
 
 /// Writes the manual's `subscribe.mjs`, which its JavaScript clients import.
 pub(super) fn write_subscribe_module(dir: &Path) {
-    let code = find_code_block_or_panic("test", "subscribe").text;
+    let code = find_code_block_or_panic("test", "keep-subscribed").text;
     fs::write(dir.join("subscribe.mjs"), code).expect("write to temp dir");
+}
+
+#[tokio::test]
+async fn built_in_channel_example_prints_a_trade() {
+    let node = NodeBuilder::new().start().await;
+    let session = node.create_session("alice").await;
+    let mut example = RunningExample::start("subscribe", &node, &session);
+    eventually("alice has subscribed", async || {
+        node.api_get("/api/v1/rooms/trades%3Aalice").await["count"] == 1
+    })
+    .await;
+    node.report_executed_trade("alice", json!({"orderId": "o-1"}))
+        .await;
+    example.expect_remaining_lines().await;
 }
 
 #[tokio::test]

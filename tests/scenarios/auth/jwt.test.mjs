@@ -10,7 +10,6 @@ import { connectClient, createClient, reconnect, roomsOf, subscribe, takeOffline
 import { docExample } from "../../clients/lib/manual.mjs";
 import { Node, spawnChild, startCluster, startNode } from "../../clients/lib/node.mjs";
 import { createKey, hs256, JWT_CONFIG, nowSeconds, SECRET, startIssuer } from "../../clients/lib/tokens.mjs";
-import { RENEWING_CLIENT } from "./renewing-client.mjs";
 
 const PROJECTS = '[channels.project]\nrooms = ["project:{id}"]\nclass = "recoverable"\nparams.id.claim = "projects"\n';
 const ANN = { sub: "ann", projects: ["a", "b"] };
@@ -34,7 +33,7 @@ check("the manual's ten lines give member-only rooms, and its client gets their 
   const tokens = [-60, 60].map((expiresIn) => hs256({ id: 7, projects: ["apollo"] }, { expiresIn }).token);
   const app = `const tokens = ${JSON.stringify(tokens)};
     export const NODE = "${node.url}", getToken = async () => tokens.shift();`;
-  const files = { "app.js": app, "client.js": RENEWING_CLIENT, "package.json": '{"type": "module"}' };
+  const files = { "app.js": app, "client.js": docExample("auth.md", "auth-client"), "package.json": '{"type": "module"}' };
   for (const [name, content] of Object.entries(files)) writeFileSync(join(node.home, name), content);
   symlinkSync(fileURLToPath(new URL("../../node_modules", import.meta.url)), join(node.home, "node_modules"));
   const client = spawnChild("node", ["client.js"], { cwd: node.home, stdio: ["ignore", "pipe", "inherit"] });

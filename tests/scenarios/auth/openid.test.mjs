@@ -5,11 +5,11 @@ import { createHash } from "node:crypto";
 import { createServer } from "node:http";
 import Provider from "oidc-provider";
 import { sleep, until } from "../../clients/lib/check.mjs";
+import { docExample } from "../../clients/lib/manual.mjs";
 import { atExit, startCluster } from "../../clients/lib/node.mjs";
 import { createKey } from "../../clients/lib/tokens.mjs";
 import { openBrowser } from "../../browser/chromium.mjs";
 import { bundle, listen, startBalancer, startSite } from "../../browser/site.mjs";
-import { RENEWING_CLIENT } from "./renewing-client.mjs";
 
 const TIMEOUT_MS = 60_000;
 const EMIT_INTERVAL_MS = 50;
@@ -69,7 +69,7 @@ const config = `
 const nodes = await startCluster(atExit, 3, config);
 const balancer = await startBalancer(nodes[2]);
 site.script = await bundle(
-  `${RENEWING_CLIENT}
+  `${docExample("auth.md", "auth-client")}
   window.recoveries = [];
   socket.on("connect", () => recoveries.push(socket.recovered));`,
   `export const NODE = "${balancer.url}";

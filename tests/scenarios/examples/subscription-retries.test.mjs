@@ -15,7 +15,7 @@ import { findTool } from "../../clients/lib/tools.mjs";
 
 const ROOT = new URL("../../../", import.meta.url);
 const AsyncFunction = (async () => {}).constructor;
-const { keepSubscribed } = await import(`data:text/javascript,${encodeURIComponent(docExample("WEBSOCKET_API.md", "subscribe"))}`);
+const { keepSubscribed } = await import(`data:text/javascript,${encodeURIComponent(docExample("WEBSOCKET_API.md", "keep-subscribed"))}`);
 const ERRORS = [
   { code: "unavailable", message: "try later" },
   { code: "rate_limited", message: "too many events", retryAfter: 1 },
@@ -75,9 +75,9 @@ const manual = readdirSync(new URL("docs", ROOT)).filter((name) => name.endsWith
 for (const page of ["README.md", "docs/examples/README.md", "docs/examples/login-page.md", ...manual.map((name) => `docs/${name}`)]) {
   const blocks = readFileSync(new URL(page, ROOT), "utf8").matchAll(/^```(\w+) ?(.*)\n([^]*?)^```/gm);
   for (const [, language, name, code] of blocks) {
-    // The subscriptions of `errors` are invalid on purpose, and `subscribe` only defines `keepSubscribed`.
+    // The subscriptions of `errors` are invalid on purpose, and `keep-subscribed` only defines `keepSubscribed`.
     const subscribes = /\.(emit|emitWithAck|call)\(f?["'`]subscribe:|keepSubscribed\(/.test(code);
-    const when = subscribes && !["test=errors", "test=subscribe"].includes(name);
+    const when = subscribes && !["test=errors", "test=keep-subscribed"].includes(name);
     check(`${page}, ${name}`, (defer) => assertRetries(defer, language, code), { when });
   }
 }
