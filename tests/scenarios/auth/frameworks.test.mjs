@@ -11,6 +11,7 @@ import { Browser, ORIGIN } from "./frameworks/browser.mjs";
 
 const DAY_S = 86_400;
 const TIMEOUT_MS = 40_000;
+const RENEWAL_WARNING = /WARN.*auth\.forward sets a cookie/;
 // Continues the manual's [auth.forward].
 const SETTINGS = `recheck = "500ms"
 cache = "0s"
@@ -221,7 +222,7 @@ check("Better Auth: connect, rate limit, renewal, restart, logout", async (defer
   await site.renew();
   await site.restartNode();
   await site.logOut();
-  assert.doesNotMatch(site.node.log, /WARN.*cookie/i);
+  assert.doesNotMatch(site.node.log, RENEWAL_WARNING);
 });
 
 for (const [name, framework, size] of [
@@ -235,7 +236,7 @@ for (const [name, framework, size] of [
     await site.renew();
     await site.restartNode();
     await site.logOut();
-    assert.match(site.node.log, /WARN.*cookie/i);
+    assert.match(site.node.log, RENEWAL_WARNING);
   });
 }
 

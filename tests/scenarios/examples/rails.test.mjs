@@ -75,7 +75,7 @@ check("Rails: login, rollback, a node that is down, removal and logout", async (
   assert.equal((await listen(ann)).status, 401);
   await post("/say?text=last");
   await phones.until("last");
-  assert.doesNotMatch(node.log, /WARN.*cookie/i);
+  assert.doesNotMatch(node.log, /WARN.*auth\.forward sets a cookie/);
 });
 
 await runChecks({ deadlineMs: 2 * TIMEOUT_MS });
