@@ -48,7 +48,10 @@ check("a node is at its limit on open files", async (defer) => {
   await node.start();
   await assertTrafficFires(node, 0, () => handshake(node), []);
   for (let id = 0; id < 100; id++) await connectClient(node, await node.session(`user-${id}`));
-  await assertTrafficFires(node, 1, () => assert.rejects(handshake(node)), ["OutOfFiles"]);
+  const assertRefused = async () => {
+    assert.equal((await fetch(`${node.url}/socket.io/?EIO=4&transport=polling`)).status, 503);
+  };
+  await assertTrafficFires(node, 1, assertRefused, ["OutOfFiles", "NodeFull"]);
   await assertDoctorFinds(node, /open files +the limit is 356/);
 });
 

@@ -44,6 +44,9 @@ export class Recording {
       await this.#scrape();
     } while (!(await Promise.race([done, sleep(1000)])));
     await running;
+    // Otherwise a state that has just passed would last until the next scrape, which may be a minute later.
+    this.#second++;
+    await this.#scrape();
   }
 
   /**
