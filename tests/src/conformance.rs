@@ -195,7 +195,9 @@ fn reference_server_command() -> Command {
 
 fn tidings_command() -> Command {
     let mut command = Command::new(crate::programs::program_path("conformance"));
-    // The server would parse this variable as a setting.
-    command.env_remove("TIDINGS_CLUSTERED");
+    // The server would parse these variables as settings.
+    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("TIDINGS_")) {
+        command.env_remove(name);
+    }
     command
 }
