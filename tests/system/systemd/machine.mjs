@@ -130,7 +130,7 @@ export class Machine {
 
   /** Replaces a file's content. An existing file keeps its owner and mode. */
   async write(path, text) {
-    await this.run(`file=${quote(path)}; mkdir -p "\${file%/*}"; printf %s ${quote(text)} >"$file"`);
+    await this.run(`file=${quote(path)}; mkdir -p "$(dirname "$file")"; printf %s ${quote(text)} >"$file"`);
   }
 
   async append(path, text) {
