@@ -59,13 +59,13 @@ function isOvertakenJoin({ program, way }) {
   return way === "Server" && program.servers === 2 && changesLongRoom && usesLongRoom;
 }
 
-/** Socket.IO forgets a socket before its client can reply. A node may get the reply first. */
+/** Socket.IO forgets a socket before its client can reply. A node or another process may get the reply first. */
 function isAckDuringDisconnect({ program, way, differences }) {
   const sources = lastSources(program);
   const isOfLateAck = (entry) => /^(result|closed)\(/.test(entry);
   const differsInAcks = ({ observer, expected, actual }) => observer === "runner" || [...expected, ...actual].every(isOfLateAck);
   const hasBoth = includes(sources, /\.timeout\(TIMEOUT\).*\.emit\(/) && includes(sources, /\.disconnect(Sockets)?\(/);
-  return way === "Server" && hasBoth && differences.every(differsInAcks);
+  return (way === "Server" || program.servers === 2) && hasBoth && differences.every(differsInAcks);
 }
 
 /** After a 413, the client both sends a close packet and aborts its poll. The first to arrive gives the reason. */
