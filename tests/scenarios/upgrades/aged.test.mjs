@@ -8,7 +8,7 @@ import { AGING_SETTINGS, emitKept, forgetRooms, idInSlot, MAX_CHAIN_EPOCHS } fro
 import { ARCHIVE, ARCHIVE_CHANNELS, ARCHIVE_SLOTS, copyStore, createOldStore, readRoom } from "../../clients/lib/archive.mjs";
 import { check, collect, runChecks, until } from "../../clients/lib/check.mjs";
 import { formCluster, Node } from "../../clients/lib/node.mjs";
-import { SETTLE_MS, sum, waitUntilReplicated } from "./replication.mjs";
+import { SETTLE_MS, sum, waitUntilReplicated } from "../../clients/lib/replication.mjs";
 
 const { TIDINGS_PREVIOUS } = process.env;
 /** Room in the chains for a cluster to form. 0.2.0 copies no event that is older than its chain. */

@@ -7,7 +7,7 @@ import { emitKept } from "../../clients/lib/age.mjs";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { formCluster, Node } from "../../clients/lib/node.mjs";
 import { CHAT, Member, range } from "../../clients/lib/member.mjs";
-import { SETTLE_MS, SLOT_COUNT, sum, waitUntilReplicated } from "./replication.mjs";
+import { SETTLE_MS, SLOT_COUNT, sum, waitUntilReplicated } from "../../clients/lib/replication.mjs";
 
 const { TIDINGS_PREVIOUS } = process.env;
 const SETTINGS = `drain.spread = "100ms"\nlimits.events_per_minute_per_user = 0\n${CHAT}`;

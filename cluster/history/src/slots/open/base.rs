@@ -122,9 +122,11 @@ pub(super) fn choose_base_log(reports: &LogReportsByNode, context: &NodeContext)
         .map(|report| report.end_seq)
         .max()
         .unwrap_or(0);
+    let is_reset = latest.is_some() || end_seq > 0;
     BaseLogChoice::Empty {
-        end_seq,
-        is_reset: latest.is_some() || end_seq > 0,
+        // A log that starts at 0 would prove to readers that no room has had earlier events.
+        end_seq: end_seq.max(u64::from(is_reset)),
+        is_reset,
         marker: latest
             .filter(|it| has_ended(it, reports, context))
             .map(|it| it.epoch.reset_marker()),

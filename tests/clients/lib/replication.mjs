@@ -1,7 +1,7 @@
 // Waits for a cluster's history to settle.
-import { until } from "../../clients/lib/check.mjs";
+import { until } from "./check.mjs";
 
-/** @typedef {import("../../clients/lib/node.mjs").Node} Node */
+/** @typedef {import("./node.mjs").Node} Node */
 
 export const SLOT_COUNT = 256;
 export const SETTLE_MS = 60_000;
