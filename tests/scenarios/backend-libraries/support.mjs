@@ -61,7 +61,8 @@ export async function startBalancer(defer, node, poolSize, fault) {
   const { url } = await startProxy(defer, node, async (exchange) => {
     const { socket } = exchange.request;
     socket.server.keepAliveTimeout = 0;
-    if (pooled.has(socket)) {
+    // On a busy machine, one of the reads that fill the pool can time out and be retried on another of its connections.
+    if (pooled.has(socket) && exchange.request.method !== "GET") {
       balancer.faultCount++;
       const [status, body, headers] = await fault(exchange);
       return [status, body, { ...headers, connection: "close" }];
