@@ -18,6 +18,8 @@ use_released_programs() {
     mkdir -p "$RELEASED_PROGRAMS"
     (cd "$release" && sha256sum --check --quiet SHA256SUMS)
     tar --extract --strip-components 1 --directory "$RELEASED_PROGRAMS" --file "$release"/tidings-*-linux-"$(uname -m)".tar.gz
+    # The models look for the network emulator beside the program. It is built with the tests, and is not released.
+    ln -s "$(realpath -m "${daemon%/*}/tidings-network")" "$RELEASED_PROGRAMS/"
     daemon=$RELEASED_PROGRAMS/tidings
     "$daemon" --version
     ! needs packages || install_released_packages
