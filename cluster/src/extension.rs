@@ -3,7 +3,7 @@
 //! Links carry the extension's frames, and gossip carries its key-value entries. The cluster
 //! interprets neither, except for the data ids that mark a node as permanently removed.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -98,6 +98,11 @@ impl Cluster {
     /// not guaranteed.
     pub fn send_extension_frame(&self, peer: &str, priority: Priority, frame: Bytes) {
         self.core.send_extension_frame(peer, priority, frame);
+    }
+
+    /// Returns the current round-trip time to a linked peer.
+    pub fn round_trip_time(&self, peer: &str) -> Option<Duration> {
+        self.core.round_trip_time(peer)
     }
 
     /// Returns the number of batches of extension frames dropped because a peer did not keep up.

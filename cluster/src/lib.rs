@@ -10,6 +10,7 @@
 //! | [`address`] | hosts and ports in the settings; the advertised address |
 //! | `seeds` | discovery, and diagnosis of why a node has not joined |
 //! | `compat` | PURE: what the release of each peer understands on a link |
+//! | [`compression`] | PURE: DEFLATE, for gossip and for an extension's frames |
 //! | `departed` | PURE: limits how many departed nodes are listed, dialed and gossiped |
 //! | [`extension`] | an application-defined protocol carried by links and gossip |
 //! | `identity`, `key` | node certificates, and the cluster key that signs them |
@@ -39,6 +40,7 @@
 pub mod address;
 pub mod aligned_timer;
 mod compat;
+pub mod compression;
 mod departed;
 pub mod extension;
 mod gossip;

@@ -9,7 +9,6 @@
 //! | `dial` | one connection attempt |
 //! | `probe` | reachability check for diagnostics |
 //! | `gossip` | carries gossip messages to and from chitchat |
-//! | `gossip_compression` | PURE: compresses gossip messages |
 //! | `outbound` | a link to a peer: control frames, forwards, gossip, requests |
 //! | `extension` | the streams of the application-defined protocol |
 //! | `frame_gate` | holds back a new link's frames for the application |
@@ -35,7 +34,6 @@ mod forward_queues;
 mod forward_stream;
 mod frame_gate;
 mod gossip;
-pub(crate) mod gossip_compression;
 mod hello;
 mod idle;
 mod inbound;

@@ -18,12 +18,15 @@ use tokio::{
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 
-async fn start() -> (RunningCluster, Arc<EmulatedNetwork>) {
-    let cluster = ClusterBuilder::with_nodes(NODES)
+fn cluster_with_trades() -> ClusterBuilder {
+    ClusterBuilder::with_nodes(NODES)
         .with_config_value("cluster.grace_period", "60s")
         .with_config_value("channels.trades.rooms", json!(["trades:{user}"]))
-        .with_config_value("channels.trades.class", "recoverable");
-    let (cluster, network) = cluster.start_on_emulated_network().await;
+        .with_config_value("channels.trades.class", "recoverable")
+}
+
+async fn start() -> (RunningCluster, Arc<EmulatedNetwork>) {
+    let (cluster, network) = cluster_with_trades().start_on_emulated_network().await;
     cluster.wait_for_slot_owners(&NODES).await;
     (cluster, network)
 }
@@ -97,6 +100,24 @@ async fn clients_learn_of_events_that_a_stopped_node_could_not_store() {
     ann.wait_for_disconnect().await;
     let ann = reconnect_with_recovery_token(&cluster["b"], "ann", &ann.recovery_token()).await;
     assert!(!ann.is_recovered());
+}
+
+#[tokio::test]
+async fn failover_on_a_slow_link_is_compressed() {
+    let cluster =
+        cluster_with_trades().with_config_value("log.level", "info,tidings_history::peers=trace");
+    let (mut cluster, network) = cluster.start_on_emulated_network().await;
+    network.set_all_links(LinkProfile::default().with_rtt_ms(40));
+    cluster.wait_for_slot_owners(&NODES).await;
+    let mut ann = subscribe_to_trades(&cluster["b"], "ann").await;
+    emit_trade(&cluster["a"], "ann", 0).await;
+    cluster["c"].terminate_and_wait().await;
+    cluster.wait_for_slot_owners(&["a", "b"]).await;
+    emit_trade(&cluster["a"], "ann", 1).await;
+    expect_trades(&mut ann, 0..2).await;
+    for name in ["a", "b"] {
+        cluster[name].wait_for_log("compressed a batch").await;
+    }
 }
 
 #[tokio::test]

@@ -27,6 +27,8 @@ pub(crate) enum Capability {
     UnprovenEvents,
     /// Reads version 2 of clients' offsets. While a member lacks it, all nodes issue version 1.
     CompactOffsets,
+    /// Reads compressed batches of messages. A node without it gets them uncompressed.
+    CompressedBatches,
 }
 
 /// The capabilities of one node.
@@ -39,7 +41,7 @@ pub(crate) const ROSTER_ID_KEY: &str = "roster";
 pub(crate) const HANDOVER_IDLE_TIMEOUT_MS: u64 = 1000;
 
 /// Each capability with the gossip key whose presence announces it.
-const GOSSIP_KEYS: [(Capability, &str); 7] = [
+const GOSSIP_KEYS: [(Capability, &str); 8] = [
     (Capability::AgreedRosters, ROSTER_ID_KEY),
     (Capability::EarlyNotify, "ahead"),
     (Capability::Ping, "ping"),
@@ -47,6 +49,7 @@ const GOSSIP_KEYS: [(Capability, &str); 7] = [
     (Capability::BoundedBackfill, "backfill"),
     (Capability::UnprovenEvents, "unproven"),
     (Capability::CompactOffsets, "compact-offsets"),
+    (Capability::CompressedBatches, "deflate"),
 ];
 
 /// Returns the capabilities of this release.

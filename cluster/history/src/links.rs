@@ -8,9 +8,10 @@ use std::{io, sync::Arc};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tidings_cluster::{
-    encode_length_prefixed,
+    compression, encode_length_prefixed,
     extension::{FrameListener, Priority, ProtocolExtension},
 };
+use tidings_codec::Decode;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
@@ -21,6 +22,11 @@ use crate::{
 const SENDER_ID_FRAME_TYPE: u8 = 0;
 const SLOT_MESSAGE_FRAME_TYPE: u8 = 1;
 const SLOT_CLAIMS_FRAME_TYPE: u8 = 2;
+/// Length-prefixed frames of the other kinds, compressed with DEFLATE.
+const COMPRESSED_BATCH_FRAME_TYPE: u8 = 3;
+
+/// Maximum original size of a compressed batch. A larger one would keep the driver busy for too long.
+const MAX_COMPRESSED_BATCH_BYTES: usize = 512 << 10;
 
 /// Encoded size of a claim: slot, epoch and state.
 const ENCODED_CLAIM_BYTES: usize = 18;
@@ -112,7 +118,7 @@ impl FrameListener for LinkFrameDecoder {
     fn on_frames(&mut self, frames: Vec<Bytes>, permit: OwnedSemaphorePermit) -> io::Result<()> {
         let mut messages = Vec::with_capacity(frames.len());
         for frame in frames {
-            messages.extend(self.decode(frame)?);
+            self.decode_into(frame, &mut messages)?;
         }
         (self.inbound_handler)(InboundBatch {
             messages,
@@ -123,6 +129,23 @@ impl FrameListener for LinkFrameDecoder {
 }
 
 impl LinkFrameDecoder {
+    /// Adds the messages of a frame, which may be a compressed batch.
+    fn decode_into(&mut self, frame: Bytes, messages: &mut Vec<InboundMessage>) -> io::Result<()> {
+        let [COMPRESSED_BATCH_FRAME_TYPE, compressed @ ..] = &frame[..] else {
+            messages.extend(self.decode(frame)?);
+            return Ok(());
+        };
+        let mut frames = compression::decompress(compressed, MAX_COMPRESSED_BATCH_BYTES)
+            .map(Bytes::from)
+            .map_err(invalid_data_error)?;
+        while frames.has_remaining() {
+            let frame = frames.take_length_prefixed::<u32>();
+            let frame = frame.ok_or_else(|| invalid_data_error("truncated compressed batch"))?;
+            messages.extend(self.decode(frame)?);
+        }
+        Ok(())
+    }
+
     /// Decodes a frame. Returns `None` if it has nothing for the driver.
     fn decode(&mut self, mut frame: Bytes) -> io::Result<Option<InboundMessage>> {
         let kind = frame.try_get_u8().map_err(invalid_data_error)?;
@@ -169,6 +192,16 @@ pub(crate) fn append_message(out: &mut BytesMut, slot: SlotNo, message: &SlotMes
     message.encode_into(slot, out);
     let len = (out.len() - start) as u32;
     out[prefix_start..start].copy_from_slice(&len.to_be_bytes());
+}
+
+/// Compresses length-prefixed frames into one, or returns `None` if they are better sent as they are.
+pub(crate) fn compress_batch(frames: &[u8]) -> Option<Bytes> {
+    if frames.len() > MAX_COMPRESSED_BATCH_BYTES {
+        return None;
+    }
+    let compressed = compression::compress(frames)?;
+    let frame = [&[COMPRESSED_BATCH_FRAME_TYPE], &compressed[..]].concat();
+    Some(encode_length_prefixed(&frame))
 }
 
 /// Encodes claim updates as a length-prefixed frame.
@@ -232,7 +265,92 @@ fn decode_slot_claims(mut frame: Bytes) -> io::Result<SlotClaimUpdates> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
+    use tidings_test_support::{sim::SimRng, with_random_mutations};
+
     use super::*;
+    use crate::slots::EpochChain;
+
+    type Messages = Vec<(SlotNo, SlotMessage)>;
+
+    fn encode_batch(messages: &Messages) -> BytesMut {
+        let mut frames = BytesMut::new();
+        for (slot, message) in messages {
+            append_message(&mut frames, *slot, message);
+        }
+        frames
+    }
+
+    fn decode_frame(frame: Bytes) -> io::Result<Messages> {
+        let mut decoder = LinkFrameDecoder {
+            sender_id_and_boot: Some((NodeId(1), 1)),
+            inbound_handler: Arc::new(drop),
+        };
+        let mut messages = Vec::new();
+        decoder.decode_into(frame, &mut messages)?;
+        let messages = messages.into_iter().filter_map(|it| match it.payload {
+            PeerMessage::SlotMessage(slot, message) => Some((slot, message)),
+            PeerMessage::SlotClaimUpdates(_) => None,
+        });
+        Ok(messages.collect())
+    }
+
+    /// Returns requests with full chains: 256 processes have each appended to all of the slots.
+    fn requests_of_old_slots(slot_count: SlotNo, seed: u64) -> Messages {
+        let mut rng = SimRng::new(seed);
+        let epochs = (1..=256).map(|counter| EpochId {
+            counter,
+            random_tiebreaker: rng.next(),
+        });
+        let epochs: Vec<_> = epochs.collect();
+        let requests = (0..slot_count).map(|slot| {
+            let mut end_seq = 0;
+            let chain = epochs.iter().map(|epoch| {
+                end_seq += 1 + rng.next_below(10_000);
+                (*epoch, end_seq)
+            });
+            let request = SlotMessage::BackfillRequest {
+                epoch_chain: EpochChain(chain.collect()),
+                end_seq,
+                up_to_seq: 1,
+            };
+            (slot, request)
+        });
+        requests.collect()
+    }
+
+    proptest! {
+        #[test]
+        fn chains_shrink_by_half_and_survive_compression(slot_count in 4..12_u8, seed: u64) {
+            let messages = requests_of_old_slots(slot_count, seed);
+            let frames = encode_batch(&messages);
+            let compressed = compress_batch(&frames).unwrap();
+            assert!(compressed.len() < frames.len() / 2);
+            prop_assert_eq!(decode_frame(compressed.slice(4..)).unwrap(), messages);
+        }
+
+        #[test]
+        fn corrupt_batch_is_an_error_or_decodes(
+            frames in with_random_mutations(any::<u64>()
+                .prop_map(|stream_id| encode_batch(&vec![(0, SlotMessage::FeedClose { stream_id }); 50]).into())),
+        ) {
+            if let Some(compressed) = compress_batch(&frames) {
+                match decode_frame(compressed.slice(4..)) {
+                    Ok(messages) => assert!(encode_batch(&messages).len() <= frames.len()),
+                    Err(error) => prop_assert_eq!(error.kind(), io::ErrorKind::InvalidData),
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn oversized_batch_is_neither_compressed_nor_accepted() {
+        let frames = encode_batch(&requests_of_old_slots(90, 1));
+        assert_eq!(compress_batch(&frames), None);
+        let compressed = compression::compress(&frames).unwrap();
+        let frame = [&[COMPRESSED_BATCH_FRAME_TYPE], &compressed[..]].concat();
+        assert!(decode_frame(frame.into()).is_err());
+    }
 
     #[test]
     fn slot_claims_survive_encode_and_decode() {
@@ -271,5 +389,9 @@ mod tests {
         let mut message = BytesMut::new();
         append_message(&mut message, 7, &SlotMessage::FeedClose { stream_id: 3 });
         assert_eq!(&message[..], b"\0\0\0\x0b\x01\x07\x14\0\0\0\0\0\0\0\x03");
+        // The kind, then a final stored block of 15 bytes (RFC 1951, section 3.2.4).
+        let batch = [b"\x03\x01\x0f\0\xf0\xff", &message[..]].concat();
+        let messages = decode_frame(batch.into()).unwrap();
+        assert_eq!(messages, [(7, SlotMessage::FeedClose { stream_id: 3 })]);
     }
 }

@@ -92,6 +92,12 @@ impl PeerTable {
         (!self.clone_check.is_own_id_duplicated).then_some(&peer.name)
     }
 
+    /// Returns whether a live peer has a capability.
+    pub(crate) fn supports(&self, id: NodeId, capability: Capability) -> bool {
+        let peer = self.live_peers.get(&id);
+        peer.is_some_and(|it| it.state.capabilities.contains(&capability))
+    }
+
     /// Returns the number of peers among `voters` that are ready and whose disks work.
     pub(crate) fn healthy_count(&self, voters: &BTreeSet<NodeId>) -> u64 {
         let live = voters.iter().filter_map(|id| self.live_peers.get(id));

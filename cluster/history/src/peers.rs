@@ -1,6 +1,7 @@
 //! Connects the driver to the other nodes: reads their gossip, publishes this node's, and sends
 //! messages.
 
+mod batches;
 mod link_reports;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,8 +26,7 @@ use crate::{
     offset_readers::OffsetReaders,
     peer_table::{LivePeer, PeerTable},
     slots::{
-        ClockReading, IdentityResetCause, Membership, NodeId, OwnershipClaim, SlotMessage, SlotNo,
-        SlotProtocol,
+        ClockReading, IdentityResetCause, Membership, NodeId, OwnershipClaim, SlotNo, SlotProtocol,
     },
 };
 
@@ -273,25 +273,6 @@ impl Peers {
                 .insert(*id, (peer.name.clone(), peer.generation));
         }
         reset_cause
-    }
-
-    /// Adds a message to a peer's batch, or drops it if the peer is not alive.
-    pub(super) fn send(&mut self, to: NodeId, slot: SlotNo, message: &SlotMessage) {
-        if let (Some((cluster, _)), Some(name)) = (&self.cluster, self.table.recipient_name(to))
-            && let Some(batch) = self.outbox.push(to, slot, message)
-        {
-            cluster.send_extension_frame(name, message.priority(), batch);
-        }
-    }
-
-    /// Sends each peer its batch.
-    pub(super) fn flush_messages(&mut self) {
-        for (to, batch) in self.outbox.drain() {
-            if let (Some((cluster, _)), Some(name)) = (&self.cluster, self.table.recipient_name(to))
-            {
-                cluster.send_extension_frame(name, Priority::Normal, batch);
-            }
-        }
     }
 
     /// Records that this node owns a slot. Peers learn of it at the next `publish`.

@@ -4,6 +4,7 @@
 use std::{
     io,
     sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -58,6 +59,10 @@ impl ClusterCore {
                 .dropped_extension_frames
                 .fetch_add(dropped, Relaxed);
         }
+    }
+
+    pub(crate) fn round_trip_time(&self, name: &str) -> Option<Duration> {
+        Some(self.link_to_peer(name)?.connection.rtt())
     }
 
     /// Attaches or detaches the extension.

@@ -15,7 +15,7 @@ use super::{
     endpoint::{INITIAL_BI_STREAMS, MAX_BI_STREAMS},
     extension, forward_stream,
     frame_gate::FrameGate,
-    gossip_compression, hello, relay,
+    hello, relay,
     stream::{
         BULK_REQUEST_STREAM_KIND, BULK_STREAM_PRIORITY, COMPRESSED_GOSSIP_STREAM_KIND,
         CONTROL_STREAM_KIND, EXTENSION_STREAM_KIND, FORWARDED_FRAMES_STREAM_KIND, FrameDecoder,
@@ -24,7 +24,7 @@ use super::{
     },
 };
 use crate::{
-    Peer,
+    Peer, compression,
     proto::{ControlFrame, Hello, LinkId, PROBE_PROTOCOL_VERSION},
 };
 
@@ -195,7 +195,7 @@ async fn read_uni_stream(
                 .await
         }
         COMPRESSED_GOSSIP_STREAM_KIND => {
-            let message = gossip_compression::decompress(&read_gossip(stream).await?)?;
+            let message = compression::decompress(&read_gossip(stream).await?, MAX_GOSSIP_BYTES)?;
             core.deliver_gossip(theirs, message).await
         }
         EXTENSION_STREAM_KIND => extension::read_extension_stream(core, &peer.name, stream).await,

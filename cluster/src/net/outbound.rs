@@ -19,7 +19,7 @@ use tokio::{
 use super::{
     ClientTunnel, ClusterCore,
     endpoint::MAX_BI_STREAMS,
-    extension, forward_stream, gossip_compression, relay,
+    extension, forward_stream, relay,
     send_queue::SendQueue,
     stream::{
         COMPRESSED_GOSSIP_STREAM_KIND, CONTROL_STREAM_KIND, CONTROL_STREAM_PRIORITY,
@@ -28,6 +28,7 @@ use super::{
 };
 use crate::{
     compat::Capability,
+    compression,
     extension::Priority,
     proto::{Hello, LinkId, StallDetector},
 };
@@ -208,7 +209,8 @@ async fn write_gossip_messages(
 ) -> io::Result<()> {
     while let Some(message) = gossip.recv().await {
         let is_accepted = link.peer_hello.supports(Capability::CompressedGossip);
-        let compressed = is_accepted.then(|| gossip_compression::compress(&message));
+        // A digest has about 50 bytes per node, and its entries differ in few bytes.
+        let compressed = is_accepted.then(|| compression::compress(&message));
         let (kind, message) = match compressed.flatten() {
             Some(compressed) => {
                 tracing::trace!(

@@ -22,9 +22,9 @@ use chitchat::{
 };
 
 use crate::{
+    compression::compress,
     gossip::{GOSSIP_INTERVAL, has_state_changes},
     membership::FAILURE_DETECTOR_CONFIG,
-    net::gossip_compression::compress,
 };
 
 /// Time for all nodes to learn of each other.

@@ -361,6 +361,21 @@ impl SlotMessage {
             _ => Priority::Normal,
         }
     }
+
+    /// Returns whether this message belongs to a failover, and grows with the log's age or its rooms.
+    pub(crate) fn is_failover_state(&self) -> bool {
+        matches!(
+            self,
+            Self::SealLogAck { .. }
+                | Self::FetchLogRequest { .. }
+                | Self::FetchLogResponse { .. }
+                | Self::BackfillRequest { .. }
+                | Self::BoundedBackfillRequest { .. }
+                | Self::UnprovenEventsRequest { .. }
+                | Self::ConfirmEvents { .. }
+                | Self::ConfirmEventsAck { .. }
+        )
+    }
 }
 
 /// An operation that only a slot's owner can perform. All are safe to retry.

@@ -160,7 +160,8 @@ impl World {
             | Capability::LimitedRead
             | Capability::BoundedBackfill
             | Capability::UnprovenEvents
-            | Capability::CompactOffsets => true,
+            | Capability::CompactOffsets
+            | Capability::CompressedBatches => true,
         });
         let state = NodeGossipState {
             id: it.id,
