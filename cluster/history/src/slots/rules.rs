@@ -122,6 +122,8 @@ pub(crate) enum Rule {
     TrackRetriedEvents,
     /// Events that were committed under a provisional roster are confirmed after each new epoch.
     TrackProvisionalEvents,
+    /// Under a provisional roster, a slot's first assignment needs the promises of all nodes.
+    FirstAssignmentAwaitsAllNodes,
     /// Only the owner of a quorum-committed epoch confirms events.
     ConfirmEventsOnlyWithQuorum,
     /// A gap disconnects the room's clients.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::super::context::NodeContext;
 use super::super::rules::Rule;
 use super::super::{EpochChain, EpochId, NodeId, ReplicaAssignment, SealedLogReport};
+use crate::compat::Capability;
 
 /// The starting point of a new epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,17 +147,6 @@ pub(super) fn is_safe_to_store_assignment(
     {
         return false;
     }
-    let Some(latest) = latest_assignment(reports) else {
-        return true;
-    };
-    let strict = context
-        .enabled_rules
-        .is_enabled(Rule::ReplicaMustHaveAssignedEpoch);
-    let has_log = |node: &NodeId| {
-        reports
-            .get(node)
-            .is_some_and(|it| it.epoch_chain.contains_epoch(latest.epoch) || !strict)
-    };
     let is_overdue = |node: &NodeId| {
         context.overdue_voters.contains(node)
             && context
@@ -165,6 +155,25 @@ pub(super) fn is_safe_to_store_assignment(
     };
     let is_awaited = |node: &NodeId| {
         !reports.contains_key(node) && !is_removed(*node, context) && !is_overdue(node)
+    };
+    let Some(latest) = latest_assignment(reports) else {
+        // Any node may have run standalone, with assignments that no other node knows of.
+        let mut nodes = context.live_nodes();
+        nodes.extend(&context.membership.voters);
+        return context.membership.agreed_roster.is_some()
+            || !nodes.iter().any(is_awaited)
+            || !context.supports(context.node_id, Capability::AgreedRosters)
+            || !context
+                .enabled_rules
+                .is_enabled(Rule::FirstAssignmentAwaitsAllNodes);
+    };
+    let strict = context
+        .enabled_rules
+        .is_enabled(Rule::ReplicaMustHaveAssignedEpoch);
+    let has_log = |node: &NodeId| {
+        reports
+            .get(node)
+            .is_some_and(|it| it.epoch_chain.contains_epoch(latest.epoch) || !strict)
     };
     latest.replica_set.iter().any(has_log)
         || (has_ended(latest, reports, context) && !latest.replica_set.iter().any(is_awaited))

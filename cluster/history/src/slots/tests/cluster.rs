@@ -109,6 +109,21 @@ impl TestCluster {
         }
     }
 
+    /// Like [`Self::mark_all_nodes_ready`], with all capabilities, so that the nodes agree on a roster.
+    pub(crate) fn announce_capabilities(&mut self) {
+        let mut view = ClusterView::with_all_nodes_ready(self.nodes.keys().copied());
+        for (id, node) in &self.nodes {
+            view.roster_by_node
+                .insert(*id, node.membership().roster_id());
+            view.capabilities_by_node
+                .insert(*id, crate::compat::own_capabilities());
+        }
+        let now = self.now();
+        for node in self.nodes.values_mut() {
+            node.update_cluster_view(view.clone(), now);
+        }
+    }
+
     /// Makes all nodes appear to lack support for `SlotMessage::EarlyNotify`.
     pub(crate) fn disable_early_notify(&mut self) {
         let now = self.now();

@@ -1,6 +1,8 @@
 //! Tests of roster changes.
 
-use super::cluster::{TestCluster, test_slot_settings};
+use bytes::Bytes;
+
+use super::cluster::{TestCluster, expect_committed_position, test_slot_settings};
 use crate::slots::*;
 
 /// Each node prunes its own provisional roster, so it must not be idle while that is pending, even
@@ -123,4 +125,70 @@ fn slot_is_reopened_when_a_forgotten_provisional_voter_is_replaced() {
     assert_eq!(after.replica_set, before.replica_set);
     let (epoch, quorum_committed, _) = after.owned_epoch.unwrap();
     assert!(quorum_committed && epoch > before.promised_epoch);
+}
+
+/// Adds two nodes to a standalone one, which falls silent before they get its promises. Returns
+/// whether all its events survive.
+fn grow_while_old_node_is_silent(silence_ms: u64, seems_alive: bool, rules: EnabledRules) -> bool {
+    let settings = SlotSettings {
+        slot_count: 8,
+        ..test_slot_settings()
+    };
+    let mut cluster = TestCluster::with_rules(1, &settings, rules);
+    let (old, room) = (NodeId(1), Bytes::from_static(b"a"));
+    let events = [0, 1, 2, 3, 4, 5, 6, 7].map(|slot| {
+        let emit = SlotRequest::Emit {
+            room: room.clone(),
+            emit_id: "id".into(),
+            payload: "old".into(),
+        };
+        let response = cluster.request_and_wait(old, slot, emit);
+        (slot, expect_committed_position(response))
+    });
+    for id in [2, 3] {
+        let settings = SlotSettings {
+            cluster_size: 3,
+            ..settings.clone()
+        };
+        let node = SlotProtocol::new(NodeId(id), 1, settings, Vec::new(), false, id, rules);
+        cluster.nodes.insert(NodeId(id), node);
+    }
+    cluster.announce_capabilities();
+    cluster.should_hold_message =
+        |it| matches!(it, SlotMessage::SealLogAck { log_report, .. } if log_report.end_seq > 0);
+    cluster.run_for(1500);
+    let silent = cluster.nodes.remove(&old).unwrap();
+    if !seems_alive {
+        cluster.announce_capabilities();
+    }
+    cluster.run_for(silence_ms);
+
+    cluster.should_hold_message = |_| false;
+    cluster.nodes.insert(old, silent);
+    cluster.announce_capabilities();
+    cluster.run_for(20_000);
+    events.into_iter().all(|(slot, position)| {
+        let read = SlotRequest::ReadRoomHistory {
+            room: room.clone(),
+            after_position: None,
+            limit: 10,
+        };
+        match cluster.request_and_wait(old, slot, read) {
+            SlotResponse::Entries { entries, .. } => {
+                entries.iter().map(|it| it.position).eq([position])
+            }
+            other => panic!("{other:?}"),
+        }
+    })
+}
+
+/// Two new nodes are a quorum of three, and only the third node's promise tells them of its history.
+#[test]
+fn standalone_history_survives_growth_while_its_node_is_silent() {
+    let mutant = EnabledRules::all_except(Rule::FirstAssignmentAwaitsAllNodes);
+    for (silence_ms, seems_alive) in [(40_000, true), (10_000, false)] {
+        let survives = |rules| grow_while_old_node_is_silent(silence_ms, seems_alive, rules);
+        let outcomes = [survives(EnabledRules::default()), survives(mutant)];
+        assert_eq!(outcomes, [true, false], "seems alive: {seems_alive}");
+    }
 }
