@@ -23,6 +23,8 @@ cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 threads=${RUST_TEST_THREADS:-$((cores < 8 ? 3 * cores : 24))}
 
 if [[ $mode == long ]]; then profile=ci; else profile=${TIDINGS_TEST_PROFILE:-dev}; fi
+# The manual's commands inherit the environment, and a node refuses this name as an unknown setting.
+unset TIDINGS_TEST_PROFILE
 daemon=$target/${profile/#dev/debug}/tidings
 # Cargo unifies features across the selected packages, so another selection would rebuild nearly everything.
 cargo_options=(--locked --profile "$profile" --workspace)
