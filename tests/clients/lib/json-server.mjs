@@ -3,6 +3,12 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
 
+/**
+ * Returns the settings for logins through a route of this process. A test that connects many clients
+ * at once can keep that route from answering for longer than the default timeouts.
+ */
+export const patientForwardAuth = (url) => `auth.connect_timeout = "1m"\nauth.forward = { url = "${url}", timeout = "1m" }\n`;
+
 /** Serves `handler(request, body)`, which returns `[status, JSON body, headers]`. Returns the URL. */
 export async function serveJson(defer, handler) {
   const server = createServer(async (request, response) => {

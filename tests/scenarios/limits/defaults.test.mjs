@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { startServer } from "../../clients/adapter/support.mjs";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient, createClient, outcomeOf, roomsOf, subscribe } from "../../clients/lib/clients.mjs";
-import { serveJson } from "../../clients/lib/json-server.mjs";
+import { patientForwardAuth, serveJson } from "../../clients/lib/json-server.mjs";
 import { docExample } from "../../clients/lib/manual.mjs";
 import { API_KEY, startNode } from "../../clients/lib/node.mjs";
 import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
@@ -28,10 +28,10 @@ check("pending logins do not hold up further ones", async (defer) => {
   let requestCount = 0;
   const url = await serveJson(defer, async () => {
     const id = `user${requestCount++}`;
-    await until("all logins are pending", () => requestCount >= 15);
+    await until("all logins are pending", () => requestCount >= 15, 50_000);
     return [200, { id }];
   });
-  const node = await startNode(defer, `[auth.forward]\nurl = "${url}"\n`, perAddress("auto"));
+  const node = await startNode(defer, patientForwardAuth(url), perAddress("auto"));
   await concurrently(15, (index) => connectClient(node, { token: `token${index}` }));
 });
 

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { WebSocket } from "ws";
 import { check, latencyLimit, once, runChecks } from "../../clients/lib/check.mjs";
 import { connectClient, createClient, outcomeOf } from "../../clients/lib/clients.mjs";
-import { serveJson } from "../../clients/lib/json-server.mjs";
+import { patientForwardAuth, serveJson } from "../../clients/lib/json-server.mjs";
 import { startCluster, startNode } from "../../clients/lib/node.mjs";
 import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 
@@ -22,7 +22,7 @@ async function forwardLogins(defer) {
     requests.push(id);
     return [id === "stale" ? 401 : 200, { id }];
   });
-  return { config: `[auth.forward]\nurl = "${url}"\n`, valid: (token) => ({ token }), stale: { token: "stale" }, code: "unauthorized", requests };
+  return { config: patientForwardAuth(url), valid: (token) => ({ token }), stale: { token: "stale" }, code: "unauthorized", requests };
 }
 
 /** Makes one attempt, and returns `connected` or the reason for its failure. */
@@ -30,8 +30,9 @@ async function attempt(node, auth, transport) {
   if (transport !== "sse") return outcomeOf(createClient(node, auth, { transports: [transport] }));
   const response = await fetch(`${node.url}/events?${new URLSearchParams(auth)}`);
   if (!response.ok) return (await response.json()).error.code;
+  if (response.headers.has("retry-after")) return (await response.text()).match(/"reason":"(\w+)"/)[1];
   await response.body.cancel();
-  return response.headers.has("retry-after") ? "rate_limited" : "connected";
+  return "connected";
 }
 
 /** Abandons handshakes until one is rejected, and returns their number. */
