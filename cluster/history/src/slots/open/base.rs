@@ -1,7 +1,7 @@
 //! Chooses the base log from which an epoch starts, and decides whether the epoch's assignment may
 //! be installed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::context::NodeContext;
 use super::super::rules::Rule;
@@ -42,6 +42,25 @@ pub(super) fn lacks_assigned_epoch(chain: &EpochChain, reports: &LogReportsByNod
 fn is_removed(node: NodeId, context: &NodeContext) -> bool {
     (!context.is_voter(node) && !context.is_node_alive(node))
         || context.membership.forgotten_nodes.contains(&node)
+}
+
+/// Returns the nodes that have not promised and may have run standalone. Under a provisional roster,
+/// no other node knows of their assignments.
+fn nodes_with_unknown_history(
+    reports: &LogReportsByNode,
+    context: &NodeContext,
+) -> BTreeSet<NodeId> {
+    if context.membership.agreed_roster.is_some()
+        || !context.supports(context.node_id, Capability::AgreedRosters)
+    {
+        return BTreeSet::new();
+    }
+    let mut nodes = context.live_nodes();
+    nodes.extend(&context.membership.voters);
+    let nodes = nodes.into_iter();
+    nodes
+        .filter(|node| !reports.contains_key(node) && !is_removed(*node, context))
+        .collect()
 }
 
 /// Returns whether an assignment's epoch can commit nothing more: one of its replicas has promised
@@ -124,9 +143,10 @@ pub(super) fn choose_base_log(reports: &LogReportsByNode, context: &NodeContext)
         .max()
         .unwrap_or(0);
     let is_reset = latest.is_some() || end_seq > 0;
+    let may_lack_events = is_reset || !nodes_with_unknown_history(reports, context).is_empty();
     BaseLogChoice::Empty {
         // A log that starts at 0 would prove to readers that no room has had earlier events.
-        end_seq: end_seq.max(u64::from(is_reset)),
+        end_seq: end_seq.max(u64::from(may_lack_events)),
         is_reset,
         marker: latest
             .filter(|it| has_ended(it, reports, context))
@@ -157,12 +177,8 @@ pub(super) fn is_safe_to_store_assignment(
         !reports.contains_key(node) && !is_removed(*node, context) && !is_overdue(node)
     };
     let Some(latest) = latest_assignment(reports) else {
-        // Any node may have run standalone, with assignments that no other node knows of.
-        let mut nodes = context.live_nodes();
-        nodes.extend(&context.membership.voters);
-        return context.membership.agreed_roster.is_some()
-            || !nodes.iter().any(is_awaited)
-            || !context.supports(context.node_id, Capability::AgreedRosters)
+        let unknown = nodes_with_unknown_history(reports, context);
+        return !unknown.iter().any(is_awaited)
             || !context
                 .enabled_rules
                 .is_enabled(Rule::FirstAssignmentAwaitsAllNodes);

@@ -127,24 +127,34 @@ fn slot_is_reopened_when_a_forgotten_provisional_voter_is_replaced() {
     assert!(quorum_committed && epoch > before.promised_epoch);
 }
 
-/// Adds two nodes to a standalone one, which falls silent before they get its promises. Returns
-/// whether all its events survive.
-fn grow_while_old_node_is_silent(silence_ms: u64, seems_alive: bool, rules: EnabledRules) -> bool {
+const OLD_NODE: NodeId = NodeId(1);
+const ROOM: Bytes = Bytes::from_static(b"a");
+const SLOTS: [SlotNo; 8] = [0, 1, 2, 3, 4, 5, 6, 7];
+
+fn emit_to_each_slot(cluster: &mut TestCluster, via: NodeId) -> [(SlotNo, Position); 8] {
+    SLOTS.map(|slot| {
+        let emit = SlotRequest::Emit {
+            room: ROOM,
+            emit_id: format!("{via:?}").into(),
+            payload: "event".into(),
+        };
+        let response = cluster.request_and_wait(via, slot, emit);
+        (slot, expect_committed_position(response))
+    })
+}
+
+/// Adds two nodes to a standalone one, which falls silent before they get its promises. Returns the
+/// cluster without that node, the node, and the positions of its events.
+fn grow_until_old_node_falls_silent(
+    seems_alive: bool,
+    rules: EnabledRules,
+) -> (TestCluster, SlotProtocol, [(SlotNo, Position); 8]) {
     let settings = SlotSettings {
         slot_count: 8,
         ..test_slot_settings()
     };
     let mut cluster = TestCluster::with_rules(1, &settings, rules);
-    let (old, room) = (NodeId(1), Bytes::from_static(b"a"));
-    let events = [0, 1, 2, 3, 4, 5, 6, 7].map(|slot| {
-        let emit = SlotRequest::Emit {
-            room: room.clone(),
-            emit_id: "id".into(),
-            payload: "old".into(),
-        };
-        let response = cluster.request_and_wait(old, slot, emit);
-        (slot, expect_committed_position(response))
-    });
+    let events = emit_to_each_slot(&mut cluster, OLD_NODE);
     for id in [2, 3] {
         let settings = SlotSettings {
             cluster_size: 3,
@@ -157,23 +167,29 @@ fn grow_while_old_node_is_silent(silence_ms: u64, seems_alive: bool, rules: Enab
     cluster.should_hold_message =
         |it| matches!(it, SlotMessage::SealLogAck { log_report, .. } if log_report.end_seq > 0);
     cluster.run_for(1500);
-    let silent = cluster.nodes.remove(&old).unwrap();
+    let silent = cluster.nodes.remove(&OLD_NODE).unwrap();
+    cluster.should_hold_message = |_| false;
     if !seems_alive {
         cluster.announce_capabilities();
     }
+    (cluster, silent, events)
+}
+
+/// Returns whether all events of a growing node survive its silence.
+fn history_survives_silence(silence_ms: u64, seems_alive: bool, rules: EnabledRules) -> bool {
+    let (mut cluster, silent, events) = grow_until_old_node_falls_silent(seems_alive, rules);
     cluster.run_for(silence_ms);
 
-    cluster.should_hold_message = |_| false;
-    cluster.nodes.insert(old, silent);
+    cluster.nodes.insert(OLD_NODE, silent);
     cluster.announce_capabilities();
     cluster.run_for(20_000);
     events.into_iter().all(|(slot, position)| {
         let read = SlotRequest::ReadRoomHistory {
-            room: room.clone(),
+            room: ROOM,
             after_position: None,
             limit: 10,
         };
-        match cluster.request_and_wait(old, slot, read) {
+        match cluster.request_and_wait(OLD_NODE, slot, read) {
             SlotResponse::Entries { entries, .. } => {
                 entries.iter().map(|it| it.position).eq([position])
             }
@@ -187,8 +203,47 @@ fn grow_while_old_node_is_silent(silence_ms: u64, seems_alive: bool, rules: Enab
 fn standalone_history_survives_growth_while_its_node_is_silent() {
     let mutant = EnabledRules::all_except(Rule::FirstAssignmentAwaitsAllNodes);
     for (silence_ms, seems_alive) in [(40_000, true), (10_000, false)] {
-        let survives = |rules| grow_while_old_node_is_silent(silence_ms, seems_alive, rules);
+        let survives = |rules| history_survives_silence(silence_ms, seems_alive, rules);
         let outcomes = [survives(EnabledRules::default()), survives(mutant)];
         assert_eq!(outcomes, [true, false], "seems alive: {seems_alive}");
     }
+}
+
+/// Emits to each slot, and returns the room's number of events where the log proves it complete.
+fn count_proven_events(cluster: &mut TestCluster) -> [Option<usize>; 8] {
+    emit_to_each_slot(cluster, NodeId(2)).map(|(slot, position)| {
+        let read = SlotRequest::ReadMissedEntries {
+            room_start_positions: vec![(ROOM, Position { seq: 0, ..position })],
+            required_positions: Vec::new(),
+            up_to: None,
+        };
+        match cluster.request_and_wait(NodeId(2), slot, read) {
+            SlotResponse::Entries { entries, .. } => Some(entries.len()),
+            SlotResponse::InvalidRequest => None,
+            other => panic!("{other:?}"),
+        }
+    })
+}
+
+#[test]
+fn new_nodes_prove_no_completeness_without_the_old_nodes_history() {
+    // They still wait for the old node after 8 s, and have given up after 40 s.
+    for silence_ms in [8000, 40_000] {
+        let (mut cluster, ..) = grow_until_old_node_falls_silent(false, EnabledRules::default());
+        cluster.run_for(silence_ms);
+        // The old node has copied the slots that it opened itself.
+        let counts = count_proven_events(&mut cluster);
+        assert!(counts.contains(&None), "{counts:?}");
+        assert!(counts.iter().flatten().all(|it| *it == 2), "{counts:?}");
+    }
+}
+
+#[test]
+fn completeness_is_proven_again_once_the_old_node_is_back() {
+    let (mut cluster, silent, _) = grow_until_old_node_falls_silent(false, EnabledRules::default());
+    cluster.run_for(8000);
+    cluster.nodes.insert(OLD_NODE, silent);
+    cluster.announce_capabilities();
+    cluster.run_for(20_000);
+    assert_eq!(count_proven_events(&mut cluster), [Some(2); 8]);
 }
