@@ -46,8 +46,8 @@ impl Peers {
             && cluster.round_trip_time(name) >= Some(MIN_SLOW_ROUND_TRIP)
             && let Some(compressed) = links::compress_batch(&frames)
         {
-            let (from, to) = (frames.len(), compressed.len());
-            tracing::trace!(peer = %name, from, to, "compressed a batch");
+            let (bytes, compressed_bytes) = (frames.len(), compressed.len());
+            tracing::trace!(peer = %name, bytes, compressed_bytes, "compressed a batch");
             frames = compressed;
         }
         cluster.send_extension_frame(name, priority, frames);
