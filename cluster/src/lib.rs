@@ -581,6 +581,11 @@ impl Cluster {
         self.core.forward_queues.read().time_without_gap(peer)
     }
 
+    /// Returns the peers, dead or alive, that have lost their link and are in their grace period.
+    pub fn interrupted_peer_names(&self) -> Vec<Arc<str>> {
+        self.core.forward_queues.read().interrupted_peer_names()
+    }
+
     /// Returns the names of the linked peers in `mask`.
     pub fn peer_names_in_mask(&self, mask: u64) -> Vec<Arc<str>> {
         self.core.peer_names_in_mask(mask)

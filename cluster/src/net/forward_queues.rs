@@ -44,6 +44,7 @@ struct PeerQueue {
     /// The peer's bit in peer masks, or 0 once it is dead and the queue has expired.
     peer_bit: u64,
     is_peer_alive: bool,
+    was_linked: bool,
     /// Whether the peer's release applies missed logouts before it delivers late frames.
     accepts_late_frames: bool,
     state: QueueState,
@@ -111,6 +112,7 @@ impl ForwardQueues {
                 address,
                 peer_bit: 1 << slot,
                 is_peer_alive: true,
+                was_linked: false,
                 accepts_late_frames: true,
                 state: QueueState::Holding { until_ms },
                 log: Mutex::new(ForwardLog::new(self.last_log_id, self.max_queue_bytes)),
@@ -142,7 +144,7 @@ impl ForwardQueues {
         accepts_late_frames: bool,
     ) {
         if let Some(queue) = self.queue_in_slot(slot) {
-            queue.accepts_late_frames = accepts_late_frames;
+            (queue.was_linked, queue.accepts_late_frames) = (true, accepts_late_frames);
             writer.notify_one();
             queue.state = QueueState::Linked { link, writer };
         }
@@ -246,6 +248,14 @@ impl ForwardQueues {
     /// Returns the mask of the peers that are alive or whose frames are held.
     pub(crate) fn peer_mask(&self) -> u64 {
         self.queues.iter().fold(0, |mask, it| mask | it.peer_bit)
+    }
+
+    pub(crate) fn interrupted_peer_names(&self) -> Vec<Arc<str>> {
+        let queues = self.queues.iter();
+        queues
+            .filter(|it| it.was_linked && matches!(it.state, QueueState::Holding { .. }))
+            .map(|it| it.peer.name.clone())
+            .collect()
     }
 
     pub(crate) fn mask_of_peer(&self, name: &str) -> u64 {

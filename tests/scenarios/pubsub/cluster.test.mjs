@@ -4,8 +4,8 @@ import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { BACKPLANE, startCluster } from "../../clients/lib/node.mjs";
 import { Connection } from "./connection.mjs";
 
-async function startPair(cleanup) {
-  const nodes = await startCluster(cleanup, 2, "", BACKPLANE);
+async function startPair(cleanup, config = "") {
+  const nodes = await startCluster(cleanup, 2, config, BACKPLANE);
   const [near, far] = await Promise.all(nodes.map((node) => Connection.open(cleanup, node, 3)));
   return { nodes, near, far };
 }
@@ -43,6 +43,36 @@ check("pending queries delay only later replies and subscriptions", async (clean
   near.send(...queries(20), ["QUIT"]);
   await near.closed;
   assert.match(words(near.input), /^(far :\d )\1{19}\+OK$/);
+});
+
+const LONG_GRACE_PERIOD = `cluster.grace_period = "10m"`;
+const countFar = async (connection) => words(await connection.run(...queries(1)));
+const waitUntilDead = (node) => until("the peer is dead", async () => (await node.metric('cluster_peer_alive{peer="node-1"}')) !== 1, 30_000);
+
+// @socket.io/redis-adapter resolves `fetchSockets()` after as many responses as NUMSUB reports (`serverCount` in lib/index.ts).
+check("a node that seems dead counts as a subscriber while messages wait for it", async (cleanup) => {
+  const { nodes, near, far } = await startPair(cleanup, LONG_GRACE_PERIOD);
+  await far.run(["SUBSCRIBE", "far"]);
+  await nodes[1].pause();
+  await waitUntilDead(nodes[0]);
+  assert.equal(await countFar(near), "far :1");
+  await near.run(["PUBLISH", "far", "request"]);
+  nodes[1].child.kill("SIGCONT");
+  await until("the message", () => far.input.includes("request"), 30_000);
+});
+
+check("a node that has stopped counts as no subscriber", async (cleanup) => {
+  const { nodes, near, far } = await startPair(cleanup, LONG_GRACE_PERIOD);
+  await far.run(["SUBSCRIBE", "far"]);
+  await nodes[1].stop();
+  assert.equal(await countFar(near), "far :0");
+});
+
+check("a crashed node counts as no subscriber after the grace period", async (cleanup) => {
+  const { nodes, near, far } = await startPair(cleanup, `cluster.grace_period = "1s"`);
+  await far.run(["SUBSCRIBE", "far"]);
+  await nodes[1].stop("SIGKILL");
+  await until("the subscriber is gone", async () => (await countFar(near)) === "far :0", 30_000);
 });
 
 check("a publish waits until all nodes know its connection's subscription", async (cleanup) => {

@@ -27,7 +27,11 @@ impl ClusterRelay {
             let Some(cluster) = self.cluster() else {
                 return counts;
             };
-            let peers = self.pubsub.subscribed_peers(&channels);
+            let mut peers = self.pubsub.subscribed_peers(&channels);
+            // Messages wait for these, so their subscribers may still answer.
+            peers.extend(cluster.interrupted_peer_names());
+            peers.sort();
+            peers.dedup();
             let request = PeerRequest::CountSubscribers {
                 is_sharded,
                 channels,
