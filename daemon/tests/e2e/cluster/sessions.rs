@@ -214,10 +214,13 @@ async fn unknown_session_is_retryable_while_peer_is_unresponsive() {
         Err(other) => panic!("expected the transport to close, got {other:?}"),
         Ok(_) => panic!("expected the transport to close, but the client connected"),
     }
+    // A client with a known session waits for no peer. The API asks them, for up to a second.
+    let started_at = Instant::now();
+    node.connect_client(&known).await;
+    check_latency(started_at.elapsed(), Duration::from_millis(500));
     let started_at = Instant::now();
     assert_eq!(session_lookup_status(node, &known).await, 200);
-    check_latency(started_at.elapsed(), Duration::from_millis(500));
-    node.connect_client(&known).await;
+    check_latency(started_at.elapsed(), Duration::from_millis(1_500));
     // Once the peer is considered dead, it is no longer waited for.
     eventually("the frozen node is considered dead", async || {
         session_lookup_status(node, &unknown).await == 404
