@@ -30,6 +30,7 @@ FILES = {
     "tests/node/addresses.rs": RUST_TEST,
     "tests/node/helper.rs": "",
     "bench/test_report.py": "import unittest\nclass Report(unittest.TestCase):\n    def test_table(self): pass\n",
+    "docs/examples/board/test_board.py": "",
     "tests/clients/driver.mjs": 'import "./kit/part.mjs";\n',
     "tests/clients/kit/part.mjs": "",
     "tests/clients/unused.mjs": "",
@@ -103,6 +104,7 @@ class Selection(unittest.TestCase):
             ["tests/node/sse.rs", "--only", "nothing"],
             ["tests/node/sse.rs", "--only", "soak"],
             ["upgrades"],
+            ["docs"],
             ["sse", "--seeds", "7"],
             ["sse", "tests/node/helper.rs"],
         ]:

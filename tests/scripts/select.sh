@@ -85,7 +85,9 @@ has_named_checks() {
 
 # Usage: list_test_files DIRECTORY...
 list_test_files() {
-    local skip=(\( -path ./target -o -name node_modules -o -name '.?*' -o -path '*/peers/socketioxide' \) -prune -o)
+    # The examples' own tests need their frameworks, so scenarios run them.
+    local skip=(\( -path ./target -o -name node_modules -o -name '.?*' -o -path '*/peers/socketioxide'
+        -o -path '*docs/examples' \) -prune -o)
     {
         find "$@" "${skip[@]}" -name '*.rs' -exec grep -lE '^ *(#\[(tokio::)?test|(\w+::)?(cases|proptest)!)' {} + || true
         find "$@" "${skip[@]}" \( -name '*.test.mjs' -o -name '*.test.py' -o -path '*tests/models/*/run' \
