@@ -13,6 +13,8 @@ const RETRY_INTERVAL_MS = 100;
 
 /** Ends a program whose violation is already recorded. */
 class Aborted extends Error {}
+/** Ends a program that has lost a client for a documented reason. Its other steps need that client. */
+class Interrupted extends Error {}
 
 export class Execution {
   /** The index of the running step. */
@@ -21,6 +23,7 @@ export class Execution {
   trace = [];
   violations = [];
   excusedCount = 0;
+  isInterrupted = false;
 
   constructor(number, program, { fleet, ways }) {
     Object.assign(this, { number, program, fleet, ways });
@@ -40,8 +43,8 @@ export class Execution {
     await this.#attempt(async () => {
       await this.#runSteps(this.program.steps.length);
       for (const client of this.clients.values()) await this.#settle(client);
-      await this.#judge();
     });
+    await this.#attempt(() => this.#judge());
     for (const client of this.clients.values()) client.close();
   }
 
@@ -50,7 +53,8 @@ export class Execution {
     try {
       if (this.violations.length === 0) await action();
     } catch (error) {
-      if (!(error instanceof Aborted)) this.violations.push({ kind: error.message, detail: `step ${this.index}` });
+      if (error instanceof Interrupted) this.isInterrupted = true;
+      else if (!(error instanceof Aborted)) this.violations.push({ kind: error.message, detail: `step ${this.index}` });
     }
   }
 
@@ -114,6 +118,7 @@ export class Execution {
     const { room, isCancelled } = this.model.client(client.name).subscription;
     if (isRefused(room)) this.fleet.refusingHook.refuse(client.id);
     const response = await client.subscription;
+    if (!response) this.#interruptIfRecordWriteFailed(client);
     // On a slow machine, the hook may time out first, which has the same effect.
     if (isRefused(room)) return assert.ok(response?.ok === false, "subscription was not refused");
     assert.ok(response?.ok || isCancelled, `subscription failed: ${response?.error?.code ?? "disconnected"}`);
@@ -164,9 +169,20 @@ export class Execution {
       return this.#isHeldToRules(expected) ? findOutstanding(expected, timeline) : [];
     };
     await until("the client is up to date", () => outstanding().length === 0, WAIT_TIMEOUT_MS).catch(() => {
+      this.#interruptIfRecordWriteFailed(client);
       this.violations.push(...outstanding().map((it) => ({ ...it, client: name })));
       throw new Aborted();
     });
+  }
+
+  /** A record write that outlasts a failover closes its connection: rule *rewrite* in docs/recovery.md. */
+  #interruptIfRecordWriteFailed(client) {
+    const { fleet } = this;
+    const { status, node } = this.model.client(client.name);
+    // Only a WebSocket's close frame has a cause.
+    const mayBeUnavailable = client.transport !== "websocket" || client.timeline.at(-1)?.cause === "unavailable";
+    const wasClosed = status === "online" && !client.isConnected && mayBeUnavailable;
+    if (fleet.hasCrashed && wasClosed && fleet.nodes[node].log.includes("failed to write a recovery record")) throw new Interrupted();
   }
 
   async #judge() {

@@ -71,9 +71,10 @@ function forEachConcurrently(items, concurrency, action) {
 async function report(seed, fleet, executions, dir) {
   const failures = executions.filter((it) => it.violations.length > 0).sort((a, b) => a.trace.length - b.trace.length);
   const excused = executions.reduce((sum, it) => sum + it.excusedCount, 0);
+  const interrupted = executions.filter((it) => it.isInterrupted).length;
   const timeouts = await fleet.countOrderingTimeouts();
   console.log(`seed ${seed}: ${formatFields(fleet.setup)}`);
-  console.log(`  ${failures.length} of ${executions.length} failed; ${timeouts} ordering timeouts, ${excused} events excused`);
+  console.log(`  ${failures.length} of ${executions.length} failed, ${interrupted} interrupted; ${timeouts} ordering timeouts, ${excused} events excused`);
   if (failures.length === 0) return 0;
   saveLogs(fleet, dir);
   for (const it of failures) fs.writeFileSync(`${dir}/program-${it.number}.txt`, formatFailure(seed, it));
