@@ -67,8 +67,12 @@ export class Execution {
     const traced = { ...step, sentAt: performance.now() };
     this.index = step.index;
     this.trace.push(traced);
-    const outcome = this[step.type](step, this.clients.get(step.client));
-    this.model.apply(Object.assign(traced, await withTimeout(step.way ?? step.type, outcome)));
+    const client = this.clients.get(step.client);
+    const outcome = await withTimeout(step.way ?? step.type, this[step.type](step, client)).catch((error) => {
+      if (client) this.#interruptIfRecordWriteFailed(client);
+      throw error;
+    });
+    this.model.apply(Object.assign(traced, outcome));
   }
 
   async connect({ node }, client) {
@@ -118,7 +122,6 @@ export class Execution {
     const { room, isCancelled } = this.model.client(client.name).subscription;
     if (isRefused(room)) this.fleet.refusingHook.refuse(client.id);
     const response = await client.subscription;
-    if (!response) this.#interruptIfRecordWriteFailed(client);
     // On a slow machine, the hook may time out first, which has the same effect.
     if (isRefused(room)) return assert.ok(response?.ok === false, "subscription was not refused");
     assert.ok(response?.ok || isCancelled, `subscription failed: ${response?.error?.code ?? "disconnected"}`);
