@@ -44,6 +44,7 @@ struct PeerQueue {
     /// The peer's bit in peer masks, or 0 once it is dead and the queue has expired.
     peer_bit: u64,
     is_peer_alive: bool,
+    /// Tells a peer that has lost its link from a new one that still waits for its first.
     was_linked: bool,
     /// Whether the peer's release applies missed logouts before it delivers late frames.
     accepts_late_frames: bool,
