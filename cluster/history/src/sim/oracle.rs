@@ -286,6 +286,11 @@ impl Oracle {
         if !quorum_committed {
             return Ok(());
         }
+        // A paused replica can learn of a commit after the reset that discarded it.
+        let successor = self.epoch_that_took_over(position);
+        if successor.is_some_and(|it| self.lost_epochs.contains(&it)) {
+            return Ok(());
+        }
         if self.lost_epochs.contains(&epoch) {
             return Err(format!(
                 "3: {epoch:?} quorum-commits {seq} after a history reset"
@@ -309,6 +314,15 @@ impl Oracle {
             }
         }
         Ok(())
+    }
+
+    /// Returns the first later epoch that quorum-committed an entry by opening with it.
+    pub(super) fn epoch_that_took_over(&self, position: Position) -> Option<EpochId> {
+        let above = (Bound::Excluded(position.epoch), Bound::Unbounded);
+        let (epoch, _) = self.epochs.range(above).find(|(_, it)| {
+            it.quorum_committed && it.epoch_chain.contains_position(position, it.commit_seq)
+        })?;
+        Some(*epoch)
     }
 
     pub(super) fn is_committed(&self, position: Position) -> bool {
@@ -402,4 +416,27 @@ impl Oracle {
         }
         found
     }
+}
+
+#[test]
+fn only_entries_that_were_taken_over_may_be_reported_after_a_reset() {
+    let [first, second, reset] = [1, 2, 3].map(|counter| EpochId {
+        counter,
+        random_tiebreaker: 7,
+    });
+    let mut oracle = Oracle::default();
+    for (epoch, chain) in [
+        (first, vec![(first, 1)]),
+        (second, vec![(first, 1), (second, 57)]),
+        (reset, vec![(reset, 80)]),
+    ] {
+        oracle
+            .record_opened_epoch(epoch, &EpochChain(chain), true)
+            .unwrap();
+    }
+    assert_eq!(oracle.history_reset_count, 1);
+    let mut commit = |epoch, seq| oracle.record_commit(Position { epoch, seq }, true);
+    assert_eq!(commit(first, 56), Ok(()));
+    assert!(commit(first, 57).is_err());
+    assert!(commit(second, 57).is_err());
 }

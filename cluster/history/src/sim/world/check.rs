@@ -170,7 +170,7 @@ impl World {
     /// quorum-commits an entry that the higher one lacks.
     ///
     /// Entries that the higher epoch does have may be committed late, if the follower's
-    /// acknowledgement was in flight.
+    /// acknowledgement was in flight. Epochs after that one may lack them, through a reset.
     pub(super) fn check_no_commit_in_stale_epoch(
         &self,
         slot: SlotNo,
@@ -188,7 +188,8 @@ impl World {
             *by_epoch.entry(assignment.epoch).or_default() += 1;
         }
         let quorum = hosts.clone().count() / 2 + 1;
-        by_epoch.retain(|_, count| *count >= quorum);
+        let successor = self.slot_oracles[usize::from(slot)].epoch_that_took_over(position);
+        by_epoch.retain(|epoch, count| *count >= quorum && successor.is_none_or(|it| *epoch <= it));
         for higher in by_epoch.keys() {
             let cores = hosts.clone().flat_map(|host| &host.process);
             let chains =
