@@ -15,7 +15,10 @@ namespace_filters=(
     systemd::watchdog_
 )
 # The Rust tests of `clients` that keep every core busy, and so run one at a time.
-heavy_filters=(link::options::options_hold_ connect_storm:: reconnect_storm::)
+heavy_filters=(
+    link::options::options_hold_ connect_storm:: reconnect_storm::
+    demo::demo_page_survives_restart slow_links::excess_emits_
+)
 
 python=.tools/venv/bin/python
 cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
