@@ -39,6 +39,19 @@ fn held_frames_use_memory_but_cause_no_backpressure() {
 }
 
 #[test]
+fn only_a_peer_that_has_lost_its_link_is_interrupted() {
+    let mut queues = with_dead_peer(1000);
+    let joining = Peer {
+        name: "c".into(),
+        generation: 1,
+    };
+    queues.on_peer_up(1, &joining, test_address(3), 0);
+    assert_eq!(queues.interrupted_peer_names(), ["b".into()]);
+    queues.tick(1000, |_| false);
+    assert_eq!(queues.interrupted_peer_names(), []);
+}
+
+#[test]
 fn replaced_frames_keep_their_places() {
     let mut queues = with_dead_peer(1000);
     queues.replace(&"sent,".into(), &"-,".into());
