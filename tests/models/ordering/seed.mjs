@@ -75,8 +75,12 @@ async function report(seed, fleet, executions, dir) {
   const timeouts = await fleet.countOrderingTimeouts();
   console.log(`seed ${seed}: ${formatFields(fleet.setup)}`);
   console.log(`  ${failures.length} of ${executions.length} failed, ${interrupted} interrupted; ${timeouts} ordering timeouts, ${excused} events excused`);
-  if (failures.length === 0) return 0;
+  if (failures.length === 0 && interrupted <= executions.length / 2) return 0;
   saveLogs(fleet, dir);
+  if (failures.length === 0) {
+    console.log(`  too few programs ran to their end; the logs are in ${dir}`);
+    return interrupted;
+  }
   for (const it of failures) fs.writeFileSync(`${dir}/program-${it.number}.txt`, formatFailure(seed, it));
   console.log(summarize(failures).join("\n"));
   console.log(`  all failures are in ${dir}; the shortest follows\n\n${formatFailure(seed, failures[0])}`);
