@@ -88,6 +88,12 @@ impl Cluster {
         self.core.peer_gossip.subscribe()
     }
 
+    /// Returns the names of all peers that gossip knows of, including those that this node has never
+    /// seen alive. [`Self::watch_peer_gossip`] also reports a change of these.
+    pub fn known_peer_names(&self) -> Vec<Arc<str>> {
+        self.core.known_peer_names.lock().clone()
+    }
+
     /// Returns whether this run of a peer has announced its shutdown.
     pub fn has_peer_left(&self, name: &str, generation: u64) -> bool {
         self.core.departed_nodes().has_left(name, generation)

@@ -170,6 +170,7 @@ pub(crate) async fn run_gossip_sync(core: Arc<ClusterCore>, gossip: Arc<Chitchat
         let members = members.await;
         if members != last {
             last.clone_from(&members);
+            record_known_peers(&core, &members);
             let random = crate::net::random_u64();
             core.update_state_machine(|node, now| node.on_gossip(members, now, random));
         }
@@ -200,6 +201,17 @@ fn other_gossip_members(chitchat: &Chitchat) -> Vec<GossipMember> {
     peers
         .map(|(id, state)| to_gossip_member(id, state, live.contains(id)))
         .collect()
+}
+
+/// Updates the names of the known peers, and notifies the extension if they have changed.
+fn record_known_peers(core: &ClusterCore, members: &[GossipMember]) {
+    let mut names: Vec<Arc<str>> = members.iter().map(|it| it.name.clone()).collect();
+    names.retain(|name| **name != *core.config.node_name);
+    names.sort();
+    names.dedup();
+    if std::mem::replace(&mut *core.known_peer_names.lock(), names.clone()) != names {
+        core.peer_gossip.send_modify(|_| ());
+    }
 }
 
 fn has_announced_shutdown(chitchat: &Chitchat, member: &GossipMember) -> bool {

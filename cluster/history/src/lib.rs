@@ -26,6 +26,7 @@
 //! | `recover` | recovery of a client |
 //! | `peers` | exchanges gossip with the other nodes, and sends to them |
 //! | `peer_table` | PURE: the live peers, from which the core's view of the cluster is derived |
+//! | `absent_peers` | PURE: the wait for peers that may hold a history that no other node knows of |
 //! | `compat` | PURE: what the release of each peer understands |
 //! | `offset_readers` | PURE: decides whether clients may get compact offsets |
 //! | `outbox` | PURE: one batch of messages per peer and turn |
@@ -44,6 +45,7 @@
 //! - **All queues are bounded.** Requests and messages hold permits for their size, and entries are
 //!   counted until the daemon has delivered them.
 
+mod absent_peers;
 mod actions;
 mod admission;
 mod api;

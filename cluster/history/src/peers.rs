@@ -248,7 +248,12 @@ impl Peers {
             .as_mut()
             .map(|it| it.borrow_and_update().clone())
             .unwrap_or_default();
-        let peers = gossip.iter().filter_map(LivePeer::from_gossip).collect();
+        let peers: Vec<_> = gossip.iter().filter_map(LivePeer::from_gossip).collect();
+        if let Some((cluster, _)) = &self.cluster {
+            let known = cluster.known_peer_names();
+            self.table
+                .note_absent_peers(known, &gossip, &peers, now.monotonic_ms);
+        }
         let own = &mut self.local_gossip_state;
         let reset_cause = self
             .table

@@ -112,7 +112,7 @@ pub use recover::{DeliveryCursor, ReconnectOffset};
 pub use requests::RetryStatus;
 pub(crate) use requests::{BatchFailures, REQUEST_TIMEOUT_MS, RequestClass, RequestOptions};
 pub use roster::Membership;
-pub(crate) use roster::{AgreedRoster, IdentityResetCause, RosterId};
+pub(crate) use roster::{AgreedRoster, IdentityResetCause, LAST_REPLICA_GRACE_MS, RosterId};
 pub(crate) use rules::{EnabledRules, Rule};
 pub use status::OwnedSlotStatus;
 

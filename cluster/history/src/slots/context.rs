@@ -27,6 +27,8 @@ pub(crate) struct ClusterView {
     pub capabilities_by_node: BTreeMap<NodeId, Capabilities>,
     /// Roster of each live node that has [`Capability::AgreedRosters`], including this one.
     pub roster_by_node: BTreeMap<NodeId, RosterId>,
+    /// If gossip knows of peers beyond `live_nodes`, the time until which they are awaited.
+    pub absent_peers_awaited_until_ms: Option<u64>,
 }
 
 /// The continuation to run when a write is on disk.
@@ -224,6 +226,15 @@ impl NodeContext {
         rosters.any(|(node, roster)| {
             *node != self.node_id && roster.is_agreed() && self.is_node_alive(*node)
         })
+    }
+
+    /// Whether a peer that may have run standalone is absent, and still awaited (rule *first*).
+    pub(super) fn awaits_absent_peer(&self) -> bool {
+        let until_ms = self.cluster_view.absent_peers_awaited_until_ms;
+        until_ms.is_some_and(|it| self.now.monotonic_ms < it)
+            && self
+                .enabled_rules
+                .is_enabled(Rule::FirstAssignmentAwaitsAllNodes)
     }
 
     /// Returns the live nodes of this cluster, including this one.

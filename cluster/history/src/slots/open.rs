@@ -229,6 +229,13 @@ impl SlotReplica {
         }
         let (since_ms, step_timeout_ms) = (opening.stage_started_at_ms, opening.step_timeout_ms);
         match opening.stage {
+            EpochOpenStage::CollectingPromises
+                if base::awaits_log_of_absent_peer(&opening.log_reports_by_node, context) =>
+            {
+                // When the peer arrives, it gets the full time for its promise.
+                opening.stage_started_at_ms = context.now.monotonic_ms;
+                self.send_seal_log_requests(context);
+            }
             EpochOpenStage::CollectingPromises => {
                 let missing = opening.nodes_without_promise(context);
                 let all = missing.is_empty();

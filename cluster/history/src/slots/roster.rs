@@ -20,6 +20,7 @@ use super::replica::ReplicaRole;
 use super::{Action, EpochId, NodeId, SlotProtocol};
 use crate::compat::Capability;
 pub(super) use agreement::RosterProposer;
+pub(crate) use policy::LAST_REPLICA_GRACE_MS;
 pub(super) use policy::RosterChangePlanner;
 pub(crate) use reset::IdentityResetCause;
 

@@ -122,7 +122,7 @@ pub(crate) enum Rule {
     TrackRetriedEvents,
     /// Events that were committed under a provisional roster are confirmed after each new epoch.
     TrackProvisionalEvents,
-    /// Under a provisional roster, a slot's first assignment needs the promises of all nodes.
+    /// A slot's first log and first assignment wait for all nodes that may have run standalone.
     FirstAssignmentAwaitsAllNodes,
     /// Only the owner of a quorum-committed epoch confirms events.
     ConfirmEventsOnlyWithQuorum,

@@ -9,6 +9,7 @@ mod deletion;
 mod early_notify;
 mod epochs;
 mod failover;
+mod growth;
 mod limited_read;
 mod memory;
 mod multi_room;

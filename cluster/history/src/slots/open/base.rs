@@ -143,7 +143,9 @@ pub(super) fn choose_base_log(reports: &LogReportsByNode, context: &NodeContext)
         .max()
         .unwrap_or(0);
     let is_reset = latest.is_some() || end_seq > 0;
-    let may_lack_events = is_reset || !nodes_with_unknown_history(reports, context).is_empty();
+    let may_lack_events = is_reset
+        || !nodes_with_unknown_history(reports, context).is_empty()
+        || context.cluster_view.absent_peers_awaited_until_ms.is_some();
     BaseLogChoice::Empty {
         // A log that starts at 0 would prove to readers that no room has had earlier events.
         end_seq: end_seq.max(u64::from(may_lack_events)),
@@ -152,6 +154,19 @@ pub(super) fn choose_base_log(reports: &LogReportsByNode, context: &NodeContext)
             .filter(|it| has_ended(it, reports, context))
             .map(|it| it.epoch.reset_marker()),
     }
+}
+
+/// Returns whether the epoch would start the slot's first log while an absent peer may have one.
+pub(super) fn awaits_log_of_absent_peer(reports: &LogReportsByNode, context: &NodeContext) -> bool {
+    context.awaits_absent_peer()
+        && reports.contains_key(&context.node_id)
+        && matches!(
+            choose_base_log(reports, context),
+            BaseLogChoice::Empty {
+                is_reset: false,
+                ..
+            }
+        )
 }
 
 /// Returns whether a quorum may safely store the new epoch's assignment (rule *install*): no other
@@ -178,7 +193,7 @@ pub(super) fn is_safe_to_store_assignment(
     };
     let Some(latest) = latest_assignment(reports) else {
         let unknown = nodes_with_unknown_history(reports, context);
-        return !unknown.iter().any(is_awaited)
+        return !(unknown.iter().any(is_awaited) || context.awaits_absent_peer())
             || !context
                 .enabled_rules
                 .is_enabled(Rule::FirstAssignmentAwaitsAllNodes);

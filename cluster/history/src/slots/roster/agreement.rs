@@ -321,6 +321,13 @@ impl SlotProtocol {
         promises: &BTreeMap<NodeId, RosterPaxosPromise>,
         epoch_counter_floor: u64,
     ) -> Option<AgreedRoster> {
+        // A node that takes no part drops its assignments, which may be a slot's only ones.
+        let mut replicas = self.replicas.iter();
+        if self.node_context.awaits_absent_peer()
+            && replicas.any(|it| it.replica_assignment.is_none())
+        {
+            return None;
+        }
         let counted = promises.values().flat_map(|promise| &promise.voters);
         let assignments = self
             .replicas

@@ -17,7 +17,7 @@ const PROMOTE_TO_VOTER_AFTER_MS: u64 = 1000;
 /// is promoted again if it returns, whereas dead voters use up the tolerance for failures.
 const VOTER_REPLACEABLE_AFTER_MS: u64 = 2000;
 /// Time to wait for a dead voter that may hold the last replica of a slot.
-const LAST_REPLICA_GRACE_MS: u64 = 15_000;
+pub(crate) const LAST_REPLICA_GRACE_MS: u64 = 15_000;
 /// Time for which the ready nodes must be the same before the first roster is proposed.
 const FIRST_ROSTER_DELAY_MS: u64 = 2000;
 

@@ -56,6 +56,8 @@ pub(crate) struct TestCluster {
     /// Selects the messages to hold back instead of delivering them.
     pub(crate) should_hold_message: fn(&SlotMessage) -> bool,
     pub(crate) held_messages: Vec<(NodeId, NodeId, SlotNo, SlotMessage)>,
+    /// Part of the view that [`Self::announce_capabilities`] gives the nodes.
+    pub(crate) absent_peers_awaited_until_ms: Option<u64>,
     last_request_id: u64,
 }
 
@@ -75,6 +77,7 @@ impl TestCluster {
             measures_message_sizes: true,
             should_hold_message: |_| false,
             held_messages: Vec::new(),
+            absent_peers_awaited_until_ms: None,
             last_request_id: 0,
         };
         for id in 1..=count {
@@ -112,6 +115,7 @@ impl TestCluster {
     /// Like [`Self::mark_all_nodes_ready`], with all capabilities, so that the nodes agree on a roster.
     pub(crate) fn announce_capabilities(&mut self) {
         let mut view = ClusterView::with_all_nodes_ready(self.nodes.keys().copied());
+        view.absent_peers_awaited_until_ms = self.absent_peers_awaited_until_ms;
         for (id, node) in &self.nodes {
             view.roster_by_node
                 .insert(*id, node.membership().roster_id());

@@ -1,0 +1,53 @@
+// A standalone node grows into a cluster by the manual's steps, and stalls before the others have its history.
+import assert from "node:assert/strict";
+import { check, runChecks, sleep, until } from "../../clients/lib/check.mjs";
+import { Node } from "../../clients/lib/node.mjs";
+import { emitNote, TIMEOUT_MS } from "./support.mjs";
+
+const CONFIG = `channels.chat = { rooms = ["chat:{id}"], class = "recoverable" }`;
+const ROOMS = Array.from({ length: 20 }, (_, id) => `chat:${id}`);
+/** Long enough for the new nodes to open all slots and to agree on a roster, and well below their wait of 15 s. */
+const STALL_MS = 5000;
+
+async function readNotes(node, room) {
+  const read = async () => {
+    const response = await node.request("GET", `/api/v1/rooms/${room}/history`);
+    return response.ok && (await response.json());
+  };
+  const { events, trimmed } = await until("the history is readable", read, TIMEOUT_MS, 100);
+  return { notes: events.map(({ args }) => args[0]), trimmed };
+}
+
+async function assertHistorySurvivesStall(defer, newCount, isTimeToStall) {
+  const nodes = Array.from({ length: 1 + newCount }, () => new Node(defer, CONFIG, { hasFixedPorts: true }));
+  const [old, ...added] = nodes;
+  await old.start();
+  for (const room of ROOMS) await emitNote(old, room, "before");
+  await old.stop();
+  old.log = "";
+
+  for (const [index, node] of nodes.entries()) {
+    node.joinCluster(index, [old]);
+    Object.assign(node.env, { TIDINGS_CLUSTER__SIZE: "3", TIDINGS_CLUSTER__REQUIRE_QUORUM: "true" });
+  }
+  const starts = added.map((node) => node.start());
+  await until("the new nodes run", () => added.every((it) => it.log.includes("history open")), TIMEOUT_MS);
+  starts.push(old.start());
+  await until("the time to stall", () => isTimeToStall(old, added), TIMEOUT_MS, 2);
+  await old.pause();
+  await sleep(STALL_MS);
+  old.child.kill("SIGCONT");
+  await Promise.all(starts);
+
+  for (const node of nodes) await node.waitUntilReady();
+  for (const room of ROOMS) await emitNote(added[0], room, "after");
+  for (const room of ROOMS) assert.deepEqual(await readNotes(added[1], room), { notes: ["before", "after"], trimmed: false }, room);
+}
+
+check("the history survives a stall as soon as the new nodes have met", (defer) =>
+  assertHistorySurvivesStall(defer, 2, (_, [first]) => first.log.includes("a peer is up peer=node-2")));
+
+check("the history survives a stall if the new nodes alone have the cluster's size", (defer) =>
+  assertHistorySurvivesStall(defer, 3, (old) => old.log.includes('state="ready"')));
+
+await runChecks({ concurrency: 1 });
