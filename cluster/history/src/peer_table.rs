@@ -32,7 +32,7 @@ pub(crate) struct LivePeer {
 pub(crate) struct PeerTable {
     /// The boot that acts under each id.
     live_peers: BTreeMap<NodeId, LivePeer>,
-    absent_peers: AbsentPeers,
+    pub(crate) absent_peers: AbsentPeers,
     slot_claims: PeerSlotClaims,
     clone_detector: CloneDetector,
     clone_check: CloneCheckResult,

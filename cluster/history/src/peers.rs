@@ -20,6 +20,7 @@ use super::{
     outbox::Outbox,
 };
 use crate::{
+    absent_peers::WaitReport,
     compat,
     gossip::{Availability, NodeGossipState},
     links::{self, HistoryLinkExtension, InboundHandler, SlotClaimUpdates},
@@ -258,6 +259,18 @@ impl Peers {
         let reset_cause = self
             .table
             .apply_gossip(core, own, self.is_local_node_ready, peers, now);
+        let absent = &mut self.table.absent_peers;
+        match absent.observe_wait(core.awaits_log_of_absent_peer(), now.monotonic_ms) {
+            Some(WaitReport::Waiting) => tracing::warn!(
+                peers = absent.names().join(","),
+                "recoverable rooms are waiting for a node that may hold their history"
+            ),
+            Some(WaitReport::GaveUp) => tracing::warn!(
+                peers = absent.names().join(","),
+                "gave up waiting for a node; any history that only it holds may be lost"
+            ),
+            None => {}
+        }
         let outdated = &self.table.clone_check().boots_with_outdated_disk;
         self.has_unpublished_changes |= own.boots_with_outdated_disk != *outdated;
         own.boots_with_outdated_disk.clone_from(outdated);

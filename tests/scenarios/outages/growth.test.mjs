@@ -18,7 +18,8 @@ async function readNotes(node, room) {
   return { notes: events.map(({ args }) => args[0]), trimmed };
 }
 
-async function assertHistorySurvivesStall(defer, newCount, isTimeToStall) {
+/** Grows a node, and pauses it once `isTimeToStall` says so. Returns the nodes, and the promises of their starts. */
+async function growUntilStall(defer, newCount, isTimeToStall) {
   const nodes = Array.from({ length: 1 + newCount }, () => new Node(defer, CONFIG, { hasFixedPorts: true }));
   const [old, ...added] = nodes;
   await old.start();
@@ -35,19 +36,42 @@ async function assertHistorySurvivesStall(defer, newCount, isTimeToStall) {
   starts.push(old.start());
   await until("the time to stall", () => isTimeToStall(old, added), TIMEOUT_MS, 2);
   await old.pause();
+  return { old, added, starts };
+}
+
+async function assertHistorySurvivesStall(defer, newCount, isTimeToStall) {
+  const { old, added, starts } = await growUntilStall(defer, newCount, isTimeToStall);
   await sleep(STALL_MS);
   old.child.kill("SIGCONT");
   await Promise.all(starts);
 
-  for (const node of nodes) await node.waitUntilReady();
+  for (const node of [old, ...added]) await node.waitUntilReady();
   for (const room of ROOMS) await emitNote(added[0], room, "after");
   for (const room of ROOMS) assert.deepEqual(await readNotes(added[1], room), { notes: ["before", "after"], trimmed: false }, room);
 }
 
-check("the history survives a stall as soon as the new nodes have met", (defer) =>
-  assertHistorySurvivesStall(defer, 2, (_, [first]) => first.log.includes("a peer is up peer=node-2")));
+const haveNewNodesMet = (_, [first]) => first.log.includes("a peer is up peer=node-2");
+
+check("the history survives a stall as soon as the new nodes have met", (defer) => assertHistorySurvivesStall(defer, 2, haveNewNodesMet));
 
 check("the history survives a stall if the new nodes alone have the cluster's size", (defer) =>
   assertHistorySurvivesStall(defer, 3, (old) => old.log.includes('state="ready"')));
+
+check("new nodes that go on without the history say so", async (defer) => {
+  const { old, added, starts } = await growUntilStall(defer, 2, haveNewNodesMet);
+  const rooms = [];
+  await added[0].waitUntilReady();
+  for (const room of ROOMS) rooms.push(await readNotes(added[0], room));
+  // A busy test process can pause the node late, when some rooms or all are copied.
+  const lacking = rooms.filter(({ notes }) => notes.length === 0);
+  assert.ok(lacking.every(({ trimmed }) => trimmed));
+  const hasLogged = (text) => added.some(({ log }) => log.includes(text));
+  if (lacking.length === ROOMS.length) {
+    await until("the warning", () => hasLogged("gave up waiting for a node"), TIMEOUT_MS);
+    assert.ok(hasLogged("waiting for a node that may hold their history"));
+  }
+  old.child.kill("SIGCONT");
+  await Promise.all(starts);
+});
 
 await runChecks({ concurrency: 1 });

@@ -524,6 +524,18 @@ impl EpochOpenAttempt {
     }
 }
 
+impl super::SlotProtocol {
+    /// Returns whether a slot's first log waits for an absent peer (rule *first*).
+    pub(crate) fn awaits_log_of_absent_peer(&self) -> bool {
+        self.replicas.iter().any(|replica| match &replica.role {
+            ReplicaRole::OpeningEpoch(it) if it.stage == EpochOpenStage::CollectingPromises => {
+                base::awaits_log_of_absent_peer(&it.log_reports_by_node, &self.node_context)
+            }
+            _ => false,
+        })
+    }
+}
+
 /// Returns the voters among `nodes` that may still be syncing a request from `since_ms`.
 fn slow_voters(nodes: &[NodeId], since_ms: u64, context: &mut NodeContext) -> Vec<NodeId> {
     let is_slow = |it: &NodeId| context.is_voter(*it) && context.may_await_disk(*it, since_ms);
