@@ -83,7 +83,10 @@ run_clients() {
     # These mostly wait for the exchange, so a few of them fit beside the others.
     start_step "the trader's tests" tests/scripts/without-namespaces "${cargo_test[@]}" --test trader -- \
         --test-threads $(((threads + 2) / 3)) "${others[@]/#/--skip=}"
-    step 'clients and services' tests/scripts/without-namespaces "${cargo_test[@]}" --test node --test cluster -- \
+    # Each of these runs several nodes, whose timeouts expire if they are starved.
+    step 'clusters' tests/scripts/without-namespaces "${cargo_test[@]}" --test cluster -- \
+        --test-threads $(((2 * threads + 2) / 3)) "${others[@]/#/--skip=}"
+    step 'clients and services' tests/scripts/without-namespaces "${cargo_test[@]}" --test node -- \
         --test-threads "$threads" "${others[@]/#/--skip=}"
     step 'scenarios and short models' run_scripts "$threads" tests/models/{subscriptions,differential,differential-redis}/run \
         $(list_scenarios -long -alone -namespaces)

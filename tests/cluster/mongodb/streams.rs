@@ -24,12 +24,14 @@ snapshot = { collection = "ticks", filter = ["userId={user}"], sort = ["-_id"], 
 "#;
 
 async fn start_three_nodes(uri: &str) -> RunningCluster {
-    ClusterBuilder::with_nodes(["a", "b", "c"])
+    let cluster = ClusterBuilder::with_nodes(["a", "b", "c"])
         .with_config_value("mongodb.uri", uri)
         .with_toml_tables(CHANNELS_CONFIG)
         .with_toml_tables(STREAM_CONFIG)
         .start()
-        .await
+        .await;
+    cluster.wait_for_slot_owners(&["a", "b", "c"]).await;
+    cluster
 }
 
 /// Returns the nodes that are reading the stream.
