@@ -24,6 +24,8 @@ python=.tools/venv/bin/python
 cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # Tests with nodes often wait, but more than three per core starve each other on a slow processor.
 threads=${RUST_TEST_THREADS:-$((cores < 8 ? 3 * cores : 24))}
+# Cluster tests and most scenarios run several nodes each.
+cluster_threads=$(((2 * threads + 2) / 3))
 
 if [[ $mode == long ]]; then profile=ci; else profile=${TIDINGS_TEST_PROFILE:-dev}; fi
 # The manual's commands inherit the environment, and a node refuses this name as an unknown setting.
@@ -83,13 +85,12 @@ run_clients() {
     # These mostly wait for the exchange, so a few of them fit beside the others.
     start_step "the trader's tests" tests/scripts/without-namespaces "${cargo_test[@]}" --test trader -- \
         --test-threads $(((threads + 2) / 3)) "${others[@]/#/--skip=}"
-    # Each of these runs several nodes, whose timeouts expire if they are starved.
     step 'clusters' tests/scripts/without-namespaces "${cargo_test[@]}" --test cluster -- \
-        --test-threads $(((2 * threads + 2) / 3)) "${others[@]/#/--skip=}"
+        --test-threads "$cluster_threads" "${others[@]/#/--skip=}"
     step 'clients and services' tests/scripts/without-namespaces "${cargo_test[@]}" --test node -- \
         --test-threads "$threads" "${others[@]/#/--skip=}"
-    step 'scenarios and short models' run_scripts "$threads" tests/models/{subscriptions,differential,differential-redis}/run \
-        $(list_scenarios -long -alone -namespaces)
+    step 'scenarios and short models' run_scripts "$cluster_threads" \
+        tests/models/{subscriptions,differential,differential-redis}/run $(list_scenarios -long -alone -namespaces)
     finish_step "the trader's tests"
     step 'heavy tests' tests/scripts/without-namespaces "${behaviour_tests[@]}" --test-threads 1 "${heavy_filters[@]}"
     step 'heavy scenarios' run_scripts 1 $(list_scenarios -long +alone -namespaces)

@@ -1,4 +1,5 @@
 // Each method of `Api` against real nodes.
+// needs: alone
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { inspect } from "node:util";

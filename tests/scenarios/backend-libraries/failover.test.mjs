@@ -1,4 +1,5 @@
 // Where `Api` and `Emitter` retry. Proxies in front of one node play several nodes; crashes.test.mjs has real ones.
+// needs: alone
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
