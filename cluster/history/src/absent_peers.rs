@@ -11,18 +11,18 @@ const LONG_WAIT_MS: u64 = 3000;
 /// Why a peer cannot report its logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Absence {
-    /// It is alive, and has not loaded its history yet.
+    /// The peer is alive, and has not loaded its history yet.
     Loading,
-    /// It seems dead, has stopped, or has withdrawn from its slots.
+    /// The peer seems dead, has stopped, or has withdrawn from its slots.
     Down,
 }
 
-/// A change in the wait that the operator must hear of.
+/// A change in the wait that is logged as a warning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WaitReport {
     /// Slots have been waiting for a while.
     Waiting,
-    /// They now start without a peer that is still absent.
+    /// The slots now open without a peer that is still absent.
     GaveUp,
 }
 
