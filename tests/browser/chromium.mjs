@@ -1,10 +1,9 @@
 // Debian's Chromium, started so that it asks nothing of the network but our own servers.
 
 import { createHash, X509Certificate } from 'node:crypto';
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { readFileSync, rmSync } from 'node:fs';
 import { chromium } from 'playwright-core';
+import { createTempDir } from '../clients/lib/node.mjs';
 import { findTool } from '../clients/lib/tools.mjs';
 
 const FLAGS = [
@@ -26,7 +25,8 @@ export function keyOf(certificate) {
 // A browser with an empty profile, and the function that ends it and removes the profile. It may speak QUIC, and trust a
 // server's key, of which `known` is the SHA-256.
 export async function openBrowser({ quic = false, known } = {}) {
-  const profile = mkdtempSync(join(tmpdir(), 'tidings-browser-'));
+  // The first navigation waits for the profile's fsyncs, so the tests provide a directory on tmpfs.
+  const profile = createTempDir('browser-');
   const args = FLAGS.filter((flag) => !(quic && flag === '--disable-quic'));
   if (known) args.push(`--ignore-certificate-errors-spki-list=${known}`, '--webtransport-developer-mode');
   const options = { executablePath: findTool('bin/chromium'), args, headless: true };

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tidings_tests::node::tidings_binary_path;
 use tidings_tests::process::Process;
 use tidings_tests::sio::SioClientBuilder;
-use tidings_tests::{ClientScript, RawHttpClient, port};
+use tidings_tests::{ClientScript, RawHttpClient, create_tmpfs_dir, port};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -33,7 +33,7 @@ impl RunningDemo {
 
     /// Starts the demo from the binary at `program`.
     async fn start_from_binary(program: &Path) -> RunningDemo {
-        let temp_dir = tempfile::tempdir().expect("create temp dir");
+        let temp_dir = create_tmpfs_dir("tidings-demo-");
         let page_port = find_free_port_pair();
         let process = spawn_demo_process(program, &temp_dir, page_port);
         let mut demo = RunningDemo {
@@ -146,6 +146,7 @@ async fn demo_page_survives_restart() {
         .arg(Path::new("browser/demo.mjs"))
         .args([url.as_str(), "alice-demo", screenshots])
         .current_dir(tests_dir())
+        .env("TMPDIR", demo.temp_dir.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .kill_on_drop(true)

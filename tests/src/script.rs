@@ -5,13 +5,14 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::eventually_within;
 use crate::node::{API_KEY, RunningNode, SessionCreds};
+use crate::{create_tmpfs_dir, eventually_within};
 
 const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -27,6 +28,8 @@ pub struct ClientScript {
     name: String,
     /// Time that the script may run.
     run_timeout: Duration,
+    /// The script's `TMPDIR`.
+    temp_dir: TempDir,
 }
 
 impl ClientScript {
@@ -135,6 +138,7 @@ impl ClientScript {
             stderr_task,
             name: self.name,
             wait_timeout: self.run_timeout,
+            _temp_dir: self.temp_dir,
         }
     }
 
@@ -147,10 +151,13 @@ impl ClientScript {
             .unwrap_or_else(|| panic!("no script {file} in tests/clients or tests"));
         let mut command = Command::new(interpreter);
         command.args(options).arg(path).current_dir(&dir);
+        let temp_dir = create_tmpfs_dir("tidings-client-");
+        command.env("TMPDIR", temp_dir.path());
         ClientScript {
             command,
             name: file.to_owned(),
             run_timeout: DEFAULT_SCRIPT_TIMEOUT,
+            temp_dir,
         }
     }
 }
@@ -196,6 +203,8 @@ pub struct RunningScript {
     name: String,
     /// Timeout for each wait.
     wait_timeout: Duration,
+    /// The script's `TMPDIR`, removed after the script is killed.
+    _temp_dir: TempDir,
 }
 
 impl RunningScript {
