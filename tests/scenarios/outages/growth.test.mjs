@@ -1,4 +1,4 @@
-// A standalone node grows into a cluster by the manual's steps, and stalls before the others have its history.
+// A standalone node grows into a cluster by the manual's steps, and stalls or stops before the others have its history.
 import assert from "node:assert/strict";
 import { check, runChecks, sleep, until } from "../../clients/lib/check.mjs";
 import { Node } from "../../clients/lib/node.mjs";
@@ -18,8 +18,8 @@ async function readNotes(node, room) {
   return { notes: events.map(({ args }) => args[0]), trimmed };
 }
 
-/** Grows a node, and pauses it once `isTimeToStall` says so. Returns the nodes, and the promises of their starts. */
-async function growUntilStall(defer, newCount, isTimeToStall) {
+/** Grows a node until `isFarEnough` says so. Returns the nodes, and the promises of their starts. */
+async function growUntil(defer, newCount, isFarEnough) {
   const nodes = Array.from({ length: 1 + newCount }, () => new Node(defer, CONFIG, { hasFixedPorts: true }));
   const [old, ...added] = nodes;
   await old.start();
@@ -34,13 +34,13 @@ async function growUntilStall(defer, newCount, isTimeToStall) {
   const starts = added.map((node) => node.start());
   await until("the new nodes run", () => added.every((it) => it.log.includes("history open")), TIMEOUT_MS);
   starts.push(old.start());
-  await until("the time to stall", () => isTimeToStall(old, added), TIMEOUT_MS, 2);
-  await old.pause();
+  await until("the growth is far enough", () => isFarEnough(old, added), TIMEOUT_MS, 2);
   return { old, added, starts };
 }
 
 async function assertHistorySurvivesStall(defer, newCount, isTimeToStall) {
-  const { old, added, starts } = await growUntilStall(defer, newCount, isTimeToStall);
+  const { old, added, starts } = await growUntil(defer, newCount, isTimeToStall);
+  await old.pause();
   await sleep(STALL_MS);
   old.child.kill("SIGCONT");
   await Promise.all(starts);
@@ -57,8 +57,16 @@ check("the history survives a stall as soon as the new nodes have met", (defer) 
 check("the history survives a stall if the new nodes alone have the cluster's size", (defer) =>
   assertHistorySurvivesStall(defer, 3, (old) => old.log.includes('state="ready"')));
 
+check("a node that stops before the new nodes are ready hands its history over", async (defer) => {
+  const { old, added, starts } = await growUntil(defer, 2, haveNewNodesMet);
+  await Promise.all([old.stop(), Promise.allSettled(starts)]);
+  for (const node of added) await node.waitUntilReady();
+  for (const room of ROOMS) assert.deepEqual(await readNotes(added[0], room), { notes: ["before"], trimmed: false }, room);
+});
+
 check("new nodes that go on without the history say so", async (defer) => {
-  const { old, added, starts } = await growUntilStall(defer, 2, haveNewNodesMet);
+  const { old, added, starts } = await growUntil(defer, 2, haveNewNodesMet);
+  await old.pause();
   const rooms = [];
   await added[0].waitUntilReady();
   for (const room of ROOMS) rooms.push(await readNotes(added[0], room));

@@ -27,9 +27,8 @@ pub(super) struct SlotHandover {
     /// When a peer last fetched entries.
     last_fetch_served_at_ms: u64,
     held_slots_by_successor: BTreeMap<NodeId, HeldSlotsReport>,
-    /// Nodes that were ready during the handover and have not drained since, each with the time at
-    /// which it was last ready.
-    successor_last_ready_at_ms: BTreeMap<NodeId, u64>,
+    /// Nodes that may take over and have not drained, each with the time at which it was last seen.
+    successor_last_seen_at_ms: BTreeMap<NodeId, u64>,
     progress: HandoverProgress,
     /// The last request before the latest call to start the handover.
     last_request_id: u64,
@@ -80,7 +79,7 @@ impl SlotProtocol {
     /// Stops waiting for a peer that is also shutting down, as opposed to one that went silent.
     pub(super) fn dismiss_successor(&mut self, node: NodeId) {
         if let Some(handover) = &mut self.slot_handover {
-            handover.successor_last_ready_at_ms.remove(&node);
+            handover.successor_last_seen_at_ms.remove(&node);
         }
     }
 
@@ -180,13 +179,18 @@ impl SlotHandover {
         context: &NodeContext,
     ) -> BTreeSet<NodeId> {
         let stays = |node: &NodeId| *node != context.node_id && !draining.contains_key(node);
-        let mut ready = context.live_nodes();
-        ready.retain(|node| stays(node) && context.cluster_view.ready_nodes.contains(node));
-        self.successor_last_ready_at_ms
+        let is_ready = |node: &NodeId| context.cluster_view.ready_nodes.contains(node);
+        // Under a provisional roster, nodes that are still starting may never have heard of this
+        // node's logs, and would start new ones once it is gone.
+        let awaits_starting_nodes = context.membership.agreed_roster.is_none();
+        let mut successors = context.live_nodes();
+        successors.retain(|node| stays(node) && (is_ready(node) || awaits_starting_nodes));
+        self.successor_last_seen_at_ms
             .retain(|node, _| stays(node) && !context.is_node_alive(*node));
         let now_ms = context.now.monotonic_ms;
-        self.successor_last_ready_at_ms
-            .extend(ready.iter().map(|it| (*it, now_ms)));
+        self.successor_last_seen_at_ms
+            .extend(successors.iter().map(|it| (*it, now_ms)));
+        let ready: BTreeSet<NodeId> = successors.into_iter().filter(is_ready).collect();
         self.held_slots_by_successor
             .retain(|node, _| ready.contains(node));
         ready
@@ -201,7 +205,7 @@ impl SlotHandover {
     ) -> HandoverProgress {
         let unconfirmed_room_count = replicas.iter().map(|it| it.unconfirmed_events.len()).sum();
         // If all nodes are draining, none takes over, and each keeps its history on its own disk.
-        let has_successors = !self.successor_last_ready_at_ms.is_empty();
+        let has_successors = !self.successor_last_seen_at_ms.is_empty();
         let can_reach_quorum = context.has_quorum() && ready.len() > 1;
         let pending = replicas.iter().filter(|replica| {
             has_successors && !self.is_slot_handed_over(replica, ready, can_reach_quorum, context)
@@ -213,7 +217,7 @@ impl SlotHandover {
             .sum();
         let awaits_roster_removal = !ready.is_empty() && self.awaits_roster_removal(ready, context);
         let is_finished = if ready.is_empty() {
-            let mut last_seen = self.successor_last_ready_at_ms.values();
+            let mut last_seen = self.successor_last_seen_at_ms.values();
             pending_event_count == 0
                 || last_seen.all(|ms| context.now.monotonic_ms >= ms + SILENT_SUCCESSOR_TIMEOUT_MS)
         } else {

@@ -166,3 +166,44 @@ fn new_nodes_that_gave_up_on_an_absent_node_serve_without_proving_completeness()
         assert_eq!(count_proven_events(&mut cluster), [None; 8]);
     }
 }
+
+/// Starts to drain a standalone node whose new peers are alive, but not ready yet.
+fn drain_while_new_nodes_start() -> (TestCluster, Events) {
+    let (mut cluster, events) = add_nodes_to_standalone_node(2, EnabledRules::default());
+    cluster.set_ready_nodes(&[].into());
+    cluster.node(OLD_NODE).start_handover(100_000);
+    (cluster, events)
+}
+
+/// Runs the cluster, and returns whether the handover is over, and how many events it has left.
+fn handover_after(cluster: &mut TestCluster, duration_ms: u64) -> (bool, usize) {
+    cluster.run_for(duration_ms);
+    let progress = cluster.node(OLD_NODE).handover_progress().unwrap();
+    (progress.is_finished, progress.pending_event_count)
+}
+
+#[test]
+fn growing_node_hands_its_history_to_new_nodes_that_are_still_starting() {
+    let (mut cluster, events) = drain_while_new_nodes_start();
+    assert_eq!(handover_after(&mut cluster, 12_000), (false, events.len()));
+    cluster.set_ready_nodes(&[NodeId(2), NodeId(3)].into());
+    assert_eq!(handover_after(&mut cluster, 10_000), (true, 0));
+}
+
+#[test]
+fn handover_is_incomplete_if_the_new_nodes_fall_silent_before_they_are_ready() {
+    let (mut cluster, events) = drain_while_new_nodes_start();
+    cluster.run_for(1000);
+    cluster.nodes.retain(|id, _| *id == OLD_NODE);
+    cluster.set_ready_nodes(&[].into());
+    assert_eq!(handover_after(&mut cluster, 11_000), (true, events.len()));
+}
+
+#[test]
+fn growing_node_does_not_wait_for_new_nodes_that_stop_too() {
+    let (mut cluster, _) = drain_while_new_nodes_start();
+    for id in [2, 3] {
+        cluster.node(NodeId(id)).start_handover(100_000);
+    }
+    assert_eq!(handover_after(&mut cluster, 1000), (true, 0));
+}
