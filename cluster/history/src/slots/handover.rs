@@ -180,11 +180,13 @@ impl SlotHandover {
     ) -> BTreeSet<NodeId> {
         let stays = |node: &NodeId| *node != context.node_id && !draining.contains_key(node);
         let is_ready = |node: &NodeId| context.cluster_view.ready_nodes.contains(node);
-        // Under a provisional roster, nodes that are still starting may never have heard of this
-        // node's logs, and would start new ones once it is gone.
-        let awaits_starting_nodes = context.membership.agreed_roster.is_none();
+        // A node that has never been ready knows nothing of the logs under a provisional roster, and
+        // would start new ones once this node is gone.
+        let is_newcomer = |node: &NodeId| {
+            context.membership.agreed_roster.is_none() && !context.is_in_roster(*node)
+        };
         let mut successors = context.live_nodes();
-        successors.retain(|node| stays(node) && (is_ready(node) || awaits_starting_nodes));
+        successors.retain(|node| stays(node) && (is_ready(node) || is_newcomer(node)));
         self.successor_last_seen_at_ms
             .retain(|node, _| stays(node) && !context.is_node_alive(*node));
         let now_ms = context.now.monotonic_ms;

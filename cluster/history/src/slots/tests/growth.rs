@@ -199,6 +199,17 @@ fn handover_is_incomplete_if_the_new_nodes_fall_silent_before_they_are_ready() {
     assert_eq!(handover_after(&mut cluster, 11_000), (true, events.len()));
 }
 
+/// A restarted voter can wait for a quorum for longer than a drain lasts.
+#[test]
+fn draining_node_does_not_wait_for_restarting_voters() {
+    let (mut cluster, _) = add_nodes_to_standalone_node(2, EnabledRules::default());
+    cluster.mark_all_nodes_ready();
+    cluster.run_for(5000);
+    cluster.set_ready_nodes(&[].into());
+    cluster.node(OLD_NODE).start_handover(100_000);
+    assert_eq!(handover_after(&mut cluster, 1000), (true, 0));
+}
+
 #[test]
 fn growing_node_does_not_wait_for_new_nodes_that_stop_too() {
     let (mut cluster, _) = drain_while_new_nodes_start();
