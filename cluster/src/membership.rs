@@ -203,13 +203,15 @@ fn other_gossip_members(chitchat: &Chitchat) -> Vec<GossipMember> {
         .collect()
 }
 
-/// Updates the names of the known peers, and notifies the extension if they have changed.
+/// Updates the known peers, and notifies the extension if they have changed.
 fn record_known_peers(core: &ClusterCore, members: &[GossipMember]) {
-    let mut names: Vec<Arc<str>> = members.iter().map(|it| it.name.clone()).collect();
-    names.retain(|name| **name != *core.config.node_name);
-    names.sort();
-    names.dedup();
-    if std::mem::replace(&mut *core.known_peer_names.lock(), names.clone()) != names {
+    let others = members
+        .iter()
+        .filter(|it| *it.name != *core.config.node_name);
+    let mut peers: Vec<_> = others.map(|it| (it.name.clone(), it.address)).collect();
+    peers.sort();
+    peers.dedup();
+    if std::mem::replace(&mut *core.known_peers.lock(), peers.clone()) != peers {
         core.peer_gossip.send_modify(|_| ());
     }
 }

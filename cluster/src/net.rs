@@ -137,8 +137,8 @@ pub(crate) struct ClusterCore {
     pub(crate) protocol_extension: watch::Sender<Option<Arc<AttachedExtension>>>,
     /// Extension entries gossiped by the live peers.
     pub(crate) peer_gossip: watch::Sender<Arc<Vec<PeerGossip>>>,
-    /// Names of all other nodes that gossip knows of, alive or not.
-    pub(crate) known_peer_names: Mutex<Vec<Arc<str>>>,
+    /// Names and addresses of all other nodes that gossip knows of, alive or not.
+    pub(crate) known_peers: Mutex<Vec<(Arc<str>, SocketAddr)>>,
     /// Notified when an outbound link is up.
     pub(crate) link_up_tx: watch::Sender<()>,
     /// Notified when a peer is gone.
@@ -231,7 +231,7 @@ impl ClusterCore {
             metrics: ClusterMetrics::default(),
             protocol_extension: watch::Sender::new(None),
             peer_gossip: watch::Sender::new(Arc::default()),
-            known_peer_names: Mutex::default(),
+            known_peers: Mutex::default(),
             link_up_tx: watch::Sender::default(),
             peer_lost_notify: Notify::new(),
             cluster_join_problems: watch::Sender::default(),

@@ -1,5 +1,5 @@
-//! PURE: the peers that gossip knows of, but that cannot report their logs. Any of them may have run
-//! standalone, and may hold a history that no other node knows of.
+//! PURE: the peers that this node knows of, but that cannot report their logs. Any of them may have
+//! run standalone, and may hold a history that no other node knows of.
 
 use std::{collections::BTreeMap, sync::Arc};
 

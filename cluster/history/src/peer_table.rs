@@ -124,7 +124,7 @@ impl PeerTable {
     /// Records which of the `known` peers cannot report their logs, for [`Self::apply_gossip`].
     pub(crate) fn note_absent_peers(
         &mut self,
-        known: Vec<Arc<str>>,
+        known: BTreeSet<Arc<str>>,
         live: &[PeerGossip],
         peers: &[LivePeer],
         now_ms: u64,

@@ -51,6 +51,7 @@ async function assertHistorySurvivesStall(defer, newCount, isTimeToStall) {
 }
 
 const haveNewNodesMet = (_, [first]) => first.log.includes("a peer is up peer=node-2");
+const haveAllNodesMet = (old, added) => [old, ...added].every(({ log }) => log.match(/a peer is up/g)?.length >= 2);
 
 check("the history survives a stall as soon as the new nodes have met", (defer) => assertHistorySurvivesStall(defer, 2, haveNewNodesMet));
 
@@ -58,10 +59,21 @@ check("the history survives a stall if the new nodes alone have the cluster's si
   assertHistorySurvivesStall(defer, 3, (old) => old.log.includes('state="ready"')));
 
 check("a node that stops before the new nodes are ready hands its history over", async (defer) => {
-  const { old, added, starts } = await growUntil(defer, 2, haveNewNodesMet);
+  const { old, added, starts } = await growUntil(defer, 2, haveAllNodesMet);
   await Promise.all([old.stop(), Promise.allSettled(starts)]);
   for (const node of added) await node.waitUntilReady();
   for (const room of ROOMS) assert.deepEqual(await readNotes(added[0], room), { notes: ["before"], trimmed: false }, room);
+});
+
+check("new nodes that restart before they were ready do not call their empty history whole", async (defer) => {
+  const { old, added, starts } = await growUntil(defer, 2, haveAllNodesMet);
+  await Promise.all([...[old, ...added].map((node) => node.stop()), Promise.allSettled(starts)]);
+  await Promise.all(added.map((node) => node.start()));
+  await added[0].waitUntilReady();
+  for (const room of ROOMS) {
+    const { notes, trimmed } = await readNotes(added[0], room);
+    assert.ok(notes.length === 1 || trimmed, `${room} lacks its event, and does not say so`);
+  }
 });
 
 check("new nodes that go on without the history say so", async (defer) => {
