@@ -161,7 +161,7 @@ fn run_command(command: Command) -> Result<ExitCode, CliError> {
         }
         Command::Doctor(args) => {
             let (report, is_healthy) = doctor::run(&args)?;
-            print_output(&report)?;
+            write_output(&report)?;
             Ok(if is_healthy {
                 ExitCode::SUCCESS
             } else {
@@ -266,13 +266,18 @@ fn load_config(file: Option<&Path>) -> Result<Config, CliError> {
     Ok(Config::load(file, config::process_env_vars())?)
 }
 
+/// Prints the result of a command that has succeeded.
 fn print_output(text: &str) -> Result<ExitCode, CliError> {
+    write_output(text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn write_output(text: &str) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
     let written = stdout
         .write_all(output::escape_lines(text).as_bytes())
         .and_then(|()| stdout.flush());
-    written.map_err(CliError::WriteOutput)?;
-    Ok(ExitCode::SUCCESS)
+    written.map_err(CliError::WriteOutput)
 }
 
 fn print_error(error: &CliError) {

@@ -58,7 +58,7 @@ macro_rules! warn_throttled {
                 let count = summary.occurrence_count;
                 ::tracing::warn!(count, $($field = %summary.example_message,)? $message);
             });
-        WARNING.record(|| <[String]>::concat(&[$($value.to_string())?]));
+        WARNING.record(|| String::from_iter::<[String; _]>([$($value.to_string())?]));
     }};
 }
 

@@ -9,7 +9,7 @@ use super::{
     admin::{self, TargetNode},
     args::RebalanceArgs,
     output::{escape_lines, format_table},
-    print_output,
+    print_output, write_output,
 };
 use crate::{
     auth::admin_rpc::REBALANCE_PATH,
@@ -35,7 +35,7 @@ pub(super) fn run(args: &RebalanceArgs) -> Result<ExitCode, CliError> {
         let response = admin::send_request(&node, "GET", REBALANCE_PATH, None)?;
         let progress: RebalanceBody = admin::parse_response(&response)?;
         if let Some(outcome) = &progress.outcome {
-            print_output(&admin::format_response(target, &response, format_result)?)?;
+            write_output(&admin::format_response(target, &response, format_result)?)?;
             return Ok(match outcome == Outcome::Balanced.name() {
                 true => ExitCode::SUCCESS,
                 false => ExitCode::FAILURE,

@@ -212,13 +212,12 @@ impl AccountWorker {
         // Anything may have happened before startup.
         let mut is_due = true;
         let mut last_error = None;
-        for round in 0_u32.. {
-            is_due |= round.is_multiple_of(ROUNDS_PER_CLOSED_ORDER_CHECK)
-                || self.orders.order_book().has_recently_ended_order(now_ms());
+        for round in (0..ROUNDS_PER_CLOSED_ORDER_CHECK).cycle() {
+            is_due |= round == 0 || self.orders.order_book().has_recently_ended_order(now_ms());
             // The stream may have missed a sale of an exit's shares.
             is_due |= self.orders.order_book().has_exits();
             is_due = !self.run_reconciliation_round(is_due, &mut last_error).await;
-            if round.is_multiple_of(ROUNDS_PER_CLOSED_ORDER_CHECK) {
+            if round == 0 {
                 self.connection.refresh_trading_restriction().await;
             }
             if self.review_after_reconciliation(!is_due).await {

@@ -62,6 +62,10 @@ impl ContentCoding {
 
 /// Compresses the body of a poll response. Gives a large body back as it is while too many others
 /// are being downloaded.
+#[expect(
+    clippy::result_large_err,
+    reason = "a box would cost an allocation under load"
+)]
 pub async fn compress_poll_body(body: PollBody, coding: ContentCoding) -> Result<Bytes, PollBody> {
     if body.remaining_bytes() <= MAX_SLICE_BYTES {
         return Ok(compress_small_body(body.into_bytes(), coding));

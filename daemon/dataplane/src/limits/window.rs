@@ -146,12 +146,14 @@ impl SlidingWindow {
         let (&FORMAT_VERSION, rest) = bytes.split_first()? else {
             return None;
         };
-        let chunks = rest.chunks_exact(ENCODED_SLICE_BYTES);
-        if !chunks.remainder().is_empty() || chunks.len() > MAX_TIME_SLICES {
+        let (chunks, remainder) = rest.as_chunks::<ENCODED_SLICE_BYTES>();
+        if !remainder.is_empty() || chunks.len() > MAX_TIME_SLICES {
             return None;
         }
-        let time_slices: Vec<TimeSlice> =
-            chunks.map(TimeSlice::from_bytes).collect::<Option<_>>()?;
+        let time_slices: Vec<TimeSlice> = chunks
+            .iter()
+            .map(|it| TimeSlice::from_bytes(it))
+            .collect::<Option<_>>()?;
         let apart =
             |pair: &[TimeSlice]| pair[1].start_ms - pair[0].start_ms >= TIME_SLICE_DURATION_MS;
         let ordered = time_slices

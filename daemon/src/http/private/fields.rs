@@ -120,8 +120,9 @@ impl<'a> JsonBodyFields<'a> {
         let inner = json.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
         match inner.filter(|inner| !inner.contains('\\')) {
             Some(inner) => Ok(Some(inner.to_owned())),
-            None => match Some(value)
-                .filter(|_| STRING_OR_INTEGER_FIELDS.contains(&name))
+            None => match STRING_OR_INTEGER_FIELDS
+                .contains(&name)
+                .then_some(value)
                 .and_then(id::from_json)
             {
                 Some(id) => Ok(Some(id)),

@@ -98,9 +98,13 @@ pub fn boot_id() -> Option<String> {
     read_sysctl("kern.bootsessionuuid").or_else(|| read_sysctl("kernel.random.boot_id"))
 }
 
+fn new_system() -> System {
+    System::new().expect("sysinfo supports macOS and Linux")
+}
+
 /// Returns the machine's memory.
 pub fn memory_bytes() -> u64 {
-    let mut system = System::new();
+    let mut system = new_system();
     system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
     system.total_memory()
 }
@@ -109,7 +113,7 @@ pub fn memory_bytes() -> u64 {
 pub fn process_usage() -> ProcessUsage {
     let pid = Pid::from_u32(std::process::id());
     let figures = ProcessRefreshKind::nothing().without_tasks().with_memory();
-    let mut system = System::new();
+    let mut system = new_system();
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), false, figures);
     let process = system.process(pid);
     ProcessUsage {
