@@ -24,7 +24,7 @@ jobs:
     runs-on: ${{ inputs.release || 'ubuntu-24.04' }}
     # The tests install Debian's packages, and create namespaces and mounts as root.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Tests use /dev/shm only while 4 GiB of it are free.
       options: --privileged --init --shm-size 8g --tmpfs /run:exec --sysctl net.ipv6.conf.all.disable_ipv6=0
     timeout-minutes: ${{ (inputs.long || inputs.release) && 120 || 60 }}
@@ -35,7 +35,7 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

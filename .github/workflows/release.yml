@@ -45,11 +45,11 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 26
       - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends musl-tools
       - run: |
-          rustup toolchain install 1.95.0 --profile minimal --component llvm-tools --target "$(uname -m)-unknown-linux-musl"
-          rustup default 1.95.0
+          rustup toolchain install 1.100.1 --profile minimal --component llvm-tools --target "$(uname -m)-unknown-linux-musl"
+          rustup default 1.100.1
       - name: Known faults of dependencies
         run: |
           python3 -m venv "$RUNNER_TEMP/deny"

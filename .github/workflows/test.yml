@@ -1,4 +1,4 @@
-# Runs the parts of the gate in parallel, and checks the oldest supported Rust.
+# Runs the parts of the gate in parallel.
 name: test
 on:
   push:
@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [workspace, lints, clients, faults, msrv]
+        part: [workspace, lints, clients, faults]
     uses: ./.github/workflows/part.yml
     with:
       part: ${{ matrix.part }}

@@ -5,7 +5,7 @@
 # a72c3f7a resends on timers and has no grace period, and 0c7944ec does not list its capabilities. 3fb86e2d is 0.2.0,
 # and 81672d75 is 0.3.0.
 long_parts=(
-    builds msrv macos simulated-faults simulated-age simulations unit sled-1 sled-2 node trading cluster reconnects
+    builds macos simulated-faults simulated-age simulations unit sled-1 sled-2 node trading cluster reconnects
     failover churn balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d
     upgrade-81672d75 aged chaos differential differential-redis latency ordering access mobile openapi alerts deploy
     recipes systemd change-streams mongo-sessions portfolio rails
@@ -53,7 +53,6 @@ run_long_steps() {
             step 'docs' docs
             step 'build without MongoDB' without_mongodb
             ;;
-        msrv) step 'check with the oldest supported Rust' check_with rust-msrv ;;
         macos)
             step 'check for macOS' check_macos
             step 'nodes with the code for macOS' cargo test --locked --workspace --test e2e \
@@ -126,15 +125,11 @@ systemd() {
         tests/system/systemd/run --packages "$packages" --logs "$target/logs/systemd" --jobs $((cores > 1 ? 2 : 1)) "$@"
 }
 
-# Usage: check_with TOOLCHAIN CARGO_OPTION... Checks what `cargo test --workspace` compiles.
-check_with() {
-    PATH=$root/.tools/$1/bin:$PATH cargo check --quiet --locked --workspace --all-targets \
-        --target-dir "$target/$1" "${@:2}"
-}
-
+# Checks what `cargo test --workspace` compiles. conda-forge's Rust is older than the required version.
 check_macos() {
     local -x CC_aarch64_apple_darwin=$root/tests/scripts/macos-cc AR_aarch64_apple_darwin='zig ar'
-    PATH=$PATH:$root/.tools/zig/bin check_with rust-macos --target aarch64-apple-darwin
+    PATH=$root/.tools/rust-macos/bin:$PATH:$root/.tools/zig/bin cargo check --quiet --locked --ignore-rust-version \
+        --workspace --all-targets --target-dir "$target/rust-macos" --target aarch64-apple-darwin
 }
 
 # Usage: simulate SEED_COUNT FILTER...

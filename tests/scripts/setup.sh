@@ -10,7 +10,7 @@ part_needs() {
     case $1 in
         workspace | e2e | builds | simulat* | unit | sled-*) groups=(none) ;;
         lints) groups=(packages linters) ;;
-        macos | msrv) groups=("$1") ;;
+        macos) groups=(macos) ;;
         clients) groups=(packages services programs helm site) ;;
         node | trading | balancer | differential* | ordering | access | subscriptions | alerts)
             groups=(packages services programs)
@@ -80,7 +80,6 @@ conda_tools() {
     ! needs site || echo mdbook
     ! needs kubernetes || echo kube-apiserver etcd
     ! needs macos || echo rust-macos zig
-    ! needs msrv || echo rust-msrv
 }
 can_get_conda_tool() { has micromamba || tests/scripts/install-conda-tools "$1"; }
 
@@ -96,9 +95,9 @@ find_missing() {
         done
     fi
     if needs packages; then
-        require 'Node.js 20 or newer' nodejs node -e 'process.exit(+(parseInt(process.versions.node) < 20))'
+        require 'Node.js 26 or newer' '' node -e 'process.exit(+(parseInt(process.versions.node) < 26))'
         require 'Python 3.11 or newer, with venv' python3-venv python3 -c 'import ensurepip, tomllib, venv'
-        require_programs npm:npm git:git cmp:diffutils
+        require_programs npm: git:git cmp:diffutils
     fi
     if needs services; then
         require 'Linux' '' test "$(uname)" = Linux

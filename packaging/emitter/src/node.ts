@@ -100,7 +100,7 @@ function authorities(file: string): string {
     new X509Certificate(pem);
     return pem;
   } catch (error) {
-    throw new TypeError(`the CA file ${file} cannot be used: ${(error as Error).message}`);
+    throw new TypeError(`the CA file ${file} cannot be used: ${(error as Error).message}`, { cause: error });
   }
 }
 
