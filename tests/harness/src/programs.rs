@@ -16,15 +16,16 @@ pub fn program_path(name: &str) -> PathBuf {
     if let Some(dir) = env::var_os(PROGRAMS_VAR).filter(|_| name.starts_with("tidings")) {
         return Path::new(&dir).join(name);
     }
-    // Older versions of Cargo set this only at compile time, and none does for another package.
+    // Cargo sets this only for the programs of the test's own package.
     if let Some(path) = env::var_os(format!("CARGO_BIN_EXE_{name}")) {
         return path.into();
     }
     let test = env::current_exe().expect("the running test has a path");
-    let mut candidates = test.ancestors().skip(1).take(2).map(|dir| dir.join(name));
+    // A test is in `PROFILE/build/PACKAGE/HASH/out`, and the programs are in `PROFILE`.
+    let mut candidates = test.ancestors().skip(1).take(5).map(|dir| dir.join(name));
     candidates.find(|path| path.is_file()).unwrap_or_else(|| {
         panic!(
-            "no `{name}` beside {}: run this test with `tests/run PATH`",
+            "no `{name}` above {}: run this test with `tests/run PATH`",
             test.display()
         )
     })
