@@ -1,9 +1,12 @@
 // One client of a program: a connection of socket.io-client, with a socket for each namespace.
 import { Agent } from "node:http";
 import { Manager } from "socket.io-client";
-import oldClient from "socket.io-client-2";
 import { MARKER_NAMESPACE } from "./application.mjs";
 import { execute } from "./program.mjs";
+
+// The old client would prefer Node.js's own WebSocket to `ws`, and then could neither send headers nor be cut off.
+delete globalThis.WebSocket;
+const { default: oldClient } = await import("socket.io-client-2");
 
 export class Client {
   /** Whether the connection is open, as the client and as its server see it. */
