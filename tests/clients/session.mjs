@@ -108,7 +108,8 @@ check("recovers what it missed, time and again", async (cleanup) => {
   // The first round has no event before its drop.
   for (let round = 0; round < 3; round += 1) {
     const back = once(socket, "connect");
-    socket.io.engine.close();
+    // During an upgrade the close is deferred, and the client would not record an event that arrives just then.
+    await Promise.all([once(socket, "disconnect"), socket.io.engine.close()]);
     for (const last = next + 3; next < last; next += 1) await trade(next);
     await back;
     assert.equal(socket.recovered, true, `round ${round}`);

@@ -49,6 +49,7 @@ for (const rendered of [[], ["shown"]]) {
 check("a page that is older than the history is reset, and starts as without after", async (defer) => {
   const after = await readOffset("old");
   for (const text of ["a", "b", "c", "d", "e"]) await say("old", text);
+  await until("the room is trimmed", async () => (await node.api("GET", "/rooms/chat:old/history")).events.length === 3);
   assert.deepEqual((await subscribe(defer, "old", { after, last: 2 })).calls, ["reset", "d", "e", "start"]);
 });
 

@@ -13,6 +13,8 @@ from processes import wait_until
 
 # Values that vary between runs. Their format is still compared.
 VARYING = {
+    # First, because a random WebSocket key can contain one of the other patterns.
+    r"[\w+/]{22}==(?=\")": "BASE64",
     r"127\.0\.0\.1:\d+": "HOST",
     r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}": "UUID",
     r"[0-9a-fA-F]{32,}": "HEX",
@@ -22,7 +24,6 @@ VARYING = {
     r"(?<=Bearer )[^\"]+": "TOKEN",
     r"DU\d+": "ACCOUNT",
     r"(?<=/)\d{6,}": "ID",
-    r"[\w+/]{22}==(?=\")": "BASE64",
 }
 
 COMMON_REASONS = {
