@@ -125,7 +125,7 @@ systemd() {
         tests/system/systemd/run --packages "$packages" --logs "$target/logs/systemd" --jobs $((cores > 1 ? 2 : 1)) "$@"
 }
 
-# Checks what `cargo test --workspace` compiles. conda-forge's Rust is older than the required version.
+# Checks what `cargo test --workspace` compiles. It ignores `rust-version`, because conda-forge's Rust is older.
 check_macos() {
     local -x CC_aarch64_apple_darwin=$root/tests/scripts/macos-cc AR_aarch64_apple_darwin='zig ar'
     PATH=$root/.tools/rust-macos/bin:$PATH:$root/.tools/zig/bin cargo check --quiet --locked --ignore-rust-version \
