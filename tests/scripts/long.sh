@@ -3,12 +3,12 @@
 
 # An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, ee9443e is an early 0.1,
 # a72c3f7a resends on timers and has no grace period, and 0c7944ec does not list its capabilities. 3fb86e2d is 0.2.0,
-# and 81672d75 is 0.3.0.
+# 81672d75 is 0.3.0, and 85957f34 is 0.4.0.
 long_parts=(
     builds macos simulated-faults simulated-age simulations unit sled-1 sled-2 node trading cluster reconnects
     failover churn balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d
-    upgrade-81672d75 aged chaos differential differential-redis latency ordering access mobile openapi alerts deploy
-    recipes systemd change-streams mongo-sessions portfolio rails
+    upgrade-81672d75 upgrade-85957f34 aged chaos differential differential-redis latency ordering access mobile openapi
+    alerts deploy recipes systemd change-streams mongo-sessions portfolio rails
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,

@@ -12,7 +12,7 @@ use tidings_test_support::files::{released_path, unpack};
 const RECOVERY_WINDOW: &str = "87600h";
 
 /// Fixture directories, at least one per store format.
-const STORE_FORMAT_DIRS: [&str; 11] = [
+const STORE_FORMAT_DIRS: [&str; 12] = [
     "0.1.0",
     "0.1.0-format2",
     "0.1.0-d454573",
@@ -24,6 +24,7 @@ const STORE_FORMAT_DIRS: [&str; 11] = [
     "0.2.0",
     "0.2.0-3fb86e2",
     "0.3.0-81672d7",
+    "0.4.0-85957f3",
 ];
 
 /// Loads the description of a fixture's contents.
