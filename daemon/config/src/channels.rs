@@ -49,6 +49,9 @@ settings! {
         /// Whether clients without a login may connect to the namespace and subscribe to this
         /// channel. They also get the namespace's broadcasts.
         guests: bool = false, BOOLEAN_TYPE, reloadable;
+        /// Whether a subscriber may choose any value for a variable that no claim restricts. Such
+        /// a channel needs this, `guests` or a subscribe hook. Claims and hooks still apply.
+        open: bool = false, BOOLEAN_TYPE, reloadable;
         /// Whether a subscriber of this recoverable channel may ask for events from before it
         /// joined.
         history: bool = false, BOOLEAN_TYPE, reloadable;

@@ -105,6 +105,8 @@ fn channel_digest(name: &str, channel: &Channel) -> ChannelDigest {
         presence_claims,
         require,
         guests,
+        // Settings that only permit others make no difference between two running nodes.
+        open: _,
         history,
         client_events,
         namespace,
