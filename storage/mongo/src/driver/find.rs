@@ -17,15 +17,19 @@ const RECENT_DOCUMENT_SAMPLE_SIZE: i64 = 100;
 impl FindQuery {
     /// Builds the MongoDB filter, or returns `None` if no document can match.
     fn build_bson_filter(&self) -> Option<Document> {
-        let mut query = Document::new();
+        // A list, because a document would keep only the last condition on each field.
+        let mut conditions = Vec::new();
         for (field, value) in &self.filter {
-            match &value.matching_bson_values()[..] {
+            conditions.push(match &value.matching_bson_values()[..] {
                 [] => return None,
-                [only] => query.insert(field, only),
-                several => query.insert(field, doc! { "$in": several }),
-            };
+                [only] => doc! { field: only },
+                several => doc! { field: { "$in": several } },
+            });
         }
-        Some(query)
+        Some(match conditions.is_empty() {
+            true => Document::new(),
+            false => doc! { "$and": conditions },
+        })
     }
 
     fn projection(&self) -> Option<Document> {
@@ -179,13 +183,16 @@ mod tests {
                     FieldValue::String(r#"{"$ne": null}"#.into()),
                 ),
                 ("open".into(), FieldValue::Bool(true)),
+                ("userId".into(), FieldValue::Int(7)),
             ],
             projected_fields: vec!["symbol".into()],
             sort: vec![("at".into(), true), ("_id".into(), false)],
             limit: 5,
             max_result_bytes: 100,
         };
-        let expected = doc! { "userId": "{\"$ne\": null}", "open": true };
+        let expected = doc! {
+            "$and": [{ "userId": "{\"$ne\": null}" }, { "open": true }, { "userId": 7_i64 }]
+        };
         assert_eq!(find.build_bson_filter().unwrap(), expected);
         assert_eq!(find.projection().unwrap(), doc! { "symbol": 1, "_id": 0 });
         assert_eq!(build_sort_spec(&find.sort), doc! { "at": -1, "_id": 1 });
