@@ -143,7 +143,7 @@ fn check_command_prints_summary_without_secrets() {
         dir.path(),
         "tidings.toml",
         "[node]\nname = \"n1\"\n[auth]\nsecrets = [\"not to be seen by anyone\"]\n\
-         [http]\norigins = [\"*\"]\n[channels.news]\nrooms = [\"news:{topic}\"]\n",
+         [http]\norigins = [\"*\"]\n[channels.news]\nrooms = [\"news:{topic}\"]\nopen = true\n",
     );
     let env = [
         ("TIDINGS_CONFIG", file.as_str()),

@@ -47,8 +47,7 @@ async fn last_values_that_outlast_a_request_timeout_are_copied_once() {
     const VALUE_BYTES: usize = 500_000;
     // Each byte travels as a JSON number.
     const COPY_BYTES: u64 = (4 * VALUE_COUNT * VALUE_BYTES) as u64;
-    let channel =
-        "[channels.prices]\nrooms = ['price:{item}']\nclass = 'conflated'\nper_event = true\n";
+    let channel = "[channels.prices]\nrooms = ['price:{item}']\nopen = true\nclass = 'conflated'\nper_event = true\n";
     let builder = ClusterBuilder::with_nodes(["a", "b"]).with_toml_tables(channel);
     let (cluster, network) = builder.start_on_emulated_network().await;
     for number in 0..VALUE_COUNT {

@@ -8,7 +8,7 @@ use tidings_tests::{ClientScript, ClusterBuilder, node::API_KEY};
 async fn proxied_polls_and_tunnelled_websockets_are_compressed() {
     let mut cluster = ClusterBuilder::with_nodes(["holder", "peer"])
         .with_toml_tables(
-            "[channels.ledger]\nrooms = [\"ledger:{topic}\"]\nclass = \"recoverable\"",
+            "[channels.ledger]\nrooms = [\"ledger:{topic}\"]\nopen = true\nclass = \"recoverable\"",
         )
         .start()
         .await;

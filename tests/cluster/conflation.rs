@@ -12,6 +12,7 @@ use tidings_tests::{
 fn cluster_builder_with_price_channel() -> ClusterBuilder {
     let cluster = ClusterBuilder::with_nodes(["a", "b"]);
     let cluster = cluster.with_config_value("channels.prices.rooms", json!(["price:{item}"]));
+    let cluster = cluster.with_config_value("channels.prices.open", true);
     let cluster = cluster.with_config_value("channels.prices.class", "conflated");
     cluster.with_config_value("channels.prices.params.item", json!({}))
 }

@@ -64,8 +64,8 @@ async fn servers_linked_to_all_nodes_survive_node_crash() {
 
 /// Runs a script of `clients/adapter` against two nodes.
 async fn run_adapter_script(name: &str) {
-    let channels = "[channels.kept]\nrooms = ['kept:{of}']\nclass = 'recoverable'\n\
-                    [channels.latest]\nrooms = ['latest:{of}']\nclass = 'conflated'\n";
+    let channels = "[channels.kept]\nrooms = ['kept:{of}']\nopen = true\nclass = 'recoverable'\n\
+                    [channels.latest]\nrooms = ['latest:{of}']\nopen = true\nclass = 'conflated'\n";
     let cluster = ClusterBuilder::with_nodes(["a", "b"])
         .with_toml_tables(&format!("{LINKED_NAMESPACE_CONFIG}{channels}"))
         .with_config_value("auth.mode", "backend")

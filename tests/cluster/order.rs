@@ -10,6 +10,7 @@ use tidings_tests::{ClusterBuilder, SioClient};
 const CHANNELS_CONFIG: &str = "
 [channels.kept]
 rooms = ['kept:{topic}']
+open = true
 class = 'recoverable'
 params.topic = {}
 [channels.chat]

@@ -8,7 +8,8 @@ use tidings_tests::{
     ClusterBuilder, NodeBuilder, RecoveryToken, RunningNode, SioClient, eventually,
 };
 
-const CHAT: &str = "[channels.chat]\nrooms = ['chat:{id}']\nclass = 'recoverable'\nhistory = true";
+const CHAT: &str =
+    "[channels.chat]\nrooms = ['chat:{id}']\nopen = true\nclass = 'recoverable'\nhistory = true";
 const ROOM_COUNT: usize = 50;
 
 fn node_builder() -> NodeBuilder {

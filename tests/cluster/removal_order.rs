@@ -11,6 +11,7 @@ use tidings_tests::{
 const CHANNELS: &str = "
 [channels.kept]
 rooms = ['kept:{topic}']
+open = true
 class = 'recoverable'
 ";
 

@@ -387,8 +387,8 @@ async fn active_poller_receives_large_burst() {
 /// default, spaces and non-ASCII characters are rejected.
 #[tokio::test]
 async fn channel_parameter_can_be_configured_to_accept_any_text() {
-    let chat = "[channels.chat]\nrooms = [\"chat:{room}\"]\nparams.room = { chars = \"any text\" }\n\
-                [channels.plain]\nrooms = [\"plain:{room}\"]\n";
+    let chat = "[channels.chat]\nrooms = [\"chat:{room}\"]\nopen = true\nparams.room = { chars = \"any text\" }\n\
+                [channels.plain]\nrooms = [\"plain:{room}\"]\nopen = true\n";
     let node = NodeBuilder::new()
         .with_setting("auth.mode", "none")
         .toml_tables(chat);

@@ -14,8 +14,10 @@ use wtransport::{ClientConfig, Endpoint, RecvStream, endpoint::ConnectOptions};
 const CHANNELS: &str = r#"
 [channels.news]
 rooms = ["news:{topic}"]
+open = true
 [channels.ledger]
 rooms = ["ledger:{topic}"]
+open = true
 class = "recoverable"
 "#;
 

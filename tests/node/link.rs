@@ -26,6 +26,7 @@ linked = true
 name = '/news'
 [channels.quotes]
 rooms = ['quote:{symbol}']
+open = true
 class = 'live'
 [channels.news]
 namespace = '/news'
@@ -148,7 +149,7 @@ async fn closing_server_hands_clients_to_another_server() {
 
 #[tokio::test]
 async fn server_emits_keep_their_order() {
-    let recoverable = "[channels.kept]\nrooms = ['kept:{of}']\nclass = 'recoverable'";
+    let recoverable = "[channels.kept]\nrooms = ['kept:{of}']\nopen = true\nclass = 'recoverable'";
     let node = build_node_with_linked_namespaces()
         .toml_tables(recoverable)
         .start()

@@ -15,9 +15,11 @@ const MIB: usize = 1 << 20;
 const CHANNELS_TOML: &str = r#"
 [channels.feed]
 rooms = ["feed:{id}"]
+open = true
 class = "recoverable"
 [channels.progress]
 rooms = ["progress:{id}"]
+open = true
 class = "conflated"
 "#;
 

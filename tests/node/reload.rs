@@ -36,7 +36,7 @@ async fn reload_applies_origins_limits_and_channels_live() {
     let tables = "[channels.news]\nrooms = ['news']\nclass = 'conflated'\n
                   [channels.trades]\nrooms = ['trades:{user}']\nclass = 'recoverable'
                   [channels.portfolio]\nrooms = ['portfolio:{user}']\nclass = 'recoverable'\n
-                  [channels.watchlist]\nrooms = ['quote:{symbol}']\nclass = 'conflated'
+                  [channels.watchlist]\nrooms = ['quote:{symbol}']\nopen = true\nclass = 'conflated'
                   params.symbol = { chars = 'A-Z0-9.^=/:-', max = 32, case = 'upper' }\n";
     node.add_toml_tables(tables);
     let (status, output) = node.reload_config();
@@ -106,8 +106,12 @@ async fn reload_cannot_change_delivery_class_of_room_with_members() {
         .api_request("POST", path, json!({"users": ["alice"]}))
         .await;
     assert_eq!(output["sockets"], 1, "{output}");
-    node.add_toml_tables("[channels.orders]\nrooms = ['orders:{order}']\nclass = 'recoverable'\n");
-    node.add_toml_tables("[channels.watchlist]\nrooms = ['quote:{symbol}']\nclass = 'conflated'\n");
+    node.add_toml_tables(
+        "[channels.orders]\nrooms = ['orders:{order}']\nopen = true\nclass = 'recoverable'\n",
+    );
+    node.add_toml_tables(
+        "[channels.watchlist]\nrooms = ['quote:{symbol}']\nopen = true\nclass = 'conflated'\n",
+    );
     let (status, output) = node.reload_config();
     assert_eq!(status.code(), Some(64), "{output}");
     assert!(

@@ -17,8 +17,10 @@ rooms = ["trades:{user}"]
 class = "recoverable"
 [channels.desk]
 rooms = ["desk:{id}"]
+open = true
 [channels.team]
 rooms = ["team:{id}"]
+open = true
 presence = true
 """
 # Lets the threads that the last pause woke go back to sleep, so that each pause costs the same.

@@ -9,7 +9,7 @@ from .defaults import ThreeNodes
 from .emulated import EmulatedCluster, inherited_settings
 from .tokens import SECRET
 
-CHANNELS = '[channels.chat]\nrooms = ["chat:{id}"]\nclass = "recoverable"\n'
+CHANNELS = '[channels.chat]\nrooms = ["chat:{id}"]\nopen = true\nclass = "recoverable"\n'
 # Restores the only limit that a `Deployment` turns off.
 DEFAULT_LIMITS = {"TIDINGS_LIMITS__CONNECTIONS_PER_MINUTE_PER_IP": "auto"}
 

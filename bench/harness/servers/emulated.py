@@ -122,12 +122,15 @@ class GrowthCluster(EmulatedCluster):
     channels = """
 [channels.news]
 rooms = ["news:{id}"]
+open = true
 [channels.chat]
 rooms = ["chat:{id}"]
+open = true
 class = "recoverable"
 history = true
 [channels.price]
 rooms = ["price:{id}"]
+open = true
 class = "conflated"
 """
 

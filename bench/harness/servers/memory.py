@@ -22,6 +22,7 @@ rooms = ["shared", "own:{user}"]
 class = "recoverable"
 [channels.job]
 rooms = ["job:{id}"]
+open = true
 class = "recoverable"
 """
 ENVIRONMENT = {

@@ -40,6 +40,7 @@ rooms = ["bench"]
 rooms = ["probe"]
 [channels.watchlist]
 rooms = ["quote:{symbol}"]
+open = true
 """
     environment = {
         "TIDINGS_API_KEY": KEY,

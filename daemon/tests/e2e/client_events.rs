@@ -41,7 +41,9 @@ async fn next_ack(client: &mut EngineWsClient) -> Value {
 async fn acknowledged_events_precede_later_emits_and_others_are_refused() {
     let node = NodeBuilder::new()
         .with_setting("node.shards", 1)
-        .toml_tables("[channels]\nchat = { rooms = ['chat:{id}'], client_events = ['typing'] }")
+        .toml_tables(
+            "[channels]\nchat = { rooms = ['chat:{id}'], open = true, client_events = ['typing'] }",
+        )
         .start()
         .await;
     let mut receiver = node.connect_with_new_session("eve").await;

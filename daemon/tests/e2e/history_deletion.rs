@@ -15,22 +15,27 @@ name = '/'
 name = '/staff'
 [channels.chat]
 rooms = ['chat:{id}']
+open = true
 class = 'recoverable'
 history = true
 window = '1h'
 [channels.brief]
 rooms = ['brief:{id}']
+open = true
 class = 'recoverable'
 max_entries = 1
 [channels.feed]
 rooms = ['feed:{id}']
+open = true
 class = 'recoverable'
 [channels.staff]
 namespace = '/staff'
 rooms = ['chat:{id}']
+open = true
 class = 'recoverable'
 [channels.price]
 rooms = ['price:{id}']
+open = true
 class = 'conflated'
 per_event = true
 ";

@@ -8,6 +8,7 @@ use tidings_harness::{NodeBuilder, RunningNode};
 const CHANNELS: &str = "
 [channels.chat]
 rooms = ['chat:{id}']
+open = true
 class = 'recoverable'
 history = true
 window = '1h'

@@ -5,7 +5,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidings_harness::{NodeBuilder, eventually};
 
-const CHAT_CHANNEL_TOML: &str = "[channels.chat]\nrooms = ['chat:{room}']\npresence = true\n";
+const CHAT_CHANNEL_TOML: &str =
+    "[channels.chat]\nrooms = ['chat:{room}']\nopen = true\npresence = true\n";
 
 #[tokio::test]
 async fn presence_reports_each_user_once_across_connections() {

@@ -259,7 +259,7 @@ async fn assert_gap_prevents_recovery(node: NodeBuilder) {
     expect_trades(&mut client, 51, 1).await;
 }
 
-const ALERTS_CHANNEL_TOML: &str = "[channels.alerts]\nrooms = [\"alert:{item}\"]\nclass = \"recoverable\"\n\
+const ALERTS_CHANNEL_TOML: &str = "[channels.alerts]\nrooms = [\"alert:{item}\"]\nopen = true\nclass = \"recoverable\"\n\
                       params.item = {}\n";
 
 /// Emits one event to `rooms` rooms, starting at `alert:0`.

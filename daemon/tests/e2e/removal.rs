@@ -18,13 +18,16 @@ name = '/'
 name = '/other'
 [channels.chat]
 rooms = ['chat:{id}']
+open = true
 class = 'recoverable'
 history = true
 [channels.board]
 rooms = ['board:{id}']
+open = true
 class = 'recoverable'
 [channels.job]
 rooms = ['job:{id}']
+open = true
 class = 'conflated'
 interval = '60s'
 ";

@@ -4,10 +4,10 @@ use serde_json::{Value, json};
 use tidings_harness::{NodeBuilder, RunningNode, SioClient};
 
 const CHANNELS: &str = "[channels]
-chat = { rooms = ['chat:{id}'], class = 'recoverable', history = true }
-plain = { rooms = ['plain:{id}'], class = 'recoverable' }
+chat = { rooms = ['chat:{id}'], open = true, class = 'recoverable', history = true }
+plain = { rooms = ['plain:{id}'], open = true, class = 'recoverable' }
 team = { rooms = ['team:{id}'], class = 'recoverable', history = true, params.id.claim = 'teams' }
-live = { rooms = ['live:{id}'] }
+live = { rooms = ['live:{id}'], open = true }
 ";
 
 async fn connect(node: &RunningNode, extension: &str) -> SioClient {

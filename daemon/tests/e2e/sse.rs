@@ -17,6 +17,7 @@ name = '/'
 name = '/other'
 [channels.chat]
 rooms = ['chat:{id}']
+open = true
 class = 'recoverable'
 history = true
 [channels.news]

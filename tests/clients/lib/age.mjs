@@ -11,7 +11,7 @@ import { startNode } from "./node.mjs";
 /** Settings for `forgetRooms` and `addEpochs`. An event outlasts its `window` by a ping's interval and timeout. */
 export const AGING_SETTINGS = `
   engine = { ping_interval = "200ms", ping_timeout = "200ms" }
-  channels.finished = { rooms = ["finished:{id}"], class = "recoverable", window = "1s" }`;
+  channels.finished = { rooms = ["finished:{id}"], open = true, class = "recoverable", window = "1s" }`;
 /** Number of epochs that a slot remembers. */
 export const MAX_CHAIN_EPOCHS = 256;
 /** With the default `recovery.memory`, a slot remembers about 200 finished rooms with ids of this length. */

@@ -11,8 +11,8 @@ const MAX_ENTRIES = 2;
 /** Enough for each of three nodes to own some and to follow some. */
 export const ARCHIVE_SLOTS = Array.from({ length: 16 }, (_, slot) => slot);
 export const ARCHIVE_CHANNELS = `
-  channels.archive = { rooms = ["archive:{id}"], class = "recoverable", history = true, window = "8760h" }
-  channels.recent = { rooms = ["recent:{id}"], class = "recoverable", history = true, window = "8760h", max_entries = ${MAX_ENTRIES} }`;
+  channels.archive = { rooms = ["archive:{id}"], open = true, class = "recoverable", history = true, window = "8760h" }
+  channels.recent = { rooms = ["recent:{id}"], open = true, class = "recoverable", history = true, window = "8760h", max_entries = ${MAX_ENTRIES} }`;
 
 /**
  * Each room gets `EVENTS`. A deletion or its limit then leaves it with `retained`.

@@ -9,6 +9,7 @@ export const CHAT = `
   namespaces = [{ name = "/" }]
   [channels.chat]
   rooms = ["chat:{id}"]
+  open = true
   class = "recoverable"
   history = true`;
 

@@ -185,7 +185,16 @@ export class Node {
 
   /** Starts a command with the node's settings. */
   spawn(args, options) {
-    return spawnChild(resolve(this.program ?? process.env.TIDINGS_BINARY), args, { cwd: this.home, env: this.env, ...options });
+    const program = this.program ?? process.env.TIDINGS_BINARY;
+    const env = program === process.env.TIDINGS_PREVIOUS ? { ...this.env, TIDINGS_CONFIG: this.#saveEarlierSettings() } : this.env;
+    return spawnChild(resolve(program), args, { cwd: this.home, env, ...options });
+  }
+
+  /** Saves the settings without `open`, which versions before 0.5 reject, and returns the file's name. */
+  #saveEarlierSettings() {
+    const settings = readFileSync(join(this.home, "tidings.toml"), "utf8").replaceAll(/(, )?\bopen = true/g, "");
+    writeFileSync(join(this.home, "earlier.toml"), settings, { mode: 0o600 });
+    return "earlier.toml";
   }
 
   /** Runs a command with the node's settings to its end. */

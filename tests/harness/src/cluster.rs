@@ -26,6 +26,7 @@ use crate::{DEFAULT_TIMEOUT, EmulatedNetwork, NodeBuilder, RunningNode, SioClien
 pub const ALERTS_CHANNEL_CONFIG: &str = "
 [channels.alerts]
 rooms = ['alert:{item}']
+open = true
 class = 'recoverable'
 params.item = {}
 ";
@@ -37,7 +38,7 @@ const CLUSTER_PORT: u16 = 7946;
 const SLOT_ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Channel configured on every node: `subscribe:news {topic}` joins the live room `news:TOPIC`.
-const NEWS_CHANNEL_CONFIG: &str = "[channels.news]\nrooms = [\"news:{topic}\"]\n";
+const NEWS_CHANNEL_CONFIG: &str = "[channels.news]\nrooms = [\"news:{topic}\"]\nopen = true\n";
 
 /// Builder for a test cluster.
 pub struct ClusterBuilder {

@@ -136,8 +136,8 @@ export class Fleet {
       channels.trades = { rooms = ["trades:{user}"], class = "recoverable" }
       channels.alerts = { rooms = ["alerts:{user}"], class = "recoverable" }
       channels.jobs = { rooms = ["jobs:{user}"], class = "recoverable" }
-      channels.board = { rooms = ["board:{id}"], class = "recoverable" }
-      channels.lobby = { rooms = ["lobby:{id}"], class = "live" }
+      channels.board = { rooms = ["board:{id}"], open = true, class = "recoverable" }
+      channels.lobby = { rooms = ["lobby:{id}"], open = true, class = "live" }
       channels.orders = { rooms = ["orders:{user}"], class = "${this.ordersClass}" }
       ${ARCHIVE_CHANNELS}
       ${this.isClustered ? cluster : ""}`;

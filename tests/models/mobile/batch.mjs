@@ -13,6 +13,7 @@ const START_INTERVAL_MS = 300;
 const formatChannel = ([name, maxEntries]) => `
 [channels.${name}]
 rooms = ["${name}:{id}"]
+open = true
 class = "recoverable"
 history = true
 window = "1h"

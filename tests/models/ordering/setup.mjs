@@ -36,6 +36,7 @@ export function formatConfig({ compression, presence, linked }, hookUrl, refusin
     ([name, roomClass]) => `
     [channels.${name}]
     rooms = ["${name}:{id}"]
+    open = true
     class = "${roomClass}"
     ${roomClass === "conflated" ? 'interval = "100ms"' : `presence = ${presence}`}`,
   );

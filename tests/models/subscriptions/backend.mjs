@@ -22,7 +22,7 @@ export const ROOMS = Object.keys(CHANNELS).flatMap((channel) => roomNames(channe
 
 function createConfig(hookUrl) {
   const channels = Object.entries(CHANNELS).flatMap(([name, settings]) => [
-    `[channels.${name}]\nrooms = ["${name}:{id}"]`,
+    `[channels.${name}]\nrooms = ["${name}:{id}"]\nopen = true`,
     ...Object.entries(settings).map(([key, value]) => `${key} = ${JSON.stringify(value)}`),
   ]);
   const hook = `[[hooks]]\nurl = "${hookUrl}"\nsecret = "${SECRET}"\nevents = ["snapshot:board"]`;

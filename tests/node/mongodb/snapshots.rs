@@ -77,6 +77,7 @@ async fn snapshot_parameters_are_matched_as_literal_strings() {
     let channel = r#"
 [channels.orders]
 rooms = ["orders:{market}"]
+open = true
 params.market = { chars = "a-z$.:{}\"-" }
 snapshot.collection = "orders"
 snapshot.filter = ["market={market}", "open:bool=true"]

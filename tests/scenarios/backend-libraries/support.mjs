@@ -12,6 +12,7 @@ export const CONFIG = `
   auth.mode = "session"
   [channels.chat]
   rooms = ["chat:{id}"]
+  open = true
   class = "recoverable"
   max_entries = 100000
 `;

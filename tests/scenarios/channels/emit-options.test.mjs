@@ -12,9 +12,9 @@ import { RawWebSocket } from "../../clients/lib/raw-websocket.mjs";
 const CONFIG = `
 auth.mode = "none"
 engine.per_message_deflate = true
-channels.live = { rooms = ["live:{id}"] }
-channels.conflated = { rooms = ["conflated:{id}"], class = "conflated", interval = "10ms" }
-channels.recoverable = { rooms = ["recoverable:{id}"], class = "recoverable", history = true }
+channels.live = { rooms = ["live:{id}"], open = true }
+channels.conflated = { rooms = ["conflated:{id}"], open = true, class = "conflated", interval = "10ms" }
+channels.recoverable = { rooms = ["recoverable:{id}"], open = true, class = "recoverable", history = true }
 `;
 const DATA = "x".repeat(2000);
 /** See "Room names that start with the bytes 1 or 2" in docs/link.md. */

@@ -16,7 +16,7 @@ const withRooms = ({ id, sender }) => ({ id, ack: [sender.rooms.filter((room) =>
 const hookUrl = await serveJson(atExit, (_, body) => [200, { results: JSON.parse(body).events.map(withRooms) }]);
 const node = await startNode(atExit, `${JWT_CONFIG}
 [channels]
-chat = { rooms = ["chat:{id}"], class = "recoverable", history = true }
+chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", history = true }
 [[hooks]]\nurl = "${hookUrl}"\nsecret = "${SECRET}"\nevents = ["say"]\ninclude_sender = true`);
 
 const waitFor = (probe) => until(String(probe), probe, TIMEOUT_MS);

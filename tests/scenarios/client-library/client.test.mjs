@@ -19,13 +19,13 @@ const CONFIG = `[auth.jwt]
 secret = "${SECRET}"
 leeway = "30s"
 [channels]
-chat = { rooms = ["chat:{id}"], class = "recoverable", history = true }
-short = { rooms = ["short:{id}"], class = "recoverable", history = true, max_entries = 3 }
+chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", history = true }
+short = { rooms = ["short:{id}"], open = true, class = "recoverable", history = true, max_entries = 3 }
 inbox = { rooms = ["inbox:{user}"], class = "recoverable", history = true }
-plain = { rooms = ["plain:{id}"], class = "recoverable" }
-live = { rooms = ["live:{id}"] }
-price = { rooms = ["price:{id}"], class = "conflated" }
-lobby = { rooms = ["lobby:{id}"], presence = true }
+plain = { rooms = ["plain:{id}"], open = true, class = "recoverable" }
+live = { rooms = ["live:{id}"], open = true }
+price = { rooms = ["price:{id}"], open = true, class = "conflated" }
+lobby = { rooms = ["lobby:{id}"], open = true, presence = true }
 team = { rooms = ["team:{id}"], params.id.claim = "teams" }`;
 const node = await startNode(atExit, CONFIG);
 

@@ -37,7 +37,7 @@ const site = await startSite();
 const node = await startNode(atExit, `http.origins = ["${site.url}"]\n${JWT_CONFIG}`);
 const chatNode = await startNode(
   atExit,
-  `http.origins = ["${site.url}"]\nchannels.chat = { rooms = ["chat:{id}"], class = "recoverable", history = true }
+  `http.origins = ["${site.url}"]\nchannels.chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", history = true }
 channels.lobby = { rooms = ["lobby"], presence = true, presence_claims = ["mood"] }
 channels.hall = { rooms = ["hall"], presence = true, presence_claims = ["mood"], presence_interval = "200ms" }
 ${JWT_CONFIG}`,

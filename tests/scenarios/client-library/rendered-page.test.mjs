@@ -13,6 +13,7 @@ const { connect } = await import(`${DIST}/index.js`);
 const node = await startNode(atExit, `http.origins = ["*"]
 [channels.chat]
 rooms = ["chat:{id}"]
+open = true
 class = "recoverable"
 history = true
 max_entries = 3`);

@@ -9,7 +9,7 @@ import { Node, startCluster, startNode } from "../../clients/lib/node.mjs";
 import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 
 // Rooms whose names end alike share a slot, and so a position in the offset.
-const channel = (name, more = "history = true") => `[channels.${name}]\nrooms = ["${name}:{id}"]\nclass = "recoverable"\n${more}\n`;
+const channel = (name, more = "history = true") => `[channels.${name}]\nrooms = ["${name}:{id}"]\nopen = true\nclass = "recoverable"\n${more}\n`;
 const CONFIG = [
   JWT_CONFIG,
   docExample("WEBSOCKET_API.md", "history-settings"),
@@ -127,7 +127,7 @@ check("a member's request is complete only if its catch-up covers it", async (de
 });
 
 check("a replayed event's offset is not taken for that of another room in its slot", async (defer) => {
-  const node = await startNode(defer, `${CONFIG}[channels.pair]\nrooms = ["left:{id}", "right:{id}"]\nclass = "recoverable"\nhistory = true`);
+  const node = await startNode(defer, `${CONFIG}[channels.pair]\nrooms = ["left:{id}", "right:{id}"]\nopen = true\nclass = "recoverable"\nhistory = true`);
   for (const [value, room] of ["left:a", "right:a", "left:a"].entries()) await node.emit(room, value);
   const socket = await connect(node);
   await socket.join("pair:a", { all: true });
@@ -173,7 +173,7 @@ check("replays count against the rate limit", async (defer) => {
 });
 
 check("withRooms names only the socket's own rooms, and recovery: false adds no offset", async (defer) => {
-  const node = await startNode(defer, `${CONFIG}[channels.quote]\nrooms = ["quote:{id}"]\nclass = "conflated"\ninterval = "10ms"`);
+  const node = await startNode(defer, `${CONFIG}[channels.quote]\nrooms = ["quote:{id}"]\nopen = true\nclass = "conflated"\ninterval = "10ms"`);
   await node.emit("chat:a", 0);
   const socket = await connect(node, "ann", { withRooms: true, recovery: false }, { transports: ["polling"] });
   assert.deepEqual((await socket.join("chat:a", { all: true })).rooms, ["chat:a"]);
@@ -190,7 +190,7 @@ check("withRooms names only the socket's own rooms, and recovery: false adds no 
 });
 
 check("clients with withRooms share a conflated value", async (defer) => {
-  const node = await startNode(defer, `${CONFIG}[channels.quote]\nrooms = ["quote:{id}"]\nclass = "conflated"\ninterval = "10ms"`);
+  const node = await startNode(defer, `${CONFIG}[channels.quote]\nrooms = ["quote:{id}"]\nopen = true\nclass = "conflated"\ninterval = "10ms"`);
   const metric = async (prefix) => {
     const samples = (await node.metrics()).split("\n").filter((line) => line.startsWith(`tidings_${prefix}`));
     return samples.map((line) => Number(line.split(" ").at(-1))).reduce((sum, value) => sum + value);

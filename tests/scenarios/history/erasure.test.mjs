@@ -11,10 +11,12 @@ const TIMEOUT_MS = 60_000;
 const CONFIG = `
 [channels.brief]
 rooms = ["brief:{id}"]
+open = true
 class = "recoverable"
 window = "1h"
 [channels.lasting]
 rooms = ["lasting:{id}"]
+open = true
 class = "recoverable"
 window = "7d"
 `;

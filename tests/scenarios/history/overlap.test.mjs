@@ -139,7 +139,7 @@ check("`after` returns a late copy of an emit that preceded the join of its othe
   assert.deepEqual(await next.notes(), ["late"]);
 });
 
-const PRICES = '[channels.price]\nrooms = ["price:{id}"]\nclass = "conflated"';
+const PRICES = '[channels.price]\nrooms = ["price:{id}"]\nopen = true\nclass = "conflated"';
 for (const room of ["lobby", "price:tea"]) {
   for (const isRefused of [true, false]) {
     check(`a member of ${room} gets an emit once if its other room is ${isRefused ? "refused" : "granted"}`, async (defer) => {

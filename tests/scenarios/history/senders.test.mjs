@@ -143,7 +143,7 @@ check("events that arrive during an unsubscribe are not repeated through another
 });
 
 check("the value of a rejoined room follows the notice of its loss", async (defer) => {
-  const [node, other] = await startDistantCluster(defer, `${CHAT}\n[channels.score]\nrooms = ["score:{id}"]\nclass = "conflated"`);
+  const [node, other] = await startDistantCluster(defer, `${CHAT}\n[channels.score]\nrooms = ["score:{id}"]\nopen = true\nclass = "conflated"`);
   const { io } = await link(defer, "adapter", node.privateUrl);
   for (const id of range(10)) {
     const [{ socket }, names] = [await Member.start(defer, other), []];

@@ -11,6 +11,7 @@ import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 const [node] = await startCluster(atExit, 1, `${JWT_CONFIG}
 [channels.album]
 rooms = ["album:{id}"]
+open = true
 class = "recoverable"
 `, { env: { TIDINGS_LISTEN__REDIS: "127.0.0.1:0" } });
 const redis = new Redis(node.emitterUrl, { retryStrategy: null, enableReadyCheck: false });

@@ -23,12 +23,12 @@ export async function startNodes(defer, { gracePeriod = "10m", requiresQuorum = 
     cluster = { require_quorum = ${requiresQuorum}, grace_period = "${gracePeriod}" }
     drain = { spread = "8s", deadline = "60s" }
     [channels]
-    live = { rooms = ["live:{id}"] }
+    live = { rooms = ["live:{id}"], open = true }
     team = { rooms = ["team:{id}"], params.id.claim = "teams" }
-    chat = { rooms = ["chat:{id}"], class = "recoverable", history = true, window = "10m" }
+    chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", history = true, window = "10m" }
     portfolio = { rooms = ["portfolio:{user}"], class = "recoverable" }
     trades = { rooms = ["trades:{user}"], class = "recoverable" }
-    watchlist = { rooms = ["quote:{symbol}"], class = "conflated" }`;
+    watchlist = { rooms = ["quote:{symbol}"], open = true, class = "conflated" }`;
   const nodes = await startCluster(defer, 3, config, { hasFixedPorts: true });
   await waitUntil("every slot has its copies", () => isSettled(nodes));
   for (const node of nodes) {

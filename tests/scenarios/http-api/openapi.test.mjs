@@ -156,7 +156,7 @@ check("a cluster responds as described, also about a peer that differs or hangs"
   const call = caller(node);
   const untilSomePeer = (what, matches) => until(what, async () => (await call(200, "GET /api/v1/cluster")).peers.some(matches), 30_000);
   await callRoutes(node, peer);
-  appendFileSync(join(peer.home, "tidings.toml"), '[channels.chat]\nrooms = ["chat:{id}"]\n');
+  appendFileSync(join(peer.home, "tidings.toml"), '[channels.chat]\nrooms = ["chat:{id}"]\nopen = true\n');
   await peer.run(["reload"]);
   await untilSomePeer("the channels differ", (it) => it.differingChannels?.length);
 

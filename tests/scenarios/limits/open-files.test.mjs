@@ -15,7 +15,7 @@ const FILE_LIMIT = 700;
 const CONFIG = `auth.mode = "none"
 listen.redis = "127.0.0.1:0"
 listen.pubsub = "127.0.0.1:0"
-channels.chat = { rooms = ["chat:{id}"], class = "recoverable" }`;
+channels.chat = { rooms = ["chat:{id}"], open = true, class = "recoverable" }`;
 const LD_PRELOAD = buildCoresLibrary(64);
 
 async function startWithLimit(defer, limit, config = CONFIG, shards = "64") {

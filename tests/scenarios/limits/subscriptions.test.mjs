@@ -8,9 +8,11 @@ import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 const CONFIG = `${JWT_CONFIG}
 [channels.chat]
 rooms = ["chat:{id}"]
+open = true
 class = "recoverable"
 [channels.price]
 rooms = ["price:{id}"]
+open = true
 client_events = ["typing"]`;
 
 const nodes = await startCluster(atExit, 3, CONFIG);

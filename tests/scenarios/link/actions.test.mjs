@@ -14,6 +14,7 @@ const CHANNELS = `
 mode = "none"
 [channels.chat]
 rooms = ["chat:{id}"]
+open = true
 class = "recoverable"
 `;
 const LINKED_GAME = `${CHANNELS}[[namespaces]]\nname = "/"\n[[namespaces]]\nname = "/game"\nlinked = true`;

@@ -17,6 +17,7 @@ const CONFIG = `
 redis = "127.0.0.1:0"
 [channels.orders]
 rooms = ["orders:{id}"]
+open = true
 class = "recoverable"
 [[namespaces]]
 name = "/"

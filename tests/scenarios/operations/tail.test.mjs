@@ -17,15 +17,18 @@ const hookUrl = await serveJson(atExit, (_, body) => {
 const CONFIG = `${JWT_CONFIG}
 [channels.chat]
 rooms = ["chat:{id}"]
+open = true
 [channels.project]
 rooms = ["project:{id}"]
 class = "recoverable"
 params.id.claim = "projects"
 [channels.price]
 rooms = ["price:{id}"]
+open = true
 class = "conflated"
 [channels.shop]
 rooms = ["shop:{id}"]
+open = true
 [[hooks]]
 url = "${hookUrl}"
 events = ["subscribe:shop"]

@@ -11,7 +11,7 @@ import { cutOff, eraseDisk, openPort } from "../http-api/cluster.mjs";
 import { connectMember, emitNote, startChat, startNodes, TIMEOUT_MS, waitForDeadPeers } from "./support.mjs";
 
 process.env.TIDINGS_API_KEY = API_KEY;
-const LIVE_CHANNEL = 'channels.team = { rooms = ["team:{id}"] }';
+const LIVE_CHANNEL = 'channels.team = { rooms = ["team:{id}"], open = true }';
 const HOLD_THREAD = fileURLToPath(new URL("../../clients/hold_thread.py", import.meta.url));
 
 async function pauseUntilDead(paused, others) {

@@ -4,7 +4,7 @@ import { check, runChecks, sleep, until } from "../../clients/lib/check.mjs";
 import { Node } from "../../clients/lib/node.mjs";
 import { emitNote, TIMEOUT_MS } from "./support.mjs";
 
-const CONFIG = `channels.chat = { rooms = ["chat:{id}"], class = "recoverable" }`;
+const CONFIG = `channels.chat = { rooms = ["chat:{id}"], open = true, class = "recoverable" }`;
 const ROOMS = Array.from({ length: 20 }, (_, id) => `chat:${id}`);
 /** Long enough for the new nodes to open all slots and to agree on a roster, and well below their wait of 15 s. */
 const STALL_MS = 5000;

@@ -8,7 +8,7 @@ import { emitNote, startNodes, waitForDeadPeers } from "./support.mjs";
 
 const CONFIG = `
   auth.mode = "session"
-  channels.chat = { rooms = ["chat:{id}"], class = "recoverable", history = true }`;
+  channels.chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", history = true }`;
 const IDS = Array.from({ length: 48 }, (_, id) => String(id));
 
 check("after two of three disks are lost, exactly the rooms that lack events say so", async (defer) => {

@@ -8,9 +8,9 @@ export const TIMEOUT_MS = 40_000;
 export function startChat(defer, options) {
   const config = `
     auth.mode = "session"
-    channels.chat = { rooms = ["chat:{id}"], class = "recoverable" }
-    channels.team = { rooms = ["team:{id}"] }
-    channels.score = { rooms = ["score:{id}"], class = "conflated" }`;
+    channels.chat = { rooms = ["chat:{id}"], open = true, class = "recoverable" }
+    channels.team = { rooms = ["team:{id}"], open = true }
+    channels.score = { rooms = ["score:{id}"], open = true, class = "conflated" }`;
   return startNodes(defer, config, options);
 }
 

@@ -11,6 +11,7 @@ export const TIMEOUT_MS = 45_000;
 const CONFIG = `
 [channels.feed]
 rooms = ["feed:{id}"]
+open = true
 class = "recoverable"
 [limits]
 `;

@@ -8,6 +8,7 @@ import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 const nodes = await startCluster(atExit, 3, `${JWT_CONFIG}
 [channels.chat]
 rooms = ["chat:{id}"]
+open = true
 class = "recoverable"
 `);
 

@@ -6,9 +6,9 @@ import { connectClient, subscribe } from "../../clients/lib/clients.mjs";
 import { startCluster, startNode } from "../../clients/lib/node.mjs";
 
 const CONFIG = `[channels]
-recoverable = { rooms = ["recoverable:{id}"], class = "recoverable", presence = true, client_events = ["card"] }
-live = { rooms = ["live:{id}"], presence = true, client_events = ["card"] }
-conflated = { rooms = ["conflated:{id}"], class = "conflated" }`;
+recoverable = { rooms = ["recoverable:{id}"], open = true, class = "recoverable", presence = true, client_events = ["card"] }
+live = { rooms = ["live:{id}"], open = true, presence = true, client_events = ["card"] }
+conflated = { rooms = ["conflated:{id}"], open = true, class = "conflated" }`;
 
 /** Opens a stream with the channel's room `a`. Its `events` has the types and data of all events, in order. */
 async function openStream(node, channel, { resume = "", more = "" } = {}) {

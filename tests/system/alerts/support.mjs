@@ -6,7 +6,7 @@ import { until } from "../../clients/lib/check.mjs";
 
 export const CHAT_CONFIG = `
   auth.mode = "session"
-  channels.chat = { rooms = ["chat:{id}"], class = "recoverable" }
+  channels.chat = { rooms = ["chat:{id}"], open = true, class = "recoverable" }
 `;
 
 /** @type {(what: string, probe: () => unknown) => Promise<unknown>} */

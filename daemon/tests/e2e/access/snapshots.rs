@@ -6,9 +6,9 @@ use super::{begin_subscription, error_code, start_node};
 use crate::removal::assert_not_in_room;
 
 const CHANNELS: &str = "
-live = { rooms = ['live:{id}'], presence = true, client_events = ['typing'] }
-job = { rooms = ['job:{id}'], class = 'conflated' }
-chat = { rooms = ['chat:{id}'], class = 'recoverable' }";
+live = { rooms = ['live:{id}'], open = true, presence = true, client_events = ['typing'] }
+job = { rooms = ['job:{id}'], open = true, class = 'conflated' }
+chat = { rooms = ['chat:{id}'], open = true, class = 'recoverable' }";
 
 #[tokio::test]
 async fn refused_removed_or_interrupted_subscription_delivers_nothing() {

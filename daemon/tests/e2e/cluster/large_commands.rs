@@ -6,6 +6,7 @@ use tidings_harness::{ClusterBuilder, RunningNode, SioClient, eventually};
 const PRICES_CONFIG: &str = "
 [channels.price]
 rooms = ['price:{id}']
+open = true
 class = 'conflated'
 ";
 

@@ -139,6 +139,7 @@ mod emits {
     async fn emit_to_rooms_of_different_classes_is_delivered_once() {
         let cluster = ClusterBuilder::with_nodes(["a", "b"])
             .with_config_value("channels.prices.rooms", json!(["price:{item}"]))
+            .with_config_value("channels.prices.open", true)
             .with_config_value("channels.prices.class", "conflated")
             .with_config_value("channels.prices.interval", "1ms")
             .with_config_value("channels.prices.params.item", json!({}))

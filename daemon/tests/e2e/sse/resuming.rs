@@ -53,7 +53,9 @@ async fn streams_beyond_the_default_limit_resume_after_a_crash() {
 async fn another_node_lists_and_replaces_a_stream() {
     let cluster = ClusterBuilder::with_nodes(["a", "b"])
         .with_config_value("auth.mode", "none")
-        .with_toml_tables("[channels.chat]\nrooms = ['chat:{id}']\nclass = 'recoverable'\n")
+        .with_toml_tables(
+            "[channels.chat]\nrooms = ['chat:{id}']\nopen = true\nclass = 'recoverable'\n",
+        )
         .start()
         .await;
     cluster.wait_for_slot_owners(&["a", "b"]).await;

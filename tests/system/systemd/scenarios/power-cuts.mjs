@@ -6,7 +6,7 @@ import { CLIENT_SETTINGS, installNode, installTrader } from "../services.mjs";
 import { Credentials, DURABLE_AFTER_MS, History, Orders, Sessions } from "../workloads.mjs";
 
 const SETTINGS = `${CLIENT_SETTINGS}
-channels.chat = { rooms = ["chat:{id}"], class = "recoverable", history = true, window = "24h" }
+channels.chat = { rooms = ["chat:{id}"], open = true, class = "recoverable", history = true, window = "24h" }
 channels.trades = { rooms = ["trades:{user}"], class = "recoverable" }
 channels.portfolio = { rooms = ["portfolio:{user}"], class = "conflated" }
 `;
