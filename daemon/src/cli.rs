@@ -33,10 +33,13 @@ use tidings_common::{
     stderr,
 };
 use tidings_config as config;
-use tidings_config::{Config, ConfigError};
+use tidings_config::{Config, ConfigError, TableCheck};
 
 use crate::{
-    auth::admin_rpc::{self, AccountKind, response::EmptyBody},
+    auth::{
+        admin_rpc::{self, AccountKind, response::EmptyBody},
+        jwt::JwtVerifier,
+    },
     lifecycle,
 };
 
@@ -96,8 +99,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn run_command(command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Serve(settings) => {
-            let config = load_config(settings.config.as_deref())?;
-            token::load_verifier(&config)?;
+            let config = load_config_to_serve(settings.config.as_deref())?;
             Ok(lifecycle::serve(config, settings.config))
         }
         Command::Demo(options) => {
@@ -109,12 +111,10 @@ fn run_command(command: Command) -> Result<ExitCode, CliError> {
             Ok(lifecycle::serve_demo(config, trader))
         }
         Command::Check(settings) => {
-            let config = load_config(settings.config.as_deref())?;
+            let config = load_config_to_serve(settings.config.as_deref())?;
             if let Some(warning) = lifecycle::unread_file_warning(settings.config.as_deref()) {
                 eprintln!("tidings: {warning}");
             }
-            tidings_common::tls::load_server_cert(config.tls.as_ref())?;
-            token::load_verifier(&config)?;
             let dir = &config.node.data_dir;
             data_dir::check_service_access(dir)
                 .map_err(|error| CliError::UnusableDataDir(dir.clone(), error))?;
@@ -185,9 +185,6 @@ enum CliError {
     /// The command could not be started as the service.
     #[error(transparent)]
     Service(#[from] ServiceError),
-    /// The TLS certificate cannot be loaded.
-    #[error(transparent)]
-    LoadCertificate(#[from] tidings_common::tls::TlsError),
     /// The settings for tokens are missing, or a key in them cannot be used.
     #[error("{0}")]
     InvalidTokenSettings(String),
@@ -231,7 +228,6 @@ impl CliError {
         match self {
             Self::InvalidConfig(_)
             | Self::UnusableDataDir(..)
-            | Self::LoadCertificate(_)
             | Self::InvalidTokenSettings(_)
             | Self::AdminCall(admin::AdminError::InvalidSettings(_))
             | Self::Backup(backup::BackupCommandError::FetchBackup(
@@ -264,6 +260,24 @@ impl CliError {
 
 fn load_config(file: Option<&Path>) -> Result<Config, CliError> {
     Ok(Config::load(file, config::process_env_vars())?)
+}
+
+/// Loads the settings, and also tries their certificate and keys.
+fn load_config_to_serve(file: Option<&Path>) -> Result<Config, ConfigError> {
+    let checks = [
+        TableCheck {
+            table: "tls",
+            run: |config| match tidings_common::tls::load_server_cert(config.tls.as_ref()) {
+                Ok(_) => Ok(()),
+                Err(error) => Err(error.to_string()),
+            },
+        },
+        TableCheck {
+            table: "auth.jwt",
+            run: |config| JwtVerifier::new(&config.auth.jwt, None).map(drop),
+        },
+    ];
+    Config::load_with_checks(file, config::process_env_vars(), &checks)
 }
 
 /// Prints the result of a command that has succeeded.

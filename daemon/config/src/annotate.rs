@@ -170,7 +170,7 @@ impl TomlWriter {
 fn format_inline_table(param: &ParamRule) -> String {
     let pairs: Vec<_> = CHANNEL_PARAM_KEYS
         .iter()
-        .filter(|key| key.name != "claim")
+        .filter(|key| (key.to_toml)(param).as_str() != Some(""))
         .map(|key| format!("{} = {}", key.name, (key.to_toml)(param)))
         .collect();
     format!("{{ {} }}", pairs.join(", "))

@@ -87,9 +87,10 @@ pub(super) const NAMESPACE_KEYS: [ConfigKey<Namespace>; 2] = [
 /// Keys of a `params.VARIABLE` table.
 pub(super) const CHANNEL_PARAM_KEYS: [ConfigKey<ParamRule>; 4] = [
     key!(
-        value_type::CHARACTER_SET_TYPE,
+        value_type::CHARACTER_SET_OVERRIDE_TYPE,
         chars,
-        "Characters allowed in the client's value."
+        "Characters allowed in the value. By default, \"A-Za-z0-9_.@:=^/-\" without the pattern's \
+         separators, such as the colon of chat:{id}. A claim's values may have any by default."
     ),
     ConfigKey {
         name: "max",
@@ -110,8 +111,8 @@ pub(super) const CHANNEL_PARAM_KEYS: [ConfigKey<ParamRule>; 4] = [
     key!(
         value_type::OPTIONAL_TEXT_TYPE,
         claim,
-        "Claim that holds the allowed value, or a list of them, in place of the other rules. A \
-         client that gives no value is subscribed to all."
+        "Claim that holds the allowed value, or a list of them, in place of max and case. A client \
+         that gives no value is subscribed to all."
     ),
 ];
 
@@ -138,17 +139,42 @@ impl Channel {
         if let Some(stored) = &self.stored {
             stored.validate(name, &self, problems);
         }
-        for room in &self.rooms {
-            for variable in room.client_supplied_variables() {
-                self.params.entry(variable.to_owned()).or_default();
-            }
-        }
+        self.add_param_rules();
         self.interval = match self.class {
             DeliveryClass::Conflated if self.interval.is_zero() => DEFAULT_CONFLATION_INTERVAL,
             DeliveryClass::Conflated => self.interval,
             DeliveryClass::Live | DeliveryClass::Recoverable => Duration::ZERO,
         };
         self
+    }
+
+    /// Gives each variable a rule, with the separators of its templates.
+    fn add_param_rules(&mut self) {
+        let mut separators = BTreeMap::<_, BTreeSet<_>>::new();
+        for room in &self.rooms {
+            for variable in room.client_supplied_variables() {
+                let found = separators.entry(variable).or_default();
+                found.extend(room.separators_of(variable));
+            }
+        }
+        for (variable, separators) in separators {
+            let rule = self.params.entry(variable.to_owned()).or_default();
+            if rule.claim.is_none() {
+                rule.separators = String::from_iter(separators);
+            }
+        }
+    }
+
+    /// Returns whether a client chooses the value of `variable`, and no claim restricts it.
+    pub(super) fn is_free_variable(&self, variable: &str) -> bool {
+        let rule = self.params.get(variable);
+        rule.is_some_and(|it| it.claim.is_none())
+    }
+
+    /// Returns the variables whose values a client chooses, and no claim restricts.
+    pub(super) fn free_variables(&self) -> Vec<&str> {
+        let variables = self.client_supplied_variables().into_iter();
+        variables.filter(|it| self.is_free_variable(it)).collect()
     }
 
     /// Returns the room variable whose lower-cased name is `lowered`, or `lowered` itself if there
@@ -175,6 +201,16 @@ impl Channel {
         if self.rooms.is_empty() {
             let message = "a channel needs at least one room, such as [\"news\"]";
             problems.add_conflict(&key, "[]", &[], message);
+        }
+        for room in &self.rooms {
+            let mut variables = room.client_supplied_variables();
+            if let Some(it) = variables.find(|it| it.eq_ignore_ascii_case(USER_TEMPLATE_VARIABLE)) {
+                let message = format!(
+                    "a client would choose {{{it}}}; write {{user}} for the logged-in user, or \
+                     choose another name"
+                );
+                problems.add_conflict(&key, format!("\"{room}\""), &[], message);
+            }
         }
     }
 
@@ -250,7 +286,7 @@ impl Channel {
             .keys()
             .filter(|param| !known.contains(&param.as_str()))
         {
-            if problems.has_problem_for(&rooms) {
+            if self.rooms.is_empty() || problems.has_invalid_value(&rooms) {
                 return;
             }
             let message = match param.as_str() {

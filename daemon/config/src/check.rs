@@ -1,5 +1,6 @@
 //! Validation of settings that are valid individually but conflict with each other.
 
+mod access;
 mod channels;
 
 use std::net::SocketAddr;
@@ -11,6 +12,8 @@ use tidings_util::os::MAX_SOCKET_PATH_BYTES;
 
 use super::{Channel, Config, problem::ProblemCollector, value_type, warnings::is_loopback};
 use crate::tls;
+
+pub(super) use access::{check_access, needs_open};
 
 /// Reports every combination of settings that is unsafe or cannot work.
 pub(super) fn check_setting_conflicts(config: &Config, problems: &mut ProblemCollector) {
@@ -392,7 +395,7 @@ fn check_namespaces(config: &Config, problems: &mut ProblemCollector) {
     for (at, name) in names.iter().enumerate() {
         if name.is_empty() {
             let message = format!("must be {}", value_type::NAMESPACE_NAME_TYPE.allowed_values);
-            problems.add_conflict("namespaces.name", quote_as_toml(name), &[], message);
+            problems.add_missing("namespaces.name", message);
         } else if names[..at].contains(name) {
             problems.add_conflict(
                 "namespaces.name",

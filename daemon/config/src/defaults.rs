@@ -67,13 +67,15 @@ pub(super) fn host_name() -> String {
 pub(super) fn built_in_channels() -> BTreeMap<String, Channel> {
     let recoverable = |room| single_room_channel(room, DeliveryClass::Recoverable);
     let symbol = ParamRule {
-        chars: CharSet::parse("A-Z0-9.^=/:-").expect("the symbol character set is valid"),
+        chars: Some(CharSet::parse("A-Z0-9.^=/:-").expect("the symbol character set is valid")),
+        separators: ":".into(),
         max_len: 32,
         converts_to_uppercase: true,
         claim: None,
     };
     let watchlist = Channel {
         interval: DEFAULT_CONFLATION_INTERVAL,
+        open: true,
         params: BTreeMap::from([("symbol".to_owned(), symbol)]),
         ..single_room_channel("quote:{symbol}", DeliveryClass::Conflated)
     };

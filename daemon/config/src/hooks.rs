@@ -1,6 +1,7 @@
 //! Settings of `[[hooks]]`: application URLs that receive client events and reply to them.
 
 mod event;
+mod event_names;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use crate::tls;
 
 pub use event::HookEvent;
 use event::matches_name;
+pub(super) use event_names::{check_event_names, unsubscribe_event_warnings};
 
 settings! {
     /// A webhook: an application URL and the events that are sent to it.
@@ -84,59 +86,6 @@ impl Config {
             .iter()
             .filter(move |it| it.namespace == namespace && it.matches_event(event))
     }
-}
-
-/// Returns a warning for each hook event that can never fire, or that misses channels which it names.
-pub(super) fn unreachable_event_warnings(config: &Config) -> impl Iterator<Item = String> {
-    config.hooks.iter().flat_map(move |hook| {
-        hook.events.iter().filter_map(move |event| {
-            let message = match event.as_str() {
-                "connection" => "the event for a new client is called \"connect\"".to_owned(),
-                _ if is_channel_unsubscribe(config, hook, event) => {
-                    "the node handles that itself, and calls no hook".to_owned()
-                }
-                _ => describe_missed_channels(config, hook, event)?,
-            };
-            Some(format!("hooks.events contains {event:?}, but {message}"))
-        })
-    })
-}
-
-/// Returns whether `event` names the unsubscribe of a channel in the hook's namespace.
-fn is_channel_unsubscribe(config: &Config, hook: &Hook, event: &str) -> bool {
-    event.strip_prefix("unsubscribe:").is_some_and(|pattern| {
-        let mut channels = config.channels.iter();
-        channels.any(|(name, it)| it.namespace == hook.namespace && matches_name(pattern, name))
-    })
-}
-
-fn describe_missed_channels(config: &Config, hook: &Hook, event: &str) -> Option<String> {
-    let listed = HookEvent::parse(event);
-    let pattern = listed.guarded_channel()?;
-    let mut named = config
-        .channels
-        .iter()
-        .filter(|(name, _)| matches_name(pattern, name));
-    let is_reachable = named.clone().any(|(_, it)| it.namespace == hook.namespace);
-    let missed = named.find(|(name, it)| {
-        HookEvent::guards_of(name).into_iter().any(|event| {
-            listed.matches(event) && config.hooks_for(&it.namespace, event).next().is_none()
-        })
-    });
-    Some(
-        match (missed.map(|(name, it)| (name, &it.namespace)), is_reachable) {
-            (None, true) => return None,
-            (None, false) => format!("there is no channel {pattern:?} in its namespace"),
-            (Some((name, namespace)), false) => format!(
-                "there is no channel {pattern:?} in its namespace, so no hook decides on \
-             channels.{name}; set the hook's namespace = {namespace:?}"
-            ),
-            (Some((name, namespace)), true) => format!(
-                "channels.{name} is in another namespace, so no hook decides on it; add a hook with \
-             namespace = {namespace:?}, or list this hook's channels by name"
-            ),
-        },
-    )
 }
 
 /// Validates the `[[hooks]]` entries.
@@ -222,16 +171,6 @@ mod tests {
         ] {
             assert_eq!(wants(pattern, event), expected, "{pattern} {event}");
         }
-    }
-
-    #[test]
-    fn warns_about_events_that_never_fire() {
-        let text = "[[hooks]]\nurl = 'https://a/'\nsecret = '0123456789abcdef'
-                    events = ['subscribe:trades', 'subscribe:trade', 'snapshot:*', 'connection']";
-        let config = Config::from_toml_and_env(text, &BTreeMap::new()).unwrap();
-        let warnings: Vec<_> = unreachable_event_warnings(&config).collect();
-        assert_eq!(warnings.len(), 2, "{warnings:?}");
-        assert!(warnings[0].contains("no channel \"trade\""), "{warnings:?}");
     }
 
     #[test]

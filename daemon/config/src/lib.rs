@@ -22,7 +22,7 @@
 //! | `streams` | MongoDB change streams that become events |
 //! | `hooks` | webhooks |
 //! | `logins` | tokens, and logins that the application checks |
-//! | `room_access` | PURE: who may be in a room |
+//! | `room_access` | PURE: who may be in a room, and the checks for settings that leak |
 //! | `claim_rules`, `room`, `param`, `origin`, `key_source`, `url` | validated value types |
 
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ pub use keys::{
     HttpSettings, LimitSettings, LinkedServerSettings, ListenSettings, LogSettings,
     MongoDbSettings, NodeSettings, RecoverySettings, SharedSessionSettings,
 };
-pub use load::{CONFIG_FILE_VAR, find_data_dir, process_env_vars};
+pub use load::{CONFIG_FILE_VAR, TableCheck, find_data_dir, process_env_vars};
 pub use logins::{ForwardAuthSettings, JwtSettings};
 pub use origin::AllowedOrigin;
 pub use param::{CharSet, CharSetError, ParamRule};
@@ -186,7 +186,7 @@ impl AuthSettings {
     /// Returns the rule that the ids of users must meet.
     pub fn user_id_rule(&self) -> ParamRule {
         ParamRule {
-            chars: self.user_id_chars.clone(),
+            chars: Some(self.user_id_chars.clone()),
             max_len: self.user_id_max,
             ..ParamRule::default()
         }

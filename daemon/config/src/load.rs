@@ -29,6 +29,14 @@ mod tests;
 
 pub use env::CONFIG_FILE_VAR;
 
+/// A check that only the user of a table can make, such as whether a key can verify tokens.
+pub struct TableCheck {
+    /// Name of the table. The check is skipped if that has other problems.
+    pub table: &'static str,
+    /// Returns the problem, if there is one.
+    pub run: fn(&Config) -> Result<(), String>,
+}
+
 impl Config {
     /// Loads `file`, or else the file named by `TIDINGS_CONFIG`, and applies `env` on top.
     ///
@@ -36,6 +44,15 @@ impl Config {
     pub fn load(
         file: Option<&Path>,
         env: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Self, ConfigError> {
+        Self::load_with_checks(file, env, &[])
+    }
+
+    /// Like [`Self::load`], but also lists the problems that `checks` find.
+    pub fn load_with_checks(
+        file: Option<&Path>,
+        env: impl IntoIterator<Item = (String, String)>,
+        checks: &[TableCheck],
     ) -> Result<Self, ConfigError> {
         let env: BTreeMap<String, String> = env.into_iter().collect();
         let named = env.get(CONFIG_FILE_VAR).filter(|path| !path.is_empty());
@@ -46,31 +63,15 @@ impl Config {
             }
             None => String::new(),
         };
-        Self::from_toml_and_env(&text, &env)
+        ConfigLoader::from_toml_and_env(&text, &env)?.finish(checks)
     }
 
-    /// Parses `text` as TOML, then applies systemd credentials and finally the environment.
+    #[cfg(test)]
     pub(super) fn from_toml_and_env(
         text: &str,
         env: &BTreeMap<String, String>,
     ) -> Result<Self, ConfigError> {
-        let table = text
-            .parse()
-            .map_err(|error| toml_error_to_config_error(text, &error))?;
-        let mut loader = ConfigLoader::new();
-        loader.config.node.data_dir = default_data_dir(env);
-        loader.apply_file(&table);
-        if let Some(dir) = env.get(credentials::CREDENTIALS_DIR_VAR) {
-            loader.apply_systemd_credentials(Path::new(dir));
-        }
-        // Channel variables go last because channel defaults depend on other settings.
-        let is_channel_variable = |name: &str| name.starts_with(env::CHANNELS_ENV_PREFIX);
-        let (channels, others): (Vec<_>, Vec<_>) =
-            env.iter().partition(|(name, _)| is_channel_variable(name));
-        for (name, value) in others.into_iter().chain(channels) {
-            loader.apply_env_var(name, value);
-        }
-        loader.finish()
+        ConfigLoader::from_toml_and_env(text, env)?.finish(&[])
     }
 }
 
@@ -192,6 +193,27 @@ impl ConfigLoader {
         }
     }
 
+    /// Parses `text` as TOML, then applies systemd credentials and finally the environment.
+    fn from_toml_and_env(text: &str, env: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
+        let table = text
+            .parse()
+            .map_err(|error| toml_error_to_config_error(text, &error))?;
+        let mut loader = Self::new();
+        loader.config.node.data_dir = default_data_dir(env);
+        loader.apply_file(&table);
+        if let Some(dir) = env.get(credentials::CREDENTIALS_DIR_VAR) {
+            loader.apply_systemd_credentials(Path::new(dir));
+        }
+        // Channel variables go last because channel defaults depend on other settings.
+        let is_channel_variable = |name: &str| name.starts_with(env::CHANNELS_ENV_PREFIX);
+        let (channels, others): (Vec<_>, Vec<_>) =
+            env.iter().partition(|(name, _)| is_channel_variable(name));
+        for (name, value) in others.into_iter().chain(channels) {
+            loader.apply_env_var(name, value);
+        }
+        Ok(loader)
+    }
+
     /// Applies a setting from outside the file to the first `[auth.jwt]` table, which is added if
     /// there is none.
     fn apply_first_issuer_setting(&mut self, location: SettingLocation<'_>, raw: RawSetting<'_>) {
@@ -209,7 +231,7 @@ impl ConfigLoader {
     }
 
     /// Fills in derived values and validates the configuration as a whole.
-    fn finish(mut self) -> Result<Config, ConfigError> {
+    fn finish(mut self, checks: &[TableCheck]) -> Result<Config, ConfigError> {
         let problems = &mut self.problems;
         let channels = self.channels.into_iter().map(|(name, draft)| {
             let channel = draft.build(&name, problems);
@@ -234,6 +256,19 @@ impl ConfigLoader {
             .tls
             .take_if(|tls| *tls == super::TlsPaths::default());
         check::check_setting_conflicts(&self.config, &mut self.problems);
+        check::check_access(&self.config, &mut self.problems);
+        for TableCheck { table, run } in checks {
+            if !self.problems.has_problem_in(table)
+                && let Err(message) = run(&self.config)
+            {
+                self.problems.add_error(SettingProblem {
+                    key: (*table).to_owned(),
+                    value: None,
+                    source: None,
+                    message,
+                });
+            }
+        }
         self.config.load_warnings = self.problems.take_warnings();
         self.problems.into_result()?;
         Ok(self.config)

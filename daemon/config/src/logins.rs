@@ -48,6 +48,9 @@ settings! {
         device_claim: String = "sid".into(), CLAIM_NAME_TYPE;
         /// Text that is put before each user id, to keep apart the users of several issuers.
         user_prefix: Option<String> = None, OPTIONAL_TEXT_TYPE;
+        /// Whether equal ids are the same user as in other tables with this setting, as for an old
+        /// and a new secret. Tables with the same issuer, or the same user_prefix, do not need it.
+        shared_users: bool = false, BOOLEAN_TYPE;
         /// Algorithms to accept. By default, all that suit the key.
         algorithms: Vec<String> = Vec::new(), ALGORITHM_LIST_TYPE;
         /// Value that the header `typ` must have, such as "at+jwt".
@@ -140,6 +143,24 @@ impl JwtSettings {
             .decode(text.trim_end_matches('='))
             .ok();
         Some(key.filter(|it| it.len() >= MIN_SECRET_BYTES).ok_or_else(|| format!("with secret_base64, it must be the base64 of at least {MIN_SECRET_BYTES} bytes")))
+    }
+
+    /// Returns the prefixes of other issuers with which this one's ids could begin. Such an id would
+    /// name another issuer's user.
+    pub fn foreign_prefixes(&self, all: &[Self]) -> Vec<String> {
+        let own = self.user_prefix.as_deref().unwrap_or_default();
+        all.iter()
+            .filter(|other| !self.shares_users_with(other))
+            .filter_map(|other| other.user_prefix.clone())
+            .filter(|prefix| prefix.starts_with(own))
+            .collect()
+    }
+
+    /// Returns whether the settings say that equal ids of two tables are one user.
+    pub(super) fn shares_users_with(&self, other: &Self) -> bool {
+        self.shared_users && other.shared_users
+            || self.issuer.is_some() && self.issuer == other.issuer
+            || self.user_prefix.is_some() && self.user_prefix == other.user_prefix
     }
 
     /// Returns the URL that is fetched first for a key set.

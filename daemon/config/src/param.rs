@@ -1,30 +1,72 @@
 //! Validation rules for the subscription parameters that clients supply.
 
-use std::fmt;
+use std::{fmt, sync::LazyLock};
 
 /// Default maximum length of a parameter, in characters.
 const DEFAULT_MAX_PARAM_CHARS: usize = 64;
 
-/// Characters that a parameter may contain by default.
-const DEFAULT_CHAR_SET_SPEC: &str = "A-Za-z0-9_.@:=^/-";
+/// Punctuation that a parameter may contain by default, unless it is a separator.
+const DEFAULT_PUNCTUATION: &str = "_.@:=^/-";
+
+static DEFAULT_CHARS: LazyLock<CharSet> = LazyLock::new(|| {
+    CharSet::parse(&ParamRule::default_chars_without(""))
+        .expect("the default character set is valid")
+});
 
 /// Validation rule for one variable of a room template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParamRule {
-    /// Allowed characters.
-    pub chars: CharSet,
+    /// Allowed characters, if the settings name them.
+    pub chars: Option<CharSet>,
+    /// Characters that separate the parts of the variable's templates. Only `chars` can allow them.
+    pub separators: String,
     /// Maximum length in characters.
     pub max_len: usize,
     /// Whether the value is upper-cased before validation.
     pub converts_to_uppercase: bool,
-    /// The claim that lists the allowed values, in place of the other rules.
+    /// The claim that lists the allowed values. Of the other rules, only `chars` then applies.
     pub claim: Option<String>,
 }
 
 impl ParamRule {
     /// Returns whether `value` has the allowed characters and length.
     pub fn allows(&self, value: &str) -> bool {
-        value.chars().nth(self.max_len).is_none() && value.chars().all(|c| self.chars.contains(c))
+        (self.claim.is_some() || value.chars().nth(self.max_len).is_none())
+            && value.chars().all(|c| self.allows_char(c))
+    }
+
+    /// Returns `chars` or its default, which still has the separators.
+    pub fn char_set(&self) -> &CharSet {
+        self.chars.as_ref().unwrap_or(&DEFAULT_CHARS)
+    }
+
+    /// Returns a separator in `value` that only `chars` could allow.
+    pub fn find_separator(&self, value: &str) -> Option<char> {
+        let is_separator = |c: &char| self.chars.is_none() && self.separators.contains(*c);
+        value.chars().find(is_separator)
+    }
+
+    /// Returns the specification of the default characters, less those in `excluded`.
+    pub(super) fn default_chars_without(excluded: &str) -> String {
+        let punctuation = DEFAULT_PUNCTUATION.replace(|c| excluded.contains(c), "");
+        format!("A-Za-z0-9{punctuation}")
+    }
+
+    /// Returns `preferred` if it is allowed, or else another allowed letter or digit.
+    pub(super) fn sample_char(&self, preferred: char) -> char {
+        let ranges = self.char_set().ranges.iter();
+        std::iter::once(preferred)
+            .chain(ranges.flat_map(|(first, last)| *first..=*last))
+            .find(|c| c.is_alphanumeric() && self.allows_char(*c))
+            .unwrap_or(preferred)
+    }
+
+    fn allows_char(&self, c: char) -> bool {
+        match (&self.chars, &self.claim) {
+            (Some(chars), _) => chars.contains(c),
+            (None, Some(_)) => true,
+            (None, None) => DEFAULT_CHARS.contains(c) && !self.separators.contains(c),
+        }
     }
 
     /// Returns the normalized form of a client's value, or `None` if the rule rejects it.
@@ -34,7 +76,7 @@ impl ParamRule {
         }
         let value = match self.converts_to_uppercase {
             false => raw.to_owned(),
-            true if self.chars.is_ascii() => raw.to_ascii_uppercase(),
+            true if self.char_set().is_ascii() => raw.to_ascii_uppercase(),
             true => raw.to_uppercase(),
         };
         self.allows(&value).then_some(value)
@@ -44,8 +86,8 @@ impl ParamRule {
 impl Default for ParamRule {
     fn default() -> Self {
         Self {
-            chars: CharSet::parse(DEFAULT_CHAR_SET_SPEC)
-                .expect("the default character set is valid"),
+            chars: None,
+            separators: String::new(),
             max_len: DEFAULT_MAX_PARAM_CHARS,
             converts_to_uppercase: false,
             claim: None,
@@ -168,10 +210,10 @@ mod tests {
     #[test]
     fn param_rule_enforces_length_and_allowed_characters() {
         let symbol = ParamRule {
-            claim: None,
-            chars: CharSet::parse("A-Z0-9.^=/:-").unwrap(),
+            chars: CharSet::parse("A-Z0-9.^=/:-").ok(),
             max_len: 5,
             converts_to_uppercase: true,
+            ..ParamRule::default()
         };
         assert_eq!(symbol.normalize_if_valid("aapl").as_deref(), Some("AAPL"));
         assert_eq!(symbol.normalize_if_valid("BRK.B").as_deref(), Some("BRK.B"));
@@ -191,10 +233,9 @@ mod tests {
         for chars in [CharSet::ANY_TEXT_SPEC, " -\u{10ffff}"] {
             let chars = CharSet::parse(chars).unwrap();
             let param = ParamRule {
-                claim: None,
-                chars,
+                chars: Some(chars),
                 max_len: 7,
-                converts_to_uppercase: false,
+                ..ParamRule::default()
             };
             for name in names {
                 assert_eq!(param.normalize_if_valid(name).as_deref(), Some(name));

@@ -95,11 +95,15 @@ impl fmt::Display for SettingProblem {
 #[derive(Default)]
 pub(super) struct ProblemCollector {
     errors: Vec<SettingProblem>,
+    /// Settings whose given value could not be used.
+    invalid_keys: Vec<String>,
     warnings: Vec<String>,
 }
 
 impl ProblemCollector {
+    /// Reports a value that cannot be used.
     pub(super) fn add_error(&mut self, problem: SettingProblem) {
+        self.invalid_keys.push(problem.key.clone());
         self.errors.push(problem);
     }
 
@@ -115,8 +119,8 @@ impl ProblemCollector {
 
     /// Reports a conflict between the setting `key` and the settings in `others`.
     ///
-    /// Does nothing if one of these settings already has a problem: its default is in use then, and
-    /// the conflict would be misleading.
+    /// Does nothing if one of these settings has an invalid value: its default is in use then, and the
+    /// conflict would be misleading.
     pub(super) fn add_conflict(
         &mut self,
         key: &str,
@@ -124,20 +128,40 @@ impl ProblemCollector {
         others: &[&str],
         message: impl Into<String>,
     ) {
-        if self.has_problem_for(key) || others.iter().any(|other| self.has_problem_for(other)) {
+        if self.has_invalid_value(key) || others.iter().any(|other| self.has_invalid_value(other)) {
             return;
         }
-        self.add_error(SettingProblem {
+        let problem = SettingProblem {
             key: key.to_owned(),
             value: Some(value.into()),
             source: None,
             message: message.into(),
-        });
+        };
+        if !self.errors.contains(&problem) {
+            self.errors.push(problem);
+        }
     }
 
-    /// Returns whether a problem has been reported for `key`.
-    pub(super) fn has_problem_for(&self, key: &str) -> bool {
-        self.errors.iter().any(|problem| problem.key == key)
+    /// Reports a required text that was left out. Its conflicts are then ignored.
+    pub(super) fn add_missing(&mut self, key: &str, message: String) {
+        self.add_conflict(key, "\"\"", &[], message);
+        self.invalid_keys.push(key.to_owned());
+    }
+
+    /// Returns whether the value that was given for `key` could not be used.
+    pub(super) fn has_invalid_value(&self, key: &str) -> bool {
+        self.invalid_keys.iter().any(|it| it == key)
+    }
+
+    /// Returns whether a problem has been reported for a table, or for any of its settings.
+    pub(super) fn has_problem_in(&self, table: &str) -> bool {
+        self.errors.iter().any(|it| it.key.starts_with(table))
+    }
+
+    /// Returns whether a problem has been reported for `key` with this value.
+    pub(super) fn has_problem_with_value(&self, key: &str, value: &str) -> bool {
+        let mut errors = self.errors.iter();
+        errors.any(|problem| problem.key == key && problem.value.as_deref() == Some(value))
     }
 
     pub(super) fn into_result(self) -> Result<(), ConfigError> {
@@ -175,7 +199,7 @@ pub(super) fn closest_known_name<'a>(
 }
 
 /// Returns the Levenshtein distance between two strings.
-fn edit_distance(left: &str, right: &str) -> usize {
+pub(super) fn edit_distance(left: &str, right: &str) -> usize {
     let mut row: Vec<usize> = (0..=right.len()).collect();
     for (l, a) in left.bytes().enumerate() {
         let mut diagonal = row[0];

@@ -45,6 +45,8 @@ impl ReloadPlan {
                 new.snapshot = None;
                 new.stored = None;
             }
+            // The hook that replaces this setting starts only with the restart.
+            new.open |= check::needs_open(running, &name, &new);
             config.channels.insert(name, new);
         }
         if dependencies::must_origins_wait(running, &config, requested) {

@@ -151,6 +151,38 @@ impl RoomTemplate {
         })
     }
 
+    /// Returns the literal texts in order.
+    pub(super) fn texts(&self) -> impl Iterator<Item = &str> {
+        self.segments.iter().filter_map(TemplateSegment::text)
+    }
+
+    /// Returns the literal texts that stand between two variables.
+    pub(super) fn inner_texts(&self) -> impl Iterator<Item = &str> {
+        self.segments.windows(3).filter_map(|it| it[1].text())
+    }
+
+    /// Returns the characters with which a value of `variable` could pass for several parts of a name.
+    ///
+    /// These are the template's punctuation. `-` and `_` also join words, as in `my-app:{id}`, so they
+    /// count only next to the variable.
+    pub(super) fn separators_of(&self, variable: &str) -> impl Iterator<Item = char> {
+        let is_variable =
+            move |it: &_| matches!(it, TemplateSegment::Variable(name) if name == variable);
+        let adjacent = self
+            .segments
+            .array_windows()
+            .filter_map(move |pair| match pair {
+                [before, it] if is_variable(it) => before.text()?.chars().next_back(),
+                [it, after] if is_variable(it) => after.text()?.chars().next(),
+                _ => None,
+            });
+        let anywhere = self.texts().flat_map(str::chars);
+        anywhere
+            .filter(|c| !matches!(c, '-' | '_'))
+            .chain(adjacent)
+            .filter(|c| !c.is_alphanumeric())
+    }
+
     /// Returns the variables that clients supply, which is all but `{user}`.
     pub fn client_supplied_variables(&self) -> impl Iterator<Item = &str> {
         self.variables()
@@ -164,7 +196,10 @@ impl RoomTemplate {
 
     /// Returns whether any room name matches both templates.
     pub fn overlaps(&self, other: &Self) -> bool {
-        patterns_overlap(&self.to_glob_tokens(), &other.to_glob_tokens())
+        // Most templates differ in their first word, and the checks compare every pair.
+        let [one, two] = [self, other].map(|it| it.segments[0].text().unwrap_or_default());
+        (one.starts_with(two) || two.starts_with(one))
+            && patterns_overlap(&self.to_glob_tokens(), &other.to_glob_tokens())
     }
 
     fn to_glob_tokens(&self) -> Vec<GlobToken> {
@@ -178,6 +213,15 @@ impl RoomTemplate {
             }
         }
         symbols
+    }
+}
+
+impl TemplateSegment {
+    fn text(&self) -> Option<&str> {
+        match self {
+            Self::Text(text) => Some(text),
+            Self::Variable(_) => None,
+        }
     }
 }
 
@@ -360,6 +404,25 @@ mod tests {
                 expected,
                 "{source} {room}"
             );
+        }
+    }
+
+    #[test]
+    fn separators_are_the_punctuation_of_the_template() {
+        for (source, expected) in [
+            ("chat:{id}", ":"),
+            ("chat.{id}", "."),
+            ("chat_{id}", "_"),
+            ("{id}-chat", "-"),
+            ("chat{id}", ""),
+            ("my-chat_app:{id}", ":"),
+            ("chat:room-{id}", "-:"),
+            ("team-{team}/{id}", "/"),
+            ("a.{id}/b", "./"),
+        ] {
+            let template = parse_template(source);
+            let found: std::collections::BTreeSet<_> = template.separators_of("id").collect();
+            assert_eq!(String::from_iter(found), expected, "{source}");
         }
     }
 

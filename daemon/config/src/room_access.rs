@@ -7,11 +7,16 @@
 //!
 //! **Invariant:** a room that fits any template with `{user}` admits at most one user.
 
-mod warnings;
+mod leaks;
+mod lockouts;
+mod owners;
+mod sample;
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::LazyLock};
 
-use super::{Channel, Hook, ParamRule, RoomTemplate, USER_TEMPLATE_VARIABLE};
+use super::{Channel, Hook, HookEvent, ParamRule, RoomTemplate, USER_TEMPLATE_VARIABLE};
+
+pub(super) use leaks::check_leaks;
 
 /// The room that all sockets of a user join.
 pub(super) static USER_ROOM: LazyLock<RoomTemplate> =
@@ -99,7 +104,19 @@ impl<'a> AccessRules<'a> {
     /// restricted.
     pub fn permits(self, applicant: Applicant<'_>, approval: Approval<'_>, room: &'a str) -> bool {
         self.decide(self.patterns(), applicant, approval, room)
-            .is_ok()
+            .is_ok_and(|has_reading| has_reading || !self.was_granted(approval, room))
+    }
+
+    /// Returns whether a channel gave out `room`. If no subscription can name the room, its rules have
+    /// become stricter since, and nothing would check the member's claims any more.
+    fn was_granted(self, approval: Approval<'_>, room: &str) -> bool {
+        let Approval::Channels(names) = approval else {
+            return false;
+        };
+        let channels = names.iter().filter_map(|name| self.channels.get(name));
+        channels
+            .flat_map(|channel| &channel.rooms)
+            .any(|template| template.matches(room))
     }
 
     /// Returns whether a member of `room` has the rights of one channel there.
@@ -123,6 +140,12 @@ impl<'a> AccessRules<'a> {
         self.hooks
             .iter()
             .any(|hook| hook.namespace == self.namespace && hook.guards(channel))
+    }
+
+    fn has_hook(self, event: HookEvent<'_>) -> bool {
+        self.hooks
+            .iter()
+            .any(|hook| hook.namespace == self.namespace && hook.matches_event(event))
     }
 
     fn patterns(self) -> impl Iterator<Item = Pattern<'a>> + Clone {
@@ -263,9 +286,9 @@ impl<'a> Reading<'a> {
             }
             let rule = pattern.channel?.1.params.get(name)?;
             match &rule.claim {
+                _ if !rule.allows(value) => return None,
                 Some(claim) => reading.claims.push((claim, value)),
-                None if rule.allows(value) => reading.free_bytes += value.len(),
-                None => return None,
+                None => reading.free_bytes += value.len(),
             }
         }
         Some(reading)

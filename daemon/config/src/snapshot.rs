@@ -25,6 +25,9 @@ settings! {
         /// substituted as values, never as operators. A value matches a string, or the ObjectId or
         /// integer with the same spelling.
         filter: Vec<FilterCondition> = Vec::new(), FILTER_CONDITION_LIST_TYPE;
+        /// Whether subscribers share the documents. Otherwise the filter must use each private value
+        /// of the rooms: {user}, and the variables that a claim or a hook restricts.
+        shared: bool = false, BOOLEAN_TYPE;
         /// Fields sent to clients. If empty, all fields are sent, including _id.
         fields: Vec<String> = Vec::new(), DOCUMENT_FIELD_LIST_TYPE;
         /// Sort order, applied before the limit.

@@ -12,6 +12,8 @@ settings! {
         collection: String = String::new(), COLLECTION_NAME_TYPE;
         /// Conditions that select the user's documents; {user} is the user's id.
         filter: Vec<FilterCondition> = vec![FilterCondition::parse("userId={user}").expect("the default filter is valid")], FILTER_CONDITION_LIST_TYPE;
+        /// Whether all users have the same list. Otherwise the filter must use {user}.
+        shared: bool = false, BOOLEAN_TYPE;
         /// Field that holds the values: a string, a list of strings, or a field of each item in a
         /// list.
         field: String = String::new(), DOCUMENT_FIELD_TYPE;

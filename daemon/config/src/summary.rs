@@ -5,7 +5,7 @@ use std::fmt::Write;
 use super::value_type::units::{format_duration, format_size};
 use super::{
     AdminUiMode, AuthMode, Channel, ClientIpHeader, Config, DeliveryClass, FilterCondition,
-    RoomTemplate,
+    HookEvent, RoomTemplate,
 };
 
 /// Width of the label column.
@@ -328,7 +328,7 @@ fn describe_channels(config: &Config) -> Vec<String> {
         .iter()
         .flat_map(|(name, channel)| {
             let data = describe_channel_queries(name, channel).into_iter();
-            let access = describe_channel_access(config, channel);
+            let access = describe_channel_access(config, name, channel);
             std::iter::once(describe_channel(name, channel))
                 .chain(access)
                 .chain(data)
@@ -351,7 +351,7 @@ fn describe_removed_built_in_channels(config: &Config) -> Option<String> {
 }
 
 /// Describes who may subscribe to a channel, and what its members may send.
-fn describe_channel_access(config: &Config, channel: &Channel) -> Vec<String> {
+fn describe_channel_access(config: &Config, name: &str, channel: &Channel) -> Vec<String> {
     let mut lines = Vec::new();
     if channel.history {
         lines.push(format!("  subscribers may read up to {} earlier events of the last {}; automatic recovery ends \
@@ -369,10 +369,16 @@ fn describe_channel_access(config: &Config, channel: &Channel) -> Vec<String> {
     }
     let is_open = |room: &&RoomTemplate| !room.is_per_user() && !channel.has_claim_variable(room);
     let open: Vec<_> = channel.rooms.iter().filter(is_open).collect();
-    if !open.is_empty() && !channel.guests && channel.require.is_empty() {
-        let rooms = comma_separated(&open);
+    let mut hooks = config.hooks_for(&channel.namespace, HookEvent::Subscribe(name));
+    let free = channel.free_variables();
+    if hooks.next().is_some() {
+        lines.push("  a hook must approve each subscription".to_owned());
+    } else if !open.is_empty() && !channel.guests && channel.require.is_empty() {
+        lines.push(format!("  every user may join {}", comma_separated(&open)));
+    } else if !free.is_empty() {
         lines.push(format!(
-            "  every user may join {rooms}, unless a hook refuses"
+            "  a subscriber may choose any {}",
+            free.join(" and ")
         ));
     }
     if channel.rooms.iter().any(RoomTemplate::is_per_user) {

@@ -78,7 +78,6 @@ impl Config {
         warnings.extend(self.presence_interval_warnings());
         warnings.extend(self.channel_window_warnings());
         warnings.extend(mongodb::whole_document_warnings(self));
-        warnings.extend(mongodb::unfiltered_snapshot_warnings(self));
         warnings.extend(mongodb::shared_room_warnings(&self.mongodb.streams));
         warnings
     }
@@ -209,17 +208,17 @@ mod tests {
     #[test]
     fn warns_about_overridden_presence_interval() {
         for (other, overridden) in [
-            ("rooms = ['r:{id}']", Some("b")),
+            ("rooms = ['r:{id}']\nopen = true", Some("b")),
             ("rooms = ['r:1']\npresence_interval = '2s'", Some("b")),
             ("rooms = ['r:1']\npresence_interval = '500ms'", Some("a")),
             ("rooms = ['r:1']\npresence_interval = '1s'", None),
-            ("rooms = ['s:{id}']", None),
+            ("rooms = ['s:{id}']\nopen = true", None),
             ("rooms = ['r:1']\nnamespace = '/other'", None),
         ] {
             let text = format!(
                 "listen.public = '127.0.0.1:8080'
                  namespaces = [{{ name = '/' }}, {{ name = '/other' }}]
-                 [channels.a]\nrooms = ['r:{{id}}']\npresence = true\npresence_interval = '1s'
+                 [channels.a]\nrooms = ['r:{{id}}']\nopen = true\npresence = true\npresence_interval = '1s'
                  [channels.b]\npresence = true\n{other}"
             );
             let config = Config::from_toml_and_env(&text, &Default::default()).unwrap();

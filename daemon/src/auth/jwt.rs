@@ -64,6 +64,8 @@ pub(crate) enum TokenError {
     UnknownKey,
     #[error("the token is from another issuer")]
     WrongIssuer,
+    #[error("the token's user id begins with the user_prefix of another issuer")]
+    ForeignUser,
     #[error("the token is for another audience")]
     WrongAudience,
     #[error("the token is of another type")]
@@ -104,6 +106,8 @@ pub(crate) struct JwtVerifier {
 struct Issuer {
     settings: JwtSettings,
     keys: IssuerKeys,
+    /// Prefixes that only the users of other issuers may have.
+    foreign_prefixes: Vec<String>,
     refresh_token_warning: Once,
 }
 
@@ -114,20 +118,20 @@ enum IssuerKeys {
 
 impl JwtVerifier {
     /// Loads the configured keys. Key sets are fetched later, and kept in `store`.
-    pub(crate) fn new(settings: &[JwtSettings], store: Option<&Store>) -> Result<Self, String> {
+    pub(crate) fn new(tables: &[JwtSettings], store: Option<&Store>) -> Result<Self, String> {
         let load = |settings: &JwtSettings| {
             let keys = match VerificationKey::from_settings(settings)? {
                 Some(key) => IssuerKeys::Configured(Box::new(key)),
                 None => IssuerKeys::Fetched(Box::new(KeySet::new(settings, store.cloned())?)),
             };
-            let settings = settings.clone();
             Ok(Issuer {
-                settings,
+                settings: settings.clone(),
                 keys,
+                foreign_prefixes: settings.foreign_prefixes(tables),
                 refresh_token_warning: Once::new(),
             })
         };
-        let issuers = settings.iter().map(load).collect::<Result<_, String>>()?;
+        let issuers = tables.iter().map(load).collect::<Result<_, String>>()?;
         Ok(Self { issuers })
     }
 
@@ -317,6 +321,9 @@ impl Issuer {
         let user = user.map(|id| [prefix, &id].concat());
         let user = user.filter(|user| is_valid_user_id(user));
         let user = user.ok_or_else(|| invalid(&settings.user_claim))?;
+        if self.foreign_prefixes.iter().any(|it| user.starts_with(it)) {
+            return Err(TokenError::ForeignUser);
+        }
         let time = |name| {
             claims
                 .timestamp_ms(name)

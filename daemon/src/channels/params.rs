@@ -10,7 +10,7 @@ use std::{
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tidings_common::id;
-use tidings_config::{Channel, USER_TEMPLATE_VARIABLE};
+use tidings_config::{Channel, ParamRule, USER_TEMPLATE_VARIABLE};
 use tidings_dataplane::{event::RoomName, login::Login};
 
 use super::{access::parse_claims, reply::to_raw_json};
@@ -18,7 +18,7 @@ use super::{access::parse_claims, reply::to_raw_json};
 /// Maximum number of values, or combinations of values, in one event.
 const MAX_PARAM_VALUES_PER_EVENT: usize = 1000;
 
-/// The fields in which a client may repeat its own user id.
+/// The fields in which a client may repeat its own user id, unless they are variables of the channel.
 const USER_FIELDS: [&str; 2] = [USER_TEMPLATE_VARIABLE, "userId"];
 
 /// Error sent to a client whose event failed.
@@ -81,7 +81,11 @@ pub(super) struct ValidatedSubscriptions {
 }
 
 /// Parses an event's first argument as an object. Rejects an argument that names another user.
-pub(super) fn parse_params(arg: Option<&RawValue>, user: &str) -> Result<RawParams, EventError> {
+pub(super) fn parse_params(
+    channel: &Channel,
+    arg: Option<&RawValue>,
+    user: &str,
+) -> Result<RawParams, EventError> {
     // PHP encodes an empty map as `[]`.
     let arg = arg.filter(|it| it.get() != "[]");
     let read = serde_json::from_str::<Option<RawParams>>(arg.unwrap_or(RawValue::NULL).get());
@@ -91,7 +95,9 @@ pub(super) fn parse_params(arg: Option<&RawValue>, user: &str) -> Result<RawPara
     })?;
     let params = params.unwrap_or_default();
     let other = |name: &&&str| {
-        let value = params.get(**name);
+        let value = params
+            .get(**name)
+            .filter(|_| !channel.params.contains_key(**name));
         value.is_some_and(|value| id::from_json(value).as_deref() != Some(user))
     };
     match USER_FIELDS.iter().find(other) {
@@ -132,6 +138,35 @@ pub(super) fn params_from_variable_values(channel: &Channel, values: Vec<String>
         .collect()
 }
 
+/// Says why the variable `name` cannot have `value`. `granted` has the values of its claim.
+fn describe_rejection(
+    name: &str,
+    rule: &ParamRule,
+    granted: Option<&[String]>,
+    value: &RawValue,
+) -> String {
+    let Some(text) = id::from_json(value) else {
+        return format!("it must be a string or an integer; a list goes in {name}s");
+    };
+    match (rule.claim.as_ref().zip(granted), rule.find_separator(&text)) {
+        (Some((claim, [])), _) => {
+            format!("the login's claim {claim:?} is missing or has no values")
+        }
+        (Some((claim, granted)), _) if rule.allows(&text) || !granted.contains(&text) => {
+            format!("it is not in the login's claim {claim:?}")
+        }
+        (Some(_), _) => "it must have only the channel's characters".to_owned(),
+        (None, Some(separator)) => format!(
+            "\"{separator}\" separates the parts of a room's name, and the channel's setting \
+             params.{name}.chars does not allow it"
+        ),
+        (None, None) => format!(
+            "it must have 1 to {} of the channel's characters",
+            rule.max_len
+        ),
+    }
+}
+
 /// Validates `params` and expands them into subscriptions.
 pub(super) fn expand_subscriptions(
     channel: &Channel,
@@ -156,7 +191,9 @@ pub(super) fn expand_subscriptions(
         };
         let allowed = granted.as_ref().map(HashSet::<&String>::from_iter);
         let validate = |text: String| match &allowed {
-            Some(granted) => Some(text).filter(|it| !it.is_empty() && granted.contains(it)),
+            Some(granted) => {
+                Some(text).filter(|it| !it.is_empty() && granted.contains(it) && rule.allows(it))
+            }
             None => rule.normalize_if_valid(&text),
         };
         for value in values {
@@ -164,19 +201,7 @@ pub(super) fn expand_subscriptions(
                 Some(text) if !seen.insert(text.clone()) => {}
                 Some(text) => accepted.push(text),
                 None => {
-                    let cause = match &rule.claim {
-                        _ if id::from_json(&value).is_none() => {
-                            format!("it must be a string or an integer; a list goes in {name}s")
-                        }
-                        Some(claim) if granted.iter().all(Vec::is_empty) => {
-                            format!("the login's claim {claim:?} is missing or has no values")
-                        }
-                        Some(claim) => format!("it is not in the login's claim {claim:?}"),
-                        None => format!(
-                            "it must have 1 to {} of the channel's characters",
-                            rule.max_len
-                        ),
-                    };
+                    let cause = describe_rejection(name, rule, granted.as_deref(), &value);
                     let value = truncate_rejected_value(&value);
                     let message = match value.get() {
                         // Also stands for a list or an object, which is not echoed.

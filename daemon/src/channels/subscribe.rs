@@ -64,7 +64,7 @@ impl ChannelHandler {
     ) -> StepResult {
         let (channels, socket, args) = (self.channels.load(), context.socket, &event.event.args);
         let channel = find_channel(&channels, channel_name)?;
-        let params = parse_params(args.first().copied(), &socket_user_id(context))?;
+        let params = parse_params(channel, args.first().copied(), &socket_user_id(context))?;
         let stored = channel
             .stored
             .as_ref()

@@ -116,12 +116,15 @@ fn channel_digest(name: &str, channel: &Channel) -> ChannelDigest {
     } = channel;
     let params = params.iter().map(|(name, rule)| {
         let ParamRule {
-            chars,
+            chars: _,
+            separators: _,
             max_len,
             converts_to_uppercase,
             claim,
         } = rule;
-        let chars: String = (' '..='~').filter(|it| chars.contains(*it)).collect();
+        let chars: String = (' '..='~')
+            .filter(|it| rule.char_set().contains(*it))
+            .collect();
         json!([name, chars, max_len, converts_to_uppercase, claim])
     });
     let durations = [Some(*interval), Some(*presence_interval), *window];
@@ -154,6 +157,7 @@ fn describe_snapshot(query: &SnapshotQuery) -> Value {
     let SnapshotQuery {
         collection,
         filter,
+        shared: _,
         fields,
         sort,
         limit,
@@ -167,6 +171,7 @@ fn describe_stored_list(list: &StoredList) -> Value {
     let StoredList {
         collection,
         filter,
+        shared: _,
         field,
         at_connect,
     } = list;

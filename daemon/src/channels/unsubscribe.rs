@@ -26,13 +26,9 @@ impl ChannelHandler {
         event: &ClientEvent<'_>,
     ) -> Result<EventOutcome, EventError> {
         let (channels, user) = (self.channels.load(), socket_user_id(context));
-        let params = parse_params(event.event.args.first().copied(), &user)?;
-        let selection = expand_subscriptions(
-            find_channel(&channels, channel_name)?,
-            &params,
-            &user,
-            context.socket.login,
-        )?;
+        let channel = find_channel(&channels, channel_name)?;
+        let params = parse_params(channel, event.event.args.first().copied(), &user)?;
+        let selection = expand_subscriptions(channel, &params, &user, context.socket.login)?;
         let subscriptions = selection.accepted_subscriptions.iter();
         let rooms: Vec<_> = subscriptions
             .clone()

@@ -1,4 +1,4 @@
-// Runs many seeds at once on one node. They share its `check`, restart, reload and linked server.
+// Runs many seeds at once on one node. They share its restart, reload and linked server.
 import assert from "node:assert/strict";
 import fs from "node:fs";
 import { Node } from "../../clients/lib/node.mjs";
@@ -15,19 +15,26 @@ export async function runBatch(seeds, { program, logs }) {
   const formatConfig = (version) => NODE_CONFIG + scenarios.map((it) => formatSettings(it, it[version])).join("");
   try {
     await runAll((it) => it.hook.start(defer));
-    const node = Object.assign(new Node(defer, formatConfig("before"), { hasFixedPorts: true }), { program });
-    const checkOutput = await runCommand(node, "check");
+    const node = Object.assign(new Node(defer, "", { hasFixedPorts: true }), { program });
+    const save = (config) => fs.writeFileSync(`${node.home}/tidings.toml`, config);
+    for (const scenario of scenarios) {
+      await scenario.drawSettings(async (settings) => {
+        save(NODE_CONFIG + formatSettings(scenario, settings));
+        return (await node.run(["check"])).code === 0;
+      });
+    }
+    save(formatConfig("before"));
     await (await node.start()).waitUntilReady();
     const server = await createServer(node, scenarios.filter((it) => it.generator.isLinked).map((it) => it.namespace));
     await waitForLink(server);
-    await runAll((it) => it.runAfterStart(node, server, checkOutput));
+    await runAll((it) => it.runAfterStart(node, server));
     await runAll((it) => it.prepareForStop());
     await node.stop();
     for (const command of scenarios.flatMap((it) => it.offlineCommands)) await runCommand(node, ...command);
     await Promise.all([waitForLink(server), node.start()]);
     await node.waitUntilReady();
     await runAll((it) => it.runAfterRestart());
-    fs.writeFileSync(`${node.home}/tidings.toml`, formatConfig("edited"));
+    save(formatConfig("edited"));
     const reloadOutput = await runCommand(node, "reload");
     await runAll((it) => it.runAfterReload(reloadOutput));
     const failed = scenarios.filter(({ failures }) => failures.length > 0);

@@ -2,23 +2,20 @@
 import assert from "node:assert/strict";
 import { isDeepStrictEqual } from "node:util";
 import { CLIENT_EVENTS, ROLES } from "./generate.mjs";
-import { admits, expand, grantedRooms, isNarrower, mayRead, maySend, ownerIn, ownerOf } from "./rules.mjs";
+import { admits, expand, fits, grantedRooms, isNarrower, mayRead, maySend, ownerIn, ownerOf } from "./rules.mjs";
 
 const PLAIN_VALUE = "q";
 const PLAIN_LOGINS = [{ orgs: [] }, ...ROLES.map((role) => ({ user: PLAIN_VALUE, role, orgs: [PLAIN_VALUE] }))];
 
-/** Yields a message for each pattern that needs a warning and has none. */
-export function* findMissingWarnings(settings, output) {
-  const warnings = output.split("\n").filter((line) => /^warning/i.test(line));
-  const patterns = [...new Set(settings.channels.map(({ pattern }) => pattern))];
-  for (const pattern of patterns) {
+/** Yields a message for each pattern for which `tidings check` should have refused the settings. */
+export function* findAcceptedLeaks(settings) {
+  for (const { pattern } of settings.channels) {
     const room = expand(pattern, () => PLAIN_VALUE);
     const owner = ownerOf(settings, room);
     const isLockedOut = owner !== undefined && owner !== PLAIN_VALUE;
-    const rivals = patterns.filter((it) => ownerIn(it, room) === owner && (isLockedOut || isOverridden(settings, it, pattern, room)));
-    const isReported = (rival) => warnings.some((line) => line.includes(`"${pattern}"`) && line.includes(`"${rival}"`));
-    if (rivals.length === 0 || rivals.some(isReported)) continue;
-    yield `missing warning: ${pattern} ${isLockedOut ? "loses its rooms to" : "opens rooms of"} ${rivals[0]}`;
+    const isRival = (it) => fits(it, room) && ownerIn(it, room) === owner && (isLockedOut || isOverridden(settings, it.pattern, pattern, room));
+    const rival = settings.channels.find(isRival);
+    if (rival) yield `accepted a leak: ${pattern} ${isLockedOut ? "loses its rooms to" : "opens rooms of"} ${rival.pattern}`;
   }
 }
 

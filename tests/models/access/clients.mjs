@@ -106,7 +106,9 @@ export class StreamClient extends Client {
         resolve({ status: code });
       };
     });
-    assert.ok(greeting || status === 401 || status === 403, `the stream failed with ${status}`);
+    const { excluded, params } = this.query;
+    const isInvalid = excluded && params.ids?.some((id) => id.includes(excluded));
+    assert.ok(greeting || status === 401 || status === 403 || (isInvalid && status === 400), `the stream failed with ${status}`);
     this.id = greeting?.sid;
     return greeting;
   }

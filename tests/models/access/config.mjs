@@ -21,12 +21,13 @@ export function formatSettings({ namespace, generator, hook }, { channels, hooks
     formatTable("[namespaces]", { name: namespace, linked: generator.isLinked }),
     hooks.length > 0 ? formatTable("[hooks]", { namespace, url: hook.url, secret: SECRET, events: hooks, timeout: "30s" }) : "",
     formatTable(`channels.${generator.prefix}lobby`, lobby),
-    formatTable(`channels.${generator.prefix}filler`, { namespace, rooms: ["filler:{id}"] }),
+    formatTable(`channels.${generator.prefix}filler`, { namespace, rooms: ["filler:{id}"], open: true }),
     ...channels.map((channel) => formatChannel(namespace, generator, channel)),
   ].join("");
 }
 
-function formatChannel(namespace, { roomClass, hasPresence }, { name, pattern, role, guests, history, events }) {
+function formatChannel(namespace, { roomClass, hasPresence }, { name, pattern, excluded, role, guests, history, events }) {
+  const charsOf = (variable) => !excluded && pattern.includes(variable) && "any text";
   return formatTable(`channels.${name}`, {
     namespace,
     rooms: [pattern],
@@ -34,10 +35,13 @@ function formatChannel(namespace, { roomClass, hasPresence }, { name, pattern, r
     interval: roomClass === "conflated" && "10ms",
     presence: hasPresence,
     guests,
+    open: true,
     history,
     client_events: events.length > 0 && events,
     "require.role": role,
     "params.org.claim": pattern.includes("{org}") && "orgs",
+    "params.id.chars": charsOf("{id}"),
+    "params.part.chars": charsOf("{part}"),
   });
 }
 

@@ -22,6 +22,8 @@ export class Generator {
     const random = (this.random = new Random(seed));
     this.prefix = `s${seed}`;
     this.separator = random.pick([..."::.-/_@="]);
+    // By default, a client's value cannot have the separator.
+    this.excluded = random.chance(0.4) ? this.separator : "";
     this.family = random.pick(["open", "open", "tenant", ...Object.keys(FAMILIES)]);
     // A linked namespace has no hooks, guests or numbered requests.
     this.isLinked = random.chance(0.3);
@@ -39,7 +41,7 @@ export class Generator {
   drawSettings() {
     const channels = this.random.list(2, 4, () => this.#drawChannel("r"));
     if (this.isLinked) return { channels, hooks: [] };
-    return { channels, hooks: this.random.chance(0.05) ? ["subscribe:*"] : channels.flatMap((it) => this.#drawHooks(it)) };
+    return { channels, hooks: this.random.chance(0.05) ? [`subscribe:${this.prefix}c*`] : channels.flatMap((it) => this.#drawHooks(it)) };
   }
 
   drawEditedSettings(settings) {
@@ -54,7 +56,7 @@ export class Generator {
 
   #drawChannel(root) {
     const pattern = this.#separate(`${this.prefix}${root} ${this.random.pick(FAMILIES[this.family].patterns)}`);
-    return { name: `${this.prefix}c${this.#channelCount++}`, pattern, ...this.#drawRights(pattern) };
+    return { name: `${this.prefix}c${this.#channelCount++}`, pattern, excluded: this.excluded, ...this.#drawRights(pattern) };
   }
 
   #drawRights(pattern) {
@@ -90,13 +92,13 @@ export class Generator {
     }));
   }
 
-  drawRequest({ name, pattern, history }) {
+  drawRequest({ name, pattern, excluded, history }) {
     const { random } = this;
     const params = {};
     if (pattern.includes("{id}")) params.ids = this.#drawValues(FAMILIES[this.family].ids);
     if (pattern.includes("{part}")) params.part = random.pick(["1", "x"]);
     if (pattern.includes("{org}") && (params.ids || random.chance(0.5))) params.org = this.#drawValues(ORGS)[0];
-    return { channel: name, pattern, params, wantsHistory: random.chance(history ? 0.6 : 0.03) };
+    return { channel: name, pattern, excluded, params, wantsHistory: random.chance(history ? 0.6 : 0.03) };
   }
 
   /** Returns a step that the client can take. `rooms` are those that any request has named. */

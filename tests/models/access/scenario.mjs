@@ -1,5 +1,5 @@
 // Runs one seed in its own namespace, up to the first step that differs from the model.
-import { checkNothingOpened, findMissingWarnings, settingsAfterReload } from "./checks.mjs";
+import { checkNothingOpened, findAcceptedLeaks, settingsAfterReload } from "./checks.mjs";
 import { SocketClient, StreamClient } from "./clients.mjs";
 import { Generator } from "./generate.mjs";
 import { Hook } from "./hook.mjs";
@@ -9,6 +9,7 @@ import { Traffic } from "./traffic.mjs";
 const STEPS_PER_PHASE = 16;
 /** Number of requests per channel with which the settings after a reload are judged. */
 const RELOAD_SAMPLES = 4;
+const MAX_DRAWS = 200;
 
 export class Scenario {
   hook = new Hook();
@@ -25,12 +26,24 @@ export class Scenario {
     this.seed = seed;
     this.generator = new Generator(seed);
     this.namespace = `/${this.generator.prefix}`;
-    this.running = this.before = this.generator.drawSettings();
-    this.edited = this.generator.drawEditedSettings(this.before);
   }
 
-  runAfterStart(node, server, checkOutput) {
-    this.failures.push(...findMissingWarnings(this.before, checkOutput));
+  /** Draws settings until `isAccepted` says that the node would run them. */
+  async drawSettings(isAccepted) {
+    const drawAccepted = async (draw) => {
+      for (let count = 0; count < MAX_DRAWS; count++) {
+        const settings = draw();
+        if (!(await isAccepted(settings))) continue;
+        this.failures.push(...findAcceptedLeaks(settings));
+        return settings;
+      }
+      throw new Error(`lock-out: all settings of seed ${this.seed} were refused`);
+    };
+    this.running = this.before = await drawAccepted(() => this.generator.drawSettings());
+    this.edited = await drawAccepted(() => this.generator.drawEditedSettings(this.before));
+  }
+
+  runAfterStart(node, server) {
     const definitions = this.generator.drawClients();
     this.trace.push(...definitions.map((it) => JSON.stringify(it)));
     this.node = node;

@@ -6,7 +6,7 @@ import { TIMEOUT_MS } from "./clients.mjs";
 import { SUBSCRIPTION_LIMIT } from "./config.mjs";
 import { CLIENT_EVENTS } from "./generate.mjs";
 import { Memberships } from "./model.mjs";
-import { BACKEND, grantedRooms, hasHook, mayRead, maySend, requestedRooms } from "./rules.mjs";
+import { BACKEND, grantedRooms, hasHook, mayRead, maySend, requestedRooms, validRooms } from "./rules.mjs";
 import { waitFor } from "./traffic.mjs";
 
 /** The room of sockets whose linked server forwards their live events. See docs/link.md. */
@@ -62,7 +62,7 @@ export async function openStream(scenario, client, { request, refusing }) {
 
 export async function unsubscribe({ running }, client, { request }) {
   const isNumbered = client.kind === "numbered";
-  const rooms = isNumbered ? grantedRooms(running, client.login, request) : requestedRooms(request, client.login);
+  const rooms = isNumbered ? grantedRooms(running, client.login, request) : validRooms(request, client.login);
   const reply = await (isNumbered ? client.request("rooms:leave", rooms) : client.request(`unsubscribe:${request.channel}`, request.params));
   assert.ok(reply.ok, JSON.stringify(reply));
   for (const room of rooms) client.memberships.leave(room);

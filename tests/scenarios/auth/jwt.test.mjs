@@ -71,7 +71,7 @@ check("every algorithm works with its kind of key", async (defer) => {
     ...["RS256", "ES256", "ES384"].map((alg) => `issuer = "${alg}"\npublic_key = "${alg}.pem"`),
   ];
   const files = Object.fromEntries(Object.entries(keys).map(([alg, { pem }]) => [`${alg}.pem`, pem]));
-  const node = await startNode(defer, tables.map((table) => `[[auth.jwt]]\n${table}\n`).join(""), { files });
+  const node = await startNode(defer, tables.map((table) => `[[auth.jwt]]\nshared_users = true\n${table}\n`).join(""), { files });
   for (const algorithm of ["HS256", "HS384", "HS512"]) {
     assert.equal(await tryLogin(node, hs256({ sub: 12, iss: "secret" }, { algorithm })), "12");
   }
@@ -90,7 +90,7 @@ check("tokens that other libraries accept log in", async (defer) => {
     `issuer = "${issuer.url}"\naudience = "shop"`,
     ...["base64", "base64url"].map((name) => `issuer = "${name}"\nsecret = "${bytes.toString(name)}"\nsecret_base64 = true\nuser_claim = "sub.id"`),
   ];
-  const node = await startNode(defer, tables.map((table) => `[[auth.jwt]]\n${table}\n`).join(""));
+  const node = await startNode(defer, tables.map((table) => `[[auth.jwt]]\nshared_users = true\n${table}\n`).join(""));
   assert.equal(await tryLogin(node, await key.sign({ iss: issuer.url, aud: "shop", sub: "ann" }, { alg: "Ed25519" })), "ann");
   for (const iss of ["base64", "base64url"]) {
     const token = await new SignJWT({ iss, sub: { id: 7 } }).setProtectedHeader({ alg: "HS512", kid: 1 }).sign(bytes);
@@ -129,15 +129,18 @@ check("each rule of RFC 8725 rejects a token", async (defer) => {
   const strangers = await startIssuer(defer, [foreign.jwk]);
   const config = `
     [[auth.jwt]]
+    shared_users = true
     issuer = "${issuer.url}"
     audience = "shop"
     token_type = "at+jwt"
     require = { use = "access" }
     jwks_cooldown = "1ms"
     [[auth.jwt]]
+    shared_users = true
     issuer = "${otherIssuer.url}"
     audience = "shop"
     [[auth.jwt]]
+    shared_users = true
     issuer = "secret"
     secret = "${SECRET}"
     algorithms = ["HS256"]`;
@@ -193,7 +196,7 @@ check("each rule of RFC 8725 rejects a token", async (defer) => {
 
 check("a token from the future is refused only until its time has come", async (defer) => {
   // The second table rejects these tokens for good, which must not hide the first one's verdict.
-  const table = JWT_CONFIG.replace("[auth.jwt]", "[[auth.jwt]]");
+  const table = JWT_CONFIG.replace("[auth.jwt]", "[[auth.jwt]]\nshared_users = true");
   const node = await startNode(defer, `${table}cookie = "jwt"\n${table}audience = "other"\n`);
   const socket = await connectClient(node, hs256(ANN));
   for (const claim of ["iat", "nbf"]) {

@@ -2,9 +2,8 @@
 import assert from "node:assert/strict";
 import { check, collect, once, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient, roomsOf, subscribe, tryLogin, userOf } from "../../clients/lib/clients.mjs";
-import { serveJson } from "../../clients/lib/json-server.mjs";
 import { docExample } from "../../clients/lib/manual.mjs";
-import { Node, startCluster, startNode } from "../../clients/lib/node.mjs";
+import { startCluster, startNode } from "../../clients/lib/node.mjs";
 import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 
 const CONFIG = JWT_CONFIG + docExample("auth.md", "auth-permissions");
@@ -60,8 +59,8 @@ check("a session's claims reach every node, survive a restart, and can be replac
 });
 
 check("check says who can join, and a rejection names its cause", async (defer) => {
-  const node = await startNode(defer, `${CONFIG}[channels.chat]\nrooms = ["chat:{id}", "seen:{user}:{id}"]`);
-  assert.match((await node.run(["check"])).stdout, /every user may join chat:\{id\}, unless.*\n.*only its own user/);
+  const node = await startNode(defer, `${CONFIG}[channels.chat]\nrooms = ["chat:{id}", "seen:{user}:{id}"]\nopen = true`);
+  assert.match((await node.run(["check"])).stdout, /every user may join chat:\{id\}\n.*only its own user/);
   const ann = await connectClient(node, hs256({ sub: "ann", projects: ["a"] }));
   for (const [event, argument, cause] of [
     ["subscribe:org", { org: "a" }, /"org_id" is missing/],
@@ -95,29 +94,26 @@ check("no value from a client or a claim names another user's room", async (defe
   const channels = `
     [channels.inbox]
     rooms = ["inbox:{user}-{folder}"]
+    open = true
     [channels.team]
     rooms = ["team:{user}:{team}"]
     params.team.claim = "teams"`;
   const node = await startNode(defer, JWT_CONFIG + channels);
   const ann = await connectClient(node, hs256({ sub: "ann", teams: ["x:y", "z"] }));
-  assert.equal(await subscribe(ann, "inbox", { folder: "marie-private" }), "forbidden");
+  assert.equal(await subscribe(ann, "inbox", { folder: "marie-private" }), "invalid_params");
   assert.deepEqual(await subscribe(ann, "team"), ["z"]);
   assert.deepEqual(await subscribe(await connectClient(node, hs256({ sub: "ann-marie" })), "inbox", { folder: "private" }), ["private"]);
 
-  const strict = await startNode(defer, `auth.user_id_chars = "a-z0-9"\n${JWT_CONFIG}${channels}`);
+  const withHyphens = channels.replace("open = true", 'open = true\nparams.folder.chars = "a-z-"');
+  const strict = await startNode(defer, `auth.user_id_chars = "a-z0-9"\n${JWT_CONFIG}${withHyphens}`);
   assert.deepEqual(await subscribe(await connectClient(strict, hs256({ sub: "ann" })), "inbox", { folder: "to-do" }), ["to-do"]);
   assert.equal(await tryLogin(strict, hs256({ sub: "ann-marie" })), "!invalid_user");
-
-  const ambiguous = '[channels.a]\nrooms = ["in:{user}"]\n[channels.b]\nrooms = ["in:{user}-{folder}"]';
-  const { code, stdout, stderr } = await new Node(defer, ambiguous).run(["check"]);
-  assert.match(stdout + stderr, /user_id_chars/);
-  assert.equal(code, 0);
 });
 
 check("a user whose own room a channel gives to another cannot connect", async (defer) => {
-  const node = await startNode(defer, `${JWT_CONFIG}[channels.topic]\nrooms = ["user:{user}:{topic}"]`);
+  const node = await startNode(defer, `${JWT_CONFIG}[channels.feed]\nrooms = ["user:{user}:feed"]`);
   assert.equal(await tryLogin(node, hs256({ sub: "ann" })), "ann");
-  assert.equal(await tryLogin(node, hs256({ sub: "ann:marie" })), "!invalid_user");
+  assert.equal(await tryLogin(node, hs256({ sub: "ann:feed" })), "!invalid_user");
 });
 
 check("the rule for user ids does not apply to generated ones", async (defer) => {
@@ -130,8 +126,8 @@ check("only the channel that lists a client event can permit it", async (defer) 
   const channels = `[channels]
     view = { rooms = ["doc:{id}"], params.id.claim = "views" }
     edit = { rooms = ["doc:{id}"], params.id.claim = "edits", client_events = ["change"] }
-    read = { rooms = ["note:{id}"] }
-    write = { rooms = ["note:{id}"], params.id.chars = "0-9", client_events = ["change"] }`;
+    read = { rooms = ["note:{id}"], open = true }
+    write = { rooms = ["note:{id}"], open = true, params.id.chars = "0-9", client_events = ["change"] }`;
   const node = await startNode(defer, JWT_CONFIG + channels);
   const ann = await connectClient(node, hs256({ sub: "ann", views: ["a", "b"], edits: ["b"] }));
   await subscribe(ann, "view");
@@ -188,27 +184,18 @@ check("client events are limited in name, room, size and rate, and are not store
   assert.deepEqual(events.map(({ event }) => event), ["note"]);
 });
 
-for (const [mistake, settings, remedy, correction] of [
-  ["presence that another channel shares", "presence = true", /the same presence settings/, "presence = false"],
-  ["a hook in another namespace", 'namespace = "/app"', /add a hook with namespace = \W+app/, 'namespace = "/"'],
-]) {
-  check(`doctor, check and the log warn of ${mistake}`, async (defer) => {
-    const url = await serveJson(defer, () => [200, { results: [] }]);
-    const start = (editorSettings) => startNode(defer, `
-      auth.mode = "session"
-      namespaces = [{ name = "/" }, { name = "/app" }]
-      hooks = [{ url = "${url}", events = ["subscribe:*"], secret = "secret-of-the-permissions-test" }]
-      channels.viewers = { rooms = ["show:{id}"] }
-      channels.editors = { rooms = ["show:{id}"], ${editorSettings} }`);
-    const findingsOf = async (node) => (await node.run(["doctor"])).stdout.match(/^warn\w* +access .*/gim) ?? [];
-    const node = await start(settings);
-    assert.match((await findingsOf(node)).join(), remedy);
-    const { code, stdout, stderr } = await node.run(["check"]);
-    assert.equal(code, 0);
-    assert.match(stdout + stderr, remedy);
-    await until("the warning is logged", () => remedy.test(node.log));
-    assert.deepEqual(await findingsOf(await start(correction)), []);
-  });
-}
+check("doctor, check and the log warn of a room that needs two permissions", async (defer) => {
+  const start = (room) => startNode(defer, `${JWT_CONFIG}[channels]
+    public = { rooms = ["${room}"], open = true }
+    notes = { rooms = ["doc:{id}:notes"], open = true, require.role = "staff" }`);
+  const findingsOf = async (node) => (await node.run(["doctor"])).stdout.match(/^warn\w* +access .*/gim) ?? [];
+  const [node, warning] = [await start("doc:public:{id}"), /nobody can subscribe to/];
+  assert.match((await findingsOf(node)).join(), warning);
+  const { code, stdout, stderr } = await node.run(["check"]);
+  assert.equal(code, 0);
+  assert.match(stdout + stderr, warning);
+  await until("the warning is logged", () => warning.test(node.log));
+  assert.deepEqual(await findingsOf(await start("public:{id}")), []);
+});
 
 await runChecks();

@@ -161,6 +161,8 @@ fn check_member_features(name: &str, channel: &Channel, problems: &mut ProblemCo
     for (variable, rule) in &channel.params {
         let others = ParamRule {
             claim: None,
+            chars: None,
+            separators: String::new(),
             ..rule.clone()
         };
         if let Some(claim) = rule
@@ -168,7 +170,7 @@ fn check_member_features(name: &str, channel: &Channel, problems: &mut ProblemCo
             .as_ref()
             .filter(|_| others != ParamRule::default())
         {
-            let message = "a variable whose values come from a claim takes no other rule";
+            let message = "a variable whose values come from a claim takes neither max nor case";
             reject(
                 &format!("params.{variable}.claim"),
                 quote_as_toml(claim),

@@ -234,8 +234,10 @@ fn configured_channels_replace_default_channels() {
         r#"
         [channels.news]
         rooms = ["news", "news:{topic}", "desk:{user}:{topic}"]
+        open = true
         [channels.prices]
         rooms = ["price:{item}"]
+        open = true
         class = "conflated"
         params.item = { max = 8, case = "upper" }
         "#,
@@ -251,7 +253,11 @@ fn configured_channels_replace_default_channels() {
         (news.class, news.interval),
         (DeliveryClass::Live, Duration::ZERO)
     );
-    assert_eq!(news.params["topic"], crate::ParamRule::default());
+    let topic = crate::ParamRule {
+        separators: ":".into(),
+        ..Default::default()
+    };
+    assert_eq!(news.params["topic"], topic);
     let prices = &config.channels["prices"];
     assert_eq!(prices.interval, Duration::from_millis(250));
     assert_eq!(
@@ -280,7 +286,8 @@ fn environment_overrides_single_channel_keys() {
     assert_eq!(watchlist.params["symbol"].max_len, 5);
     assert!(watchlist.params["symbol"].converts_to_uppercase);
 
-    let file = "[channels.Order-Book]\nrooms = [\"book:{Item}\"]\nclass = \"conflated\"";
+    let file =
+        "[channels.Order-Book]\nrooms = [\"book:{Item}\"]\nopen = true\nclass = \"conflated\"";
     let env = [
         ("TIDINGS_CHANNELS__ORDER_BOOK__INTERVAL", "2s"),
         ("TIDINGS_CHANNELS__ORDER_BOOK__PARAMS__ITEM__MAX", "3"),
@@ -418,7 +425,7 @@ fn reports_invalid_channels() {
             "[channels.news]\nroom = \"news\"\nrooms = [\"news\"]",
             "channels.news.room: unknown; did you mean rooms? valid keys: rooms, class, interval, \
              per_event, window, max_entries, max_bytes, presence, presence_interval, presence_claims, \
-             require, guests, history, client_events, namespace, params, snapshot, stored",
+             require, guests, open, history, client_events, namespace, params, snapshot, stored",
         ),
         (
             "[channels.news]\nrooms = [\"news\"]\npresence_interval = \"1s\"",
@@ -449,7 +456,7 @@ fn reports_invalid_channels() {
             "channels.news.namespace = \"/news\": is not listed in [[namespaces]]: /",
         ),
         (
-            "[channels.news]\nrooms = [\"news:{topic}\"]\nparams.topik.max = 5",
+            "[channels.news]\nrooms = [\"news:{topic}\"]\nopen = true\nparams.topik.max = 5",
             "channels.news.params.topik: no such variable in the channel's rooms: topic",
         ),
         (
@@ -458,23 +465,23 @@ fn reports_invalid_channels() {
              clients",
         ),
         (
-            "[channels.news]\nrooms = [\"news:{topic}\"]\nparams.topic.chars = \"z-a\"",
+            "[channels.news]\nrooms = [\"news:{topic}\"]\nopen = true\nparams.topic.chars = \"z-a\"",
             "channels.news.params.topic.chars = \"z-a\": must be ranges and single characters, \
              such as \"A-Z0-9._-\", or \"any text\" (\"z-a\" has the reversed range z-a)",
         ),
         (
-            "[channels.a]\nrooms = [\"x:{i}\"]\n[channels.b]\nrooms = [\"x:{j}\"]\n\
+            "[channels.a]\nrooms = [\"x:{i}\"]\nopen = true\n[channels.b]\nrooms = [\"x:{j}\"]\nopen = true\n\
              class = \"conflated\"",
             "channels.b.rooms = \"x:{j}\": overlaps a room of channels.a (\"x:{i}\", live), but a \
              room can have only one class; this channel is conflated every 250ms",
         ),
         (
-            "[channels.a]\nrooms = [\"{any}\"]",
+            "[channels.a]\nrooms = [\"{any}\"]\nopen = true",
             "channels.a.rooms = \"{any}\": overlaps \"user:{user}\", so any client could join \
              another user's private room",
         ),
         (
-            "[channels.a]\nrooms = [\"p:{user}\"]\n[channels.b]\nrooms = [\"p:{id}\"]",
+            "[channels.a]\nrooms = [\"p:{user}\"]\n[channels.b]\nrooms = [\"p:{id}\"]\nopen = true",
             "channels.b.rooms = \"p:{id}\": overlaps \"p:{user}\", so any client could join \
              another user's private room",
         ),

@@ -19,7 +19,7 @@ fn issuers_come_from_a_table_an_array_or_the_environment() {
     assert_eq!(one.auth.jwt[0].audience, ["shop"]);
     assert!(!one.is_auth_left_to_linked_server());
 
-    let two = format!("[[auth.jwt]]\n{SECRET}\n[[auth.jwt]]\n{SECRET}");
+    let two = format!("[[auth.jwt]]\n{SECRET}\n[[auth.jwt]]\n{SECRET}\nuser_prefix = 'b-'");
     let two = load(&two, &[("TIDINGS_AUTH__JWT__USER_CLAIM", "id")]).unwrap();
     let claims: Vec<_> = two.auth.jwt.iter().map(|it| &it.user_claim).collect();
     assert_eq!(claims, ["id", "sub"]);
@@ -81,7 +81,7 @@ fn unsafe_or_contradictory_settings_are_rejected() {
         (format!("{channel}\nrequire.role = []"), "a table of claims"),
         (
             format!("{by_claim}\nparams.id.max = 3"),
-            "takes no other rule",
+            "takes neither max nor case",
         ),
         (
             format!("{by_claim}\nguests = true"),
@@ -124,10 +124,6 @@ fn risky_settings_load_with_a_warning() {
         (
             "[auth.jwt]\nissuer = \"http://id.example\"\naudience = \"a\"",
             "without TLS",
-        ),
-        (
-            "[channels.a]\nrooms = [\"in:{user}\"]\n[channels.b]\nrooms = [\"in:{user}-{folder}\"]",
-            "nobody can subscribe to \"in:{user}-{folder}\"",
         ),
     ] {
         let warnings = load(text, &[]).unwrap().warnings().join("\n");

@@ -141,9 +141,11 @@ mod tests {
 
     use crate::{Config, ReloadPlan};
 
-    const STAFF: &str = "channels.a = { rooms = ['a:{id}'], require.role = 'staff' }\n";
-    const OPEN: &str = "channels.a = { rooms = ['a:{id}'] }\n";
-    const NESTED: &str = "channels.b = { rooms = ['a:{id}:b'], require.role = 'staff' }\n";
+    const STAFF: &str =
+        "channels.a = { rooms = ['a:{id}'], open = true, require.role = 'staff' }\n";
+    const OPEN: &str = "channels.a = { rooms = ['a:{id}'], open = true }\n";
+    const NESTED: &str =
+        "channels.b = { rooms = ['a:{id}:b'], open = true, require.role = 'staff' }\n";
     const OTHER: &str = "channels.c = { rooms = ['c'] }\n";
     const NO_LOGIN: &str = "auth.mode = 'none'\n";
 

@@ -35,19 +35,23 @@ pub(crate) const EVENT_PATTERN_LIST_TYPE: ValueType<Vec<String>> = list_value_ty
 );
 
 /// Prefixes of the events that the node itself sends or handles.
-const NODE_EVENT_PREFIXES: [&str; 5] = [
+const NODE_EVENT_PREFIXES: [&str; 6] = [
     "subscribe:",
     "unsubscribe:",
     "subscribed:",
     "presence:",
     "auth:",
+    "tidings:",
 ];
+
+/// The other events that the node itself sends or handles.
+const NODE_EVENT_NAMES: [&str; 3] = ["error", "rooms:lost", "rooms:leave"];
 
 pub(crate) const CLIENT_EVENT_LIST_TYPE: ValueType<Vec<String>> = list_value_type!(
     "a list of event names such as [\"typing\", \"cursor\"], without wildcards",
     |text| {
-        let is_reserved =
-            text == "error" || NODE_EVENT_PREFIXES.iter().any(|it| text.starts_with(it));
+        let is_reserved = NODE_EVENT_NAMES.contains(&text)
+            || NODE_EVENT_PREFIXES.iter().any(|it| text.starts_with(it));
         (EVENT_NAME_TYPE.parse_raw)(RawSetting::EnvString(text))
             .ok()
             .filter(|_| !is_reserved && !text.contains('*'))
@@ -74,6 +78,13 @@ pub(crate) const CHARACTER_SET_TYPE: ValueType<CharSet> = ValueType::new_text(
         CharSet::parse(text).map_err(|error| InvalidValue(Some(format!("{text:?} {error}"))))
     },
 );
+
+pub(crate) const CHARACTER_SET_OVERRIDE_TYPE: ValueType<Option<CharSet>> = ValueType {
+    category: CHARACTER_SET_TYPE.category,
+    allowed_values: CHARACTER_SET_TYPE.allowed_values,
+    parse_raw: |raw| (CHARACTER_SET_TYPE.parse_raw)(raw).map(Some),
+    to_toml: super::optional_to_toml,
+};
 
 /// Case conversion of a parameter; `true` means upper-case.
 pub(crate) const CASE_CONVERSION_TYPE: ValueType<bool> = ValueType {

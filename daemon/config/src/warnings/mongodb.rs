@@ -1,9 +1,6 @@
 //! Warnings about snapshots and change streams.
 
-use crate::{
-    ChangeStreamSettings, Config, FilterCondition, RoomTemplate, USER_TEMPLATE_VARIABLE,
-    defaults::built_in_snapshot_query,
-};
+use crate::{ChangeStreamSettings, Config, defaults::built_in_snapshot_query};
 
 const WHOLE_DOCUMENTS: &str =
     "sends whole documents to clients, even fields that Mongoose hides with `select: false`";
@@ -33,30 +30,6 @@ pub(super) fn whole_document_warnings(config: &Config) -> impl Iterator<Item = S
         let name = &stream.name;
         format!("the stream {name} {WHOLE_DOCUMENTS}: list those to send in its `fields`")
     }))
-}
-
-/// Returns a warning for each snapshot that ignores the user or claim of its channel's rooms.
-pub(super) fn unfiltered_snapshot_warnings(config: &Config) -> impl Iterator<Item = String> {
-    config.channels.iter().filter_map(|(name, channel)| {
-        let filter = &channel.snapshot.as_ref()?.filter;
-        let mut used = filter.iter().flat_map(FilterCondition::variables);
-        let is_private = |variable: &&str| {
-            *variable == USER_TEMPLATE_VARIABLE
-                || channel
-                    .params
-                    .get(*variable)
-                    .is_some_and(|it| it.claim.is_some())
-        };
-        if used.any(|it| is_private(&it)) {
-            return None;
-        }
-        let mut variables = channel.rooms.iter().flat_map(RoomTemplate::variables);
-        let variable = variables.find(is_private)?;
-        Some(format!(
-            "channels.{name}.snapshot can send other users' documents: the rooms depend on \
-             {{{variable}}}, so add \"FIELD={{{variable}}}\" to its `filter`"
-        ))
-    })
 }
 
 /// Returns a warning for each pair of streams that can emit to the same room.
@@ -122,25 +95,6 @@ mod tests {
             let text = format!("snapshots = false\n{table}");
             assert!(load(&text, &[]).warnings()[0].contains(WHOLE_DOCUMENTS));
             assert_eq!(load(&(text + "fields = ['a']"), &[]).warnings(), [""; 0]);
-        }
-    }
-
-    #[test]
-    fn warns_about_snapshots_of_private_rooms_without_their_filter() {
-        let by_claim = "rooms = ['r:{org}:{id}']\nparams.org = { claim = 'orgs' }";
-        for (channel, filter, expected) in [
-            ("rooms = ['r:{user}']", "", true),
-            ("rooms = ['r:{user}']", "'state=open'", true),
-            ("rooms = ['r:{user}']", "'owner={user}'", false),
-            (by_claim, "'_id={id}'", true),
-            (by_claim, "'_id={id}', 'org={org}'", false),
-            (by_claim, "'owner={user}'", false),
-            ("rooms = ['r:{id}']", "", false),
-        ] {
-            let snapshot = format!("snapshot = {{ collection = 'c', filter = [{filter}] }}");
-            let text = format!("snapshots = false\n[channels.c]\n{channel}\n{snapshot}");
-            let warnings = load(&text, &[]).warnings().join("\n");
-            assert_eq!(warnings.contains("other users'"), expected, "{text}");
         }
     }
 
