@@ -370,6 +370,7 @@ where
         webhooks: application.webhooks.clone(),
         change_stream_metrics: crate::streams::create_stream_metrics(&config.mongodb.streams),
         public_addr: OnceLock::new(),
+        settings_needing_restart: Default::default(),
         cluster_health: Default::default(),
     });
     let access_policy = Reloadable::new(access_policy(config, node.shards.len()));

@@ -10,6 +10,7 @@ use std::{
     sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
+use parking_lot::Mutex;
 use tidings_common::tls::CertificateHolder;
 use tidings_dataplane::{
     hub::{Hub, LocalNode},
@@ -42,6 +43,8 @@ pub struct Node {
     pub(crate) public_addr: OnceLock<SocketAddr>,
     /// Metrics of each configured MongoDB change stream.
     pub(crate) change_stream_metrics: Vec<Arc<StreamMetrics>>,
+    /// Changed settings that the last reload could not apply.
+    pub(crate) settings_needing_restart: Mutex<Vec<String>>,
     /// Latest sample of the cluster's health, so that health checks need not wait.
     pub(crate) cluster_health: ClusterHealth,
 }

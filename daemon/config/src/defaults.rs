@@ -46,6 +46,7 @@ impl Default for Config {
             channels: built_in_channels(),
             has_built_in_channels: true,
             load_warnings: Vec::new(),
+            file_digests: Default::default(),
         }
     }
 }

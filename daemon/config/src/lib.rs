@@ -14,6 +14,7 @@
 //! | `check` | conflicts between settings |
 //! | `warnings` | valid but risky settings |
 //! | `reload` | PURE: which changes apply at runtime and which need a restart |
+//! | `file_digests` | the contents of key and certificate files, for a reload to compare |
 //! | `problem` | errors and their messages |
 //! | `annotate` | the commented defaults that `tidings config` prints |
 //! | `summary` | the summary that `tidings check` prints |
@@ -42,6 +43,7 @@ mod check;
 mod claim_rules;
 mod client_ip;
 mod defaults;
+mod file_digests;
 mod hooks;
 mod key_source;
 mod keys;
@@ -67,6 +69,7 @@ pub use channels::Channel;
 pub use claim_rules::RequiredClaims;
 pub use client_ip::ClientIpHeader;
 pub use defaults::is_built_in_collection;
+pub use file_digests::FileDigests;
 pub use hooks::{Hook, HookEvent};
 pub use key_source::ClusterKeySource;
 pub use keys::{
@@ -141,6 +144,8 @@ pub struct Config {
     pub has_built_in_channels: bool,
     /// Warnings collected during loading about values that may be mistakes.
     pub load_warnings: Vec<String>,
+    /// The contents of the key and certificate files at the time of loading.
+    pub file_digests: FileDigests,
 }
 
 impl AcmeSettings {

@@ -271,6 +271,7 @@ impl ConfigLoader {
         }
         self.config.load_warnings = self.problems.take_warnings();
         self.problems.into_result()?;
+        self.config.file_digests = super::FileDigests::read(&self.config);
         Ok(self.config)
     }
 }

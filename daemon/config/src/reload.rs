@@ -34,6 +34,9 @@ impl ReloadPlan {
         // TLS cannot be turned on or off at runtime; only the certificate can change.
         if running.tls.is_some() && requested.tls.is_some() {
             config.tls.clone_from(&requested.tls);
+            config
+                .file_digests
+                .copy_certificate_from(&requested.file_digests);
         }
         for name in dependencies::applicable_channel_changes(running, requested) {
             let Some(mut new) = requested.channels.get(&name).cloned() else {
@@ -129,6 +132,11 @@ fn changed_settings(one: &Config, other: &Config) -> Vec<String> {
     }
     if one.hooks != other.hooks {
         names.push("hooks".to_owned());
+    }
+    for setting in one.file_digests.replaced_files(&other.file_digests) {
+        if !names.iter().any(|it| it == setting) {
+            names.push(setting.to_owned());
+        }
     }
     let named = |config: &Config| {
         config

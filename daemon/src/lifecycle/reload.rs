@@ -244,6 +244,10 @@ impl ConfigReloader {
             tracing::warn!("{warning}");
         }
         self.running_config = config;
+        self.node
+            .settings_needing_restart
+            .lock()
+            .clone_from(&settings_needing_restart);
         ReloadReport {
             applied_settings,
             settings_needing_restart,

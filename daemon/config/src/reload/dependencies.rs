@@ -121,7 +121,10 @@ fn does_admission_differ(running: &Config, requested: &Config, namespace: &str) 
             )
         },
     );
-    old != new || do_hooks_differ(running, requested, namespace, HookEvent::Connect)
+    let mut replaced = running.file_digests.replaced_files(&requested.file_digests);
+    old != new
+        || replaced.any(|setting| setting.starts_with("auth."))
+        || do_hooks_differ(running, requested, namespace, HookEvent::Connect)
 }
 
 fn do_hooks_differ(
