@@ -221,10 +221,11 @@ impl Hooks {
     pub(crate) fn request_snapshot(
         &self,
         hook: &Arc<Hook>,
-        socket: &SocketView<'_>,
+        context: &mut SocketContext<'_>,
         request: HookRequest,
     ) -> impl Future<Output = HookResult> + Send + use<> {
-        let payload = hook.build_payload(socket, request);
+        let payload = hook.build_payload(&context.socket, request);
+        let socket_effect_sender_rx = Some(hook::request_effect_sender(context));
         let (hook, permits) = (hook.clone(), self.snapshot_request_permits.clone());
         async move {
             let _permit = permits.try_acquire().map_err(|_| HookError::QueueFull)?;
@@ -233,7 +234,8 @@ impl Hooks {
                 let _ = reply.send(response);
                 Vec::new()
             };
-            let event = QueuedEvent::new(payload, Box::new(reply));
+            let mut event = QueuedEvent::new(payload, Box::new(reply));
+            event.socket_effect_sender_rx = socket_effect_sender_rx;
             hook.push_to_queue(event, false)
                 .map_err(|QueueFull| HookError::QueueFull)?;
             response.await.unwrap_or(Err(HookError::Timeout))

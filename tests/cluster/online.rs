@@ -1,12 +1,12 @@
 //! Tests of the disconnect hook for clients that use several nodes.
 
-use serde_json::Value;
+use serde_json::json;
 use tidings_tests::cluster::ALERTS_CHANNEL_CONFIG;
 use tidings_tests::{ClusterBuilder, MockWebhookServer};
 
 #[tokio::test]
 async fn disconnect_hook_reports_connections_on_other_nodes() {
-    let server = MockWebhookServer::start(|_| Value::Null).await;
+    let server = MockWebhookServer::start(|_| json!({})).await;
     let tables = server.config_toml(&["connect", "disconnect"]);
     let cluster = ClusterBuilder::with_nodes(["a", "b"])
         .with_toml_tables(&tables)
@@ -33,7 +33,7 @@ async fn disconnect_hook_reports_connections_on_other_nodes() {
 
 #[tokio::test]
 async fn scale_in_reports_only_the_clients_that_do_not_recover() {
-    let server = MockWebhookServer::start(|_| Value::Null).await;
+    let server = MockWebhookServer::start(|_| json!({})).await;
     let mut cluster = ClusterBuilder::with_nodes(["a", "b", "c"])
         .with_toml_tables(&server.config_toml(&["connect", "disconnect"]))
         .with_toml_tables(ALERTS_CHANNEL_CONFIG)

@@ -26,7 +26,7 @@ async fn make_address_unresponsive(address: SocketAddr) -> impl Sized {
 
 #[tokio::test]
 async fn hook_is_reached_when_first_address_is_unresponsive() {
-    let application = MockWebhookServer::start(|_| json!(null)).await;
+    let application = MockWebhookServer::start(|_| json!({})).await;
     let port = port::find_free_port();
     let _dead = make_address_unresponsive(([127, 0, 0, 2], port).into()).await;
     let alive = TcpListener::bind(format!("127.0.0.3:{port}")).await;

@@ -287,6 +287,16 @@ async fn hook_server_examples_respond_and_verify_signatures() {
             "{name}"
         );
         assert_eq!(alice.expect_event("order:placed").await.args[0], order);
+        if name == "hook-php" {
+            // PHP reads this number as infinity, which it cannot encode.
+            alice
+                .send_raw_packet(r#"42["order:place",1e999]"#.into())
+                .await;
+            assert_eq!(
+                alice.expect_event("error").await.args[0]["code"],
+                "unavailable"
+            );
+        }
         let response = alice
             .emit_and_await_reply("subscribe:trades", Value::Null)
             .await;

@@ -133,7 +133,7 @@ async fn hook_authorizes_subscriptions_and_supplies_snapshots() {
                 (Some("snapshot:news"), _) => {
                     json!({"snapshot": {"of": event["rooms"], "n": 1.50}})
                 }
-                _ => Value::Null,
+                _ => json!({}),
             },
         );
     let server = server.await;
@@ -345,7 +345,7 @@ async fn recovered_client_joins_rooms_before_hook_emits() {
 #[tokio::test]
 async fn logout_during_connect_hook_closes_connection() {
     const HOOK_DELAY: Duration = Duration::from_secs(1);
-    let server = MockWebhookServer::start(|_| Value::Null).await;
+    let server = MockWebhookServer::start(|_| json!({})).await;
     server.set_response_delay(HOOK_DELAY);
     let node = start_node_with_hook(&server, &["connect"]).await;
     eventually("a logout precedes the hook's response", async || {
@@ -371,7 +371,7 @@ async fn logout_during_connect_hook_closes_connection() {
 
 #[tokio::test]
 async fn unsubscribe_cancels_pending_subscription() {
-    let server = MockWebhookServer::start(|_| Value::Null).await;
+    let server = MockWebhookServer::start(|_| json!({})).await;
     server.set_response_delay(Duration::from_millis(300));
     let node = start_node_with_hook(&server, &["subscribe:news"]).await;
     let mut ann = node.connect_with_new_session("ann").await;
@@ -424,7 +424,7 @@ async fn malformed_result_does_not_fail_other_events() {
 
 #[tokio::test]
 async fn disconnect_is_reported_after_crash_unless_client_recovers() {
-    let server = MockWebhookServer::start(|_| Value::Null).await;
+    let server = MockWebhookServer::start(|_| json!({})).await;
     let mut node = start_node_with_hook(&server, &["connect", "disconnect"]).await;
     let session = node.create_session("ann").await;
     let ann = node.connect_client(&session).await;
@@ -521,7 +521,7 @@ async fn secret_in_hook_url_is_redacted() {
 
 #[tokio::test]
 async fn connect_storm_succeeds_with_slow_hook() {
-    let server = MockWebhookServer::start(|_| Value::Null).await;
+    let server = MockWebhookServer::start(|_| json!({})).await;
     // The server handles events sequentially, so a full batch would exceed the request timeout.
     server.set_per_event_delay(Duration::from_millis(40));
     let tables = server.config_toml(&["connect"]);
@@ -540,7 +540,7 @@ async fn connect_storm_succeeds_with_slow_hook() {
 
 #[tokio::test]
 async fn hook_failures_do_not_count_against_connection_limit() {
-    let server = MockWebhookServer::start(|_| Value::Null).await;
+    let server = MockWebhookServer::start(|_| json!({})).await;
     let tables = server.config_toml(&["connect"]);
     let node = NodeBuilder::new().with_setting("limits.connections_per_minute_per_ip", 3);
     let node = node.toml_tables(&tables).start().await;
@@ -584,7 +584,7 @@ async fn intermittent_failure_is_logged_once() {
 #[tokio::test]
 async fn hook_failure_during_upgrade_closes_websocket() {
     const SOCKET_IO_PATH: &str = "/socket.io/";
-    let server = MockWebhookServer::start(|_| Value::Null).await;
+    let server = MockWebhookServer::start(|_| json!({})).await;
     server.set_response_delay(Duration::from_secs(1));
     server.fail_next_requests(500, 1);
     let node = start_node_with_hook(&server, &["connect"]).await;
@@ -612,7 +612,7 @@ async fn hook_failure_during_upgrade_closes_websocket() {
 
 #[tokio::test]
 async fn integer_ids_are_accepted_and_invalid_requests_skip_hook() {
-    let server = MockWebhookServer::start(|_| Value::Null).await;
+    let server = MockWebhookServer::start(|_| json!({})).await;
     let tables =
         server.config_toml(&["subscribe:project"]) + "[channels.project]\nrooms = ['project:{id}']";
     let node = NodeBuilder::new().toml_tables(&tables).start().await;

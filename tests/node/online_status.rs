@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use serde_json::{Value, json};
+use serde_json::json;
 use tidings_tests::{MockWebhookServer, NodeBuilder, RunningNode, eventually};
 use tokio::time::sleep;
 
@@ -29,7 +29,7 @@ fn compute_online_users(server: &MockWebhookServer, uses_others_field: bool) -> 
 
 #[tokio::test]
 async fn user_stays_online_across_page_reload() {
-    let server = MockWebhookServer::start(|_| Value::Null).await;
+    let server = MockWebhookServer::start(|_| json!({})).await;
     let node = start_node_with_connection_hooks(&server).await;
     let session = node.create_session("ann").await;
     for disconnects_cleanly in [true, false] {
@@ -61,7 +61,7 @@ async fn user_stays_online_across_page_reload() {
 
 #[tokio::test]
 async fn user_stays_online_until_last_page_closes() {
-    let server = MockWebhookServer::start(|_| Value::Null).await;
+    let server = MockWebhookServer::start(|_| json!({})).await;
     let node = start_node_with_connection_hooks(&server).await;
     let session = node.create_session("ann").await;
     let (one, two) = (
@@ -82,7 +82,7 @@ async fn user_stays_online_until_last_page_closes() {
 async fn rejected_client_triggers_no_disconnect_hook() {
     let server = MockWebhookServer::start(|event| match event["user"].as_str() {
         Some("eve") => json!({"refuse": {"message": "no"}}),
-        _ => Value::Null,
+        _ => json!({}),
     });
     let mut server = server.await;
     let node = start_node_with_connection_hooks(&server).await;

@@ -113,7 +113,8 @@ async fn empty_room_name_does_not_select_broadcast_room() {
         .start()
         .await;
     let mut ann = node.connect_with_new_session("ann").await;
-    assert_eq!(ann.emit_and_await_reply("go", json!(null)).await, 1);
+    let reply = ann.emit_and_await_reply("go", json!(null)).await;
+    assert_eq!(reply["error"]["code"], "unavailable", "the join must fail");
     let (status, response) = node
         .api_request("POST", "/api/v1/rooms/all/join", json!({"rooms": [""]}))
         .await;

@@ -157,6 +157,11 @@ causes! {
         "auth.jwt.leeway";
     /// The application could not be asked about a client.
     ApplicationUnavailable: "cannot ask the application about a client's login", "auth.forward";
+    /// A hook has neither approved nor refused a client.
+    MissingHookResult:
+        "told a client to retry: a hook's response has no result with the event's id, which \
+         connect, subscribe: and snapshot: need",
+        "[[hooks]]";
     /// A user's id is outside the configured rule.
     InvalidUserId: "rejected a client: its user id is not allowed", "auth.user_id_chars, auth.user_id_max";
     /// The application's response has an expiry that cannot be read.
@@ -254,6 +259,7 @@ impl Cause {
                 | Self::PartialSubscription
                 | Self::ConflictingClientIp
                 | Self::InvalidLoginExpiry
+                | Self::MissingHookResult
         )
     }
 

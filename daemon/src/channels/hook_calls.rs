@@ -4,7 +4,7 @@ use serde_json::{json, value::RawValue};
 use tidings_config::HookEvent;
 use tidings_dataplane::{
     event::inline_attachments,
-    handler::{BoxFuture, ClientEvent, Effect, SocketContext, SocketView},
+    handler::{BoxFuture, ClientEvent, Effect, SocketContext},
 };
 use tidings_protocol::socket::RESERVED_EVENT_NAMES;
 
@@ -60,18 +60,20 @@ impl ChannelHandler {
     /// when the future is polled.
     pub(super) fn request_hook_snapshot(
         &self,
-        socket: &SocketView<'_>,
+        context: &mut SocketContext<'_>,
         request: &SubscribeRequest,
     ) -> Option<BoxFuture<Result<SnapshotReplyField, EventError>>> {
         let event = HookEvent::Snapshot(&request.channel_name);
-        let hook = self.hooks.find_hook_for_event(socket.namespace, event)?;
+        let hook = self
+            .hooks
+            .find_hook_for_event(context.socket.namespace, event)?;
         let request = HookRequest {
             event_name: event.into(),
             args: vec![to_raw_json(&request.values())],
             rooms: [request.rooms(), request.skipped_rooms.clone()].concat(),
             expects_ack: true,
         };
-        let response = self.hooks.request_snapshot(hook, socket, request);
+        let response = self.hooks.request_snapshot(hook, context, request);
         Some(Box::pin(async move {
             let snapshot = check_hook_response(response.await)?.subscriber_snapshot;
             Ok(("snapshot", snapshot.unwrap_or(RawValue::NULL.to_owned())))
@@ -128,6 +130,12 @@ fn hook_unavailable_error(error: &HookError) -> EventError {
     let message = match error {
         HookError::Timeout => {
             "the application did not respond in time; the event may or may not have been processed"
+        }
+        HookError::MissingResult => {
+            "the application has neither allowed nor refused this; try again"
+        }
+        HookError::ActionFailed => {
+            "the application has processed the event, but its result may not have taken effect"
         }
         _ => "the application cannot be reached now; try again",
     };

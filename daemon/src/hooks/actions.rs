@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use tidings_config::HookEvent;
 use tidings_dataplane::{
-    event::{EmitRequest, Event},
+    event::{EmitRequest, Event, RoomName},
     handler::EffectSender,
     hub::tail,
     hub::{LocalNode, publish::PendingEmit},
@@ -23,16 +24,17 @@ use super::{
 pub(super) struct ActionRunner(pub(super) Arc<LocalNode>);
 
 impl ActionRunner {
-    /// Runs `actions` for the client that sent `payload`, and waits for their results.
+    /// Runs `actions` for the client that sent `payload`. Returns whether all have taken effect.
+    /// One that fails does not stop the others.
     pub(super) async fn run(
         &self,
         hook: &Hook,
         payload: &HookPayload,
         connection: Option<&EffectSender>,
         actions: Vec<HookAction>,
-    ) {
+    ) -> bool {
         let mut sender = OrderedSender::for_hook(self.0.clone());
-        let (mut emits, mut changes) = (Vec::new(), Vec::new());
+        let (mut emits, mut changes, mut outcomes) = (Vec::new(), Vec::new(), Vec::new());
         for (nth, action) in actions.into_iter().enumerate() {
             let action = match action {
                 HookAction::Emit(emit) => {
@@ -40,7 +42,11 @@ impl ActionRunner {
                     emits.push(submit_emit(&mut sender, &payload.namespace, *emit, id).await);
                     continue;
                 }
-                HookAction::JoinRooms(rooms) => SocketAction::Join(rooms),
+                HookAction::JoinRooms(rooms) => {
+                    let invalid = rooms.iter().find_map(|it| RoomName::validate(it).err());
+                    outcomes.extend(invalid.map(|error| Err(format!("join: {error}"))));
+                    SocketAction::Join(rooms)
+                }
                 HookAction::LeaveRooms(rooms) => SocketAction::Leave(rooms),
                 HookAction::Disconnect(close) => SocketAction::Disconnect { close },
             };
@@ -48,6 +54,10 @@ impl ActionRunner {
                 namespace: Some(payload.namespace.to_string()),
                 ..SocketSelector::for_socket(&payload.socket_id)
             };
+            // Like a backend's removal, one in a snapshot's result also ends the subscription.
+            let is_snapshot = matches!(payload.kind(), HookEvent::Snapshot(_));
+            let connection =
+                connection.filter(|_| !is_snapshot || matches!(action, SocketAction::Join(_)));
             changes.push(
                 sender
                     .apply_client_action(connection.cloned(), socket, action)
@@ -55,17 +65,25 @@ impl ActionRunner {
             );
         }
         for emit in emits {
-            let error = match emit {
+            let outcome = match emit {
                 Ok(submitted) => submitted
                     .wait_for_commit()
                     .await
-                    .err()
-                    .map(|it| it.to_string()),
-                Err(error) => Some(error),
+                    .map_err(|it| it.to_string()),
+                Err(error) => Err(error),
             };
-            hook.metrics.record_emit_action_result(hook.name(), error);
+            outcomes.push(outcome.map(drop).map_err(|error| format!("emit: {error}")));
         }
-        join_all(changes).await;
+        for is_confirmed in join_all(changes).await {
+            let unconfirmed = || "a join, leave or disconnect was not confirmed in time".to_owned();
+            outcomes.push(is_confirmed.then_some(()).ok_or_else(unconfirmed));
+        }
+        let has_succeeded = outcomes.iter().all(Result::is_ok);
+        for outcome in outcomes {
+            hook.metrics
+                .record_action_result(hook.name(), outcome.err());
+        }
+        has_succeeded
     }
 }
 

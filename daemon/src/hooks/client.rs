@@ -64,6 +64,13 @@ pub(crate) enum HookError {
     },
     #[error("invalid response (see docs/hooks.md): {0}")]
     InvalidResponse(ResponseParseError),
+    #[error(
+        "the response has no result with the event's id; to allow a client, return {{\"id\": ID}}"
+    )]
+    MissingResult,
+    /// The hook has responded, but the node could not do all that its result asks for.
+    #[error("an action of the result failed")]
+    ActionFailed,
 }
 
 /// Returns a hint at the likely misconfiguration behind an HTTP status.
@@ -107,7 +114,12 @@ impl HookError {
             Self::HttpErrorStatus { status, .. } => {
                 matches!(status.as_u16(), 429 | 502 | 503 | 504)
             }
-            Self::Timeout | Self::QueueFull | Self::Redirect(_) | Self::InvalidResponse(_) => false,
+            Self::Timeout
+            | Self::QueueFull
+            | Self::Redirect(_)
+            | Self::InvalidResponse(_)
+            | Self::MissingResult
+            | Self::ActionFailed => false,
         }
     }
 }

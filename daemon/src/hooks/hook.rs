@@ -357,19 +357,14 @@ impl Hook {
         queued: QueuedEvent,
         force: bool,
     ) -> Result<(), QueueFull> {
-        let (sender_tx, sender_rx) = oneshot::channel();
-        let socket_effect_sender_rx = Some(sender_rx);
+        let socket_effect_sender_rx = Some(request_effect_sender(context));
         self.push_to_queue(
             QueuedEvent {
                 socket_effect_sender_rx,
                 ..queued
             },
             force,
-        )?;
-        context.push_effect(Effect::ProvideEffectSender(Box::new(|sender_rx| {
-            drop(sender_tx.send(sender_rx))
-        })));
-        Ok(())
+        )
     }
 
     pub(super) fn push_to_queue(&self, queued: QueuedEvent, force: bool) -> Result<(), QueueFull> {
@@ -417,6 +412,17 @@ impl Hook {
     pub(super) fn batching(&self) -> MutexGuard<'_, AdaptiveBatching> {
         self.batching.lock()
     }
+}
+
+/// Asks the socket's shard for the handle through which a result's effects are applied.
+pub(super) fn request_effect_sender(
+    context: &mut SocketContext<'_>,
+) -> oneshot::Receiver<EffectSender> {
+    let (sender_tx, sender_rx) = oneshot::channel();
+    context.push_effect(Effect::ProvideEffectSender(Box::new(|sender| {
+        drop(sender_tx.send(sender))
+    })));
+    sender_rx
 }
 
 /// Returns the approximate size of an event in a request.

@@ -29,8 +29,8 @@ pub(crate) struct HookMetrics {
 struct OutageTrackers {
     /// HTTP requests to the hook.
     http_requests: OutageTracker,
-    /// Emits requested by the hook's responses.
-    emit_actions: OutageTracker,
+    /// Actions in the hook's responses.
+    actions: OutageTracker,
     /// Writes of connection records to the store.
     store_writes: OutageTracker,
 }
@@ -57,15 +57,11 @@ impl HookMetrics {
         }
     }
 
-    /// Records the result of an emit that a response requested.
-    pub(super) fn record_emit_action_result(&self, url: &str, error: Option<String>) {
-        let line = self
-            .outage_trackers
-            .lock()
-            .emit_actions
-            .record_attempt(error);
+    /// Records the result of an action that a response requested.
+    pub(super) fn record_action_result(&self, url: &str, error: Option<String>) {
+        let line = self.outage_trackers.lock().actions.record_attempt(error);
         if let Some(OutageLogEntry::Started(error)) = line {
-            tracing::warn!(url, %error, "failed to send an emit that a hook requested");
+            tracing::warn!(url, %error, "an action that a hook requested failed");
         }
     }
 
@@ -85,19 +81,19 @@ impl HookMetrics {
     /// Logs the failure counts of the last minute. `lost` is the number of disconnects that were
     /// dropped unreported.
     pub(super) fn log_failure_summary(&self, url: &str, lost: u64) {
-        let (requests, emits, writes) = {
+        let (requests, actions, writes) = {
             let mut outages = self.outage_trackers.lock();
             (
                 outages.http_requests.take_summary(),
-                outages.emit_actions.take_summary(),
+                outages.actions.take_summary(),
                 outages.store_writes.take_summary(),
             )
         };
         if let Some(OutageLogEntry::FailureSummary(failed, of, why)) = requests {
             tracing::warn!(url, failed, of, %why, "hook requests failed in the last minute");
         }
-        if let Some(OutageLogEntry::FailureSummary(failed, of, error)) = emits {
-            tracing::warn!(url, failed, of, %error, "emits that a hook requested failed in the last minute");
+        if let Some(OutageLogEntry::FailureSummary(failed, of, error)) = actions {
+            tracing::warn!(url, failed, of, %error, "actions that a hook requested failed in the last minute");
         }
         if let Some(OutageLogEntry::FailureSummary(failed, of, error)) = writes {
             tracing::warn!(url, failed, of, %error, "failed to persist connected clients; after a crash this hook may miss their \

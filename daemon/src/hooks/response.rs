@@ -132,7 +132,14 @@ pub(super) fn parse_responses(body: &[u8]) -> ParseResult<ResponsesById> {
         let add_prefix = |error: ResponseParseError| error.prepend_json_path(&path);
         let mut fields = UnconsumedFields::parse(result).map_err(add_prefix)?;
         let id = fields.take_required_string("id").map_err(add_prefix)?;
-        responses.insert(id, parse_response(fields).map_err(add_prefix));
+        // Otherwise an approval could override a refusal.
+        let response = match responses.contains_key(&id) {
+            true => {
+                Err(ResponseParseError::new("is that of an earlier result").prepend_json_path("id"))
+            }
+            false => parse_response(fields),
+        };
+        responses.insert(id, response.map_err(add_prefix));
     }
     Ok(responses)
 }

@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use sha2::Sha256;
 use tidings_config as config;
+use tidings_config::HookEvent;
 use tidings_dataplane::{
     event::BROADCAST_ROOM,
     handler::{SocketContext, SocketView},
@@ -40,6 +41,20 @@ pub(crate) struct HookPayload {
     /// The encoded [`SenderDetails`], if the hook asks for them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sender: Option<Box<RawValue>>,
+}
+
+impl HookPayload {
+    pub(super) fn kind(&self) -> HookEvent<'_> {
+        HookEvent::parse(&self.event)
+    }
+
+    /// Returns whether the event asks for a permission, which silence must not grant.
+    pub(super) fn needs_result(&self) -> bool {
+        match self.kind() {
+            HookEvent::Connect | HookEvent::Subscribe(_) | HookEvent::Snapshot(_) => true,
+            HookEvent::Disconnect | HookEvent::Client(_) => false,
+        }
+    }
 }
 
 /// The claims and rooms that a client had when the node received its event.
@@ -100,10 +115,10 @@ impl<'a> ConnectDetails<'a> {
 }
 
 /// Encodes the body of a request.
-pub(super) fn encode_request_body(events: Vec<&HookPayload>) -> Bytes {
+pub(super) fn encode_request_body(events: &[&HookPayload]) -> Bytes {
     #[derive(Serialize)]
     struct Request<'a> {
-        events: Vec<&'a HookPayload>,
+        events: &'a [&'a HookPayload],
     }
     let request = Request { events };
     // Serializing these types cannot fail.

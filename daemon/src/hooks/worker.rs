@@ -6,9 +6,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all, stream};
-use tidings_common::backoff::RequestPermit;
+use tidings_common::{
+    backoff::RequestPermit,
+    rejection_log::{Cause, log_rejection},
+    utf8::truncate_utf8,
+};
+use tidings_config::HookEvent;
 use tidings_dataplane::{hub::LocalNode, ingress::relay::ClusterRelay};
 use tidings_storage::Store;
 use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
@@ -20,7 +24,8 @@ use super::{
     client::{HookError, MAX_IN_FLIGHT_REQUESTS},
     disconnects,
     queue::QueueSize,
-    response, wire,
+    response,
+    wire::{self, HookPayload},
 };
 
 /// Handles to the node that the workers need.
@@ -38,6 +43,9 @@ const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval at which counts of repeated failures are logged.
 const FAILURE_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Maximum size of an event's name in the log. A client may have chosen it.
+const MAX_LOGGED_NAME_BYTES: usize = 128;
 
 /// The responses to a batch by event id, or the error of the whole request.
 type BatchResult = Result<response::ResponsesById, HookError>;
@@ -177,15 +185,16 @@ async fn send_batch(hook: &Hook, runner: &ActionRunner, mut events: Vec<QueuedEv
             _ => lanes.push(vec![event]),
         }
     }
-    let mut responses = call_hook(hook, permit, encode_batch(lanes.iter().flatten())).await;
+    let mut responses = call_hook(hook, permit, unexpired_payloads(lanes.iter().flatten())).await;
     let should_split = matches!(&responses, Err(error) if error.may_be_caused_by_payload());
     if should_split && lanes.len() > 1 {
         // One client's event may have caused the failure. Retry each lane separately to isolate it.
-        let split: Vec<_> = lanes.iter().map(encode_batch).collect();
-        let split = split.into_iter().map(|body| async move {
+        let split: Vec<_> = lanes.iter().map(unexpired_payloads).collect();
+        let split = split.into_iter().map(|payloads| async move {
             let permit = timeout(hook.settings().timeout, hook.client.queue.acquire()).await;
-            call_hook(hook, permit.ok(), body).await
+            call_hook(hook, permit.ok(), payloads).await
         });
+        let split = Vec::from_iter(split);
         let split: Vec<_> = stream::iter(split)
             .buffered(MAX_CONCURRENT_SOCKET_RETRIES)
             .collect()
@@ -221,15 +230,15 @@ fn pair_events_with_results(
     let events = events.into_iter().map(|event| {
         let result = match responses {
             _ if event.is_expired => Err(HookError::QueueFull),
-            Ok(responses) => {
-                let result = responses.remove(&event.payload.id).transpose();
-                result
-                    .map(Option::unwrap_or_default)
+            Ok(responses) => match responses.remove(&event.payload.id) {
+                Some(result) => result
                     .inspect_err(|it| {
                         tidings_dataplane::hub::tail::report_malformed("hook response", it)
                     })
-                    .map_err(HookError::InvalidResponse)
-            }
+                    .map_err(HookError::InvalidResponse),
+                None if event.payload.needs_result() => Err(HookError::MissingResult),
+                None => Ok(response::HookResponse::default()),
+            },
             Err(error) => Err(error.clone()),
         };
         (event, result)
@@ -255,25 +264,24 @@ async fn apply_results_for_socket(
     hook.queue_changed_notify.notify_one();
 }
 
-/// Encodes the events that have not expired. Returns the body and their number, or `None` if all
-/// have expired.
-fn encode_batch<'a>(events: impl IntoIterator<Item = &'a QueuedEvent>) -> Option<(Bytes, usize)> {
+fn unexpired_payloads<'a>(
+    events: impl IntoIterator<Item = &'a QueuedEvent>,
+) -> Vec<&'a HookPayload> {
     let events = events.into_iter().filter(|event| !event.is_expired);
-    let events: Vec<_> = events.map(|event| &event.payload).collect();
-    let count = events.len();
-    (count > 0).then(|| (wire::encode_request_body(events), count))
+    events.map(|event| &event.payload).collect()
 }
 
 /// Sends a request, and records its outcome for batching and metrics.
 async fn call_hook(
     hook: &Hook,
     permit: Option<RequestPermit<'_>>,
-    body: Option<(Bytes, usize)>,
+    payloads: Vec<&HookPayload>,
 ) -> BatchResult {
-    let Some((body, event_count)) = body else {
+    if payloads.is_empty() {
         return Ok(response::ResponsesById::new());
-    };
+    }
     let permit = permit.ok_or(HookError::Timeout)?;
+    let (body, event_count) = (wire::encode_request_body(&payloads), payloads.len());
     let sent_at = Instant::now();
     let responses = hook
         .client
@@ -294,12 +302,26 @@ async fn call_hook(
         Err(error) if error.is_retryable() => hook.batching().on_transport_error(),
         Err(_) => {}
     }
-    let invalid = responses.iter().flat_map(|responses| responses.values());
-    let invalid = invalid.filter_map(|result| result.as_ref().err()).next();
-    let invalid = invalid.cloned().map(HookError::InvalidResponse);
-    let error = responses.as_ref().err().or(invalid.as_ref());
-    hook.metrics.record_request(hook.name(), error);
+    let error = match &responses {
+        Ok(responses) => find_faulty_result(responses, &payloads),
+        Err(error) => Some(error.clone()),
+    };
+    hook.metrics.record_request(hook.name(), error.as_ref());
     responses
+}
+
+/// Returns the error for a result that is invalid, or missing although its event needs one.
+fn find_faulty_result(
+    responses: &response::ResponsesById,
+    payloads: &[&HookPayload],
+) -> Option<HookError> {
+    let invalid = responses.values().find_map(|it| it.as_ref().err());
+    let lacks_result = |it: &&HookPayload| it.needs_result() && !responses.contains_key(&it.id);
+    let missing = payloads
+        .iter()
+        .any(lacks_result)
+        .then_some(HookError::MissingResult);
+    invalid.cloned().map(HookError::InvalidResponse).or(missing)
 }
 
 /// Runs the actions in a response, then replies to the client.
@@ -320,16 +342,31 @@ async fn apply_event_result(
         Some(sender) => sender.await.ok(),
         None => None,
     };
-    if let Ok(result) = &mut result {
-        let actions = std::mem::take(&mut result.actions);
-        runner.run(hook, &payload, sender.as_ref(), actions).await;
-    }
     let metrics = &hook.metrics;
     let counter = match result {
         Ok(_) => &metrics.answered_event_count,
         Err(_) => &metrics.unanswered_event_count,
     };
     counter.fetch_add(1, Relaxed);
+    match &mut result {
+        Ok(response) => {
+            let actions = std::mem::take(&mut response.actions);
+            let has_succeeded = runner.run(hook, &payload, sender.as_ref(), actions).await;
+            // A refusal stands, and an error would only make the node repeat a disconnect.
+            let is_final = response.rejection.is_some() || payload.kind() == HookEvent::Disconnect;
+            if !has_succeeded && !is_final {
+                result = Err(HookError::ActionFailed);
+            }
+        }
+        Err(HookError::MissingResult) => log_rejection(Cause::MissingHookResult, || {
+            format!(
+                "{:?} at {}",
+                truncate_utf8(&payload.event, MAX_LOGGED_NAME_BYTES),
+                hook.name()
+            )
+        }),
+        Err(_) => {}
+    }
     let runner = on_response(result);
     if let Some(sender) = sender.filter(|_| !runner.is_empty()) {
         sender.send(runner).await;

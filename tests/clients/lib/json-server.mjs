@@ -9,6 +9,9 @@ import { text } from "node:stream/consumers";
  */
 export const patientForwardAuth = (url) => `auth.connect_timeout = "1m"\nauth.forward = { url = "${url}", timeout = "1m" }\n`;
 
+/** Returns the body of a hook's response that allows each event of the request `body`. */
+export const allowAll = (body) => ({ results: JSON.parse(body).events.map(({ id }) => ({ id })) });
+
 /** Serves `handler(request, body)`, which returns `[status, JSON body, headers]`. Returns the URL. */
 export async function serveJson(defer, handler) {
   const server = createServer(async (request, response) => {

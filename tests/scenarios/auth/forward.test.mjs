@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { check, once, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient, createClient, outcomeOf, roomsOf, subscribe, tryLogin, userOf } from "../../clients/lib/clients.mjs";
-import { serveJson } from "../../clients/lib/json-server.mjs";
+import { allowAll, serveJson } from "../../clients/lib/json-server.mjs";
 import { docExample } from "../../clients/lib/manual.mjs";
 import { createTempDir, spawnChild, startNode } from "../../clients/lib/node.mjs";
 import { hs256, JWT_CONFIG, nowSeconds } from "../../clients/lib/tokens.mjs";
@@ -225,7 +225,7 @@ check("only a connect hook that opts in sees credentials", async (defer) => {
   const seen = {};
   const url = await serveJson(defer, (request, body) => {
     seen[request.url] = JSON.parse(body).events[0].args[0];
-    return [200, {}];
+    return [200, allowAll(body)];
   });
   const hook = (path) => `[[hooks]]\nurl = "${url}${path}"\nevents = ["connect"]\nsecret = "the secret of a hook in a test"\n`;
   const node = await startNode(defer, `${JWT_CONFIG}${hook("/plain")}${hook("/all")}include_auth = true\ninclude_headers = ["Cookie", "x-device"]`);

@@ -7,10 +7,11 @@ import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
 import net from "node:net";
+import { text } from "node:stream/consumers";
 import { gzipSync } from "node:zlib";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient, tryLogin } from "../../clients/lib/clients.mjs";
-import { serveJson } from "../../clients/lib/json-server.mjs";
+import { allowAll, serveJson } from "../../clients/lib/json-server.mjs";
 import { createTempDir, Node, startNode } from "../../clients/lib/node.mjs";
 import { createKey, hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 
@@ -37,7 +38,7 @@ async function listen(defer, server) {
 function respond(request, response) {
   const query = new URL(request.url, "http://base").searchParams;
   if (query.has("to")) return response.writeHead(302, { location: query.get("to") || request.url }).end();
-  if (request.method === "POST") return response.end("{}");
+  if (request.method === "POST") return text(request).then((body) => response.end(JSON.stringify(allowAll(body))));
   if (query.has("strict") && !request.headers.accept.includes("jwk-set+json")) return response.writeHead(406).end();
   const body = JSON.stringify({ keys: [key.jwk], id: "ann" }) + " ".repeat(query.get("padding"));
   response.writeHead(200, { "content-encoding": "gzip" }).end(gzipSync(body));

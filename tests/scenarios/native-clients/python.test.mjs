@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
-import { serveJson } from "../../clients/lib/json-server.mjs";
+import { allowAll, serveJson } from "../../clients/lib/json-server.mjs";
 import { docExample } from "../../clients/lib/manual.mjs";
 import { createTempDir, spawnChild, startCluster, startNode } from "../../clients/lib/node.mjs";
 import { nowSeconds } from "../../clients/lib/tokens.mjs";
@@ -120,7 +120,7 @@ check("a client returns with a fresh token when its token has expired", async (d
 
 check("a client retries a subscription, and reloads only once it has succeeded", async (defer) => {
   let calls = 0;
-  const url = await serveJson(defer, () => [++calls === 1 ? 503 : 200, {}]);
+  const url = await serveJson(defer, (_, body) => [++calls === 1 ? 503 : 200, allowAll(body)]);
   const hook = `[[hooks]]\nurl = "${url}"\nevents = ["subscribe:inbox"]\nsecret = "what both sides know"\n`;
   const [user] = await startClients(defer, [await startNode(defer, CONFIG + hook)], 1);
   await user.catchUp();

@@ -236,13 +236,13 @@ impl OrderedSender {
     }
 
     /// Submits a hook's action for the client that has caused the request. `socket` selects that
-    /// client in case `connection` has ended. The returned future waits for the action's effect.
+    /// client in case `connection` has ended. The returned future yields whether it took effect.
     pub async fn apply_client_action(
         &mut self,
         connection: Option<EffectSender>,
         socket: SocketSelector,
         action: SocketAction,
-    ) -> impl Future<Output = ()> + use<> {
+    ) -> impl Future<Output = bool> + use<> {
         let command = ActionCommand {
             target: socket,
             action,
@@ -255,7 +255,7 @@ impl OrderedSender {
             Command::ClientAction(Box::new(command), connection, reply),
         )
         .await;
-        result.map(drop)
+        result.map(|it| it == Ok(true))
     }
 
     /// Runs `revoke`, which ends or restricts logins, once all nodes have delivered the events that

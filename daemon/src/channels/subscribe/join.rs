@@ -113,25 +113,24 @@ impl ChannelHandler {
     /// even if no acknowledgement will carry its data, because it may refuse.
     fn prepare_snapshot(
         &self,
-        context: &SocketContext<'_>,
+        context: &mut SocketContext<'_>,
         channel: &Channel,
         request: &SubscribeRequest,
     ) -> Option<BoxFuture<Result<SnapshotReplyField, EventError>>> {
         if request.accepted.is_empty() && !request.lost_rooms.is_empty() {
             return None;
         }
-        self.request_hook_snapshot(&context.socket, request)
-            .or_else(|| {
-                let reader = request
-                    .reply_mode
-                    .ack_id()
-                    .and(self.snapshot_reader.as_ref())?;
-                Some(Box::pin(
-                    reader
-                        .prepare_queries(channel, &socket_user_id(context), &request.accepted)?
-                        .execute(),
-                ))
-            })
+        self.request_hook_snapshot(context, request).or_else(|| {
+            let reader = request
+                .reply_mode
+                .ack_id()
+                .and(self.snapshot_reader.as_ref())?;
+            Some(Box::pin(
+                reader
+                    .prepare_queries(channel, &socket_user_id(context), &request.accepted)?
+                    .execute(),
+            ))
+        })
     }
 
     /// Continues with the rooms that the socket has neither left nor lost during the snapshot.

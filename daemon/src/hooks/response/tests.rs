@@ -151,6 +151,8 @@ fn ambiguous_input_is_rejected_with_its_json_path() {
         "ack":{} => ack` is an object; it must be a list
         "ack":"ok" => ack` is a string; it must be a list
         "ack":[],"Ack":[] => Ack` appears twice
+        "refused":{} => refused` is unknown; expected one of id, ack, refuse, snapshot, do
+        "refuse":"no" => refuse` is a string; it must be an object
         "refuse":[] => refuse` is a list; it must be an object
         "refuse":false => refuse` is true or false; it must be an object
         "do":[{"jump":1}] => do[0].jump` is unknown; expected one of join, leave, emit, disconnect
@@ -169,6 +171,16 @@ fn invalid_result_does_not_fail_other_events_in_batch() {
     let body = br#"{"results":[{"id":"a","ack":"no list"},{"id":"b","ack":[1]}]}"#;
     let responses = parse_responses(body).unwrap();
     assert!(responses["a"].is_err() && responses["b"].is_ok());
+}
+
+#[test]
+fn second_result_for_an_event_is_invalid() {
+    let body = br#"{"results":[{"id":"a","refuse":{}},{"id":"a"}]}"#;
+    let error = parse_responses(body).unwrap().remove("a").unwrap();
+    assert_eq!(
+        error.unwrap_err().to_string(),
+        "`results[1].id` is that of an earlier result"
+    );
 }
 
 proptest! {

@@ -19,7 +19,7 @@ const LOSS_REPORT_WINDOW: Duration = Duration::from_secs(60 * 60);
 const MAX_STREAM_LAG_SECS: u64 = 60;
 
 /// Causes besides those of handshakes that point to a mistake or an outage.
-const SETUP_CAUSES: [Cause; 8] = [
+const SETUP_CAUSES: [Cause; 9] = [
     Cause::ClientAtPrivatePort,
     Cause::BackendAtPublicPort,
     Cause::ApplicationUnavailable,
@@ -28,6 +28,7 @@ const SETUP_CAUSES: [Cause; 8] = [
     Cause::TokenNotYetValid,
     Cause::InvalidUserId,
     Cause::InvalidLoginExpiry,
+    Cause::MissingHookResult,
 ];
 /// Causes that any logged-out visitor has. They are reported only while no login succeeds.
 const LOGGED_OUT_CAUSES: [Cause; 3] = [
@@ -66,6 +67,9 @@ pub(super) fn recent_failures(api: &PrivateApi) -> Vec<FailureBody> {
     failures.extend(describe_lost_history(
         &api.node.recovery_service.event_log().stats(),
     ));
+    failures.extend(describe_pending_restart(
+        &api.node.settings_needing_restart.lock(),
+    ));
     for stream in api.node.change_stream_metrics.iter() {
         failures.extend(describe_missed_changes(stream));
         failures.extend(describe_stream_lag(stream));
@@ -94,6 +98,16 @@ fn describe_lost_history(stats: &HistoryStats) -> Option<FailureBody> {
             "history was lost {seconds} s ago ({slots} slots cut and {rooms} gaps in rooms in total)"
         ),
         remedy: "the clients were told; see docs/cluster.md, Troubleshooting".to_owned(),
+    })
+}
+
+fn describe_pending_restart(settings: &[String]) -> Option<FailureBody> {
+    (!settings.is_empty()).then(|| FailureBody {
+        message: format!(
+            "the last reload has left changes that need a restart: {}",
+            settings.join(", ")
+        ),
+        remedy: "restart the node, which still uses the old values and files".to_owned(),
     })
 }
 

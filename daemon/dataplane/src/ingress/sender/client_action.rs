@@ -20,12 +20,13 @@ use crate::{
 /// Maximum wait for a client's joins to take effect.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Sends an action to the client's shard. The returned future must be run, and waits for its effect.
+/// Sends an action to the client's shard. The returned future must be run, and yields whether the
+/// action has taken effect.
 pub(super) async fn start(
     node: Arc<LocalNode>,
     connection: Option<EffectSender>,
     command: ActionCommand,
-) -> impl Future<Output = ()> {
+) -> impl Future<Output = bool> {
     let (applied_tx, applied) = oneshot::channel();
     if let Some(connection) = connection {
         connection
@@ -36,15 +37,24 @@ pub(super) async fn start(
         if command.action.is_join() {
             match timeout(JOIN_TIMEOUT, applied).await {
                 Ok(Ok(())) => {}
+                // No client is left to be told.
                 Ok(Err(_)) => store_missed_join(&node, command).await,
-                Err(_) => node.hub.order_timeouts.report(OrderTimeout::Confirmation),
+                Err(_) => {
+                    node.hub.order_timeouts.report(OrderTimeout::Confirmation);
+                    return false;
+                }
             }
-        } else if applied.await.is_err() || !matches!(command.action, SocketAction::Leave(_)) {
+            return true;
+        }
+        let is_applied = applied.await.is_ok();
+        if !is_applied || !matches!(command.action, SocketAction::Leave(_)) {
             // The socket is offline or on another connection, or could return before its record is gone.
-            start_action(node, command, NodeScope::default())
+            let result = start_action(node, command, NodeScope::default())
                 .await
                 .await;
-        } else if node.client_handler.tracks_removals() && node.peers.cluster().is_some() {
+            return is_applied || result.unresponsive_peers.is_empty();
+        }
+        if node.client_handler.tracks_removals() && node.peers.cluster().is_some() {
             // The socket has left already. Leaving no rooms only tells the peers of a removal.
             let notice = ActionCommand {
                 action: SocketAction::Leave(Vec::new()),
@@ -52,6 +62,7 @@ pub(super) async fn start(
             };
             start_action(node, notice, NodeScope::default()).await.await;
         }
+        true
     }
 }
 

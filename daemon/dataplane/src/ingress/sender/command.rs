@@ -48,7 +48,7 @@ pub(super) enum Command {
         Sender<ClusterQueryResult<usize>>,
     ),
     /// A hook's action for one client.
-    ClientAction(Box<ActionCommand>, Option<EffectSender>, Sender<()>),
+    ClientAction(Box<ActionCommand>, Option<EffectSender>, Sender<bool>),
     /// A linked server's command for one of its clients.
     Client {
         server: u64,
