@@ -23,7 +23,7 @@ use tidings_common::clock::now_ms;
 use tidings_dataplane::{
     shard::{connections::HandshakeLimitStatus, sse::SseClient},
     transport::{
-        sse::{EventId, MAX_ID_BYTES, SseEncoder, SseResponse},
+        sse::{EventId, MAX_ID_BYTES, SseEncoder, SseFormat, SseResponse},
         websocket::DetachedWebSocket,
     },
 };
@@ -152,12 +152,14 @@ impl StreamRequest {
         })
     }
 
-    async fn open(
+    /// Opens a connection, and recovers the socket of `id` if that is possible.
+    async fn connect(
         &self,
         ctx: &PublicConnectionContext,
         info: &ClientInfo,
         request: &Request<Incoming>,
-    ) -> Result<AcceptedStream, Refusal> {
+        id: &EventId,
+    ) -> Result<(SseClient, ConnectReply), Refusal> {
         if ctx.listener_state.node.phase() == NodePhase::Starting {
             return Err(Reason::Unavailable.into());
         }
@@ -165,7 +167,7 @@ impl StreamRequest {
         let handshake = engine::build_sse_handshake(ctx, info, request);
         let namespace = self.query.namespace.clone();
         let mut client = SseClient::open(ctx.shard.clone(), namespace, handshake, limit_status);
-        let auth = credentials::auth_payload(request.headers(), &self.query, &self.id);
+        let auth = credentials::auth_payload(request.headers(), &self.query, id);
         let reply = client.connect(&auth).await.map_err(Refusal::from);
         let is_stale_retry = reply.as_ref().is_err_and(|it| {
             self.has_id && it.is_login_expired() || self.follows_logout && it.is_unauthorized()
@@ -173,14 +175,32 @@ impl StreamRequest {
         if is_stale_retry && limit_status == HandshakeLimitStatus::Counted {
             refund_stale_retry(ctx, info);
         }
-        let ConnectReply { sid, pid } = parse_reply(&reply?)?;
-        let recovered = pid.is_some() && pid.as_deref() == self.id.pid();
+        Ok((client, parse_reply(&reply?)?))
+    }
+
+    async fn open(
+        &self,
+        ctx: &PublicConnectionContext,
+        info: &ClientInfo,
+        request: &Request<Incoming>,
+    ) -> Result<AcceptedStream, Refusal> {
+        let mut id = self.id.clone();
+        let (mut client, mut reply) = self.connect(ctx, info, request, &id).await?;
+        let has_missed_gains = reply.recovers(&id) && client.gain_count() != id.gain_count();
+        if has_missed_gains && self.query.format == SseFormat::Json {
+            // Only new subscriptions can repeat the lost snapshots and earlier events.
+            client.mark_socket_as_new();
+            drop(client);
+            id.restart(None);
+            (client, reply) = self.connect(ctx, info, request, &id).await?;
+        }
+        let recovered = reply.recovers(&id);
+        let ConnectReply { sid, pid } = reply;
         let mut details = ConnectDetails {
             recovered,
             sid,
             ..Default::default()
         };
-        let mut id = self.id.clone();
         if !recovered {
             id.restart(pid.as_deref());
             client.mark_socket_as_new();
@@ -199,8 +219,10 @@ impl StreamRequest {
                 return Err(refusal);
             }
         }
+        id.set_gain_count(client.gain_count());
         Ok(AcceptedStream {
             needs_reload: !recovered
+                || has_missed_gains
                 || !details.subscriptions.is_empty()
                 || client.listens_to_unrecoverable_room(),
             client,
@@ -238,6 +260,12 @@ impl StreamRequest {
             details.subscriptions.insert(channel.clone(), ack);
         }
         Ok(())
+    }
+}
+
+impl ConnectReply {
+    fn recovers(&self, id: &EventId) -> bool {
+        self.pid.is_some() && self.pid.as_deref() == id.pid()
     }
 }
 

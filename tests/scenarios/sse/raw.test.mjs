@@ -3,7 +3,9 @@ import assert from "node:assert/strict";
 import { EventSource } from "eventsource";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient, subscribe } from "../../clients/lib/clients.mjs";
+import { serveJson } from "../../clients/lib/json-server.mjs";
 import { startCluster, startNode } from "../../clients/lib/node.mjs";
+import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
 
 const CONFIG = `[channels]
 recoverable = { rooms = ["recoverable:{id}"], open = true, class = "recoverable", presence = true, client_events = ["card"] }
@@ -37,6 +39,7 @@ check("the type is the name, and the data is the first argument, also in a repla
     ["message", [" <p>\u2028</p>"], "message", " <p>\u2028</p>"],
     ["large", [large], "large", large],
     ["json", [{ text: "a\nb" }, 2], "json", '{"text":"a\\nb"}'],
+    ["markup", [{ "<b>": "a & b" }], "markup", String.raw`{"\u003cb\u003e":"a \u0026 b"}`],
     ["empty", [], "empty", ""],
     ["a\ndata: b", [1], "a%0Adata: b", "1"],
     ["tidings:reload", [1], "tidings%3Areload", "1"],
@@ -82,6 +85,61 @@ for (const channel of ["recoverable", "conflated", "live"]) {
     assert.equal(JSON.parse(resumed.events.at(-1)[1]).recovered, true);
   });
 }
+
+check("earlier events, snapshots and errors have no markup in their JSON", async (defer) => {
+  const data = ["<b>&amp;</b>"];
+  const url = await serveJson(defer, (_, body) => [200, { results: JSON.parse(body).events.map(({ id }) => ({ id, snapshot: data })) }]);
+  const node = await startNode(defer, `${CONFIG}
+    log = { rooms = ["log:{id}"], open = true, class = "recoverable", history = true }
+    [[hooks]]\nurl = "${url}"\nevents = ["snapshot:log"]\nsecret = "the secret of a hook in a test"`);
+  await node.emit("log:a", data);
+  const stream = await openStream(node, "log", { more: "&log.all=true" });
+  await stream.waitFor("note");
+  const events = Object.fromEntries(stream.events);
+  assert.deepEqual([JSON.parse(events.note), JSON.parse(events["tidings:connect"]).subscriptions.log.snapshot], [data, data]);
+  const { sessionID } = await node.session("ann");
+  const error = await (await fetch(`${node.url}/events?format=raw&token=${sessionID}&subscribe=<b>`)).text();
+  assert.match(JSON.parse(error).error.message, /<b>/);
+  assert.doesNotMatch(Object.values(events).join() + error, /[<>&]/);
+});
+
+const TEAMS = `${JWT_CONFIG}[channels.team]\nrooms = ["team:{id}"]\nclass = "recoverable"\nparams.id.claim = "teams"`;
+
+/** Opens a stream of the user's teams until its `connect` event. Returns that event, its id, and whether a reload precedes it. */
+async function visitTeams(node, format, teams, id = "") {
+  const headers = { authorization: `Bearer ${hs256({ sub: "ann", teams }).token}`, "last-event-id": id };
+  const response = await fetch(`${node.url}/events?format=${format}&subscribe=team`, { headers });
+  let text = "";
+  for await (const part of response.body.pipeThrough(new TextDecoderStream())) {
+    const [, data, nextId] = (text += part).match(/^data: (.+)\nid: (.+)\n\n/m) ?? [];
+    if (data) return { ...(JSON.parse(data).args?.[0] ?? JSON.parse(data)), id: nextId, hasReload: text.includes("tidings:reload") };
+  }
+  assert.fail(`the stream has ended: ${text}`);
+}
+
+check("a stream that has gained a room gets a reload until it presents a later id", async (defer) => {
+  const node = await startNode(defer, TEAMS);
+  let { id } = await visitTeams(node, "raw", ["a"]);
+  for (const teams of [["a", "b"], ["a", "b", "c"]]) {
+    const lost = await visitTeams(node, "raw", teams, id);
+    const repeated = await visitTeams(node, "raw", teams, id);
+    const next = await visitTeams(node, "raw", teams, repeated.id);
+    assert.deepEqual([lost, repeated, next].map((it) => [it.recovered, it.hasReload]), [[true, true], [true, true], [true, false]]);
+    id = next.id;
+  }
+});
+
+check("a JSON stream starts afresh if it has missed the report of a gained room", async (defer) => {
+  const node = await startNode(defer, TEAMS);
+  const { id } = await visitTeams(node, "json", ["a"]);
+  const gained = await visitTeams(node, "json", ["a", "b"], id);
+  const next = await visitTeams(node, "json", ["a", "b"], gained.id);
+  const stale = await visitTeams(node, "json", ["a", "b"], id);
+  assert.deepEqual(
+    [gained, next, stale].map((it) => [it.recovered, it.subscriptions.team?.joined]),
+    [[true, ["b"]], [true, undefined], [false, ["a", "b"]]],
+  );
+});
 
 check("an emit to two rooms arrives once, and a removal is the node's event", async (defer) => {
   const node = await startNode(defer, CONFIG);

@@ -1,6 +1,6 @@
 //! PURE: when and how a socket joined its rooms, which decides whether it keeps them later.
 
-use std::{ops::RangeInclusive, sync::Arc};
+use std::{num::NonZeroU32, ops::RangeInclusive, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use tidings_common::small_map::SmallMap;
@@ -31,6 +31,9 @@ pub struct JoinLog {
     /// Whether `losses` has every removal since the connect, as an event stream needs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     keeps_removals: bool,
+    /// The number of rooms that an event stream has joined when it resumed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    gains: Option<NonZeroU32>,
     /// Rooms that were recently taken from the socket, oldest first. The client may have missed the
     /// notice.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -177,6 +180,14 @@ impl JoinLog {
             },
         );
         self.forget_loss(room, grantor);
+    }
+
+    pub(crate) fn gain_count(&self) -> u32 {
+        self.gains.map_or(0, NonZeroU32::get)
+    }
+
+    pub(crate) fn record_gain(&mut self) {
+        self.gains = NonZeroU32::new(self.gain_count().wrapping_add(1));
     }
 
     /// Adds a grantor to a membership, and returns whether that changes it.

@@ -111,6 +111,14 @@ impl SseClient {
             .any(|room| handler.room_class(&self.namespace, room) != RoomClass::Recoverable)
     }
 
+    /// Returns the number of rooms that the socket has joined in all its resumed streams.
+    pub fn gain_count(&self) -> u32 {
+        let state = self.shard.state.borrow();
+        let connection = state.connections.get(self.key);
+        let index = connection.and_then(|it| it.socket_indexes().next());
+        index.map_or(0, |index| state.sockets[index].join_log.gain_count())
+    }
+
     /// Returns whether the connection still exists.
     pub fn is_open(&self) -> bool {
         self.shard.state.borrow().connections.contains(self.key)

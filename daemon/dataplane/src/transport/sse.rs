@@ -12,7 +12,7 @@ use tidings_protocol::reason::Reason;
 pub(crate) use self::encoder::LOGOUT_PACKET;
 pub use self::{
     encoder::{SERVER_DISCONNECT_REASON, SseEncoder, close_reason_name, encode_disconnect},
-    format::SseFormat,
+    format::{SseFormat, write_json_without_markup},
     id::{EventId, MAX_ID_BYTES},
 };
 use super::{

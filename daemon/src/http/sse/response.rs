@@ -16,11 +16,15 @@ use tidings_dataplane::{
     shard::connections::SseOpenError,
     transport::sse::{
         EventId, SERVER_DISCONNECT_REASON, SseFormat, close_reason_name, encode_disconnect,
+        write_json_without_markup,
     },
 };
 use tidings_protocol::{poll_response::Rejection, reason::Reason};
 
-use crate::http::public::error_response;
+use crate::{
+    http::{bodies::ErrorBody, public::json_response},
+    json::to_json_text,
+};
 
 const MIN_RETRY_DELAY_MS: u64 = 1000;
 const RETRY_JITTER_MS: u64 = 2000;
@@ -160,7 +164,13 @@ impl From<SseOpenError> for Refusal {
 /// Builds a 4xx response with the status that fits `code`.
 pub(super) fn permanent_error_response(code: &str, message: &str) -> Response<Full<Bytes>> {
     let status = error_status(code);
-    let mut response = error_response(status, code, message);
+    // The message may quote the request, and libraries that fetch a stream insert such a body too.
+    let mut body = Vec::new();
+    write_json_without_markup(
+        to_json_text(&ErrorBody::new(code, message)).as_bytes(),
+        &mut body,
+    );
+    let mut response = json_response(status, body);
     if status == StatusCode::UNAUTHORIZED {
         response
             .headers_mut()

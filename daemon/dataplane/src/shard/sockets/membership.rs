@@ -42,8 +42,12 @@ impl Socket {
         let is_assigned = is_backend
             && is_rechecked
             && !handler.is_room_permitted(&self.namespace_name, user, login, room, None);
+        let is_subscription = !is_backend && *grantor != Grantor::Pending;
+        if is_subscription && self.is_sse && self.is_recovered {
+            self.join_log.record_gain();
+        }
         if !is_new {
-            if !is_backend && *grantor != Grantor::Pending {
+            if is_subscription {
                 self.join_log.record_repeated_subscription(room, now_ms());
             }
             return self.join_log.record_grant(room, grantor, is_assigned);

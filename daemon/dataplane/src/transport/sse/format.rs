@@ -1,6 +1,8 @@
 //! PURE: the two formats of a stream's events (WHATWG HTML, section 9.2).
 //!
 //! **Invariant:** no name or argument can start another field or event.
+//!
+//! **Invariant:** JSON in the raw format has no `<`, `>` or `&`, so a page cannot parse it as HTML.
 
 use std::borrow::Cow;
 
@@ -27,8 +29,17 @@ pub enum SseFormat {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DataCursor {
     at: usize,
-    /// The end of the JSON to copy. `None` for the text of a string, which ends at its quote.
-    end: Option<usize>,
+    content: Content,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Content {
+    /// All arguments, as JSON.
+    Json,
+    /// The JSON up to `end`, without markup.
+    EscapedJson { end: usize },
+    /// The text of a string, which ends at its quote.
+    Text,
 }
 
 impl SseFormat {
@@ -46,7 +57,7 @@ impl SseFormat {
             out.extend_from_slice(br#","args":["#);
             return DataCursor {
                 at: 0,
-                end: Some(args.len()),
+                content: Content::Json,
             };
         }
         out.extend_from_slice(b"event: ");
@@ -56,7 +67,7 @@ impl SseFormat {
         if args.get(at) == Some(&b'"') {
             return DataCursor {
                 at: at + 1,
-                end: None,
+                content: Content::Text,
             };
         }
         let mut values = serde_json::Deserializer::from_slice(args).into_iter::<IgnoredAny>();
@@ -64,7 +75,10 @@ impl SseFormat {
             .next()
             .and_then(Result::ok)
             .map_or(args.len(), |_| values.byte_offset());
-        DataCursor { at, end: Some(end) }
+        DataCursor {
+            at,
+            content: Content::EscapedJson { end },
+        }
     }
 
     /// Writes the id last, because some clients adopt it before the event is complete. Repeats an
@@ -112,17 +126,24 @@ impl DataCursor {
         step_bytes: usize,
         out: &mut Vec<u8>,
     ) -> Option<Self> {
-        let end = self.end.unwrap_or(args.len());
+        let end = match self.content {
+            Content::EscapedJson { end } => end,
+            Content::Json | Content::Text => args.len(),
+        };
         let starts_character = |at: &usize| args[*at] & 0xc0 != 0x80;
         let stop = (self.at + step_bytes..end)
             .find(starts_character)
             .unwrap_or(end);
-        let at = match self.end {
-            Some(_) => {
+        let at = match self.content {
+            Content::Json => {
                 write_on_one_line(&args[self.at..stop], out);
                 stop
             }
-            None => write_string_lines(args, self.at..stop, out)?,
+            Content::EscapedJson { .. } => {
+                write_json_without_markup(&args[self.at..stop], out);
+                stop
+            }
+            Content::Text => write_string_lines(args, self.at..stop, out)?,
         };
         (at < end).then_some(Self { at, ..self })
     }
@@ -202,6 +223,21 @@ fn decode_escape(json: &[u8]) -> Option<(char, usize)> {
         other => other.into(),
     };
     Some((character, 2))
+}
+
+/// Copies JSON on one line, with escapes for `<`, `>` and `&`. Those can only be in strings, so the
+/// value stays the same.
+pub fn write_json_without_markup(mut json: &[u8], out: &mut Vec<u8>) {
+    while let Some(at) = json.iter().position(|it| matches!(it, b'<' | b'>' | b'&')) {
+        write_on_one_line(&json[..at], out);
+        out.extend_from_slice(match json[at] {
+            b'<' => br"\u003c",
+            b'>' => br"\u003e",
+            _ => br"\u0026",
+        });
+        json = &json[at + 1..];
+    }
+    write_on_one_line(json, out);
 }
 
 /// Copies JSON without the characters at which Python's `str.splitlines` ends a line. CR and LF
@@ -286,6 +322,17 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn raw_json_keeps_its_value_without_markup(
+            text in r#"[<>&"\\u\n\u{2028}é]{0,24}"#,
+            step_bytes in 1..20_usize,
+        ) {
+            let value = json!({ text.as_str(): [text] });
+            let (_, data) = raw_round_trip("e", &format!("{value},\"<\""), step_bytes);
+            prop_assert!(!data.contains(['<', '>', '&', '\u{2028}']), "{}", data);
+            prop_assert_eq!(serde_json::from_str::<serde_json::Value>(&data).unwrap(), value);
+        }
+
         #[test]
         fn raw_string_survives_any_step_size(
             name in "(?s).{0,8}",

@@ -1,10 +1,12 @@
 //! PURE: the id of a stream's events, with which its client resumes.
 //!
 //! ```text
-//! id = scope "." ( "end" / ".logout" / [ pid ] "." [ offset ] )
+//! id = scope "." ( "end" / ".logout" / [ pid [ "~" gains ] ] "." [ offset ] )
 //! ```
 //!
 //! The scope is a hash of what the stream has asked for, so that an id fits no other stream.
+//! `gains` counts the rooms that the stream has joined when it resumed. If the socket has more, the
+//! response that reported them was lost.
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};
@@ -17,6 +19,9 @@ const END_MARKER: &str = "end";
 
 /// Position after a logout. Older nodes read it as an offset without a `pid`, and start afresh.
 const LOGOUT_MARKER: &str = ".logout";
+
+/// Older nodes read this as part of an unknown `pid`, and start afresh.
+const GAINS_SEPARATOR: char = '~';
 
 /// A well-formed id. It has only printable ASCII characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +66,25 @@ impl EventId {
 
     /// Returns the private session id of the socket to recover.
     pub fn pid(&self) -> Option<&str> {
-        Some(self.position().split_once('.')?.0).filter(|it| !it.is_empty())
+        let socket = self.socket()?;
+        socket
+            .split(GAINS_SEPARATOR)
+            .next()
+            .filter(|it| !it.is_empty())
+    }
+
+    /// Returns the number of gained rooms that the client has been told of.
+    pub fn gain_count(&self) -> u32 {
+        let gains = self.socket().and_then(|it| it.split_once(GAINS_SEPARATOR));
+        gains.and_then(|(_, count)| count.parse().ok()).unwrap_or(0)
+    }
+
+    /// Notes that the client is told of all gained rooms with this id.
+    pub fn set_gain_count(&mut self, count: u32) {
+        if let Some(pid) = self.pid().filter(|_| count != self.gain_count()) {
+            let (scope, offset) = (&self.0[..SCOPE_LEN], self.offset().unwrap_or_default());
+            self.0 = format!("{scope}.{pid}{GAINS_SEPARATOR}{count}.{offset}");
+        }
     }
 
     /// Returns the offset of the last recoverable event.
@@ -87,10 +110,15 @@ impl EventId {
     }
 
     pub(super) fn set_offset(&mut self, offset: &str) {
-        if let Some(pid_len) = self.pid().map(str::len) {
-            self.0.truncate(SCOPE_LEN + pid_len + 2);
+        if let Some(socket_len) = self.socket().map(str::len) {
+            self.0.truncate(SCOPE_LEN + socket_len + 2);
             self.0.push_str(offset);
         }
+    }
+
+    /// Returns the `pid` with the gains.
+    fn socket(&self) -> Option<&str> {
+        Some(self.position().split_once('.')?.0).filter(|it| !it.is_empty())
     }
 
     fn position(&self) -> &str {
