@@ -62,10 +62,10 @@ pub enum Retry {
 }
 
 /// The known libraries. The first match applies, and `DOTNET` if there is none.
-static LIBRARIES: [ClientLibrary; 5] = [
+static LIBRARIES: [&ClientLibrary; 6] = [
     // Java and Android. engine.io-client-java 2.1.0, `transports/WebSocket.java`, has no
     // `onClosing`, so OkHttp never answers a close frame.
-    ClientLibrary {
+    &ClientLibrary {
         name: "OkHttp",
         matches: |it| it.user_agent.starts_with(b"okhttp/"),
         on_close_frame: OnCloseFrame::StallsAndBlocks,
@@ -74,7 +74,7 @@ static LIBRARIES: [ClientLibrary; 5] = [
     },
     // Socket.IO-Client-Swift 16.1.1: `_engineDidClose` in `SocketManager.swift`, and `createURLs`
     // in `SocketEngine.swift`. Starscream 4.0.8 sends the WebSocket's own URL as its origin.
-    ClientLibrary {
+    &ClientLibrary {
         name: "Swift",
         matches: |it| match it.origin {
             Some(origin) => origin.starts_with(b"ws:") || origin.starts_with(b"wss:"),
@@ -85,7 +85,7 @@ static LIBRARIES: [ClientLibrary; 5] = [
         accepts_unlimited_poll_packets: true,
     },
     // socket.io-client-cpp 18b0435: `client_impl::on_close` in `sio_client_impl.cpp`.
-    ClientLibrary {
+    &ClientLibrary {
         name: "C++",
         matches: |it| it.user_agent.starts_with(b"WebSocket++/"),
         on_close_frame: OnCloseFrame::ReconnectsUnlessNormal,
@@ -94,33 +94,47 @@ static LIBRARIES: [ClientLibrary; 5] = [
     },
     // socket.io-client 4.8, in a browser or polling under Node.js: `reconnect` in `manager.ts`, and
     // `decodePayload` in engine.io-parser 5.2.
-    ClientLibrary {
+    &ClientLibrary {
         name: "JavaScript",
         matches: |it| it.has_accept_language || it.user_agent == b"node-XMLHttpRequest",
         on_close_frame: OnCloseFrame::Reconnects,
         retry: Retry::AfterBackoff,
         accepts_unlimited_poll_packets: true,
     },
-    // Anything with a header that .NET does not send, such as Node.js's `ws`, Dart, Python and Go.
-    // python-engineio 4 limits a payload to `Payload.max_decode_packets`.
-    ClientLibrary {
-        name: "other",
+    &OTHER,
+    // A client with only a name of its own gets no packet that the protocol lacks. It may be a .NET
+    // application, though, and the end of the stream makes every client reconnect.
+    &ClientLibrary {
+        name: "named",
         matches: |it| {
-            let agents: [&[u8]; 3] = [b"Dart/", b"Go-http-client/", b"Python/"];
-            it.origin.is_some()
-                || it.has_extensions
-                || it.has_accept
-                || agents.iter().any(|name| it.user_agent.starts_with(name))
+            !it.user_agent.is_empty() && !it.user_agent.windows(4).any(|part| part == b".NET")
         },
-        on_close_frame: OnCloseFrame::Reconnects,
+        on_close_frame: OnCloseFrame::Stalls,
         retry: Retry::AfterBackoff,
         accepts_unlimited_poll_packets: false,
     },
 ];
 
+/// Anything with a header that .NET does not send, such as Node.js's `ws`, Dart, Python and Go.
+/// python-engineio 4 limits a payload to `Payload.max_decode_packets`.
+static OTHER: ClientLibrary = ClientLibrary {
+    name: "other",
+    matches: |it| {
+        let agents: [&[u8]; 3] = [b"Dart/", b"Go-http-client/", b"Python/"];
+        it.origin.is_some()
+            || it.has_extensions
+            || it.has_accept
+            || agents.iter().any(|name| it.user_agent.starts_with(name))
+    },
+    on_close_frame: OnCloseFrame::Reconnects,
+    retry: Retry::AfterBackoff,
+    accepts_unlimited_poll_packets: false,
+};
+
 /// SocketIOClient 4.0.3 for .NET: `ReceiveAsync` in `WebSocketAdapter.cs`, and
-/// `HandleConnectedMessage` in `SocketIO.cs`. It sends no optional header, though its application
-/// may add a `User-Agent`. Other libraries can look the same; see [`RECONNECT_MARKER`].
+/// `HandleConnectedMessage` in `SocketIO.cs`. It sends no optional header, unless its application
+/// adds a `User-Agent`, which must then contain `.NET`. Other libraries can look the same; see
+/// [`RECONNECT_MARKER`].
 static DOTNET: ClientLibrary = ClientLibrary {
     name: ".NET",
     matches: |_| true,
@@ -133,12 +147,12 @@ impl ClientLibrary {
     /// Returns the library that has sent a handshake.
     pub fn recognize(signature: &HandshakeSignature<'_>) -> &'static Self {
         let found = LIBRARIES.iter().find(|it| (it.matches)(signature));
-        found.unwrap_or(&DOTNET)
+        found.copied().unwrap_or(&DOTNET)
     }
 
     /// Returns the behaviour of a client that needs nothing special.
     pub fn other() -> &'static Self {
-        &LIBRARIES[LIBRARIES.len() - 1]
+        &OTHER
     }
 
     /// Returns the code and text of the close frame for `reason`, or `None` if the stream must end
@@ -177,7 +191,7 @@ mod tests {
 
     #[test]
     fn libraries_are_recognized_by_their_handshakes() {
-        let handshakes: [(&str, &[&str]); 15] = [
+        let handshakes: [(&str, &[&str]); 17] = [
             ("OkHttp", &["agent okhttp/3.13.1"]),
             ("OkHttp", &["agent okhttp/4.12.0", "extensions"]),
             ("Swift", &["agent App/1 CFNetwork/1568", "language", "b64"]),
@@ -195,7 +209,9 @@ mod tests {
             ("other", &["agent Dart/3.12 (dart:io)"]),
             ("other", &["agent Shop/4.2", "accept"]),
             (".NET", &[]),
-            (".NET", &["agent Shop/4.2"]),
+            (".NET", &["agent Shop/4.2 (.NET 10)"]),
+            ("named", &["agent Shop/4.2"]),
+            ("named", &["agent doorbell/1.0 (example.net)"]),
         ];
         for (name, parts) in handshakes {
             assert_eq!(recognize(parts).name, name, "{parts:?}");
@@ -205,7 +221,7 @@ mod tests {
 
     #[test]
     fn close_frame_never_strands_a_client_or_revives_a_refused_one() {
-        for library in [recognize(&[]), recognize(&["agent okhttp/3.13.1"])] {
+        for library in [&[][..], &["agent Shop/4.2"], &["agent okhttp/3.13.1"]].map(recognize) {
             for reason in [
                 Reason::ShuttingDown,
                 Reason::LoginExpired,

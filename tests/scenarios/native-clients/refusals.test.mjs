@@ -1,8 +1,9 @@
 // Refusals for now and for good, as the libraries of .NET, Swift and JavaScript experience them.
 import assert from "node:assert/strict";
-import { check, latencyLimit, once, runChecks, until } from "../../clients/lib/check.mjs";
+import WebSocket from "ws";
+import { check, collect, latencyLimit, once, runChecks, until } from "../../clients/lib/check.mjs";
 import { connectClient, createClient, outcomeOf } from "../../clients/lib/clients.mjs";
-import { serveJson } from "../../clients/lib/json-server.mjs";
+import { allowAll, serveJson } from "../../clients/lib/json-server.mjs";
 import { startNode } from "../../clients/lib/node.mjs";
 import { hs256, JWT_CONFIG, nowSeconds } from "../../clients/lib/tokens.mjs";
 import { DotNetClient, SwiftClient } from "./stand-ins.mjs";
@@ -20,8 +21,8 @@ const DEPENDENCIES = {
 /** Starts a node whose dependency fails until `outage.hasEnded`. */
 async function startOutage(defer, dependency = "the login route") {
   const outage = { hasEnded: false, auth: hs256({ sub: "ann" }) };
-  const body = dependency === "the login route" ? { id: "ann" } : {};
-  const url = await serveJson(defer, () => [outage.hasEnded ? 200 : 502, body]);
+  const respond = dependency === "the login route" ? () => ({ id: "ann" }) : allowAll;
+  const url = await serveJson(defer, (_, body) => [outage.hasEnded ? 200 : 502, respond(body)]);
   outage.node = await startNode(defer, DEPENDENCIES[dependency](url));
   return outage;
 }
@@ -36,7 +37,7 @@ const intervals = ({ handshakeTimes: times }) => times.slice(1).map((time, index
 for (const dependency of Object.keys(DEPENDENCIES)) {
   check(`.NET gets an error while ${dependency} is down`, async (defer) => {
     const { node, auth } = await startOutage(defer, dependency);
-    for (const options of [{}, { userAgent: "Shop/4.2" }]) {
+    for (const options of [{}, { userAgent: "Shop/4.2 (.NET)" }]) {
       const client = new DotNetClient(node, auth, options);
       await until("the error arrives", () => client.errors.length > 0);
       // An application may connect again from its error handler.
@@ -57,6 +58,17 @@ for (const dependency of Object.keys(DEPENDENCIES)) {
     });
   }
 }
+
+check("a client with only a name of its own gets nothing but the handshake before the close", async (defer) => {
+  const { node, auth } = await startOutage(defer);
+  const url = `${node.url.replace("http", "ws")}/socket.io/?EIO=4&transport=websocket`;
+  const websocket = new WebSocket(url, { perMessageDeflate: false, headers: { "user-agent": "thermostat/2" } });
+  const packets = collect(websocket, "message");
+  await once(websocket, "message");
+  websocket.send(`40${JSON.stringify(auth)}`);
+  await once(websocket, "close");
+  assert.deepEqual(packets.slice(1).map(([packet]) => String(packet)), []);
+});
 
 check("JavaScript is closed at once, with the reason", async (defer) => {
   const { node, auth } = await startOutage(defer);
