@@ -2,7 +2,7 @@
 //!
 //! | step | function | may wait for |
 //! |---|---|---|
-//! | parse | `subscribe` | a stored list |
+//! | parse | `subscribe`, `select_values` | the login's current claims; a stored list |
 //! | limit | `limit` | the login's current claims |
 //! | authorize | `authorize` | the `subscribe:` hook |
 //! | join | `join` | the user's rooms on peers; the snapshot, during which the membership is pending |
@@ -65,12 +65,8 @@ impl ChannelHandler {
         let (channels, socket, args) = (self.channels.load(), context.socket, &event.event.args);
         let channel = find_channel(&channels, channel_name)?;
         let params = parse_params(channel, args.first().copied(), &socket_user_id(context))?;
-        let stored = channel
-            .stored
-            .as_ref()
-            .filter(|_| lacks_variable_values(channel, &params));
         // Claims that the application can renew are checked later.
-        if stored.is_some() || socket.login.and_then(Login::recheck).is_none() {
+        if socket.login.and_then(Login::recheck).is_none() {
             check_channel_access(&socket, channel)?;
         }
         let reply_mode = event.ack_id.map_or(ReplyMode::ErrorsOnly, ReplyMode::Ack);
@@ -79,9 +75,25 @@ impl ChannelHandler {
         request.parse_options(args.get(1).copied(), socket.sends_requests)?;
         tail::report_ignored_options(&socket, event, channel, &params);
 
-        let Some(stored) = stored else {
+        self.select_values(context, channel, params, request)
+    }
+
+    /// Continues with the values that a request names, or else with the user's stored list.
+    fn select_values(
+        &self,
+        context: &mut SocketContext<'_>,
+        channel: &Channel,
+        params: RawParams,
+        request: SubscribeRequest,
+    ) -> StepResult {
+        let stored = channel.stored.as_ref();
+        let Some(stored) = stored.filter(|_| lacks_variable_values(channel, &params)) else {
             return self.limit(context, channel, &params, request);
         };
+        if let Err(refusal) = check_channel_access(&context.socket, channel) {
+            let need = self.find_claims_need(context, channel, &[], &[], &request)?;
+            return self.wait_for_claims(context, params, request, need.ok_or(refusal)?);
+        }
         if request.history.is_some() {
             return Err(EventError::new(
                 "invalid_params",
@@ -107,7 +119,11 @@ impl ChannelHandler {
             &socket_user_id(context),
             context.socket.login,
         )?;
-        if let Some(need) = self.find_claims_need(context, channel, &selection, &request)? {
+        let (accepted, rejected) = (
+            &selection.accepted_subscriptions,
+            &selection.rejected_values,
+        );
+        if let Some(need) = self.find_claims_need(context, channel, accepted, rejected, &request)? {
             // An unsubscribe during the wait looks for these.
             request.accepted = selection.accepted_subscriptions;
             return self.wait_for_claims(context, params.clone(), request, need);

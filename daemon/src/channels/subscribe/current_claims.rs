@@ -19,7 +19,7 @@ use crate::{
     channels::{
         ChannelHandler,
         access::{check_channel_access, socket_user_id},
-        params::{EventError, RawParams, Subscription, ValidatedSubscriptions},
+        params::{EventError, RawParams, RejectedParamValue, Subscription},
         renewal::unconfirmed_login_error,
     },
 };
@@ -41,10 +41,11 @@ impl ChannelHandler {
         &self,
         context: &mut SocketContext<'_>,
         channel: &Channel,
-        selection: &ValidatedSubscriptions,
+        accepted: &[Subscription],
+        rejected: &[RejectedParamValue],
         request: &SubscribeRequest,
     ) -> Result<Option<ClaimsNeed>, EventError> {
-        let (socket, accepted) = (context.socket, &selection.accepted_subscriptions);
+        let socket = context.socket;
         let recheck = socket.login.and_then(Login::recheck);
         let Some((recheck, clock)) = recheck.zip(self.logins.removal_clock()) else {
             return Ok(None);
@@ -65,10 +66,7 @@ impl ChannelHandler {
         let permitted_count = self.count_permitted(context, channel, accepted, request);
         let is_refused = permitted_count < accepted.len()
             || check_channel_access(&socket, channel).is_err()
-            || selection
-                .rejected_values
-                .iter()
-                .any(|it| it.code == "forbidden");
+            || rejected.iter().any(|it| it.code == "forbidden");
         let has_fallback = !is_outdated && permitted_count > 0;
         let batch_answer = request
             .is_batched
@@ -140,7 +138,7 @@ impl ChannelHandler {
                 }
                 let channels = this.channels.load();
                 let channel = find_channel(&channels, &request.channel_name)?;
-                this.limit(context, channel, &params, request)
+                this.select_values(context, channel, params, request)
             }));
             effects
         });
