@@ -49,10 +49,17 @@ impl CompressionSettings {
     }
 }
 
-/// Returns whether a text packet is the reply to a CONNECT.
+/// Returns whether `text` starts with the reply to a CONNECT or to `tidings:recovery`.
 ///
-/// That reply is never compressed. It holds the client's recovery id, and the compressed size of a
-/// secret next to text that a stranger chose reveals the secret (CRIME).
-fn is_connect_reply(packet: &[u8]) -> bool {
-    packet.starts_with(b"40")
+/// These replies are never compressed. They hold the client's recovery id, and the compressed size of
+/// a secret next to text that a stranger chose reveals the secret (CRIME).
+fn has_recovery_id(text: &[u8]) -> bool {
+    let Some(mut ack) = text.strip_prefix(b"43") else {
+        return text.starts_with(b"40");
+    };
+    if ack.starts_with(b"/") {
+        ack = ack.splitn(2, |it| *it == b',').nth(1).unwrap_or_default();
+    }
+    let id_len = ack.iter().take_while(|it| it.is_ascii_digit()).count();
+    ack[id_len..].starts_with(br#"[{"ok":true,"recovered":"#)
 }

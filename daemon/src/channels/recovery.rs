@@ -10,6 +10,7 @@ use super::reply::to_raw_json;
 /// The event with which a client asks.
 pub(super) const EVENT_NAME: &str = "tidings:recovery";
 
+/// The data plane recognizes this reply by its first two fields, and never compresses it.
 #[derive(Serialize)]
 struct RecoveryReply<'a> {
     ok: bool,

@@ -8,7 +8,7 @@ use tidings_protocol::frame::{Frame, OutgoingFrame};
 
 use super::{
     deflate::{SYNC_MARKER, append_compressed, append_stored},
-    is_connect_reply,
+    has_recovery_id,
 };
 
 /// Maximum size of a message that is compressed. A larger one would occupy its shard for too long.
@@ -32,7 +32,7 @@ impl PerMessageDeflate {
     /// Returns whether `frame` should be compressed.
     pub(crate) fn applies_to(self, frame: &Frame) -> bool {
         let payload = frame.payload();
-        self.applies_to_len(payload.len()) && (frame.is_binary() || !is_connect_reply(payload))
+        self.applies_to_len(payload.len()) && (frame.is_binary() || !has_recovery_id(payload))
     }
 
     /// Returns whether an event's packet of this size should be compressed.

@@ -13,7 +13,7 @@ use tokio::{sync::Semaphore, task::yield_now};
 
 use super::{
     deflate::{FINAL_BLOCK, append_compressed, append_stored},
-    is_connect_reply,
+    has_recovery_id,
 };
 use crate::byte_permits::BytePermits;
 
@@ -126,13 +126,13 @@ impl<'a> BodyEncoder<'a> {
         }
     }
 
-    /// Encodes a CONNECT reply as it is, or compresses a slice that contains none. Returns whether
-    /// more input remains.
+    /// Encodes a reply with a recovery id as it is, or compresses a slice that contains none. Returns
+    /// whether more input remains.
     fn encode_next_slice(&mut self) -> bool {
         let (body, start) = (self.body, self.encoded_len);
         let max_end = body.len().min(start + MAX_SLICE_BYTES);
         let starts_reply = |at: usize| {
-            (at == 0 || body[at - 1] == PACKET_SEPARATOR) && is_connect_reply(&body[at..])
+            (at == 0 || body[at - 1] == PACKET_SEPARATOR) && has_recovery_id(&body[at..])
         };
         let is_reply = starts_reply(start);
         let end = match is_reply {
@@ -240,17 +240,27 @@ mod tests {
 
     #[test]
     fn size_does_not_reveal_whether_an_event_repeats_the_recovery_id() {
-        let size = |pid: &str| {
-            let event = r#"42["chat","\"pid\":\"abcdefghijklmnop"]"#;
-            let body = format!("{event}\x1e40{{\"pid\":\"{pid}\"}}\x1e{event}");
-            compress(&body, ContentCoding::Gzip).0.len()
-        };
-        assert_eq!(size("abcdefghijklmnop"), size("QWERTZUIOPASDFGH"));
+        for reply in [
+            r#"40{"pid":"PID"}"#,
+            r#"4312[{"ok":true,"recovered":false,"pid":"PID"}]"#,
+            r#"43/a[1,0[{"ok":true,"recovered":true,"pid":"PID"}]"#,
+        ] {
+            let size = |pid: &str| {
+                let event = r#"42["chat","\"pid\":\"abcdefghijklmnop"]"#;
+                let body = [event, &reply.replace("PID", pid), event].join("\x1e");
+                compress(&body, ContentCoding::Gzip).0.len()
+            };
+            assert_eq!(
+                size("abcdefghijklmnop"),
+                size("QWERTZUIOPASDFGH"),
+                "{reply}"
+            );
+        }
     }
 
     proptest! {
         #[test]
-        fn body_round_trips(body in "(40|42|\x1e|\x1e40|[a-zé]{1,9}){0,60}") {
+        fn body_round_trips(body in "(40|42|43|/|\x1e|\x1e40|[a-zé]{1,9}){0,60}") {
             for coding in [ContentCoding::Gzip, ContentCoding::Deflate] {
                 prop_assert_eq!(&decompress(&compress(&body, coding).0, coding), &body);
             }
