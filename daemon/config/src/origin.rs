@@ -20,6 +20,19 @@ impl AllowedOrigin {
         normalize_origin(text).map(Self::Exact)
     }
 
+    /// Returns the error message for a URL that would be an origin without its path.
+    pub(crate) fn describe_extra_path(text: &str) -> Option<String> {
+        let (scheme, rest) = text.split_once("://")?;
+        let (authority, path) = rest.split_once('/')?;
+        let origin = normalize_origin(&format!("{scheme}://{authority}"))?;
+        let extra = if path.is_empty() {
+            "a trailing slash"
+        } else {
+            "a path"
+        };
+        Some(format!("an origin cannot have {extra}; write {origin:?}"))
+    }
+
     /// Returns whether the value of an `AllowedOrigin` header matches this entry.
     pub fn matches(&self, header: &str) -> bool {
         match self {
@@ -107,6 +120,16 @@ mod tests {
             "file:///page",
         ] {
             assert_eq!(AllowedOrigin::parse(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn error_names_a_slash_or_a_path() {
+        for (path, extra) in [("/", "a trailing slash"), ("/shop/", "a path")] {
+            let text = format!("http.origins = ['https://app.example{path}']");
+            let error = crate::Config::from_toml_and_env(&text, &Default::default()).unwrap_err();
+            let expected = format!("cannot have {extra}; write \"https://app.example\"");
+            assert!(error.to_string().contains(&expected), "{error}");
         }
     }
 

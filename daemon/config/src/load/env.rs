@@ -61,8 +61,8 @@ impl ConfigLoader {
         }
         let value = match name {
             "SESSION_SECRET" => value,
-            // An HTTP header cannot contain a newline, so it cannot be part of the secret.
-            _ if is_shared_secret_var(name) => value.trim_end_matches(['\r', '\n']),
+            // As in a secret's file, and as an HTTP header would lose it too.
+            _ if is_shared_secret_var(name) => value.trim(),
             _ => raw_values::strip_quotes_and_whitespace(value),
         };
         match name {

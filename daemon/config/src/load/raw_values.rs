@@ -10,6 +10,8 @@ pub(super) enum StrayEnvSyntax {
     Quotes,
     /// The value ends in `\r` or `\n`.
     TrailingNewline,
+    /// The value starts or ends with other whitespace.
+    Whitespace,
     /// The value appears to end in a comment.
     TrailingComment,
 }
@@ -23,6 +25,8 @@ impl StrayEnvSyntax {
             Some(Self::TrailingNewline)
         } else if value.contains(" #") {
             Some(Self::TrailingComment)
+        } else if value != value.trim() {
+            Some(Self::Whitespace)
         } else {
             None
         }
@@ -33,6 +37,7 @@ impl StrayEnvSyntax {
         match self {
             Self::Quotes => "is enclosed in quotes",
             Self::TrailingNewline => "ends with a newline",
+            Self::Whitespace => "starts or ends with whitespace",
             Self::TrailingComment => "appears to end with a comment",
         }
     }
@@ -73,6 +78,7 @@ mod tests {
                 Some(StrayEnvSyntax::TrailingComment),
                 "key # the shop's",
             ),
+            ("\ta b ", Some(StrayEnvSyntax::Whitespace), "a b"),
             ("a#b", None, "a#b"),
             (r#""a", "b""#, None, r#""a", "b""#),
             (r#"["a"]"#, None, r#"["a"]"#),

@@ -5,6 +5,7 @@ use tidings_common::shell_syntax::{self, UnexpandedShellSyntax};
 
 use super::super::keys::{ConfigKey, SECTIONS};
 use super::super::value_type::ValueCategory;
+use super::raw_values::StrayEnvSyntax;
 use super::{ProblemCollector, RawSetting, SettingLocation, SettingSource};
 
 /// Adds warnings about a suspicious value. Returns an error message if it must be rejected.
@@ -36,9 +37,10 @@ pub(super) fn check_suspicious_value<T>(
             true => shell_syntax::check_unexpanded_secret(&text, &advice).or_else(in_path),
             false => in_path().or_else(|| shell_syntax::check_unexpanded_text(&text, &advice)),
         };
-        // Environment variables get their own warnings in `apply_env_var`.
-        let is_checked =
-            key.secret && !is_path && !matches!(location.source, SettingSource::Env(_));
+        // `apply_env_var` has already reported a variable's stray syntax.
+        let is_reported = matches!(location.source, SettingSource::Env(_))
+            && StrayEnvSyntax::detect(&text).is_some();
+        let is_checked = key.secret && !is_path && !is_reported;
         // A credential's byte-order mark has already been reported.
         let is_checked =
             is_checked && (location.source == SettingSource::File || !text.starts_with('\u{feff}'));

@@ -121,7 +121,10 @@ pub(crate) const SEED_HOST_LIST_TYPE: ValueType<Vec<String>> = list_value_type!(
 pub(crate) const ORIGIN_LIST_TYPE: ValueType<Vec<AllowedOrigin>> = list_value_type!(
     "a list of origins such as [\"https://app.example\", \"null\", \"file://\"], or [\"*\"] for all",
     |text| {
-        AllowedOrigin::parse(text).ok_or_else(|| unexpected_value_message(text, "an origin"))
+        AllowedOrigin::parse(text).ok_or_else(|| {
+            AllowedOrigin::describe_extra_path(text)
+                .unwrap_or_else(|| unexpected_value_message(text, "an origin"))
+        })
     }
 );
 
