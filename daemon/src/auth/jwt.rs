@@ -42,6 +42,10 @@ const MAX_KEYS_TRIED: usize = 4;
 /// clock that starts in 1970, but not a claim in milliseconds.
 const MAX_CLOCK_ERROR_MS: u64 = 36_525 * 86_400_000;
 
+/// The end of the year 9999, which libraries use for "never". Read as seconds, every time in
+/// milliseconds since 1978 is later.
+const MAX_EXPIRY_MS: u64 = 253_402_300_800_000;
+
 /// Claims in which libraries name a token's kind: Flask-JWT-Extended, Simple JWT, Keycloak and others.
 const TOKEN_KIND_CLAIMS: [&str; 5] = ["type", "token_type", "typ", "token_use", "tokenType"];
 
@@ -76,9 +80,11 @@ pub(crate) enum TokenError {
     #[error("the token is not valid yet: it is {ahead_secs} s ahead of this machine's clock")]
     NotYetValid { ahead_secs: u64 },
     #[error(
-        "the token is not valid yet: it is over 100 years ahead; iat and nbf must be in seconds"
+        "the token is not valid yet: it is over 100 years ahead; iat and nbf must be in seconds, not milliseconds"
     )]
     TooFarAhead,
+    #[error("the token expires after the year 9999; exp must be in seconds, not milliseconds")]
+    ExpiryTooFarAhead,
     #[error("the token has expired")]
     Expired,
     #[error("the user has logged out since the token was issued")]
@@ -337,6 +343,9 @@ impl Issuer {
         let ahead_ms = valid_from_ms.saturating_sub(now_ms);
         if ahead_ms > MAX_CLOCK_ERROR_MS {
             return Err(TokenError::TooFarAhead);
+        }
+        if expiry_ms.is_some_and(|at| at > MAX_EXPIRY_MS) {
+            return Err(TokenError::ExpiryTooFarAhead);
         }
         if ahead_ms > leeway_ms {
             let ahead_secs = ahead_ms.div_ceil(1000);

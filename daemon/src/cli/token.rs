@@ -148,7 +148,10 @@ fn hint(error: &TokenError, issuers: &[JwtSettings], claims: &Value) -> Option<S
             "HS256, HS384 and HS512 need auth.jwt.secret, and the others a public key; see also auth.jwt.algorithms".to_owned()
         }
         TokenError::Expired => times(&["exp"]),
-        TokenError::NotYetValid { .. } | TokenError::TooFarAhead => times(&["iat", "nbf"]),
+        TokenError::NotYetValid { .. } => times(&["iat", "nbf"]),
+        TokenError::TooFarAhead | TokenError::ExpiryTooFarAhead => {
+            "divide a time such as JavaScript's Date.now() by 1000".to_owned()
+        }
         TokenError::UnknownAge => "add iat to the tokens, or set auth.jwt.lifetime".to_owned(),
         _ => return None,
     })

@@ -186,6 +186,7 @@ check("each rule of RFC 8725 rejects a token", async (defer) => {
     "RFC 7797: an unencoded payload": assemble({ alg: "HS256", crit: ["b64"], b64: false }, own),
     "RFC 7519, 4: a claim twice": assemble({ alg: "HS256" }, '{"iss":"secret","sub":"ann","sub":"bob"}'),
     "RFC 7519, 4.1.4: exp as text": assemble({ alg: "HS256" }, { ...own, exp: "1" }),
+    "RFC 7519, 4.1.4: exp in milliseconds": await changed({ exp: Date.now() + 60_000 }),
     "RFC 7519, 4.1.5: nbf in milliseconds": await changed({ nbf: Date.now() }),
     "too large": await changed({ padding: "x".repeat(40_000) }),
   };

@@ -1,10 +1,13 @@
 // Mistakes in setting up logins, hooks and ports lead to their cause.
 import assert from "node:assert/strict";
+import { get } from "node:http";
+import { buffer } from "node:stream/consumers";
+import { gunzipSync } from "node:zlib";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
-import { connectClient, createClient, outcomeOf } from "../../clients/lib/clients.mjs";
+import { connectClient, createClient, outcomeOf, tryLogin } from "../../clients/lib/clients.mjs";
 import { serveJson } from "../../clients/lib/json-server.mjs";
 import { API_KEY, Node, startNode } from "../../clients/lib/node.mjs";
-import { hs256, JWT_CONFIG } from "../../clients/lib/tokens.mjs";
+import { hs256, JWT_CONFIG, SECRET } from "../../clients/lib/tokens.mjs";
 
 const hook = (url, event, more = "") => `[[hooks]]\nurl = "${url}"\nevents = ["${event}"]\nsecret = "what both sides know"\n${more}\n`;
 const doctor = async (node) => (await node.run(["doctor"])).stdout.replaceAll(/\s+/g, " ");
@@ -37,6 +40,41 @@ check("doctor reports invalid tokens, but not expired ones", async (defer) => {
   assert.doesNotMatch(await doctor(node), /rejected a client/);
   await outcomeOf(createClient(node, { token: `${hs256({ sub: "ann" }).token.slice(0, -4)}AAAA` }));
   assert.match(await doctor(node), /rejected a client's token/);
+});
+
+check("a token whose times are in milliseconds is told so", async (defer) => {
+  const node = await startNode(defer, JWT_CONFIG);
+  for (const claim of ["exp", "nbf", "iat"]) {
+    const auth = hs256({ sub: "ann", [claim]: Date.now() });
+    const cause = new RegExp(`${claim} .*seconds, not milliseconds`);
+    const { message, data } = await new Promise((resolve) => createClient(node, auth).on("connect_error", resolve).on("connect", () => resolve({})));
+    assert.equal(data?.code, "invalid_token", claim);
+    assert.match(message, cause);
+    assert.match((await node.run(["token", "check"], auth.token)).stdout, cause);
+  }
+});
+
+check("whitespace around a secret's variable is removed, and invisible characters are reported", async (defer) => {
+  const env = { TIDINGS_AUTH__JWT__SECRET: `${SECRET} `, TIDINGS_API_KEY: ` ${API_KEY}\t`, TIDINGS_SESSION__SECRET: "pasted\u200b" };
+  const node = await startNode(defer, "", { env });
+  assert.equal(await tryLogin(node, hs256({ sub: "ann" })), "ann");
+  for (const warning of [/JWT__SECRET starts or ends with whitespace/, /API_KEY starts or ends/, /session\.secret: .*invisible/]) {
+    assert.match(node.log, warning);
+  }
+});
+
+check("the reply to tidings:recovery is not compressed", async (defer) => {
+  const node = await startNode(defer, JWT_CONFIG);
+  let url = `${node.url}/socket.io/?EIO=4&transport=polling`;
+  url += `&sid=${JSON.parse((await (await fetch(url)).text()).slice(1)).sid}`;
+  await fetch(url, { method: "POST", body: `40${JSON.stringify(hs256({ sub: "ann" }))}` });
+  const { pid } = JSON.parse((await (await fetch(url)).text()).slice(2));
+  await node.api("POST", "/emit", { user: "ann", event: "note", data: pid.repeat(200) });
+  await fetch(url, { method: "POST", body: '421["tidings:recovery"]' });
+  const response = await new Promise((resolve) => get(url, { headers: { "accept-encoding": "gzip" } }, resolve));
+  const body = await buffer(response);
+  assert.equal(response.headers["content-encoding"], "gzip");
+  assert.ok(body.includes(`431[{"ok":true,"recovered":false,"pid":"${pid}"}]`), String(gunzipSync(body)).slice(-100));
 });
 
 check("only a renewed cookie with an expiry causes the warning about early logouts", async (defer) => {

@@ -59,6 +59,24 @@ fn wrong_clock_explains_at_most_100_years() {
 }
 
 #[test]
+fn expiry_in_milliseconds_is_rejected_but_the_year_9999_is_not() {
+    let verifier = verifier(JwtSettings::default());
+    let error_for = |exp: &str| {
+        let token = sign(&format!(r#"{{"sub":1,"exp":{exp}}}"#));
+        verify(&verifier, &token, 1_800_000_000_000).err()
+    };
+    for exp in [
+        "1700000000000",
+        "1800003600000.5",
+        "1800003600000000",
+        "1e300",
+    ] {
+        assert_eq!(error_for(exp), Some(TokenError::ExpiryTooFarAhead), "{exp}");
+    }
+    assert_eq!(["9999999999", "253402300799"].map(error_for), [None, None]);
+}
+
+#[test]
 fn logout_needs_the_age_of_a_token() {
     let lifetime = std::time::Duration::from_secs(100);
     let (plain, timed) = (
