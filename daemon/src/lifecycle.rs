@@ -70,6 +70,7 @@ use crate::{
         client_files::ClientBundleFiles, login::LoginRoutes, private::PrivateApi,
         site::BuiltinPublicRoutes, webtransport::WebTransportListener,
     },
+    node::Node,
     streams,
 };
 
@@ -169,6 +170,10 @@ async fn run_node(
     .await?;
     let (accounts, logins, mut bound) = parts.expect("a built gateway has opened its accounts");
     gateway.spawn_until_shutdown(logins.clone().refresh_key_sets());
+    gateway.spawn_until_shutdown(recheck_removed_users(
+        logins.clone(),
+        gateway.node().clone(),
+    ));
     let _ = gateway.node().public_addr.set(bound.addresses.public);
     let quic = match bound.quic_socket.take().zip(config.listen.quic) {
         Some((socket, address)) => {
@@ -251,6 +256,12 @@ async fn run_node(
     }
     let cause = shutdown::wait_for_shutdown(&mut stop, gateway.node()).await;
     Ok(shutdown::drain(gateway, &config, stop, cause).await)
+}
+
+async fn recheck_removed_users(logins: Logins, node: Arc<Node>) {
+    if let Some(removed) = logins.removed_users() {
+        removed.run(node.hub(), &node.relay().queries).await;
+    }
 }
 
 /// Returns a function that wraps an I/O error in the data directory.

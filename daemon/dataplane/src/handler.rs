@@ -220,6 +220,10 @@ pub trait ApplicationHandler: Send + Sync + 'static {
     /// them. It selects the sockets of `users`, and the members of `rooms`.
     fn on_removal(&self, _users: &[&str], _rooms: &[&str]) {}
 
+    /// Called before a backend, a hook or a linked server takes rooms from one of this node's sockets,
+    /// or disconnects it.
+    fn on_socket_removed(&self, _user: &str) {}
+
     /// Returns whether `on_removal` must also be called for a hook's removal at another node.
     fn tracks_removals(&self) -> bool {
         false

@@ -307,6 +307,10 @@ impl ApplicationHandler for AdminUiHandler {
         self.inner_handler.on_removal(users, rooms);
     }
 
+    fn on_socket_removed(&self, user: &str) {
+        self.inner_handler.on_socket_removed(user);
+    }
+
     fn tracks_removals(&self) -> bool {
         self.inner_handler.tracks_removals()
     }

@@ -5,6 +5,7 @@
 
 mod client;
 mod removals;
+mod removed_users;
 
 use std::{
     net::IpAddr,
@@ -39,7 +40,10 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::removals::{RemovalClock, Removed};
+pub(crate) use self::{
+    removals::{RemovalClock, Removed},
+    removed_users::{REMOVED_USERS_EVENT_NAME, RemovedUsers},
+};
 use super::accounts::is_valid_user_id;
 
 /// Maximum size of a response. It stays in memory as the claims of the client's sockets.
@@ -109,6 +113,7 @@ pub(super) struct ForwardAuth {
     /// Knows when users have logged out.
     store: Store,
     pub(super) removals: RemovalClock,
+    pub(super) removed_users: RemovedUsers,
     checks: RecentChecks,
     checks_in_flight: Singleflight<Arc<ForwardedCredentials>, CheckResult>,
     waiting_clients: Semaphore,
@@ -129,6 +134,7 @@ impl ForwardAuth {
             client: ApplicationClient::new(settings)?,
             store,
             removals: RemovalClock::new(),
+            removed_users: RemovedUsers::default(),
             checks: RecentChecks::new((QUEUE_TIMEOUT + settings.timeout).max(settings.cache)),
             checks_in_flight: Singleflight::default(),
             waiting_clients: Semaphore::new(MAX_WAITING_CLIENTS),
@@ -240,6 +246,25 @@ impl ForwardAuth {
             }),
         };
         Ok((confirmed.user, login))
+    }
+
+    /// Like [`Self::authenticate`], for a client that recovers rooms. Its claims decide which missed
+    /// events it gets, so they must be newer than any removal that may concern its user.
+    pub(super) async fn authenticate_recovery(
+        self: &Arc<Self>,
+        credentials: ForwardedCredentials,
+    ) -> Result<(String, ExternalLogin), ForwardError> {
+        let unnamed_removal = self.removals.last_removal(Removed::Anyone);
+        let (user, login) = self
+            .authenticate(credentials.clone(), unnamed_removal)
+            .await?;
+        let own_removal = self.removals.last_removal(Removed::User(&user));
+        match &login.recheck {
+            Some(it) if it.request_number < own_removal => {
+                self.authenticate(credentials, own_removal).await
+            }
+            _ => Ok((user, login)),
+        }
     }
 
     /// Like [`Self::authenticate`], for a client that is already connected.

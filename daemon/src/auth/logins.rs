@@ -18,7 +18,7 @@ use tidings_dataplane::{
 use tidings_storage::{Store, json};
 
 use super::{
-    forward_auth::{ForwardAuth, ForwardError, ForwardedCredentials, RemovalClock},
+    forward_auth::{ForwardAuth, ForwardError, ForwardedCredentials, RemovalClock, RemovedUsers},
     jwt::{JwtVerifier, MAX_TOKEN_BYTES, TokenError, VerifiedToken, strip_bearer_scheme},
 };
 use crate::auth::sessions::{
@@ -135,6 +135,11 @@ impl Logins {
         Some(&self.0.forward.as_ref()?.removals)
     }
 
+    /// Returns the queues of removed users, if the node asks the application about logins.
+    pub(crate) fn removed_users(&self) -> Option<&RemovedUsers> {
+        Some(&self.0.forward.as_ref()?.removed_users)
+    }
+
     /// Returns whether a cookie of the application can log a client in.
     pub(crate) fn accepts_cookies(&self) -> bool {
         self.0.forward.is_some() || self.0.jwt.cookie_names().next().is_some()
@@ -207,7 +212,7 @@ impl Logins {
             }
             Method::Jwt(token) => admit_external(self.verify_token(&token).await?),
             Method::Forward(credentials) => {
-                admit_external(self.ask_application(credentials).await?)
+                admit_external(self.ask_application(request, credentials).await?)
             }
             Method::Cookies { tokens, forwarded } => {
                 self.authenticate_cookies(request, &tokens, forwarded)
@@ -244,7 +249,10 @@ impl Logins {
             (Err(error), Method::Forward(forwarded)) => (error, forwarded),
             (session, _) => return self.admit_session(session),
         };
-        match (self.ask_application(forwarded).await, session_error) {
+        match (
+            self.ask_application(request, forwarded).await,
+            session_error,
+        ) {
             // The session may be valid, so the client must not be rejected for good.
             (Err(_), error @ AuthError::SessionLookupFailed(_)) => Err(error),
             (result, _) => result.map(admit_external),
@@ -269,9 +277,10 @@ impl Logins {
             }
         }
         let result = match (self.authenticate_session(request).await, forwarded) {
-            (Err(AuthError::Rejected { .. }), Some(credentials)) => {
-                self.ask_application(credentials).await.map(admit_external)
-            }
+            (Err(AuthError::Rejected { .. }), Some(credentials)) => self
+                .ask_application(request, credentials)
+                .await
+                .map(admit_external),
             (result, _) => result,
         };
         match (result, token_error) {
@@ -477,13 +486,15 @@ impl Logins {
 
     async fn ask_application(
         &self,
+        request: &ConnectRequest,
         credentials: ForwardedCredentials,
     ) -> Result<(String, ExternalLogin), AuthError> {
         let forward = self.0.forward.as_ref().ok_or(AuthError::Unavailable)?;
-        forward
-            .authenticate(credentials, 0)
-            .await
-            .map_err(to_auth_error)
+        let result = match has_recovery_id(request) {
+            true => forward.authenticate_recovery(credentials).await,
+            false => forward.authenticate(credentials, 0).await,
+        };
+        result.map_err(to_auth_error)
     }
 
     /// Rejects a user whose id is outside the rule on which the ownership of rooms relies.
@@ -530,6 +541,12 @@ pub(crate) fn has_token_scheme(value: &str) -> bool {
     TOKEN_SCHEMES
         .iter()
         .any(|it| scheme.eq_ignore_ascii_case(it))
+}
+
+fn has_recovery_id(request: &ConnectRequest) -> bool {
+    let members = json::extract_object_members(auth_json(request).unwrap_or("null"), ["pid"]);
+    let [pid] = members.unwrap_or_default();
+    pid.is_some_and(|it| it.get() != "null")
 }
 
 fn auth_json(request: &ConnectRequest) -> Option<&str> {

@@ -1,7 +1,7 @@
 // A cookie login's claims after a removal, after an invitation and at a refresh, with default settings.
 import assert from "node:assert/strict";
-import { check, runChecks, until } from "../../clients/lib/check.mjs";
-import { connectClient, roomsOf, subscribe } from "../../clients/lib/clients.mjs";
+import { check, once, runChecks, until } from "../../clients/lib/check.mjs";
+import { connectClient, reconnect, roomsOf, subscribe, takeOffline } from "../../clients/lib/clients.mjs";
 import { serveJson } from "../../clients/lib/json-server.mjs";
 import { startCluster } from "../../clients/lib/node.mjs";
 import { hs256, SECRET } from "../../clients/lib/tokens.mjs";
@@ -11,6 +11,7 @@ const { connect } = await import(`${folder}/node_modules/@tidings/client/dist/in
 
 const CHANNELS = `[channels]
 project = { rooms = ["project:{id}"], class = "recoverable", params.id.claim = "projects" }
+draft = { rooms = ["draft:{id}"], class = "recoverable", params.id.claim = "projects" }
 audit = { rooms = ["audit"], require = { role = "admin" } }
 `;
 const cookieOf = (id) => ({ extraHeaders: { cookie: `sessionid=${id}` } });
@@ -63,21 +64,60 @@ for (const selector of [{ users: ["bob"] }, { rooms: ["user:bob"] }, { rooms: ["
   });
 }
 
+/** Returns the settings of a hook that takes the sender of `quit` out of the project. */
+async function startQuitHook(defer) {
+  const toResult = ({ id }) => ({ id, ack: [], do: [{ leave: ["project:apollo"] }] });
+  const url = await serveJson(defer, (_, body) => [200, { results: JSON.parse(body).events.map(toResult) }]);
+  return `[[hooks]]\nurl = "${url}"\nevents = ["quit"]\nsecret = "what both sides know"`;
+}
+
 const UNNAMED_REMOVALS = {
   "a disconnect of one socket": (site, socket) => site.node.api("POST", `/sockets/${socket.id}/disconnect`, {}),
   "a hook's leave": (_, socket) => socket.emitWithAck("quit"),
 };
 for (const [name, remove] of Object.entries(UNNAMED_REMOVALS)) {
   check(`after ${name}, another node asks again`, async (defer) => {
-    const toResult = ({ id }) => ({ id, ack: [], do: [{ leave: ["project:apollo"] }] });
-    const url = await serveJson(defer, (_, body) => [200, { results: JSON.parse(body).events.map(toResult) }]);
-    const hook = `[[hooks]]\nurl = "${url}"\nevents = ["quit"]\nsecret = "what both sides know"`;
-    const site = await startSite(defer, 3, `cache = "1m"\n${hook}`);
+    const site = await startSite(defer, 3, `cache = "1m"\n${await startQuitHook(defer)}`);
     const [member, idle] = [await site.open("bob"), await site.open("bob", site.nodes[1])];
     await subscribe(member, "project", { id: "apollo" });
     site.users.bob.projects = [];
     await remove(site, member);
     assert.equal(await subscribe(idle, "project", { id: "apollo" }), "forbidden");
+  });
+}
+
+const REMOVALS = {
+  "a leave by user": (site) => site.remove(),
+  "a leave by room": (site) => site.remove({ rooms: ["project:apollo"] }),
+  ...UNNAMED_REMOVALS,
+};
+for (const [name, remove] of Object.entries(REMOVALS)) {
+  check(`after ${name}, the user's sockets on all nodes lose the claim's other rooms`, async (defer) => {
+    const site = await startSite(defer, 2, `cache = "1m"\nrecheck = "10m"\n${await startQuitHook(defer)}`);
+    const member = await site.open("bob");
+    await subscribe(member, "project", { id: "apollo" });
+    const tabs = await Promise.all([...site.nodes, site.node].map((node) => site.open("bob", node)));
+    for (const tab of tabs) assert.deepEqual(await subscribe(tab, "draft", { id: "apollo" }), ["apollo"]);
+    const notices = Promise.all(tabs.map((tab) => once(tab, "rooms:lost")));
+    site.users.bob.projects = [];
+    await remove(site, member);
+    await notices;
+    for (const tab of tabs) assert.deepEqual(await roomsOf(site.node, tab), []);
+  });
+}
+
+for (const selector of [{ users: ["bob"] }, { rooms: ["project:apollo"] }]) {
+  check(`after the removal of ${JSON.stringify(selector)}, a recovery replays none of the claim's other rooms`, async (defer) => {
+    const site = await startSite(defer, 1, `cache = "1m"`);
+    const bob = await site.open("bob");
+    for (const channel of ["project", "draft"]) await subscribe(bob, channel, { id: "apollo" });
+    await Promise.all([once(bob, "note"), site.node.emit("draft:apollo", "before")]);
+    await takeOffline(site.node, bob);
+    await site.remove(selector);
+    await site.node.emit("draft:apollo", "after");
+    assert.equal(await reconnect(site.node, bob), "connected");
+    await Promise.all([once(bob, "marker"), site.node.emit(bob.id, 0, "marker")]);
+    assert.deepEqual([bob.recovered, bob.notes, await roomsOf(site.node, bob)], [true, ["before"], []]);
   });
 }
 
@@ -108,8 +148,8 @@ check("an answer that was under way during a removal admits nobody", async (defe
 check("after a removal, an outage admits nothing, and other users are not asked about", async (defer) => {
   const site = await startSite(defer);
   const [ann, bob] = [await site.open("ann"), await site.open("bob")];
-  await site.remove();
   site.status = 502;
+  await site.remove();
   assert.equal(await subscribe(bob, "project", { id: "apollo" }), "unavailable");
   assert.deepEqual(await subscribe(ann, "project", { id: "apollo" }), ["apollo"]);
   assert.equal(await subscribe(ann, "project", { id: "gemini" }), "unavailable");

@@ -20,6 +20,12 @@ use crate::shard::{
 pub use crate::shard::target::{SocketAction, SocketInfo, SocketSelector};
 
 impl Hub {
+    /// Starts a check of each of these users' logins that the application has confirmed.
+    pub async fn recheck_logins(&self, users: Arc<[Arc<str>]>) {
+        self.query_shards(move |state| state.recheck_logins(&users))
+            .await;
+    }
+
     /// Returns the sockets that match `target`, sorted by id.
     pub async fn list_sockets(&self, target: SocketSelector) -> Vec<SocketInfo> {
         let target = Arc::new(target);

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use tidings_common::{claims::Claims, clock::now_ms};
+use tidings_common::{claims::Claims, clock::now_ms, random};
 use tidings_storage::Store;
 
 use super::{Socket, SocketTable};
@@ -55,6 +55,19 @@ impl SocketTable {
                 && let Some(recheck) = &mut login.recheck
             {
                 recheck.due_at_ms = now_ms.saturating_add(recheck.retry_delay_ms);
+            }
+        });
+    }
+
+    /// Brings a login's next check forward, in case an extra one that starts now has no result. The
+    /// random delay spreads the retries after the removal of many users.
+    pub(crate) fn advance_login_recheck(&mut self, index: SocketIndex, now_ms: u64) {
+        self.update_login(index, |socket| {
+            if let Some(Login::External(login)) = socket.login.as_deref_mut()
+                && let Some(recheck) = &mut login.recheck
+            {
+                let delay_ms = u64::from_ne_bytes(random::bytes()) % (recheck.retry_delay_ms + 1);
+                recheck.due_at_ms = recheck.due_at_ms.min(now_ms + delay_ms);
             }
         });
     }

@@ -12,6 +12,9 @@ impl ShardState {
         let Some(connection) = self.sockets.get(key).map(|it| it.connection_key) else {
             return;
         };
+        if let Some(user) = &self.sockets[key.index].user {
+            self.data_plane.client_handler.on_socket_removed(user);
+        }
         if close {
             // A client would reconnect a namespace that got no DISCONNECT.
             let indexes = self

@@ -63,8 +63,7 @@ impl ShardState {
             .as_deref()
             .filter(|_| reason == LossReason::Removed)
         {
-            // A removal by a hook or a linked server has not been reported yet.
-            self.data_plane.client_handler.on_removal(&[user], &[]);
+            self.data_plane.client_handler.on_socket_removed(user);
         }
         for room in &rooms {
             self.removal_log.record_for_socket(&socket.id, room, cause);

@@ -1,6 +1,9 @@
 //! Expires, rechecks, renews and revokes the logins of a shard's sockets.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use tidings_common::{claims::Claims, clock::now_ms};
 use tidings_protocol::{frame::Frame, reason::Reason};
@@ -66,6 +69,19 @@ impl ShardState {
                 self.expire_login(key);
             } else {
                 self.sockets.postpone_login_recheck(key.index, now_ms);
+                self.call_handler(key.index, |context| handler.on_login_recheck_due(context));
+            }
+        }
+    }
+
+    /// Checks the logins of these users' sockets now, as far as the application has confirmed them.
+    pub(crate) fn recheck_logins(&mut self, users: &[Arc<str>]) {
+        let handler = self.data_plane.client_handler.clone();
+        let keys = users.iter().flat_map(|it| self.sockets.keys_of_user(it));
+        for key in Vec::from_iter(keys) {
+            let login = self.sockets.get(key).and_then(|it| it.external_login());
+            if login.is_some_and(|it| it.recheck.is_some()) {
+                self.sockets.advance_login_recheck(key.index, now_ms());
                 self.call_handler(key.index, |context| handler.on_login_recheck_due(context));
             }
         }
