@@ -8,7 +8,7 @@ use tidings_dataplane::{
     event::{EmitRequest, Event, RoomName},
     handler::EffectSender,
     hub::tail,
-    hub::{LocalNode, publish::PendingEmit},
+    hub::{EmitReceipt, LocalNode, publish::PendingEmit},
     ingress::sender::{OrderedSender, Submitted},
     shard::target::{SocketAction, SocketSelector},
 };
@@ -72,7 +72,8 @@ impl ActionRunner {
                     .map_err(|it| it.to_string()),
                 Err(error) => Err(error),
             };
-            outcomes.push(outcome.map(drop).map_err(|error| format!("emit: {error}")));
+            let outcome = outcome.and_then(|receipt| check_receipt(&receipt, payload));
+            outcomes.push(outcome.map_err(|error| format!("emit: {error}")));
         }
         for is_confirmed in join_all(changes).await {
             let unconfirmed = || "a join, leave or disconnect was not confirmed in time".to_owned();
@@ -84,6 +85,18 @@ impl ActionRunner {
                 .record_action_result(hook.name(), outcome.err());
         }
         has_succeeded
+    }
+}
+
+/// Fails an emit that may still be lost, if a client's event has caused it: its `ack` cannot say so.
+/// Connects and subscriptions go on, as they do without a hook.
+fn check_receipt(receipt: &EmitReceipt, payload: &HookPayload) -> Result<(), String> {
+    let commit = receipt.commit_info.as_ref();
+    match payload.kind() {
+        HookEvent::Client(_) if commit.is_some_and(|it| !it.quorum_committed) => {
+            Err("delivered without a quorum, so it may be lost".to_owned())
+        }
+        _ => Ok(()),
     }
 }
 

@@ -66,4 +66,12 @@ check("cut off", async (defer) => {
   });
 });
 
+check("cut off, and accepting events that it may lose", async (defer) => {
+  const [node] = await startCluster(defer, 3, `cluster.grace_period = "1s"\n${await createConfig(defer)}`, { hasFixedPorts: true });
+  cutOff(node);
+  await waitUntil("the node accepts events", async () => (await node.api("POST", "/emit", EMIT.emit).catch(() => ({}))).kept === false);
+  const [sender] = await connectUsers(node, "bob");
+  assert.equal(await perform(sender, EMIT), "unavailable");
+});
+
 await runChecks({ deadlineMs: 120_000 });
