@@ -9,6 +9,7 @@ use std::{
     cmp::Reverse,
     collections::{HashMap, HashSet},
     net::SocketAddr,
+    sync::Arc,
 };
 
 use chitchat::{ChitchatId, Deserializable, Serializable};
@@ -103,6 +104,13 @@ impl DepartedNodes {
         let incarnations = gone.filter(|id| *id.node_id == *name);
         let latest = incarnations.max_by_key(|id| id.generation_id);
         latest.is_some_and(|id| self.cleanly_left_ids.contains(id))
+    }
+
+    /// Returns the names of the nodes whose latest incarnation announced its shutdown.
+    pub(crate) fn stopped_names(&self) -> Vec<Arc<str>> {
+        let names = self.cleanly_left_ids.iter().map(|id| &*id.node_id);
+        let stopped = names.filter(|name| self.has_announced_shutdown(name));
+        stopped.map(Arc::from).collect()
     }
 
     /// Returns whether a particular incarnation of a node announced its shutdown.

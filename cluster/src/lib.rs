@@ -554,6 +554,11 @@ impl Cluster {
         alive.map(|peer| peer.name).collect()
     }
 
+    /// Returns the known peers whose latest run has announced its shutdown.
+    pub fn stopped_peer_names(&self) -> Vec<Arc<str>> {
+        self.core.departed_nodes().stopped_names()
+    }
+
     /// Returns the peers that have just appeared. If this node was cut off, other nodes that it still
     /// takes for dead may follow them.
     pub fn regained_peer_names(&self) -> Vec<Arc<str>> {

@@ -189,7 +189,9 @@ async fn held_events_do_not_reach_a_client_that_was_logged_out() {
     let mut ann = cluster["b"].connect_with_new_session("ann").await;
     network.disconnect("b");
     wait_until_separated(&cluster).await;
-    cluster["a"].delete_session(&session).await;
+    let path = format!("/api/v1/sessions/{}", session.session_id);
+    let response = cluster["a"].api_request("DELETE", &path, json!(null)).await;
+    assert_eq!(response, (200, json!({"unreachable": ["b"]})));
     cluster["a"]
         .emit(json!({"broadcast": true, "event": "secret"}))
         .await;

@@ -3,6 +3,7 @@
 //! A call is confirmed once every live node has responded, and those nodes are a quorum. Without a
 //! quorum, the nodes that seem dead may be serving as the majority, so the result lists them too. It
 //! also does while the quorum has only just returned, since the nodes do not all return at once.
+//! In a cluster of two, either node goes on alone, so only a peer that has stopped cleanly is not listed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,6 +24,8 @@ pub(super) struct CallScope {
     peers: Vec<Arc<str>>,
     /// The live peers that have only just returned, possibly from a partition.
     regained_peers: Vec<Arc<str>>,
+    /// The known peers that have stopped cleanly, and so have no clients.
+    stopped_peers: Vec<Arc<str>>,
     /// `None` for a standalone node.
     roster: Option<RosterStatus>,
 }
@@ -43,6 +46,11 @@ impl CallScope {
                 .cluster()
                 .map(Cluster::regained_peer_names)
                 .unwrap_or_default(),
+            stopped_peers: local
+                .peers
+                .cluster()
+                .map(Cluster::stopped_peer_names)
+                .unwrap_or_default(),
             roster,
         }
     }
@@ -62,13 +70,32 @@ impl CallScope {
         roster.is_none_or(|it| quorum::is_quorum(it, |it| self.has_responded(it, unresponsive)))
     }
 
-    /// Returns whether the nodes that have not responded may be serving as the majority.
+    /// Returns whether the nodes that have not responded may be serving without this one.
     pub(super) fn is_cut_off(&self, unresponsive: &[Arc<str>]) -> bool {
-        let size = |roster: &RosterStatus| roster.cluster_size.max(self.known_node_count(roster));
-        self.roster
-            .as_ref()
-            .is_some_and(|it| needs_quorum(size(it)))
-            && (!self.has_quorum(unresponsive) || self.may_mistake_voters_for_dead())
+        !self.nodes_serving_apart(unresponsive).is_empty()
+    }
+
+    fn nodes_serving_apart(&self, unresponsive: &[Arc<str>]) -> Vec<Arc<str>> {
+        let Some(roster) = &self.roster else {
+            return Vec::new();
+        };
+        let known_count = self.known_node_count(roster);
+        // `cluster.size` can promise nodes that this one has never met, or that have left.
+        let mut unknown_count = roster.cluster_size.saturating_sub(known_count);
+        let mut nodes = self.missing_voters(unresponsive);
+        if needs_quorum(roster.cluster_size.max(known_count)) {
+            if self.has_quorum(unresponsive) && !self.may_mistake_voters_for_dead() {
+                return Vec::new();
+            }
+        } else {
+            nodes.retain(|it| !self.stopped_peers.contains(it));
+            // The other node leaves an agreed roster only if it stops cleanly or is forgotten.
+            if roster.version > 0 || !self.stopped_peers.is_empty() {
+                unknown_count = 0;
+            }
+        }
+        nodes.extend((1..=unknown_count).map(|it| format!("unknown-{it}").into()));
+        nodes
     }
 
     fn may_mistake_voters_for_dead(&self) -> bool {
@@ -77,18 +104,7 @@ impl CallScope {
 
     /// Returns the nodes that the call's result lacks, sorted. It is confirmed if there are none.
     pub(super) fn unreachable_nodes(&self, mut unresponsive: Vec<Arc<str>>) -> Vec<Arc<str>> {
-        if let Some(roster) = self
-            .roster
-            .as_ref()
-            .filter(|_| self.is_cut_off(&unresponsive))
-        {
-            // `cluster.size` can promise nodes that this one has never met, or that have left.
-            let unknown = 1..=roster
-                .cluster_size
-                .saturating_sub(self.known_node_count(roster));
-            unresponsive.extend(self.missing_voters(&[]));
-            unresponsive.extend(unknown.map(|it| format!("unknown-{it}").into()));
-        }
+        unresponsive.extend(self.nodes_serving_apart(&unresponsive));
         unresponsive.sort();
         unresponsive.dedup();
         unresponsive
@@ -175,6 +191,7 @@ mod tests {
             own_id: NodeId(b'a'.into()),
             peers: names(peers),
             regained_peers: Vec::new(),
+            stopped_peers: Vec::new(),
             roster: Some(RosterStatus {
                 voters: voters.collect(),
                 cluster_size,
@@ -187,9 +204,11 @@ mod tests {
     #[test]
     fn dead_voters_are_listed_unless_a_quorum_has_responded() {
         for (voters, size, peers, unresponsive, expected) in [
-            ("ab", 2, "", "", ""),
+            ("ab", 2, "", "", "b"),
+            ("ab", 2, "b", "", ""),
+            ("a", 2, "", "", ""),
             ("ab", 2, "b", "b", "b"),
-            ("b", 1, "", "", ""),
+            ("b", 1, "", "", "b"),
             ("bc", 2, "", "", "b c"),
             ("bc", 2, "bc", "", ""),
             ("abc", 3, "bc", "", ""),
@@ -208,6 +227,21 @@ mod tests {
         ] {
             let unreachable = scope(voters, size, peers).unreachable_nodes(names(unresponsive));
             assert_eq!(unreachable.join(" "), expected, "{voters} {peers}");
+        }
+    }
+
+    #[test]
+    fn other_node_of_two_is_listed_unless_it_has_stopped_cleanly() {
+        for (voters, stopped, expected) in [
+            ("ab", "", "b"),
+            ("ab", "b", ""),
+            ("a", "", "unknown-1"),
+            ("a", "b", ""),
+        ] {
+            let mut scope = scope(voters, 2, "");
+            scope.stopped_peers = names(stopped);
+            scope.roster.as_mut().unwrap().version = 0;
+            assert_eq!(scope.unreachable_nodes(Vec::new()).join(" "), expected);
         }
     }
 
