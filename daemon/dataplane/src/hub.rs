@@ -12,6 +12,7 @@ pub(crate) mod disputed_rooms;
 pub mod feed;
 pub mod linked_servers;
 mod local_node;
+pub(crate) mod missed_actions;
 mod namespace_events;
 pub mod order;
 mod plan;

@@ -253,14 +253,30 @@ export class LinkAdapter extends Adapter {
   }
 
   /** Applies a backend's action to the sockets that this process holds. */
-  applyAction(link: Link, { q, join, leave, disconnect, ...target }: RoomAction): void {
+  applyAction(link: Link, action: RoomAction): void {
+    const { q, rooms, join, leave, disconnect } = action;
     const { local, names } = this.context;
-    const sids = local.forEach(target, (socket) => {
-      if (join) void socket.join(names.rooms(join));
-      for (const room of names.rooms(leave ?? [])) void socket.leave(room);
+    const { history } = this.memberships;
+    const time = history.onAction(action);
+    const sids = local.forEach(time?.isMissed ? { rooms, except: [] } : action, (socket) => {
+      const { id } = socket;
+      if (time?.isMissed && !history.wasSelected(id, new Set(local.keysOf(id)), action, time)) return;
+      for (const room of names.rooms(join ?? [])) history.apply(id, names.key(room), true, time, () => void socket.join(room));
+      for (const room of names.rooms(leave ?? [])) history.apply(id, names.key(room), false, time, () => void socket.leave(room));
       if (disconnect) socket.disconnect(disconnect === "connection");
     });
-    link.say({ recipients: { q, sids } });
+    if (!time?.isMissed) link.say({ recipients: { q, sids } });
+  }
+
+  /** Makes the clients that this process holds reconnect without recovery, because they may have missed a removal. */
+  resetClients(): void {
+    const sockets = this.memberships.history.ids.flatMap((id) => this.context.nsp.sockets.get(id) ?? []);
+    for (const socket of sockets) {
+      // See `persistSession`.
+      Object.assign(socket, { pid: "" });
+      socket.conn.close(true);
+    }
+    if (sockets.length > 0) this.context.links.reportLoss("the node cannot tell which removals this server has missed, so its clients must reconnect");
   }
 
   /** Handles a message from another server. */
@@ -342,6 +358,7 @@ export class LinkAdapter extends Adapter {
     if (!links.isQueueing && !links.hasLegacyNode && !cluster.servers.isComplete) {
       links.reportLoss("the nodes have not all met yet, so a change of sockets may miss other servers");
     }
+    if (!links.isQueueing) cluster.servers.onChangeSent();
     const isAppliedByNodes = (links.hasSubscriptions || !links.primary) && rooms.every((room) => names.isReversible(room));
     if (isAppliedByNodes) {
       const { rooms: selected, except } = names.target(options);

@@ -18,11 +18,12 @@ export class Adapters {
       for (const { adapter } of inside(server)._nsps.values()) if (adapter instanceof LinkAdapter) action(adapter);
     };
     // Before the cluster's own listeners, which announce this server and forget the others.
-    links.on("subscribe", (link) => forEach(({ subscriptions }) => subscriptions.resend(link)));
+    links.on("subscribe", (link) => forEach(({ subscriptions, memberships }) => subscriptions.resend(link, !memberships.history.isEmpty)));
     links.on("primary", () => forEach((adapter) => adapter.onInterrupted()));
     links.on("roster", () => forEach((adapter) => adapter.subscriptions.adaptToNodes() && adapter.onInterrupted()));
     links.on("failed", () => links.primary ?? forEach(({ subscriptions }) => subscriptions.confirm()));
-    links.on("word", (link, { event, action }) => {
+    links.on("word", (link, { event, action, reset }) => {
+      if (reset) return reset.nsp === null ? forEach((adapter) => adapter.resetClients()) : this.find(reset.nsp)?.resetClients();
       const message = event ?? action;
       if (!message || (event && this.cluster.servers.rollCall.respond(link, event))) return;
       const adapter = this.find(message.nsp);

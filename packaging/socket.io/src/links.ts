@@ -65,6 +65,8 @@ export class Links extends EventEmitter<Events> {
   private closing: Promise<unknown> = Promise.resolve();
   /** Whether queued messages have been sent since the last roster. */
   private hasSentQueue = false;
+  /** `Date.now()` when the last link ended. That clock also runs while the machine sleeps. */
+  private unlinkedAt: number | undefined = Date.now();
   private isReleased = false;
   private readonly identity: Identity;
   private isNamed = false;
@@ -176,6 +178,11 @@ export class Links extends EventEmitter<Events> {
   /** The link for subscriptions and for messages between servers. */
   get primary(): Link | undefined {
     return this.primaryLink.receiver;
+  }
+
+  /** The time for which there has been no primary link. */
+  get unlinkedMs(): number {
+    return this.unlinkedAt === undefined ? 0 : Math.max(Date.now() - this.unlinkedAt, 1);
   }
 
   /** Whether a node older than protocol 4 takes part. Servers then subscribe to single rooms, and find each other. */
@@ -328,6 +335,7 @@ export class Links extends EventEmitter<Events> {
 
   private onPrimaryChanged(isSeamless: boolean): void {
     this.isStarting = false;
+    this.unlinkedAt = this.primary ? undefined : (this.unlinkedAt ?? Date.now());
     if (this.isClosed || this.hasLegacyNode) this.rejoin.cancel();
     else if (this.primary) this.rejoin.onLinked();
     else this.rejoin.onOutage();

@@ -1,6 +1,7 @@
 import type { Room, SocketId } from "socket.io-adapter";
 import type { Connection } from "./connection";
 import type { Delivery, LocalDelivery } from "./local-delivery";
+import { RoomHistory } from "./room-history";
 import { type RoomNames, SERVER_DELIVERY } from "./room-names";
 
 /** A socket whose connection a node holds. */
@@ -18,6 +19,8 @@ interface NodeSocket {
 
 /** Mirrors the rooms of a namespace's sockets to wherever their broadcasts are delivered: nodes, or this process. */
 export class Memberships {
+  /** Covers the sockets that this process holds. */
+  readonly history = new RoomHistory();
   private readonly nodeSockets = new Map<SocketId, NodeSocket>();
 
   /** With `logsEvents`, this process needs the events of all sockets, also of those that nodes serve. */
@@ -48,7 +51,7 @@ export class Memberships {
     const keys = rooms.map((room) => this.names.key(room));
     this.joinLocally(id, keys);
     const socket = this.nodeSockets.get(id);
-    if (!socket) return;
+    if (!socket) return this.history.onJoin(id, keys, rooms.includes(id));
     const joined = keys.filter((key) => key !== id || !socket.hasNodeId);
     if (!socket.hasJoined) joined.push(...this.names.implicitKeys, ...(socket.delivery === "link" ? [SERVER_DELIVERY] : []));
     // The node addresses and excludes a socket by its id, without the application's name.
@@ -64,6 +67,7 @@ export class Memberships {
   leave(id: SocketId, room: Room): void {
     const key = this.names.key(room);
     this.local.leave(id, key);
+    this.history.onLeave(id, key);
     const { connection, grantedKeys } = this.nodeSockets.get(id) ?? {};
     grantedKeys?.delete(key);
     connection?.link.say({ leave: { c: connection.opened.c, nsp: this.nsp, rooms: [key] } });
@@ -108,6 +112,7 @@ export class Memberships {
 
   remove(id: SocketId): void {
     this.local.remove(id);
+    this.history.remove(id);
     this.nodeSockets.delete(id);
   }
 

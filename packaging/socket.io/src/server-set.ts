@@ -5,6 +5,9 @@ import type { Roster } from "./words";
 /** How long a stopping node may still report servers as lost that have a link to another node. */
 const LOST_REPORT_DELAY_MS = 1000;
 
+/** Number of servers that are remembered after their link has ended, in case they return. */
+const MAX_DEPARTED = 1024;
+
 export interface ServerSetListener {
   /** Asks the other servers for a heartbeat. */
   announce(): void;
@@ -20,6 +23,10 @@ export class ServerSet {
   private roster: Roster = { linked: [], missing: [], complete: false, legacy: false };
   /** Servers that have announced themselves but are not in the roster, because they or their nodes are too old. */
   private readonly announced = new Set<string>();
+  /** The number of changes of sockets that were sent. */
+  private changeCount = 0;
+  /** That number when each server's link ended, oldest first. */
+  private readonly departed = new Map<string, number>();
 
   constructor(
     private readonly links: Links,
@@ -57,6 +64,11 @@ export class ServerSet {
     return this.roster.missing.length > 0;
   }
 
+  /** Notes a join, leave or disconnect that goes only to the servers that are linked now. */
+  onChangeSent(): void {
+    this.changeCount += 1;
+  }
+
   /** Adds the sender of a message. One that responds to an announcement also gets the requests that followed it. */
   addAnnounced(id: string, isResponse: boolean): void {
     if (this.ids.has(id)) return;
@@ -76,10 +88,23 @@ export class ServerSet {
     const before = this.roster;
     this.roster = roster;
     for (const id of roster.linked) this.announced.delete(id);
+    this.reportMissedChanges(before.linked, new Set(roster.linked));
     if (roster.legacy && !before.legacy) this.discover();
     this.update(!before.complete);
     if (roster.missing.some((id) => !before.missing.includes(id))) {
       this.links.reportLoss(`other servers have lost their node, and miss what is sent meanwhile: ${roster.missing.join(", ")}`);
+    }
+  }
+
+  /** A server whose link has broken looks like one that has exited, until it returns. */
+  private reportMissedChanges(before: string[], linked: ReadonlySet<string>): void {
+    for (const id of before) if (!linked.has(id)) this.departed.set(id, this.changeCount);
+    for (const [id, changeCount] of this.departed) {
+      if (!linked.has(id) && this.departed.size <= MAX_DEPARTED) continue;
+      this.departed.delete(id);
+      if (linked.has(id) && changeCount < this.changeCount) {
+        this.links.reportLoss(`the server ${id} was without a link, and has missed a socketsJoin, socketsLeave or disconnectSockets`);
+      }
     }
   }
 

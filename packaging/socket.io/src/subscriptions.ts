@@ -55,10 +55,12 @@ export class Subscriptions {
     if (this.isPerRoom && this.isActive) this.update("unsubscribe", [key]);
   }
 
-  /** Repeats the subscription on a new link. */
-  resend(link: Link): void {
+  /** Repeats the subscription on a new link. With `holdsSockets`, the node first sends the actions that they may have missed. */
+  resend(link: Link, holdsSockets: boolean): void {
     this.isPerRoom = this.links.hasLegacyNode;
-    if (link.hasSubscriptions) for (const rooms of batches(this.keys)) link.say({ subscribe: { nsp: this.nsp, rooms } });
+    if (!link.hasSubscriptions) return;
+    const catchUp = holdsSockets && !this.isPerRoom && { unlinked: this.links.unlinkedMs };
+    for (const rooms of batches(this.keys)) link.say({ subscribe: { nsp: this.nsp, rooms, ...catchUp } });
   }
 
   /** Changes the kind of subscription if the nodes need another, and returns whether it did. */

@@ -105,7 +105,13 @@ export interface SocketChange {
 export type Action = SocketChange & Pick<Emit, "nsp" | "rooms" | "except">;
 
 /** A backend's action on the members of a room that this server has subscribed to. */
-export type RoomAction = Action & { q: number };
+export type RoomAction = Action & {
+  q: number;
+  /** When the backend called, on the nodes' clock. */
+  at?: number | null;
+  /** Milliseconds since then, if this server may have missed the action. */
+  age?: number | null;
+};
 
 /** What the node says. */
 export interface FromNode {
@@ -125,6 +131,7 @@ export interface FromNode {
   lost?: { id: string };
   event?: RoomEvent;
   action?: RoomAction;
+  reset?: { nsp: string | null };
   synced?: { q: number };
   stored?: { id: string; error: string | null };
   servers?: Roster;
@@ -184,7 +191,7 @@ export type ToNode =
   | { leave: { c: ClientNumber; nsp: string; rooms: string[] } }
   | { data: { c: ClientNumber; nsp: string; data: Uint8Array } }
   | ClusterMessage
-  | { subscribe: { nsp: string; rooms: string[] } }
+  | { subscribe: { nsp: string; rooms: string[]; unlinked?: number } }
   | { unsubscribe: { nsp: string; rooms: string[] } }
   | { recipients: { q: number; sids: string[] } }
   | { ack: { q: number; sid: string; p: Packet } }

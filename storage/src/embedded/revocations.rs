@@ -171,15 +171,18 @@ pub(crate) fn exists_for_session(trees: &StoreTables, id: &str) -> bool {
     trees.table(TableKind::Revocation).get(&key).is_some()
 }
 
-/// Returns the revocations whose session id starts with `prefix`.
-pub(crate) fn list_with_id_prefix(trees: &StoreTables, prefix: &str) -> Vec<Revocation> {
+/// Returns the revocations of the session ids that start with `prefix` and follow the id `after`.
+pub(crate) fn iter_with_id_prefix<'a>(
+    trees: &'a StoreTables,
+    prefix: &str,
+    after: &str,
+) -> impl Iterator<Item = Revocation> + use<'a> {
     let prefix = row_key(SESSION_KEY_PREFIX, prefix);
     let rows = trees
         .table(TableKind::Revocation)
-        .rows_after_key(Some(&prefix));
-    rows.take_while(|(key, _)| key.starts_with(&prefix))
+        .rows_after_key(Some(&row_key(SESSION_KEY_PREFIX, after)));
+    rows.take_while(move |(key, _)| key.starts_with(&prefix))
         .filter_map(|(key, row)| Some(decode(key, row).ok()?.0))
-        .collect()
 }
 
 /// Returns the user-wide revocations.

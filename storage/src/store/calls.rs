@@ -1,7 +1,8 @@
 //! The store's public calls, grouped by table.
 //!
 //! *Durable* means that a write survives `kill -9` once the call has returned. A power loss within
-//! the next 250 ms can still lose it, as files are synced only that often.
+//! the next 250 ms can still lose it, as files are synced only that often. A caller that
+//! withdraws access therefore waits for [`Store::sync_before_reply`] as well.
 
 use bytes::Bytes;
 
@@ -348,6 +349,15 @@ impl Store {
         Box::pin(async move {
             let started = self.run_read_call(|ctx| ctx.tables.start_sync());
             started.await?.await.map_err(|_| self.unavailable_error())
+        })
+    }
+
+    /// Like `sync_to_disk`, for a caller that waits: fails if the disk takes too long.
+    pub fn sync_before_reply(&self) -> StoreFuture<'_, ()> {
+        const SYNC_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+        Box::pin(async move {
+            let synced = tokio::time::timeout(SYNC_TIMEOUT, self.sync_to_disk()).await;
+            synced.unwrap_or_else(|_| Err(self.unavailable_error()))
         })
     }
 

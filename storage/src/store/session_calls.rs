@@ -136,8 +136,31 @@ impl Store {
         self.run_read_call(move |ctx| {
             Ok(prefixes
                 .iter()
-                .flat_map(|it| revocations::list_with_id_prefix(ctx.tables, it))
+                .flat_map(|it| revocations::iter_with_id_prefix(ctx.tables, it, it))
                 .collect())
+        })
+    }
+
+    /// Like `list_revocations_with_prefixes` for a prefix that many ids share, in as many calls as it takes.
+    pub fn scan_revocations_with_prefix(
+        &self,
+        prefix: &'static str,
+    ) -> StoreFuture<'_, Vec<Revocation>> {
+        Box::pin(async move {
+            let (mut found, mut after) = (Vec::new(), prefix.to_owned());
+            loop {
+                let page: Vec<_> = self
+                    .run_read_call(move |ctx| {
+                        let rows = revocations::iter_with_id_prefix(ctx.tables, prefix, &after);
+                        Ok(rows.take(MAX_ROWS_PER_CALL).collect())
+                    })
+                    .await?;
+                let Some(last) = page.last().and_then(|it| it.session_id.clone()) else {
+                    return Ok(found);
+                };
+                after = last;
+                found.extend(page);
+            }
         })
     }
 

@@ -58,14 +58,12 @@ export async function removeDuringOutage(context) {
 /** Connects a room's members to a node. Returns a function that removes and readmits them. */
 async function prepareRemoval(room, machine) {
   const addMembers = (...roles) => inParallel(roles, (role) => room.addMember(role, machine));
-  const [removed, early, late, reloaded] = await addMembers("removed", "early", "late", "reloaded", "bystander");
-  // A join to a live room is not stored, so an absent node may miss it.
-  const invited = room.channel === RECOVERABLE_CHANNEL ? await addMembers("invited") : [];
+  const [removed, early, late, reloaded, invited] = await addMembers("removed", "early", "late", "reloaded", "invited", "bystander");
   return async (repaired) => {
-    await room.confirm("leave", [removed, early, late, reloaded, ...invited]);
+    await room.confirm("leave", [removed, early, late, reloaded, invited]);
     room.forbidLaterEvents(removed);
     await Promise.all([
-      invited.length > 0 && room.confirm("join", invited),
+      room.confirm("join", [invited]),
       // The node may not know of the removal yet, and then takes these for repeated subscriptions.
       room.subscribe(early),
       repaired.then(() => room.subscribe(late)),

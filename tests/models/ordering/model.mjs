@@ -43,7 +43,7 @@ class ClientModel {
   subscription;
   /** By room: the `leave` that must cause `rooms:lost` on this connection. */
   notices = new Map();
-  /** The recoverable rooms that a backend has tried to add during the outage, and not removed again. */
+  /** The rooms that a backend has tried to add during the outage, and not removed again. */
   missedJoins = new Set();
   /** Rooms that were joined through a way without a response, and that the record may lack. */
   unconfirmedJoins = new Set();
@@ -103,8 +103,8 @@ class ClientModel {
   drop() {
     this.status = "offline";
     for (const room of [...this.unconfirmedJoins].filter((it) => this.rooms.has(it))) {
-      if (isRecoverable(room)) this.isInDoubt = true;
-      else this.rooms.set(room, "unknown");
+      this.isInDoubt = true;
+      if (!isRecoverable(room)) this.rooms.set(room, "unknown");
     }
   }
 
@@ -193,7 +193,7 @@ class ClientModel {
   }
 
   #join(command) {
-    if (this.status === "offline" && isRecoverable(command.room)) {
+    if (this.status === "offline") {
       if (!this.rooms.has(command.room)) this.missedJoins.add(command.room);
       this.isInDoubt ||= this.rooms.get(command.room) !== "member";
     }

@@ -64,7 +64,12 @@ impl Hub {
         let mut in_servers = None;
         if command.source == ActionSource::Backend {
             add_numeric_aliases_to_action(plane, &mut command);
-            in_servers = subscribers::start_socket_action(plane, &command.target, &command.action);
+            in_servers = subscribers::start_socket_action(
+                plane,
+                &command.target,
+                &command.action,
+                time.map(|it| it.issued_ms),
+            );
         }
         command.report_removal(&*plane.client_handler);
         let (is_join, peers) = (command.action.is_join(), plane.peers.clone());

@@ -26,6 +26,7 @@ use crate::{
         LinkedServer,
         application::{split_key, subscriber_rooms},
         message::{MessageToServer, Packet, RoomAction, RoomChange, RoomEvent},
+        reserved_rooms::ALL_ACTIONS_ROOM,
         subscriptions::FeedTask,
     },
     shard::{
@@ -165,11 +166,12 @@ pub(super) fn find_subscribers(
 }
 
 /// Has the subscribers apply an action to the sockets that they hold.
-/// Returns `None` if it cannot select any. Selectors by user never match, because only the node knows users.
+/// Returns `None` if it cannot select any.
 pub(super) fn start_socket_action(
     plane: &DataPlane,
     target: &SocketSelector,
     action: &SocketAction,
+    issued_ms: Option<u64>,
 ) -> Option<impl Future<Output = ActionOutcome> + use<>> {
     let change = match action {
         SocketAction::Join(rooms) => RoomChange::Join(rooms.clone()),
@@ -177,8 +179,10 @@ pub(super) fn start_socket_action(
         SocketAction::Disconnect { close } => RoomChange::Disconnect { close: *close },
         SocketAction::CloseTransport => return None,
     };
-    let selects_rooms = target.everybody || !target.rooms.is_empty();
-    let namespace = target.namespace.as_ref().filter(|_| selects_rooms)?;
+    let namespace = target
+        .namespace
+        .as_ref()
+        .filter(|_| target.may_select_sockets_of_servers())?;
     let names = if target.everybody {
         &[]
     } else {
@@ -186,6 +190,7 @@ pub(super) fn start_socket_action(
     };
     let rooms = unique_rooms_or_broadcast(names);
     let mut subscribed = rooms.clone();
+    subscribed.push(ALL_ACTIONS_ROOM.into());
     subscribed.extend(
         subscriber_rooms(names, ApplicationScope::from_except(&target.except))
             .into_iter()
@@ -200,6 +205,8 @@ pub(super) fn start_socket_action(
         rooms,
         excluded_rooms: target.except.clone(),
         change,
+        issued_ms,
+        age_ms: None,
     });
     let (report_tx, mut report_rx) = mpsc::unbounded_channel();
     for server in &servers {

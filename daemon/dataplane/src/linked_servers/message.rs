@@ -117,6 +117,10 @@ pub struct RoomAction {
     pub excluded_rooms: Vec<String>,
     /// The change to apply to the selected sockets.
     pub change: RoomChange,
+    /// When the backend called, in Unix milliseconds. Older peers do not always tell.
+    pub issued_ms: Option<u64>,
+    /// The time since then, if this is a stored action that the server may have missed.
+    pub age_ms: Option<u64>,
 }
 
 /// The effect of a `RoomAction`.
@@ -182,6 +186,9 @@ pub enum MessageToServer {
     RoomEvent(Arc<RoomEvent>, Option<u64>),
     /// An action on the members of subscribed rooms, with its request id.
     RoomAction(Arc<RoomAction>, u64),
+    /// The clients that the server holds in this namespace, or in all, must reconnect. They may
+    /// have missed a removal.
+    ResetClients(Option<String>),
     /// The node has applied everything that the server sent before the `sync` with this request id.
     Synced(u64),
     /// The emit with this id is stored, or has failed with this error.
@@ -214,6 +221,7 @@ impl MessageToServer {
             | Self::ServerLost(_)
             | Self::RoomEvent(..)
             | Self::RoomAction(..)
+            | Self::ResetClients(_)
             | Self::Roster(_)
             | Self::Drain { .. }
             | Self::Stored(..)

@@ -36,6 +36,7 @@ pub(super) fn message_bytes(message: &MessageToServer) -> usize {
         Message::Stored(id, error) => list_bytes(error.iter().chain([id])),
         Message::RoomEvent(event, _) => room_event_bytes(event),
         Message::RoomAction(action, _) => room_action_bytes(action),
+        Message::ResetClients(namespace) => list_bytes(namespace),
         Message::Roster(roster) => list_bytes(&roster.linked) + list_bytes(&roster.missing),
         Message::Drain { .. }
         | Message::TransportUpgraded(..)

@@ -6,6 +6,9 @@ use super::application::split_key;
 /// events for all applications are sent to it, and the others to `application_events_room`.
 pub(crate) const ALL_EVENTS_ROOM: &str = "\u{1}\u{1}all";
 
+/// The room whose subscribers get the actions of a namespace, but none of its events.
+pub(crate) const ALL_ACTIONS_ROOM: &str = "\u{1}\u{1}actions";
+
 /// The room to which a named application's server subscribes for the events of the node's own
 /// rooms, such as those of channels. It omits the emits of the unnamed application's servers.
 pub(crate) const NODE_EVENTS_ROOM: &str = "\u{1}\u{1}node-events";

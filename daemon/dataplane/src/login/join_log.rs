@@ -40,6 +40,9 @@ pub struct JoinLog {
     losses: Vec<Loss>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     past: Option<Box<PastRooms>>,
+    /// The time of the last leave that `past` lacks because the socket cannot recover, or 0.
+    #[serde(skip)]
+    unlisted_leave_ms: u64,
 }
 
 /// The reason why a socket left a room without asking to.
@@ -299,6 +302,12 @@ impl JoinLog {
         self.joins.remove(room);
     }
 
+    /// Records the leave of a socket that cannot recover.
+    pub(crate) fn record_unlisted_leave(&mut self, room: &str, at_ms: u64) {
+        self.forget_join(room);
+        self.unlisted_leave_ms = at_ms;
+    }
+
     pub(crate) fn record_leave(&mut self, room: &str, at_ms: u64, received: Option<ReceivedRange>) {
         self.end_membership(room, at_ms, false, received)
             .forget_oldest();
@@ -370,11 +379,13 @@ impl JoinLog {
         self.ended().any(|it| *it.room == *room && it.was_offline)
     }
 
-    /// Returns whether the socket has left so many rooms since `at_ms` that some are forgotten.
+    /// Returns whether the socket has left rooms since `at_ms` that are forgotten.
     pub(crate) fn has_forgotten(&self, at_ms: u64) -> bool {
-        self.past
-            .as_ref()
-            .is_some_and(|it| at_ms <= it.forgotten_ms)
+        at_ms <= self.unlisted_leave_ms
+            || self
+                .past
+                .as_ref()
+                .is_some_and(|it| at_ms <= it.forgotten_ms)
     }
 
     /// Returns whether the socket was in `room` during all of `period` or none of it, if either is certain.

@@ -11,6 +11,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tidings_history::slots::Deletion;
 
+/// In a command's `except`, marks it as a linked server's. No socket is in this room.
+pub(crate) const FROM_SERVER_MARKER: &str = "\u{1}\u{1}from-server";
+
 /// A command that outlasts its execution.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StoredCommand {
@@ -69,6 +72,16 @@ pub(crate) enum SocketChange {
     Join(Vec<String>),
     Leave(Vec<String>),
     Disconnect,
+}
+
+impl SocketChange {
+    /// Returns the rooms that are joined or left.
+    pub(crate) fn rooms(&self) -> &[String] {
+        match self {
+            Self::Join(rooms) | Self::Leave(rooms) => rooms,
+            Self::Disconnect => &[],
+        }
+    }
 }
 
 /// When a command was given, and until when it is kept, in Unix milliseconds. Equal on all nodes.

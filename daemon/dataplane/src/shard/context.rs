@@ -9,7 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidings_common::open_files::{FileUse, open_file_limit};
+use tidings_common::{
+    clock::now_ms,
+    open_files::{FileUse, open_file_limit},
+};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -127,6 +130,12 @@ impl Default for NodeStatus {
 }
 
 impl DataPlane {
+    /// Returns whether a peer went down so recently that either node may still miss stored commands.
+    pub(crate) fn has_recently_lost_peer(&self) -> bool {
+        let lost_at_ms = self.peers.last_peer_down_at_ms.load(Ordering::Relaxed);
+        lost_at_ms > 0 && now_ms() < lost_at_ms + self.recovery_service.command_retention_ms()
+    }
+
     /// Returns the node's name.
     pub fn node_name(&self) -> &str {
         &self.settings.node_name

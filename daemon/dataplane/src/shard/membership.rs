@@ -73,7 +73,7 @@ impl Memberships<'_> {
             &self.rooms.shared_name(socket.namespace, room),
             grantor,
             change != JoinChange::Granted,
-            &*plane.client_handler,
+            plane,
         ) {
             return None;
         }

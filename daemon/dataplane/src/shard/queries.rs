@@ -16,7 +16,7 @@ use super::{
 use crate::{
     admin_events::{AdminSocketView, MAX_LISTED_SOCKETS},
     event::BROADCAST_ROOM,
-    recovery::commands::{SocketCommand, Subject},
+    recovery::commands::{SocketChange, SocketCommand, Subject},
 };
 
 /// A read-only view of the tables in which sockets are found.
@@ -158,8 +158,10 @@ impl SocketQueries<'_> {
                 Subject::Login(_) => {}
             }
         }
+        let is_join = matches!(command.change, SocketChange::Join(_));
         let mut found = self.find_sockets(&target, |socket, room| {
             socket.join_log.joined_ms(room) <= at_ms
+                && !(is_join && socket.join_log.is_pending(room))
         });
         found.retain(|key| self.sockets[key.index].join_log.connected_ms() <= at_ms);
         found

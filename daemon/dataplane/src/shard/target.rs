@@ -128,12 +128,9 @@ impl SocketSelector {
         }
     }
 
-    /// Cancels the pending joins of those `rooms` whose own members this selects. A socket that is
-    /// about to join is no member yet, so a leave does not find it.
-    pub(super) fn cancel_pending_joins(&self, rooms: &[String], removals: &mut RemovalLog) {
-        for room in rooms.iter().filter(|room| self.rooms.contains(room)) {
-            removals.record_for_room(self.namespace.as_deref(), room, &self.except);
-        }
+    /// Returns whether sockets that a linked server holds itself can match. Only nodes know users.
+    pub(crate) fn may_select_sockets_of_servers(&self) -> bool {
+        self.namespace.is_some() && (self.everybody || !self.rooms.is_empty())
     }
 
     /// Selects all sockets.
@@ -196,6 +193,20 @@ pub(crate) struct ActionCommand {
 }
 
 impl ActionCommand {
+    /// Cancels the pending joins of the rooms that this action empties. A socket that is about to
+    /// join is no member yet, so the action does not find it.
+    pub(super) fn cancel_pending_joins(&self, removals: &mut RemovalLog) {
+        let target = &self.target;
+        let is_emptied = |room: &&String| match &self.action {
+            SocketAction::Leave(rooms) => rooms.contains(room),
+            SocketAction::Disconnect { .. } => true,
+            SocketAction::Join(_) | SocketAction::CloseTransport => false,
+        };
+        for room in target.rooms.iter().filter(is_emptied) {
+            removals.record_for_room(target.namespace.as_deref(), room, &target.except);
+        }
+    }
+
     /// Tells the handler who is affected, if the action is a removal.
     pub(crate) fn report_removal(&self, handler: &dyn ApplicationHandler) {
         if !self.action.is_removal() {

@@ -153,7 +153,11 @@ impl<H: LinkThread> RequestHandler<H> {
                     };
                     self.sender.send_to_servers(message).await;
                 }
-                LinkedServerRequest::Subscribe { nsp, rooms } => {
+                LinkedServerRequest::Subscribe {
+                    nsp,
+                    rooms,
+                    unlinked_ms,
+                } => {
                     // Other servers can reach this one only on a link with subscriptions.
                     if self.linked_server.info.wants_roster
                         || rooms
@@ -162,7 +166,10 @@ impl<H: LinkThread> RequestHandler<H> {
                     {
                         self.directory_entry.list();
                     }
-                    self.subscriptions.subscribe(&nsp, rooms)
+                    match unlinked_ms {
+                        Some(ms) => self.subscriptions.resubscribe(&nsp, rooms, ms).await,
+                        None => self.subscriptions.subscribe(&nsp, rooms),
+                    }
                 }
                 LinkedServerRequest::Unsubscribe { nsp, rooms } => {
                     self.subscriptions.unsubscribe(&nsp, rooms)
@@ -526,7 +533,7 @@ impl<H: LinkThread> RequestHandler<H> {
 fn upcoming_rooms(request: &LinkedServerRequest) -> Option<UpcomingRooms<'_>> {
     let (namespace, rooms, is_join) = match request {
         LinkedServerRequest::JoinRooms { nsp, rooms, .. } => (nsp, rooms, true),
-        LinkedServerRequest::Subscribe { nsp, rooms } => (nsp, rooms, false),
+        LinkedServerRequest::Subscribe { nsp, rooms, .. } => (nsp, rooms, false),
         _ => return None,
     };
     Some(UpcomingRooms {

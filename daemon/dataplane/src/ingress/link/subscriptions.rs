@@ -6,10 +6,10 @@ use std::{
 };
 
 use crate::{
-    hub::{LocalNode, subscribers::start_room_feed},
+    hub::{LocalNode, missed_actions, subscribers::start_room_feed},
     linked_servers::{
         LinkedServer,
-        reserved_rooms::{ALL_EVENTS_ROOM, application_events_room},
+        reserved_rooms::{ALL_ACTIONS_ROOM, ALL_EVENTS_ROOM, application_events_room},
     },
 };
 
@@ -42,6 +42,20 @@ impl LinkSubscriptions {
                 self.node.peers.announce_room_has_members(namespace, &room);
             }
         }
+    }
+
+    /// Subscribes a server whose sockets may have missed actions. Those precede its first event.
+    pub(super) async fn resubscribe(
+        &mut self,
+        namespace: &str,
+        rooms: Vec<String>,
+        unlinked_ms: u64,
+    ) {
+        // An action is stored before it is sent, so it is either listed, or sent to this room.
+        self.subscribe(namespace, vec![ALL_ACTIONS_ROOM.to_owned()]);
+        missed_actions::catch_up(&self.node, &self.server, namespace, unlinked_ms).await;
+        self.subscribe(namespace, rooms);
+        self.unsubscribe(namespace, vec![ALL_ACTIONS_ROOM.to_owned()]);
     }
 
     pub(super) fn unsubscribe(&mut self, namespace: &str, rooms: Vec<String>) {

@@ -15,13 +15,11 @@ use super::{
     ClusterQueryResult, compat,
     confirmation::CallScope,
     linked_servers::send_fence,
-    offline_clients::{must_be_stored, to_stored_command},
+    offline_clients::{can_be_stored, must_be_stored, to_stored_command},
     rpc::{PeerRequest, encode_json, request_peer},
 };
 use crate::{
-    hub::{
-        LocalNode, actions::ActionOutcome, linked_servers::skips_own_clients, order::OrderTimeout,
-    },
+    hub::{LocalNode, actions::ActionOutcome, order::OrderTimeout},
     peers::{capabilities::Capability, frame::tag},
     recovery::commands::{CommandPeriod, StoredCommand},
     shard::target::{ActionCommand, ActionSource, ActionTime, SocketAction},
@@ -87,9 +85,7 @@ pub(crate) async fn start_action(
     command: ActionCommand,
     scope: NodeScope,
 ) -> impl Future<Output = ClusterQueryResult<usize>> {
-    let is_stored = !scope.local_only
-        && !skips_own_clients(&local, command.source == ActionSource::Adapter)
-        && must_be_stored(&local, &command);
+    let is_stored = !scope.local_only && must_be_stored(&local, &command);
     let action = PeerAction {
         id: u64::from_ne_bytes(tidings_common::random::bytes()),
         period: is_stored.then(|| local.recovery_service.command_period(now_ms())),
@@ -115,6 +111,13 @@ pub(crate) async fn start_action(
         });
         let confirm = async |peer: &str| -> Option<Confirmation> {
             request_peer(local.peers.cluster()?, peer, &request).await
+        };
+        let own = async {
+            let mut outcome = own.await;
+            if is_stored && scope.is_retried_by_caller && action.command.action.is_removal() {
+                outcome.is_confirmed &= local.recovery_service.sync_commands().await.is_ok();
+            }
+            outcome
         };
         let (own, of_current, of_others) = tokio::join!(
             own,
@@ -154,12 +157,29 @@ pub(crate) async fn start_action(
             None => unconfirmed.sort(),
         }
         if !result.unresponsive_peers.is_empty() {
+            if !scope.local_only {
+                store_for_silent_peers(&local, &action);
+            }
             local.hub.order_timeouts.report_with_nodes(
                 OrderTimeout::Confirmation,
                 Some(result.unresponsive_peers.join(",")),
             );
         }
         result
+    }
+}
+
+/// Stores an action that began before its node noticed an outage. The peers fetch it from here.
+fn store_for_silent_peers(local: &LocalNode, action: &PeerAction) {
+    let recovery = &local.recovery_service;
+    if let Some(issued_ms) = action.issued_ms
+        && local.peers.cluster().is_some()
+        && can_be_stored(local, &action.command)
+        && let Some(command) =
+            to_stored_command(&action.command, recovery.command_period(issued_ms))
+    {
+        // A failure is logged.
+        drop(recovery.store_commands(vec![command]));
     }
 }
 

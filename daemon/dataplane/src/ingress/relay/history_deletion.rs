@@ -21,9 +21,6 @@ use crate::{
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Time for which a standalone node waits for the fsync of a tombstone.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
-
 type NodeNames = BTreeSet<Arc<str>>;
 
 /// Error from the deletion of a room's history.
@@ -88,9 +85,7 @@ impl ClusterRelay {
         unreachable.extend(spreading.await.map_err(|_| DeletionError::Unconfirmed)??);
         if self.cluster().is_none() {
             // The events would survive a power failure (rule *salvage*), so the tombstone must too.
-            let syncing =
-                tokio::time::timeout(SYNC_TIMEOUT, local.recovery_service.sync_commands());
-            syncing.await.map_err(|_| DeletionError::Unconfirmed)??;
+            local.recovery_service.sync_commands().await?;
         }
         let live = self.peers.live_peer_names();
         let is_unconfirmed = |it: &Arc<str>| !live.contains(it) || unreachable.contains(it);

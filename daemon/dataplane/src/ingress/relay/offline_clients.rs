@@ -1,18 +1,19 @@
 //! Turns joins, leaves and disconnects into stored commands, so that they also reach clients that are
-//! offline, or whose node is. `recovery/recheck.rs` and `replication/removals.rs` apply them.
+//! offline, or whose node or server is. `recovery/recheck.rs`, `replication/removals.rs` and
+//! `hub/missed_actions.rs` apply them.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
-
-use tidings_common::clock::now_ms;
+use std::{sync::Arc, time::Instant};
 
 use super::{
     ClusterRelay,
     actions::{NodeScope, start_action},
 };
 use crate::{
-    event::{BROADCAST_ROOM, RoomClass, RoomName, SERVER_DELIVERY_ROOM},
-    hub::LocalNode,
-    recovery::commands::{CommandPeriod, SocketChange, SocketCommand, StoredCommand, Subject},
+    event::{BROADCAST_ROOM, RoomName, SERVER_DELIVERY_ROOM},
+    hub::{LocalNode, linked_servers::skips_own_clients},
+    recovery::commands::{
+        CommandPeriod, FROM_SERVER_MARKER, SocketChange, SocketCommand, StoredCommand, Subject,
+    },
     shard::target::{ActionCommand, ActionSource, SocketAction, SocketSelector},
 };
 
@@ -41,46 +42,41 @@ impl ClusterRelay {
     }
 }
 
-/// Returns whether an action must be stored: for clients that recover, or for a node that misses it.
-pub(super) fn must_be_stored(local: &LocalNode, command: &ActionCommand) -> bool {
-    let is_for_absent_nodes = || match command.action {
-        SocketAction::Leave(_) | SocketAction::Disconnect { .. } => true,
-        // A stored join undoes an earlier removal that an absent node has also missed.
-        SocketAction::Join(_) => may_have_absent_node(local),
-        SocketAction::CloseTransport => false,
+/// Returns whether an action must be stored: for clients that recover, or for a node or a linked
+/// server that misses it.
+pub(crate) fn must_be_stored(local: &LocalNode, command: &ActionCommand) -> bool {
+    let is_from_backend = command.source == ActionSource::Backend;
+    let is_for_absent_nodes = || {
+        local.peers.cluster().is_some()
+            && (is_from_backend && command.action.is_removal() || may_have_absent_node(local))
     };
-    affects_offline_clients(local, command)
-        || command.source == ActionSource::Backend
-            && local.peers.cluster().is_some()
-            && is_for_absent_nodes()
+    let is_for_unlinked_servers = || {
+        let directory = &local.peers.server_directory;
+        is_from_backend
+            && command.target.may_select_sockets_of_servers()
+            && directory.read().may_have_unlinked_servers(Instant::now())
+    };
+    can_be_stored(local, command)
+        && (affects_offline_clients(local, command)
+            || is_for_absent_nodes()
+            || is_for_unlinked_servers())
+}
+
+/// Returns whether an action means anything to a client or node that learns of it later.
+pub(super) fn can_be_stored(local: &LocalNode, command: &ActionCommand) -> bool {
+    !matches!(command.action, SocketAction::CloseTransport)
+        && !skips_own_clients(local, command.source == ActionSource::Adapter)
 }
 
 /// Returns whether a node may return with its clients. A dead one can leave the roster within seconds.
 fn may_have_absent_node(local: &LocalNode) -> bool {
-    let (peers, recovery) = (&local.peers, &local.recovery_service);
-    now_ms() < peers.last_peer_down_at_ms.load(Relaxed) + recovery.command_retention_ms()
-        || peers.live_peer_names().len() as u64 + 1 < recovery.event_log().stats().cluster_size
+    let size = local.recovery_service.event_log().stats().cluster_size;
+    local.has_recently_lost_peer() || local.peers.live_peer_names().len() as u64 + 1 < size
 }
 
-/// Returns whether an action can affect a recovery.
-pub(crate) fn affects_offline_clients(
-    local: &LocalNode,
-    ActionCommand { target, action, .. }: &ActionCommand,
-) -> bool {
-    let is_recoverable = |room: &String| {
-        target
-            .namespace
-            .as_ref()
-            .is_none_or(|it| local.client_handler.room_class(it, room) == RoomClass::Recoverable)
-    };
-    local.recovery_service.is_enabled()
-        && match action {
-            SocketAction::Join(rooms) => rooms.iter().any(is_recoverable),
-            SocketAction::Leave(_) | SocketAction::Disconnect { .. } => {
-                has_recoverable_rooms(local, target)
-            }
-            SocketAction::CloseTransport => false,
-        }
+/// Returns whether an action can affect a recovery, which restores the rooms of every class.
+pub(crate) fn affects_offline_clients(local: &LocalNode, command: &ActionCommand) -> bool {
+    local.recovery_service.is_enabled() && has_recoverable_rooms(local, &command.target)
 }
 
 /// Returns whether a namespace that `target` selects may have recoverable rooms.
@@ -93,7 +89,11 @@ pub(crate) fn has_recoverable_rooms(local: &LocalNode, target: &SocketSelector) 
 
 /// Returns what an action means for clients that are offline.
 pub(super) fn to_stored_command(
-    ActionCommand { target, action, .. }: &ActionCommand,
+    ActionCommand {
+        target,
+        action,
+        source,
+    }: &ActionCommand,
     period: CommandPeriod,
 ) -> Option<StoredCommand> {
     let valid = |names: &[String]| -> Vec<_> {
@@ -119,12 +119,19 @@ pub(super) fn to_stored_command(
     // A linked server lists these rooms only to skip the connected sockets that it changes itself.
     let is_exempt =
         |room: &&String| ![BROADCAST_ROOM, SERVER_DELIVERY_ROOM].contains(&room.as_str());
+    let marker = (*source != ActionSource::Backend).then(|| FROM_SERVER_MARKER.to_owned());
     Some(StoredCommand::Sockets(SocketCommand {
         subjects: users
             .chain(members_of.into_iter().map(Subject::Member))
             .collect(),
         namespace: target.namespace.clone(),
-        except: target.except.iter().filter(is_exempt).cloned().collect(),
+        except: target
+            .except
+            .iter()
+            .filter(is_exempt)
+            .cloned()
+            .chain(marker)
+            .collect(),
         change,
         period,
     }))

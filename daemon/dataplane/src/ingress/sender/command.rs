@@ -23,7 +23,7 @@ use crate::{
         acks::emit_with_ack,
         actions::{NodeScope, start_action},
         linked_servers::InterServerMessage,
-        offline_clients::has_recoverable_rooms,
+        offline_clients::{has_recoverable_rooms, must_be_stored},
     },
     linked_servers::{
         message::{ClientCommand, ClientNumber},
@@ -257,7 +257,9 @@ fn required_confirmation(node: &LocalNode, command: &ActionCommand) -> Confirmat
         source if skips_own_clients(node, source == ActionSource::Adapter) => Confirmation::Nobody,
         _ if command.action.rooms().iter().any(is_recoverable) => Confirmation::Messages,
         _ if is_join_routed_by_interest(node, namespace, &command.action) => Confirmation::Messages,
-        _ if has_recoverable_rooms(node, &command.target) => Confirmation::Joins,
+        _ if has_recoverable_rooms(node, &command.target) || must_be_stored(node, command) => {
+            Confirmation::Joins
+        }
         _ => Confirmation::Nobody,
     }
 }

@@ -213,6 +213,15 @@ impl DirectoryState {
         self.has_servers() || self.awaits_list() || !self.missing.is_empty()
     }
 
+    /// Returns whether a server may be running without a link. A node that has just started with an
+    /// empty disk does not know its applications yet.
+    pub(crate) fn may_have_unlinked_servers(&self, now: Instant) -> bool {
+        !self.local.applications.is_empty()
+            || self
+                .started_at
+                .is_none_or(|at| now < at + MISSING_AFTER_FAILURE)
+    }
+
     pub(crate) fn has_servers(&self) -> bool {
         self.links().next().is_some()
     }

@@ -35,7 +35,6 @@ impl OfflineClient<'_> {
     pub(in crate::recovery) fn assess(
         &self,
         mut commands: Vec<SocketCommand>,
-        is_recoverable: impl Fn(&str) -> bool,
     ) -> Result<MissedRemovals, AttemptResult> {
         commands.retain(|it| {
             it.namespace.iter().all(|name| name == self.namespace)
@@ -54,9 +53,7 @@ impl OfflineClient<'_> {
                 SocketChange::Join(rooms)
                     if self.is_selected(command, |room| !removed.contains_key(room))
                         && !self.join_log.has_forgotten(at_ms)
-                        && rooms
-                            .iter()
-                            .any(|room| !was_in(room) && is_recoverable(room)) =>
+                        && rooms.iter().any(|room| !was_in(room)) =>
                 {
                     Err(AttemptResult::MissedJoin)
                 }
@@ -146,7 +143,7 @@ mod tests {
                 },
             }
         });
-        match client.assess(commands.collect(), |room| room != "live") {
+        match client.assess(commands.collect()) {
             Ok(removed) => Vec::from_iter(removed.into_keys()).join(" "),
             Err(reason) => format!("{reason:?}"),
         }
@@ -180,7 +177,7 @@ mod tests {
     #[test]
     fn commands_apply_in_the_order_of_their_times() {
         for (commands, expected) in [
-            (["50 ann join a", "50 ann join live"], ""),
+            (["50 ann join a", "50 ann join b"], ""),
             (["50 other join new", "50 ann join new b"], ""),
             (["50 a leave a", "50 a join new"], "MissedJoin"),
             (["50 a leave a", "51 a join new"], "a"),

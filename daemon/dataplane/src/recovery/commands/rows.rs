@@ -22,11 +22,14 @@ use tidings_common::utf8::truncate_utf8;
 use tidings_history::slots::{Deletion, EpochId, Position};
 use tidings_storage::{ReplicatedRecord, Revocation};
 
-use super::{CommandPeriod, HistoryDeletion, SocketChange, SocketCommand, StoredCommand, Subject};
+use super::{
+    CommandPeriod, FROM_SERVER_MARKER, HistoryDeletion, SocketChange, SocketCommand, StoredCommand,
+    Subject,
+};
 
 use crate::ids::is_socket_id;
 
-const SUBJECT_PREFIX: &str = "\u{1}";
+pub(in crate::recovery) const SUBJECT_PREFIX: &str = "\u{1}";
 pub(in crate::recovery) const DELETION_PREFIX: &str = "\u{2}";
 const BODY_PREFIX: &str = "\u{3}";
 const BODY_REFERENCE_PREFIX: &str = "\u{1}\u{1}body:";
@@ -132,7 +135,9 @@ fn encode_socket_command(command: &SocketCommand) -> Vec<Revocation> {
 /// Returns whether a socket has a room for its whole life: that of its id or user, of everybody, or of all
 /// named applications.
 fn is_permanent(room: &str) -> bool {
-    matches!(room, "" | "\u{1}") || room.starts_with("user:") || is_socket_id(room)
+    matches!(room, "" | "\u{1}" | FROM_SERVER_MARKER)
+        || room.starts_with("user:")
+        || is_socket_id(room)
 }
 
 /// Returns `None` if there would be too many pairs.

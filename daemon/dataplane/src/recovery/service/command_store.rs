@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use slab::Slab;
 use tidings_common::clock::now_ms;
-use tidings_storage::{ReplicatedRecord, Store, StoreError};
+use tidings_storage::{ReplicatedRecord, Revocation, Store, StoreError};
 
 use super::RecoveryService;
 use crate::recovery::commands::{
@@ -55,7 +55,7 @@ impl RecoveryService {
 
     /// Waits until the stored commands would survive a power failure.
     pub(crate) async fn sync_commands(&self) -> Result<(), StoreError> {
-        self.store.sync_to_disk().await
+        self.store.sync_before_reply().await
     }
 
     /// Stores commands that a peer has encoded. They apply once this returns.
@@ -71,9 +71,25 @@ impl RecoveryService {
         &self,
         subjects: impl Iterator<Item = Subject>,
     ) -> Result<Vec<SocketCommand>, StoreError> {
-        // Before the store is read, so that a write cannot end in between.
-        let mut commands: Vec<_> = self
-            .command_writes
+        let prefixes = subjects.map(|it| rows::subject_prefix(&it)).collect();
+        let in_flight = self.commands_in_flight();
+        let rows = self.store.list_revocations_with_prefixes(prefixes).await?;
+        self.decode_commands(in_flight, &rows).await
+    }
+
+    /// Returns the commands of all subjects.
+    pub(crate) async fn list_all_socket_commands(&self) -> Result<Vec<SocketCommand>, StoreError> {
+        let in_flight = self.commands_in_flight();
+        let rows = self
+            .store
+            .scan_revocations_with_prefix(rows::SUBJECT_PREFIX)
+            .await?;
+        self.decode_commands(in_flight, &rows).await
+    }
+
+    /// Call before the store is read, so that a write cannot end in between.
+    fn commands_in_flight(&self) -> Vec<SocketCommand> {
+        self.command_writes
             .lock()
             .iter()
             .flat_map(|(_, it)| it)
@@ -81,10 +97,16 @@ impl RecoveryService {
                 StoredCommand::Sockets(command) => Some(command.clone()),
                 StoredCommand::DeleteHistory(_) => None,
             })
-            .collect();
-        let prefixes = subjects.map(|it| rows::subject_prefix(&it)).collect();
-        let decoder =
-            CommandDecoder::new(&self.store.list_revocations_with_prefixes(prefixes).await?);
+            .collect()
+    }
+
+    /// Adds the commands in `subject_rows` to `commands`.
+    async fn decode_commands(
+        &self,
+        mut commands: Vec<SocketCommand>,
+        subject_rows: &[Revocation],
+    ) -> Result<Vec<SocketCommand>, StoreError> {
+        let decoder = CommandDecoder::new(subject_rows);
         let parts = match decoder.body_prefixes() {
             prefixes if prefixes.is_empty() => Vec::new(),
             prefixes => self.store.list_revocations_with_prefixes(prefixes).await?,

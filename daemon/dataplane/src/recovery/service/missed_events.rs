@@ -15,7 +15,6 @@ use tidings_protocol::reason::Reason;
 use super::RecoveryService;
 use crate::{
     cursor::{Cursor, progress::CatchUpProgress, room},
-    handler::ApplicationHandler,
     memory_budget::MemoryBudget,
     peers::clock_offset::MAX_CLOCK_SKEW_MS,
     recovery::{
@@ -39,12 +38,11 @@ impl RecoveryService {
     pub(crate) async fn read_missed_events(
         &self,
         returning: Box<ReturningClient>,
-        handler: &dyn ApplicationHandler,
         budget: &MemoryBudget,
         is_clustered: bool,
     ) -> MissedEventsOutcome {
         let max_skew_ms = if is_clustered { MAX_CLOCK_SKEW_MS } else { 0 };
-        let result = match self.find_missed_removals(&returning, handler).await {
+        let result = match self.find_missed_removals(&returning).await {
             Ok(removals) if removals.is_empty() => {
                 self.read_replay(&returning, budget, max_skew_ms).await
             }

@@ -13,6 +13,7 @@ use crate::{
     login::Grantor,
     room_index::UserInRoom,
     shard::{
+        context::DataPlane,
         keys::{SocketIndex, SocketKey},
         rooms::LossNotice,
     },
@@ -34,8 +35,9 @@ impl Socket {
         room: &Arc<str>,
         grantor: &Grantor,
         is_new: bool,
-        handler: &dyn ApplicationHandler,
+        plane: &DataPlane,
     ) -> bool {
+        let handler = &plane.client_handler;
         let (is_backend, can_recover) = (*grantor == Grantor::Backend, self.has_recovery_record());
         let is_rechecked = can_recover || self.login.is_some() || self.session.is_some();
         let (user, login) = (self.logged_in_user(), self.login.as_deref());
@@ -52,7 +54,8 @@ impl Socket {
             }
             return self.join_log.record_grant(room, grantor, is_assigned);
         }
-        if can_recover || is_assigned || !is_backend {
+        // After an outage, a missed removal must spare the later joins.
+        if can_recover || is_assigned || !is_backend || plane.has_recently_lost_peer() {
             self.join_log
                 .record_join(room, now_ms(), grantor, is_assigned);
         }
@@ -73,7 +76,7 @@ impl Socket {
                     .received_range(room)
                     .filter(|_| is_removal || !recovery.received_multi_room_emits.is_empty()),
             ),
-            None => self.join_log.forget_join(room),
+            None => self.join_log.record_unlisted_leave(room, now_ms()),
         }
         if let Some(recovery) = &mut self.recovery_state {
             recovery.forget_room(room);

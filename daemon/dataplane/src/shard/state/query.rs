@@ -60,11 +60,7 @@ impl ShardState {
         time: Option<ActionTime>,
     ) -> (usize, Vec<oneshot::Receiver<()>>) {
         let found = self.queries().find_action_targets(command);
-        if let SocketAction::Leave(rooms) = &command.action {
-            command
-                .target
-                .cancel_pending_joins(rooms, &mut self.removal_log);
-        }
+        command.cancel_pending_joins(&mut self.removal_log);
         match time.filter(|it| it.is_unconfirmed || !self.overtaking_commands.is_empty()) {
             Some(time) => self.apply_action_after_outage(&found, &command.action, time),
             None => self.apply_action_to_sockets(&found, &command.action),

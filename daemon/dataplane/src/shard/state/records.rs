@@ -223,7 +223,6 @@ impl ShardStateCell {
                 .recovery_service
                 .read_missed_events(
                     returning,
-                    &*plane.client_handler,
                     &plane.memory_budget,
                     plane.peers.cluster().is_some(),
                 )

@@ -104,6 +104,9 @@ pub(in crate::ingress::link) enum LinkedServerRequest {
         nsp: String,
         #[serde(deserialize_with = "names_of")]
         rooms: Vec<String>,
+        /// Present if the server holds sockets already: its time without a link, in milliseconds.
+        #[serde(default, rename = "unlinked")]
+        unlinked_ms: Option<u64>,
     },
     Unsubscribe {
         nsp: String,

@@ -173,6 +173,7 @@ impl Serialize for OutboundMessage<'_> {
             MessageToServer::RoomAction(action, request_id) => {
                 serialize_room_action(to, *request_id, action)
             }
+            MessageToServer::ResetClients(namespace) => message!(to, "reset", "nsp" => namespace),
             MessageToServer::Synced(request_id) => message!(to, "synced", "q" => request_id),
             MessageToServer::Stored(id, error) => {
                 message!(to, "stored", "id" => id, "error" => error)
@@ -220,7 +221,9 @@ fn serialize_room_action<S: Serializer>(
         "except" => action.excluded_rooms,
         "join" => join,
         "leave" => leave,
-        "disconnect" => disconnect
+        "disconnect" => disconnect,
+        "at" => action.issued_ms,
+        "age" => action.age_ms
     )
 }
 

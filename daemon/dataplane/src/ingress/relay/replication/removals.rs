@@ -1,4 +1,4 @@
-//! Applies the removals that this node has missed to its connected clients.
+//! Applies the removals and joins that this node has missed to its connected clients.
 //!
 //! A peer confirms a removal without a node that it takes for dead. It also closes its link to that
 //! node, so its later events come on a new link. Those wait until the peer's removals are applied.
@@ -35,10 +35,11 @@ use crate::{
     hub::{
         LocalNode,
         actions::add_numeric_aliases_to_stored_command,
+        missed_actions,
         order::{ORDER_TIMEOUT, OrderTimeout},
     },
     ingress::relay::confirmation::CallScope,
-    recovery::commands::{SocketChange, Subject, rows::decode_subject_row},
+    recovery::commands::{SocketChange, SocketCommand, Subject, rows::decode_subject_row},
     shard::context::NodePhase,
 };
 
@@ -122,26 +123,31 @@ impl MissedRemovals {
         // A removal whose frame is still on its way keeps its place among the events.
         sleep_until(*pulled_at + ORDER_TIMEOUT).await;
         self.announce(local).await;
-        let subjects: HashSet<_> = missed.keys().map(|(subject, _)| subject.clone()).collect();
-        let mut commands = local
-            .recovery_service
-            .list_socket_commands(subjects.into_iter())
-            .await?;
-        // A join that this node has already applied can still follow a removal that it has missed.
-        commands.retain(|it| {
-            let is_missed =
-                |subject: &Subject| missed.contains_key(&(subject.clone(), it.period.issued_ms));
-            matches!(it.change, SocketChange::Join(_)) || it.subjects.iter().any(is_missed)
-        });
-        commands.sort_by_key(|it| it.order_key());
+        let is_missed = |command: &SocketCommand| {
+            let key = |subject: &Subject| (subject.clone(), command.period.issued_ms);
+            command
+                .subjects
+                .iter()
+                .any(|it| missed.contains_key(&key(it)))
+        };
+        let subjects = missed.keys().map(|(subject, _)| subject.clone()).collect();
+        let mut commands = list_related_commands(local, subjects, &is_missed).await?;
+        let are_missed: Arc<[bool]> = commands.iter().map(is_missed).collect();
         for command in &mut commands {
             add_numeric_aliases_to_stored_command(local, command);
-            command.report_removal(&*local.client_handler);
         }
+        let new = commands
+            .iter()
+            .zip(&*are_missed)
+            .filter(|it| *it.1)
+            .map(|it| it.0);
+        new.clone()
+            .for_each(|it| it.report_removal(&*local.client_handler));
+        missed_actions::send_to_subscribers(local, new.collect());
         let commands: Arc<[_]> = commands.into();
         let effects = local
             .hub
-            .query_shards(move |state| state.apply_missed_removals(&commands))
+            .query_shards(move |state| state.apply_missed_commands(&commands, &are_missed))
             .await;
         if effects.contains(&true) {
             // The removal may have overtaken earlier events.
@@ -152,6 +158,46 @@ impl MissedRemovals {
             .retain(|it, _| !missed.contains_key(it));
         Ok(())
     }
+}
+
+/// Returns the missed commands of `subjects`, and those that may have undone them, sorted by time.
+async fn list_related_commands(
+    local: &LocalNode,
+    mut subjects: HashSet<Subject>,
+    is_missed: &(impl Fn(&SocketCommand) -> bool + Sync),
+) -> Result<Vec<SocketCommand>, SyncError> {
+    let recovery = &local.recovery_service;
+    let is_join = |command: &SocketCommand| matches!(command.change, SocketChange::Join(_));
+    let mut commands = recovery
+        .list_socket_commands(subjects.clone().into_iter())
+        .await?;
+    let joins: Arc<[_]> = commands
+        .iter()
+        .filter(|it| is_join(it) && is_missed(it))
+        .cloned()
+        .collect();
+    let first_join_ms = joins.iter().map(|it| it.period.issued_ms).min();
+    if first_join_ms.is_some() {
+        let more = local
+            .hub
+            .query_shards(move |state| state.find_subjects_of_joiners(&joins));
+        subjects.extend(more.await.into_iter().flatten());
+        commands = recovery.list_socket_commands(subjects.into_iter()).await?;
+    }
+    commands.retain(|it| {
+        is_join(it) || is_missed(it) || first_join_ms.is_some_and(|ms| ms <= it.period.issued_ms)
+    });
+    commands.sort_by_key(SocketCommand::order_key);
+    Ok(commands)
+}
+
+/// Makes all clients start over, also those that linked servers hold.
+async fn reset_clients(local: &LocalNode) {
+    missed_actions::reset_all_servers(local);
+    local
+        .hub
+        .query_shards(|state| state.close_all_without_recovery())
+        .await;
 }
 
 impl Replica {
@@ -215,10 +261,7 @@ impl Replica {
             tracing::warn!(peer = %peer.name, "timed out fetching a peer's removals; took them from the other nodes");
         } else {
             tracing::warn!(peer = %peer.name, "timed out fetching missed removals; this node's clients must reconnect without recovery");
-            local
-                .hub
-                .query_shards(|state| state.close_all_without_recovery())
-                .await;
+            reset_clients(local).await;
         }
     }
 
@@ -343,10 +386,7 @@ impl Replica {
             tracing::warn!(
                 "this node was cut off for longer than removals are kept; its clients must reconnect without recovery"
             );
-            local
-                .hub
-                .query_shards(|state| state.close_all_without_recovery())
-                .await;
+            reset_clients(local).await;
         }
     }
 }
