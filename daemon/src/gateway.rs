@@ -31,6 +31,7 @@ use tidings_storage::{OpenError, OpenReport, Store, StoreConfig, StoreError};
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub(crate) use cluster::list_stored_peers;
 pub use drain::DrainReport;
 pub(crate) use listening::LISTEN_BACKLOG;
 pub use listening::{ListenAddresses, bind};

@@ -29,8 +29,14 @@ async fn start_cluster_with_session_auth<const N: usize>(
 
 /// Runs `tidings user|admin add|passwd NAME`.
 fn set_password_via_cli(node: &RunningNode, [list, verb, name]: [&str; 3], password: &str) {
-    let out = node.run_cli_expecting_success(&[list, verb, name, "--password-stdin"], password);
-    assert!(!out.contains("Not applied on all nodes"), "{out}");
+    node.run_cli_expecting_success(&[list, verb, name, "--password-stdin"], password);
+}
+
+/// Runs `tidings user add|passwd NAME` in the store of a stopped node, which cannot confirm it.
+fn set_password_while_stopped(node: &RunningNode, [verb, name]: [&str; 2], password: &str) {
+    let (status, _, error) = node.run_cli(&["user", verb, name, "--password-stdin"], password);
+    assert_eq!(status.code(), Some(69), "{error}");
+    assert!(error.contains("not confirmed"), "{error}");
 }
 
 /// Creates an API key, and returns its id and token.
@@ -173,8 +179,7 @@ async fn deleted_rows_do_not_return_with_an_old_disk_or_a_backup() {
     cluster["a"].run_cli_expecting_success(&["admin", "remove", "root"], "");
     cluster["a"].run_cli_expecting_success(&["key", "revoke", &id], "");
     cluster["a"].delete_session(&ended).await;
-    // Written directly to the stopped node's store.
-    set_password_via_cli(&cluster["b"], ["user", "add", "offline"], PASSWORD);
+    set_password_while_stopped(&cluster["b"], ["add", "offline"], PASSWORD);
 
     for is_restored in [false, true] {
         if is_restored {
@@ -273,7 +278,7 @@ async fn login_with_stale_password_is_revoked_after_sync() {
     let mut cluster = start_cluster_with_session_auth(["a", "b"]).await;
     set_password_via_cli(&cluster["a"], ["user", "add", "ann"], PASSWORD);
     assert!(cluster["a"].terminate_and_wait().await.success());
-    set_password_via_cli(&cluster["a"], ["user", "passwd", "ann"], OTHER_PASSWORD);
+    set_password_while_stopped(&cluster["a"], ["passwd", "ann"], OTHER_PASSWORD);
     let cookie = cluster["b"].log_in("ann", PASSWORD).await.cookie();
     let connecting = cluster["b"].client_builder().header("Cookie", &cookie);
     let mut client = connecting

@@ -26,7 +26,7 @@ use tidings_common::{
 };
 use tidings_config::Secret;
 use tidings_dataplane::ingress::relay::{
-    AccountObserver, ClusterServices, Replicator, SessionLookupError,
+    AccountObserver, ClusterServices, EndedSessions, Replicator, SessionLookupError,
 };
 
 use super::{admins::AdminAccounts, cookie::CookieKeyring, keys::ApiKeys};
@@ -219,13 +219,13 @@ impl Accounts {
         }
     }
 
-    /// Adds a user.
+    /// Adds a user. Also returns the live peers that did not acknowledge that.
     pub async fn add_user(
         &self,
         name: &str,
         password: &str,
         now_ms: u64,
-    ) -> Result<UserView, AccountError> {
+    ) -> Result<(UserView, Vec<Arc<str>>), AccountError> {
         validate_user_id(name)?;
         let password_hash = self.0.password_hashing_pool.hash(password).await?;
         let changes = self.0.write_lock.lock().await;
@@ -239,8 +239,7 @@ impl Accounts {
         };
         self.0.store.put_user(user.clone(), now_ms).await?;
         drop(changes);
-        self.replicate_user(name).await;
-        Ok(UserView::from(user))
+        Ok((UserView::from(user), self.replicate_user(name).await))
     }
 
     /// Changes a user's password and revokes the user's sessions.
@@ -263,11 +262,7 @@ impl Accounts {
                 this.0.store.put_user(user, now_ms).await?;
                 this.revoke_user_sessions_in_store(&name, now_ms).await?
             };
-            tokio::join!(
-                this.replicate_user(&name),
-                this.broadcast_user_revocation(ended)
-            )
-            .1
+            this.broadcast_user_change(&name, ended).await
         })
         .await
     }
@@ -289,11 +284,7 @@ impl Accounts {
                 this.0.store.delete_user(&name, now_ms).await?;
                 ended
             };
-            tokio::join!(
-                this.replicate_user(&name),
-                this.broadcast_user_revocation(ended)
-            )
-            .1
+            this.broadcast_user_change(&name, ended).await
         })
         .await
     }
@@ -357,12 +348,26 @@ impl Accounts {
         self.0.cluster.as_ref().map(|it| &it.replicator)
     }
 
-    async fn replicate_user(&self, name: &str) {
-        if let Some(replicator) = self.replicator() {
-            replicator
-                .replicate_account(AccountTable::Users, name)
-                .await;
-        }
+    async fn replicate_user(&self, name: &str) -> Vec<Arc<str>> {
+        replicate_account(self.replicator(), AccountTable::Users, name).await
+    }
+
+    /// Replicates a user's change, and disconnects the sessions that it has ended.
+    async fn broadcast_user_change(
+        &self,
+        name: &str,
+        ended: EndedSessions,
+    ) -> Result<RevokedSessions, AccountError> {
+        let (unacknowledged, revoked) = tokio::join!(
+            self.replicate_user(name),
+            self.broadcast_user_revocation(ended)
+        );
+        let mut revoked = revoked?;
+        let nodes = &mut revoked.unreachable_nodes;
+        nodes.extend(unacknowledged);
+        nodes.sort();
+        nodes.dedup();
+        Ok(revoked)
     }
 
     /// Looks up a user. An invalid name is treated as not found.
@@ -372,6 +377,18 @@ impl Accounts {
         } else {
             Ok(None)
         }
+    }
+}
+
+/// Replicates a user, admin or key if a node is running. Returns the live peers that did not acknowledge it.
+pub(in crate::auth) async fn replicate_account(
+    replicator: Option<&Arc<Replicator>>,
+    table: AccountTable,
+    key: &str,
+) -> Vec<Arc<str>> {
+    match replicator {
+        Some(replicator) => replicator.replicate_account(table, key).await,
+        None => Vec::new(),
     }
 }
 

@@ -22,7 +22,8 @@ use tidings_dataplane::ingress::relay::Replicator;
 use tidings_storage::{AccountTable, Store, StoreError, User};
 
 use super::accounts::{
-    AccountError, UserView, invalid_argument_error, is_valid_user_id, validate_user_id,
+    AccountError, UserView, invalid_argument_error, is_valid_user_id, replicate_account,
+    validate_user_id,
 };
 pub use lockout::Lockout;
 use lockout::LoginLockouts;
@@ -72,13 +73,13 @@ impl AdminAccounts {
         }))
     }
 
-    /// Adds an admin.
+    /// Adds an admin. Like the other changes, also returns the live peers that did not acknowledge it.
     pub async fn add(
         &self,
         name: &str,
         password: &str,
         now_ms: u64,
-    ) -> Result<UserView, AccountError> {
+    ) -> Result<(UserView, Vec<Arc<str>>), AccountError> {
         validate_user_id(name)?;
         let password_hash = self.validate_and_hash_password(password).await?;
         let _changes = self.0.write_lock.lock().await;
@@ -92,12 +93,15 @@ impl AdminAccounts {
         };
         self.0.store.put_admin(admin.clone(), now_ms).await?;
         tracing::info!(target: "tidings::audit", admin = ?name, "an admin was added");
-        self.replicate_admin(name).await;
-        Ok(UserView::from(admin))
+        Ok((UserView::from(admin), self.replicate_admin(name).await))
     }
 
     /// Changes an admin's password and returns the number of sessions revoked.
-    pub async fn set_password(&self, name: &str, password: &str) -> Result<usize, AccountError> {
+    pub async fn set_password(
+        &self,
+        name: &str,
+        password: &str,
+    ) -> Result<(usize, Vec<Arc<str>>), AccountError> {
         let password_hash = self.validate_and_hash_password(password).await?;
         let _changes = self.0.write_lock.lock().await;
         let admin = self.find_account(name).await?;
@@ -108,21 +112,17 @@ impl AdminAccounts {
         };
         self.0.store.put_admin(admin, now_ms()).await?;
         tracing::info!(target: "tidings::audit", admin = ?name, "an admin's password was changed");
-        let ended = self.reset_sessions_and_lockout(name);
-        self.replicate_admin(name).await;
-        Ok(ended)
+        self.end_logins(name).await
     }
 
     /// Removes an admin and returns the number of sessions revoked.
-    pub async fn remove(&self, name: &str) -> Result<usize, AccountError> {
+    pub async fn remove(&self, name: &str) -> Result<(usize, Vec<Arc<str>>), AccountError> {
         let _changes = self.0.write_lock.lock().await;
         if !(is_valid_user_id(name) && self.0.store.delete_admin(name, now_ms()).await?) {
             return Err(AccountError::NotFound("admin"));
         }
         tracing::info!(target: "tidings::audit", admin = ?name, "an admin was removed");
-        let ended = self.reset_sessions_and_lockout(name);
-        self.replicate_admin(name).await;
-        Ok(ended)
+        self.end_logins(name).await
     }
 
     /// Revokes the sessions and clears the login lockout of an admin whose account changed on any
@@ -133,12 +133,16 @@ impl AdminAccounts {
         self.0.sessions.lock().end_sessions_of_admin(name)
     }
 
-    async fn replicate_admin(&self, name: &str) {
-        if let Some(replicator) = &self.0.replicator {
-            replicator
-                .replicate_account(AccountTable::Admins, name)
-                .await;
-        }
+    /// Completes a stored change that ends an admin's logins.
+    async fn end_logins(&self, name: &str) -> Result<(usize, Vec<Arc<str>>), AccountError> {
+        let ended = self.reset_sessions_and_lockout(name);
+        let unacknowledged = self.replicate_admin(name).await;
+        self.0.store.sync_before_reply().await?;
+        Ok((ended, unacknowledged))
+    }
+
+    async fn replicate_admin(&self, name: &str) -> Vec<Arc<str>> {
+        replicate_account(self.0.replicator.as_ref(), AccountTable::Admins, name).await
     }
 
     /// Returns all admins, ordered by name.

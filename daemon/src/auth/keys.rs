@@ -18,7 +18,9 @@ use tidings_dataplane::{
     },
 };
 
-use super::accounts::{AccountError, format_rfc3339, invalid_argument_error, validate_name};
+use super::accounts::{
+    AccountError, format_rfc3339, invalid_argument_error, replicate_account, validate_name,
+};
 pub use scopes::{Scope, Scopes};
 use std::{
     collections::HashMap,
@@ -117,6 +119,8 @@ pub struct CreatedApiKey {
     pub token: String,
     /// Metadata of the key.
     pub metadata: ApiKeyView,
+    /// The live peers that did not acknowledge the key.
+    pub unacknowledged_by: Vec<Arc<str>>,
 }
 
 impl ApiKeys {
@@ -202,8 +206,12 @@ impl ApiKeys {
         let token = format!("{KEY_PREFIX}{}_{secret}", key.id);
         let metadata = ApiKeyView::from(&key);
         self.0.store.put_api_key(key).await?;
-        self.replicate_key(&metadata.id).await;
-        Ok(CreatedApiKey { token, metadata })
+        let unacknowledged_by = self.replicate_key(&metadata.id).await;
+        Ok(CreatedApiKey {
+            token,
+            metadata,
+            unacknowledged_by,
+        })
     }
 
     /// Returns the stored keys, ordered by id.
@@ -212,21 +220,21 @@ impl ApiKeys {
         Ok(keys.iter().map(ApiKeyView::from).collect())
     }
 
-    /// Revokes a key. It is rejected from the moment this returns.
-    pub async fn revoke(&self, id: &str) -> Result<(), AccountError> {
+    /// Revokes a key. It is rejected from the moment this returns, except at the returned live peers,
+    /// which did not acknowledge that.
+    pub async fn revoke(&self, id: &str) -> Result<Vec<Arc<str>>, AccountError> {
         let deleted = is_valid_key_id(id) && self.0.store.delete_api_key(id, now_ms()).await?;
         self.evict_from_cache(id);
         if !deleted {
             return Err(AccountError::NotFound("key"));
         }
-        self.replicate_key(id).await;
-        Ok(())
+        let unacknowledged = self.replicate_key(id).await;
+        self.0.store.sync_before_reply().await?;
+        Ok(unacknowledged)
     }
 
-    async fn replicate_key(&self, id: &str) {
-        if let Some(replicator) = &self.0.replicator {
-            replicator.replicate_account(AccountTable::Keys, id).await;
-        }
+    async fn replicate_key(&self, id: &str) -> Vec<Arc<str>> {
+        replicate_account(self.0.replicator.as_ref(), AccountTable::Keys, id).await
     }
 
     /// Fast path: checks a secret against the cache. Returns `None` if the key is not cached.

@@ -52,6 +52,17 @@ pub(crate) enum AdminError {
     /// No daemon is running, and opening the store or performing the call failed.
     #[error(transparent)]
     DirectStoreAccess(#[from] OfflineStoreError),
+    /// A change is stored on this node, but these nodes did not confirm it.
+    #[error(
+        "the change is not confirmed: this node has stored it, and passes it to {0} once they are \
+         in contact; to apply it now, repeat it there"
+    )]
+    Unconfirmed(String),
+    /// A change is stored, but some nodes never get it.
+    #[error(
+        "the change is not confirmed: nodes of an older release keep their own accounts and keys; repeat it there"
+    )]
+    NotReplicated,
     /// Writing the backup failed.
     #[error("cannot write the backup: {0}")]
     WriteBackup(#[source] std::io::Error),
@@ -64,13 +75,13 @@ pub(crate) enum AdminError {
 }
 
 impl AdminError {
-    /// Returns whether the daemon or the store was unreachable.
+    /// Returns whether the daemon, its peers or the store were unreachable.
     pub(super) fn is_unavailable(&self) -> bool {
         match self {
             Self::DaemonRequest(error) => !matches!(error, ClientError::Rejected { .. }),
             Self::DirectStoreAccess(error) => error.is_unavailable(),
             Self::WriteBackup(_) | Self::InvalidSettings(_) => false,
-            Self::StartRuntime(_) => true,
+            Self::Unconfirmed(_) | Self::NotReplicated | Self::StartRuntime(_) => true,
         }
     }
 }
@@ -95,7 +106,7 @@ pub(super) fn run_account_command(
                     name,
                     password,
                 },
-                |response: &Replicated<EmptyBody>| added + &replication_note(response, kind.name()),
+                |_: &EmptyBody| added,
             )
         }
         args::AccountCommand::Passwd {
@@ -111,7 +122,7 @@ pub(super) fn run_account_command(
                 password,
             };
             run_admin_call_and_format_result(&target, call, |response| {
-                format_account_change(&changed, response, kind)
+                format_account_change(&changed, response)
             })
         }
         args::AccountCommand::List(target) => run_admin_call_and_format_result(
@@ -123,7 +134,7 @@ pub(super) fn run_account_command(
             let removed = format!("removed {name}");
             let call = AdminCall::RemoveAccount { kind, name };
             run_admin_call_and_format_result(&target, call, |response| {
-                format_account_change(&removed, response, kind)
+                format_account_change(&removed, response)
             })
         }
     }
@@ -177,11 +188,9 @@ pub(super) fn run_key_command(command: ApiKeyCommand) -> Result<String, CliError
             run_admin_call_and_format_result(
                 &target,
                 AdminCall::CreateApiKey { name, scopes },
-                |response: &Replicated<CreatedApiKey>| {
-                    let CreatedApiKey { metadata, token } = &response.body;
+                |CreatedApiKey { metadata, token }: &CreatedApiKey| {
                     let key = format_key_value_lines(&[("id", &metadata.id), ("key", token)]);
-                    let note = replication_note(response, "keys");
-                    format!("{key}Save the key now: it cannot be shown again.\n{note}")
+                    format!("{key}Save the key now: it cannot be shown again.\n")
                 },
             )
         }
@@ -191,9 +200,7 @@ pub(super) fn run_key_command(command: ApiKeyCommand) -> Result<String, CliError
         ApiKeyCommand::Revoke { id, target } => run_admin_call_and_format_result(
             &target,
             AdminCall::RevokeApiKey { id },
-            |response: &Replicated<EmptyBody>| {
-                format!("revoked the key\n{}", replication_note(response, "keys"))
-            },
+            |_: &EmptyBody| "revoked the key\n".to_owned(),
         ),
     }
 }
@@ -282,12 +289,23 @@ pub(super) fn write_backup(node: &TargetNode, out: &mut File) -> Result<(), Admi
 }
 
 /// Performs `call` on the target node and formats the response as JSON or with `format_text`.
+/// An unconfirmed change prints its result too, which may be the only copy of a key, and then fails.
 fn run_admin_call_and_format_result<T: DeserializeOwned>(
     target: &TargetNodeArgs,
     call: AdminCall,
     format_text: impl FnOnce(&T) -> String,
 ) -> Result<String, CliError> {
-    format_response(target, &run_admin_call_on_node(target, call)?, format_text)
+    let response = run_admin_call_on_node(target, call)?;
+    let output = format_response(target, &response, format_text)?;
+    let replicated: Replicated<EmptyBody> = parse_response(&response)?;
+    let error = match &replicated.nodes_out_of_contact[..] {
+        [] if replicated.is_partially_replicated => AdminError::NotReplicated,
+        [] => return Ok(output),
+        nodes => AdminError::Unconfirmed(nodes.join(", ")),
+    };
+    // The exit code must report the change, even if the output's reader has gone.
+    let _ = super::write_output(&output);
+    Err(error.into())
 }
 
 fn run_admin_call_on_node(target: &TargetNodeArgs, call: AdminCall) -> Result<Value, AdminError> {
@@ -453,18 +471,11 @@ fn format_api_keys(list: &ApiKeyList) -> String {
 }
 
 /// Formats an account change with the number of sessions that it revoked.
-fn format_account_change(
-    action: &str,
-    response: &Replicated<Revocation>,
-    kind: AccountKind,
-) -> String {
-    let (unreachable, note) = (
-        unreachable_nodes_note(&response.body),
-        replication_note(response, kind.name()) + &warning_line(&response.body),
-    );
-    match response.body.sessions_ended {
-        1 => format!("{action}; 1 session ended{unreachable}\n{note}"),
-        count => format!("{action}; {count} sessions ended{unreachable}\n{note}"),
+fn format_account_change(action: &str, response: &Revocation) -> String {
+    let warning = warning_line(response);
+    match response.sessions_ended {
+        1 => format!("{action}; 1 session ended\n{warning}"),
+        count => format!("{action}; {count} sessions ended\n{warning}"),
     }
 }
 
@@ -473,40 +484,10 @@ fn format_session_revocation(response: &Revocation) -> String {
         Some(_) => "disconnected the session's sockets",
         None => "revoked the session",
     };
-    format!(
-        "{action}{}\n{}",
-        unreachable_nodes_note(response),
-        warning_line(response)
-    )
+    format!("{action}\n{}", warning_line(response))
 }
 
 fn warning_line(response: &Revocation) -> String {
     let warning = response.warning.as_ref();
     warning.map_or_else(String::new, |it| format!("warning: {it}\n"))
-}
-
-/// Returns a note if some peers did not receive the change.
-fn replication_note<T>(response: &Replicated<T>, noun: &str) -> String {
-    let missing = response.nodes_out_of_contact.join(", ");
-    if response.is_partially_replicated {
-        format!(
-            "Not applied on all nodes: nodes that run an older release keep their own {noun}.\n"
-        )
-    } else if !missing.is_empty() {
-        format!(
-            "Not applied on all nodes: this node cannot reach {missing}, which get the change later.\n"
-        )
-    } else {
-        String::new()
-    }
-}
-
-/// Returns a note listing the nodes that have not applied a revocation yet, if any.
-fn unreachable_nodes_note(response: &Revocation) -> String {
-    match response.unreachable_nodes.join(",") {
-        nodes if nodes.is_empty() => nodes,
-        nodes => format!(
-            "; no response from {nodes}, where the revocation takes effect once they are reachable"
-        ),
-    }
 }

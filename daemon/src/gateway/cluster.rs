@@ -5,6 +5,7 @@ mod known_peers;
 use std::{sync::Arc, time::Duration};
 
 use known_peers::KnownPeers;
+pub(crate) use known_peers::list_stored_peers;
 use tidings_cluster::{
     Cluster, Config as ClusterConfig, address::advertised_address,
     proto::MIN_VOTERS_TO_AWAIT_QUORUM,

@@ -137,7 +137,8 @@ check("commands print the warning, also for a stopped node", async () => {
     [node, "user", "remove", "ann"],
   ]) {
     const { code, stdout, stderr } = await target.run(args);
-    assert.deepEqual({ code, stderr }, { code: 0, stderr: "" });
+    // The stopped node cannot pass the change on.
+    assert.deepEqual([code, stderr === ""], target === peer ? [69, false] : [0, true], stderr);
     assert.match(stdout, /^warning: .*MongoDB/m);
   }
 });

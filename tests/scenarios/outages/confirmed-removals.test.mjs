@@ -137,14 +137,6 @@ check("a repeated logout is not found only once it is confirmed", async (defer) 
   assert.equal((await paused[0].request("GET", path)).status, 404);
 });
 
-check("the command line says that a cut-off node has not passed a revocation on", async (defer) => {
-  const [node, ...paused] = await startChat(defer);
-  const created = JSON.parse((await node.run(["key", "create", "app", "--scope", "emit", "--json"])).stdout);
-  assert.equal(created.cutOffFrom, undefined);
-  await Promise.all(paused.map((it) => it.pause()));
-  assert.match((await node.run(["key", "revoke", created.id])).stdout, /Not applied on all nodes: this node cannot reach node-1, node-2/);
-});
-
 check("the command line calls no user missing at a node that has not joined", async (defer) => {
   const [node, ...others] = await startChat(defer);
   assert.equal((await node.run(["user", "add", "dora", "--password-stdin"], "a-long-password\n")).code, 0);

@@ -177,6 +177,8 @@ impl Accounts {
             Some((replicator, local)) => Box::pin(replicator.end_sessions(&local, ended)).await?,
             None => Vec::new(),
         };
+        // Last, so that a slow disk does not delay the disconnects.
+        self.0.store.sync_before_reply().await?;
         if revokes_tokens {
             // `iat` counts whole seconds. A token that is issued after this returns must be valid.
             let wait_ms = next_second_ms.saturating_sub(now_ms()).min(1000);

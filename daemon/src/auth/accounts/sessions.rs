@@ -119,7 +119,7 @@ impl Accounts {
         has_custom_id: bool,
         now_ms: u64,
     ) -> Result<(Session, Vec<Arc<str>>), AccountError> {
-        let (session, replication) = {
+        let (may_withdraw_access, (session, replication)) = {
             let _changes = self.0.write_lock.lock().await;
             let replaced = match has_custom_id {
                 true => self.0.store.get_session(&session.id).await?,
@@ -129,8 +129,16 @@ impl Accounts {
             if replaced.as_ref().is_some_and(is_taken) {
                 return Err(AccountError::AlreadyExists("session"));
             }
-            self.store_session(session, replaced).await?
+            let is_restricted =
+                |it: &Session| it.claims != session.claims || it.expires_ms > session.expires_ms;
+            (
+                replaced.as_ref().is_some_and(is_restricted),
+                self.store_session(session, replaced).await?,
+            )
         };
+        if may_withdraw_access {
+            self.0.store.sync_before_reply().await?;
+        }
         // The task continues if this future is dropped. It fails only if the runtime shuts down.
         Ok((session, replication.await.or(Err(AccountError::Busy))?))
     }

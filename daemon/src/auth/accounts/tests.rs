@@ -49,7 +49,7 @@ impl Accounts {
 #[tokio::test]
 async fn login_requires_correct_password() {
     let (accounts, _store, _dir) = open_test_accounts().await;
-    let user = accounts.add_user("ann", "secret", NOW_MS).await.unwrap();
+    let (user, _) = accounts.add_user("ann", "secret", NOW_MS).await.unwrap();
     assert_eq!(
         (user.name.as_str(), user.created.as_str()),
         ("ann", "2027-01-15T08:00:00.000Z")

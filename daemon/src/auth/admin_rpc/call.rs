@@ -168,6 +168,15 @@ impl AdminCall {
         }
     }
 
+    /// Returns whether the call changes shared state.
+    pub(crate) fn is_change(&self) -> bool {
+        self.modifies_accounts_or_keys()
+            || matches!(
+                self,
+                Self::CreateSession { .. } | Self::RevokeSession { .. }
+            )
+    }
+
     /// Returns whether the call changes users, admins or keys, which older releases do not
     /// replicate.
     pub(super) fn modifies_accounts_or_keys(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Executes an `AdminCall` against the accounts.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use serde_json::Value;
 use tidings_storage::Session;
@@ -29,14 +29,21 @@ pub(crate) async fn perform_admin_call(
     call: AdminCall,
     now_ms: u64,
 ) -> Result<Value, AccountError> {
-    let is_change = call.modifies_accounts_or_keys();
-    let is_partially_replicated = is_change && accounts.has_peers_on_older_release();
-    let body = dispatch_admin_call(accounts, call, now_ms).await?;
-    // By now, the push has waited for longer than it takes to notice a partition.
-    let nodes_out_of_contact = match is_change {
+    let is_change = call.is_change();
+    let is_partially_replicated =
+        call.modifies_accounts_or_keys() && accounts.has_peers_on_older_release();
+    // First, because a node that returns during the call is not sent the change.
+    let mut nodes_out_of_contact = match is_change {
         true => accounts.find_nodes_out_of_contact().await,
         false => Vec::new(),
     };
+    let (body, unacknowledged) = dispatch_admin_call(accounts, call, now_ms).await?;
+    if is_change {
+        nodes_out_of_contact.extend(unacknowledged);
+        nodes_out_of_contact.extend(accounts.find_nodes_out_of_contact().await);
+        nodes_out_of_contact.sort();
+        nodes_out_of_contact.dedup();
+    }
     Ok(to_json(Replicated {
         body,
         is_partially_replicated,
@@ -44,11 +51,12 @@ pub(crate) async fn perform_admin_call(
     }))
 }
 
+/// Returns the response's body, and the nodes that did not acknowledge a change.
 async fn dispatch_admin_call(
     accounts: &Accounts,
     call: AdminCall,
     now_ms: u64,
-) -> Result<Value, AccountError> {
+) -> Result<(Value, Vec<Arc<str>>), AccountError> {
     use AccountKind::{Admins, Users};
     let (keys, admins) = (accounts.api_keys(), accounts.admins());
     let response = match call {
@@ -64,22 +72,31 @@ async fn dispatch_admin_call(
             kind,
             name,
             password,
-        } => to_json(match kind {
-            Users => accounts.add_user(&name, &password, now_ms).await?,
-            Admins => admins.add(&name, &password, now_ms).await?,
-        }),
+        } => {
+            let (account, unacknowledged) = match kind {
+                Users => accounts.add_user(&name, &password, now_ms).await?,
+                Admins => admins.add(&name, &password, now_ms).await?,
+            };
+            return Ok((to_json(account), unacknowledged));
+        }
         AdminCall::SetPassword {
             kind,
             name,
             password,
-        } => match kind {
-            Users => revocation_response(&accounts.set_password(&name, &password, now_ms).await?),
-            Admins => admin_revocation_response(admins.set_password(&name, &password).await?),
-        },
-        AdminCall::RemoveAccount { kind, name } => match kind {
-            Users => revocation_response(&accounts.remove_user(&name, now_ms).await?),
-            Admins => admin_revocation_response(admins.remove(&name).await?),
-        },
+        } => {
+            return Ok(match kind {
+                Users => {
+                    revocation_response(accounts.set_password(&name, &password, now_ms).await?)
+                }
+                Admins => admin_revocation_response(admins.set_password(&name, &password).await?),
+            });
+        }
+        AdminCall::RemoveAccount { kind, name } => {
+            return Ok(match kind {
+                Users => revocation_response(accounts.remove_user(&name, now_ms).await?),
+                Admins => admin_revocation_response(admins.remove(&name).await?),
+            });
+        }
         AdminCall::ListSessions {
             user: Some(user), ..
         } => to_json(SessionPage {
@@ -96,11 +113,14 @@ async fn dispatch_admin_call(
         ),
         AdminCall::CreateSession { user, ttl_secs } => {
             let ttl = ttl_secs.map(Duration::from_secs);
-            let session = accounts.create_session(&user, ttl, None, now_ms).await?;
-            to_json(SessionView::from(&session))
+            let created = accounts.create_session_with_claims(&user, ttl, None, None, now_ms);
+            let (session, unreachable) = created.await?;
+            return Ok((to_json(SessionView::from(&session)), unreachable));
         }
         AdminCall::RevokeSession { id } => {
-            revocation_response(&accounts.revoke_session(&id, now_ms).await?)
+            return Ok(revocation_response(
+                accounts.revoke_session(&id, now_ms).await?,
+            ));
         }
         AdminCall::GetLastLogout { user } => to_json(LastLogout {
             logout_ms: accounts.last_logout_ms(&user),
@@ -110,32 +130,36 @@ async fn dispatch_admin_call(
         }),
         AdminCall::CreateApiKey { name, scopes } => {
             let key = keys.create(&name, parse_scopes(&scopes)?, now_ms).await?;
-            to_json(CreatedApiKey {
+            let body = to_json(CreatedApiKey {
                 metadata: key.metadata,
                 token: key.token,
-            })
+            });
+            return Ok((body, key.unacknowledged_by));
         }
         AdminCall::RevokeApiKey { id } => {
-            keys.revoke(&id).await?;
-            to_json(EmptyBody {})
+            return Ok((to_json(EmptyBody {}), keys.revoke(&id).await?));
         }
     };
-    Ok(response)
+    Ok((response, Vec::new()))
 }
 
-fn revocation_response(revoked: &RevokedSessions) -> Value {
-    to_json(Revocation {
+fn revocation_response(revoked: RevokedSessions) -> (Value, Vec<Arc<str>>) {
+    let body = to_json(Revocation {
         sessions_ended: revoked.sessions.len(),
         unreachable_nodes: revoked.unreachable_nodes.clone(),
         warning: revoked.warning.map(str::to_owned),
-    })
+    });
+    (body, revoked.unreachable_nodes)
 }
 
-fn admin_revocation_response(sessions_ended: usize) -> Value {
-    to_json(Revocation {
+fn admin_revocation_response(
+    (sessions_ended, unacknowledged): (usize, Vec<Arc<str>>),
+) -> (Value, Vec<Arc<str>>) {
+    let body = to_json(Revocation {
         sessions_ended,
         ..Revocation::default()
-    })
+    });
+    (body, unacknowledged)
 }
 
 fn session_page_response(sessions: &[Session]) -> Value {

@@ -18,7 +18,7 @@ pub(crate) struct Replicated<T> {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub(crate) is_partially_replicated: bool,
-    /// The nodes that this one is cut off from, and that get the change later.
+    /// The nodes that keep the change from being confirmed. They get it later.
     #[serde(rename = "cutOffFrom", default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) nodes_out_of_contact: Vec<Arc<str>>,
 }

@@ -38,11 +38,11 @@ async fn account_change_ends_admin_sessions() {
 
     let one = login(PASSWORD).await.unwrap();
     let new = "another long password";
-    assert_eq!(admins.set_password("root", new).await.unwrap(), 1);
+    assert_eq!(admins.set_password("root", new).await.unwrap().0, 1);
     assert!(admins.find_session(&one.token, 1).is_none());
     assert!(login(PASSWORD).await.is_err());
     let one = login(new).await.unwrap();
-    assert_eq!(admins.remove("root").await.unwrap(), 1);
+    assert_eq!(admins.remove("root").await.unwrap().0, 1);
     assert!(admins.find_session(&one.token, 1).is_none());
     assert!(login(new).await.is_err());
     assert!(matches!(

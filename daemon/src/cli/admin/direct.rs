@@ -4,6 +4,7 @@ use std::{
     fs::{File, Metadata},
     os::unix::fs::MetadataExt,
     path::Path,
+    sync::Arc,
 };
 
 use serde_json::Value;
@@ -16,11 +17,12 @@ use super::AdminError;
 use crate::{
     auth::{
         accounts::{AccountError, AccountOptions, Accounts},
-        admin_rpc::{AdminCall, perform_admin_call},
+        admin_rpc::{AdminCall, perform_admin_call, response::Replicated},
     },
     backup,
     cli::backup::write_chunk,
     gateway,
+    json::to_json,
 };
 
 const ROOT_UID: u32 = 0;
@@ -31,6 +33,8 @@ pub(super) struct OfflineStore {
     accounts: Accounts,
     /// Contacted only by logouts.
     mongo: Option<Mongo>,
+    /// The addresses of the node's last peers, which get a change only once it starts.
+    peers: Vec<Arc<str>>,
 }
 
 /// Error from accessing the store directly.
@@ -85,10 +89,17 @@ impl OfflineStore {
             ..AccountOptions::default()
         };
         let accounts = Accounts::open(store.clone(), options).await?;
+        let peers = match config.cluster.key {
+            Some(_) => gateway::list_stored_peers(&store)
+                .await
+                .map_err(AccountError::from)?,
+            None => Vec::new(),
+        };
         Ok(Self {
             store,
             accounts,
             mongo,
+            peers: peers.iter().map(|it| it.to_string().into()).collect(),
         })
     }
 
@@ -96,7 +107,15 @@ impl OfflineStore {
         &self,
         call: &AdminCall,
     ) -> Result<Value, OfflineStoreError> {
-        Ok(perform_admin_call(&self.accounts, call.clone(), now_ms()).await?)
+        let body = perform_admin_call(&self.accounts, call.clone(), now_ms()).await?;
+        Ok(match call.is_change() {
+            true => to_json(Replicated {
+                body,
+                is_partially_replicated: false,
+                nodes_out_of_contact: self.peers.clone(),
+            }),
+            false => body,
+        })
     }
 
     /// Writes a backup to `out`.

@@ -52,6 +52,13 @@ impl StoredPeers {
     }
 }
 
+/// Returns the addresses of the peers that a node knew in its last run.
+pub(crate) async fn list_stored_peers(store: &Store) -> Result<Vec<SocketAddr>, StoreError> {
+    let row = store.get_metadata(STORE_KEY).await?.unwrap_or_default();
+    let stored = serde_json::from_slice::<StoredPeers>(&row);
+    Ok(stored.map(|it| it.peers).unwrap_or_default())
+}
+
 impl KnownPeers {
     /// Loads the addresses that the last run stored.
     pub(super) async fn load(store: &Store, config: &Config) -> Result<Self, StoreError> {

@@ -392,7 +392,8 @@ mod revocation {
         ];
         assert!(cluster["a"].terminate_and_wait().await.success());
         let args = ["session", "revoke", &alice.session_id];
-        cluster["a"].run_cli_expecting_success(&args, "");
+        let (status, _, error) = cluster["a"].run_cli(&args, "");
+        assert_eq!(status.code(), Some(69), "{error}");
         cluster["a"].start_again().await;
         let started_at = Instant::now();
         assert_all_disconnected(clients, started_at).await;

@@ -63,14 +63,22 @@ impl Replicator {
         pushing.await.unwrap_or(peers)
     }
 
-    /// Pushes the stored state of a user, admin, key or secret.
-    pub async fn replicate_account(self: &Arc<Self>, table: AccountTable, key: &str) {
+    /// Pushes the stored state of a user, admin, key or secret. Returns the live peers that did not
+    /// acknowledge it.
+    pub async fn replicate_account(
+        self: &Arc<Self>,
+        table: AccountTable,
+        key: &str,
+    ) -> Vec<Arc<str>> {
         if self.peers.cluster().is_none() {
-            return;
+            return Vec::new();
         }
         match self.store.get_account_record(table, key).await {
-            Ok(record) => drop(self.replicate_records(record.into_iter().collect()).await),
-            Err(error) => tracing::warn!(%error, "failed to read a change for replication"),
+            Ok(record) => self.replicate_records(record.into_iter().collect()).await,
+            Err(error) => {
+                tracing::warn!(%error, "failed to read a change for replication");
+                self.peers.live_peer_names()
+            }
         }
     }
 
