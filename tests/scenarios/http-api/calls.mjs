@@ -6,7 +6,7 @@ import { openConnection, sendRequest } from "./request.mjs";
 import { CLIENT_ROWS, OPERATOR_ROWS } from "./table.mjs";
 import { User } from "./user.mjs";
 
-const ROWS = Object.entries(CLIENT_ROWS).flatMap(([call, rows]) =>
+export const ROWS = Object.entries(CLIENT_ROWS).flatMap(([call, rows]) =>
   rows.flatMap((row) => Array(row.repeats ?? 1).fill({ ...row, call, title: row.name ? `${call} (${row.name})` : call })),
 );
 const FIRST_WAVE_INTERVAL_MS = 100;
@@ -25,6 +25,10 @@ export const RULES = {
   hasNotJoined({ reply, result }) {
     assert.equal(result.error?.code, "unavailable", "a node that has not joined must be unavailable");
     assert.ok(reply.closes, "the response lacks `Connection: close`");
+  },
+
+  lacksOnlyPeer({ result }, { home }) {
+    assert.ok(lists(result, home), "the other node is not listed");
   },
 
   /** Needs `ageConnections`. */
@@ -52,7 +56,7 @@ export class Calls {
   async prepare(rows = ROWS) {
     const prepareCall = async (row) => {
       const user = new User(this.nodes.home);
-      return { row, user, ...(await row.prepare(user)) };
+      return { row, user, ...(await row.prepare(user, this.nodes)) };
     };
     return { calls: await Promise.all(rows.map(prepareCall)) };
   }
@@ -85,20 +89,22 @@ export class Calls {
    * @param {boolean} [options.mayLoseLiveEvents] Set if docs/guarantees.md allows that in this state.
    * @param {boolean} [options.mayBeClosed] Set if the node may have closed its port.
    * @param {Promise} [options.heldUntil] Delays the end of each request.
-   * @returns `written` resolves when the requests are sent, and `judged` when their effects are checked.
+   * @param {Promise} [options.homeReturned] Delays the checks while the clients' node is away.
+   * @returns `written` resolves when the requests are sent, `answered` when they have responses, and `judged` when their effects are checked.
    */
   send(moment, wave, options) {
     assert.ok(wave.changes, "the wave's changes must be made first");
     Object.assign(wave, { moment }, options);
     const start = (title, name, request, judge) => {
       const { written, reply } = sendRequest(this.nodes.called, name, request, { heldUntil: wave.heldUntil, agent: request.agent });
-      return { written, judged: reply.then((it) => this.#record(wave, title, it, () => judge(it))) };
+      return { written, reply, judged: reply.then((it) => this.#record(wave, title, it, () => judge(it))) };
     };
     const requests = [
       ...wave.calls.map((call) => start(call.row.title, call.row.call, call, (reply) => this.#judge(wave, Object.assign(call, { reply })))),
       ...Object.entries(OPERATOR_ROWS).map(([name, row]) => start(name, name, row, (reply) => judgeOperatorReply(row, reply))),
     ];
     wave.written = Promise.all(requests.map(({ written }) => written));
+    wave.answered = Promise.all(requests.map(({ reply }) => reply));
     wave.judged = Promise.all(requests.map(({ judged }) => judged));
     this.#waves.push(wave);
     return wave;
@@ -189,10 +195,12 @@ export class Calls {
     } else {
       const lacksNodes = result.unreachable?.length > 0;
       // A logout that lists nodes has a body.
-      assert.equal(reply.status, row.status === 204 && lacksNodes ? 200 : row.status, `the status must be ${row.status}`);
+      const status = (wave.homeReturned && row.statusWhileAbsent) ?? row.status;
+      assert.equal(reply.status, status === 204 && lacksNodes ? 200 : status, `the status must be ${status}`);
       assert.ok(reply.status >= 400 || !result.error, "the emit was rejected");
+      await wave.homeReturned;
       if (call.verifyDelivery) call.awaitsDelivery = true;
-      else call.outcome = (await call.verify(result)) ?? (lacksNodes && !row.listsDeadNodes ? INCOMPLETE : TRUE);
+      else call.outcome = (await call.verify(result, wave)) ?? (lacksNodes && !row.listsDeadNodes ? INCOMPLETE : TRUE);
     }
     wave.rule?.(call, this.nodes);
   }

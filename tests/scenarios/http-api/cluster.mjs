@@ -1,13 +1,15 @@
-// The three nodes of a state, and the faults that they suffer. The cuts need `tests/isolate`.
+// The nodes of a state, and the faults that they suffer. The cuts need `tests/isolate`.
 import { execFileSync } from "node:child_process";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
+import { startServer } from "../../clients/adapter/support.mjs";
 import { PORTS, untilListening } from "../../clients/lib/addresses.mjs";
 import { until } from "../../clients/lib/check.mjs";
-import { startCluster } from "../../clients/lib/node.mjs";
+import { API_KEY, startCluster } from "../../clients/lib/node.mjs";
 
 export const TIMEOUT_MS = 60_000;
 export const JWT_SECRET = "secret-of-the-routes-test-0123456789";
+export const ADAPTER_APPLICATION = "adapter";
 const POLL_INTERVAL_MS = 100;
 const SLOT_COUNT = 256;
 
@@ -15,9 +17,10 @@ export const waitUntil = (what, probe, timeoutMs = TIMEOUT_MS) => until(what, pr
 
 /**
  * Starts a cluster. Calls go to the node `called`, and their clients are connected to `home`.
+ * `adapter` is a server that holds clients itself, and is linked to `called`.
  * The default grace period outlasts every fault, so that accepted live events must arrive.
  */
-export async function startNodes(defer, { gracePeriod = "10m", requiresQuorum = true } = {}) {
+export async function startNodes(defer, { size = 3, gracePeriod = "10m", requiresQuorum = true } = {}) {
   const config = `
     auth = { mode = "session", jwt = { secret = "${JWT_SECRET}" } }
     cluster = { require_quorum = ${requiresQuorum}, grace_period = "${gracePeriod}" }
@@ -29,14 +32,17 @@ export async function startNodes(defer, { gracePeriod = "10m", requiresQuorum = 
     portfolio = { rooms = ["portfolio:{user}"], class = "recoverable" }
     trades = { rooms = ["trades:{user}"], class = "recoverable" }
     watchlist = { rooms = ["quote:{symbol}"], open = true, class = "conflated" }`;
-  const nodes = await startCluster(defer, 3, config, { hasFixedPorts: true });
+  const nodes = await startCluster(defer, size, config, { hasFixedPorts: true });
   await waitUntil("every slot has its copies", () => isSettled(nodes));
   for (const node of nodes) {
     // A node that has not met a peer since its start knows only the peer's id.
     node.names = [node.env.TIDINGS_NODE__NAME, (await node.api("GET", "/cluster/slots")).node];
   }
-  const [third, home, called] = nodes;
-  return { called, home, third };
+  const [called, home, third] = nodes.toReversed();
+  process.env.TIDINGS_API_KEY = API_KEY;
+  const adapter = await startServer(defer, "adapter", { tidings: called.privateUrl, application: ADAPTER_APPLICATION });
+  await adapter.linked;
+  return { called, home, third, adapter };
 }
 
 async function isSettled(nodes) {

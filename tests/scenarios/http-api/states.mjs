@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { sleep } from "../../clients/lib/check.mjs";
 import { connectClient } from "../../clients/lib/clients.mjs";
-import { RULES } from "./calls.mjs";
+import { ROWS, RULES } from "./calls.mjs";
 import {
   cutOff, eraseDisk, healthOf, isReady, openPort, TIMEOUT_MS, waitForLivePeers, waitForLossOfQuorum, waitUntil,
 } from "./cluster.mjs";
@@ -124,6 +124,41 @@ async function callPartlyReturnedNode(calls, { called, home, third }) {
   await calls.requireService("afterwards");
 }
 
+/** The clients' node is away for longer than its peers hold their frames. */
+async function callWithAbsentHome(calls, { called, home, third }) {
+  const wave = await calls.prepare(ROWS.filter((row) => row.reachesAbsentNode));
+  const witness = await connectClient(home, await home.session("witness"));
+  await calls.makeChanges(wave);
+  const repair = cutOff(home);
+  await waitForLivePeers([called, third], 1);
+  await waitForLivePeers([home], 0);
+  const { promise: homeReturned, resolve } = Promise.withResolvers();
+  await calls.send("while it is away", wave, { homeReturned }).answered;
+  repair();
+  await waitUntil("a later event arrives", () => called.emit("user:witness", "back").then(() => witness.notes.length > 0));
+  resolve();
+  await wave.judged;
+}
+
+/** Either node of two may be serving alone, unless it has stopped cleanly. */
+async function callNodeOfTwo(calls, { called, home }) {
+  const wave = await calls.prepare(ROWS.filter((row) => row.needsNoQuorum));
+  await calls.makeChanges(wave);
+  const repair = cutOff(home);
+  await waitForLivePeers([called, home], 0);
+  await calls.send("during a partition", wave, { rule: RULES.lacksOnlyPeer }).judged;
+  repair();
+  await called.waitForPeers(1);
+  await calls.requireService("afterwards");
+
+  const leave = () => called.api("POST", "/rooms/live:a/leave", { users: ["ann"] });
+  await home.stop();
+  await waitForLivePeers([called], 0);
+  assert.deepEqual(await leave(), { sockets: 0 }, "after a clean stop");
+  await called.restart();
+  assert.deepEqual(await leave(), { sockets: 0 }, "after a clean stop and a restart");
+}
+
 async function callPausedNode(calls, { called, home, third }, { extraPauseMs = 0 } = {}) {
   const [during, older] = [await calls.prepare(), await calls.prepare()];
   await called.pause();
@@ -165,6 +200,8 @@ async function callDrainingNode(calls, { called }) {
 /** `run(calls, nodes, options)` sends the waves. `cluster` has the options of `startNodes`. */
 export const STATES = [
   { name: "cut off", run: callCutOffNode },
+  { name: "clients' node away", run: callWithAbsentHome, cluster: { gracePeriod: "0s" } },
+  { name: "one of two", run: callNodeOfTwo, cluster: { size: 2, requiresQuorum: false } },
   { name: "partly returned", run: callPartlyReturnedNode },
   { name: "empty disk", run: callJoiningNode, options: { hasEmptyDisk: true, sessionCount: 200 } },
   { name: "joining", run: callJoiningNode },

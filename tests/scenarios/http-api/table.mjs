@@ -1,13 +1,16 @@
 // What each route of routes.json must do, by the route's field `call`.
 //
-// A row's `prepare(user)` sets up a client at another node, and returns the call:
+// A row's `prepare(user, nodes)` sets up a client at another node, and returns the call:
 // - `params`, `query` and `body` make the request. `params` fills the path's placeholders in order.
 // - `meanwhile()` is a change that the called node misses, if the state lets it.
-// - `verify(body)` checks a response that claims to cover the client's node. It runs during the fault.
-// - `verifyDelivery(body, wave)` does so for an emit, after the repair.
+// - `verify(body, wave)` checks a response that claims to cover the client's node. It runs during the fault, unless
+//   that node is the faulty one.
+// - `verifyDelivery(body, wave)` does so for an emit or an adapter's client, after the repair.
 // Both return `NO_PROMISE` if the response, or a client's `recovered: false`, says that the effect may be missing.
 import assert from "node:assert/strict";
-import { waitUntil } from "./cluster.mjs";
+import { connectClient as connectToServer } from "../../clients/adapter/support.mjs";
+import { takeOffline } from "../../clients/lib/clients.mjs";
+import { ADAPTER_APPLICATION, waitUntil } from "./cluster.mjs";
 
 export const NO_PROMISE = "no promise";
 const ACK_TIMEOUT_MS = 5000;
@@ -81,8 +84,8 @@ function clientRow(fields, channels, describe) {
 
 /** A node without a quorum must serve these rows, and list the nodes that it lacks. */
 const READ = { status: 200, needsNoQuorum: true };
-const CHANGE = { status: 202, needsNoQuorum: true };
-const LOGOUT = { status: 204, needsNoQuorum: true };
+const CHANGE = { status: 202, needsNoQuorum: true, reachesAbsentNode: true };
+const LOGOUT = { status: 204, needsNoQuorum: true, reachesAbsentNode: true };
 
 const idsOf = (sockets) => sockets.map(({ id }) => id);
 
@@ -95,16 +98,44 @@ function membershipRows(isJoin) {
     clientRow({ ...CHANGE, name }, [...(prefix === "chat" ? ["trades"] : []), ...(isJoin ? [] : [prefix])], (user) => ({
       params: [`${prefix}:${user.id}`],
       body: { users: [user.id] },
-      async verify({ sockets }) {
-        assert.equal(await user.receivesFrom(prefix), isJoin, `the client ${isJoin ? "missed" : "got"} a later event`);
-        assert.equal(sockets, 1, "the client is not counted");
+      async verify({ sockets }, { homeReturned }) {
+        // A node that has only just returned may fail to store the client's new rooms, and then makes it reconnect.
+        const receives = await user.receivesFrom(prefix, { mayReconnect: Boolean(homeReturned) && prefix === "chat" });
+        if (receives === undefined) return NO_PROMISE;
+        assert.equal(receives, isJoin, `the client ${isJoin ? "missed" : "got"} a later event`);
+        assert.equal(sockets, homeReturned ? 0 : 1, "the client is not counted");
       },
     })),
   );
 }
 
-function disconnectRow(paramOf) {
-  return clientRow(CHANGE, [], (user) => ({ params: [paramOf(user)], verify: () => user.assertDisconnected() }));
+const offlineJoinRow = clientRow({ ...CHANGE, name: "a live room while the client is offline" }, ["trades"], async (user) => {
+  await takeOffline(user.home, user.socket);
+  const verify = async () => {
+    if (!(await user.recoversUntil("the client is back", () => user.socket.connected))) return;
+    assert.ok(await user.receivesFrom("live"), "the client has recovered without the room");
+  };
+  return { params: [`live:${user.id}`], body: { users: [user.id] }, verify };
+});
+
+/** The adapter has no link during most faults of its node, and must catch up afterwards. */
+function adapterRow(isJoin) {
+  const prepare = async (user, { adapter, called }) => {
+    const { socket, client } = await connectToServer(called.defer, adapter);
+    user.closeWith(client);
+    if (!isJoin) socket.join(user.id);
+    const verifyDelivery = async () => {
+      if (called.child.exitCode !== null) return NO_PROMISE;
+      await waitUntil(`the adapter's client has ${isJoin ? "joined" : "left"}`, () => socket.rooms.has(user.id) === isJoin);
+      assert.ok(socket.connected, "the adapter's client was disconnected");
+    };
+    return { params: [user.id], body: { sockets: [socket.id], application: ADAPTER_APPLICATION }, verifyDelivery };
+  };
+  return { ...CHANGE, name: "of an adapter's client", prepare };
+}
+
+function disconnectRow(paramOf, fields) {
+  return clientRow({ ...CHANGE, ...fields }, [], (user) => ({ params: [paramOf(user)], verify: () => user.assertDisconnected() }));
 }
 
 function tokenLogoutRow(name) {
@@ -119,6 +150,8 @@ function tokenLogoutRow(name) {
 /**
  * The routes that read or change sockets, rooms or sessions. `status` is that of a complete response.
  * `repeats` is the number of calls in each wave. `listsDeadNodes` marks a route that does so even with a quorum.
+ * `reachesAbsentNode` marks a change that the client's node must apply when it returns. `statusWhileAbsent` then
+ * replaces `status`.
  */
 export const CLIENT_ROWS = {
   emit: [...emitRows(202), ackRow],
@@ -227,9 +260,9 @@ export const CLIENT_ROWS = {
     }),
   ],
 
-  join: membershipRows(true),
-  leave: membershipRows(false),
-  disconnectSocket: [disconnectRow((user) => user.socketId)],
+  join: [...membershipRows(true), offlineJoinRow, adapterRow(true)],
+  leave: [...membershipRows(false), adapterRow(false)],
+  disconnectSocket: [disconnectRow((user) => user.socketId, { statusWhileAbsent: 404 })],
   disconnectUser: [disconnectRow((user) => user.id)],
 };
 

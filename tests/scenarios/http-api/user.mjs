@@ -103,12 +103,14 @@ export class User {
     }
   }
 
-  /** Returns whether an event to the user's room with this prefix reaches the client. */
-  async receivesFrom(prefix) {
+  /** Returns whether an event to the user's room with this prefix reaches the client, or nothing if it has not recovered. */
+  async receivesFrom(prefix, { mayReconnect = false } = {}) {
     await this.emit(prefix, "probe");
     // The marker cannot overtake the probe: both are live, or both rooms share a slot.
     await this.emit(prefix === "chat" ? "trades" : "user", "marker");
-    await this.waitFor("the marker arrives", () => this.notes.includes("marker"));
+    const hasMarker = () => this.notes.includes("marker");
+    if (!mayReconnect) await this.waitFor("the marker arrives", hasMarker);
+    else if (!(await this.recoversUntil("the marker arrives", hasMarker))) return undefined;
     return this.notes.includes("probe");
   }
 
@@ -121,6 +123,11 @@ export class User {
   async assertLoggedOut() {
     await this.assertDisconnected();
     assert.notEqual(await this.logIn(), "connected", "the client can log in again");
+  }
+
+  /** Makes `close` close another client too. */
+  closeWith(socket) {
+    this.#sockets.push(socket);
   }
 
   close() {
