@@ -3,14 +3,15 @@
 //! These checks apply to settings as they were written. A reload mixes two sets that have both
 //! passed, and `reload/dependencies.rs` ensures that the mix opens nothing.
 
+use super::super::hooks::check_event_names;
 use crate::{
-    Channel, Config, FilterCondition, HookEvent, RoomTemplate, USER_TEMPLATE_VARIABLE, hooks,
+    Channel, Config, FilterCondition, HookEvent, RoomTemplate, USER_TEMPLATE_VARIABLE,
     problem::ProblemCollector, room_access,
 };
 
 /// Reports every setting through which a client could get another's events or data.
 pub(crate) fn check_access(config: &Config, problems: &mut ProblemCollector) {
-    hooks::check_event_names(config, problems);
+    check_event_names(config, problems);
     room_access::check_leaks(config, problems);
     for (name, channel) in &config.channels {
         check_free_variables(config, name, channel, problems);

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::sample::{ChannelTemplate, Sample};
-use crate::{Config, RoomTemplate, hooks::unsubscribe_event_warnings};
+use super::{
+    super::hooks::unsubscribe_event_warnings,
+    sample::{ChannelTemplate, Sample},
+};
+use crate::{Config, RoomTemplate};
 
 impl Config {
     /// Returns the warnings about channels and hooks that do less than their settings suggest.

@@ -7,7 +7,7 @@ use crate::removal::assert_not_in_room;
 
 const CHANNELS: &str = "
 view = { rooms = ['doc:{id}'], open = true, class = 'recoverable', require.role = 'viewer' }
-edit = { rooms = ['doc:{id}', 'doc:{id}:draft'], open = true, class = 'recoverable', client_events = ['change'] }";
+edit = { rooms = ['doc:{id}', 'doc:{id}:draft'], class = 'recoverable', client_events = ['change'] }";
 
 fn viewer() -> Value {
     json!({"userId": "ann", "sessionID": "ann", "claims": {"role": "viewer"}})
@@ -21,7 +21,7 @@ async fn only_admitted_members_have_a_guarded_channels_rights() {
     for event in ["subscribe:view", "subscribe:edit"] {
         assert_eq!(
             error_code(&mut ann, event, json!({"id": "1:draft"})).await,
-            "forbidden"
+            "invalid_params"
         );
     }
     ann.subscribe("view", json!({"ids": ["1", "2", "3"]})).await;
@@ -57,7 +57,7 @@ async fn only_admitted_members_have_a_guarded_channels_rights() {
 
 #[tokio::test]
 async fn logout_ends_the_offline_sockets_of_the_last_session_only() {
-    let (node, _hook) = start_node(CHANNELS, "unused").await;
+    let (node, _hook) = start_node(CHANNELS, "subscribe:edit").await;
     for ended in 0..2 {
         let sessions = [
             node.create_session("ann").await,
@@ -83,7 +83,7 @@ async fn logout_ends_the_offline_sockets_of_the_last_session_only() {
 
 #[tokio::test]
 async fn unknown_namespace_fails_unless_it_has_left_history() {
-    let (mut node, _hook) = start_node(CHANNELS, "unused").await;
+    let (mut node, _hook) = start_node(CHANNELS, "subscribe:edit").await;
     node.emit_to_room("doc:1", "note", 0).await;
     node.replace_toml_tables(
         "[[namespaces]]\nname = '/app'\n[channels.doc]\nrooms = ['doc']\nnamespace = '/app'",
