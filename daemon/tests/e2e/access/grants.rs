@@ -7,7 +7,7 @@ use crate::removal::assert_not_in_room;
 
 const CHANNELS: &str = "
 view = { rooms = ['doc:{id}'], open = true, class = 'recoverable', require.role = 'viewer' }
-edit = { rooms = ['doc:{id}', 'doc:{id}:draft'], class = 'recoverable', client_events = ['change'] }";
+edit = { rooms = ['doc:{id}', 'doc:{id}:draft'], open = true, class = 'recoverable', client_events = ['change'] }";
 
 fn viewer() -> Value {
     json!({"userId": "ann", "sessionID": "ann", "claims": {"role": "viewer"}})
