@@ -304,6 +304,7 @@ async fn build_application(
     } = foundation;
     let options = AccountOptions {
         session_ttl: config.auth.session_ttl,
+        user_id_rule: Some(config.auth.user_id_rule()),
         cookie_secrets: config.auth.secrets.clone(),
         api_key: config.auth.api_key.clone(),
         is_clustered: config.cluster.key.is_some(),

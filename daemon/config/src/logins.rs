@@ -181,6 +181,13 @@ pub(super) fn check_logins(config: &Config, problems: &mut ProblemCollector) {
     for jwt in &auth.jwt {
         check_key_source(jwt, problems);
         check_ca_file("auth.jwt.ca", jwt.ca.as_deref(), problems);
+        if let Some(prefix) = &jwt.user_prefix
+            && !auth.user_id_rule().allows(prefix)
+        {
+            let message = "is outside auth.user_id_chars or auth.user_id_max, so none of this \
+                           issuer's users could connect";
+            problems.add_conflict("auth.jwt.user_prefix", format!("{prefix:?}"), &[], message);
+        }
         if jwt.leeway > MAX_LEEWAY {
             let value = format!("{:?}", format_duration(jwt.leeway));
             problems.add_conflict("auth.jwt.leeway", value, &[], "must be at most 30s");
@@ -306,9 +313,12 @@ pub(super) fn describe_logins(config: &Config) -> Vec<String> {
         };
         let issuer = jwt.issuer.as_ref().map(|issuer| format!(" from {issuer}"));
         let issuer = issuer.unwrap_or_default();
+        let prefix = jwt.user_prefix.as_ref();
+        let prefix = prefix.map(|it| format!(", after the prefix {it:?}"));
         format!(
-            "or a JWT{issuer}, verified with {keys}; the user is in {}",
-            jwt.user_claim
+            "or a JWT{issuer}, verified with {keys}; the user is in {}{}",
+            jwt.user_claim,
+            prefix.unwrap_or_default()
         )
     };
     let describe_forward = |forward: &ForwardAuthSettings| {

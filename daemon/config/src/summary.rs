@@ -366,6 +366,9 @@ fn describe_channel_access(config: &Config, name: &str, channel: &Channel) -> Ve
     for (variable, rule) in &channel.params {
         let claim = rule.claim.iter();
         lines.extend(claim.map(|claim| format!("  {variable} must be in the claim {claim}")));
+        if rule.chars.is_none() && !rule.separators.is_empty() {
+            lines.push(format!("  {variable} cannot contain any of {:?}", rule.separators));
+        }
     }
     let is_open = |room: &&RoomTemplate| !room.is_per_user() && !channel.has_claim_variable(room);
     let open: Vec<_> = channel.rooms.iter().filter(is_open).collect();

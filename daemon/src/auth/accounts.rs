@@ -35,6 +35,7 @@ use serde::{Deserialize, Serialize};
 pub use sessions::SessionView;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
+use tidings_config::ParamRule;
 use tidings_mongo::MongoSessions;
 use tidings_storage::{AccountTable, SYNC_STATE_METADATA_KEY, Session, Store, StoreError, User};
 use tokio::sync::Mutex;
@@ -49,6 +50,8 @@ const MAX_SESSION_ID_LEN: usize = 256;
 pub struct AccountOptions {
     /// Default lifetime of a session.
     pub session_ttl: Duration,
+    /// The rule that the ids of new users and sessions must meet.
+    pub user_id_rule: Option<ParamRule>,
     /// How long the logout of one device is remembered.
     pub device_logout_ttl: Duration,
     /// Cookie secrets, of which the first signs. If empty, one is generated and stored.
@@ -125,6 +128,7 @@ struct AccountsShared {
     admins: AdminAccounts,
     cookie_keyring: Reloadable<CookieKeyring>,
     session_ttl: Duration,
+    user_id_rule: Option<ParamRule>,
     device_logout_ttl: Duration,
     is_clustered: bool,
     has_external_logins: bool,
@@ -171,6 +175,7 @@ impl Accounts {
             password_hashing_pool,
             cookie_keyring: Reloadable::new(keyring),
             session_ttl: options.session_ttl,
+            user_id_rule: options.user_id_rule,
             device_logout_ttl: options.device_logout_ttl,
             is_clustered,
             has_external_logins: options.has_external_logins,
@@ -219,6 +224,18 @@ impl Accounts {
         }
     }
 
+    /// Rejects an id with which no client could connect.
+    fn validate_new_user_id(&self, user: &str) -> Result<(), AccountError> {
+        validate_user_id(user)?;
+        match self.0.user_id_rule.iter().all(|rule| rule.allows(user)) {
+            true => Ok(()),
+            false => invalid_argument_error(
+                "a user",
+                "within auth.user_id_chars and auth.user_id_max",
+            ),
+        }
+    }
+
     /// Adds a user. Also returns the live peers that did not acknowledge that.
     pub async fn add_user(
         &self,
@@ -226,7 +243,7 @@ impl Accounts {
         password: &str,
         now_ms: u64,
     ) -> Result<(UserView, Vec<Arc<str>>), AccountError> {
-        validate_user_id(name)?;
+        self.validate_new_user_id(name)?;
         let password_hash = self.0.password_hashing_pool.hash(password).await?;
         let changes = self.0.write_lock.lock().await;
         if self.0.store.get_user(name).await?.is_some() {

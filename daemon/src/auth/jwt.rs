@@ -70,6 +70,8 @@ pub(crate) enum TokenError {
     WrongIssuer,
     #[error("the token's user id begins with the user_prefix of another issuer")]
     ForeignUser,
+    #[error("the token's user id is outside auth.user_id_chars or auth.user_id_max")]
+    UserOutsideRule,
     #[error("the token is for another audience")]
     WrongAudience,
     #[error("the token is of another type")]

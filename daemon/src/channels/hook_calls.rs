@@ -134,6 +134,7 @@ fn hook_unavailable_error(error: &HookError) -> EventError {
         HookError::MissingResult => {
             "the application has neither allowed nor refused this; try again"
         }
+        HookError::InvalidResponse(_) => "the application's response is invalid; try again",
         HookError::ActionFailed => {
             "the application has processed the event, but its result may not have taken effect"
         }

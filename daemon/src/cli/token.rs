@@ -53,9 +53,7 @@ pub(super) fn check(
             expires.unwrap_or_else(|| "never".to_owned()).into(),
         ));
         if !config.auth.user_id_rule().allows(&verified.user) {
-            return Err(TokenError::InvalidClaim(
-                "of the user id (see auth.user_id_chars)".to_owned(),
-            ));
+            return Err(TokenError::UserOutsideRule);
         }
         let mut is_node_running = true;
         let logout_ms = verified.login.last_logout_ms(&verified.user, |key| {
@@ -152,6 +150,7 @@ fn hint(error: &TokenError, issuers: &[JwtSettings], claims: &Value) -> Option<S
         TokenError::TooFarAhead | TokenError::ExpiryTooFarAhead => {
             "divide a time such as JavaScript's Date.now() by 1000".to_owned()
         }
+        TokenError::ForeignUser => "give each issuer a user_prefix that begins with no other's".to_owned(),
         TokenError::UnknownAge => "add iat to the tokens, or set auth.jwt.lifetime".to_owned(),
         _ => return None,
     })

@@ -108,6 +108,8 @@ check("no value from a client or a claim names another user's room", async (defe
   const strict = await startNode(defer, `auth.user_id_chars = "a-z0-9"\n${JWT_CONFIG}${withHyphens}`);
   assert.deepEqual(await subscribe(await connectClient(strict, hs256({ sub: "ann" })), "inbox", { folder: "to-do" }), ["to-do"]);
   assert.equal(await tryLogin(strict, hs256({ sub: "ann-marie" })), "!invalid_user");
+  await assert.rejects(strict.session("ann-marie"), /400.*auth\.user_id_chars/);
+  assert.match((await strict.run(["token", "check", hs256({ sub: "ann-marie" }).token])).stdout, /outside auth\.user_id_chars/);
 });
 
 check("a user whose own room a channel gives to another cannot connect", async (defer) => {

@@ -34,25 +34,39 @@ fn check_free_variables(
     channel: &Channel,
     problems: &mut ProblemCollector,
 ) {
-    if channel.open || !needs_open(config, name, channel) {
+    let variables = channel.free_variables();
+    // `{User}` has an error of its own.
+    let is_user = |it: &&str| it.eq_ignore_ascii_case(USER_TEMPLATE_VARIABLE);
+    if channel.open || !needs_open(config, name, channel) || variables.iter().all(is_user) {
         return;
     }
-    let variables = channel.free_variables();
     let (variable, table) = (variables[0], format!("channels.{name}"));
     let placeholders: Vec<_> = variables.iter().map(|it| format!("{{{it}}}")).collect();
-    let (own_room, guests) = match channel.rooms.iter().any(RoomTemplate::is_per_user) {
-        true => (String::new(), ""),
-        false => (
-            format!("\n    - only its own user: write {{user}} in place of {{{variable}}}"),
-            "\n    - anybody, even without a login: add guests = true",
-        ),
-    };
+    let rooms = || channel.rooms.iter();
+    let is_per_user = rooms().any(RoomTemplate::is_per_user);
+    let has_claims = !channel.require.is_empty() || variables.len() < channel.params.len();
+    let mut namespaces = config.namespaces.iter();
+    let is_linked = namespaces.any(|it| it.linked && it.matches(&channel.namespace));
+    let choices = [
+        (!is_per_user)
+            .then(|| format!("only its own user: write {{user}} in place of {{{variable}}}")),
+        Some(format!(
+            "those whose claim lists the value: add params.{variable}.claim = \"CLAIM\""
+        )),
+        (!is_linked).then(|| {
+            format!(
+                "those whom your application approves: add \"subscribe:{name}\" to a hook's events"
+            )
+        }),
+        Some("every subscriber, with any value: add open = true".to_owned()),
+        (!is_per_user && !has_claims && !is_linked)
+            .then(|| "anybody, even without a login: add guests = true".to_owned()),
+    ];
+    let choices: Vec<_> = choices.into_iter().flatten().collect();
     let message = format!(
-        "clients choose {}, and nothing says who may join which room. Choose one:{own_room}\n    \
-         - those whose claim lists the value: add params.{variable}.claim = \"CLAIM\"\n    \
-         - those whom your application approves: add \"subscribe:{name}\" to a hook's events\n    \
-         - every subscriber, with any value: add open = true{guests}",
-        placeholders.join(" and ")
+        "clients choose {}, and nothing says who may join which room. Choose one:\n    - {}",
+        placeholders.join(" and "),
+        choices.join("\n    - ")
     );
     let others = [
         &format!("{table}.open"),
@@ -61,7 +75,7 @@ fn check_free_variables(
         "hooks.events",
         "hooks.namespace",
     ];
-    let rooms: Vec<_> = channel.rooms.iter().map(ToString::to_string).collect();
+    let rooms: Vec<_> = rooms().map(ToString::to_string).collect();
     let key = format!("{table}.rooms");
     problems.add_conflict(&key, format!("{rooms:?}"), &others, message);
 }

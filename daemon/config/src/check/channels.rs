@@ -63,7 +63,8 @@ fn check_per_user_room_overlap(
     for open in open_rooms(channel) {
         if let Some(private) = private.iter().find(|private| private.overlaps(open)) {
             let message = format!(
-                "overlaps \"{private}\", so any client could join another user's private room"
+                "overlaps \"{private}\", so any client could join another user's private room; \
+                 give one of them another prefix"
             );
             problems.add_conflict(
                 &format!("channels.{name}.rooms"),
@@ -101,7 +102,8 @@ fn check_claim_room_overlap(
             .find(|it| it.overlaps(open) && !is_intended(it))
         {
             let message = format!(
-                "overlaps \"{other}\", so a client could join those rooms without the claim"
+                "overlaps \"{other}\", so a client could join those rooms without the claim; give \
+                 one of them another prefix"
             );
             problems.add_conflict(
                 &format!("channels.{name}.rooms"),

@@ -478,12 +478,12 @@ fn reports_invalid_channels() {
         (
             "[channels.a]\nrooms = [\"{any}\"]\nopen = true",
             "channels.a.rooms = \"{any}\": overlaps \"user:{user}\", so any client could join \
-             another user's private room",
+             another user's private room; give one of them another prefix",
         ),
         (
             "[channels.a]\nrooms = [\"p:{user}\"]\n[channels.b]\nrooms = [\"p:{id}\"]\nopen = true",
             "channels.b.rooms = \"p:{id}\": overlaps \"p:{user}\", so any client could join \
-             another user's private room",
+             another user's private room; give one of them another prefix",
         ),
     ] {
         assert_eq!(config_error_messages(text, &[]), [expected], "{text}");

@@ -77,6 +77,10 @@ fn unsafe_or_contradictory_settings_are_rejected() {
             format!("[auth]\nmode = \"none\"\n[auth.jwt]\n{SECRET}"),
             "would be ignored",
         ),
+        (
+            format!("auth.user_id_chars = 'a-z'\n[auth.jwt]\n{SECRET}\nuser_prefix = 'staff-'"),
+            "none of this issuer's users",
+        ),
         ("[auth.forward]".to_owned(), "auth.forward.url"),
         (format!("{channel}\nrequire.role = []"), "a table of claims"),
         (

@@ -103,7 +103,7 @@ impl Id<'_> {
     }
 
     fn describe(&self) -> String {
-        format!("the {} {:?}", self.variable, self.value)
+        format!("{{{}}} {:?}", self.variable, self.value)
     }
 
     /// Returns the advice to exclude this value's separators, if it has any.
@@ -115,7 +115,7 @@ impl Id<'_> {
             None => "auth.user_id_chars".to_owned(),
         };
         Some(format!(
-            ", or exclude \"{first}\" from such ids, as in {setting} = {:?}",
+            ", or, if no such id has \"{first}\", say so, as in {setting} = {:?}",
             ParamRule::default_chars_without(&separators)
         ))
     }

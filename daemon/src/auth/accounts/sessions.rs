@@ -77,7 +77,7 @@ impl Accounts {
         claims: Option<&str>,
         now_ms: u64,
     ) -> Result<(Session, Vec<Arc<str>>), AccountError> {
-        validate_user_id(user)?;
+        self.validate_new_user_id(user)?;
         if claims.is_some_and(|it| it.len() > MAX_CLAIMS_BYTES || ClaimSet::parse(it).is_none()) {
             let allowed = "an object of at most 16 KiB, with each name only once";
             return invalid_argument_error("claims", allowed);

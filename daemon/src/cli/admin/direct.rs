@@ -79,6 +79,7 @@ impl OfflineStore {
         let mongo = gateway::open_mongo(config).ok().flatten();
         let options = AccountOptions {
             session_ttl: config.auth.session_ttl,
+            user_id_rule: Some(config.auth.user_id_rule()),
             // Keep tombstones for replication at the next start: the daemon's settings may differ
             // from these.
             is_clustered: true,

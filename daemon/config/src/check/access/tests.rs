@@ -44,7 +44,8 @@ fn value_that_clients_choose_needs_a_grant() {
         ("doc:{id}", "require.role = 'staff'", "clients choose {id}"),
         ("doc:{id}", &hook("'snapshot:c'"), "clients choose {id}"),
         ("doc:{id}", &hook("'connect', '*'"), "clients choose {id}"),
-        ("inbox:{User}", "open = true", "write {user}"),
+        ("inbox:{User}", "", "write {user} for"),
+        ("inbox:{User}", "open = true", "write {user} for"),
         ("news", "", ""),
         ("inbox:{user}", "", ""),
         ("doc:{org}", by_claim, ""),
@@ -59,7 +60,7 @@ fn value_that_clients_choose_needs_a_grant() {
 }
 
 #[test]
-fn error_shows_every_choice() {
+fn error_shows_every_choice_that_can_work() {
     let error = problems("channels.inbox.rooms = ['inbox:{name}']").concat();
     for choice in [
         "write {user} in place of {name}",
@@ -70,6 +71,8 @@ fn error_shows_every_choice() {
     ] {
         assert!(error.contains(choice), "{error}");
     }
+    let error = problems("channels.c = { rooms = ['c:{id}'], require.role = 'staff' }").concat();
+    assert!(error.contains("open") && !error.contains("guests"), "{error}");
 }
 
 #[test]
