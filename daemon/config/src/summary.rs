@@ -367,7 +367,10 @@ fn describe_channel_access(config: &Config, name: &str, channel: &Channel) -> Ve
         let claim = rule.claim.iter();
         lines.extend(claim.map(|claim| format!("  {variable} must be in the claim {claim}")));
         if rule.chars.is_none() && !rule.separators.is_empty() {
-            lines.push(format!("  {variable} cannot contain any of {:?}", rule.separators));
+            lines.push(format!(
+                "  {variable} cannot contain any of {:?}",
+                rule.separators
+            ));
         }
     }
     let is_open = |room: &&RoomTemplate| !room.is_per_user() && !channel.has_claim_variable(room);

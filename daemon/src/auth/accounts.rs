@@ -229,10 +229,9 @@ impl Accounts {
         validate_user_id(user)?;
         match self.0.user_id_rule.iter().all(|rule| rule.allows(user)) {
             true => Ok(()),
-            false => invalid_argument_error(
-                "a user",
-                "within auth.user_id_chars and auth.user_id_max",
-            ),
+            false => {
+                invalid_argument_error("a user", "within auth.user_id_chars and auth.user_id_max")
+            }
         }
     }
 

@@ -157,4 +157,19 @@ check("a temporary refusal is the node's event too, and an unknown format is an 
   assert.equal((await fetch(`${node.url}/events?format=html`)).status, 400);
 });
 
+// Turbo also parses the events of a page that has forgotten `format=raw`.
+check("the default format has no markup either", async (defer) => {
+  const node = await startNode(defer, CONFIG);
+  const { sessionID } = await node.session("ann");
+  const response = await fetch(`${node.url}/events?token=${sessionID}&subscribe=live&live.id=a`);
+  await node.api("POST", "/emit", { room: "live:a", event: "<i>", data: "<b>&amp;</b> end" });
+  let text = "";
+  for await (const part of response.body.pipeThrough(new TextDecoderStream())) {
+    if (/ end.*\n/.test((text += part))) break;
+  }
+  assert.doesNotMatch(text, /[<>&]/);
+  const { event, args } = JSON.parse(text.match(/^data: (.* end.*)/m)[1]);
+  assert.deepEqual([event, args], ["<i>", ["<b>&amp;</b> end"]]);
+});
+
 await runChecks({ concurrency: 4 });

@@ -72,7 +72,10 @@ fn error_shows_every_choice_that_can_work() {
         assert!(error.contains(choice), "{error}");
     }
     let error = problems("channels.c = { rooms = ['c:{id}'], require.role = 'staff' }").concat();
-    assert!(error.contains("open") && !error.contains("guests"), "{error}");
+    assert!(
+        error.contains("open") && !error.contains("guests"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** no name or argument can start another field or event.
 //!
-//! **Invariant:** JSON in the raw format has no `<`, `>` or `&`, so a page cannot parse it as HTML.
+//! **Invariant:** JSON has no `<`, `>` or `&`, so a page cannot parse it as HTML.
 
 use std::borrow::Cow;
 
@@ -34,10 +34,8 @@ pub(super) struct DataCursor {
 
 #[derive(Clone, Copy, Debug)]
 enum Content {
-    /// All arguments, as JSON.
-    Json,
-    /// The JSON up to `end`, without markup.
-    EscapedJson { end: usize },
+    /// The JSON up to `end`.
+    Json { end: usize },
     /// The text of a string, which ends at its quote.
     Text,
 }
@@ -53,11 +51,11 @@ impl SseFormat {
         let args = event.args;
         if self == Self::Json {
             out.extend_from_slice(br#"data: {"event":"#);
-            write_on_one_line(event.name, out);
+            write_json_without_markup(event.name, out);
             out.extend_from_slice(br#","args":["#);
             return DataCursor {
                 at: 0,
-                content: Content::Json,
+                content: Content::Json { end: args.len() },
             };
         }
         out.extend_from_slice(b"event: ");
@@ -77,7 +75,7 @@ impl SseFormat {
             .map_or(args.len(), |_| values.byte_offset());
         DataCursor {
             at,
-            content: Content::EscapedJson { end },
+            content: Content::Json { end },
         }
     }
 
@@ -86,7 +84,7 @@ impl SseFormat {
     pub(super) fn end_event(self, id: Option<&EventId>, rooms: &[u8], out: &mut Vec<u8>) {
         if self == Self::Json {
             out.extend_from_slice(br#"],"rooms":"#);
-            write_on_one_line(rooms, out);
+            write_json_without_markup(rooms, out);
             out.push(b'}');
         }
         if let Some(id) = id {
@@ -127,19 +125,15 @@ impl DataCursor {
         out: &mut Vec<u8>,
     ) -> Option<Self> {
         let end = match self.content {
-            Content::EscapedJson { end } => end,
-            Content::Json | Content::Text => args.len(),
+            Content::Json { end } => end,
+            Content::Text => args.len(),
         };
         let starts_character = |at: &usize| args[*at] & 0xc0 != 0x80;
         let stop = (self.at + step_bytes..end)
             .find(starts_character)
             .unwrap_or(end);
         let at = match self.content {
-            Content::Json => {
-                write_on_one_line(&args[self.at..stop], out);
-                stop
-            }
-            Content::EscapedJson { .. } => {
+            Content::Json { .. } => {
                 write_json_without_markup(&args[self.at..stop], out);
                 stop
             }
@@ -228,7 +222,7 @@ fn decode_escape(json: &[u8]) -> Option<(char, usize)> {
 /// Copies JSON on one line, with escapes for `<`, `>` and `&`. Those can only be in strings, so the
 /// value stays the same.
 pub fn write_json_without_markup(mut json: &[u8], out: &mut Vec<u8>) {
-    while let Some(at) = json.iter().position(|it| matches!(it, b'<' | b'>' | b'&')) {
+    while let Some(at) = memchr::memchr3(b'<', b'>', b'&', json) {
         write_on_one_line(&json[..at], out);
         out.extend_from_slice(match json[at] {
             b'<' => br"\u003c",
