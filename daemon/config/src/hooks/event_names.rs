@@ -7,6 +7,9 @@ use crate::{
     problem::{ProblemCollector, edit_distance},
 };
 
+/// Number of wrong letters up to which a word counts as a misspelling.
+const MAX_TYPOS: usize = 2;
+
 /// Reports each event that is meant to guard connections or channels, and does not.
 pub(crate) fn check_event_names(config: &Config, problems: &mut ProblemCollector) {
     for hook in &config.hooks {
@@ -43,27 +46,40 @@ pub(crate) fn unsubscribe_event_warnings(config: &Config) -> impl Iterator<Item 
 
 /// Describes a client's event that is almost one of the node's.
 fn describe_misspelling(config: &Config, event: &str) -> Option<String> {
+    let is_reserved = |it: &str| !matches!(HookEvent::parse(it.trim()), HookEvent::Client(_));
+    if event.contains(',') && event.split(',').any(is_reserved) {
+        return Some("is one name; write each event as an item of the list".to_owned());
+    }
     let lowered = event.to_ascii_lowercase();
-    let meant = match HookEvent::parse(&lowered) {
-        HookEvent::Client("connection" | "connect*") => "connect".to_owned(),
-        HookEvent::Client(name) if name.ends_with('*') || name.starts_with("unsubscribe:") => {
-            return None;
-        }
-        HookEvent::Client(name) if edit_distance(name, "connect") == 1 => "connect".to_owned(),
-        HookEvent::Client(name) => {
-            let channels = config.channels.keys();
-            let mut guards = channels.flat_map(|it| HookEvent::guards_of(it).map(String::from));
-            guards.find(|it| edit_distance(name, &it.to_ascii_lowercase()) <= 2)?
-        }
-        // Only the letter case is wrong. A channel's name keeps its own.
-        _ => {
-            let end = event.find(':').unwrap_or(event.len());
-            [&lowered[..end], &event[end..]].concat()
-        }
+    let is_connect =
+        matches!(&*lowered, "connection" | "onconnect") || edit_distance(&lowered, "connect") <= 1;
+    let meant = match &*lowered {
+        _ if is_connect => "connect".to_owned(),
+        "disconnect" => lowered,
+        _ => find_meant_guard(config, event)?,
     };
     Some(format!(
         "names an event that clients send, so the hook would not be asked; write {meant:?}"
     ))
+}
+
+/// Returns the `subscribe:` or `snapshot:` event that a client's event is a misspelling of.
+fn find_meant_guard(config: &Config, event: &str) -> Option<String> {
+    let (word, rest) = event.split_at(event.find([':', '.', '*']).unwrap_or(event.len()));
+    let word = word.to_ascii_lowercase();
+    // Longer words, such as `unsubscribe` and `subscriber`, are words of their own.
+    let is_meant = |kind: &&str| {
+        word == *kind || !word.contains(kind) && edit_distance(&word, kind) <= MAX_TYPOS
+    };
+    let kind = ["subscribe", "snapshot"].into_iter().find(is_meant)?;
+    let pattern = match rest.trim_start_matches([':', '.']) {
+        "" => "*",
+        pattern => pattern,
+    };
+    let mut channels = config.channels.keys();
+    let differs_in_case = word == kind && rest.starts_with(':');
+    (differs_in_case || channels.any(|name| matches_name(pattern, name)))
+        .then(|| format!("{kind}:{pattern}"))
 }
 
 fn describe_missed_channels(config: &Config, hook: &Hook, event: &str) -> Option<String> {
