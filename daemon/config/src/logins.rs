@@ -46,7 +46,8 @@ settings! {
         user_claim: String = "sub".into(), CLAIM_NAME_TYPE;
         /// Claim that identifies a device, for a logout of that device alone. The default is "sid".
         device_claim: String = "sid".into(), CLAIM_NAME_TYPE;
-        /// Text that is put before each user id, to keep apart the users of several issuers.
+        /// Text that is put before each user id, to keep apart the users of several issuers. The ids
+        /// of other issuers and of [auth.forward] cannot begin with it, unless shared_users is set.
         user_prefix: Option<String> = None, OPTIONAL_TEXT_TYPE;
         /// Whether equal ids are the same user as in other tables with this setting, as for an old
         /// and a new secret. Tables with the same issuer, or the same user_prefix, do not need it.
@@ -121,6 +122,12 @@ impl AuthSettings {
     pub fn has_external_logins(&self) -> bool {
         !self.jwt.is_empty() || self.forward.is_some()
     }
+
+    /// Returns the prefixes that the ids from `[auth.forward]` must not begin with.
+    pub fn exclusive_prefixes(&self) -> Vec<String> {
+        let exclusive = self.jwt.iter().filter(|it| !it.shared_users);
+        exclusive.filter_map(|it| it.user_prefix.clone()).collect()
+    }
 }
 
 impl JwtSettings {
@@ -145,14 +152,14 @@ impl JwtSettings {
         Some(key.filter(|it| it.len() >= MIN_SECRET_BYTES).ok_or_else(|| format!("with secret_base64, it must be the base64 of at least {MIN_SECRET_BYTES} bytes")))
     }
 
-    /// Returns the prefixes of other issuers with which this one's ids could begin. Such an id would
-    /// name another issuer's user.
+    /// Returns the prefixes of other tables with which this one's ids could begin. Such an id would
+    /// name another's user.
     pub fn foreign_prefixes(&self, all: &[Self]) -> Vec<String> {
         let own = self.user_prefix.as_deref().unwrap_or_default();
         all.iter()
-            .filter(|other| !self.shares_users_with(other))
+            .filter(|other| !(self.shared_users && other.shared_users))
             .filter_map(|other| other.user_prefix.clone())
-            .filter(|prefix| prefix.starts_with(own))
+            .filter(|prefix| prefix != own && prefix.starts_with(own))
             .collect()
     }
 

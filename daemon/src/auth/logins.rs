@@ -46,6 +46,8 @@ struct LoginMethods {
     /// Knows when users have logged out.
     store: Store,
     user_id_rule: ParamRule,
+    /// Prefixes that only the users of token issuers may have.
+    exclusive_prefixes: Vec<String>,
 }
 
 /// How a client's credentials are checked.
@@ -91,6 +93,7 @@ impl Logins {
                 .transpose()?,
             store,
             user_id_rule: settings.user_id_rule(),
+            exclusive_prefixes: settings.exclusive_prefixes(),
         })))
     }
 
@@ -494,7 +497,13 @@ impl Logins {
             true => forward.authenticate_recovery(credentials).await,
             false => forward.authenticate(credentials, 0).await,
         };
-        result.map_err(to_auth_error)
+        let (user, login) = result.map_err(to_auth_error)?;
+        let mut prefixes = self.0.exclusive_prefixes.iter();
+        if prefixes.any(|it| user.starts_with(it)) {
+            let message = "this user id begins with the user_prefix of a token issuer";
+            return Err(rejection_error(RejectionCode::InvalidUser, message));
+        }
+        Ok((user, login))
     }
 
     /// Rejects a user whose id is outside the rule on which the ownership of rooms relies.

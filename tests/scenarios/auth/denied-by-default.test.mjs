@@ -88,4 +88,11 @@ check("an issuer cannot name a user under another's prefix", async (defer) => {
   assert.equal(await tryLogin(node, hs256({ iss: "shop", sub: "staff-7" })), "!invalid_token");
 });
 
+check("nor can the login route, unless the issuer shares its users", async (defer) => {
+  const url = await serveJson(defer, () => [200, { id: "staff-7" }]);
+  const config = `auth.forward.url = "${url}"\n${JWT_CONFIG}user_prefix = "staff-"\n`;
+  const logIn = async (more) => tryLogin(await startNode(defer, config + more), {}, { extraHeaders: { cookie: "sid=1" } });
+  assert.deepEqual([await logIn(""), await logIn("shared_users = true")], ["!invalid_user", "staff-7"]);
+});
+
 await runChecks();
