@@ -75,6 +75,16 @@ for (const [outage, interrupt] of Object.entries({
   });
 }
 
+check("a removal by user reaches the members of that user's room", async (defer) => {
+  const { node, members, cut, relink } = await start(defer, ["user:ann", "user:bob", "user:eve"]);
+  const remove = (user) => node.api("POST", "/rooms/plan/leave", { users: [user] });
+  assert.equal((await remove("bob")).sockets, 1);
+  await cut();
+  await remove("eve");
+  await relink();
+  assert.deepEqual(namesIn(members, "plan"), ["user:ann"]);
+});
+
 check("catching up undoes no later change", async (defer) => {
   const { members, connect, cut, relink, call } = await start(defer, ["rejoined", "readded", "ejected", "returned"]);
   await call("leave", "plan", "rejoined");

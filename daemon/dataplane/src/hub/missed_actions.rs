@@ -95,7 +95,7 @@ fn reset_server(server: &LinkedServer, namespace: &str, cause: &dyn std::fmt::Di
 /// Returns whether a command is a backend's, and selects sockets of the server's application.
 /// Servers tell each other of their own commands.
 fn concerns(command: &SocketCommand, server: &LinkedServer) -> bool {
-    let mut rooms = Vec::from_iter(selected_rooms(command).cloned());
+    let mut rooms = Vec::from_iter(selected_rooms(command));
     if rooms.is_empty() || command.except.iter().any(|it| it == FROM_SERVER_MARKER) {
         return false;
     }
@@ -108,23 +108,22 @@ fn concerns(command: &SocketCommand, server: &LinkedServer) -> bool {
 
 /// One command can be stored as several. The one that empties a selecting room goes last.
 fn order_key(command: &SocketCommand) -> ((u64, bool), bool) {
-    let is_changed = |room| command.change.rooms().contains(room);
+    let is_changed = |room| command.change.rooms().contains(&room);
     (command.order_key(), selected_rooms(command).any(is_changed))
 }
 
-fn selected_rooms(command: &SocketCommand) -> impl Iterator<Item = &String> {
+fn selected_rooms(command: &SocketCommand) -> impl Iterator<Item = String> {
     command.subjects.iter().filter_map(|subject| match subject {
-        Subject::Member(room) => Some(room),
-        Subject::User(_) | Subject::Login(_) => None,
+        Subject::Member(room) => Some(room.clone()),
+        Subject::User(user) => Some(format!("user:{user}")),
+        Subject::Login(_) => None,
     })
 }
 
 fn send(server: &LinkedServer, namespace: &str, command: &SocketCommand) {
     let action = RoomAction {
         namespace: namespace.to_owned(),
-        rooms: selected_rooms(command)
-            .map(|it| it.as_str().into())
-            .collect(),
+        rooms: selected_rooms(command).map(Arc::from).collect(),
         excluded_rooms: command.except.clone(),
         change: match &command.change {
             SocketChange::Join(rooms) => RoomChange::Join(rooms.clone()),

@@ -183,10 +183,9 @@ pub(super) fn start_socket_action(
         .namespace
         .as_ref()
         .filter(|_| target.may_select_sockets_of_servers())?;
-    let names = if target.everybody {
-        &[]
-    } else {
-        &target.rooms[..]
+    let names = &match target.everybody {
+        true => Vec::new(),
+        false => target.rooms_at_servers(),
     };
     let rooms = unique_rooms_or_broadcast(names);
     let mut subscribed = rooms.clone();

@@ -128,9 +128,16 @@ impl SocketSelector {
         }
     }
 
-    /// Returns whether sockets that a linked server holds itself can match. Only nodes know users.
+    /// Returns whether sockets that a linked server holds itself can match.
     pub(crate) fn may_select_sockets_of_servers(&self) -> bool {
-        self.namespace.is_some() && (self.everybody || !self.rooms.is_empty())
+        self.namespace.is_some()
+            && (self.everybody || !self.rooms.is_empty() || !self.users.is_empty())
+    }
+
+    /// Returns the rooms that select such sockets. As in an emit, a user means that user's room.
+    pub(crate) fn rooms_at_servers(&self) -> Vec<String> {
+        let of_users = self.users.iter().map(|user| format!("user:{user}"));
+        self.rooms.iter().cloned().chain(of_users).collect()
     }
 
     /// Selects all sockets.

@@ -54,7 +54,9 @@ pub(crate) fn must_be_stored(local: &LocalNode, command: &ActionCommand) -> bool
         let directory = &local.peers.server_directory;
         is_from_backend
             && command.target.may_select_sockets_of_servers()
-            && directory.read().may_have_unlinked_servers(Instant::now())
+            // A server may hold clients long before its first link.
+            && (command.action.is_removal()
+                || directory.read().may_have_unlinked_servers(Instant::now()))
     };
     can_be_stored(local, command)
         && (affects_offline_clients(local, command)
