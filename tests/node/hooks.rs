@@ -320,7 +320,7 @@ async fn recovered_client_joins_rooms_before_hook_emits() {
     });
     let server = server.await;
     let tables = server.config_toml(&["connect"])
-        + "[channels.orders]\nrooms = ['orders:{room}']\nclass = 'recoverable'\n";
+        + "[channels.orders]\nrooms = ['orders:{room}']\nopen = true\nclass = 'recoverable'\n";
     let node = NodeBuilder::new().toml_tables(&tables).start().await;
     let session = node.create_session("ann").await;
     let mut ann = node.connect_client(&session).await;
