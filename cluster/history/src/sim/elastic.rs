@@ -434,6 +434,52 @@ fn draining_node_waits_until_peers_hold_its_slots() {
     });
 }
 
+/// Both replicas restart before their successors have the older events, and then see only each
+/// other. Unless they require a quorum, they reset the only logs that have these events.
+#[test]
+fn required_quorum_preserves_the_sources_of_a_backfill() {
+    assert_fails_only_without_rule(Rule::AwaitRequiredQuorum, |seed, rules| {
+        let mut world = World::new_auto_membership_scenario(seed, 5, 5, rules)?;
+        for _ in 0..60 {
+            world.emit_with_generated_id(1)?;
+        }
+        world.run_for(200)?;
+        world.hold_messages(&[2, 4, 5], |it| {
+            matches!(it, SlotMessage::BackfillResponse { .. })
+        });
+        world.drain_node(1);
+        world.drain_node(3);
+        world.run_until_slot_owned(2, &[2, 4])?;
+        world.run_for(100)?;
+        world.partition(&[1, 3]);
+        world.require_quorum();
+        for id in [1, 3] {
+            world.make_log_writes_durable(id);
+            world.kill_node(id);
+            world.start_node(id)?;
+        }
+        world.run_for(4000)?;
+        world.drop_held_messages();
+        world.converge_and_expect_events(&[])?;
+        world.check_no_committed_event_lost()
+    });
+}
+
+/// The proposal to drop a forgotten voter times out, and nothing else is pending during the backoff.
+/// The core asserts that the tick which proposes again is not that of an idle node.
+#[test]
+fn node_is_not_idle_while_a_roster_change_is_due() -> Result<(), String> {
+    (1..=4).try_for_each(|seed| {
+        let mut world = World::new_auto_membership_scenario(seed, 4, 3, EnabledRules::default())?;
+        world.hold_messages(&[1], |it| matches!(it, SlotMessage::PaxosPromise { .. }));
+        world.destroy_node(4);
+        world.forget_node(4)?;
+        world.run_for(8000)?;
+        world.drop_held_messages();
+        world.converge_and_expect_events(&[])
+    })
+}
+
 /// Four of seven nodes drain at once, and the agreement on their removal is slow.
 #[test]
 fn draining_node_waits_for_roster_removal() {

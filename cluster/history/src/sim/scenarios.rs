@@ -296,6 +296,35 @@ fn diverged_recovery_record_is_detected() {
     });
 }
 
+/// A client's record is evicted. A duplicate of its first write, which has no rooms, then arrives.
+#[test]
+fn late_first_write_does_not_restore_an_evicted_record() {
+    assert_fails_only_without_rule(Rule::RememberRemovedRecords, |seed, rules| {
+        let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
+        world.capture_messages_for_replay(&[1], |it| {
+            matches!(
+                it,
+                SlotMessage::Request {
+                    request: SlotRequest::PutRecoveryRecord {
+                        last_write_position: None,
+                        ..
+                    },
+                    ..
+                }
+            )
+        });
+        world.connect_client_and_join_room(2)?;
+        world.disconnect_client(0)?;
+        world.set_memory_limit(1);
+        world.run_for(500)?;
+        world.set_memory_limit(u64::MAX);
+        world.replay_captured_messages();
+        world.run_for(100)?;
+        world.connect_client(0, 3)?;
+        world.converge_and_expect_events(&[])
+    });
+}
+
 /// One replica is down and the other loses power. No epoch is quorum-committed until the first
 /// replica returns, however often the slot is reopened.
 #[test]

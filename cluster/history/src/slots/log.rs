@@ -14,6 +14,7 @@ mod evict;
 mod eviction_order;
 mod multi_room;
 mod records;
+mod removed_records;
 mod rooms;
 mod stored;
 mod stubs;
@@ -34,6 +35,7 @@ pub(crate) use unproven::{EventDiff, EventInventory};
 
 use entries::EntryTable;
 use records::RecordTable;
+use removed_records::RemovedRecords;
 use watermarks::{WatermarkLimits, WatermarkTable};
 
 use super::rows::{EntryRow, RecordRow};
@@ -62,6 +64,7 @@ pub(super) struct SlotLog {
     watermarks_compacted_up_to: u64,
     arrival_marks: Option<arrivals::ArrivalMarks>,
     pub(super) recovery_records: RecordTable,
+    pub(super) removed_records: RemovedRecords,
 }
 
 /// Reason why a log cannot be read from a position.
@@ -100,6 +103,9 @@ impl SlotLog {
         self.end_seq = seq;
         if let Some((pid, record)) = row.record_change() {
             let record = record.and_then(|record| RecordRow::from_change(record, seq));
+            if record.is_none() {
+                self.removed_records.insert(pid);
+            }
             self.recovery_records.set(pid, record);
         }
         self.entries.insert(seq, row);

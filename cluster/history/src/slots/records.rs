@@ -175,8 +175,12 @@ impl SlotReplica {
         context: &mut NodeContext,
     ) -> Option<SlotResponse> {
         let Some(stored) = self.log.recovery_records.get(&private_session_id) else {
-            // The record was deleted or lost with a branch. Only a first write may create it.
-            if last_write.is_some() {
+            // The record was deleted or lost with a branch. Only a first write may create it, once.
+            let was_removed = self.log.removed_records.contains(&private_session_id)
+                && context
+                    .enabled_rules
+                    .is_enabled(Rule::RememberRemovedRecords);
+            if last_write.is_some() || was_removed {
                 self.reject_after_barrier_commit(
                     requester,
                     ResponseAfterCommit::RecoveryRecordLost,

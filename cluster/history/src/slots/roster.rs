@@ -330,7 +330,9 @@ impl SlotProtocol {
             self.node_context.store_membership(None);
         }
         if self.roster_change_planner.is_change_due(&self.node_context) {
+            // The proposal may have to wait for its backoff.
             self.start_roster_proposal();
+            return true;
         }
         self.roster_change_planner
             .is_change_imminent(&self.node_context)

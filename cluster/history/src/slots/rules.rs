@@ -89,6 +89,8 @@ pub(crate) enum Rule {
     TakeoverRejectsOutdatedRecord,
     /// A connection whose record change was lost with a branch is closed, not silently overwritten.
     DisconnectOnLostRecordWrite,
+    /// A late duplicate of a record's first write does not undo its deletion or eviction.
+    RememberRemovedRecords,
     /// Connections rewrite their records in each new epoch.
     #[cfg(test)]
     RewriteRecordsInNewEpoch,

@@ -161,6 +161,14 @@ impl World {
         self.membership_stats.forgotten += 1;
         self.trace(|| format!("host{host} is forgotten"));
         self.stop_host(host);
+        self.forget_host(host)?;
+        let after = self.rng.next_below(6000);
+        self.schedule_event(after, Event::StartHost(host));
+        Ok(())
+    }
+
+    /// Makes all running nodes forget a host's id.
+    pub(super) fn forget_host(&mut self, host: usize) -> CheckResult {
         let id = self.hosts[host].id;
         self.forgotten_nodes.insert(id);
         for other in 0..self.hosts.len() {
@@ -169,8 +177,6 @@ impl World {
                 self.run_actions(other)?;
             }
         }
-        let after = self.rng.next_below(6000);
-        self.schedule_event(after, Event::StartHost(host));
         Ok(())
     }
 

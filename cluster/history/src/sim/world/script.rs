@@ -226,6 +226,11 @@ impl World {
         self.run_actions(id - 1)
     }
 
+    /// Sends a host SIGTERM.
+    pub(in crate::sim) fn drain_node(&mut self, id: usize) {
+        self.start_handover(id - 1);
+    }
+
     /// Sends a host SIGTERM, after which it never comes back.
     pub(in crate::sim) fn terminate_node(&mut self, id: usize) {
         self.hosts[id - 1].stays_down_after_handover = true;
@@ -235,6 +240,11 @@ impl World {
     /// Kills a host and deletes its disk.
     pub(in crate::sim) fn destroy_node(&mut self, id: usize) {
         self.destroy_host(id - 1);
+    }
+
+    /// Makes all running nodes forget a node.
+    pub(in crate::sim) fn forget_node(&mut self, id: usize) -> CheckResult {
+        self.forget_host(id - 1)
     }
 
     /// Starts a new host from a snapshot of another's disk.
@@ -258,6 +268,18 @@ impl World {
         let latest = self.agreed_rosters.values().next_back();
         let voters = latest.into_iter().flat_map(|roster| &roster.voters);
         voters.map(|id| id.0).collect()
+    }
+
+    /// Makes hosts that start from now on require a quorum, with the default grace period.
+    pub(in crate::sim) fn require_quorum(&mut self) {
+        self.fault_rates.requires_quorum = true;
+        self.fault_rates.grace_period_ms = 10_000;
+    }
+
+    /// Sets the memory limit of all running nodes.
+    pub(in crate::sim) fn set_memory_limit(&mut self, bytes: u64) {
+        let processes = self.hosts.iter_mut().flat_map(|it| &mut it.process);
+        processes.for_each(|it| it.slot_protocol.set_memory_limit(bytes));
     }
 
     /// Makes a percentage of the writes on all disks slow.

@@ -122,6 +122,7 @@ impl SlotLog {
         if let Some((_, pid)) = self.recovery_records.earliest_disconnect(up_to) {
             let pid = PrivateSessionId::copy_from_slice(pid);
             self.recovery_records.set(&pid, None);
+            self.removed_records.insert(&pid);
             writes.push(LogWrite::SetRecoveryRecord(pid, None));
         }
     }
