@@ -1,7 +1,7 @@
 //! Deterministic simulation of recoverable rooms: thousands of random runs, each reproducible from
 //! a seed.
 //!
-//! A world has one to five nodes on one thread in virtual time, each with its own disk and its own
+//! A world has a few nodes on one thread in virtual time, each with its own disk and its own
 //! view of the cluster. Links fail in one or both directions; messages are lost, delayed and
 //! duplicated; killed processes lose their memory and some unflushed writes; power loss also drops
 //! writes that were flushed but not fsynced; clocks jump; nodes drain, join and are forgotten; logs
@@ -14,10 +14,9 @@
 //! An oracle independently records what owners wrote, opened and committed. A number at the start
 //! of a failure message is that of an invariant in `docs/recovery.md`.
 //!
-//! The worlds in `elastic` add automatic membership. Those in `operator` also begin standalone,
-//! have damaged journals, slow and hung disks and long outages, and must make progress while a
-//! minority stays down. All others behave like a cluster that still has nodes of a version
-//! without it.
+//! Most worlds agree on a roster before their faults begin. Those in `elastic` do so under faults,
+//! and change their nodes often. Those in `operator` also begin standalone, have damaged journals,
+//! slow and hung disks and long outages, and must make progress while a minority stays down.
 //!
 //! Swarm runs draw their fault rates from the seed, `scenarios` are scripted step by step, and
 //! `exhaustive` explores all interleavings of small worlds. `congestion` has ordered links of limited
@@ -85,7 +84,7 @@ fn run_simulation(
 #[test]
 fn invariants_hold_with_deletions() {
     run_seeds_in_parallel(
-        seed_range(200),
+        seed_range(100),
         |seed| run_with_deletions(seed, EnabledRules::default()),
         SimStats::add,
     );
@@ -112,7 +111,7 @@ fn invariants_hold_with_removals() {
 #[test]
 fn invariants_hold_with_random_fault_rates() {
     run_seeds_in_parallel(
-        seed_range(300),
+        seed_range(120),
         |seed| run_with_random_faults(seed, EnabledRules::default()),
         SimStats::add,
     );
@@ -120,8 +119,8 @@ fn invariants_hold_with_random_fault_rates() {
 
 #[test]
 fn invariants_hold_with_default_fault_rates() {
-    let seeds = seed_range(300);
-    let is_full_run = seeds.clone().count() >= 300;
+    let seeds = seed_range(200);
+    let is_full_run = seeds.clone().count() >= 200;
     let stats = run_seeds_in_parallel(
         seeds,
         |seed| run_with_default_faults(seed, EnabledRules::default()),

@@ -1,4 +1,4 @@
-//! Simulation tests with automatic membership, including mutation tests of its rules.
+//! Simulation tests of membership changes, including mutation tests of their rules.
 //!
 //! In addition to all other faults, nodes join with empty disks, drain, are destroyed and replaced,
 //! return after their removal, are cloned, and are forgotten. Links also fail in one direction.
@@ -11,7 +11,13 @@ use tidings_test_support::sim::{SimRng, run_seeds_in_parallel, seed_range};
 fn simulate_membership_changes(seed: u64) -> Result<ElasticStats, String> {
     let mut rng = SimRng::new(seed);
     let kind = FaultProfile::ALL[(seed % FaultProfile::ALL.len() as u64) as usize];
-    let rates = FaultRates::random_with_auto_membership(&mut rng, kind);
+    let mut rates = FaultRates::random_with_membership_changes(&mut rng, kind);
+    if rng.true_with_percent_chance(30) {
+        rates = rates.with_removals();
+    }
+    if rng.true_with_percent_chance(30) {
+        rates = rates.with_deletions();
+    }
     let label = format!("{kind:?}, {rates:?}");
     let mut world = World::new(rng, kind, rates, EnabledRules::default());
     world.run().map_err(|error| format!("{label}: {error}"))?;
@@ -31,7 +37,7 @@ fn invariants_hold_under_membership_changes() {
 
 /// A backend emits at an isolated node while the room's only client is on the other side.
 fn emit_in_minority_partition(seed: u64, rules: EnabledRules) -> Result<(), String> {
-    let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
+    let mut world = World::new_cluster(seed, 3, 3, rules)?;
     world.connect_client_and_join_room(1)?;
     world.partition(&[2]);
     world.run_for(4000)?;
@@ -65,7 +71,7 @@ fn event_lost_in_minority_partition_is_reported() {
 #[test]
 fn slot_owner_without_quorum_does_not_confirm_events() {
     assert_fails_only_without_rule(Rule::ConfirmEventsOnlyWithQuorum, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         let (survivor, victim) = if seed.is_multiple_of(2) {
             (1, 3)
         } else {
@@ -89,7 +95,7 @@ fn slot_owner_without_quorum_does_not_confirm_events() {
 #[test]
 fn event_lost_at_start_of_partition_is_reported() {
     assert_fails_only_without_rule(Rule::TrackRetriedEvents, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         world.connect_client_and_join_room(2)?;
         world.partition(&[1]);
         for _ in 0..2 {
@@ -105,7 +111,7 @@ fn event_lost_at_start_of_partition_is_reported() {
 #[test]
 fn roster_changes_by_one_voter_at_a_time() {
     assert_fails_only_without_rule(Rule::ChangeOneVoterAtATime, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         (0..3).try_for_each(|_| world.join_new_host())?;
         world.converge_and_expect_events(&[])
     });
@@ -115,7 +121,7 @@ fn roster_changes_by_one_voter_at_a_time() {
 #[test]
 fn replica_assignments_survive_roster_change() {
     assert_fails_only_without_rule(Rule::RosterChangeCopiesAssignments, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         world.hold_messages(&[2], |it| matches!(it, SlotMessage::StoreAssignment { .. }));
         world.start_opening_slot(1)?;
         world.run_for(200)?;
@@ -129,7 +135,7 @@ fn replica_assignments_survive_roster_change() {
 #[test]
 fn roster_change_requires_majority() {
     assert_fails_only_without_rule(Rule::RosterChangeNeedsMajority, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 5, 2, rules)?;
+        let mut world = World::new_cluster(seed, 5, 2, rules)?;
         world.restart_with_removal_timeout(3000)?;
         world.partition(&[4, 5]);
         world.run_for(8000)?;
@@ -141,7 +147,7 @@ fn roster_change_requires_majority() {
 #[test]
 fn accepted_roster_is_proposed_again() {
     assert_fails_only_without_rule(Rule::ReproposeAcceptedRoster, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 5, 3, rules)?;
+        let mut world = World::new_cluster(seed, 5, 3, rules)?;
         world.hold_messages(&[2, 3, 4, 5], |it| {
             matches!(it, SlotMessage::RosterAnnouncement { .. })
         });
@@ -159,7 +165,7 @@ fn accepted_roster_is_proposed_again() {
 #[test]
 fn lower_ballot_is_rejected() {
     assert_fails_only_without_rule(Rule::RejectLowerBallot, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 5, 3, rules)?;
+        let mut world = World::new_cluster(seed, 5, 3, rules)?;
         world.hold_messages(&[2, 3, 4, 5], |it| {
             matches!(it, SlotMessage::PaxosAccept { .. })
         });
@@ -192,7 +198,7 @@ fn is_roster_message(message: &SlotMessage) -> bool {
 /// Three new nodes are cut off before they learn the roster, and form a provisional majority.
 #[test]
 fn history_of_isolated_newcomers_yields_to_the_agreed_roster() -> Result<(), String> {
-    let mut world = World::new_auto_membership_scenario(1, 2, 2, EnabledRules::default())?;
+    let mut world = World::new_cluster(1, 2, 2, EnabledRules::default())?;
     world.connect_client_and_join_room(1)?;
     world.emit_with_id(1, "known")?;
     world.hold_messages(&[3, 4, 5], is_roster_message);
@@ -214,7 +220,7 @@ fn history_of_isolated_newcomers_yields_to_the_agreed_roster() -> Result<(), Str
 /// Three new nodes see the roster's id in gossip, and are cut off before the roster is announced.
 #[test]
 fn isolated_newcomers_found_no_second_cluster() -> Result<(), String> {
-    let mut world = World::new_auto_membership_scenario(1, 2, 2, EnabledRules::default())?;
+    let mut world = World::new_cluster(1, 2, 2, EnabledRules::default())?;
     world.emit_with_id(1, "known")?;
     world.hold_messages(&[3, 4, 5], is_roster_message);
     (0..3).try_for_each(|_| world.join_new_host())?;
@@ -252,7 +258,7 @@ fn founder_forms_no_quorum_with_newcomers() {
 #[test]
 fn promises_from_other_roster_do_not_count_toward_quorum() {
     assert_fails_only_without_rule(Rule::IgnoreOtherRosterPromises, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         world.hold_messages(&[3], is_roster_message);
         (0..2).try_for_each(|_| world.join_new_host())?;
         world.run_for(4000)?;
@@ -268,7 +274,7 @@ fn promises_from_other_roster_do_not_count_toward_quorum() {
 #[test]
 fn replica_assignment_is_not_stored_if_roster_changed() {
     assert_fails_only_without_rule(Rule::RejectStaleRosterAssignment, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         world.hold_messages(&[1], |it| matches!(it, SlotMessage::PaxosPromise { .. }));
         (0..2).try_for_each(|_| world.join_new_host())?;
         world.run_for(2500)?;
@@ -299,7 +305,7 @@ fn replica_assignment_is_not_stored_if_roster_changed() {
 #[test]
 fn new_epoch_counter_exceeds_roster_minimum() {
     assert_fails_only_without_rule(Rule::EpochsExceedEarlierPromises, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         world.partition(&[1]);
         world.run_for(600)?;
         world.hold_messages(&[2], |it| matches!(it, SlotMessage::StoreAssignment { .. }));
@@ -328,7 +334,7 @@ fn new_epoch_counter_exceeds_roster_minimum() {
 #[test]
 fn non_voters_do_not_hold_quorum_committed_slots() {
     assert_fails_only_without_rule(Rule::OnlyVotersHoldSlots, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 5, 3, rules)?;
+        let mut world = World::new_cluster(seed, 5, 3, rules)?;
         for id in [1, 3] {
             world.kill_node(id);
             world.run_for(6000)?;
@@ -350,7 +356,7 @@ fn non_voters_do_not_hold_quorum_committed_slots() {
 #[test]
 fn owner_is_demoted_when_quorum_is_lost() {
     assert_fails_only_without_rule(Rule::DemoteEpochOnQuorumLoss, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 5, 3, rules)?;
+        let mut world = World::new_cluster(seed, 5, 3, rules)?;
         world.restart_with_removal_timeout(6000)?;
         world.partition(&[1, 3]);
         world.run_for(12_000)?;
@@ -367,7 +373,7 @@ fn owner_is_demoted_when_quorum_is_lost() {
 #[test]
 fn voter_with_last_replica_is_not_removed_early() {
     assert_fails_only_without_rule(Rule::DelayLastReplicaRemoval, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 5, 3, rules)?;
+        let mut world = World::new_cluster(seed, 5, 3, rules)?;
         world.emit_with_id(1, "known")?;
         world.run_for(100)?;
         world.kill_node(1);
@@ -380,7 +386,7 @@ fn voter_with_last_replica_is_not_removed_early() {
 /// Both replicas of the slot are destroyed, and a new node joins.
 #[test]
 fn replaced_voter_is_removed_even_with_last_replica() -> Result<(), String> {
-    let mut world = World::new_auto_membership_scenario(1, 5, 3, EnabledRules::default())?;
+    let mut world = World::new_cluster(1, 5, 3, EnabledRules::default())?;
     world.destroy_node(1);
     world.destroy_node(3);
     world.run_for(2000)?;
@@ -392,7 +398,7 @@ fn replaced_voter_is_removed_even_with_last_replica() -> Result<(), String> {
 
 #[test]
 fn minority_removes_no_voters() -> Result<(), String> {
-    let mut world = World::new_auto_membership_scenario(1, 5, 2, EnabledRules::default())?;
+    let mut world = World::new_cluster(1, 5, 2, EnabledRules::default())?;
     world.restart_with_removal_timeout(3000)?;
     for id in [3, 4, 5] {
         world.kill_node(id);
@@ -405,7 +411,7 @@ fn minority_removes_no_voters() -> Result<(), String> {
 #[test]
 fn roster_never_shrinks_below_cluster_size() {
     assert_fails_only_without_rule(Rule::KeepMinimumRosterSize, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         world.restart_with_removal_timeout(3000)?;
         world.kill_node(2);
         world.run_for(10_000)?;
@@ -417,7 +423,7 @@ fn roster_never_shrinks_below_cluster_size() {
 #[test]
 fn draining_node_waits_until_peers_hold_its_slots() {
     assert_fails_only_without_rule(Rule::DrainAwaitsSuccessorCatchUp, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 5, 3, rules)?;
+        let mut world = World::new_cluster(seed, 5, 3, rules)?;
         for _ in 0..60 {
             world.emit_with_generated_id(1)?;
         }
@@ -439,7 +445,7 @@ fn draining_node_waits_until_peers_hold_its_slots() {
 #[test]
 fn required_quorum_preserves_the_sources_of_a_backfill() {
     assert_fails_only_without_rule(Rule::AwaitRequiredQuorum, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 5, 5, rules)?;
+        let mut world = World::new_cluster(seed, 5, 5, rules)?;
         for _ in 0..60 {
             world.emit_with_generated_id(1)?;
         }
@@ -470,7 +476,7 @@ fn required_quorum_preserves_the_sources_of_a_backfill() {
 #[test]
 fn node_is_not_idle_while_a_roster_change_is_due() -> Result<(), String> {
     (1..=4).try_for_each(|seed| {
-        let mut world = World::new_auto_membership_scenario(seed, 4, 3, EnabledRules::default())?;
+        let mut world = World::new_cluster(seed, 4, 3, EnabledRules::default())?;
         world.hold_messages(&[1], |it| matches!(it, SlotMessage::PaxosPromise { .. }));
         world.destroy_node(4);
         world.forget_node(4)?;
@@ -484,7 +490,7 @@ fn node_is_not_idle_while_a_roster_change_is_due() -> Result<(), String> {
 #[test]
 fn draining_node_waits_for_roster_removal() {
     assert_fails_only_without_rule(Rule::DrainAwaitsRosterRemoval, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 7, 3, rules)?;
+        let mut world = World::new_cluster(seed, 7, 3, rules)?;
         world.hold_messages(&[1, 2, 3], |it| {
             matches!(it, SlotMessage::PaxosPromise { .. })
         });
@@ -495,23 +501,27 @@ fn draining_node_waits_for_roster_removal() {
     });
 }
 
-/// Messages are delayed as on nodes that are short of CPU, and no ping reveals that.
+/// Promises are slow, and the follower may take over a second to store the base log.
 #[test]
 fn slow_nodes_still_reach_quorum() {
     assert_fails_only_without_rule(Rule::AdaptEpochOpenTimeout, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
-        world.disable_pings();
-        world.run_for(500)?;
-        world.set_max_message_delay(900);
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
+        world.set_fsync_time(150);
+        world.set_slow_disk_percent(100);
+        let before = world.stats.epochs_opened - world.stats.epochs_with_quorum;
         world.start_opening_slot(1)?;
-        world.run_until_healthy()
+        world.run_until_healthy()?;
+        match world.stats.epochs_opened - world.stats.epochs_with_quorum - before {
+            0 => Ok(()),
+            count => Err(format!("{count} epochs were opened without a quorum")),
+        }
     });
 }
 
 #[test]
 fn cloned_node_takes_new_identity() {
     assert_fails_only_without_rule(Rule::DetectClonedDisk, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         world.connect_client_and_join_room(2)?;
         world.clone_node(1)?;
         world.run_for(8000)?;

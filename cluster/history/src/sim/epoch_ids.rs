@@ -70,7 +70,8 @@ impl Machine {
     /// Lets a new process or identity open the slots, for which it must use one new tiebreaker.
     fn run(&mut self, core: &mut SlotProtocol) -> Result<(), String> {
         let count_before = self.tiebreakers.len();
-        core.update_cluster_view(ClusterView::with_all_nodes_ready([self.id]), self.now);
+        let view = ClusterView::with_all_nodes_ready([self.id]);
+        core.update_cluster_view(view.with_roster(core.membership().roster_id()), self.now);
         for tick in 0..MAX_TICKS {
             if tick >= MIN_TICKS && self.tiebreakers.len() > count_before {
                 break;

@@ -1,9 +1,9 @@
 //! Exhaustive state-space search over small clusters.
 //!
-//! The search starts from an open slot with one quorum-committed entry. It explores every order in
-//! which nodes open the slot, owners append, and messages arrive. For safety properties a lost
-//! message is the same as an arbitrarily late one. Writes complete immediately and no time passes,
-//! so nothing is retried. Each distinct state is visited once.
+//! The search starts from an agreed roster and an open slot with one quorum-committed entry. It
+//! explores every order in which nodes open the slot, owners append, and messages arrive. For safety
+//! properties a lost message is the same as an arbitrarily late one. Writes complete immediately and
+//! no time passes, so nothing is retried. Each distinct state is visited once.
 //!
 //! This is a few hundred lines instead of the `stateright` crate because it runs the real code
 //! rather than a model, and needs little more than a set of states.
@@ -17,8 +17,8 @@ use bytes::Bytes;
 use super::disk::SimDisk;
 use super::oracle::Oracle;
 use crate::slots::{
-    Action, ClockReading, ClusterView, EnabledRules, EpochId, LogLimits, LogWrite, NodeId,
-    RoomLimitsFn, Rule, SlotMessage, SlotProtocol, SlotRequest, SlotSettings,
+    Action, ClockReading, ClusterView, EnabledRules, EpochId, LogLimits, LogWrite, Membership,
+    NodeId, RoomLimitsFn, Rule, SlotMessage, SlotProtocol, SlotRequest, SlotSettings,
 };
 
 const TESTED_SLOT: u8 = 0;
@@ -117,10 +117,8 @@ fn start_node(
         seed,
         rules,
     );
-    slot_protocol.update_cluster_view(
-        ClusterView::with_all_nodes_ready((1..=cluster_size).map(NodeId)),
-        FROZEN_CLOCK,
-    );
+    slot_protocol.load_membership(Membership::founded(cluster_size));
+    set_live_nodes(&mut slot_protocol, 1..=cluster_size);
     let last_promised_epoch = slot_protocol.replica_snapshot(TESTED_SLOT).promised_epoch;
     Node {
         slot_protocol,
@@ -129,6 +127,14 @@ fn start_node(
         last_promised_epoch,
         state_hash: 0,
     }
+}
+
+fn set_live_nodes(core: &mut SlotProtocol, ids: impl Iterator<Item = u64>) {
+    let view = ClusterView::with_all_nodes_ready(ids.map(NodeId));
+    core.update_cluster_view(
+        view.with_roster(core.membership().roster_id()),
+        FROZEN_CLOCK,
+    );
 }
 
 impl SearchState {
@@ -370,10 +376,7 @@ impl SearchState {
                 self.remaining_slot_opens.remove(&nth);
                 let (id, seen) = bounds.slot_open_attempts[nth];
                 self.run_on_node(id, |core| {
-                    core.update_cluster_view(
-                        ClusterView::with_all_nodes_ready(seen.iter().copied().map(NodeId)),
-                        FROZEN_CLOCK,
-                    );
+                    set_live_nodes(core, seen.iter().copied());
                     core.start_opening_slot(TESTED_SLOT);
                 })
             }

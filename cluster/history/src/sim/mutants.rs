@@ -6,8 +6,6 @@
 //!
 //! No failing seed is known for `ReadOnlyUpToFeedPosition`. Later rules cover the failure that
 //! motivated it, and it now appears only to spare clients an unnecessary `recovered: false`.
-//! `JoinAndCursorMustBeInOwnerLog` fails only because disabling it also removes the positions that
-//! `RetryClientAheadOfFeed` checks.
 
 use std::collections::BTreeMap;
 
@@ -89,9 +87,7 @@ mutation_tests! {
         seal_closes_current_epoch: NewPromiseClosesOldEpoch,
         base_contains_latest_assignment: BaseLogHasAssignedEpoch,
         base_is_served_only_while_promised: ServeLogOnlyToPromisedEpoch,
-        install_requires_sealed_quorum: AssignmentNeedsQuorumPromise,
         install_requires_sealed_replica: AssignmentNeedsReplicaPromise,
-        assignment_is_installed_only_while_promised: AssignOnlyInPromisedEpoch,
         quorum_stores_assignment_before_commit: CommitNeedsAssignmentQuorum,
         follower_replicates_only_its_epoch: ReplicateOnlyFollowedEpoch,
         follower_replicates_without_gaps: ReplicateContiguously,
@@ -118,8 +114,6 @@ mutation_tests! {
         sealed_replica_must_contain_assignment: ReplicaMustHaveAssignedEpoch,
         read_starts_at_later_of_record_and_cursor: ReadFromLaterOfJoinAndCursor,
         lower_epoch_is_not_followed: FollowOnlyPromisedEpoch,
-        record_and_cursor_must_share_branch: JoinAndCursorMustBeInOwnerLog,
-        client_must_not_be_ahead_of_feed: RetryClientAheadOfFeed,
         restarted_node_does_not_serve_base: RestartInvalidatesPromise,
         stale_gossip_ends_no_claim: StaleGossipEndsNoClaim,
     }

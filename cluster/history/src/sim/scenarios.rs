@@ -27,23 +27,27 @@ fn is_install_assignment_message(message: &SlotMessage) -> bool {
     matches!(message, SlotMessage::StoreAssignment { .. })
 }
 
-/// Two of three nodes store the slot's assignment, then two more join. Unless the slot is reopened,
-/// the three nodes without the assignment form a majority.
+/// Two of three nodes store the slot's assignment, then two more join before a roster is agreed.
+/// Unless the slot is reopened, the three nodes without the assignment form a majority.
 #[test]
 fn slot_is_reopened_when_cluster_grows() {
     assert_fails_only_without_rule(Rule::ReopenSlotOnRosterGrowth, |seed, rules| {
-        let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
+        let mut world = World::new_founding_scenario(seed, 3, rules)?;
         world.hold_messages(&[2], is_install_assignment_message);
-        world.run_until_healthy()?;
+        world.run_until_slot_owned(1, &[1, 3])?;
         world.drop_held_messages();
-        world.add_node()?;
-        world.run_until_healthy()?;
-        world.add_node()?;
-        world.run_until_healthy()?;
+        world.hold_messages(&[1, 2, 3, 4, 5], |it| {
+            matches!(it, SlotMessage::PaxosPrepare { .. })
+        });
+        for _ in 0..2 {
+            world.join_new_host()?;
+            world.run_for(3000)?;
+        }
         world.emit_with_id(1, "known")?;
         world.run_for(100)?;
         world.partition(&[1, 3]);
-        world.run_for(6000)?;
+        world.run_for(25_000)?;
+        world.drop_held_messages();
         world.heal_all_links();
         world.converge_and_expect_events(&["known"])
     });
@@ -76,12 +80,81 @@ fn replica_assignment_survives_power_loss() {
     });
 }
 
+/// A minority with one replica opens more epochs than the majority does with the other.
+#[test]
+fn minority_stores_no_assignment() {
+    assert_fails_only_without_rule(Rule::AssignmentNeedsQuorumPromise, |seed, rules| {
+        let mut world = World::new_cluster(seed, 5, 5, rules)?;
+        world.partition(&[1, 2]);
+        world.run_for(4000)?;
+        (0..10).try_for_each(|_| world.start_opening_slot(1))?;
+        world.emit_with_id(3, "known")?;
+        world.run_for(3000)?;
+        world.converge_and_expect_events(&["known"])
+    });
+}
+
+/// The requests to store an assignment arrive again after the next failover. A roster change then
+/// relies on the stored assignments.
+#[test]
+fn late_assignment_does_not_replace_its_successor() {
+    assert_fails_only_without_rule(Rule::AssignOnlyInPromisedEpoch, |seed, rules| {
+        let mut world = World::new_cluster(seed, 5, 5, rules)?;
+        world.capture_messages_for_replay(&[2, 3, 4, 5], is_install_assignment_message);
+        world.start_opening_slot(1)?;
+        world.run_for(200)?;
+        world.capture_messages_for_replay(&[], is_install_assignment_message);
+        world.start_opening_slot(1)?;
+        world.run_for(200)?;
+        world.replay_captured_messages();
+        world.run_for(200)?;
+        world.destroy_node(1);
+        world.hold_messages(&[2, 3, 4, 5], |it| {
+            matches!(it, SlotMessage::SealLogRequest { .. })
+        });
+        world.join_new_host()?;
+        world.run_for(4000)?;
+        world.drop_held_messages();
+        world.converge_and_expect_events(&[])
+    });
+}
+
+/// The follower delivers an event whose commit the owner has yet to learn of. The client then moves
+/// to a third node, whose feed starts before that event.
+fn reconnect_ahead_of_feed(seed: u64, rules: EnabledRules) -> Result<(), String> {
+    let mut world = World::new_cluster(seed, 3, 3, rules)?;
+    // This client's record is in the other slot, which goes on committing.
+    world.connect_client(1, 3)?;
+    world.join_or_leave_room(1, "a:0")?;
+    world.run_for(300)?;
+    world.hold_messages(&[1], |it| matches!(it, SlotMessage::ReplicateAck { .. }));
+    world.emit_with_id(3, "early")?;
+    world.run_for(50)?;
+    world.drain_client_inboxes()?;
+    world.disconnect_client(1)?;
+    world.start_connecting_client(1, 2)?;
+    world.run_for(100)?;
+    world.release_held_messages(3, 1);
+    world.converge_and_expect_events(&["early"])
+}
+
+/// Disabling the second rule also removes the positions that the first checks.
+#[test]
+fn client_that_is_ahead_of_the_feed_gets_no_duplicate() {
+    for rule in [
+        Rule::RetryClientAheadOfFeed,
+        Rule::JoinAndCursorMustBeInOwnerLog,
+    ] {
+        assert_fails_only_without_rule(rule, reconnect_ahead_of_feed);
+    }
+}
+
 /// A follower loses power and its replicated entries. Then the messages that made it the follower
 /// arrive again.
 #[test]
 fn node_restart_invalidates_its_epoch_promise() {
     assert_fails_only_without_rule(Rule::RestartInvalidatesPromise, |seed, rules| {
-        let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
+        let mut world = World::new_founding_scenario(seed, 3, rules)?;
         world.capture_messages_for_replay(&[3], |it| {
             matches!(
                 it,
@@ -130,8 +203,7 @@ fn follower_rejects_epoch_older_than_promised() {
 #[test]
 fn feed_stream_is_bound_to_one_epoch() {
     assert_fails_only_without_rule(Rule::FeedBoundToEpoch, |seed, rules| {
-        let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
-        world.run_until_healthy()?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         world.capture_messages_for_replay(&[1], |it| matches!(it, SlotMessage::FeedOpen { .. }));
         world.connect_client_and_join_room(2)?;
         for name in ["one", "two", "three"] {
@@ -163,8 +235,7 @@ fn feed_stream_is_bound_to_one_epoch() {
 #[test]
 fn late_reply_to_earlier_join_is_ignored() {
     assert_fails_only_without_rule(Rule::RoomAwaitsLatestJoinAck, |seed, rules| {
-        let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
-        world.run_until_healthy()?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         world.connect_client_and_join_room(2)?;
         world.connect_client(1, 2)?;
         world.connect_client(2, 2)?;
@@ -214,8 +285,7 @@ fn late_reply_to_earlier_join_is_ignored() {
 #[test]
 fn client_offset_is_invalidated_if_recovery_record_may_be_lost() {
     assert_fails_only_without_rule(Rule::InvalidateOffsetOfLostRecord, |seed, rules| {
-        let mut world = World::new_scenario(seed, 5, &[1, 2, 3, 4, 5], rules)?;
-        world.run_until_healthy()?;
+        let mut world = World::new_cluster(seed, 5, 5, rules)?;
         world.connect_client_and_join_room(1)?;
         world.emit_with_id(1, "known")?;
         world.run_for(100)?;
@@ -265,8 +335,7 @@ fn client_offset_is_invalidated_if_recovery_record_may_be_lost() {
 #[test]
 fn diverged_recovery_record_is_detected() {
     assert_fails_only_without_rule(Rule::DisconnectOnLostRecordWrite, |seed, rules| {
-        let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
-        world.run_until_healthy()?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         world.connect_client_and_join_room(1)?;
         let is_take = |it: &SlotMessage| match it {
             SlotMessage::Request { request, .. } => {
@@ -300,7 +369,7 @@ fn diverged_recovery_record_is_detected() {
 #[test]
 fn late_first_write_does_not_restore_an_evicted_record() {
     assert_fails_only_without_rule(Rule::RememberRemovedRecords, |seed, rules| {
-        let mut world = World::new_auto_membership_scenario(seed, 3, 3, rules)?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         world.capture_messages_for_replay(&[1], |it| {
             matches!(
                 it,
@@ -330,8 +399,7 @@ fn late_first_write_does_not_restore_an_evicted_record() {
 #[test]
 fn quorum_commit_waits_for_replica_of_last_assignment() {
     assert_fails_only_without_rule(Rule::ReplicaMustHaveAssignedEpoch, |seed, rules| {
-        let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
-        world.run_until_healthy()?;
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
         world.emit_with_id(1, "known")?;
         world.run_for(100)?;
         world.make_log_writes_durable(3);
@@ -350,8 +418,7 @@ fn quorum_commit_waits_for_replica_of_last_assignment() {
 #[test]
 fn log_with_later_epoch_is_preferred_to_longer_log() {
     assert_fails_only_without_rule(Rule::PreferLogWithLatestEpoch, |seed, rules| {
-        let mut world = World::new_scenario(seed, 2, &[1, 2], rules)?;
-        world.run_until_healthy()?;
+        let mut world = World::new_cluster(seed, 2, 2, rules)?;
         world.block_link(1, 2);
         for name in ["never", "answered", "to anybody"] {
             world.emit_with_id(1, name)?;
@@ -377,6 +444,37 @@ fn follower_stores_entries_before_acting_on_early_notify() {
     });
 }
 
+/// The follower delivers an event whose commit the owner has yet to learn of, and gives up its role.
+/// The client then changes rooms, so that its node asks the same owner for a new feed.
+#[test]
+fn former_follower_starts_no_feed_before_its_clients_cursors() {
+    assert_fails_only_without_rule(Rule::FeedStartsAfterEarlyNotify, |seed, rules| {
+        let mut world = World::new_cluster(seed, 3, 3, rules)?;
+        // This client's record is in the other slot, which goes on committing.
+        world.connect_client(1, 3)?;
+        world.join_or_leave_room(1, "a:0")?;
+        world.run_for(300)?;
+        world.hold_messages(&[1], |it| {
+            matches!(
+                it,
+                SlotMessage::ReplicateAck { .. } | SlotMessage::SealLogRequest { .. }
+            )
+        });
+        world.emit_with_id_to_room("b:0", 1, "before the join")?;
+        world.emit_with_id(1, "early")?;
+        world.run_for(30)?;
+        world.join_or_leave_room(1, "a:0")?;
+        world.run_for(30)?;
+        world.start_opening_slot(3)?;
+        world.join_or_leave_room(1, "b:0")?;
+        world.run_for(50)?;
+        world.drain_client_inboxes()?;
+        world.disconnect_client(1)?;
+        world.drop_held_messages();
+        world.converge_and_expect_events(&["before the join", "early"])
+    });
+}
+
 /// The owner crashes, possibly before storing the follower's event. The follower crashes too, and
 /// stays down for longer.
 #[test]
@@ -393,8 +491,7 @@ fn kill_both_replicas(
     rules: EnabledRules,
     [one, other]: [usize; 2],
 ) -> Result<(), String> {
-    let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
-    world.run_until_healthy()?;
+    let mut world = World::new_cluster(seed, 3, 3, rules)?;
     world.set_slow_disk_percent(50);
     world.emit_with_id(3, "answered or not")?;
     world.run_for(30)?;

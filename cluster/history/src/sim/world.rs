@@ -34,10 +34,6 @@ use host::Host;
 pub(super) use stats::{SimStats, elastic::SimStats as ElasticStats};
 use tidings_test_support::sim::SimRng;
 
-/// Duration of fault injection.
-const FAULT_PHASE_MS: u64 = 15_000;
-/// Duration of fault injection with automatic membership, whose timeouts are longer.
-const ELASTIC_FAULT_PHASE_MS: u64 = 30_000;
 /// Maximum time for the cluster to become healthy after the faults stop.
 const CONVERGENCE_TIMEOUT_MS: u64 = 60_000;
 /// Time for which the cluster must stay healthy.
@@ -116,7 +112,6 @@ enum Event {
     /// A blocked link is restored.
     HealLink(usize, usize),
     StartHost(usize),
-    AddHost,
     /// A client takes its next step.
     ClientStep(usize),
     /// A node notices that a client's connection has broken.
@@ -239,7 +234,6 @@ impl World {
             let after = world.rng.next_below(3000);
             world.schedule_event(after, Event::ClientStep(client));
         }
-        world.schedule_event(100, Event::RandomOperation);
         world
     }
 
@@ -279,12 +273,21 @@ impl World {
 
     /// Injects faults, then checks that the cluster converges.
     pub(super) fn run(&mut self) -> CheckResult {
-        let fault_phase_ms = match self.fault_rates.has_automatic_membership {
-            true => ELASTIC_FAULT_PHASE_MS,
-            false => FAULT_PHASE_MS,
-        };
-        self.run_until(self.now_ms + fault_phase_ms)?;
+        if !self.fault_rates.disturbs_founding {
+            self.run_without_faults(|it| it.run_until_healthy_within(CONVERGENCE_TIMEOUT_MS))?;
+        }
+        self.schedule_event(100, Event::RandomOperation);
+        self.run_for(self.fault_rates.fault_phase_ms)?;
         self.stop_faults_and_converge()
+    }
+
+    /// Starts all hosts, and runs `prepare` on a fast network without faults.
+    fn run_without_faults(&mut self, prepare: fn(&mut Self) -> CheckResult) -> CheckResult {
+        let delay_ms = std::mem::replace(&mut self.max_message_delay_ms, 2);
+        self.stop_faults()?;
+        prepare(self)?;
+        (self.faults_stopped, self.max_message_delay_ms) = (false, delay_ms);
+        Ok(())
     }
 
     /// Stops all faults and checks that the cluster becomes healthy in time and has lost nothing.
@@ -388,7 +391,6 @@ impl World {
                 Ok(())
             }
             Event::StartHost(host) => self.start_host(host),
-            Event::AddHost => self.add_host_if_healthy(),
             Event::ClientStep(client) => self.step_client(client),
             Event::DetectDisconnect(host, boot, conn) => self.detect_disconnect(host, boot, conn),
             Event::RandomOperation => self.run_random_operation(),

@@ -47,8 +47,6 @@ pub(super) struct PendingNotifications {
     epoch: EpochId,
     /// Sequence number up to which this node has stored the owner's entries.
     stored_seq: u64,
-    /// Highest position of an applied notification. The owner may not know that it is committed.
-    pub(super) applied_position: Option<Position>,
     queue: VecDeque<(u64, SlotMessage)>,
 }
 
@@ -306,8 +304,8 @@ impl SlotProtocol {
             epoch,
             seq: up_to_seq,
         };
-        let pending = &mut self.replicas[usize::from(slot)].pending_notifications;
-        pending.applied_position = pending.applied_position.max(Some(sent_up_to));
+        let applied = &mut self.replicas[usize::from(slot)].early_notified_position;
+        *applied = applied.filter(|it| it.epoch == epoch).max(Some(sent_up_to));
         self.node_context.queued_actions.push(Action::LogCommitted {
             slot,
             position: sent_up_to,

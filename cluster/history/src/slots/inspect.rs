@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use super::replica::ReplicaRole;
 use super::{
-    Action, ClusterView, Entry, EntryBody, EpochChain, EpochId, NodeId, Room, SlotMessage, SlotNo,
-    SlotProtocol,
+    Action, AgreedRoster, ClusterView, Entry, EntryBody, EpochChain, EpochId, Membership, NodeId,
+    Room, RosterId, SlotMessage, SlotNo, SlotProtocol,
 };
-use crate::compat::Capability;
+use crate::compat::{self, Capability};
 
 /// A copy of the internal state of one slot on one node.
 #[derive(Clone, Debug, Default)]
@@ -19,7 +19,6 @@ pub(crate) struct ReplicaSnapshot {
     pub(crate) replica_set: Vec<NodeId>,
     pub(crate) followed_epoch: Option<EpochId>,
     pub(crate) is_backfilling: bool,
-    pub(crate) cluster_size: u64,
 }
 
 impl Entry {
@@ -29,7 +28,36 @@ impl Entry {
     }
 }
 
+impl Membership {
+    /// Returns the membership of nodes 1 to `count` once they have agreed on their first roster.
+    pub(crate) fn founded(count: u64) -> Self {
+        let roster = AgreedRoster {
+            id: RosterId {
+                random_cluster_id: 1,
+                version: 1,
+            },
+            voters: (1..=count).map(NodeId).collect(),
+            ..AgreedRoster::default()
+        };
+        Self {
+            voters: roster.voters.clone(),
+            agreed_roster: Some(roster),
+            ..Self::default()
+        }
+    }
+}
+
 impl ClusterView {
+    /// Gives all live nodes this roster, and all capabilities.
+    pub(crate) fn with_roster(mut self, roster: RosterId) -> Self {
+        for node in &self.live_nodes {
+            self.roster_by_node.insert(*node, roster);
+            self.capabilities_by_node
+                .insert(*node, compat::own_capabilities());
+        }
+        self
+    }
+
     /// Makes all nodes appear to lack a capability.
     pub(crate) fn remove_capability(&mut self, capability: Capability) {
         for capabilities in self.capabilities_by_node.values_mut() {
@@ -107,7 +135,6 @@ impl SlotProtocol {
                     owner_state.commit_seq,
                 ));
                 snapshot.replica_set.clone_from(&owner_state.replica_set);
-                snapshot.cluster_size = owner_state.cluster_size;
             }
             ReplicaRole::Following(epoch) => snapshot.followed_epoch = Some(*epoch),
             _ => {}

@@ -62,6 +62,9 @@ pub(super) struct SlotReplica {
     pub(super) next_backfill_probe_ms: u64,
     /// Early notifications that this node has queued as the follower.
     pub(super) pending_notifications: PendingNotifications,
+    /// Position of the latest applied notification. The owner may not know that it is committed, even
+    /// after this node has given up its role.
+    pub(super) early_notified_position: Option<super::Position>,
     pub(super) end_seq_at_last_tick: u64,
     /// Events that were accepted here without a quorum.
     pub(super) unconfirmed_events: UnconfirmedEvents,

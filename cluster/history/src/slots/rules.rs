@@ -51,6 +51,8 @@ pub(crate) enum Rule {
     StoreBeforeEarlyNotify,
     /// A follower applies an early notification only after storing its entries.
     StoreBeforeApplyingNotify,
+    /// A node's new feed starts after the entries that it has delivered by early notification.
+    FeedStartsAfterEarlyNotify,
     /// An owner stores its pending appends before it gives up the slot.
     StoreAppendsBeforeClose,
     /// A follower flushes entries before it acknowledges them.

@@ -6,7 +6,7 @@ use tidings_test_support::sim::SimRng;
 
 use super::host::Emit;
 use super::operations::{ROOMS, room_key};
-use super::{CheckResult, Event, FaultProfile, FaultRates, SLOT_COUNT, SimStats, World};
+use super::{CheckResult, FaultProfile, FaultRates, SLOT_COUNT, SimStats, World};
 use crate::sim::oracle::WrittenEntry;
 use crate::slots::{EnabledRules, MAX_CHAIN_EPOCHS, Room, RoomLimits, SlotNo};
 
@@ -28,16 +28,11 @@ impl World {
         let profile = *rng.pick(&[FaultProfile::SingleFault, FaultProfile::ConcurrentFaults]);
         let rates = FaultRates {
             is_aged: true,
-            has_old_nodes: false,
             has_deletions: rng.true_with_percent_chance(30),
             ..FaultRates::default()
         };
         let mut world = Self::new(rng, profile, rates, rules);
-        let delay_ms = std::mem::replace(&mut world.max_message_delay_ms, 2);
-        world.stop_faults()?;
-        world.age()?;
-        (world.faults_stopped, world.max_message_delay_ms) = (false, delay_ms);
-        world.schedule_event(100, Event::RandomOperation);
+        world.run_without_faults(Self::age)?;
         world.run()?;
         Ok(world.stats)
     }

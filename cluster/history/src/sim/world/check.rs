@@ -132,10 +132,7 @@ impl World {
                 .get(node)
                 .is_some_and(|ms| self.now_ms < ms + 6000)
         };
-        let is_counted = |node: &NodeId| {
-            !self.fault_rates.has_automatic_membership
-                || (membership.voters.contains(node) && !is_overdue(node))
-        };
+        let is_counted = |node: &NodeId| membership.voters.contains(node) && !is_overdue(node);
         let mut replica_set = replica_set.into_iter().filter(is_counted);
         match replica_set.find(|node| self.has_intact_log_for_epoch(*node, slot, last)) {
             Some(node) => Err(format!(
@@ -176,9 +173,15 @@ impl World {
         slot: SlotNo,
         position: Position,
     ) -> CheckResult {
-        let hosts = self.hosts.iter().filter(|host| !host.has_left_permanently);
-        let stored = hosts
-            .clone()
+        let hosts = self.hosts_still_in_cluster();
+        let voters = match self.agreed_rosters.values().next_back() {
+            Some(roster) => roster.voters.clone(),
+            None => hosts.clone().map(|host| host.id).collect(),
+        };
+        // The first host with an id is the original; a clone does not vote.
+        let stored = voters
+            .iter()
+            .filter_map(|id| hosts.clone().find(|host| host.id == *id))
             .map(|host| &host.disk.epoch_promises[usize::from(slot)].1);
         let mut by_epoch = BTreeMap::<EpochId, usize>::new();
         for assignment in stored
@@ -187,7 +190,7 @@ impl World {
         {
             *by_epoch.entry(assignment.epoch).or_default() += 1;
         }
-        let quorum = hosts.clone().count() / 2 + 1;
+        let quorum = voters.len() / 2 + 1;
         let successor = self.slot_oracles[usize::from(slot)].epoch_that_took_over(position);
         by_epoch.retain(|epoch, count| *count >= quorum && successor.is_none_or(|it| *epoch <= it));
         for higher in by_epoch.keys() {

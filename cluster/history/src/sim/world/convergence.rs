@@ -2,7 +2,7 @@
 
 use super::{CheckResult, FaultProfile, SLOT_COUNT, World};
 use crate::sim::convergence::check_converged;
-use crate::slots::{EpochChain, Position, Rule};
+use crate::slots::{EpochChain, Position};
 
 impl World {
     /// Stops injecting faults, restores all links, restarts all hosts and cancels drains without a
@@ -36,9 +36,7 @@ impl World {
         if (0..self.hosts.len()).any(|host| self.remaining_pause_ms(host) > 0) {
             return Err("a process is paused".into());
         }
-        if self.fault_rates.has_automatic_membership {
-            self.check_roster_converged()?;
-        }
+        self.check_roster_converged()?;
         for slot in 0..SLOT_COUNT as u8 {
             let (mut owners, mut replica_count, mut followed) = (0, 0, None);
             let mut following = Vec::new();
@@ -51,16 +49,6 @@ impl World {
                     replica_count = peek.replica_set.len();
                     if !quorum_committed {
                         return Err(format!("slot {slot}: {epoch:?} is not quorum-committed"));
-                    }
-                    let must_reopen = !self.fault_rates.has_automatic_membership
-                        && self
-                            .enabled_rules
-                            .is_enabled(Rule::ReopenSlotOnRosterGrowth);
-                    if peek.cluster_size < count as u64 && must_reopen {
-                        return Err(format!(
-                            "slot {slot}: {epoch:?} was opened for only {} nodes",
-                            peek.cluster_size
-                        ));
                     }
                     if replica_count < 2 && hosts.clone().filter(|it| !it.is_draining).count() > 1 {
                         return Err(format!("slot {slot}: {epoch:?} has no follower"));
@@ -116,17 +104,6 @@ impl World {
             .map(|peek| peek.complete_above_seq)
             .min()
             .unwrap_or(0)
-    }
-
-    pub(super) fn holds_any_slot(&self, host: usize) -> bool {
-        let Some(process) = &self.hosts[host].process else {
-            return true;
-        };
-        let holds = |slot| {
-            let peek = process.slot_protocol.replica_snapshot(slot);
-            peek.owned_epoch.is_some() || peek.followed_epoch.is_some()
-        };
-        (0..SLOT_COUNT as u8).any(holds)
     }
 
     /// Invariants 3 and 7: every quorum-committed event is on the surviving branch and readable.

@@ -105,13 +105,16 @@ impl World {
             .deletions
             .applied_counts
             .get(&(host, process.boot_number));
-        for it in &tombstones[..count.copied().unwrap_or(0)] {
-            let events = core.servable_events(it.slot, &it.room);
-            if let Some(event) = events.iter().find(|event| it.positions.contains(event)) {
-                return Err(format!(
-                    "18: host{host} has {event:?} after {:?}",
-                    it.deletion
-                ));
+        let applied = &tombstones[..count.copied().unwrap_or(0)];
+        for (name, slot) in ROOMS {
+            let events = core.servable_events(slot, &room_key(name));
+            for it in applied.iter().filter(|it| it.room == name) {
+                if let Some(event) = events.iter().find(|event| it.positions.contains(event)) {
+                    return Err(format!(
+                        "18: host{host} has {event:?} after {:?}",
+                        it.deletion
+                    ));
+                }
             }
         }
         // Other profiles also trim for age or size.

@@ -145,11 +145,6 @@ impl World {
                     },
                 );
             }
-            Action::FsyncMembership { membership, .. }
-                if !self.fault_rates.has_automatic_membership =>
-            {
-                self.hosts[host].disk.membership = *membership;
-            }
             Action::FsyncMembership {
                 membership,
                 write_token,
@@ -224,8 +219,7 @@ impl World {
                 let quorum_committed =
                     quorum_committed && !self.provisional_epochs.contains(&(slot, position.epoch));
                 self.slot_oracles[usize::from(slot)].record_commit(position, quorum_committed)?;
-                // With an agreed roster, invariant 13 applies instead.
-                if quorum_committed && !self.fault_rates.has_automatic_membership {
+                if quorum_committed {
                     self.check_no_commit_in_stale_epoch(slot, position)?;
                 }
             }
@@ -299,10 +293,8 @@ impl World {
                 self.stats.emitted += 1;
                 let oracle = &self.slot_oracles[usize::from(emit.slot)];
                 let position = oracle.resolve_old_position(position);
-                if self.fault_rates.has_automatic_membership {
-                    self.acknowledged_emits
-                        .push((emit.clone(), position, quorum_committed));
-                }
+                self.acknowledged_emits
+                    .push((emit.clone(), position, quorum_committed));
                 let written = oracle.entry_at(position);
                 if written.is_none_or(|it| (&it.room, &it.emit_id) != (&Some(emit.room), &emit.id))
                 {

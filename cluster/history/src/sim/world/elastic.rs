@@ -1,5 +1,5 @@
-//! Operations of an orchestrator on a cluster with automatic membership: nodes join, leave, are
-//! destroyed, return with their disks, and are cloned.
+//! Operations of an orchestrator on a cluster: nodes join, leave, are destroyed, return with their
+//! disks, and are cloned.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +26,12 @@ impl World {
         ids.len() < self.hosts_still_in_cluster().count()
     }
 
-    /// Performs a random operation that the state of the cluster allows.
+    /// May perform a random operation that the state of the cluster allows.
     pub(super) fn random_membership_operation(&mut self, host: usize) -> CheckResult {
+        let percent = self.fault_rates.membership_change_percent;
+        if !self.rng.true_with_percent_chance(percent) {
+            return Ok(());
+        }
         let is_healthy = self.check_cluster_healthy().is_ok();
         let is_agreed = !self.agreed_rosters.is_empty();
         let is_running = self.hosts[host].process.is_some();

@@ -51,11 +51,12 @@ pub(in crate::sim) struct FaultRates {
     pub(super) max_host_downtime_ms: u64,
     /// Chance that a network fault splits the cluster into two groups.
     pub(super) partition_percent: u64,
-    /// Chance that an otherwise idle step adds a node.
-    pub(super) add_node_percent: u64,
-    /// Whether nodes run a version with automatic membership. If not, they behave as during an
-    /// upgrade from one without.
-    pub(super) has_automatic_membership: bool,
+    /// Chance that a step which may change the set of nodes tries to.
+    pub(super) membership_change_percent: u64,
+    /// Whether the faults begin before the nodes have agreed on their first roster.
+    pub(super) disturbs_founding: bool,
+    /// Time for which faults are injected.
+    pub(super) fault_phase_ms: u64,
     /// Time after which a dead voter is removed even without a replacement.
     pub(super) remove_dead_voter_after_ms: u64,
     /// Time for which a link stays blocked.
@@ -63,10 +64,6 @@ pub(in crate::sim) struct FaultRates {
     /// Time for which a node waits for silent voters.
     pub(super) grace_period_ms: u64,
     pub(super) requires_quorum: bool,
-    /// Whether any node runs a version that answers pings.
-    pub(super) supports_ping: bool,
-    /// Whether every fourth node runs version 0.1.
-    pub(super) has_old_nodes: bool,
     /// Whether the world begins with full epoch chains and forgotten rooms.
     pub(super) is_aged: bool,
 }
@@ -94,14 +91,13 @@ impl Default for FaultRates {
             operation_interval_ms: 60,
             max_host_downtime_ms: 3000,
             partition_percent: 0,
-            add_node_percent: 0,
-            has_automatic_membership: false,
+            membership_change_percent: 5,
+            disturbs_founding: false,
+            fault_phase_ms: 15_000,
             remove_dead_voter_after_ms: 300_000,
             link_outage_ms: 6000,
             grace_period_ms: 0,
             requires_quorum: false,
-            supports_ping: true,
-            has_old_nodes: true,
             is_aged: false,
         }
     }
@@ -164,14 +160,13 @@ impl FaultRates {
             operation_interval_ms: *rng.pick(&[60, 60, 10]),
             max_host_downtime_ms: *rng.pick(&[3000, 100, 500]),
             partition_percent: *rng.pick(&[0, 50, 90]),
-            add_node_percent: *rng.pick(&[0, 0, 40]),
+            membership_change_percent: *rng.pick(&[0, 5, 40]),
             ..Self::default()
         }
     }
 
-    /// Returns rates for a world with automatic membership, based on either default or random
-    /// rates.
-    pub(in crate::sim) fn random_with_auto_membership(
+    /// Returns rates for a world whose nodes change often, based on either default or random rates.
+    pub(in crate::sim) fn random_with_membership_changes(
         rng: &mut SimRng,
         profile: FaultProfile,
     ) -> Self {
@@ -189,7 +184,10 @@ impl FaultRates {
             initial_host_count: Some(*rng.pick(&[min_hosts, 2, 3, 3, 3, 4])),
             operation_interval_ms: *rng.pick(&[60, 120, 400]),
             partition_percent: *rng.pick(&[0, 50, 90]),
-            has_automatic_membership: true,
+            membership_change_percent: 100,
+            disturbs_founding: true,
+            // Long enough for the timeouts of roster changes.
+            fault_phase_ms: 30_000,
             remove_dead_voter_after_ms: *rng.pick(&[10_000, 300_000]),
             link_outage_ms: *rng.pick(&[6000, 6000, 16_000]),
             grace_period_ms: *rng.pick(&[0, 0, 2000, 10_000]),

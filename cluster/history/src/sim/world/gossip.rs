@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use tidings_cluster::{extension::PeerGossip, proto::NodeLifecycle};
 
 use super::{CheckResult, Event, World};
-use crate::compat::{self, Capability};
+use crate::compat;
 use crate::gossip::{Availability, NodeGossipState};
 use crate::peer_table::LivePeer;
 use crate::sim::gossip::VersionedKeys;
@@ -141,7 +141,7 @@ impl World {
         let Some(process) = &mut it.process else {
             return;
         };
-        let (core, rates) = (&process.slot_protocol, &self.fault_rates);
+        let core = &process.slot_protocol;
         let membership = core.membership();
         let condition = NodeCondition {
             is_disk_stalled: it.is_disk_hung && core.is_disk_stalled(),
@@ -151,26 +151,12 @@ impl World {
             ..NodeCondition::default()
         };
         let decision = process.withdrawal_policy.decide(condition, now_ms);
-        let mut capabilities = compat::own_capabilities();
-        capabilities.retain(|capability| match capability {
-            Capability::AgreedRosters => rates.has_automatic_membership,
-            _ if rates.has_old_nodes && it.id.0.is_multiple_of(4) => false,
-            Capability::Ping => rates.supports_ping,
-            Capability::EarlyNotify
-            | Capability::LimitedRead
-            | Capability::BoundedBackfill
-            | Capability::UnprovenEvents
-            | Capability::CompactOffsets
-            | Capability::CompressedBatches => true,
-        });
         let state = NodeGossipState {
             id: it.id,
             boot_number: it.boot_number,
             previous_boot_number: it.previous_boot_number,
-            capabilities,
-            roster_id: rates
-                .has_automatic_membership
-                .then(|| membership.roster_id()),
+            capabilities: compat::own_capabilities(),
+            roster_id: Some(membership.roster_id()),
             boots_with_outdated_disk: process
                 .peer_table
                 .clone_check()

@@ -118,7 +118,6 @@ impl World {
         let rules = self.enabled_rules;
         // Boot numbers must increase across hosts, because clone detection compares them.
         let latest = self.hosts.iter().map(|it| it.boot_number).max();
-        let latest = latest.filter(|_| self.fault_rates.has_automatic_membership);
         let it = &mut self.hosts[host];
         it.is_waiting_to_meet_cluster =
             it.joined_running_cluster && !it.disk.membership.has_had_peers();
@@ -261,21 +260,15 @@ impl World {
         process.map_or(0, |it| it.paused_until_ms.saturating_sub(self.now_ms))
     }
 
-    /// Returns whether a host handles the messages of a boot. Releases without automatic membership
-    /// do not check boots.
+    /// Returns whether a host handles the messages of a boot.
     pub(super) fn accepts_messages_from(&self, host: usize, (id, boot): (NodeId, u64)) -> bool {
         let it = &self.hosts[host];
         let accepts_boot = |it: &Process| it.peer_table.clone_check().accepts_boot(id, boot);
-        id != it.id
-            && (!self.fault_rates.has_automatic_membership
-                || it.process.as_ref().is_some_and(accepts_boot))
+        id != it.id && it.process.as_ref().is_some_and(accepts_boot)
     }
 
     /// Returns the host to which a message for a node is sent, if any.
     pub(super) fn destination_host(&self, host: usize, to: NodeId) -> Option<usize> {
-        if !self.fault_rates.has_automatic_membership {
-            return Some((to.0 - 1) as usize);
-        }
         let table = &self.hosts[host].process.as_ref()?.peer_table;
         Some(host_named(table.recipient_name(to)?))
     }

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::host::{Emit, Host};
+use super::host::Emit;
 use super::{CheckResult, Event, FaultProfile, World};
-use crate::slots::{Room, Rule, SlotNo};
+use crate::slots::{Room, SlotNo};
 
 /// Room names, each with its slot.
 pub(super) const ROOMS: [(&str, SlotNo); 5] =
@@ -26,26 +26,17 @@ impl World {
         if self.fault_rates.is_aged && self.rng.true_with_percent_chance(10) {
             self.emit_to_short_lived_room(host)?;
         }
-        // A draining node already counts as one fault, so its departure is the only change allowed
-        // next.
-        let draining = (0..self.hosts.len()).find(|it| self.hosts[*it].is_draining);
         let single_fault = self.fault_profile == FaultProfile::SingleFault;
         match self.rng.next_below(1000) {
             0..500 => self.emit_random_event(host)?,
             500..600 => self.retry_emit(host)?,
             600..640 => self.hosts[host].disk.make_flushed_batches_durable(),
-            640..760 if self.fault_rates.has_automatic_membership => {
-                self.random_membership_operation(host)?
-            }
-            760..800 if self.fault_rates.has_automatic_membership => {}
-            640..660 => self.add_host_if_healthy()?,
-            660..690 => self.remove_host_if_unused(draining.unwrap_or(host))?,
-            690..800 => self.maybe_add_host()?,
+            640..760 => self.random_membership_operation(host)?,
+            760..800 => {}
             _ if !self
                 .rng
                 .true_with_percent_chance(self.fault_injection_percent) => {}
             _ if single_fault && self.check_cluster_healthy().is_err() => {}
-            _ if single_fault && draining.is_some() => {}
             _ if self.has_duplicate_node_id() => {}
             800..880 => self.block_random_link(),
             880..910 => self.suspect_random_peer_is_dead(host),
@@ -85,17 +76,6 @@ impl World {
             .next_below(self.emits_with_unknown_outcome.len() as u64) as usize;
         let emit = self.emits_with_unknown_outcome.swap_remove(at);
         self.submit_emit(host, emit)
-    }
-
-    fn maybe_add_host(&mut self) -> CheckResult {
-        if self.fault_rates.add_node_percent > 0
-            && self
-                .rng
-                .true_with_percent_chance(self.fault_rates.add_node_percent)
-        {
-            return self.add_host_if_healthy();
-        }
-        Ok(())
     }
 
     /// Splits the hosts into two random groups and blocks all links between them.
@@ -250,79 +230,5 @@ impl World {
             self.stats.clock_steps += 1;
             self.hosts[host].clock_offset_ms = self.rng.next_below(200_000);
         }
-    }
-
-    /// Adds a node if the cluster is healthy.
-    pub(super) fn add_host_if_healthy(&mut self) -> CheckResult {
-        let count = self
-            .hosts
-            .iter()
-            .filter(|host| !host.has_left_permanently)
-            .count();
-        let draining = self.hosts.iter().any(|host| host.is_draining);
-        if count >= 5 || draining || self.check_cluster_healthy().is_err() {
-            return Ok(());
-        }
-        if !self
-            .enabled_rules
-            .is_enabled(Rule::ReopenSlotOnRosterGrowth)
-        {
-            // Without this rule, nothing delays the next addition.
-            self.schedule_event(400, Event::AddHost);
-        }
-        self.stats.hosts_added += 1;
-        self.trace(|| format!("host{} is new", self.hosts.len()));
-        let host = self.hosts.len();
-        self.hosts.push(Host::new(host, count + 1));
-        self.start_host(host)
-    }
-
-    /// Permanently removes a node if the cluster is healthy and the node holds no slots.
-    fn remove_host_if_unused(&mut self, host: usize) -> CheckResult {
-        let count = self
-            .hosts
-            .iter()
-            .filter(|host| !host.has_left_permanently)
-            .count();
-        let it = &self.hosts[host];
-        let mut others = self.hosts.iter().enumerate().filter(|(it, _)| *it != host);
-        if others.any(|(_, other)| other.is_draining) {
-            return Ok(());
-        }
-        let min_hosts = if self.fault_profile == FaultProfile::SingleFault {
-            3
-        } else {
-            2
-        };
-        if count < min_hosts
-            || it.has_left_permanently
-            || self.check_cluster_healthy().is_err()
-            || self.holds_any_slot(host)
-        {
-            return Ok(());
-        }
-        if !it.is_draining && !self.rng.true_with_percent_chance(50) {
-            self.hosts[host].is_draining = true;
-            return Ok(());
-        }
-        self.stats.hosts_removed += 1;
-        self.trace(|| format!("host{host} is forgotten"));
-        self.stop_host(host);
-        let id = self.hosts[host].id;
-        self.hosts[host].has_left_permanently = true;
-        for other in 0..self.hosts.len() {
-            let size = self.hosts[other].cluster_size.min(count - 1);
-            self.hosts[other].cluster_size = size;
-            if let Some(core) = self.slot_protocol_mut(other) {
-                core.forget_node(id);
-                core.set_cluster_size(size as u64);
-                self.schedule_actions(other)?;
-            } else {
-                let membership = &mut self.hosts[other].disk.membership;
-                membership.voters.remove(&id);
-                membership.forgotten_nodes.insert(id);
-            }
-        }
-        Ok(())
     }
 }

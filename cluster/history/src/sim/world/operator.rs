@@ -35,7 +35,6 @@ impl World {
     pub(super) fn new_deployment(seed: u64, rules: EnabledRules) -> Self {
         let mut rng = SimRng::new(seed);
         let rates = FaultRates {
-            has_automatic_membership: true,
             // Only a client that stays in its rooms can miss an event silently.
             join_or_leave_percent: 2,
             disconnect_percent: *rng.pick(&[0, 1]),

@@ -23,8 +23,6 @@ impl World {
     pub(in crate::sim) fn run_outages(seed: u64, rules: EnabledRules) -> CheckResult {
         let mut world = Self::new_deployment(seed, rules);
         world.fault_rates.grace_period_ms = 10_000;
-        // Rule *slow-disk* relies on pings, which version 0.1 may not answer.
-        world.fault_rates.has_old_nodes = false;
         world.fault_rates.requires_quorum = world.rng.true_with_percent_chance(70);
         (0..world.hosts.len()).try_for_each(|host| world.start_host(host))?;
         world.run_until_healthy()?;

@@ -1,4 +1,4 @@
-//! Checks of automatic membership, and of events that were accepted without a quorum.
+//! Checks of roster changes, and of events that were accepted without a quorum.
 
 use std::collections::BTreeSet;
 

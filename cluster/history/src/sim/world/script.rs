@@ -59,19 +59,8 @@ fn host_indexes(ids: &[usize]) -> BTreeSet<usize> {
 /// Scenario steps. Hosts are identified by node id; their placement order for the slot is 1, 3, 2,
 /// 4, 5.
 impl World {
-    /// Creates a world of `hosts` hosts and starts those in `started`.
-    pub(in crate::sim) fn new_scenario(
-        seed: u64,
-        hosts: usize,
-        started: &[usize],
-        rules: EnabledRules,
-    ) -> Result<Self, String> {
-        Self::new_scripted(seed, FaultRates::fault_free(hosts), started, rules)
-    }
-
-    /// Creates a world with automatic membership and the configured `size`, and runs it until all
-    /// `hosts` are voters.
-    pub(in crate::sim) fn new_auto_membership_scenario(
+    /// Creates a world with the configured `size`, and runs it until all `hosts` are voters.
+    pub(in crate::sim) fn new_cluster(
         seed: u64,
         hosts: usize,
         size: usize,
@@ -86,29 +75,26 @@ impl World {
         Ok(world)
     }
 
-    /// Starts `size` hosts with automatic membership, which have yet to agree on a roster.
+    /// Starts `size` hosts, which have yet to agree on a roster.
     pub(in crate::sim) fn new_founding_scenario(
         seed: u64,
         size: usize,
         rules: EnabledRules,
     ) -> Result<Self, String> {
-        let rates = FaultRates {
-            has_automatic_membership: true,
-            ..FaultRates::fault_free(size)
-        };
-        Self::new_scripted(seed, rates, &Vec::from_iter(1..=size), rules)
+        Self::new_scenario(seed, size, &Vec::from_iter(1..=size), rules)
     }
 
-    fn new_scripted(
+    /// Creates a world of `hosts` hosts and starts those in `started`.
+    pub(in crate::sim) fn new_scenario(
         seed: u64,
-        rates: FaultRates,
+        hosts: usize,
         started: &[usize],
         rules: EnabledRules,
     ) -> Result<Self, String> {
         let mut world = Self::new(
             SimRng::new(seed),
             FaultProfile::ConcurrentFaults,
-            rates,
+            FaultRates::fault_free(hosts),
             rules,
         );
         world.scheduled_events.clear();
@@ -127,7 +113,11 @@ impl World {
 
     /// Runs until every slot has an owner with a quorum-committed epoch.
     pub(in crate::sim) fn run_until_healthy(&mut self) -> CheckResult {
-        for _ in 0..200 {
+        self.run_until_healthy_within(10_000)
+    }
+
+    pub(super) fn run_until_healthy_within(&mut self, ms: u64) -> CheckResult {
+        for _ in 0..ms / 50 {
             self.run_for(50)?;
             if self.check_cluster_healthy().is_ok() {
                 return Ok(());
@@ -287,14 +277,9 @@ impl World {
         self.fault_rates.slow_disk_percent = percent;
     }
 
-    /// Sets the maximum delay of a message.
-    pub(in crate::sim) fn set_max_message_delay(&mut self, delay_ms: u64) {
-        self.max_message_delay_ms = delay_ms;
-    }
-
-    /// Makes all nodes behave like a version without pings.
-    pub(in crate::sim) fn disable_pings(&mut self) {
-        self.fault_rates.supports_ping = false;
+    /// Sets the time that an fsync takes on all disks.
+    pub(in crate::sim) fn set_fsync_time(&mut self, ms: u64) {
+        self.hosts.iter_mut().for_each(|it| it.disk.fsync_ms = ms);
     }
 
     /// Stops a host's fsyncs from completing.
@@ -304,16 +289,6 @@ impl World {
 
     pub(in crate::sim) fn resume_disks(&mut self) {
         self.hosts_with_stalled_disk.clear();
-    }
-
-    /// Adds a node. Fails if the cluster is not healthy.
-    pub(in crate::sim) fn add_node(&mut self) -> CheckResult {
-        let hosts = self.hosts.len();
-        self.add_host_if_healthy()?;
-        if self.hosts.len() == hosts {
-            return Err("cannot add a node to an unhealthy cluster".into());
-        }
-        Ok(())
     }
 
     /// Blocks all links between the given hosts and the others.
@@ -425,6 +400,15 @@ impl World {
         self.join_or_leave_room(0, SCENARIO_ROOM)?;
         self.run_for(300)?;
         self.drain_client_inboxes()
+    }
+
+    /// Starts to connect a known client to a host, which may refuse it.
+    pub(in crate::sim) fn start_connecting_client(
+        &mut self,
+        client: usize,
+        id: usize,
+    ) -> CheckResult {
+        self.connect_client_to_host(client, id - 1)
     }
 
     /// Connects a client to a host, with its current pid and offset.

@@ -4,12 +4,12 @@ use tidings_test_support::sim_stats;
 
 sim_stats! { pub(in crate::sim), more than 20:
     messages messages_lost starts kills power_cuts drains links_blocked clock_steps
-    hosts_added hosts_removed epochs_opened epochs_with_quorum history_resets opens_aborted
+    epochs_opened epochs_with_quorum history_resets opens_aborted
     emitted emits_retried unavailable committed
     recovered replayed recoveries_rejected sockets_interrupted
 }
 
-/// Counters for worlds with automatic membership.
+/// Counters of membership changes.
 pub(in crate::sim) mod elastic {
     use tidings_test_support::sim_stats;
 

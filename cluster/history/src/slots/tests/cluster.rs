@@ -58,6 +58,8 @@ pub(crate) struct TestCluster {
     pub(crate) held_messages: Vec<(NodeId, NodeId, SlotNo, SlotMessage)>,
     /// Part of the view that [`Self::announce_capabilities`] gives the nodes.
     pub(crate) absent_peers_awaited_until_ms: Option<u64>,
+    /// The roster that all nodes started with, if any.
+    roster_id: Option<RosterId>,
     last_request_id: u64,
 }
 
@@ -68,6 +70,20 @@ impl TestCluster {
     }
 
     pub(crate) fn with_rules(count: u64, settings: &SlotSettings, rules: EnabledRules) -> Self {
+        Self::start(count, settings, rules, &Membership::default())
+    }
+
+    /// Like [`Self::with_rules`], for nodes that have agreed on a roster.
+    pub(crate) fn founded(count: u64, settings: &SlotSettings, rules: EnabledRules) -> Self {
+        Self::start(count, settings, rules, &Membership::founded(count))
+    }
+
+    fn start(
+        count: u64,
+        settings: &SlotSettings,
+        rules: EnabledRules,
+        membership: &Membership,
+    ) -> Self {
         let mut cluster = Self {
             nodes: BTreeMap::new(),
             now_ms: 0,
@@ -78,6 +94,7 @@ impl TestCluster {
             should_hold_message: |_| false,
             held_messages: Vec::new(),
             absent_peers_awaited_until_ms: None,
+            roster_id: membership.agreed_roster.as_ref().map(|it| it.id),
             last_request_id: 0,
         };
         for id in 1..=count {
@@ -85,7 +102,8 @@ impl TestCluster {
                 cluster_size: count,
                 ..settings.clone()
             };
-            let node = SlotProtocol::new(NodeId(id), 1, settings, Vec::new(), false, id, rules);
+            let mut node = SlotProtocol::new(NodeId(id), 1, settings, Vec::new(), false, id, rules);
+            node.load_membership(membership.clone());
             cluster.nodes.insert(NodeId(id), node);
         }
         cluster.mark_all_nodes_ready();
@@ -102,10 +120,13 @@ impl TestCluster {
 
     /// Makes all nodes see each other as alive, and only the given ones as ready.
     pub(crate) fn set_ready_nodes(&mut self, ready: &BTreeSet<NodeId>) {
-        let view = ClusterView {
+        let mut view = ClusterView {
             ready_nodes: ready.clone(),
             ..ClusterView::with_all_nodes_ready(self.nodes.keys().copied())
         };
+        if let Some(id) = self.roster_id {
+            view = view.with_roster(id);
+        }
         let now = self.now();
         for node in self.nodes.values_mut() {
             node.update_cluster_view(view.clone(), now);
