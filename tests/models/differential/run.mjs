@@ -199,7 +199,10 @@ class Run {
   /** Waits for all effects of a step, and lets the acknowledgements that are still missing time out. */
   async #finishStep(isLast) {
     const { expected, program } = this;
-    const isDecided = (all) => all.every((it) => it.observer.startsWith(AFTER_TIMEOUT)) || all.some((it) => !it.isIncomplete);
+    // With two servers, a broadcast can be overtaken. Its acknowledgements must still arrive.
+    const isReordered = (it) => program.servers === 2 && it.actual.every((entry) => it.expected.includes(entry));
+    const isAwaited = (it) => !it.observer.startsWith(AFTER_TIMEOUT) && it.actual.length < it.expected.length;
+    const isDecided = (all) => !all.some(isAwaited) || all.some((it) => !it.isIncomplete && !isReordered(it));
     await this.until(() => isDecided(this.#differences()), "missing entries");
     // Even a single adapter asks its node for `fetchSockets`. The continuation belongs to this step.
     await this.until(() => !this.#hasPendingRequests(), "requests to other servers");
