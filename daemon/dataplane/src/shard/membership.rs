@@ -73,7 +73,8 @@ impl Memberships<'_> {
             &self.rooms.shared_name(socket.namespace, room),
             grantor,
             change != JoinChange::Granted,
-            plane,
+            &*plane.client_handler,
+            plane.has_recently_lost_peer(),
         ) {
             return None;
         }

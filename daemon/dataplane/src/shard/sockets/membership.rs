@@ -13,7 +13,6 @@ use crate::{
     login::Grantor,
     room_index::UserInRoom,
     shard::{
-        context::DataPlane,
         keys::{SocketIndex, SocketKey},
         rooms::LossNotice,
     },
@@ -35,9 +34,9 @@ impl Socket {
         room: &Arc<str>,
         grantor: &Grantor,
         is_new: bool,
-        plane: &DataPlane,
+        handler: &dyn ApplicationHandler,
+        follows_outage: bool,
     ) -> bool {
-        let handler = &plane.client_handler;
         let (is_backend, can_recover) = (*grantor == Grantor::Backend, self.has_recovery_record());
         let is_rechecked = can_recover || self.login.is_some() || self.session.is_some();
         let (user, login) = (self.logged_in_user(), self.login.as_deref());
@@ -55,7 +54,7 @@ impl Socket {
             return self.join_log.record_grant(room, grantor, is_assigned);
         }
         // After an outage, a missed removal must spare the later joins.
-        if can_recover || is_assigned || !is_backend || plane.has_recently_lost_peer() {
+        if can_recover || is_assigned || !is_backend || follows_outage {
             self.join_log
                 .record_join(room, now_ms(), grantor, is_assigned);
         }
