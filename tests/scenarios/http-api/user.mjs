@@ -109,6 +109,12 @@ export class User {
     // The marker cannot overtake the probe: both are live, or both rooms share a slot.
     await this.emit(prefix === "chat" ? "trades" : "user", "marker");
     const hasMarker = () => this.notes.includes("marker");
+    if (mayReconnect && prefix === "live") {
+      await until("the marker arrives", () => hasMarker() || this.socket.disconnected, TIMEOUT_MS);
+      if (hasMarker()) return this.notes.includes("probe");
+      // Live events are lost during a reconnect, so a client that has recovered is probed again.
+      return (await this.recoversUntil("the client is back", () => this.socket.connected)) ? this.receivesFrom(prefix, { mayReconnect }) : undefined;
+    }
     if (!mayReconnect) await this.waitFor("the marker arrives", hasMarker);
     else if (!(await this.recoversUntil("the marker arrives", hasMarker))) return undefined;
     return this.notes.includes("probe");
