@@ -20,6 +20,8 @@ export class User {
   events = [];
   #disconnectReason;
   #sockets = [];
+  /** Part of each emit's id, since the node ignores an emit that repeats one. */
+  #probeRound = 0;
 
   constructor(home) {
     this.home = home;
@@ -80,7 +82,7 @@ export class User {
 
   /** Emits a note to the user's room with this prefix. */
   emit(prefix, data) {
-    return this.api("POST", "/emit", { room: `${prefix}:${this.id}`, event: "note", data, id: `${this.id} ${prefix} ${data}` });
+    return this.api("POST", "/emit", { room: `${prefix}:${this.id}`, event: "note", data, id: `${this.id} ${prefix} ${data} ${this.#probeRound}` });
   }
 
   get notes() {
@@ -113,6 +115,7 @@ export class User {
       await until("the marker arrives", () => hasMarker() || this.socket.disconnected, TIMEOUT_MS);
       if (hasMarker()) return this.notes.includes("probe");
       // Live events are lost during a reconnect, so a client that has recovered is probed again.
+      this.#probeRound += 1;
       return (await this.recoversUntil("the client is back", () => this.socket.connected)) ? this.receivesFrom(prefix, { mayReconnect }) : undefined;
     }
     if (!mayReconnect) await this.waitFor("the marker arrives", hasMarker);
