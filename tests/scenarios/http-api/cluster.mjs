@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { startServer } from "../../clients/adapter/support.mjs";
 import { PORTS, untilListening } from "../../clients/lib/addresses.mjs";
 import { until } from "../../clients/lib/check.mjs";
-import { API_KEY, startCluster } from "../../clients/lib/node.mjs";
+import { API_KEY, formCluster, Node } from "../../clients/lib/node.mjs";
 
 export const TIMEOUT_MS = 60_000;
 export const JWT_SECRET = "secret-of-the-routes-test-0123456789";
@@ -19,8 +19,9 @@ export const waitUntil = (what, probe, timeoutMs = TIMEOUT_MS) => until(what, pr
  * Starts a cluster. Calls go to the node `called`, and their clients are connected to `home`.
  * `adapter` is a server that holds clients itself, and is linked to `called`.
  * The default grace period outlasts every fault, so that accepted live events must arrive.
+ * `homeGracePeriod` replaces it at `home`.
  */
-export async function startNodes(defer, { size = 3, gracePeriod = "10m", requiresQuorum = true } = {}) {
+export async function startNodes(defer, { size = 3, gracePeriod = "10m", homeGracePeriod = gracePeriod, requiresQuorum = true } = {}) {
   const config = `
     auth = { mode = "session", jwt = { secret = "${JWT_SECRET}" } }
     cluster = { require_quorum = ${requiresQuorum}, grace_period = "${gracePeriod}" }
@@ -32,23 +33,29 @@ export async function startNodes(defer, { size = 3, gracePeriod = "10m", require
     portfolio = { rooms = ["portfolio:{user}"], class = "recoverable" }
     trades = { rooms = ["trades:{user}"], class = "recoverable" }
     watchlist = { rooms = ["quote:{symbol}"], open = true, class = "conflated" }`;
-  const nodes = await startCluster(defer, size, config, { hasFixedPorts: true });
-  await waitUntil("every slot has its copies", () => isSettled(nodes));
+  const nodes = Array.from({ length: size }, () => new Node(defer, config, { hasFixedPorts: true }));
+  const [called, home, third] = nodes.toReversed();
+  home.env.TIDINGS_CLUSTER__GRACE_PERIOD = homeGracePeriod;
+  await waitUntilSettled(await formCluster(nodes));
   for (const node of nodes) {
     // A node that has not met a peer since its start knows only the peer's id.
     node.names = [node.env.TIDINGS_NODE__NAME, (await node.api("GET", "/cluster/slots")).node];
   }
-  const [called, home, third] = nodes.toReversed();
   process.env.TIDINGS_API_KEY = API_KEY;
   const adapter = await startServer(defer, "adapter", { tidings: called.privateUrl, application: ADAPTER_APPLICATION });
   await adapter.linked;
   return { called, home, third, adapter };
 }
 
+export function waitUntilSettled(nodes) {
+  return waitUntil("the roster is agreed, and every slot has one owner and its copies", () => isSettled(nodes));
+}
+
 async function isSettled(nodes) {
   const views = await Promise.all(nodes.map((node) => node.api("GET", "/cluster/slots")));
-  const hasItsShare = ({ counted, figures }) =>
-    counted.length === nodes.length && figures.ownedSlots > SLOT_COUNT / 5 && figures.underCopiedSlots + figures.openingSlots === 0;
+  const hasItsShare = ({ rosterVersion, counted, figures }) =>
+    rosterVersion > 0 && counted.length === nodes.length
+    && figures.ownedSlots > SLOT_COUNT / 5 && figures.underCopiedSlots + figures.openingSlots === 0;
   return views.every(hasItsShare) && views.reduce((sum, { figures }) => sum + figures.ownedSlots, 0) === SLOT_COUNT;
 }
 

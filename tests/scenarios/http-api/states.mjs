@@ -7,6 +7,7 @@ import { connectClient } from "../../clients/lib/clients.mjs";
 import { ROWS, RULES } from "./calls.mjs";
 import {
   cutOff, eraseDisk, healthOf, isReady, openPort, TIMEOUT_MS, waitForLivePeers, waitForLossOfQuorum, waitUntil,
+  waitUntilSettled,
 } from "./cluster.mjs";
 import { sendRequest } from "./request.mjs";
 
@@ -124,7 +125,10 @@ async function callPartlyReturnedNode(calls, { called, home, third }) {
   await calls.requireService("afterwards");
 }
 
-/** The clients' node is away for longer than its peers hold their frames. */
+/**
+ * The clients' node is away for longer than its peers hold their frames. Its own grace period lasts, or it would
+ * start empty logs, miss its clients' records there, and make them reconnect.
+ */
 async function callWithAbsentHome(calls, { called, home, third }) {
   const wave = await calls.prepare(ROWS.filter((row) => row.reachesAbsentNode));
   const witness = await connectClient(home, await home.session("witness"));
@@ -148,7 +152,8 @@ async function callNodeOfTwo(calls, { called, home }) {
   await waitForLivePeers([called, home], 0);
   await calls.send("during a partition", wave, { rule: RULES.lacksOnlyPeer }).judged;
   repair();
-  await called.waitForPeers(1);
+  // Both nodes have owned every slot. Clients on a branch that is dropped must reconnect.
+  await waitUntilSettled([called, home]);
   await calls.requireService("afterwards");
 
   const leave = () => called.api("POST", "/rooms/live:a/leave", { users: ["ann"] });
@@ -200,7 +205,7 @@ async function callDrainingNode(calls, { called }) {
 /** `run(calls, nodes, options)` sends the waves. `cluster` has the options of `startNodes`. */
 export const STATES = [
   { name: "cut off", run: callCutOffNode },
-  { name: "clients' node away", run: callWithAbsentHome, cluster: { gracePeriod: "0s" } },
+  { name: "clients' node away", run: callWithAbsentHome, cluster: { gracePeriod: "0s", homeGracePeriod: "10m" } },
   { name: "one of two", run: callNodeOfTwo, cluster: { size: 2, requiresQuorum: false } },
   { name: "partly returned", run: callPartlyReturnedNode },
   { name: "empty disk", run: callJoiningNode, options: { hasEmptyDisk: true, sessionCount: 200 } },

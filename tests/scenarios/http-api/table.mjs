@@ -100,7 +100,7 @@ function membershipRows(isJoin) {
       body: { users: [user.id] },
       async verify({ sockets }, { homeReturned }) {
         // A node that has only just returned may fail to store the client's new rooms, and then makes it reconnect.
-        const receives = await user.receivesFrom(prefix, { mayReconnect: Boolean(homeReturned) });
+        const receives = await user.receivesFrom(prefix, { mayReconnect: Boolean(homeReturned) && prefix === "chat" });
         if (receives === undefined) return NO_PROMISE;
         assert.equal(receives, isJoin, `the client ${isJoin ? "missed" : "got"} a later event`);
         assert.equal(sockets, homeReturned ? 0 : 1, "the client is not counted");

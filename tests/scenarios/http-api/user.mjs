@@ -20,8 +20,6 @@ export class User {
   events = [];
   #disconnectReason;
   #sockets = [];
-  /** Part of each emit's id, since the node ignores an emit that repeats one. */
-  #probeRound = 0;
 
   constructor(home) {
     this.home = home;
@@ -82,7 +80,7 @@ export class User {
 
   /** Emits a note to the user's room with this prefix. */
   emit(prefix, data) {
-    return this.api("POST", "/emit", { room: `${prefix}:${this.id}`, event: "note", data, id: `${this.id} ${prefix} ${data} ${this.#probeRound}` });
+    return this.api("POST", "/emit", { room: `${prefix}:${this.id}`, event: "note", data, id: `${this.id} ${prefix} ${data}` });
   }
 
   get notes() {
@@ -111,13 +109,6 @@ export class User {
     // The marker cannot overtake the probe: both are live, or both rooms share a slot.
     await this.emit(prefix === "chat" ? "trades" : "user", "marker");
     const hasMarker = () => this.notes.includes("marker");
-    if (mayReconnect && prefix === "live") {
-      await until("the marker arrives", () => hasMarker() || this.socket.disconnected, TIMEOUT_MS);
-      if (hasMarker()) return this.notes.includes("probe");
-      // Live events are lost during a reconnect, so a client that has recovered is probed again.
-      this.#probeRound += 1;
-      return (await this.recoversUntil("the client is back", () => this.socket.connected)) ? this.receivesFrom(prefix, { mayReconnect }) : undefined;
-    }
     if (!mayReconnect) await this.waitFor("the marker arrives", hasMarker);
     else if (!(await this.recoversUntil("the marker arrives", hasMarker))) return undefined;
     return this.notes.includes("probe");
