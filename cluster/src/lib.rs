@@ -10,6 +10,7 @@
 //! | [`address`] | hosts and ports in the settings; the advertised address |
 //! | `seeds` | discovery, and diagnosis of why a node has not joined |
 //! | `compat` | PURE: what the release of each peer understands on a link |
+//! | [`previous_version`] | PURE: what only peers of the previous version need |
 //! | [`compression`] | PURE: DEFLATE, for gossip and for an extension's frames |
 //! | `departed` | PURE: limits how many departed nodes are listed, dialed and gossiped |
 //! | [`extension`] | an application-defined protocol carried by links and gossip |
@@ -51,6 +52,7 @@ pub mod link_quality;
 mod membership;
 mod net;
 mod node_state;
+pub mod previous_version;
 pub mod proto;
 mod seeds;
 #[cfg(test)]
