@@ -441,10 +441,10 @@ fn draining_node_waits_until_peers_hold_its_slots() {
 }
 
 /// Both replicas restart before their successors have the older events, and then see only each
-/// other. Unless they require a quorum, they reset the only logs that have these events.
+/// other. They open the slot with the only logs that have these events.
 #[test]
-fn required_quorum_preserves_the_sources_of_a_backfill() {
-    assert_fails_only_without_rule(Rule::AwaitRequiredQuorum, |seed, rules| {
+fn epoch_without_a_quorum_preserves_the_sources_of_a_backfill() {
+    assert_fails_only_without_rule(Rule::KeepStaleLog, |seed, rules| {
         let mut world = World::new_cluster(seed, 5, 5, rules)?;
         for _ in 0..60 {
             world.emit_with_generated_id(1)?;
@@ -458,12 +458,13 @@ fn required_quorum_preserves_the_sources_of_a_backfill() {
         world.run_until_slot_owned(2, &[2, 4])?;
         world.run_for(100)?;
         world.partition(&[1, 3]);
-        world.require_quorum();
+        world.use_default_grace_period();
         for id in [1, 3] {
             world.make_log_writes_durable(id);
             world.kill_node(id);
             world.start_node(id)?;
         }
+        world.run_until_slot_owned(1, &[1, 3])?;
         world.run_for(4000)?;
         world.drop_held_messages();
         world.converge_and_expect_events(&[])?;

@@ -56,6 +56,15 @@ impl EpochChain {
         matches!(self.0[..], [.., (epoch, _), (last, _)] if epoch.loss_time_ms(last).is_some())
     }
 
+    /// Returns whether an epoch above `epoch` directly follows a loss marker.
+    pub(super) fn resumes_after_loss(&self, epoch: EpochId) -> bool {
+        self.0
+            .array_windows()
+            .any(|[(lost, _), (marker, _), (next, _)]| {
+                *next > epoch && lost.loss_time_ms(*marker).is_some()
+            })
+    }
+
     /// Returns the losses that start above `seq`, newest first.
     pub(super) fn losses_after(&self, seq: u64) -> impl Iterator<Item = Loss> {
         let later = self
@@ -102,10 +111,13 @@ impl EpochChain {
     /// Returns the sequence number up to which two logs are identical, or `None` if their chains
     /// share no epoch.
     pub(crate) fn common_prefix_end(&self, end: u64, other: &Self, other_end: u64) -> Option<u64> {
-        self.0.iter().rev().find_map(|(epoch, _)| {
-            let (_, own) = self.epoch_seq_range(*epoch, end)?;
-            let (_, its) = other.epoch_seq_range(*epoch, other_end)?;
-            Some(own.min(its))
+        let mut newest_first = self.0.iter().enumerate().rev();
+        newest_first.find_map(|(index, (epoch, _))| {
+            let (own_start, own) = self.epoch_seq_range(*epoch, end)?;
+            let (its_start, its) = other.epoch_seq_range(*epoch, other_end)?;
+            // Two nodes may have given logs of different lengths the same loss marker.
+            let is_marker = index > 0 && self.0[index - 1].0.loss_time_ms(*epoch).is_some();
+            (own_start == its_start || !is_marker).then_some(own.min(its))
         })
     }
 }
@@ -186,6 +198,17 @@ mod tests {
             None
         );
         assert_eq!(EpochChain::default().common_prefix_end(0, &one, 9), None);
+    }
+
+    #[test]
+    fn common_prefix_ends_before_a_loss_that_two_logs_marked_separately() {
+        let [short, long] = [10, 20].map(|lost_seq| {
+            let mut chain = chain_from_epochs(&[(1, 1)]);
+            chain.push_epoch(epoch_id(1).loss_marker(5000).unwrap(), lost_seq);
+            chain.push_epoch(epoch_id(lost_seq), lost_seq + 100);
+            chain
+        });
+        assert_eq!(short.common_prefix_end(200, &long, 200), Some(9));
     }
 
     #[test]

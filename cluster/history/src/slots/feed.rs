@@ -254,8 +254,14 @@ impl SlotReplica {
                 new.insert(room);
                 continue;
             }
-            match after.map(|after| self.check_readable_from(&room, after, commit.seq, context)) {
-                Some(Ok(())) => drop(old.insert(room)),
+            let can_resume = |after| {
+                let wall_ms = context.now.wall_clock_ms;
+                self.check_readable_from(&room, after, commit.seq, context)
+                    .is_ok()
+                    && self.log.first_loss_after(&room, after, wall_ms).is_none()
+            };
+            match after.is_some_and(can_resume) {
+                true => drop(old.insert(room)),
                 _ if !context
                     .enabled_rules
                     .is_enabled(Rule::ResumeFeedFromLastPosition) =>

@@ -209,7 +209,12 @@ impl SlotLog {
     ///
     /// Once the lost events would have expired, a room with no trace of earlier events counts as
     /// created after the loss. A position that was issued before the loss always crosses it.
-    fn first_loss_after(&self, room: &Room, position: Position, wall_ms: u64) -> Option<u64> {
+    pub(super) fn first_loss_after(
+        &self,
+        room: &Room,
+        position: Position,
+        wall_ms: u64,
+    ) -> Option<u64> {
         let losses = self.epoch_chain.losses_after(position.seq).filter(|loss| {
             let limits = self.entries.rooms.limits_fn.limits_for(room);
             wall_ms.saturating_sub(loss.at_ms) <= limits.retention_ms

@@ -67,6 +67,8 @@ pub(super) struct EpochOpenAttempt {
     /// Highest sequence number of the base log.
     base_log_end_seq: u64,
     resets_history: bool,
+    /// Whether the base log needs a loss marker (rule *stale*).
+    is_base_log_stale: bool,
     /// Whether the assignment may be stored, as decided together with the base log.
     may_store_assignment: bool,
     /// Whether the opener has flushed the base log.
@@ -328,8 +330,15 @@ impl SlotReplica {
         };
         opening.may_store_assignment =
             base::is_safe_to_store_assignment(&opening.log_reports_by_node, context);
-        match base::choose_base_log(&opening.log_reports_by_node, context) {
-            BaseLogChoice::LogOfNode(base, end) => {
+        let choice = base::choose_base_log(&opening.log_reports_by_node, context);
+        opening.is_base_log_stale = matches!(choice, BaseLogChoice::StaleLogOfNode(..));
+        match choice {
+            BaseLogChoice::Empty { is_reset: true, .. } | BaseLogChoice::StaleLogOfNode(..)
+                if !opening.may_store_assignment && context.defers_resets() =>
+            {
+                self.abort_open_attempt(context)
+            }
+            BaseLogChoice::LogOfNode(base, end) | BaseLogChoice::StaleLogOfNode(base, end) => {
                 opening.base_log_end_seq = end;
                 if base == context.node_id {
                     opening.resets_history = self.log.epoch_chain.ends_with_loss();
@@ -339,11 +348,6 @@ impl SlotReplica {
                     opening.base_log_fetch = Some(fetch);
                     self.enter_open_stage(EpochOpenStage::FetchingBaseLog, context);
                 }
-            }
-            BaseLogChoice::Empty { is_reset: true, .. }
-                if !opening.may_store_assignment && context.defers_resets() =>
-            {
-                self.abort_open_attempt(context)
             }
             BaseLogChoice::Empty {
                 end_seq,
@@ -422,6 +426,10 @@ impl SlotReplica {
         let ReplicaRole::OpeningEpoch(opening) = &mut self.role else {
             return;
         };
+        if opening.is_base_log_stale {
+            self.log.mark_loss(context.now.wall_clock_ms, &mut writes);
+            (opening.base_log_end_seq, opening.resets_history) = (self.log.end_seq, true);
+        }
         let (epoch, end) = (opening.epoch, opening.base_log_end_seq);
         self.log.epoch_chain.push_epoch(epoch, end + 1);
         writes.push(LogWrite::SetEpochChain(self.log.epoch_chain.clone()));

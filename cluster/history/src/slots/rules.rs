@@ -14,6 +14,8 @@ pub(crate) enum Rule {
     BaseLogHasAssignedEpoch,
     /// A history that was reset is continued, not reset again.
     ContinueResetHistory,
+    /// A former replica's log is not emptied while the assigned replicas may still copy from it.
+    KeepStaleLog,
     /// A reset history is quorum-committed only if it began after the lost epoch had ended.
     ResetMustFollowLostEpoch,
     /// Once one replica has lost its log, the other is awaited only for a limited time.

@@ -3,13 +3,9 @@
 //! No event is moved or rewritten, so ids, times, watermarks and tombstones keep their meaning. One
 //! atomic write per slot ends its chain with a loss marker, which is a gap in all of its rooms.
 
+use super::SlotProtocol;
 use super::context::NodeContext;
 use super::replica::SlotReplica;
-use super::{LogWrite, SlotProtocol};
-
-/// Sequence numbers that are skipped for the lost entries, so that a catch-up from the offset of a
-/// lost event gets all later events. Safety does not depend on it: that offset is on no branch.
-const SKIPPED_SEQS: u64 = 1 << 20;
 
 impl SlotProtocol {
     /// Marks the end of each loaded log as lost, or discards the log if another node may have
@@ -45,9 +41,6 @@ impl SlotReplica {
     }
 
     fn salvage_log(&mut self, wall_ms: u64, context: &mut NodeContext) {
-        // The clock may not be set yet after a power failure.
-        let newest = self.log.entries_in_range(0, self.log.end_seq).next_back();
-        let lost_at_ms = newest.map_or(0, |it| it.appended_at_ms).max(wall_ms);
         let (assigned, lost_seq) = (self.assignment_epoch(), self.log.end_seq + 1);
         let chain = &mut self.log.epoch_chain;
         // An assignment is fsynced at once, so it can outlast the start of its epoch in the log.
@@ -58,16 +51,8 @@ impl SlotReplica {
             // An earlier start salvaged the log, and ended before it had opened the slot.
             return;
         }
-        let Some(marker) = chain.last_epoch().and_then(|it| it.loss_marker(lost_at_ms)) else {
-            return self.discard_log(context);
-        };
-        chain.push_epoch(marker, lost_seq);
-        self.log.end_seq += SKIPPED_SEQS;
-        let mut writes = vec![
-            LogWrite::SetEpochChain(chain.clone()),
-            LogWrite::SetEndSeq(self.log.end_seq),
-        ];
-        self.log.discard_client_records(&mut writes);
+        let mut writes = Vec::new();
+        self.log.mark_loss(wall_ms, &mut writes);
         context.store_log_writes(self.slot, writes, None);
     }
 }

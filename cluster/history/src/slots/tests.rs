@@ -17,6 +17,7 @@ mod outage;
 mod read_room;
 mod resend;
 mod roster;
+mod stale_log;
 mod takeover;
 
 use bytes::Bytes;

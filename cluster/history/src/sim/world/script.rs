@@ -260,9 +260,8 @@ impl World {
         voters.map(|id| id.0).collect()
     }
 
-    /// Makes hosts that start from now on require a quorum, with the default grace period.
-    pub(in crate::sim) fn require_quorum(&mut self) {
-        self.fault_rates.requires_quorum = true;
+    /// Gives hosts that start from now on the default grace period.
+    pub(in crate::sim) fn use_default_grace_period(&mut self) {
         self.fault_rates.grace_period_ms = 10_000;
     }
 

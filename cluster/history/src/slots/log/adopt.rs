@@ -8,6 +8,10 @@ use super::super::{Entry, PrivateSessionId, Room, StoredRecoveryRecord};
 use super::checkpoint::CHECKPOINT_RECORD_ID;
 use super::{LogSnapshot, LogWrite, SlotLog};
 
+/// Sequence numbers that are skipped for lost entries, so that a catch-up from the offset of a lost
+/// event gets all later events. Safety does not depend on it: that offset is on no branch.
+const SKIPPED_SEQS: u64 = 1 << 20;
+
 impl SlotLog {
     /// Replaces the log with a snapshot, keeping the prefix that both have in common.
     pub(in super::super) fn replace_with_snapshot(
@@ -73,8 +77,27 @@ impl SlotLog {
         ]);
     }
 
+    /// Ends the log with a loss marker, and discards the clients' records. Resets the history instead
+    /// if no marker can follow the chain.
+    pub(in super::super) fn mark_loss(&mut self, wall_ms: u64, writes: &mut Vec<LogWrite>) {
+        // The clock may not be set yet after a power failure.
+        let newest = self.entries_in_range(0, self.end_seq).next_back();
+        let lost_at_ms = newest.map_or(0, |it| it.appended_at_ms).max(wall_ms);
+        let last_epoch = self.epoch_chain.last_epoch();
+        let Some(marker) = last_epoch.and_then(|it| it.loss_marker(lost_at_ms)) else {
+            return self.reset_history(self.end_seq, writes);
+        };
+        self.epoch_chain.push_epoch(marker, self.end_seq + 1);
+        self.end_seq += SKIPPED_SEQS;
+        writes.extend([
+            LogWrite::SetEpochChain(self.epoch_chain.clone()),
+            LogWrite::SetEndSeq(self.end_seq),
+        ]);
+        self.discard_client_records(writes);
+    }
+
     /// Discards all records except the checkpoint, which keeps old positions valid.
-    pub(in super::super) fn discard_client_records(&mut self, writes: &mut Vec<LogWrite>) {
+    fn discard_client_records(&mut self, writes: &mut Vec<LogWrite>) {
         let records = self.recovery_records.iter();
         let checkpoint = records
             .filter(|(pid, _)| pid[..] == *CHECKPOINT_RECORD_ID)

@@ -13,6 +13,8 @@ use crate::compat::Capability;
 pub(super) enum BaseLogChoice {
     /// The log of the given node, which ends at the given sequence number.
     LogOfNode(NodeId, u64),
+    /// The same for a log that ends before the assigned epoch, and needs a loss marker.
+    StaleLogOfNode(NodeId, u64),
     /// An empty log, because no log qualifies.
     Empty {
         /// Sequence numbers continue above this one.
@@ -81,6 +83,9 @@ enum Lineage {
     /// The log was reset while the assigned epoch may still have been committing events. Its clients
     /// do not know of those, so it serves only while that epoch's replicas are all unreachable.
     ConcurrentReset,
+    /// The log got as far as this epoch before the assigned one, whose replicas are all unreachable.
+    /// They may still have to copy its events, so it must not be emptied (rule *stale*).
+    Stale(EpochId),
     /// The log was reset after the assigned epoch had ended.
     LaterReset,
     /// The log contains the assigned epoch, or the slot has no assignment.
@@ -99,7 +104,11 @@ fn lineage(
     let Some(missing) = missing.filter(|_| is_enabled(Rule::BaseLogHasAssignedEpoch)) else {
         return Some(Lineage::Assigned);
     };
-    if first_epoch < missing.epoch || !is_enabled(Rule::ContinueResetHistory) {
+    let mut epochs = chain.0.iter().map(|(epoch, _)| *epoch);
+    if let Some(reached) = epochs.rfind(|it| *it < missing.epoch) {
+        (!has_ended(missing, reports, context) && is_enabled(Rule::KeepStaleLog))
+            .then_some(Lineage::Stale(reached))
+    } else if !is_enabled(Rule::ContinueResetHistory) {
         None
     } else if first_epoch == missing.epoch.reset_marker()
         || !is_enabled(Rule::ResetMustFollowLostEpoch)
@@ -110,8 +119,8 @@ fn lineage(
     }
 }
 
-/// Chooses the log from which a new epoch starts (rules *base* and *continue*). Of the logs with the
-/// best lineage, the one with the latest epoch wins, then the longest.
+/// Chooses the log from which a new epoch starts (rules *base*, *continue* and *stale*). Of the logs
+/// with the best lineage, the one with the latest epoch wins, then the longest.
 pub(super) fn choose_base_log(reports: &LogReportsByNode, context: &NodeContext) -> BaseLogChoice {
     let candidates = reports.iter().filter_map(|(node, report)| {
         Some((
@@ -133,10 +142,14 @@ pub(super) fn choose_base_log(reports: &LogReportsByNode, context: &NodeContext)
             *node == context.node_id,
         )
     });
-    if let Some((_, node, report)) = base {
-        return BaseLogChoice::LogOfNode(node, report.end_seq);
-    }
     let latest = latest_assignment(reports);
+    if let Some((lineage, node, report)) = base {
+        let is_marked = latest.is_some_and(|it| report.epoch_chain.resumes_after_loss(it.epoch));
+        return match lineage {
+            Lineage::Stale(_) if !is_marked => BaseLogChoice::StaleLogOfNode(node, report.end_seq),
+            _ => BaseLogChoice::LogOfNode(node, report.end_seq),
+        };
+    }
     let end_seq = reports
         .values()
         .map(|report| report.end_seq)
