@@ -473,11 +473,6 @@ impl History {
         self.shared_state.has_quorum.load(Relaxed)
     }
 
-    /// Returns whether all running nodes and dead voters are known to read compact offsets.
-    pub fn may_issue_compact_offsets(&self) -> bool {
-        self.shared_state.may_issue_compact_offsets.load(Relaxed)
-    }
-
     /// Returns the current roster, or an empty one once the node is stopping.
     pub async fn roster_status(&self) -> RosterStatus {
         let (tx, rx) = oneshot::channel();

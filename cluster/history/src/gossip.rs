@@ -7,8 +7,8 @@ use tidings_cluster::extension::{
     DATA_ID_GOSSIP_KEY, DEPARTED_DATA_ID_GOSSIP_KEY, FORGOTTEN_DATA_ID_KEY_PREFIX, GossipEntries,
 };
 use tidings_cluster::link_quality::LossLevel;
+use tidings_cluster::previous_version::HISTORY_FLAG_KEYS;
 
-use crate::compat::{self, Capabilities, ROSTER_ID_KEY};
 use crate::packet_loss::LinkReport;
 use crate::slots::{EpochId, NodeId, OwnershipClaim, RosterId, SlotNo};
 
@@ -16,11 +16,13 @@ const BOOT_NUMBER_KEY: &str = "boot";
 const PREVIOUS_BOOT_KEY: &str = "previous-boot";
 /// Prefix of one key per live boot with an outdated disk. The value is that node's id.
 const OUTDATED_BOOT_KEY_PREFIX: &str = "outdated/";
+/// Key for the lineage and version of the node's roster.
+const ROSTER_ID_KEY: &str = "roster";
 const AVAILABILITY_KEY: &str = "holds";
 /// Prefix of one key per owned slot. The value is the epoch.
 const SLOT_CLAIM_KEY_PREFIX: &str = "slot/";
-/// Prefix of a gossiped claim whose epoch is not quorum-committed. Earlier releases parse it as the
-/// sign of the epoch counter.
+/// Prefix of a gossiped claim whose epoch is not quorum-committed. It also parses as the sign of the
+/// epoch counter.
 const NO_QUORUM_CLAIM_PREFIX: &str = "+";
 /// Key that is present while the node's disk fails, hangs or is full.
 const BAD_DISK_KEY: &str = "bad-disk";
@@ -68,9 +70,7 @@ pub(crate) struct NodeGossipState {
     pub(crate) boot_number: u64,
     /// The boot that last used the node's data, if known.
     pub(crate) previous_boot_number: Option<u64>,
-    pub(crate) capabilities: Capabilities,
-    /// The node's roster, or `None` without `Capability::AgreedRosters`.
-    pub(crate) roster_id: Option<RosterId>,
+    pub(crate) roster_id: RosterId,
     /// Boots of other nodes that this node rejects because their disks are outdated.
     pub(crate) boots_with_outdated_disk: BTreeSet<(NodeId, u64)>,
     pub(crate) availability: Availability,
@@ -105,8 +105,7 @@ impl NodeGossipState {
                 self.availability.gossip_value().to_owned(),
             ),
         ];
-        let flags = compat::flag_keys(&self.capabilities);
-        entries.extend(flags.map(|key| entry(key, GOSSIP_TRUE_VALUE.to_owned())));
+        entries.extend(HISTORY_FLAG_KEYS.map(|key| entry(key, GOSSIP_TRUE_VALUE.to_owned())));
         entries.extend(
             self.has_bad_disk
                 .then(|| entry(BAD_DISK_KEY, GOSSIP_TRUE_VALUE.to_owned())),
@@ -114,13 +113,8 @@ impl NodeGossipState {
         entries.extend(encode_link_report(&self.link_report));
         let previous = self.previous_boot_number.iter();
         entries.extend(previous.map(|boot| entry(PREVIOUS_BOOT_KEY, boot.to_string())));
-        let roster = self.roster_id.iter();
-        entries.extend(roster.map(|id| {
-            entry(
-                ROSTER_ID_KEY,
-                format!("{:x}:{}", id.random_cluster_id, id.version),
-            )
-        }));
+        let id_text = |it: RosterId| format!("{:x}:{}", it.random_cluster_id, it.version);
+        entries.push(entry(ROSTER_ID_KEY, id_text(self.roster_id)));
         let outdated = self.boots_with_outdated_disk.iter();
         entries.extend(outdated.map(|(id, boot)| {
             (
@@ -209,8 +203,7 @@ impl NodeGossipState {
             previous_boot_number: entries
                 .get(PREVIOUS_BOOT_KEY)
                 .and_then(|it| it.parse().ok()),
-            capabilities: compat::capabilities_in(entries),
-            roster_id: entries.get(ROSTER_ID_KEY).and_then(roster),
+            roster_id: entries.get(ROSTER_ID_KEY).and_then(roster)?,
             boots_with_outdated_disk: entries.iter().filter_map(outdated).collect(),
             availability: availability.unwrap_or_default(),
             has_bad_disk: entries.contains_key(BAD_DISK_KEY),
@@ -265,11 +258,10 @@ mod tests {
             id: NodeId(7),
             boot_number: 2,
             previous_boot_number: Some(1),
-            capabilities: compat::own_capabilities(),
-            roster_id: Some(RosterId {
+            roster_id: RosterId {
                 random_cluster_id: 0xabc,
                 version: 12,
-            }),
+            },
             boots_with_outdated_disk: BTreeSet::from([(NodeId(9), 4), (NodeId(9), 5)]),
             availability: Availability::Withdrawn,
             link_report: LinkReport {

@@ -27,8 +27,6 @@
 //! | `peers` | exchanges gossip with the other nodes, and sends to them |
 //! | `peer_table` | PURE: the live peers, from which the core's view of the cluster is derived |
 //! | `absent_peers` | PURE: the wait for peers that may hold a history that no other node knows of |
-//! | `compat` | PURE: what the release of each peer understands |
-//! | `offset_readers` | PURE: decides whether clients may get compact offsets |
 //! | `outbox` | PURE: one batch of messages per peer and turn |
 //! | `links`, `gossip` | encoding for links and for gossip |
 //! | `claims` | PURE: the other nodes' ownership claims |
@@ -51,7 +49,6 @@ mod admission;
 mod api;
 mod availability;
 mod claims;
-mod compat;
 mod config;
 mod disk;
 mod driver;
@@ -63,7 +60,6 @@ mod input;
 mod links;
 mod membership;
 mod metrics;
-mod offset_readers;
 mod order;
 mod outbox;
 mod ownership_monitor;
@@ -189,7 +185,6 @@ struct SharedHistoryState {
     /// Whether packet loss is a reason for that.
     has_packet_loss: AtomicBool,
     has_quorum: AtomicBool,
-    may_issue_compact_offsets: AtomicBool,
 }
 
 impl SharedHistoryState {
@@ -234,7 +229,6 @@ impl History {
             is_withdrawn: AtomicBool::new(false),
             has_packet_loss: AtomicBool::new(false),
             has_quorum: AtomicBool::new(false),
-            may_issue_compact_offsets: AtomicBool::new(false),
         });
         let (driver_tx, input_rx) = mpsc::unbounded_channel();
         let (notifier, events) = EventSender::new(shared.delivery_tracker.clone());

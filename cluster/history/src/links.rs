@@ -30,8 +30,7 @@ const MAX_COMPRESSED_BATCH_BYTES: usize = 512 << 10;
 
 /// Encoded size of a claim: slot, epoch and state.
 const ENCODED_CLAIM_BYTES: usize = 18;
-/// State byte of an encoded ownership claim. Earlier releases treat every value but
-/// `CLAIM_STATE_CLOSED` as open.
+/// State byte of an encoded ownership claim.
 const CLAIM_STATE_CLOSED: u8 = 0;
 const CLAIM_STATE_OPEN: u8 = 1;
 const CLAIM_STATE_OPEN_NO_QUORUM: u8 = 2;

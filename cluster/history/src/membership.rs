@@ -33,19 +33,11 @@ impl Driver {
             }
         }
         self.peers.set_membership(&self.last_stored_membership);
-        self.publish_member_status();
-    }
-
-    /// Updates what the daemon reads about the members, after a change of the roster or of gossip.
-    pub(super) fn publish_member_status(&mut self) {
         self.publish_quorum();
-        let (membership, size) = (&self.last_stored_membership, self.cluster_size());
-        let may_issue = self.peers.update_offset_readers(membership, size);
-        let shared = &self.shared_state;
-        shared.may_issue_compact_offsets.store(may_issue, Relaxed);
     }
 
-    fn publish_quorum(&self) {
+    /// Updates whether the daemon sees a quorum, after a change of the roster or of gossip.
+    pub(super) fn publish_quorum(&self) {
         let roster = self
             .peers
             .roster_status(&self.last_stored_membership, self.cluster_size());

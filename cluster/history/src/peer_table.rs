@@ -8,10 +8,8 @@ use tidings_cluster::{extension::PeerGossip, proto::NodeLifecycle};
 use crate::{
     absent_peers::{Absence, AbsentPeers},
     claims::{PeerSlotClaims, SlotOwnershipChange},
-    compat::Capability,
     gossip::{Availability, NodeGossipState},
     identity::{CloneCheckResult, CloneDetector, NodeBoot},
-    packet_loss::LinkReport,
     slots::{
         ClockReading, ClusterView, EnabledRules, IdentityResetCause, NodeId, OwnershipClaim, Rule,
         SlotNo, SlotProtocol,
@@ -59,15 +57,6 @@ impl LivePeer {
     pub(crate) fn is_healthy(&self) -> bool {
         self.is_ready() && !self.state.has_bad_disk
     }
-
-    /// Returns what the peer reports about its links, if it can report that.
-    pub(crate) fn link_report(&self) -> Option<&LinkReport> {
-        let state = &self.state;
-        state
-            .capabilities
-            .contains(&Capability::Ping)
-            .then_some(&state.link_report)
-    }
 }
 
 impl PeerTable {
@@ -92,12 +81,6 @@ impl PeerTable {
     pub(crate) fn recipient_name(&self, id: NodeId) -> Option<&Arc<str>> {
         let peer = self.live_peers.get(&id)?;
         (!self.clone_check.is_own_id_duplicated).then_some(&peer.name)
-    }
-
-    /// Returns whether a live peer has a capability.
-    pub(crate) fn supports(&self, id: NodeId, capability: Capability) -> bool {
-        let peer = self.live_peers.get(&id);
-        peer.is_some_and(|it| it.state.capabilities.contains(&capability))
     }
 
     /// Returns the number of peers among `voters` that are ready and whose disks work.
@@ -215,10 +198,7 @@ fn add_live_node(view: &mut ClusterView, node: &NodeGossipState, is_ready: bool)
     view.live_nodes.insert(node.id);
     view.ready_nodes.extend(is_ready.then_some(node.id));
     view.boot_number_by_node.insert(node.id, node.boot_number);
-    view.capabilities_by_node
-        .insert(node.id, node.capabilities.clone());
-    view.roster_by_node
-        .extend(node.roster_id.map(|it| (node.id, it)));
+    view.roster_by_node.insert(node.id, node.roster_id);
 }
 
 fn apply_changes(core: &mut SlotProtocol, changes: Vec<SlotOwnershipChange>) {

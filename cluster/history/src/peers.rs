@@ -21,10 +21,8 @@ use super::{
 };
 use crate::{
     absent_peers::WaitReport,
-    compat,
     gossip::{Availability, NodeGossipState},
     links::{self, HistoryLinkExtension, InboundHandler, SlotClaimUpdates},
-    offset_readers::OffsetReaders,
     peer_table::{LivePeer, PeerTable},
     slots::{
         ClockReading, IdentityResetCause, Membership, NodeId, OwnershipClaim, SlotNo, SlotProtocol,
@@ -53,7 +51,6 @@ pub(super) struct Peers {
     has_local_id_changed: bool,
     /// The nodes that count towards a quorum.
     voters: BTreeSet<NodeId>,
-    offset_readers: OffsetReaders,
 }
 
 impl Peers {
@@ -62,8 +59,7 @@ impl Peers {
             id: config.node_id,
             boot_number: config.boot_number,
             previous_boot_number: config.previous_boot_number,
-            capabilities: compat::own_capabilities(),
-            roster_id: Some(config.membership.roster_id()),
+            roster_id: config.membership.roster_id(),
             availability: Availability::Available,
             forgotten_nodes: config.membership.forgotten_nodes.clone(),
             ..NodeGossipState::default()
@@ -172,13 +168,6 @@ impl Peers {
             quorum_size: cluster_size / 2 + 1,
             version: membership.roster_id().version,
         }
-    }
-
-    /// Notes which nodes read compact offsets, and returns whether all members do.
-    pub(super) fn update_offset_readers(&mut self, membership: &Membership, size: u64) -> bool {
-        let peers = self.table.live_peers().values().map(|it| &it.state);
-        let running = peers.chain([&self.local_gossip_state]);
-        self.offset_readers.update(running, membership, size)
     }
 
     /// Returns the peers that have announced their shutdown since the last poll, or during this
@@ -315,7 +304,7 @@ impl Peers {
 
     /// Updates the roster and the forgotten ids that this node gossips.
     pub(super) fn set_membership(&mut self, membership: &Membership) {
-        let roster = Some(membership.roster_id());
+        let roster = membership.roster_id();
         self.has_unpublished_changes |= self.local_gossip_state.roster_id != roster
             || self.local_gossip_state.forgotten_nodes != membership.forgotten_nodes;
         self.local_gossip_state.roster_id = roster;

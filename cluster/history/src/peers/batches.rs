@@ -6,7 +6,6 @@ use tidings_cluster::extension::Priority;
 
 use super::Peers;
 use crate::{
-    compat::Capability,
     links,
     outbox::Batch,
     slots::{NodeId, SlotMessage, SlotNo},
@@ -42,7 +41,6 @@ impl Peers {
         };
         let mut frames = batch.frames;
         if batch.has_failover_state
-            && self.table.supports(to, Capability::CompressedBatches)
             && cluster.round_trip_time(name) >= Some(MIN_SLOW_ROUND_TRIP)
             && let Some(compressed) = links::compress_batch(&frames)
         {

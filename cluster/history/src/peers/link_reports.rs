@@ -10,10 +10,8 @@ impl Peers {
             return;
         };
         for peer in self.table.live_peers().values() {
-            if peer
-                .link_report()
-                .is_some_and(|it| it.lossy_peers.contains_key(cluster.node_name()))
-            {
+            let report = &peer.state.link_report;
+            if report.lossy_peers.contains_key(cluster.node_name()) {
                 cluster.probe_for_loss(&peer.name);
             }
         }
@@ -47,7 +45,7 @@ impl Peers {
                 .table
                 .live_peers()
                 .get(id)
-                .and_then(|it| it.link_report());
+                .map(|it| &it.state.link_report);
             VoterLink {
                 loss_seen_here: loss_towards(&self.local_gossip_state.link_report, *id),
                 loss_seen_there: theirs.and_then(|it| loss_towards(it, self.local_id())),

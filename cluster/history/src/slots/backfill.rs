@@ -13,7 +13,6 @@ use super::replica::{ReplicaRole, SlotReplica};
 use super::resend::{Awaited, ResendTimer};
 use super::rules::Rule;
 use super::{NodeId, Position, SlotMessage, SlotNo, SlotProtocol};
-use crate::compat::Capability;
 
 /// Maximum number of slots with a request in flight, which bounds the bytes in flight.
 const MAX_CONCURRENT_BACKFILLS: usize = 16;
@@ -121,7 +120,6 @@ impl SlotReplica {
     pub(super) fn cancel_backfill(&mut self) {
         self.backfill = None;
         self.absent_backfill_sources.clear();
-        self.outdated_backfill_sources.clear();
     }
 
     /// Stops asking for complete ranges, because compaction would only raise the bound again.
@@ -163,13 +161,6 @@ impl SlotReplica {
         if !lacks_entries || now_ms < self.next_backfill_probe_ms {
             return;
         }
-        self.outdated_backfill_sources.retain(|node| {
-            let is_upgraded = context.supports(*node, Capability::UnprovenEvents);
-            if is_upgraded {
-                self.absent_backfill_sources.insert(*node);
-            }
-            !is_upgraded
-        });
         for &source in &self.absent_backfill_sources {
             if context.is_node_alive(source) {
                 context.send_message(source, self.slot, self.backfill_request(0));
@@ -221,22 +212,7 @@ impl SlotReplica {
             .take_if(|it| is_complete || it.sources.is_empty());
     }
 
-    /// Sets aside the sources that cannot send their unproven events until they are upgraded.
-    fn defer_outdated_sources(&mut self, context: &NodeContext) {
-        while let Some(backfill) = &mut self.backfill
-            && let Some(&source) = backfill.sources.front()
-            && source.unproven_up_to_seq.is_some()
-            && context.is_node_alive(source.node)
-            && !context.supports(source.node, Capability::UnprovenEvents)
-        {
-            backfill.sources.pop_front();
-            backfill.resend_timer = None;
-            self.outdated_backfill_sources.insert(source.node);
-        }
-    }
-
     fn request_backfill(&mut self, context: &mut NodeContext) {
-        self.defer_outdated_sources(context);
         self.end_backfill_if_done();
         let Some(backfill) = &mut self.backfill else {
             return;
@@ -251,16 +227,12 @@ impl SlotReplica {
                 epoch_chain: self.log.epoch_chain.clone(),
                 inventory: self.log.inventory(seq, context.settings.max_chunk_entries),
             },
-            (_, Some((_, after_seq)))
-                if context.supports(source.node, Capability::BoundedBackfill) =>
-            {
-                SlotMessage::BoundedBackfillRequest {
-                    epoch_chain: self.log.epoch_chain.clone(),
-                    end_seq: self.log.end_seq,
-                    after_seq,
-                    up_to_seq,
-                }
-            }
+            (_, Some((_, after_seq))) => SlotMessage::BoundedBackfillRequest {
+                epoch_chain: self.log.epoch_chain.clone(),
+                end_seq: self.log.end_seq,
+                after_seq,
+                up_to_seq,
+            },
             _ => self.backfill_request(up_to_seq),
         };
         context.send_message(source.node, self.slot, message);

@@ -11,7 +11,6 @@ use super::{
     Action, ClockReading, EpochId, LogWrite, Membership, NodeId, RosterId, SlotMessage, SlotNo,
     SlotSettings, WriteToken,
 };
-use crate::compat::{Capabilities, Capability};
 use tidings_cluster::hash::splitmix64;
 
 /// A node's view of the cluster, derived from gossip.
@@ -23,9 +22,7 @@ pub(crate) struct ClusterView {
     pub ready_nodes: BTreeSet<NodeId>,
     /// Current boot of each running node, including this one and those with a bad disk.
     pub boot_number_by_node: BTreeMap<NodeId, u64>,
-    /// Capabilities of each live node, including this one.
-    pub capabilities_by_node: BTreeMap<NodeId, Capabilities>,
-    /// Roster of each live node that has [`Capability::AgreedRosters`], including this one.
+    /// Roster of each live node, including this one.
     pub roster_by_node: BTreeMap<NodeId, RosterId>,
     /// If gossip knows of peers beyond `live_nodes`, the time until which they are awaited.
     pub absent_peers_awaited_until_ms: Option<u64>,
@@ -212,12 +209,6 @@ impl NodeContext {
             && self
                 .enabled_rules
                 .is_enabled(Rule::AcceptedRosterExcludesNewcomers)
-    }
-
-    /// Returns whether a live node has a capability.
-    pub(super) fn supports(&self, node: NodeId, capability: Capability) -> bool {
-        let known = self.cluster_view.capabilities_by_node.get(&node);
-        known.is_some_and(|it| it.contains(&capability))
     }
 
     /// Whether a live node gossips an agreed roster.
@@ -431,8 +422,7 @@ impl NodeContext {
     }
 
     /// Returns the nodes that may hold slots (rule *voters*): the ready voters, or all ready nodes
-    /// if no voter is ready. A node whose release lacks agreed rosters opens its slots regardless,
-    /// so it must be included.
+    /// if no voter is ready.
     pub(super) fn eligible_slot_holders(&self) -> Vec<NodeId> {
         let ready = self.cluster_view.ready_nodes.iter().copied();
         let mut ready: Vec<NodeId> = ready.filter(|node| self.is_node_alive(*node)).collect();
@@ -440,9 +430,7 @@ impl NodeContext {
             // This node is about to learn that roster.
             ready.retain(|node| *node != self.node_id);
         }
-        let holds = |node: &NodeId| {
-            self.is_voter(*node) || !self.supports(*node, Capability::AgreedRosters)
-        };
+        let holds = |node: &NodeId| self.is_voter(*node);
         if ready.iter().any(holds) && self.enabled_rules.is_enabled(Rule::OnlyVotersHoldSlots) {
             ready.retain(holds);
         }

@@ -25,15 +25,6 @@ impl SlotProtocol {
     }
 
     pub(super) fn dispatch_message(&mut self, from: NodeId, slot: SlotNo, message: SlotMessage) {
-        if matches!(
-            message,
-            SlotMessage::FetchLogRequest { .. }
-                | SlotMessage::BackfillRequest { .. }
-                | SlotMessage::BoundedBackfillRequest { .. }
-                | SlotMessage::UnprovenEventsRequest { .. }
-        ) {
-            self.record_fetch_served();
-        }
         let Some(replica) = self.replicas.get_mut(usize::from(slot)) else {
             return;
         };

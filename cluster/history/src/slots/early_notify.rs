@@ -7,11 +7,9 @@
 use std::collections::VecDeque;
 
 use super::context::NodeContext;
-use super::owner::OwnerState;
 use super::replica::{ReplicaRole, SlotReplica};
 use super::rules::Rule;
 use super::{Action, EpochId, NodeId, Position, SlotMessage, SlotNo, SlotProtocol, SlotResponse};
-use crate::compat::Capability;
 
 /// Number of replicas of a slot that has a follower.
 const REPLICA_COUNT: u8 = 2;
@@ -99,22 +97,13 @@ impl PendingNotifications {
     }
 }
 
-impl OwnerState {
-    /// Returns the follower if it supports early notification.
-    fn early_notify_target(&self, context: &NodeContext) -> Option<NodeId> {
-        let follower = self.follower();
-        follower.filter(|it| context.supports(*it, Capability::EarlyNotify))
-    }
-}
-
 impl SlotReplica {
-    /// Returns whether the follower supports early notification and waits for an entry above
-    /// `after`, as a requester or a subscriber.
-    pub(super) fn needs_early_notify(&self, after: u64, context: &NodeContext) -> bool {
+    /// Returns whether the follower waits for an entry above `after`, as a requester or a subscriber.
+    pub(super) fn needs_early_notify(&self, after: u64) -> bool {
         let ReplicaRole::Owner(owner_state) = &self.role else {
             return false;
         };
-        let Some(follower) = owner_state.early_notify_target(context) else {
+        let Some(follower) = owner_state.follower() else {
             return false;
         };
         let mut entries = self.log.entries.range(after, self.log.end_seq);
@@ -130,7 +119,7 @@ impl SlotReplica {
         let ReplicaRole::Owner(owner_state) = &mut self.role else {
             return;
         };
-        let Some(follower) = owner_state.early_notify_target(context) else {
+        let Some(follower) = owner_state.follower() else {
             return;
         };
         let (epoch, up_to_seq) = (

@@ -48,6 +48,20 @@ pub fn visible_emit_id(id: &[u8]) -> &[u8] {
     id.strip_prefix(RETRIED_ID_PREFIX.as_bytes()).unwrap_or(id)
 }
 
+/// Returns the other id that an emit to several rooms can have in a room. It ends with a copy's suffix,
+/// or with a space and the room's name if no other room is recoverable, which can change before a retry.
+/// The name follows the first NUL in the room's key.
+pub(super) fn other_form_of_emit_id(room: &[u8], id: &[u8]) -> Option<Vec<u8>> {
+    let (name, suffix) = (
+        room.splitn(2, |it| *it == 0).last()?,
+        MULTI_ROOM_ID_SUFFIX.as_bytes(),
+    );
+    Some(match id.strip_suffix(suffix) {
+        Some(id) => [id, b" ", name].concat(),
+        None => [id.strip_suffix(name)?.strip_suffix(b" ")?, suffix].concat(),
+    })
+}
+
 /// One entry of a slot's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
@@ -226,4 +240,17 @@ pub(crate) struct StoredRecoveryRecord {
     pub record: RecoveryRecord,
     /// Sequence number of the entry that wrote it.
     pub last_write_seq: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_forms_of_an_id_lead_to_each_other() {
+        let other = |id: &str| other_form_of_emit_id(b"/\0chat:a", id.as_bytes());
+        assert_eq!(other("x…"), Some("x chat:a".into()));
+        assert_eq!(other("x chat:a"), Some("x…".into()));
+        assert_eq!(other("x").or(other("x chat:b")).or(other("x-chat:a")), None);
+    }
 }

@@ -8,7 +8,6 @@ use super::replica::{ReplicaRole, SlotReplica};
 use super::resend::ResendTimers;
 use super::rules::Rule;
 use super::{NodeId, SlotMessage, SlotNo, SlotProtocol};
-use crate::compat::{Capability, HANDOVER_IDLE_TIMEOUT_MS};
 
 /// Interval at which the successors are queried.
 const HELD_SLOTS_QUERY_INTERVAL_MS: u64 = 200;
@@ -24,8 +23,6 @@ pub(super) struct SlotHandover {
     last_query_at_ms: Option<u64>,
     /// Timers of the unanswered queries.
     query_timers: ResendTimers,
-    /// When a peer last fetched entries.
-    last_fetch_served_at_ms: u64,
     held_slots_by_successor: BTreeMap<NodeId, HeldSlotsReport>,
     /// Nodes that may take over and have not drained, each with the time at which it was last seen.
     successor_last_seen_at_ms: BTreeMap<NodeId, u64>,
@@ -57,7 +54,6 @@ impl SlotProtocol {
         self.node_context.is_idle = false;
         let handover = self.slot_handover.get_or_insert(SlotHandover {
             forced_leave_at_ms: deadline_ms - deadline_ms.saturating_sub(now_ms) / 4,
-            last_fetch_served_at_ms: now_ms,
             ..SlotHandover::default()
         });
         handover.last_request_id = self.id_generator.next_id();
@@ -67,13 +63,6 @@ impl SlotProtocol {
     /// draining.
     pub(crate) fn handover_progress(&self) -> Option<&HandoverProgress> {
         Some(&self.slot_handover.as_ref()?.progress)
-    }
-
-    /// Records that a peer is still fetching entries.
-    pub(super) fn record_fetch_served(&mut self) {
-        if let Some(handover) = &mut self.slot_handover {
-            handover.last_fetch_served_at_ms = self.node_context.now.monotonic_ms;
-        }
     }
 
     /// Stops waiting for a peer that is also shutting down, as opposed to one that went silent.
@@ -223,13 +212,9 @@ impl SlotHandover {
             pending_event_count == 0
                 || last_seen.all(|ms| context.now.monotonic_ms >= ms + SILENT_SUCCESSOR_TIMEOUT_MS)
         } else {
-            let can_confirm = can_reach_quorum
-                && ready
-                    .iter()
-                    .all(|it| context.supports(*it, Capability::AgreedRosters));
             pending.is_empty()
                 && !awaits_roster_removal
-                && (unconfirmed_room_count == 0 || !can_confirm)
+                && (unconfirmed_room_count == 0 || !can_reach_quorum)
         };
         HandoverProgress {
             pending_slots: pending.iter().map(|replica| replica.slot).collect(),
@@ -261,11 +246,6 @@ impl SlotHandover {
         {
             return true;
         }
-        let is_quiet =
-            context.now.monotonic_ms >= self.last_fetch_served_at_ms + HANDOVER_IDLE_TIMEOUT_MS;
-        if !context.supports(owner, Capability::AgreedRosters) {
-            return matches!(replica.role, ReplicaRole::None) && is_quiet;
-        }
         let report_of = |node: NodeId| {
             let slots = &self.held_slots_by_successor.get(&node)?.held_slots;
             let at = slots.binary_search_by_key(&replica.slot, |it| it.slot);
@@ -275,9 +255,7 @@ impl SlotHandover {
             return false;
         };
         let is_replicated = match held.follower {
-            Some(follower) if !ready.contains(&follower) => false,
-            Some(follower) if !context.supports(follower, Capability::AgreedRosters) => is_quiet,
-            Some(follower) => report_of(follower).is_some(),
+            Some(follower) => ready.contains(&follower) && report_of(follower).is_some(),
             None => ready.len() == 1,
         };
         // Without the latest assignment's epoch in its log, this node cannot help the slot regain a
@@ -288,10 +266,7 @@ impl SlotHandover {
     /// Returns whether this draining node must still wait for its removal from the roster: it can
     /// be removed, or it has been and a successor does not know yet.
     fn awaits_roster_removal(&self, ready: &BTreeSet<NodeId>, context: &NodeContext) -> bool {
-        let all_agree = || {
-            (context.live_nodes().iter()).all(|it| context.supports(*it, Capability::AgreedRosters))
-        };
-        if !context.has_live_majority() || !all_agree() {
+        if !context.has_live_majority() {
             return false;
         }
         let own = context.membership.roster_id();
@@ -310,7 +285,7 @@ impl SlotHandover {
         // Successors that are not voters yet are about to be promoted.
         let voters = context.membership.voters.union(ready).count() as u64;
         let can_agree = own.is_agreed() || ready.len() as u64 >= size;
-        // The wait is limited, because earlier releases never go below the configured size.
+        // The wait is limited, because dead voters can make the removal impossible.
         let takes_majority =
             context.is_minority(ready) && context.now.monotonic_ms < self.forced_leave_at_ms;
         can_agree

@@ -61,8 +61,7 @@ impl EpochId {
 /// to be dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OwnershipClaim {
-    /// Whether a quorum stored the epoch's assignment when the epoch was opened. True for claims
-    /// from releases that do not report it.
+    /// Whether a quorum stored the epoch's assignment when the epoch was opened.
     pub(crate) quorum_committed: bool,
     pub(crate) epoch: EpochId,
 }

@@ -7,7 +7,6 @@ use super::{
     Action, AgreedRoster, ClusterView, Entry, EntryBody, EpochChain, EpochId, Membership, NodeId,
     Room, RosterId, SlotMessage, SlotNo, SlotProtocol,
 };
-use crate::compat::{self, Capability};
 
 /// A copy of the internal state of one slot on one node.
 #[derive(Clone, Debug, Default)]
@@ -48,21 +47,12 @@ impl Membership {
 }
 
 impl ClusterView {
-    /// Gives all live nodes this roster, and all capabilities.
+    /// Gives all live nodes this roster.
     pub(crate) fn with_roster(mut self, roster: RosterId) -> Self {
         for node in &self.live_nodes {
             self.roster_by_node.insert(*node, roster);
-            self.capabilities_by_node
-                .insert(*node, compat::own_capabilities());
         }
         self
-    }
-
-    /// Makes all nodes appear to lack a capability.
-    pub(crate) fn remove_capability(&mut self, capability: Capability) {
-        for capabilities in self.capabilities_by_node.values_mut() {
-            capabilities.remove(&capability);
-        }
     }
 
     /// Returns a view in which all given nodes are alive, ready, and in their first boot.
@@ -71,22 +61,6 @@ impl ClusterView {
         Self {
             boot_number_by_node: all.iter().map(|id| (*id, 1)).collect(),
             ready_nodes: all.clone(),
-            capabilities_by_node: all
-                .iter()
-                .map(|id| {
-                    (
-                        *id,
-                        [
-                            Capability::EarlyNotify,
-                            Capability::Ping,
-                            Capability::LimitedRead,
-                            Capability::BoundedBackfill,
-                            Capability::UnprovenEvents,
-                        ]
-                        .into(),
-                    )
-                })
-                .collect(),
             live_nodes: all,
             ..Self::default()
         }
@@ -145,6 +119,10 @@ impl SlotProtocol {
     /// Returns whether a request, handover, write or subscription is pending.
     pub(crate) fn has_pending_work(&self) -> bool {
         !self.has_no_pending_work()
+    }
+
+    pub(crate) fn cluster_view(&self) -> &ClusterView {
+        &self.node_context.cluster_view
     }
 
     pub(crate) fn overdue_voters(&self) -> &BTreeSet<NodeId> {

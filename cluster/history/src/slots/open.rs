@@ -23,7 +23,6 @@ use super::{
     resend::ResendTimers,
     rules::Rule,
 };
-use crate::compat::Capability;
 
 /// Upper bounds of the random delays between attempts to open an epoch.
 const OPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_millis(6400));
@@ -163,8 +162,7 @@ impl SlotReplica {
                 .enabled_rules
                 .is_enabled(Rule::IgnoreOtherRosterPromises)
         {
-            let is_behind =
-                own.supersedes(theirs) && context.supports(from, Capability::AgreedRosters);
+            let is_behind = own.supersedes(theirs);
             if theirs.supersedes(own) || (is_behind && context.is_voter(from)) {
                 // Rule *fence*: try again once both have the same roster.
                 context.send_roster(from);
@@ -177,9 +175,6 @@ impl SlotReplica {
                     ..SealedLogReport::default()
                 };
             }
-        }
-        if report.may_have_lost_entries {
-            report.epoch_chain = super::EpochChain::default();
         }
         opening.log_reports_by_node.insert(from, report);
         self.advance_open_attempt(context);

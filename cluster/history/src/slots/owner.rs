@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::commit_waiters::{CommitWaiter, CommitWaiters, Requester, ResponseAfterCommit};
 use super::context::{NodeContext, WriteContinuation};
 use super::early_notify::SentNotifications;
+use super::entry::other_form_of_emit_id;
 use super::entry::{MAX_EVENT_BYTES, MAX_ROOM_KEY_BYTES};
 use super::feed::OutboundFeeds;
 
@@ -19,8 +20,6 @@ use super::{
     Action, EntryBody, EpochId, NodeId, Position, PrivateSessionId, Room, SlotMessage, SlotNo,
     SlotRequest, SlotResponse,
 };
-
-use crate::compat::other_form_of_emit_id;
 
 /// Time for which a follower may leave delivered entries unacknowledged before failover replaces it.
 const FOLLOWER_TIMEOUT_MS: u64 = 1000;
@@ -364,7 +363,7 @@ impl SlotReplica {
         );
         // Entries with an early notification must be stored here first, and are then sent together
         // with it.
-        let needs_notify = self.needs_early_notify(submitted_seq, context);
+        let needs_notify = self.needs_early_notify(submitted_seq);
         if let ReplicaRole::Owner(owner_state) = &mut self.role {
             owner_state.submitted_to_disk_seq = end;
             if !needs_notify

@@ -9,7 +9,6 @@ use tidings_cluster::extension::Priority;
 use super::context::NodeContext;
 use super::rules::Rule;
 use super::{NodeId, SlotMessage};
-use crate::compat::Capability;
 
 /// Time without a pong from which a link counts as backlogged.
 const BACKLOG_DELAY_MS: u64 = 2000;
@@ -74,7 +73,6 @@ impl NodeContext {
     /// Returns the link to a peer that is expected to answer pings.
     pub(super) fn tracked_link(&mut self, peer: NodeId) -> Option<&mut PeerLink> {
         let is_tracked = peer != self.node_id
-            && self.supports(peer, Capability::Ping)
             && self.is_node_alive(peer)
             && self.enabled_rules.is_enabled(Rule::TimersAwaitDelivery);
         is_tracked.then(|| self.peer_links.entry(peer).or_default())

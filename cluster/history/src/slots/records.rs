@@ -222,11 +222,6 @@ impl SlotReplica {
         {
             let renews = old.version == record.version && record.is_renewal_of(old);
             if old.version >= record.version && !renews {
-                // Version 0.1 counts a takeover as one change, so delayed takeovers there can reach
-                // this version without including this change.
-                if detects_fork && !old.room_positions.keys().eq(record.room_positions.keys()) {
-                    return Some(SlotResponse::RecoveryRecordLost);
-                }
                 self.respond_on_commit(seq, requester, ResponseAfterCommit::Committed, context);
                 return None;
             }

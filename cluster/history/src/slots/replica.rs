@@ -57,8 +57,6 @@ pub(super) struct SlotReplica {
     pub(super) backfill: Option<super::backfill::Backfill>,
     /// Backfill sources that seem dead or missed the failover. Readers do not wait for them.
     pub(super) absent_backfill_sources: std::collections::BTreeSet<NodeId>,
-    /// Backfill sources whose release cannot send unproven events.
-    pub(super) outdated_backfill_sources: std::collections::BTreeSet<NodeId>,
     pub(super) next_backfill_probe_ms: u64,
     /// Early notifications that this node has queued as the follower.
     pub(super) pending_notifications: PendingNotifications,

@@ -84,7 +84,7 @@ impl ResendTimer {
                 self.sent_at_ms < stream.lost_before_ms
                     || stream.delivered_until_ms >= after(response_time_ms)
             }
-            // Nothing tells a loss from a delay here, so the wait is a compromise.
+            // Neither this node nor a peer that seems dead is pinged.
             None => now_ms >= after(response_time_ms / 2),
         };
         if is_due {

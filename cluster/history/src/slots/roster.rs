@@ -1,8 +1,8 @@
 //! The roster: the nodes that count towards a quorum.
 //!
-//! A new cluster, and one that still has nodes of a version without agreed rosters, counts every
-//! node that was ever ready. Such a *provisional* roster is local to each node. It is replaced by
-//! an *agreed* roster as soon as possible, which then changes by one voter at a time.
+//! A new cluster counts every node that was ever ready. Such a *provisional* roster is local to each
+//! node. It is replaced by an *agreed* roster as soon as possible, which then changes by one voter
+//! at a time.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -18,7 +18,6 @@ use std::collections::BTreeSet;
 
 use super::replica::ReplicaRole;
 use super::{Action, EpochId, NodeId, SlotProtocol};
-use crate::compat::Capability;
 pub(super) use agreement::RosterProposer;
 pub(crate) use policy::LAST_REPLICA_GRACE_MS;
 pub(super) use policy::RosterChangePlanner;
@@ -306,12 +305,6 @@ impl SlotProtocol {
     /// Advances the agreement on the next roster, or starts one if a change is due. Returns whether
     /// anything is pending.
     pub(super) fn advance_roster_change(&mut self) -> bool {
-        if !self
-            .node_context
-            .supports(self.node_context.node_id, Capability::AgreedRosters)
-        {
-            return false;
-        }
         self.roster_change_planner
             .observe_cluster(&self.node_context);
         self.node_context.overdue_voters = self

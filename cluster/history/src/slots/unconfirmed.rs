@@ -20,7 +20,6 @@ use super::rules::Rule;
 use super::{
     Action, Entry, EntryBody, EpochChain, EpochId, LogWrite, NodeId, Position, Room, SlotMessage,
 };
-use crate::compat::Capability;
 
 /// Maximum number of rooms with unconfirmed events in one slot. Emits to further rooms are refused
 /// until the slot has a quorum again.
@@ -158,10 +157,6 @@ impl SlotReplica {
         if context.membership.agreed_roster.is_none()
             && self.has_assigned_log()
             && context
-                .live_nodes()
-                .iter()
-                .all(|it| context.supports(*it, Capability::AgreedRosters))
-            && context
                 .enabled_rules
                 .is_enabled(Rule::TrackProvisionalEvents)
         {
@@ -195,10 +190,9 @@ impl SlotReplica {
         writes: &mut Vec<LogWrite>,
         context: &NodeContext,
     ) {
-        if !context.supports(context.node_id, Capability::AgreedRosters)
-            || !context
-                .enabled_rules
-                .is_enabled(Rule::TrackUnconfirmedEvents)
+        if !context
+            .enabled_rules
+            .is_enabled(Rule::TrackUnconfirmedEvents)
         {
             return;
         }

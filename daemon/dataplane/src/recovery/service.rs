@@ -96,10 +96,7 @@ impl RecoveryService {
 
     /// Returns the shortest format of offsets that all members of the cluster read.
     pub(crate) fn cursor_format(&self) -> CursorFormat {
-        match self.event_log.may_issue_compact_offsets() {
-            true => CursorFormat::Compact,
-            false => CursorFormat::Plain,
-        }
+        CursorFormat::Compact
     }
 
     /// Returns the log.

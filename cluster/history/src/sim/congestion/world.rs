@@ -57,7 +57,7 @@ impl World {
             slot_count: SLOT_COUNT as u16,
             ..test_slot_settings()
         };
-        let mut cluster = TestCluster::founded(3, &settings, rules);
+        let mut cluster = TestCluster::with_rules(3, &settings, rules);
         cluster.should_hold_message = |_| true;
         cluster.measures_message_sizes = false;
         Self {

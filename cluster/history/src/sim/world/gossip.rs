@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use tidings_cluster::{extension::PeerGossip, proto::NodeLifecycle};
 
 use super::{CheckResult, Event, World};
-use crate::compat;
 use crate::gossip::{Availability, NodeGossipState};
 use crate::peer_table::LivePeer;
 use crate::sim::gossip::VersionedKeys;
@@ -155,8 +154,7 @@ impl World {
             id: it.id,
             boot_number: it.boot_number,
             previous_boot_number: it.previous_boot_number,
-            capabilities: compat::own_capabilities(),
-            roster_id: Some(membership.roster_id()),
+            roster_id: membership.roster_id(),
             boots_with_outdated_disk: process
                 .peer_table
                 .clone_check()

@@ -5,7 +5,7 @@
 //! first lists the events that such rooms have below the new bound, which usually is none.
 //!
 //! The list is a fact about the branch, whichever node reads it. It is stored as a recovery record,
-//! so it is replicated, transferred and discarded like one, also by releases that cannot read it.
+//! so it is replicated, transferred and discarded like one.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

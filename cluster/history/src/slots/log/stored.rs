@@ -7,7 +7,6 @@ use super::super::{EpochChain, EpochId, PrivateSessionId, Room, StoredRecoveryRe
 use super::{EntryTable, RoomLimitsFn, SlotLog};
 
 /// Name of the watermark that stores `SlotLog::exact_bound`, plus one. Every room's key has a NUL.
-/// Version 0.2 would not keep the bound up to date, and drops this watermark as obsolete.
 const EXACT_BOUND_NAME: &[u8] = b"exact-bound";
 
 /// A change to a slot's stored log.

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::context::NodeContext;
 use super::super::rules::Rule;
 use super::super::{EpochChain, EpochId, NodeId, ReplicaAssignment, SealedLogReport};
-use crate::compat::Capability;
 
 /// The starting point of a new epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,9 +51,7 @@ fn nodes_with_unknown_history(
     reports: &LogReportsByNode,
     context: &NodeContext,
 ) -> BTreeSet<NodeId> {
-    if context.membership.agreed_roster.is_some()
-        || !context.supports(context.node_id, Capability::AgreedRosters)
-    {
+    if context.membership.agreed_roster.is_some() {
         return BTreeSet::new();
     }
     let mut nodes = context.live_nodes();

@@ -5,8 +5,7 @@ use std::collections::BinaryHeap;
 
 use super::table::{PendingRequest, RequestClass, Stage};
 use super::window::Route;
-use crate::compat::Capability;
-use crate::slots::{Room, Rule, SlotMessage, SlotNo, SlotProtocol, SlotRequest, SlotResponse};
+use crate::slots::{Room, Rule, SlotMessage, SlotNo, SlotProtocol, SlotRequest};
 
 const CLASSES: [RequestClass; 3] = [
     RequestClass::Emit,
@@ -150,25 +149,13 @@ impl SlotProtocol {
         }
         window.charge(charged_bytes, context.now.monotonic_ms);
         let queue = &self.requests.queues[usize::from(pending.slot)];
-        let supports = |it| route.owner == context.node_id || context.supports(route.owner, it);
-        let is_ordered = request.class() == RequestClass::Emit
-            && queue.in_flight_emit_count > 0
-            && supports(Capability::Ping);
-        let mut recipient = route.owner;
+        let is_ordered = request.class() == RequestClass::Emit && queue.in_flight_emit_count > 0;
         let message = match pending.options.max_read_bytes {
-            Some(max_bytes) if supports(Capability::LimitedRead) => SlotMessage::LimitedRead {
+            Some(max_bytes) => SlotMessage::LimitedRead {
                 request_id,
                 max_bytes,
                 request,
             },
-            Some(_) => {
-                // This owner may return a full chunk, so the caller must reserve one.
-                recipient = context.node_id;
-                SlotMessage::Response {
-                    request_id,
-                    response: SlotResponse::ReadTooLarge { bytes: u32::MAX },
-                }
-            }
             None if is_ordered => SlotMessage::OrderedRequest {
                 request_id,
                 previous_request_id: queue.last_sent_emit_id,
@@ -179,7 +166,7 @@ impl SlotProtocol {
                 request,
             },
         };
-        context.send_message(recipient, pending.slot, message);
+        context.send_message(route.owner, pending.slot, message);
         pending.resend_timer.restart(context);
         pending.stage = Stage::InFlight {
             route,

@@ -9,7 +9,6 @@ use super::super::context::NodeContext;
 use super::super::replica::SlotReplica;
 use super::super::rules::Rule;
 use super::RosterId;
-use crate::compat::Capability;
 
 /// Time for which a node must be ready before it becomes a voter.
 const PROMOTE_TO_VOTER_AFTER_MS: u64 = 1000;
@@ -279,9 +278,7 @@ fn is_local_node_proposer(context: &NodeContext) -> bool {
         return false;
     }
     let voters = context.membership.voters.iter().copied();
-    let able = voters.filter(|node| {
-        context.is_node_alive(*node) && context.supports(*node, Capability::AgreedRosters)
-    });
+    let able = voters.filter(|node| context.is_node_alive(*node));
     able.min_by_key(|node| !context.cluster_view.ready_nodes.contains(node))
         == Some(context.node_id)
 }
@@ -297,7 +294,7 @@ fn can_shrink_roster(context: &NodeContext) -> bool {
     context.membership.voters.len() as u64 > floor
 }
 
-/// Whether enough nodes are ready for the first roster, and all of them support agreed rosters.
+/// Whether enough nodes are ready for the first roster, and none of them has one.
 fn can_bootstrap_roster(context: &NodeContext) -> bool {
     let nodes = context.live_nodes();
     let ready = nodes
@@ -305,9 +302,6 @@ fn can_bootstrap_roster(context: &NodeContext) -> bool {
         .filter(|node| context.cluster_view.ready_nodes.contains(node));
     ready.count() as u64 >= context.settings.cluster_size
         && context.membership.voters.len() > 1
-        && nodes
-            .iter()
-            .all(|node| context.supports(*node, Capability::AgreedRosters))
         && !context.any_node_has_agreed_roster()
 }
 

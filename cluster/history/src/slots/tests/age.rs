@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::cluster::{TestCluster, expect_committed_position, test_slot_settings};
-use crate::compat::Capability;
 use crate::slots::*;
 
 const NODE: NodeId = NodeId(1);
@@ -149,25 +148,6 @@ fn old_events_are_copied_unless_they_were_deleted() {
     cluster.set_ready_nodes(&[next].into());
     cluster.run_for(5000);
     assert_eq!(served(&mut cluster), events[2..]);
-}
-
-#[test]
-fn old_events_are_copied_once_their_source_is_upgraded() {
-    let (mut cluster, events) = start(3);
-    forget_rooms(&mut cluster);
-    let mut view = ClusterView::with_all_nodes_ready(cluster.nodes.keys().copied());
-    view.remove_capability(Capability::UnprovenEvents);
-    let (next, now) = (node_without_copy(&cluster), cluster.now());
-    view.ready_nodes = [next, cluster.slot_owner(0).unwrap()].into();
-    for node in cluster.nodes.values_mut() {
-        node.update_cluster_view(view.clone(), now);
-    }
-    cluster.run_for(5000);
-    assert_eq!(cluster.node(next).servable_events(0, &CHAT), []);
-    assert!(!cluster.node(next).replica_snapshot(0).is_backfilling);
-    cluster.set_ready_nodes(&view.ready_nodes);
-    cluster.run_for(5000);
-    assert_eq!(cluster.node(next).servable_events(0, &CHAT), events);
 }
 
 #[test]

@@ -3,8 +3,9 @@
 use super::cluster::{
     TestCluster, expect_committed_position, new_recovery_record_owner, test_slot_settings,
 };
-use crate::compat::Capability;
 use crate::slots::*;
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 const ENTRY_COUNT: u64 = 3000;
@@ -78,9 +79,9 @@ fn new_node_fetches_log_in_chunks() {
     assert!(cluster.nodes.values().filter(has_records).count() >= 2);
 }
 
-/// Lets a slot's owner store 100 events of 1,000 bytes, miss 20, and return with this view. Returns
-/// the size of the largest message with which it catches up.
-fn largest_message_after_return(view: &ClusterView) -> usize {
+/// A slot's owner stores 100 events of 1,000 bytes, misses 20, and returns.
+#[test]
+fn returning_replica_fetches_only_what_it_missed() {
     let mut cluster = TestCluster::new(3, &test_slot_settings());
     let owner = cluster.slot_owner(0).unwrap();
     let emit = |cluster: &mut TestCluster, ids: std::ops::Range<u64>| {
@@ -90,7 +91,7 @@ fn largest_message_after_return(view: &ClusterView) -> usize {
         }
     };
     emit(&mut cluster, 0..100);
-    let mut others = view.ready_nodes.clone();
+    let mut others = cluster.nodes.keys().copied().collect::<BTreeSet<_>>();
     others.remove(&owner);
     cluster.set_ready_nodes(&others);
     cluster.run_for(5000);
@@ -98,32 +99,15 @@ fn largest_message_after_return(view: &ClusterView) -> usize {
     assert_eq!(cluster.node(owner).readable_seqs(0).len(), 100);
 
     cluster.largest_message_bytes = 0;
-    let now = cluster.now();
-    for node in cluster.nodes.values_mut() {
-        node.update_cluster_view(view.clone(), now);
-    }
+    cluster.mark_all_nodes_ready();
     cluster.run_for(5000);
     let events = cluster
         .node(owner)
         .servable_events(0, &Bytes::from_static(b"a:0"));
     assert_eq!(events.len(), 120);
     assert_eq!(cluster.node(owner).readable_seqs(0).len(), 120);
-    cluster.largest_message_bytes
-}
-
-#[test]
-fn returning_replica_fetches_only_what_it_missed() {
-    let view = ClusterView::with_all_nodes_ready([1, 2, 3].map(NodeId));
-    let bytes = largest_message_after_return(&view);
+    let bytes = cluster.largest_message_bytes;
     assert!(bytes < 20_000, "{bytes} bytes");
-}
-
-#[test]
-fn returning_replica_fetches_a_whole_chunk_from_an_earlier_release() {
-    let mut view = ClusterView::with_all_nodes_ready([1, 2, 3].map(NodeId));
-    view.remove_capability(Capability::BoundedBackfill);
-    let bytes = largest_message_after_return(&view);
-    assert!(bytes > 100_000, "{bytes} bytes");
 }
 
 #[test]

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::compat::Capability;
 use crate::slots::*;
 
 pub(crate) fn test_slot_settings() -> SlotSettings {
@@ -56,26 +55,36 @@ pub(crate) struct TestCluster {
     /// Selects the messages to hold back instead of delivering them.
     pub(crate) should_hold_message: fn(&SlotMessage) -> bool,
     pub(crate) held_messages: Vec<(NodeId, NodeId, SlotNo, SlotMessage)>,
-    /// Part of the view that [`Self::announce_capabilities`] gives the nodes.
+    /// Part of the view that [`Self::set_ready_nodes`] gives the nodes.
     pub(crate) absent_peers_awaited_until_ms: Option<u64>,
-    /// The roster that all nodes started with, if any.
-    roster_id: Option<RosterId>,
+    drops_roster_proposals: bool,
     last_request_id: u64,
 }
 
 impl TestCluster {
-    /// Starts `count` nodes and runs until every slot has an owner.
+    /// Starts a standalone node, or several with an agreed roster, and runs until every slot has an owner.
     pub(crate) fn new(count: u64, settings: &SlotSettings) -> Self {
         Self::with_rules(count, settings, EnabledRules::default())
     }
 
     pub(crate) fn with_rules(count: u64, settings: &SlotSettings, rules: EnabledRules) -> Self {
-        Self::start(count, settings, rules, &Membership::default())
+        let membership = match count {
+            1 => Membership::default(),
+            _ => Membership::founded(count),
+        };
+        let mut cluster = Self::start(count, settings, rules, &membership);
+        cluster.run_for(3000);
+        cluster.unhandled_actions.clear();
+        cluster
     }
 
-    /// Like [`Self::with_rules`], for nodes that have agreed on a roster.
-    pub(crate) fn founded(count: u64, settings: &SlotSettings, rules: EnabledRules) -> Self {
-        Self::start(count, settings, rules, &Membership::founded(count))
+    /// Starts nodes that cannot agree on a first roster, and runs until every slot has an owner.
+    pub(crate) fn provisional(count: u64, settings: &SlotSettings) -> Self {
+        let rules = EnabledRules::default();
+        let mut cluster = Self::start(count, settings, rules, &Membership::default());
+        cluster.drops_roster_proposals = true;
+        cluster.run_for(3000);
+        cluster
     }
 
     fn start(
@@ -94,7 +103,7 @@ impl TestCluster {
             should_hold_message: |_| false,
             held_messages: Vec::new(),
             absent_peers_awaited_until_ms: None,
-            roster_id: membership.agreed_roster.as_ref().map(|it| it.id),
+            drops_roster_proposals: false,
             last_request_id: 0,
         };
         for id in 1..=count {
@@ -107,8 +116,6 @@ impl TestCluster {
             cluster.nodes.insert(NodeId(id), node);
         }
         cluster.mark_all_nodes_ready();
-        cluster.run_for(3000);
-        cluster.unhandled_actions.clear();
         cluster
     }
 
@@ -120,42 +127,35 @@ impl TestCluster {
 
     /// Makes all nodes see each other as alive, and only the given ones as ready.
     pub(crate) fn set_ready_nodes(&mut self, ready: &BTreeSet<NodeId>) {
-        let mut view = ClusterView {
+        let view = ClusterView {
             ready_nodes: ready.clone(),
+            roster_by_node: self.rosters(),
+            absent_peers_awaited_until_ms: self.absent_peers_awaited_until_ms,
             ..ClusterView::with_all_nodes_ready(self.nodes.keys().copied())
         };
-        if let Some(id) = self.roster_id {
-            view = view.with_roster(id);
-        }
         let now = self.now();
         for node in self.nodes.values_mut() {
             node.update_cluster_view(view.clone(), now);
         }
     }
 
-    /// Like [`Self::mark_all_nodes_ready`], with all capabilities, so that the nodes agree on a roster.
-    pub(crate) fn announce_capabilities(&mut self) {
-        let mut view = ClusterView::with_all_nodes_ready(self.nodes.keys().copied());
-        view.absent_peers_awaited_until_ms = self.absent_peers_awaited_until_ms;
-        for (id, node) in &self.nodes {
-            view.roster_by_node
-                .insert(*id, node.membership().roster_id());
-            view.capabilities_by_node
-                .insert(*id, crate::compat::own_capabilities());
-        }
-        let now = self.now();
-        for node in self.nodes.values_mut() {
-            node.update_cluster_view(view.clone(), now);
-        }
+    fn rosters(&self) -> BTreeMap<NodeId, RosterId> {
+        let nodes = self.nodes.iter();
+        nodes
+            .map(|(id, it)| (*id, it.membership().roster_id()))
+            .collect()
     }
 
-    /// Makes all nodes appear to lack support for `SlotMessage::EarlyNotify`.
-    pub(crate) fn disable_early_notify(&mut self) {
-        let now = self.now();
-        let mut view = ClusterView::with_all_nodes_ready(self.nodes.keys().copied());
-        view.remove_capability(Capability::EarlyNotify);
+    /// Tells each node the current rosters of the nodes that it considers alive.
+    fn gossip_rosters(&mut self) {
+        let (rosters, now) = (self.rosters(), self.now());
         for node in self.nodes.values_mut() {
-            node.update_cluster_view(view.clone(), now);
+            let mut view = node.cluster_view().clone();
+            let live = rosters.iter().filter(|it| view.live_nodes.contains(it.0));
+            view.roster_by_node.extend(live);
+            if view != *node.cluster_view() {
+                node.update_cluster_view(view, now);
+            }
         }
     }
 
@@ -174,6 +174,7 @@ impl TestCluster {
     pub(crate) fn run_for(&mut self, ms: u64) {
         let until_ms = self.now_ms + ms;
         while self.now_ms < until_ms {
+            self.gossip_rosters();
             self.now_ms += 100;
             let now = self.now();
             self.nodes.values_mut().for_each(|node| node.tick(now));
@@ -202,6 +203,10 @@ impl TestCluster {
 
     fn run_action(&mut self, id: NodeId, action: Action, now: ClockReading) {
         match action {
+            Action::SendMessage {
+                message: SlotMessage::PaxosPrepare { .. },
+                ..
+            } if self.drops_roster_proposals => {}
             Action::SendMessage { to, slot, message } => {
                 self.message_count += 1;
                 if self.measures_message_sizes {
@@ -214,7 +219,8 @@ impl TestCluster {
                     node.on_message(id, slot, message, now);
                 }
             }
-            Action::StoreLogWrites { write_token, .. } => {
+            Action::StoreLogWrites { write_token, .. }
+            | Action::FsyncMembership { write_token, .. } => {
                 let node = self.nodes.get_mut(&id);
                 if let (Some(node), Some(token)) = (node, write_token) {
                     node.on_write_persisted(token, now);

@@ -5,13 +5,10 @@ use bytes::Bytes;
 use super::cluster::{TestCluster, expect_committed_position, test_slot_settings};
 use crate::slots::*;
 
-/// Counts the messages needed until a follower that emits to a subscribed room has both the
-/// response and the event.
-fn count_messages_for_emit(early_notify: bool) -> usize {
+/// A follower emits to a room that it subscribes to, and gets both the response and the event.
+#[test]
+fn emit_at_the_follower_takes_four_messages() {
     let mut cluster = TestCluster::new(3, &test_slot_settings());
-    if !early_notify {
-        cluster.disable_early_notify();
-    }
     let owner = cluster.slot_owner(0).expect("slot 0 has an owner");
     let follower = cluster.nodes[&owner].replica_snapshot(0).replica_set[1];
     cluster.join_room(follower, 0, "trades:1");
@@ -39,15 +36,8 @@ fn count_messages_for_emit(early_notify: bool) -> usize {
         1,
         "{actions:?}"
     );
-    cluster.message_count - before
-}
-
-#[test]
-fn early_notify_saves_one_message() {
     // Request, entry, early notification, acknowledgement.
-    assert_eq!(count_messages_for_emit(true), 4);
-    // Request, entry, acknowledgement, feed data, response.
-    assert_eq!(count_messages_for_emit(false), 5);
+    assert_eq!(cluster.message_count - before, 4);
 }
 
 /// The follower's acknowledgement is lost, so it knows of the commit before the owner does.

@@ -47,14 +47,14 @@ fn add_nodes_to_standalone_node(new_count: u64, rules: EnabledRules) -> (TestClu
 /// Adds two nodes to a standalone one, which falls silent before they get its promises.
 fn grow_until_old_node_falls_silent(seems_alive: bool, rules: EnabledRules) -> Growth {
     let (mut cluster, events) = add_nodes_to_standalone_node(2, rules);
-    cluster.announce_capabilities();
+    cluster.mark_all_nodes_ready();
     cluster.should_hold_message =
         |it| matches!(it, SlotMessage::SealLogAck { log_report, .. } if log_report.end_seq > 0);
     cluster.run_for(1500);
     let silent = cluster.nodes.remove(&OLD_NODE).unwrap();
     cluster.should_hold_message = |_| false;
     if !seems_alive {
-        cluster.announce_capabilities();
+        cluster.mark_all_nodes_ready();
     }
     (cluster, silent, events)
 }
@@ -69,8 +69,13 @@ fn history_survives_silence(silence_ms: u64, seems_alive: bool, rules: EnabledRu
 fn history_survives_return((mut cluster, old_node, events): Growth) -> bool {
     cluster.nodes.insert(OLD_NODE, old_node);
     cluster.absent_peers_awaited_until_ms = None;
-    cluster.announce_capabilities();
+    cluster.mark_all_nodes_ready();
     cluster.run_for(20_000);
+    // A new identity discards the node's logs.
+    let mut actions = cluster.unhandled_actions.values().flatten();
+    if actions.any(|it| matches!(it, Action::ResetNodeIdentity { .. })) {
+        return false;
+    }
     events.into_iter().all(|(slot, position)| {
         let read = SlotRequest::ReadRoomHistory {
             room: ROOM,
@@ -131,7 +136,7 @@ fn completeness_is_proven_again_once_the_old_node_is_back() {
     let (mut cluster, silent, _) = grow_until_old_node_falls_silent(false, EnabledRules::default());
     cluster.run_for(8000);
     cluster.nodes.insert(OLD_NODE, silent);
-    cluster.announce_capabilities();
+    cluster.mark_all_nodes_ready();
     cluster.run_for(20_000);
     assert_eq!(count_proven_events(&mut cluster), [Some(2); 8]);
 }
@@ -141,7 +146,7 @@ fn grow_while_old_node_is_absent(new_count: u64, absence_ms: u64, rules: Enabled
     let (mut cluster, events) = add_nodes_to_standalone_node(new_count, rules);
     let absent = cluster.nodes.remove(&OLD_NODE).unwrap();
     cluster.absent_peers_awaited_until_ms = Some(cluster.now_ms + LAST_REPLICA_GRACE_MS);
-    cluster.announce_capabilities();
+    cluster.mark_all_nodes_ready();
     cluster.run_for(absence_ms);
     (cluster, absent, events)
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::cluster::{TestCluster, test_slot_settings};
-use crate::{compat::Capability, slots::*};
+use crate::slots::*;
 
 /// Returns a cluster with one event, and the node that does not own its slot.
 fn start() -> (TestCluster, NodeId) {
@@ -46,20 +46,6 @@ fn read_above_its_limit_returns_its_size() {
     };
     let response = read(&mut cluster, at, bytes).unwrap();
     assert_eq!(response.read_bytes(), Some(bytes as usize));
-}
-
-#[test]
-fn owner_of_an_earlier_release_gets_no_limited_read() {
-    let (mut cluster, at) = start();
-    let mut view = ClusterView::with_all_nodes_ready([NodeId(1), NodeId(2)]);
-    view.remove_capability(Capability::LimitedRead);
-    let now = cluster.now();
-    cluster.node(at).update_cluster_view(view, now);
-    let response = read(&mut cluster, at, 10_000);
-    assert_eq!(
-        response,
-        Some(SlotResponse::ReadTooLarge { bytes: u32::MAX })
-    );
 }
 
 #[test]

@@ -292,12 +292,12 @@ fn handover_waits_for_an_emit_that_is_not_overdue_yet() {
 
 #[test]
 fn backfill_outlasts_a_short_outage_of_its_sources() {
-    assert_backfill_completes_after_outage(|it| it.run_for(5000), 1);
+    assert_backfill_completes_after_outage(start(5, 10_000), |it| it.run_for(5000), 1);
 }
 
 #[test]
 fn backfill_resumes_when_its_sources_return_after_the_grace_period() {
-    assert_backfill_completes_after_outage(|it| it.run_for(20_000), 0);
+    assert_backfill_completes_after_outage(start(5, 10_000), |it| it.run_for(20_000), 0);
 }
 
 #[test]
@@ -306,7 +306,7 @@ fn backfill_resumes_from_sources_that_missed_a_failover() {
         cluster.node(NODE).start_opening_slot(0);
         cluster.run_for(5000);
     };
-    assert_backfill_completes_after_outage(reopen_slot, 0);
+    assert_backfill_completes_after_outage(start(5, 10_000), reopen_slot, 0);
 }
 
 #[test]
@@ -320,12 +320,19 @@ fn backfill_resumes_from_sources_that_were_unknown_at_the_failover() {
         cluster.node(NODE).start_opening_slot(0);
         cluster.run_for(5000);
     };
-    assert_backfill_completes_after_outage(reopen_slot, 0);
+    let settings = SlotSettings {
+        grace_period_ms: 10_000,
+        ..test_slot_settings()
+    };
+    assert_backfill_completes_after_outage(TestCluster::provisional(5, &settings), reopen_slot, 0);
 }
 
 /// `backfill_count` is the number of backfills that still wait at the end of the outage.
-fn assert_backfill_completes_after_outage(run_outage: fn(&mut TestCluster), backfill_count: usize) {
-    let mut cluster = start(5, 10_000);
+fn assert_backfill_completes_after_outage(
+    mut cluster: TestCluster,
+    run_outage: fn(&mut TestCluster),
+    backfill_count: usize,
+) {
     cluster.set_ready_nodes(&[NodeId(4), NodeId(5)].into());
     cluster.run_for(2000);
     cluster.request_and_wait(NODE, 0, retried_emit(0, 10_000));

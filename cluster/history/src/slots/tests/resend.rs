@@ -1,7 +1,6 @@
 //! When an owner resends entries, and when it replaces its follower.
 
 use super::cluster::{TestCluster, test_slot_settings};
-use crate::compat::Capability;
 use crate::slots::*;
 
 /// Emits an event at the owner of slot 0, with the selected messages held back.
@@ -66,26 +65,6 @@ fn lost_entries_are_resent_as_soon_as_a_ping_has_passed_them() {
     let mut cluster = emit_while_holding(start(), is_replication);
     cluster.run_for(400);
     assert_eq!(copy_count(&cluster), 2);
-}
-
-#[test]
-fn peer_without_pings_gets_resends_with_backoff() {
-    let mut cluster = start();
-    let (mut view, now) = (
-        ClusterView::with_all_nodes_ready([NodeId(1), NodeId(2)]),
-        cluster.now(),
-    );
-    view.remove_capability(Capability::Ping);
-    cluster
-        .nodes
-        .values_mut()
-        .for_each(|it| it.update_cluster_view(view.clone(), now));
-    let mut cluster = emit_while_holding(cluster, |_| true);
-    let counts = [300, 400, 100].map(|ms| {
-        cluster.run_for(ms);
-        copy_count(&cluster)
-    });
-    assert_eq!(counts, [2, 2, 3]);
 }
 
 #[test]

@@ -7,32 +7,29 @@ use crate::slots::*;
 /// if another node is the proposer.
 #[test]
 fn every_node_stays_active_until_it_has_pruned_a_replaced_voter() {
-    let mut cluster = TestCluster::new(3, &test_slot_settings());
-    let (supporting, dead) = ([NodeId(1), NodeId(2)], NodeId(4));
-    // Node 3 lacks agreed rosters, which keeps the roster provisional.
-    let mut view = ClusterView {
-        roster_by_node: supporting.map(|id| (id, RosterId::default())).into(),
-        ..ClusterView::with_all_nodes_ready(cluster.nodes.keys().copied())
-    };
-    view.capabilities_by_node
-        .extend(supporting.map(|id| (id, crate::compat::own_capabilities())));
-    let now = cluster.now();
-    for id in supporting {
+    let mut cluster = TestCluster::provisional(3, &test_slot_settings());
+    let (others, dead) = ([NodeId(2), NodeId(3)], NodeId(4));
+    for id in others {
         let node = cluster.node(id);
         let mut membership = node.membership().clone();
         membership.voters.insert(dead);
         node.load_membership(membership);
-        node.update_cluster_view(view.clone(), now);
     }
+    cluster.mark_all_nodes_ready();
+    // Node 1 is the proposer. Its pings end the others' idleness until their next tick.
     cluster.run_for(1000);
-    for id in supporting {
+    let now = cluster.now();
+    for id in others {
         let node = cluster.node(id);
+        node.tick(now);
         assert!(node.membership().voters.contains(&dead));
         assert!(!node.is_idle(), "{id:?}");
     }
     cluster.run_for(2000);
-    for id in supporting {
+    let now = cluster.now();
+    for id in others {
         let node = cluster.node(id);
+        node.tick(now);
         assert!(!node.membership().voters.contains(&dead));
         assert!(node.is_idle(), "{id:?}");
     }
@@ -43,12 +40,10 @@ fn every_node_stays_active_until_it_has_pruned_a_replaced_voter() {
 fn joining_node_does_not_help_to_prune_a_voter() {
     let mut cluster = TestCluster::new(1, &test_slot_settings());
     let [own, absent, joining] = [1, 2, 3].map(NodeId);
-    let mut view = ClusterView {
+    let view = ClusterView {
         ready_nodes: [own].into(),
         ..ClusterView::with_all_nodes_ready([own, joining])
     };
-    view.capabilities_by_node
-        .insert(own, crate::compat::own_capabilities());
     let now = cluster.now();
     let node = cluster.node(own);
     let mut membership = node.membership().clone();
@@ -72,7 +67,7 @@ fn second_cluster_is_refused_until_the_silent_member_is_forgotten() {
         (other, true, true),
         (existing, false, true),
     ] {
-        let mut cluster = TestCluster::new(2, &test_slot_settings());
+        let mut cluster = TestCluster::provisional(2, &test_slot_settings());
         let now = cluster.now();
         let node = cluster.node(own);
         let view = ClusterView {
@@ -80,9 +75,7 @@ fn second_cluster_is_refused_until_the_silent_member_is_forgotten() {
             ..ClusterView::with_all_nodes_ready([own, proposer, member])
         };
         node.update_cluster_view(view, now);
-        let mut view = ClusterView::with_all_nodes_ready([own, proposer]);
-        view.capabilities_by_node
-            .insert(own, crate::compat::own_capabilities());
+        let view = ClusterView::with_all_nodes_ready([own, proposer]);
         node.update_cluster_view(view, now);
         cluster.run_for(5000);
         let now = cluster.now();
@@ -92,7 +85,10 @@ fn second_cluster_is_refused_until_the_silent_member_is_forgotten() {
             node.forget_node(member);
         }
         let accept = SlotMessage::PaxosAccept {
-            ballot: EpochId::default(),
+            ballot: EpochId {
+                counter: 1000,
+                random_tiebreaker: 0,
+            },
             proposal: AgreedRoster {
                 id,
                 ..AgreedRoster::default()
@@ -107,7 +103,7 @@ fn second_cluster_is_refused_until_the_silent_member_is_forgotten() {
 /// The forgotten node may have completed the quorum that stored the assignment.
 #[test]
 fn slot_is_reopened_when_a_forgotten_provisional_voter_is_replaced() {
-    let mut cluster = TestCluster::new(4, &test_slot_settings());
+    let mut cluster = TestCluster::provisional(4, &test_slot_settings());
     let [owner, forgotten, new] = [1, 4, 5].map(NodeId);
     let before = cluster.node(owner).replica_snapshot(0);
     cluster.nodes.remove(&forgotten);
