@@ -23,15 +23,15 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use crate::key::{ClusterKey, KeyError};
+use crate::{
+    key::{ClusterKey, KeyError},
+    previous_version::FRESH_CERTIFICATE_UNIT,
+};
 
 /// Validity period of a node certificate.
 pub(crate) const CERT_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// Time for which a certificate is reused, which bounds the work that handshakes can cause.
 const CERT_REUSE_PERIOD: Duration = Duration::from_secs(1);
-/// Organizational unit of a certificate that was issued at most a second before its handshake.
-/// Earlier releases, which reuse a certificate for eight hours, do not set it.
-pub const FRESH_CERTIFICATE_UNIT: &str = "issued on demand";
 /// Maximum time by which a peer's clock may be behind ours.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
 /// DNS name in every node certificate, used as the server name when dialing an unknown node.

@@ -9,8 +9,8 @@
 //! | `membership` | feeds gossip's view to the state machine, and publishes this node's state |
 //! | [`address`] | hosts and ports in the settings; the advertised address |
 //! | `seeds` | discovery, and diagnosis of why a node has not joined |
-//! | `compat` | PURE: what the release of each peer understands on a link |
-//! | [`previous_version`] | PURE: what only peers of the previous version need |
+//! | `peer_version` | PURE: which versions may be peers |
+//! | [`previous_version`] | what only peers of the previous version need |
 //! | [`compression`] | PURE: DEFLATE, for gossip and for an extension's frames |
 //! | `departed` | PURE: limits how many departed nodes are listed, dialed and gossiped |
 //! | [`extension`] | an application-defined protocol carried by links and gossip |
@@ -40,7 +40,6 @@
 
 pub mod address;
 pub mod aligned_timer;
-mod compat;
 pub mod compression;
 mod departed;
 pub mod extension;
@@ -52,6 +51,7 @@ pub mod link_quality;
 mod membership;
 mod net;
 mod node_state;
+mod peer_version;
 pub mod previous_version;
 pub mod proto;
 mod seeds;
@@ -68,7 +68,6 @@ use chitchat::ChitchatHandle;
 use tokio::sync::mpsc;
 
 use gossip::GossipTransport;
-pub use identity::FRESH_CERTIFICATE_UNIT;
 use identity::TlsIdentity;
 pub use key::{ClusterKey, KeyError};
 pub use net::{

@@ -19,6 +19,7 @@ use crate::{
     gossip::{GOSSIP_INTERVAL, GossipTransport},
     net::ClusterCore,
     node_state::{LocalGossipState, SettingsSummary},
+    peer_version::minor_if_too_old,
     proto::{GossipMember, NodeLifecycle, RoomInterestSummary},
 };
 
@@ -157,6 +158,7 @@ pub(crate) async fn run_gossip_sync(core: Arc<ClusterCore>, gossip: Arc<Chitchat
             continue;
         }
         let members = gossip.with_chitchat(|chitchat| {
+            record_versions(&core, chitchat);
             let mut members = other_gossip_members(chitchat);
             let has_left = |it: &GossipMember| has_announced_shutdown(chitchat, it);
             listening_until_ms = core.state_machine().excuse_silence_after_pause(
@@ -201,6 +203,14 @@ fn other_gossip_members(chitchat: &Chitchat) -> Vec<GossipMember> {
     peers
         .map(|(id, state)| to_gossip_member(id, state, live.contains(id)))
         .collect()
+}
+
+fn record_versions(core: &ClusterCore, chitchat: &Chitchat) {
+    let versions = chitchat.node_states().iter().filter_map(|(id, state)| {
+        let node = (id.node_id.clone(), id.generation_id);
+        Some((node, state.get(VERSION_GOSSIP_KEY)?.into()))
+    });
+    core.gossiped_versions.replace(versions.collect());
 }
 
 /// Updates the known peers, and notifies the extension if they have changed.
@@ -379,6 +389,9 @@ fn publish_local_state(
 }
 
 fn to_gossip_member(id: &ChitchatId, state: &NodeState, alive: bool) -> GossipMember {
+    // A third node may bring the heartbeats of one that this node refuses.
+    let version = state.get(VERSION_GOSSIP_KEY);
+    let is_supported = version.is_some_and(|it| minor_if_too_old(it).is_none());
     GossipMember {
         name: id.node_id.clone(),
         generation: id.generation_id,
@@ -387,7 +400,9 @@ fn to_gossip_member(id: &ChitchatId, state: &NodeState, alive: bool) -> GossipMe
             .get(LIFECYCLE_GOSSIP_KEY)
             .and_then(NodeLifecycle::from_name)
             .unwrap_or_default(),
-        is_alive: alive && state.get(LIFECYCLE_GOSSIP_KEY) != Some(SHUTDOWN_GOSSIP_VALUE),
+        is_alive: alive
+            && is_supported
+            && state.get(LIFECYCLE_GOSSIP_KEY) != Some(SHUTDOWN_GOSSIP_VALUE),
         room_interest_summary: state
             .get(ROOM_SUMMARY_GOSSIP_KEY)
             .and_then(parse_room_interest_summary),

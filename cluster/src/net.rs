@@ -11,6 +11,7 @@
 //! | `gossip` | carries gossip messages to and from chitchat |
 //! | `outbound` | a link to a peer: control frames, forwards, gossip, requests |
 //! | `extension` | the streams of the application-defined protocol |
+//! | `version_check` | refuses nodes that are too old |
 //! | `frame_gate` | holds back a new link's frames for the application |
 //! | `inbound` | a link from a peer |
 //! | `forward_queues`, `forward_stream` | forwarded frames, which outlast links and short outages |
@@ -46,6 +47,7 @@ mod stream;
 mod transfer;
 mod tunnel;
 mod udp_socket;
+mod version_check;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -68,6 +70,8 @@ use crate::{
     departed::DepartedNodes,
     extension::PeerGossip,
     node_state::LocalGossipState,
+    peer_version::RefusedPeers,
+    previous_version::GossipedVersions,
     proto::{Hello, LinkId, Node, NodeSettings, RoomKey},
 };
 pub use client_tunnel::ClientTunnel;
@@ -148,6 +152,8 @@ pub(crate) struct ClusterCore {
     /// Addresses of former peers, which discovery contacts in addition to the seeds.
     pub(crate) remembered_addresses: watch::Sender<Vec<SocketAddr>>,
     departed_nodes: Mutex<DepartedNodes>,
+    pub(crate) gossiped_versions: GossipedVersions,
+    refused_peers: Mutex<RefusedPeers>,
     /// Totals of the forwarded frames received from each peer since it came up.
     received_stats_by_peer: Mutex<HashMap<Arc<str>, ReceivedFrameStats>>,
 }
@@ -237,6 +243,8 @@ impl ClusterCore {
             cluster_join_problems: watch::Sender::default(),
             remembered_addresses: watch::Sender::default(),
             departed_nodes: Mutex::default(),
+            gossiped_versions: GossipedVersions::default(),
+            refused_peers: Mutex::default(),
             received_stats_by_peer: Mutex::default(),
             config,
             app_callbacks,
@@ -332,7 +340,10 @@ impl ClusterCore {
 
     /// Returns the hello that this node sends first on a link.
     pub(crate) fn local_hello_message(&self) -> Hello {
-        self.state_machine().local_hello_message()
+        Hello {
+            program_version: Some(self.config.program_version.as_str().into()),
+            ..self.state_machine().local_hello_message()
+        }
     }
 
     pub(crate) fn add_link(&self, id: LinkId, link: Link) {

@@ -11,9 +11,9 @@ use crate::{
 /// be small enough for a gossip message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingsSummary {
-    /// The part that all releases compare.
+    /// The main part.
     pub base: Arc<str>,
-    /// The part that releases before 0.3.0 neither publish nor read.
+    /// A second part with its own gossip key, which may arrive later.
     pub supplement: Option<Arc<str>>,
 }
 

@@ -185,6 +185,10 @@ async fn report_join_problems(core: &ClusterCore) {
 /// Returns one sentence for each seed or address on why it has not become a peer. Returns none if
 /// a seed answers and the join is not overdue yet. Also records whether a seed rejects the key.
 async fn diagnose_join_problems(core: &ClusterCore, is_overdue: bool) -> Vec<String> {
+    let refusals = core.describe_refused_peers();
+    if !refusals.is_empty() {
+        return refusals;
+    }
     let config = &core.config;
     let own = config.advertised_address;
     let mut problems = Vec::new();

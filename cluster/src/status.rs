@@ -36,6 +36,8 @@ pub struct Status {
     pub settings_summary: Option<SettingsSummary>,
     /// The other nodes, ordered by name. Departed nodes are listed only if recent.
     pub peers: Vec<PeerStatus>,
+    /// A sentence for each node that is refused because its version is too old.
+    pub refusals: Vec<String>,
     /// Traffic counters since startup.
     pub traffic_totals: TrafficTotals,
 }
@@ -204,6 +206,7 @@ pub(crate) async fn collect_status(core: &ClusterCore, gossip: &ChitchatHandle) 
         last_room_change_seq,
         acked_join_seq,
         peers,
+        refusals: core.describe_refused_peers(),
         traffic_totals: collect_traffic_totals(core),
     }
 }

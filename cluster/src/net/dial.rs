@@ -20,7 +20,12 @@ pub(super) async fn dial_and_run_link(core: Arc<ClusterCore>, address: SocketAdd
         () = core.shutdown_token.cancelled() => return,
     };
     match connected {
+        Ok((link, _)) if core.check_version(&link.peer_hello).is_err() => {
+            link.connection.close(0_u32.into(), b"too old");
+            core.update_state_machine(|node, now| node.on_dial_failed(address, now, random));
+        }
         Ok((link, gossip)) => {
+            core.spawn_version_check(&link.peer_hello, &link.connection);
             // Register the link before the state machine can emit actions for it.
             core.add_link(link.id, Link::Outbound(link.clone()));
             core.update_state_machine(|node, now| {

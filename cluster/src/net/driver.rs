@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
 
 use super::{ClusterCore, Link, dial};
-use crate::{ClusterEvent, Peer, aligned_timer, compat::Capability, proto::Action};
+use crate::{ClusterEvent, Peer, aligned_timer, proto::Action};
 
 /// Maximum delay of the next tick after an event, or while the state machine has time-dependent
 /// work. When it is idle, the next aligned tick is soon enough.
@@ -82,12 +82,9 @@ fn execute_action(core: &Arc<ClusterCore>, action: Action) {
         Action::PeerLinked { peer_slot, link } => {
             if let Some(Link::Outbound(link)) = core.link_by_id(link) {
                 let writer = link.forwarded_frame_notify.clone();
-                core.forward_queues.write().on_peer_linked(
-                    peer_slot,
-                    link.id,
-                    writer,
-                    link.peer_hello.supports(Capability::ExtendedStreams),
-                );
+                core.forward_queues
+                    .write()
+                    .on_peer_linked(peer_slot, link.id, writer);
                 core.set_link_for_peer_slot(peer_slot, Some(link));
             }
         }

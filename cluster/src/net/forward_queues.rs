@@ -46,8 +46,6 @@ struct PeerQueue {
     is_peer_alive: bool,
     /// Tells a peer that has lost its link from a new one that still waits for its first.
     was_linked: bool,
-    /// Whether the peer's release applies missed logouts before it delivers late frames.
-    accepts_late_frames: bool,
     state: QueueState,
     log: Mutex<ForwardLog>,
     forwarded_count: AtomicU64,
@@ -114,7 +112,6 @@ impl ForwardQueues {
                 peer_bit: 1 << slot,
                 is_peer_alive: true,
                 was_linked: false,
-                accepts_late_frames: true,
                 state: QueueState::Holding { until_ms },
                 log: Mutex::new(ForwardLog::new(self.last_log_id, self.max_queue_bytes)),
                 forwarded_count: AtomicU64::new(0),
@@ -137,15 +134,9 @@ impl ForwardQueues {
     }
 
     /// Gives a peer's queue to a link. `writer` is notified when there is something to write.
-    pub(super) fn on_peer_linked(
-        &mut self,
-        slot: u8,
-        link: LinkId,
-        writer: Arc<Notify>,
-        accepts_late_frames: bool,
-    ) {
+    pub(super) fn on_peer_linked(&mut self, slot: u8, link: LinkId, writer: Arc<Notify>) {
         if let Some(queue) = self.queue_in_slot(slot) {
-            (queue.was_linked, queue.accepts_late_frames) = (true, accepts_late_frames);
+            queue.was_linked = true;
             writer.notify_one();
             queue.state = QueueState::Linked { link, writer };
         }
@@ -155,11 +146,6 @@ impl ForwardQueues {
         let until_ms = now_ms.saturating_add(self.grace_period_ms);
         let Some(queue) = self.queue_in_slot(slot).filter(|it| it.link().is_some()) else {
             return 0;
-        };
-        let until_ms = if queue.accepts_late_frames {
-            until_ms
-        } else {
-            now_ms
         };
         queue.state = QueueState::Holding { until_ms };
         let dropped_count = queue.log.get_mut().rewind();

@@ -8,7 +8,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{Connection, RecvStream, SendStream};
 use tidings_codec::{Decode, Encode};
 
-use crate::compat::Capabilities;
+use crate::previous_version;
 use crate::proto::{Hello, LinkRejection};
 
 /// Maximum size of an encoded hello.
@@ -126,26 +126,38 @@ fn encode_hello(hello: &Hello) -> Bytes {
     bytes.put_length_prefixed::<u16>(hello.node_name.as_bytes());
     bytes.put_u64(hello.generation);
     bytes.put_length_prefixed::<u16>(hello.address.to_string());
-    if let Some(flags) = hello.capabilities.encode() {
-        bytes.put_u8(flags);
-        bytes.put_length_prefixed::<u16>(&hello.cluster_label);
+    bytes.put_u8(previous_version::HELLO_FLAGS);
+    bytes.put_length_prefixed::<u16>(&hello.cluster_label);
+    if let Some(version) = &hello.program_version {
+        bytes.put_length_prefixed::<u16>(version.as_bytes());
     }
     bytes.freeze()
 }
 
-/// Decodes a hello. Trailing bytes belong to a later version and are ignored.
+/// Decodes a hello. Trailing bytes belong to a later version and are ignored. An old version's hello
+/// ends early, and is still read, so that its sender can be named in the refusal.
 fn decode_hello(buf: &mut Bytes) -> Option<Hello> {
+    let take_optional = |buf: &mut Bytes| match buf.has_remaining() {
+        true => buf.take_string::<u16>().map(Some),
+        false => Some(None),
+    };
+    let cluster_name = buf.take_string::<u16>()?;
+    let protocol_version = buf.try_get_u32().ok()?;
+    let node_name = buf.take_string::<u16>()?.into();
+    let generation = buf.try_get_u64().ok()?;
+    let address = buf.take_string::<u16>()?.parse().ok()?;
+    let implied_version = previous_version::version_implied_by_flags(buf.try_get_u8().ok());
     Some(Hello {
-        cluster_name: buf.take_string::<u16>()?,
-        protocol_version: buf.try_get_u32().ok()?,
-        node_name: buf.take_string::<u16>()?.into(),
-        generation: buf.try_get_u64().ok()?,
-        address: buf.take_string::<u16>()?.parse().ok()?,
-        capabilities: Capabilities::decode(buf.try_get_u8().ok()),
-        cluster_label: match buf.has_remaining() {
-            true => buf.take_string::<u16>()?,
-            false => String::new(),
-        },
+        cluster_name,
+        protocol_version,
+        node_name,
+        generation,
+        address,
+        cluster_label: take_optional(buf)?.unwrap_or_default(),
+        program_version: take_optional(buf)?
+            .as_deref()
+            .or(implied_version)
+            .map(Arc::from),
     })
 }
 
@@ -211,7 +223,7 @@ mod tests {
                 node_name: name.into(),
                 generation: 1,
                 address: "10.0.0.1:7946".parse().unwrap(),
-                capabilities: Capabilities::OWN,
+                program_version: Some("0.5.0".into()),
             }).into())),
             code in any::<u8>(),
         ) {
@@ -231,18 +243,23 @@ mod tests {
             node_name: "gw-1".into(),
             generation: 1_800_000_000_000,
             address: "10.0.0.1:7946".parse().unwrap(),
-            capabilities: Capabilities::OWN,
+            program_version: Some("0.5.0".into()),
         };
         let mut buf = encode_hello(&hello);
         assert_eq!(decode_hello(&mut buf.clone()).unwrap(), hello);
-        let without_label = buf.strip_suffix(b"\0\x04live").unwrap().len();
-        let unlabeled = decode_hello(&mut buf.slice(..without_label)).unwrap();
-        assert_eq!(unlabeled.capabilities, Capabilities::OWN);
-        assert_eq!(unlabeled.cluster_label, "");
         assert_eq!(decode_hello(&mut buf.slice(..buf.len() - 1)), None);
+        let without_version = buf.strip_suffix(b"\0\x050.5.0").unwrap().len();
+        let without_label = without_version - b"\0\x04live".len();
         let without_flags = without_label - 1;
-        let earlier_release = decode_hello(&mut buf.slice(..without_flags)).unwrap();
-        assert_eq!(earlier_release.capabilities, Capabilities::NONE);
+        for (len, label, version) in [
+            (without_version, "live", None),
+            (without_label, "", None),
+            (without_flags, "", Some("0.1")),
+        ] {
+            let older = decode_hello(&mut buf.slice(..len)).unwrap();
+            assert_eq!(older.cluster_label, label);
+            assert_eq!(older.program_version.as_deref(), version);
+        }
         for len in 0..without_flags {
             assert_eq!(decode_hello(&mut buf.slice(..len)), None);
         }
@@ -281,9 +298,10 @@ mod tests {
             node_name: "gw".into(),
             generation: 258,
             address: holder_address,
-            capabilities: Capabilities::NONE,
+            program_version: Some("v".into()),
         };
-        let expected = b"\0\x01c\0\0\0\x03\0\x02gw\0\0\0\0\0\0\x01\x02\0\n10.0.0.1:7";
+        let expected =
+            b"\0\x01c\0\0\0\x03\0\x02gw\0\0\0\0\0\0\x01\x02\0\n10.0.0.1:7\x03\0\0\0\x01v";
         assert_eq!(&encode_hello(&hello)[..], expected);
 
         let mismatch = LinkRejection::VersionMismatch {

@@ -18,9 +18,9 @@ use super::{
     hello, relay,
     stream::{
         BULK_REQUEST_STREAM_KIND, BULK_STREAM_PRIORITY, COMPRESSED_GOSSIP_STREAM_KIND,
-        CONTROL_STREAM_KIND, EXTENSION_STREAM_KIND, FORWARDED_FRAMES_STREAM_KIND, FrameDecoder,
-        GOSSIP_STREAM_KIND, MAX_GOSSIP_BYTES, MAX_REQUEST_BYTES, RELAY_STREAM_KIND,
-        REQUEST_STREAM_KIND, RESUMABLE_FRAMES_STREAM_KIND, TUNNEL_STREAM_KIND,
+        CONTROL_STREAM_KIND, EXTENSION_STREAM_KIND, FrameDecoder, GOSSIP_STREAM_KIND,
+        MAX_GOSSIP_BYTES, MAX_REQUEST_BYTES, RELAY_STREAM_KIND, REQUEST_STREAM_KIND,
+        RESUMABLE_FRAMES_STREAM_KIND, TUNNEL_STREAM_KIND,
     },
 };
 use crate::{
@@ -72,16 +72,20 @@ async fn handle_connection(core: Arc<ClusterCore>, incoming: Incoming) {
     let id = core.next_link_id();
     // Register the link before the state machine can emit actions for it.
     core.add_link(id, Link::Inbound(connection.clone()));
-    if let Err(refused) =
+    let version_check = core.check_version(&theirs);
+    if let Err(refused) = version_check.and_then(|()| {
         core.update_state_machine(|node, now| node.on_inbound_hello(id, theirs.clone(), now))
-    {
+    }) {
         core.remove_link(id);
         // A probe expects to be rejected.
         let is_unexpected = refused != crate::proto::LinkRejection::SelfDial
             && theirs.protocol_version != PROBE_PROTOCOL_VERSION;
         if is_unexpected {
             let (name, address) = (&theirs.node_name, theirs.address);
-            tracing::warn!(%name, %address, why = %refused, "a node was refused");
+            // The version check has a log entry of its own, which does not repeat.
+            if version_check.is_ok() {
+                tracing::warn!(%name, %address, why = %refused, "a node was refused");
+            }
             core.metrics.rejected_connections.fetch_add(1, Relaxed);
         }
         let _ = hello::respond_to_hello(send, Err(&refused)).await;
@@ -89,6 +93,7 @@ async fn handle_connection(core: Arc<ClusterCore>, incoming: Incoming) {
         connection.close(0_u32.into(), b"");
         return;
     }
+    core.spawn_version_check(&theirs, &connection);
     let own = core.local_hello_message();
     let why = tokio::select! {
         result = hello::respond_to_hello(send, Ok(&own)) => match result {
@@ -135,6 +140,7 @@ async fn read_link_until_lost(
         name: theirs.node_name.clone(),
         generation: theirs.generation,
     };
+    let theirs = Arc::new(theirs.clone());
     let tasks = tokio_util::task::TaskTracker::new();
     let gate = Arc::new(FrameGate::new(connection.clone()));
     let mut streams = INITIAL_BI_STREAMS;
@@ -146,7 +152,7 @@ async fn read_link_until_lost(
                     let (core, theirs, peer) = (core.clone(), theirs.clone(), peer.clone());
                     let (connection, gate) = (connection.clone(), gate.clone());
                     tasks.spawn(async move {
-                        if let Err(error) = read_uni_stream(&core, id, &theirs, peer, &gate, stream).await
+                        if let Err(error) = read_uni_stream(&core, id, &theirs, peer, &connection, &gate, stream).await
                             && error.kind() == io::ErrorKind::InvalidData
                         {
                             tracing::warn!(peer = %theirs.node_name, %error, "a peer violated the link protocol; closing its link");
@@ -158,7 +164,13 @@ async fn read_link_until_lost(
             },
             stream = connection.accept_bi() => match stream {
                 Ok((send, receive)) => {
-                    tasks.spawn(handle_bi_stream(core.clone(), peer.clone(), gate.clone(), send, receive));
+                    let (core, theirs, peer) = (core.clone(), theirs.clone(), peer.clone());
+                    let (link, gate) = (connection.clone(), gate.clone());
+                    tasks.spawn(async move {
+                        if core.wait_for_version_check(&theirs, &link).await {
+                            handle_bi_stream(core, peer, gate, send, receive).await;
+                        }
+                    });
                     if tasks.len() > streams as usize / 2 && streams < MAX_BI_STREAMS {
                         streams *= 2;
                         connection.set_max_concurrent_bi_streams(streams.into());
@@ -179,17 +191,14 @@ async fn read_uni_stream(
     id: LinkId,
     theirs: &Hello,
     peer: Peer,
+    connection: &Connection,
     gate: &FrameGate,
     mut stream: RecvStream,
 ) -> io::Result<()> {
     match read_stream_kind(&mut stream).await? {
         CONTROL_STREAM_KIND => read_control_stream(core, id, stream).await,
-        FORWARDED_FRAMES_STREAM_KIND | EXTENSION_STREAM_KIND if !gate.wait(core, &peer).await => {
-            Ok(())
-        }
-        FORWARDED_FRAMES_STREAM_KIND => {
-            forward_stream::read_unnumbered_frames(core, &peer, stream).await
-        }
+        EXTENSION_STREAM_KIND if !core.wait_for_version_check(theirs, connection).await => Ok(()),
+        EXTENSION_STREAM_KIND if !gate.wait(core, &peer).await => Ok(()),
         GOSSIP_STREAM_KIND => {
             core.deliver_gossip(theirs, read_gossip(stream).await?)
                 .await

@@ -14,7 +14,6 @@ use super::{
 use crate::{
     ClusterKey, StartError,
     address::{connect_udp_socket, wildcard_address_for},
-    compat::Capabilities,
     identity::{CLUSTER_SERVER_NAME, TlsIdentity},
     proto::{Hello, LinkRejection, PROBE_PROTOCOL_VERSION},
 };
@@ -156,7 +155,7 @@ pub async fn probe_cluster_node(
         node_name: Arc::from(PROBE_NODE_NAME),
         generation: 0,
         address: any,
-        capabilities: Capabilities::OWN,
+        program_version: None,
     };
     let response = hello::exchange_hellos(&connection, &own).await;
     if connection

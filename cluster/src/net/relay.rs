@@ -202,25 +202,16 @@ fn send_relay_frame(
     }
 }
 
-/// Writes a link's relay stream. Never returns before the link closes.
+/// Writes a link's relay stream, which opens with its first frame.
 pub(super) async fn write_relay_stream(link: Arc<OutboundLink>) -> io::Result<()> {
-    // A peer of an earlier version stops the stream, and is still a peer.
-    let _ = write_queued_frames(&link).await;
-    link.relay_frame_queue.close();
-    std::future::pending().await
-}
-
-async fn write_queued_frames(link: &OutboundLink) -> io::Result<()> {
-    let Some(first) = link.relay_frame_queue.wait_for_chunk().await else {
-        return Ok(());
-    };
+    let queue = &link.relay_frame_queue;
+    let first = queue.wait_for_chunk().await;
     let mut stream = link.connection.open_uni().await?;
     stream.write_all(&[RELAY_STREAM_KIND]).await?;
     stream.write_chunk(first).await?;
-    while let Some(frames) = link.relay_frame_queue.wait_for_chunk().await {
-        stream.write_chunk(frames).await?;
+    loop {
+        stream.write_chunk(queue.wait_for_chunk().await).await?;
     }
-    Ok(())
 }
 
 /// Reads the relay stream of the link `id` from the peer `sender`.

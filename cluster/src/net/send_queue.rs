@@ -30,8 +30,6 @@ pub(crate) struct SendQueue {
 struct QueueState {
     frames: VecDeque<Bytes>,
     queued_bytes: usize,
-    /// Whether new frames are rejected.
-    is_closed: bool,
 }
 
 impl SendQueue {
@@ -47,9 +45,6 @@ impl SendQueue {
     /// Queues a frame. Returns the number of frames dropped.
     pub(crate) fn push(&self, frame: Bytes) -> u64 {
         let mut state = self.lock();
-        if state.is_closed {
-            return 1;
-        }
         let first = state.frames.is_empty();
         state.queued_bytes += frame.len();
         state.frames.push_back(frame);
@@ -67,21 +62,12 @@ impl SendQueue {
         dropped
     }
 
-    /// Rejects further frames. Queued frames are still sent.
-    pub(crate) fn close(&self) {
-        self.lock().is_closed = true;
-        self.push_notify.notify_one();
-    }
-
-    /// Waits for queued frames and returns them as one chunk of up to `MAX_CHUNK_BYTES`. Returns
-    /// `None` once the queue is closed and empty. Cancel-safe.
-    pub(crate) async fn wait_for_chunk(&self) -> Option<Bytes> {
+    /// Waits for queued frames and returns them as one chunk of up to `MAX_CHUNK_BYTES`.
+    /// Cancel-safe.
+    pub(crate) async fn wait_for_chunk(&self) -> Bytes {
         loop {
             if let Some(chunk) = self.take_chunk() {
-                return Some(chunk);
-            }
-            if self.lock().is_closed {
-                return None;
+                return chunk;
             }
             self.push_notify.notified().await;
         }
@@ -138,7 +124,7 @@ mod tests {
         for frame in ["a", "b", "c"] {
             assert_eq!(queue.push(Bytes::from(frame)), 0);
         }
-        assert_eq!(queue.wait_for_chunk().await.unwrap(), "abc");
+        assert_eq!(queue.wait_for_chunk().await, "abc");
         assert_eq!(queue.queued_bytes(), 0);
     }
 
@@ -151,17 +137,7 @@ mod tests {
         assert_eq!(queue.push(Bytes::from("cccc")), 1);
         // A frame larger than the limit is still sent, alone.
         assert_eq!(queue.push(Bytes::from("dddddddddddddddd")), 2);
-        assert_eq!(queue.wait_for_chunk().await.unwrap(), "dddddddddddddddd");
-    }
-
-    #[tokio::test]
-    async fn closed_queue_drains_remaining_frames() {
-        let queue = SendQueue::new(10);
-        queue.push(Bytes::from("a"));
-        queue.close();
-        assert_eq!(queue.push(Bytes::from("b")), 1);
-        assert_eq!(queue.wait_for_chunk().await.unwrap(), "a");
-        assert_eq!(queue.wait_for_chunk().await, None);
+        assert_eq!(queue.wait_for_chunk().await, "dddddddddddddddd");
     }
 
     #[tokio::test]
@@ -173,7 +149,7 @@ mod tests {
         });
         tokio::task::yield_now().await;
         queue.push(Bytes::from("a"));
-        assert_eq!(writer.await.unwrap().unwrap(), "a");
+        assert_eq!(writer.await.unwrap(), "a");
     }
 
     #[test]

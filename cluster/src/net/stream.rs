@@ -8,8 +8,6 @@ use tidings_codec::Encode;
 
 /// First byte of a unidirectional stream of control frames.
 pub(super) const CONTROL_STREAM_KIND: u8 = 1;
-/// First byte of a unidirectional stream of forwarded frames, without positions.
-pub(super) const FORWARDED_FRAMES_STREAM_KIND: u8 = 2;
 /// First byte of a unidirectional stream with one gossip message.
 pub(super) const GOSSIP_STREAM_KIND: u8 = 3;
 /// First byte of a unidirectional stream of extension frames.

@@ -11,7 +11,6 @@ use super::{
         BULK_REQUEST_STREAM_KIND, BULK_STREAM_PRIORITY, MAX_RESPONSE_BYTES, REQUEST_STREAM_KIND,
     },
 };
-use crate::compat::Capability;
 use crate::extension::Priority;
 
 /// Time without progress after which a transfer fails.
@@ -30,15 +29,13 @@ impl OutboundLink {
         request: Bytes,
         priority: Priority,
     ) -> Result<Bytes, RequestError> {
-        let (quic_priority, limit) = match priority {
-            Priority::Normal => (0, STALL_TIMEOUT),
-            Priority::Bulk => (BULK_STREAM_PRIORITY, BULK_STALL_TIMEOUT),
-        };
-        let kind = match priority {
-            Priority::Bulk if self.peer_hello.supports(Capability::ExtendedStreams) => {
-                BULK_REQUEST_STREAM_KIND
-            }
-            _ => REQUEST_STREAM_KIND,
+        let (kind, quic_priority, limit) = match priority {
+            Priority::Normal => (REQUEST_STREAM_KIND, 0, STALL_TIMEOUT),
+            Priority::Bulk => (
+                BULK_REQUEST_STREAM_KIND,
+                BULK_STREAM_PRIORITY,
+                BULK_STALL_TIMEOUT,
+            ),
         };
         let (mut send, mut receive) = within(limit, self.connection.open_bi()).await?;
         if request.len() >= MIN_BULK_REQUEST_BYTES {

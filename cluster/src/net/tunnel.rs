@@ -323,8 +323,7 @@ mod tests {
         for queue in [(); 2].map(|()| Arc::new(SendQueue::new(1000))) {
             set_route_via_relay(&tunnel, Some(&queue));
             set_route_via_relay(&tunnel, Some(&queue));
-            queue.close();
-            let frames = queue.wait_for_chunk().await.unwrap();
+            let frames = queue.wait_for_chunk().await;
             let frames = frames.chunks(frames.len() / MAX_FRAMES_KEPT_FOR_RESEND);
             let numbers = frames.filter_map(|frame| frame.last().copied());
             assert!(numbers.eq(5..MAX_FRAMES_KEPT_FOR_RESEND as u8 + 5));

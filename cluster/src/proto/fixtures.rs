@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use super::{GossipMember, Hello, NodeLifecycle, NodeSettings, PROTOCOL_VERSION};
-use crate::compat::Capabilities;
 
 pub(crate) fn test_address(port: u16) -> SocketAddr {
     ([10, 0, 0, 1], port).into()
@@ -30,7 +29,7 @@ pub(crate) fn test_hello(name: &str, generation: u64, port: u16) -> Hello {
         node_name: name.into(),
         generation,
         address: test_address(port),
-        capabilities: Capabilities::OWN,
+        program_version: None,
     }
 }
 

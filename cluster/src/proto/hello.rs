@@ -3,8 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::compat::{Capabilities, Capability};
-
 /// Version of the protocol between nodes. Nodes with different versions do not link.
 pub const PROTOCOL_VERSION: u32 = 1;
 
@@ -17,7 +15,7 @@ pub(crate) const PROBE_PROTOCOL_VERSION: u32 = 0;
 pub(crate) struct Hello {
     /// The cluster's name. Nodes of other clusters are rejected.
     pub cluster_name: String,
-    /// The cluster's label. It is empty if the sender has none, or runs a release before 0.3.0.
+    /// The cluster's label. It is empty if the sender has none.
     pub cluster_label: String,
     /// The sender's [`PROTOCOL_VERSION`].
     pub protocol_version: u32,
@@ -27,7 +25,8 @@ pub(crate) struct Hello {
     pub generation: u64,
     /// The node's advertised address, which may differ from the link's source address.
     pub address: SocketAddr,
-    pub capabilities: Capabilities,
+    /// The version of the sender's program. Versions before 0.5 send none.
+    pub program_version: Option<Arc<str>>,
 }
 
 impl Hello {
@@ -36,11 +35,6 @@ impl Hello {
     pub(crate) fn matches_cluster(&self, name: &str, label: &str) -> bool {
         let is_label_missing = self.cluster_label.is_empty() || label.is_empty();
         self.cluster_name == name && (is_label_missing || self.cluster_label == label)
-    }
-
-    /// Returns whether the node that sent this hello has a capability.
-    pub(crate) fn supports(&self, capability: Capability) -> bool {
-        self.capabilities.contains(capability)
     }
 }
 

@@ -23,7 +23,6 @@ use super::rules::EnabledRules;
 use super::{
     Action, AmountWithTtl, Hello, NodeLifecycle, PROTOCOL_VERSION, RoomInterestSummary, RoomKey,
 };
-use crate::compat::Capabilities;
 pub use gossip::GossipFault;
 use links::{ConfigConflict, InboundLinkState, OutboundLinkState};
 pub use quorum_wait::{MIN_VOTERS_TO_AWAIT_QUORUM, QUORUM_WAIT_MS};
@@ -82,6 +81,8 @@ pub(crate) struct Node {
     /// Whether this node is a restarted member that sees no quorum of its voters.
     awaits_quorum: bool,
     is_key_rejected: bool,
+    /// Time before which this node does not become ready without a peer.
+    may_start_alone_at_ms: u64,
     /// This node's rooms.
     room_interest: LocalRoomInterest,
     announcement_rounds: AnnouncementRounds,
@@ -128,6 +129,7 @@ impl Node {
             listening_until_ms: 0,
             awaits_quorum: false,
             is_key_rejected: false,
+            may_start_alone_at_ms: 0,
             room_interest: LocalRoomInterest::new(
                 settings.empty_room_retention_ms,
                 RoomAnnouncementLimits::DEFAULT,
@@ -184,7 +186,7 @@ impl Node {
             node_name: self.settings.name.clone(),
             generation: self.settings.generation,
             address: self.settings.address,
-            capabilities: Capabilities::OWN,
+            program_version: None,
         }
     }
 

@@ -125,7 +125,7 @@ impl ExternalLogin {
 /// Returns the key under which the logout of one device is stored.
 ///
 /// It is a user id that no user can have, so the logout is replicated, merged and swept like that of
-/// a user, also by nodes of earlier releases.
+/// a user.
 pub fn device_logout_key(user: &str, device: &str) -> Arc<str> {
     format!("{user}\u{1}{device}").into()
 }

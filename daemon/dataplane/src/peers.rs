@@ -5,7 +5,6 @@
 //! | module | contents |
 //! |---|---|
 //! | `table` | what is known about each live or silent peer |
-//! | `capabilities` | PURE: the parts of the protocol that a release may lack |
 //! | `frame` | PURE: wire format of a forwarded emit |
 //! | `commits` | PURE: recoverable events that peers must deliver before the next command |
 //! | `flush` | waits until peers have applied what was forwarded |
@@ -18,7 +17,6 @@
 //! | `server_directory` | the linked servers of all nodes |
 //! | `sequence` | numbers what is sent to linked servers |
 
-pub(crate) mod capabilities;
 pub(crate) mod changed_values;
 mod clock;
 pub mod clock_offset;
@@ -54,7 +52,6 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{cursor::room, ids::NodeBootHash};
-use capabilities::{Capability, Support};
 pub use clock::ClusterClock;
 use clock_offset::ClockOffset;
 use commits::UnsentCommits;
@@ -200,13 +197,6 @@ impl Peers {
         self.cluster()
             .map(Cluster::live_peer_names)
             .unwrap_or_default()
-    }
-
-    /// Returns the live peers that lack a capability, or have not said yet.
-    pub(crate) fn live_peers_that_may_lack(&self, capability: Capability) -> Vec<Arc<str>> {
-        let (mut names, table) = (self.live_peer_names(), self.table());
-        names.retain(|name| table.support(name, capability) != Support::Yes);
-        names
     }
 
     /// Runs `work`, or returns `None` if `peer` goes down first.

@@ -48,8 +48,6 @@ tidings_common::named! {
         LimitReached = "limit_reached",
         /// A pause timed out.
         Unstable = "unstable",
-        /// A node does not support rebalancing.
-        OlderRelease = "older_release",
         /// Another node coordinates an earlier rebalance.
         AlreadyRunning = "already_running",
         /// An operator or the coordinator's shutdown ended it.
@@ -124,7 +122,6 @@ impl Outcome {
                 "for a minute, nodes were draining, failing, unreachable or without a linked \
                  server; see `tidings doctor`"
             }
-            Self::OlderRelease => "a node runs an older release; finish the upgrade first",
             Self::AlreadyRunning => "another node is already rebalancing the cluster",
             Self::Stopped => "an operator stopped the rebalance, or this node is shutting down",
         }
@@ -142,11 +139,6 @@ impl Planner {
 
     /// Decides on the next step, given all live nodes in a stable order.
     pub(crate) fn step(&mut self, nodes: &[NodeLoad], now: Duration) -> Step {
-        // Such a node would neither close its excess nor exempt moved clients from its limits.
-        let is_older = |node: &NodeLoad| node.availability == Availability::OlderRelease;
-        if nodes.iter().any(is_older) {
-            return Step::Finish(Outcome::OlderRelease);
-        }
         self.track_members(nodes, now);
         if let Some(step) = self.continue_round(now) {
             return step;

@@ -339,12 +339,6 @@ impl Accounts {
         user.ok_or(AccountError::NotFound("user"))
     }
 
-    /// Returns whether any live peer runs an older release that does not replicate users, admins
-    /// and keys.
-    pub fn has_peers_on_older_release(&self) -> bool {
-        self.replicator().is_some_and(|it| it.has_legacy_peers())
-    }
-
     /// Returns the nodes that may be serving without this one.
     pub async fn find_nodes_out_of_contact(&self) -> Vec<Arc<str>> {
         match self

@@ -1,9 +1,8 @@
 //! PURE: a short summary of a node's channels, which nodes gossip to find differences between them.
 //!
-//! Its base is a JSON object with the class and a digest of each channel, exactly as 0.2.0 computes
-//! them. The supplement has digests of the other settings, and is compared only if both nodes have
-//! one. Releases must agree on it too, so a setting enters it only where it differs from its
-//! default.
+//! Its base is a JSON object with the class and a digest of each channel. The supplement has digests
+//! of the other settings, and is compared once gossip has brought both. Versions must agree on each
+//! part, so a new setting enters the supplement, and only where it differs from its default.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -201,7 +200,7 @@ mod tests {
             differing_channels(here, there).unwrap().len()
         };
         let plain = summarize(|_| ());
-        let older_node = SettingsSummary {
+        let incomplete = SettingsSummary {
             supplement: None,
             ..plain.clone()
         };
@@ -213,10 +212,9 @@ mod tests {
         ] {
             assert_eq!([count(&changed, &plain), count(&plain, &changed)], [1, 1]);
             assert_eq!(
-                [count(&changed, &changed), count(&changed, &older_node)],
+                [count(&changed, &changed), count(&changed, &incomplete)],
                 [0, 0]
             );
-            // An older node compares only this part.
             assert_eq!(changed.base, plain.base);
         }
     }

@@ -58,11 +58,6 @@ pub(crate) enum AdminError {
          in contact; to apply it now, repeat it there"
     )]
     Unconfirmed(String),
-    /// A change is stored, but some nodes never get it.
-    #[error(
-        "the change is not confirmed: nodes of an older release keep their own accounts and keys; repeat it there"
-    )]
-    NotReplicated,
     /// Writing the backup failed.
     #[error("cannot write the backup: {0}")]
     WriteBackup(#[source] std::io::Error),
@@ -81,7 +76,7 @@ impl AdminError {
             Self::DaemonRequest(error) => !matches!(error, ClientError::Rejected { .. }),
             Self::DirectStoreAccess(error) => error.is_unavailable(),
             Self::WriteBackup(_) | Self::InvalidSettings(_) => false,
-            Self::Unconfirmed(_) | Self::NotReplicated | Self::StartRuntime(_) => true,
+            Self::Unconfirmed(_) | Self::StartRuntime(_) => true,
         }
     }
 }
@@ -299,7 +294,6 @@ fn run_admin_call_and_format_result<T: DeserializeOwned>(
     let output = format_response(target, &response, format_text)?;
     let replicated: Replicated<EmptyBody> = parse_response(&response)?;
     let error = match &replicated.nodes_out_of_contact[..] {
-        [] if replicated.is_partially_replicated => AdminError::NotReplicated,
         [] => return Ok(output),
         nodes => AdminError::Unconfirmed(nodes.join(", ")),
     };

@@ -81,10 +81,10 @@ pub(super) fn run(command: ClusterCommand) -> Result<ExitCode, CliError> {
 fn format_removal(removed: &RemovedMemberBody) -> String {
     let id = &removed.node_id;
     match removed.was_in_roster {
-        Some(false) => {
+        false => {
             format!("{id} was not a quorum member; check the id with `tidings cluster slots`\n")
         }
-        _ => format!("{id} was removed from the quorum\n"),
+        true => format!("{id} was removed from the quorum\n"),
     }
 }
 
@@ -173,7 +173,11 @@ fn format_status(response: &ClusterBody) -> String {
         &rows,
     );
     let missing = describe_missing_nodes(response).into_iter();
-    for warning in missing.chain(describe_unsupported_links(response)) {
+    let refusals = response.refusals.iter().cloned();
+    for warning in missing
+        .chain(refusals)
+        .chain(describe_unsupported_links(response))
+    {
         output += &format!("warning: {warning}\n");
     }
     for difference in describe_differing_channels(response) {
@@ -296,7 +300,8 @@ mod tests {
         for cell in ["a (this node)", "ready", "outbound only"] {
             assert!(output.contains(cell), "{output}");
         }
-        let removed = admin::parse_response(&json!({ "forgotten": "b" })).unwrap();
+        let removed = json!({ "forgotten": "b", "wasCounted": true, "unknown": 1 });
+        let removed = admin::parse_response(&removed).unwrap();
         assert_eq!(format_removal(&removed), "b was removed from the quorum\n");
     }
 }

@@ -7,7 +7,7 @@ fn link_peer(queues: &mut ForwardQueues, name: &str, generation: u64, link: u64)
         generation,
     };
     let dropped_count = queues.on_peer_up(0, &peer, test_address(2), 0);
-    queues.on_peer_linked(0, LinkId(link), Arc::default(), true);
+    queues.on_peer_linked(0, LinkId(link), Arc::default());
     dropped_count
 }
 
@@ -99,12 +99,4 @@ fn memory_pressure_drops_the_frames_of_dead_peers_only() {
     link_peer(&mut queues, "b", 1, 2);
     queues.push(1, &"new".into(), None);
     assert_eq!(queues.expire_dead_peers(0), 0);
-}
-
-#[test]
-fn nothing_is_held_for_an_earlier_release() {
-    let mut queues = with_dead_peer(1000);
-    queues.on_peer_linked(0, LinkId(2), Arc::default(), false);
-    queues.on_peer_unlinked(0, 0);
-    assert_eq!(queues.tick(0, |_| false), 2);
 }

@@ -144,7 +144,7 @@ impl ForwardLog {
         Some(chunk)
     }
 
-    pub(crate) fn next_unsent_seq(&self) -> u64 {
+    fn next_unsent_seq(&self) -> u64 {
         self.first_seq + self.sent_count as u64
     }
 

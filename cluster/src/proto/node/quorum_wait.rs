@@ -19,6 +19,11 @@ impl Node {
         self.recompute_derived_state(now_ms);
     }
 
+    /// Keeps this node from starting without a peer, because it has refused a node that is running.
+    pub(crate) fn forbid_starting_alone(&mut self, until_ms: u64) {
+        self.may_start_alone_at_ms = until_ms;
+    }
+
     /// Returns whether the lack of a quorum keeps this node from becoming ready.
     pub(crate) fn is_waiting_for_quorum(&self, now_ms: u64) -> bool {
         // The cluster is then running without this node, and no timeout will change that.

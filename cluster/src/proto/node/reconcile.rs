@@ -229,6 +229,7 @@ impl Node {
                 && !self.may_still_find_running_cluster(now_ms);
         }
         let is_alone = self.settings.may_start_alone
+            && now_ms >= self.may_start_alone_at_ms
             && now_ms >= self.unpaused_since_ms + SEED_TIMEOUT_MS
             && self.outbound_links.is_empty()
             && self.dialer.are_all_targets_failing(now_ms, SEED_TIMEOUT_MS);

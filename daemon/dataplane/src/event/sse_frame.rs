@@ -127,7 +127,7 @@ impl<'a> SseFields<'a> {
 mod tests {
     use super::*;
     use crate::{
-        cursor::{Cursor, CursorFormat, progress::CatchUpProgress},
+        cursor::{Cursor, progress::CatchUpProgress},
         event::Event,
     };
 
@@ -135,11 +135,7 @@ mod tests {
     fn fields_may_contain_any_delimiter() {
         let mut extra = ExtraArgs::default();
         extra.push_rooms(["]},"]);
-        extra.push_offset(
-            &Cursor::new(),
-            CatchUpProgress::finished(1),
-            CursorFormat::Plain,
-        );
+        extra.push_offset(&Cursor::new(), CatchUpProgress::finished(1));
         let event = Event::for_test("\",[", &["[1]", "2"]);
         let frame = EncodedEvent::for_test("/[", &event).sse_frame(&extra);
         let expected = Some(SseFields {

@@ -54,7 +54,7 @@ impl Sum for ActionOutcome {
 
 impl Hub {
     /// Queues an action for the shards and subscribed servers, so that later events follow it.
-    /// Returns a future for its outcome. Older peers do not always send its `time`.
+    /// Returns a future for its outcome. Only a peer of the previous version omits its `time`.
     pub(crate) async fn start_action(
         &self,
         plane: &DataPlane,

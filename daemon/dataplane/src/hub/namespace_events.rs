@@ -17,7 +17,6 @@ use crate::{
         reserved_rooms::NODE_EVENTS_ROOM,
     },
     peers::{
-        capabilities::Capability,
         frame::{self, FrameDecodeError, RemoteAckRequest, tag},
         sequence::SequenceNumber,
     },
@@ -79,14 +78,9 @@ impl NamespaceEvent<'_> {
 
 /// Returns whether nodes deliver a live emit to the sockets in `SERVER_DELIVERY_ROOM` too.
 ///
-/// A server would forward a best-effort emit as volatile, and does not need it for recovery. The
-/// server and its client may be on different nodes, so all nodes must decide alike.
-pub(super) fn bypasses_server_delivery(plane: &DataPlane, emit: &Emit) -> bool {
+/// A server would forward a best-effort emit as volatile, and does not need it for recovery.
+pub(super) fn bypasses_server_delivery(emit: &Emit) -> bool {
     emit.options.is_best_effort
-        && plane
-            .peers
-            .peer_mask_lacking(Capability::DirectClientEvents)
-            == 0
 }
 
 impl Hub {
@@ -208,7 +202,7 @@ impl Hub {
         let mut exclusions = Exclusions::from(ExcludedRooms::from_except(&request.excluded_rooms));
         // Emits with acknowledgements and node-local ones bypass the log.
         let is_live = sequence.is_none() || event.is_live_room(plane, &rooms[0]);
-        if report_tx.is_some() || (is_live && !bypasses_server_delivery(plane, event.emit)) {
+        if report_tx.is_some() || (is_live && !bypasses_server_delivery(event.emit)) {
             exclusions.skips_server_delivery = linked.has_delivering_server();
         }
         let mut queued =

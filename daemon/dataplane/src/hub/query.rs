@@ -109,13 +109,11 @@ impl Hub {
         all
     }
 
-    /// Disconnects a user's sockets in the given sessions, and returns their number.
-    pub async fn disconnect_sessions(&self, user: &str, sessions: Vec<String>) -> usize {
+    /// Disconnects a user's sockets in the given sessions.
+    pub async fn disconnect_sessions(&self, user: &str, sessions: Vec<String>) {
         let (user, sessions): (Arc<str>, Arc<[String]>) = (user.into(), sessions.into());
         self.query_shards(move |state| state.disconnect_session_sockets(&user, &sessions))
-            .await
-            .into_iter()
-            .sum()
+            .await;
     }
 
     /// Updates the expiry of the sockets in a session.

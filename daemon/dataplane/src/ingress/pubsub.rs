@@ -106,10 +106,9 @@ impl PubSub {
             .wait_for_forward_capacity(message.payload.len())
             .await;
         if let Some(cluster) = self.peers.cluster() {
-            // Nodes of earlier releases announce only the first of these.
-            let rooms = [&*channel_topic(&message.channel), ANY_CHANNEL_ROOM]
-                .map(|room| room_hash(INTEREST_NAMESPACE, room));
-            cluster.forward_with_topic(&rooms, rooms[0], || message.encode());
+            let [room, topic] = [ANY_CHANNEL_ROOM, &*channel_topic(&message.channel)]
+                .map(|name| room_hash(INTEREST_NAMESPACE, name));
+            cluster.forward_with_topic(&[room], topic, || message.encode());
         }
         self.deliver(message.clone())
     }
@@ -173,16 +172,12 @@ impl PubSub {
         matching.map(|name| name.to_vec()).collect()
     }
 
-    /// Returns the peers that have subscribers. Those of earlier releases are found by `channels`.
-    pub(crate) fn subscribed_peers(&self, channels: &[Vec<u8>]) -> Vec<Arc<str>> {
+    /// Returns the peers that have subscribers.
+    pub(crate) fn subscribed_peers(&self) -> Vec<Arc<str>> {
         let Some(cluster) = self.peers.cluster() else {
             return Vec::new();
         };
-        let topics = channels.iter().map(|it| channel_topic(it));
-        let rooms: Vec<_> = topics
-            .chain([ANY_CHANNEL_ROOM.into()])
-            .map(|room| room_hash(INTEREST_NAMESPACE, &room))
-            .collect();
+        let rooms = [room_hash(INTEREST_NAMESPACE, ANY_CHANNEL_ROOM)];
         cluster.peer_names_in_mask(cluster.interested_peer_mask(&rooms))
     }
 

@@ -21,7 +21,7 @@
 //! | `history_deletion` | deletes a room's history and last values on all nodes |
 //! | `node_summary` | exchanges clocks and room classes, and detects lost forwards |
 //! | `rpc` | requests between nodes, and their dispatch |
-//! | `compat` | learns what each peer's release understands, and serves earlier releases |
+//! | `previous_version` | what only peers of the previous version need |
 //! | `presence` | syncs presence with peers and notifies clients |
 //! | `replication` | replicates sessions, users, admins, keys and cookie secrets |
 //! | `sessions` | looks up sessions that have not been replicated here yet |
@@ -41,7 +41,6 @@ pub(super) mod actions;
 mod admin_watchers;
 pub(super) mod barrier;
 mod client_proxy;
-mod compat;
 mod confirmation;
 mod emit;
 mod history_deletion;
@@ -51,6 +50,7 @@ mod node_handle;
 mod node_summary;
 pub(super) mod offline_clients;
 mod presence;
+mod previous_version;
 mod proxied_request;
 mod pubsub;
 pub(super) mod query;
@@ -135,7 +135,7 @@ impl ClusterRelay {
             weak_self: weak_self.clone(),
             pubsub: Arc::new(PubSub::new(peers.clone())),
             client_proxy: ClientProxy::new(peers.clone(), local_node.clone()),
-            rebalancer: Arc::new(Rebalancer::new(peers.clone(), local_node.clone())),
+            rebalancer: Arc::new(Rebalancer::new(local_node.clone())),
             replica: Arc::new(replica),
             action_inbox: actions::ActionInbox::default(),
             ack_collector: PeerAckCollector::default(),

@@ -63,7 +63,7 @@ impl UnsentCommits {
     }
 
     /// Removes all commits, and returns those of each peer that has any, by the peer's bit. They
-    /// include those that went with emits, which earlier releases forget after a short wait.
+    /// include those that went with emits.
     pub(super) fn take_by_peer(&mut self) -> impl Iterator<Item = (u64, Vec<EmitDependency>)> {
         self.untold_mask = 0;
         let mut lists = vec![Vec::new(); u64::BITS as usize];

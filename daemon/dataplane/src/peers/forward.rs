@@ -9,7 +9,6 @@ use tidings_cluster::Cluster;
 
 use super::{
     Peers,
-    capabilities::Capability,
     frame::{self, EmitDependency, RemoteAckRequest, tag},
     room_hash,
 };
@@ -33,25 +32,13 @@ pub(crate) struct ForwardOptions<'a> {
 }
 
 impl Peers {
-    /// Returns the bitmask of the peers that are known to lack a capability.
-    pub(crate) fn peer_mask_lacking(&self, capability: Capability) -> u64 {
-        let names = self.table().peers_lacking(capability);
-        self.mask_of(&names)
-    }
-
-    /// Forwards a locally delivered emit to the interested peers in `peer_mask`, and returns their
-    /// bitmask. Never blocks.
-    pub(crate) fn forward_emit(
-        &self,
-        emit: &Emit,
-        peer_mask: u64,
-        options: ForwardOptions<'_>,
-    ) -> u64 {
+    /// Forwards a locally delivered emit to the interested peers, and returns their bitmask.
+    /// Never blocks.
+    pub(crate) fn forward_emit(&self, emit: &Emit, options: ForwardOptions<'_>) -> u64 {
         let Some(cluster) = self.cluster() else {
             return 0;
         };
-        let peers = peer_mask
-            & self.interested_peer_mask(cluster, emit, options.is_namespace_wide)
+        let peers = self.interested_peer_mask(cluster, emit, options.is_namespace_wide)
             & !peer_mask_from_names(cluster, &emit.skip_nodes);
         let encode = |commits: &[EmitDependency]| {
             let mut bytes = frame::encode(emit, options.id, options.ack_request, commits);
@@ -75,9 +62,8 @@ impl Peers {
         if !unsent.is_full() {
             return;
         }
-        let legacy_mask = self.mask_of(&self.live_peers_that_may_lack(Capability::OrderedActions));
         for (peer, commits) in unsent.take_by_peer() {
-            self.forward_frame(peer & !legacy_mask, || {
+            self.forward_frame(peer, || {
                 let mut bytes = vec![tag::COMMITS];
                 frame::append_dependencies(&mut bytes, &commits);
                 bytes

@@ -62,7 +62,7 @@ pub(crate) struct FrameDecodeError;
 /// Encodes an emit: tag, flags, the optional ack request (id and milliseconds), then namespace,
 /// id, rooms, exclusions and event, each with a length or count (32 bits, big-endian).
 ///
-/// Dependencies follow as pairs of room and sequence number, which earlier versions ignore.
+/// Dependencies follow as pairs of room and sequence number.
 pub(crate) fn encode(
     emit: &Emit,
     id: &str,
@@ -119,7 +119,7 @@ pub(crate) fn read_dependencies(rest: &mut Bytes) -> Option<Vec<EmitDependency>>
 }
 
 /// Adds the version of a conflated value to an encoded emit. It has the form of a dependency without
-/// a room, which earlier releases skip.
+/// a room.
 pub(crate) fn append_value_version(bytes: &mut Vec<u8>, version: u64) {
     bytes.put_u32(0);
     bytes.put_u64(version);

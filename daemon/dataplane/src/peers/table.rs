@@ -3,16 +3,12 @@
 //! **Invariant:** an entry lasts as long as the peer's queue takes frames, which includes the grace
 //! period of a silent peer. Held frames are therefore encoded as if the peer were still linked.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use tidings_cluster::Peer;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    capabilities::{Capability, Support},
     clock_offset::ClockOffset,
     room_classes::{PeerRoomClasses, RoomPattern},
 };
@@ -31,7 +27,6 @@ struct PeerEntry {
     boot_hash: NodeBootHash,
     /// The peer's last reported `Cluster::forwarding_epoch` for this node.
     forwarding_epoch: Option<(u64, u64)>,
-    capabilities: BTreeMap<Capability, Support>,
     /// The latest measurement of the peer's system clock.
     clock_offset: Option<ClockOffset>,
     /// Cancelled when gossip reports the peer as down. The connections to the peer notice that much
@@ -67,7 +62,6 @@ impl PeerTable {
             generation: peer.generation,
             boot_hash: node_boot_hash(&peer.name, peer.generation),
             forwarding_epoch: None,
-            capabilities: BTreeMap::new(),
             clock_offset: None,
             cancelled_when_down: token.clone(),
         };
@@ -119,37 +113,13 @@ impl PeerTable {
         self.by_name.get_mut(name)?.clock_offset.replace(offset)
     }
 
-    pub(crate) fn record_support(&mut self, name: &str, capability: Capability, support: Support) {
-        if let Some(entry) = self.by_name.get_mut(name) {
-            let known = entry.capabilities.entry(capability).or_default();
-            *known = support.max(*known);
-        }
-    }
-
-    /// Returns whether a peer has a capability.
-    pub(crate) fn support(&self, name: &str, capability: Capability) -> Support {
-        let entry = self.by_name.get(name);
-        entry
-            .and_then(|it| it.capabilities.get(&capability).copied())
-            .unwrap_or_default()
-    }
-
-    /// Returns the number of peers, if all are known to have a capability.
-    pub(crate) fn count_if_all_support(&self, capability: Capability) -> Option<usize> {
-        let mut names = self.by_name.keys();
-        names
-            .all(|name| self.support(name, capability) == Support::Yes)
-            .then_some(self.by_name.len())
-    }
-
-    /// Returns the peers that are known to lack a capability.
-    pub(crate) fn peers_lacking(&self, capability: Capability) -> Vec<Arc<str>> {
-        self.names_where(|name| self.support(name, capability) == Support::No)
-    }
-
     /// Returns the peers whose name hashes to `hash`.
     pub(super) fn peers_by_name_hash(&self, hash: NodeNameHash) -> Vec<Arc<str>> {
-        self.names_where(|name| node_name_hash(name) == hash)
+        let names = self.by_name.keys();
+        names
+            .filter(|it| node_name_hash(it) == hash)
+            .cloned()
+            .collect()
     }
 
     pub(super) fn live_peer_by_boot_hash(&self, hash: NodeBootHash) -> Option<Arc<str>> {
@@ -167,14 +137,6 @@ impl PeerTable {
         let entry = self.by_name.get(&peer.name)?;
         (entry.generation == peer.generation && entry.is_alive())
             .then(|| entry.cancelled_when_down.clone())
-    }
-
-    fn names_where(&self, is_match: impl Fn(&str) -> bool) -> Vec<Arc<str>> {
-        self.by_name
-            .keys()
-            .filter(|name| is_match(name))
-            .cloned()
-            .collect()
     }
 }
 
@@ -210,21 +172,15 @@ mod tests {
 
     #[test]
     fn reports_outlast_an_outage_but_not_a_restart() {
-        let known = |table: &PeerTable| {
-            (
-                table.support("b", Capability::OrderedActions),
-                table.room_classes.is_disputed("/", "orders", true),
-            )
-        };
+        let is_known = |table: &PeerTable| table.room_classes.is_disputed("/", "orders", true);
         let mut table = PeerTable::default();
         table.on_peer_up(run(1), 0);
         table.update(&"b".into(), Some(Vec::new()), None, 0);
-        table.record_support("b", Capability::OrderedActions, Support::Yes);
         table.on_peer_down("b");
-        assert_eq!(known(&table), (Support::Yes, true));
+        assert!(is_known(&table));
         assert!(!table.on_peer_up(run(1), 0).is_cancelled());
-        assert_eq!(known(&table), (Support::Yes, true));
+        assert!(is_known(&table));
         table.on_peer_up(run(2), 0);
-        assert_eq!(known(&table), (Support::NotKnownYet, false));
+        assert!(!is_known(&table));
     }
 }

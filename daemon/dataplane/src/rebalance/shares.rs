@@ -26,8 +26,6 @@ pub enum Availability {
     NoLinkedServer,
     /// The node is alive but does not respond.
     Unreachable,
-    /// The node does not know the requests of a rebalance.
-    OlderRelease,
 }
 
 /// A live node, as the coordinator sees it.
@@ -53,7 +51,6 @@ impl Availability {
             Self::EventsNotKept => "events_not_kept",
             Self::NoLinkedServer => "no_linked_server",
             Self::Unreachable => "unreachable",
-            Self::OlderRelease => "older_release",
         }
     }
 

@@ -169,7 +169,6 @@ fn nothing_is_closed_beside_a_failing_or_older_node() {
         (Availability::EventsNotKept, Outcome::Unstable),
         (Availability::NoLinkedServer, Outcome::Unstable),
         (Availability::Unreachable, Outcome::Unstable),
-        (Availability::OlderRelease, Outcome::OlderRelease),
     ] {
         let mut sim = Simulation::new(Balancer::RoundRobin, &THREE_OF_SIX);
         sim.nodes[5].availability = availability;

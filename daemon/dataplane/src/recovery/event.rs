@@ -1,7 +1,5 @@
 //! PURE: log format of an event, together with its exclusions and options.
 
-use std::sync::Arc;
-
 use bytes::{Buf, Bytes};
 use tidings_codec::{Decode, Encode};
 
@@ -24,14 +22,11 @@ pub struct LoggedEvent<E = Event> {
 pub struct EventDecodeError;
 
 impl LoggedEvent {
-    /// Encodes an emit for a room whose entry skips the members of `served`.
-    pub(crate) fn encode_emit(emit: &Emit, served: &[Arc<str>]) -> Bytes {
+    /// Encodes an emit.
+    pub(crate) fn encode_emit(emit: &Emit) -> Bytes {
         let options = markers::encode_options(&emit.options);
         let list = emit.request.excluded_rooms.iter().chain(&options);
-        let list = Vec::from_iter(
-            list.map(String::as_str)
-                .chain(markers::encode_served(served)),
-        );
+        let list = Vec::from_iter(list.map(String::as_str));
         Self::encode(list.iter().copied(), &emit.request.event)
     }
 

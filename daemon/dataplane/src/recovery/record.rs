@@ -71,7 +71,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl SavedSocket<'_> {
-    /// Encodes in the form that all releases read: a version byte followed by JSON.
+    /// Encodes in the plain form: a version byte followed by JSON.
     pub fn encode(&self) -> Vec<u8> {
         encode_with_version(FORMAT_VERSION, self)
     }

@@ -17,7 +17,7 @@ use super::event::{EventDecodeError, LoggedEvent};
 use crate::{
     compression::PerMessageDeflate,
     cursor::{
-        Cursor, CursorFormat,
+        Cursor,
         progress::CatchUpProgress,
         room::split_room_log_key,
         slot::{EpochId, LogOffset, Position, SlotNo},
@@ -61,7 +61,6 @@ pub(crate) struct Replay {
     /// Size of the events' frames without their cursors.
     remaining_bytes: usize,
     format: ReplayFormat,
-    cursor_format: CursorFormat,
     deflate: Option<PerMessageDeflate>,
     _charge: MemoryCharge,
 }
@@ -125,13 +124,7 @@ impl ReplayFormat {
     }
 
     /// Advances to an event, and sets `extra` to its arguments.
-    fn advance(
-        &mut self,
-        event: &MissedEvent,
-        is_last: bool,
-        cursor_format: CursorFormat,
-        extra: &mut ExtraArgs,
-    ) {
+    fn advance(&mut self, event: &MissedEvent, is_last: bool, extra: &mut ExtraArgs) {
         extra.clear();
         if self.names_rooms {
             extra.push_rooms(event.room());
@@ -153,7 +146,7 @@ impl ReplayFormat {
         }
         self.cursor
             .set_recovery_record_position(record_slot, record_position);
-        extra.push_offset(&self.cursor, self.progress, cursor_format);
+        extra.push_offset(&self.cursor, self.progress);
     }
 }
 
@@ -260,7 +253,6 @@ impl Replay {
     pub(crate) fn new(
         events: Vec<Arc<MissedEvent>>,
         format: ReplayFormat,
-        cursor_format: CursorFormat,
         deflate: Option<PerMessageDeflate>,
     ) -> Self {
         Self {
@@ -269,7 +261,6 @@ impl Replay {
                 .charge(events.capacity() * size_of::<Arc<MissedEvent>>()),
             events: events.into(),
             format,
-            cursor_format,
             deflate,
         }
     }
@@ -288,12 +279,8 @@ impl Replay {
             && let Some(event) = self.events.pop_front()
         {
             self.remaining_bytes -= event.frame_bytes();
-            self.format.advance(
-                &event,
-                self.remaining_bytes == 0,
-                self.cursor_format,
-                &mut extra,
-            );
+            self.format
+                .advance(&event, self.remaining_bytes == 0, &mut extra);
             let (text, attachments) = match self.format.is_sse {
                 true => (event.encoded.sse_frame(&extra), Vec::new()),
                 false => event.encoded.frames_with_extra_args(&extra, self.deflate),
@@ -348,12 +335,7 @@ mod tests {
     fn step_is_limited_in_bytes() {
         let event = ReplayCache::default().event_for_test(0, 1, 0);
         let fitting = MAX_STEP_BYTES.div_ceil(event.frame_bytes());
-        let mut replay = Replay::new(
-            vec![event; fitting + 1],
-            ReplayFormat::default(),
-            CursorFormat::Plain,
-            None,
-        );
+        let mut replay = Replay::new(vec![event; fitting + 1], ReplayFormat::default(), None);
         assert_eq!(replay.take_frames(2 * fitting).len(), fitting);
         assert_eq!(replay.take_frames(2 * fitting).len(), 1);
     }
@@ -369,7 +351,6 @@ mod tests {
                 record: Some((0, None)),
                 ..ReplayFormat::default()
             },
-            CursorFormat::Plain,
             None,
         )
         .take_frames(3);

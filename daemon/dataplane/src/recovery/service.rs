@@ -26,7 +26,6 @@ use super::{
     metrics::RecoveryMetrics, reconnect_allowance::ReconnectLimitExemptions, replay::ReplayCache,
     socket_state::RecoveryRecordRelease, stalls::ReplayStalls, throttle::ReplayThrottle,
 };
-use crate::cursor::CursorFormat;
 
 pub(crate) use append::{AppendPolicy, EntryDraft};
 
@@ -92,11 +91,6 @@ impl RecoveryService {
     /// Returns this node's id in the log.
     pub fn node_id(&self) -> NodeId {
         self.event_log.node_id()
-    }
-
-    /// Returns the shortest format of offsets that all members of the cluster read.
-    pub(crate) fn cursor_format(&self) -> CursorFormat {
-        CursorFormat::Compact
     }
 
     /// Returns the log.

@@ -124,7 +124,7 @@ impl LatestValues {
     /// Stores and withholds a value from a peer's cache, if it is newer and different.
     ///
     /// One value can have several versions: each node assigns its own if it gets the value from a
-    /// linked server or from a node of an earlier release.
+    /// linked server.
     pub(crate) fn put_withheld(
         &self,
         emit: &Arc<EncodedEmit>,

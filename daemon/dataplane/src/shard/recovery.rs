@@ -13,7 +13,6 @@ use tidings_protocol::reason::Reason;
 use crate::{
     cursor::slot::{LogOffset, Position, SlotNo, slot_of_room},
     handler::AdmittedClient,
-    peers::capabilities::Capability,
     recovery::{
         replay::MissedEvent,
         socket_state::{
@@ -43,8 +42,6 @@ pub(crate) struct RecoveryTracker {
     pending_record_releases: Vec<RecoveryRecordRelease>,
     /// Sockets whose records may lack skips, oldest first.
     pub(super) sockets_with_skips: Vec<SocketKey>,
-    /// The last result of `may_compact_records`.
-    compacts_records: bool,
 }
 
 impl RecoveryTracker {
@@ -54,24 +51,7 @@ impl RecoveryTracker {
             sockets_by_record_owner: HashMap::new(),
             pending_record_releases: Vec::new(),
             sockets_with_skips: Vec::new(),
-            compacts_records: false,
         }
-    }
-
-    /// Returns whether all nodes read compact records. A node that is down counts only if it was
-    /// known to before, because it may return with an earlier release.
-    fn may_compact_records(&mut self) -> bool {
-        let plane = &self.data_plane;
-        let peer_count = plane
-            .peers
-            .table()
-            .count_if_all_support(Capability::CompactRecords);
-        let cluster_size = || plane.recovery_service.event_log().stats().cluster_size as usize;
-        self.compacts_records = plane.peers.cluster().is_none()
-            || peer_count.is_some_and(|count| {
-                self.compacts_records || (1..=count + 1).contains(&cluster_size())
-            });
-        self.compacts_records
     }
 
     /// Registers a socket as the owner of a record.

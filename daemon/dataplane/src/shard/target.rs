@@ -31,10 +31,10 @@ pub struct SocketInfo {
     pub user: Option<Arc<str>>,
     /// Rooms that the socket is in.
     pub rooms: Vec<Arc<str>>,
-    /// The connection's current transport, as older nodes know it. See [`SocketInfo::transport`].
+    /// The connection's current transport, as polling or WebSocket. See [`SocketInfo::transport`].
     #[serde(rename = "transport")]
-    pub(crate) legacy_transport: Transport,
-    /// Whether the transport is WebTransport, a name that older nodes fail to decode.
+    pub(crate) base_transport: Transport,
+    /// Whether the transport is WebTransport.
     #[serde(
         default,
         rename = "webtransport",
@@ -45,11 +45,9 @@ pub struct SocketInfo {
     pub recovered: bool,
     /// Client address.
     pub ip: std::net::IpAddr,
-    /// When the connection was opened, in Unix milliseconds; 0 from a node that does not report it.
-    #[serde(default)]
+    /// When the connection was opened, in Unix milliseconds.
     pub since_ms: u64,
-    /// Name of the node that holds the socket; empty from a node that does not report it.
-    #[serde(default)]
+    /// Name of the node that holds the socket.
     pub node: String,
     /// Engine.IO session id. A secret, because it is enough to impersonate the client.
     pub connection: Arc<str>,
@@ -65,15 +63,15 @@ impl SocketInfo {
         match self.is_webtransport {
             _ if self.handshake.is_sse => Transport::Sse,
             true => Transport::WebTransport,
-            false => self.legacy_transport,
+            false => self.base_transport,
         }
     }
 
-    /// Returns the values of `legacy_transport` and `is_webtransport` that stand for `transport`.
+    /// Returns the values of `base_transport` and `is_webtransport` that stand for `transport`.
     pub(super) fn encode_transport(transport: Transport) -> (Transport, bool) {
         match transport {
             Transport::WebTransport => (Transport::WebSocket, true),
-            // The handshake tells newer nodes the difference.
+            // The handshake tells the difference.
             Transport::Sse => (Transport::Polling, false),
             Transport::Polling | Transport::WebSocket => (transport, false),
         }

@@ -170,26 +170,16 @@ impl AdminCall {
 
     /// Returns whether the call changes shared state.
     pub(crate) fn is_change(&self) -> bool {
-        self.modifies_accounts_or_keys()
-            || matches!(
-                self,
-                Self::CreateSession { .. } | Self::RevokeSession { .. }
-            )
-    }
-
-    /// Returns whether the call changes users, admins or keys, which older releases do not
-    /// replicate.
-    pub(super) fn modifies_accounts_or_keys(&self) -> bool {
         match self {
             Self::AddAccount { .. }
             | Self::SetPassword { .. }
             | Self::RemoveAccount { .. }
             | Self::CreateApiKey { .. }
-            | Self::RevokeApiKey { .. } => true,
+            | Self::RevokeApiKey { .. }
+            | Self::CreateSession { .. }
+            | Self::RevokeSession { .. } => true,
             Self::ListAccounts(_)
             | Self::ListSessions { .. }
-            | Self::CreateSession { .. }
-            | Self::RevokeSession { .. }
             | Self::GetLastLogout { .. }
             | Self::ListApiKeys => false,
         }

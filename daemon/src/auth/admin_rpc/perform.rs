@@ -30,8 +30,6 @@ pub(crate) async fn perform_admin_call(
     now_ms: u64,
 ) -> Result<Value, AccountError> {
     let is_change = call.is_change();
-    let is_partially_replicated =
-        call.modifies_accounts_or_keys() && accounts.has_peers_on_older_release();
     // First, because a node that returns during the call is not sent the change.
     let mut nodes_out_of_contact = match is_change {
         true => accounts.find_nodes_out_of_contact().await,
@@ -46,7 +44,6 @@ pub(crate) async fn perform_admin_call(
     }
     Ok(to_json(Replicated {
         body,
-        is_partially_replicated,
         nodes_out_of_contact,
     }))
 }

@@ -11,13 +11,6 @@ use crate::auth::{accounts::UserView, keys::ApiKeyView};
 pub(crate) struct Replicated<T> {
     #[serde(flatten)]
     pub(crate) body: T,
-    /// Whether peers on an older release did not receive the change.
-    #[serde(
-        rename = "thisNodeOnly",
-        default,
-        skip_serializing_if = "std::ops::Not::not"
-    )]
-    pub(crate) is_partially_replicated: bool,
     /// The nodes that keep the change from being confirmed. They get it later.
     #[serde(rename = "cutOffFrom", default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) nodes_out_of_contact: Vec<Arc<str>>,

@@ -112,7 +112,6 @@ impl OfflineStore {
         Ok(match call.is_change() {
             true => to_json(Replicated {
                 body,
-                is_partially_replicated: false,
                 nodes_out_of_contact: self.peers.clone(),
             }),
             false => body,

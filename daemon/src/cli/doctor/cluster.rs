@@ -5,7 +5,7 @@ use std::{net::SocketAddr, ops::RangeInclusive, os::unix::fs::MetadataExt, path:
 
 use futures_util::future::join_all;
 use tidings_cluster::{
-    ClusterKey, FRESH_CERTIFICATE_UNIT, ProbeError, ProbeResponse,
+    ClusterKey, ProbeError, ProbeResponse,
     address::{can_reach_address_family, resolve_seed},
     link_quality::MIN_SUPPORTED_MBIT_PER_SEC,
     probe_cluster_node,
@@ -33,10 +33,8 @@ const CHECK_LABEL: &str = "cluster";
 
 /// Seconds by which a node backdates its cluster certificate; see `identity` in the cluster crate.
 const CERT_BACKDATE_SECS: i64 = 3600;
-/// Maximum age of a certificate that is marked as fresh.
-const FRESH_CERT_MAX_AGE_SECS: i64 = 1;
-/// Maximum age of any other certificate.
-const CERT_RENEWAL_SECS: i64 = 8 * 3600;
+/// Maximum age of the certificate that a node presents.
+const CERT_MAX_AGE_SECS: i64 = 1;
 
 /// Largest clock difference that is tolerated when it is estimated from a peer's certificate.
 const MAX_CLOCK_SKEW_SECS: i64 = 5;
@@ -128,7 +126,11 @@ async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
         };
         is_skewed.then(|| assess_probe(name, address, &reached, &probed_at))
     });
+    let refusals = status.refusals.iter().map(|refusal| {
+        Finding::problem(CHECK_LABEL, refusal.clone()).with_advice("see docs/upgrading.md")
+    });
     channels
+        .chain(refusals)
         .chain(missing)
         .chain(assess_links(&status))
         .chain(join_all(clocks).await.into_iter().flatten())
@@ -319,12 +321,7 @@ fn clock_skew_secs(response: &ProbeResponse, probed_at: &RangeInclusive<i64>) ->
 fn peer_time_of_handshake(certificate: &[u8]) -> Option<RangeInclusive<i64>> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let issued_at = parsed.validity().not_before.timestamp() + CERT_BACKDATE_SECS;
-    let mut units = parsed.subject().iter_organizational_unit();
-    let max_age = match units.any(|it| it.as_str().ok() == Some(FRESH_CERTIFICATE_UNIT)) {
-        true => FRESH_CERT_MAX_AGE_SECS,
-        false => CERT_RENEWAL_SECS,
-    };
-    Some(issued_at..=issued_at + max_age)
+    Some(issued_at..=issued_at + CERT_MAX_AGE_SECS)
 }
 
 /// Returns the gap between two clocks' ranges for the same moment, or 0 if it is negligible.
@@ -344,12 +341,12 @@ mod tests {
 
     #[test]
     fn clock_skew_is_derived_from_certificate() {
-        let skew = |own| clock_skew_lower_bound_secs(&(1000..=1000 + CERT_RENEWAL_SECS), &own);
+        let skew = |own| clock_skew_lower_bound_secs(&(1000..=1000 + CERT_MAX_AGE_SECS), &own);
         let skew_at = |now| skew(now..=now);
         assert_eq!(skew_at(1000), 0);
-        assert_eq!(skew_at(1000 + CERT_RENEWAL_SECS), 0);
+        assert_eq!(skew_at(1000 + CERT_MAX_AGE_SECS), 0);
         assert_eq!(skew_at(900), 100);
-        assert_eq!(skew_at(1100 + CERT_RENEWAL_SECS), 100);
+        assert_eq!(skew_at(1100 + CERT_MAX_AGE_SECS), 100);
         assert_eq!(skew(900..=1000), 0, "a slow probe is not skew");
     }
 

@@ -10,17 +10,10 @@ pub(super) fn check_history_memory(context: &CheckContext) -> Vec<Finding> {
     let Some(report) = context.node_probe.health_report() else {
         return Vec::new();
     };
-    let (Some(bytes), Some(limit)) = (report.recovery.bytes, report.recovery.limit) else {
-        // The node still runs an earlier version that does not report this.
-        return Vec::new();
-    };
-    let mut findings = vec![assess_history_memory_usage(bytes, limit)];
-    if let Some((record_bytes, limit)) = report
-        .recovery
-        .record_bytes
-        .zip(context.config.recovery.memory)
-    {
-        findings.extend(assess_space_for_records(record_bytes, limit as u64));
+    let history = &report.recovery;
+    let mut findings = vec![assess_history_memory_usage(history.bytes, history.limit)];
+    if let Some(limit) = context.config.recovery.memory {
+        findings.extend(assess_space_for_records(history.record_bytes, limit as u64));
     }
     findings
 }

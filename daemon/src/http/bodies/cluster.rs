@@ -22,6 +22,9 @@ pub(crate) struct ClusterBody {
     pub(crate) peers: Option<Vec<PeerBody>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) missing: Option<MissingNodesBody>,
+    /// A sentence for each node whose version is too old.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) refusals: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
     pub(crate) totals: Option<TrafficTotalsBody>,
     #[serde(

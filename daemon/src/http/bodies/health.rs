@@ -85,18 +85,18 @@ pub(crate) struct ConnectionsBody {
     pub(crate) limit: usize,
 }
 
-/// The history of recoverable rooms. Earlier releases do not report all of the numbers.
+/// The history of recoverable rooms.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RecoveryBody {
     #[serde(rename = "enabled")]
     pub(crate) is_enabled: bool,
-    pub(crate) entries: Option<usize>,
-    pub(crate) bytes: Option<u64>,
-    pub(crate) limit: Option<u64>,
+    pub(crate) entries: usize,
+    pub(crate) bytes: u64,
+    pub(crate) limit: u64,
     /// Memory of the records of connected and disconnected clients.
     #[serde(rename = "recordBytes")]
-    pub(crate) record_bytes: Option<u64>,
+    pub(crate) record_bytes: u64,
 }
 
 /// The memory budget.

@@ -78,9 +78,8 @@ pub(crate) struct OwnedSlotBody {
 pub(crate) struct RemovedMemberBody {
     #[serde(rename = "forgotten")]
     pub(crate) node_id: String,
-    /// Missing in earlier releases.
     #[serde(rename = "wasCounted")]
-    pub(crate) was_in_roster: Option<bool>,
+    pub(crate) was_in_roster: bool,
 }
 
 impl SlotsBody {

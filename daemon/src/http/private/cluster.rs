@@ -66,6 +66,7 @@ pub(crate) async fn status_body(node: &Node) -> ClusterBody {
         node: own,
         peers: Some(peers),
         missing: Some(missing),
+        refusals: status.refusals,
         totals: Some(traffic_totals_body(&status.traffic_totals)),
         proxied: Some(ProxiedTrafficBody {
             requests_out: proxied.requests_sent,
@@ -108,7 +109,7 @@ const CLUSTER_COUNTER_METRICS: [MetricDef<TrafficTotals>; 6] = metric_defs! {
         "Bytes relayed between nodes that cannot reach each other.";
 };
 
-const REPLICATION_METRICS: [MetricDef<ReplicationMetrics>; 5] = metric_defs! {
+const REPLICATION_METRICS: [MetricDef<ReplicationMetrics>; 4] = metric_defs! {
     "cluster_state_synchronized" = |it| f64::from(it.is_synchronized),
         "1 once the node has the cluster's sessions, users and keys, else 0.";
     "cluster_state_pushed_rows_total" = |it| it.rows_changed_by_push as f64,
@@ -117,8 +118,6 @@ const REPLICATION_METRICS: [MetricDef<ReplicationMetrics>; 5] = metric_defs! {
         "Sessions, revocations, users and keys changed by anti-entropy.";
     "cluster_state_errors_total" = |it| it.error_count as f64,
         "Pushes that a peer did not acknowledge, and pulls that failed repeatedly.";
-    "cluster_state_legacy_peers" = |it| it.legacy_peer_count as f64,
-        "Live peers running a release that does not replicate sessions, users and keys.";
 };
 
 const PEER_METRICS: [MetricDef<PeerStatus>; 9] = metric_defs! {

@@ -139,7 +139,6 @@ pub(super) async fn delete_room_history(
         .relay
         .delete_room_history(&namespace, name, up_to.transpose()?);
     let (position, unreachable) = deleting.await.map_err(|error| match error {
-        DeletionError::NodeTooOld(_) => ApiError::conflict(error.to_string()),
         DeletionError::History(HistoryError::InvalidRequest) => {
             ApiError::gone("`upTo` is not in the room's current history; nothing was deleted")
         }

@@ -120,7 +120,7 @@ pub(in crate::http) async fn remove_cluster_member(api: &PrivateApi, id: &str) -
         StatusCode::OK,
         &RemovedMemberBody {
             node_id: format_node_id(NodeId(id)),
-            was_in_roster: Some(was_counted),
+            was_in_roster: was_counted,
         },
     ))
 }

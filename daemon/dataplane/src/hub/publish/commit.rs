@@ -1,7 +1,5 @@
 //! Appends an emit to the logs of its rooms, and awaits their commits.
 
-use std::iter::repeat_n;
-
 use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared, ready},
@@ -9,7 +7,7 @@ use futures_util::{
 use tidings_history::{AppendReceipt, HistoryError};
 use tokio::{task::coop::unconstrained, time::Instant};
 
-use super::{PlannedEmit, compat::entries_for_older_peers};
+use super::PlannedEmit;
 use crate::{
     cursor::{room::room_log_key, slot::LogOffset},
     hub::{CommitInfo, EmitError, EmitReceipt, Hub},
@@ -92,19 +90,9 @@ impl Hub {
 
         let service = &plane.recovery_service;
         let (rooms, prefix) = (&plan.logged_rooms, policy.id_prefix());
-        let older = entries_for_older_peers(&plane.peers, planned, policy);
-        let copies = older.is_none().then(|| {
-            repeat_n(
-                EntryDraft::for_rooms(emit, rooms, [prefix, id]),
-                rooms.len(),
-            )
-        });
-        let entries = older
-            .unwrap_or_default()
-            .into_iter()
-            .chain(copies.into_iter().flatten());
+        let entry = EntryDraft::for_rooms(emit, rooms, [prefix, id]);
         let results = service
-            .append_to_room_logs(&emit.request.namespace, rooms, entries, policy)
+            .append_to_room_logs(&emit.request.namespace, rooms, entry, policy)
             .await;
         let log = service.event_log().clone();
         if is_from_server {

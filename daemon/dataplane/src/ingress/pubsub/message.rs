@@ -1,7 +1,7 @@
 //! PURE: a published message, its format between nodes, and its topic.
 //!
 //! Channels that are equal up to their first `#` share a topic, which is what a report of lost
-//! messages names. Earlier releases also route messages and counts by a room of that name.
+//! messages names.
 
 use std::borrow::Cow;
 

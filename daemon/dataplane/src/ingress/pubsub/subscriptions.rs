@@ -112,8 +112,6 @@ impl Subscriptions {
             .or_default()
             .push(self.subscriber.clone());
         let peers = &self.pubsub.peers;
-        // Earlier releases count a channel's subscribers only on nodes that announce its topic.
-        peers.announce_room_has_members(INTEREST_NAMESPACE, &topic(kind, name));
         peers.announce_room_has_members(INTEREST_NAMESPACE, ANY_CHANNEL_ROOM)
     }
 
@@ -123,11 +121,8 @@ impl Subscriptions {
             return;
         }
         self.charge.set(self.charge.bytes() - memory_bytes(name));
-        for room in [&*topic(kind, name), ANY_CHANNEL_ROOM] {
-            self.pubsub
-                .peers
-                .announce_room_is_empty(INTEREST_NAMESPACE, room);
-        }
+        let peers = &self.pubsub.peers;
+        peers.announce_room_is_empty(INTEREST_NAMESPACE, ANY_CHANNEL_ROOM);
         let table = &mut self.pubsub.tables.write()[kind as usize];
         if let Some(subscribers) = table.get_mut(name) {
             subscribers.retain(|it| !Arc::ptr_eq(it, &self.subscriber));

@@ -81,7 +81,7 @@ pub(crate) async fn emit_with_ack(
             value_version: None,
             is_namespace_wide: is_namespace_wide(local, &emit),
         };
-        let peers = local.peers.forward_emit(&emit, u64::MAX, options);
+        let peers = local.peers.forward_emit(&emit, options);
         request_acks(peers, call);
     }
     Ok(PendingClusterAcks {

@@ -12,15 +12,17 @@ use serde::{Deserialize, Serialize};
 use tidings_common::clock::now_ms;
 
 use super::{
-    ClusterQueryResult, compat,
+    ClusterQueryResult,
+    barrier::wait_for_delivery,
     confirmation::CallScope,
     linked_servers::send_fence,
     offline_clients::{can_be_stored, must_be_stored, to_stored_command},
+    replication::push_records,
     rpc::{PeerRequest, encode_json, request_peer},
 };
 use crate::{
     hub::{LocalNode, actions::ActionOutcome, order::OrderTimeout},
-    peers::{capabilities::Capability, frame::tag},
+    peers::frame::tag,
     recovery::commands::{CommandPeriod, StoredCommand},
     shard::target::{ActionCommand, ActionSource, ActionTime, SocketAction},
 };
@@ -43,7 +45,7 @@ pub(crate) struct NodeScope {
 pub(super) struct PeerAction {
     /// Pairs the frame with the request for its outcome.
     id: u64,
-    pub(super) command: ActionCommand,
+    command: ActionCommand,
     /// Present if the action is stored, for clients and nodes that are offline.
     #[serde(rename = "removal")]
     period: Option<CommandPeriod>,
@@ -69,7 +71,7 @@ pub(super) struct Confirmation {
 }
 
 impl PeerAction {
-    pub(super) fn to_stored_command(&self) -> Option<StoredCommand> {
+    fn to_stored_command(&self) -> Option<StoredCommand> {
         to_stored_command(&self.command, self.period?)
     }
 
@@ -95,13 +97,13 @@ pub(crate) async fn start_action(
         is_unconfirmed: false,
     };
     let own = start_locally(&local, action.clone()).await;
-    let (current_peers, other_peers) = match scope.local_only {
+    let (recipients, skipped_peers) = match scope.local_only {
         true => Default::default(),
         false => forward(&local, &action, &scope.skip_nodes),
     };
     async move {
         let call = match is_awaited_by_backend(&action.command) && !scope.local_only {
-            true => Some(CallScope::new(&local, [&current_peers[..], &other_peers].concat()).await),
+            true => Some(CallScope::new(&local, [&recipients[..], &skipped_peers].concat()).await),
             false => None,
         };
         let removal = call.as_ref().filter(|_| action.command.action.is_removal());
@@ -119,20 +121,20 @@ pub(crate) async fn start_action(
             }
             outcome
         };
-        let (own, of_current, of_others) = tokio::join!(
+        let (own, of_recipients, of_skipped) = tokio::join!(
             own,
-            join_all(current_peers.iter().map(|peer| confirm(peer))),
-            compat::actions::request_action(&local, &other_peers, &action),
+            join_all(recipients.iter().map(|peer| confirm(peer))),
+            store_at_skipped_peers(&local, &skipped_peers, &action),
         );
-        let nodes = current_peers
+        let nodes = recipients
             .iter()
-            .chain(&other_peers)
+            .chain(&skipped_peers)
             .map(|it| &**it)
             .chain([local.node_name()]);
-        let outcomes = of_current
+        let outcomes = of_recipients
             .iter()
             .map(|it| Some(it.as_ref()?.outcome))
-            .chain(of_others)
+            .chain(of_skipped)
             .chain([Some(own)]);
         let mut result = ClusterQueryResult::default();
         for (node, outcome) in nodes.zip(outcomes.map(Option::unwrap_or_default)) {
@@ -143,7 +145,7 @@ pub(crate) async fn start_action(
         }
         let unconfirmed = &mut result.unresponsive_peers;
         unconfirmed.extend(
-            of_current
+            of_recipients
                 .into_iter()
                 .flatten()
                 .flat_map(|it| it.disputed_voters),
@@ -169,6 +171,29 @@ pub(crate) async fn start_action(
     }
 }
 
+/// Stores an action at the peers that get it directly from its linked server, and returns the outcome
+/// of each.
+async fn store_at_skipped_peers(
+    local: &LocalNode,
+    peers: &[Arc<str>],
+    action: &PeerAction,
+) -> Vec<Option<ActionOutcome>> {
+    let Some(cluster) = local.peers.cluster().filter(|_| !peers.is_empty()) else {
+        return Vec::new();
+    };
+    wait_for_delivery(local, peers).await;
+    let command = action.to_stored_command();
+    let records: Arc<[_]> = command.iter().flat_map(StoredCommand::to_records).collect();
+    let store = async |peer: &str| {
+        let is_confirmed = push_records(cluster, peer, records.clone()).await;
+        Some(ActionOutcome {
+            sockets: 0,
+            is_confirmed,
+        })
+    };
+    join_all(peers.iter().map(|peer| store(peer))).await
+}
+
 /// Stores an action that began before its node noticed an outage. The peers fetch it from here.
 fn store_for_silent_peers(local: &LocalNode, action: &PeerAction) {
     let recovery = &local.recovery_service;
@@ -188,22 +213,17 @@ fn is_awaited_by_backend(command: &ActionCommand) -> bool {
         && !matches!(command.action, SocketAction::CloseTransport)
 }
 
-/// Forwards an action. Returns the live peers that get its frame, and the other live peers.
+/// Forwards an action. Returns the live peers that get its frame, and those in `skip_nodes`.
 fn forward(
     local: &LocalNode,
     action: &PeerAction,
     skip_nodes: &[String],
 ) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
     let peers = &local.peers;
-    let legacy_peers = peers.live_peers_that_may_lack(Capability::OrderedActions);
-    let (legacy_mask, skip_mask) = (peers.mask_of(&legacy_peers), peers.mask_of(skip_nodes));
     send_fence(local);
     // This includes silent peers, whose frames are held for the grace period.
-    peers.forward_frame(!legacy_mask & !skip_mask, || action.to_frame());
-    compat::actions::forward_server_action(local, legacy_mask & !skip_mask, &action.command);
-    let gets_frame = |name: &Arc<str>| {
-        !legacy_peers.contains(name) && !skip_nodes.iter().any(|it| **it == **name)
-    };
+    peers.forward_frame(!peers.mask_of(skip_nodes), || action.to_frame());
+    let gets_frame = |name: &Arc<str>| !skip_nodes.iter().any(|it| **it == **name);
     peers.live_peer_names().into_iter().partition(gets_frame)
 }
 

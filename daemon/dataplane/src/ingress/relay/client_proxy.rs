@@ -38,10 +38,7 @@ use crate::{
     byte_permits::BytePermits,
     hub::LocalNode,
     ids::NodeBootHash,
-    peers::{
-        Peers,
-        capabilities::{Capability, Support},
-    },
+    peers::Peers,
     shard::{
         command::{Command, ShardHandle},
         metrics::OpenStreamGuard,
@@ -198,11 +195,6 @@ impl ClientProxy {
         };
         self.counters.requests_sent.fetch_add(1, Relaxed);
         let sid = sid.to_owned();
-        let support = self
-            .peers
-            .table()
-            .support(&holder, Capability::RequestStamps);
-        let stamp = stamp.filter(|_| support == Support::Yes);
         let request = ProxiedRequest {
             sid,
             stamp,
@@ -229,21 +221,7 @@ impl ClientProxy {
             _ if offers_deflate => TunnelKind::OffersDeflate,
             _ => TunnelKind::Plain,
         };
-        let open = |kind| self.request_tunnel(boot, TunnelHeader { sid, kind });
-        match open(kind).await {
-            // The peer may run a release that knows only plain tunnels.
-            Err(Rejection::UnknownSid) if kind != TunnelKind::Plain => {
-                open(TunnelKind::Plain).await
-            }
-            opened => opened,
-        }
-    }
-
-    async fn request_tunnel(
-        &self,
-        boot: NodeBootHash,
-        header: TunnelHeader<'_>,
-    ) -> Result<WebSocketTunnel, Rejection> {
+        let header = TunnelHeader { sid, kind };
         let (Some(cluster), Some(holder)) =
             (self.peers.cluster(), self.peers.peer_by_boot_hash(boot))
         else {

@@ -8,14 +8,12 @@ use tidings_storage::StoreError;
 
 use super::{
     ClusterRelay,
-    compat::{ResponseError, decode_response},
     confirmation::CallScope,
     rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
 };
 use crate::{
     cursor::room::room_log_key,
     hub::LocalNode,
-    peers::{Peers, capabilities::Capability},
     recovery::commands::{HistoryDeletion, StoredCommand},
 };
 
@@ -29,9 +27,6 @@ pub enum DeletionError {
     /// Nothing was deleted.
     #[error("deleting history needs a quorum of the nodes; nothing was deleted")]
     NoQuorum,
-    /// Nothing was deleted.
-    #[error("node {0} runs a release that cannot delete history; upgrade it first")]
-    NodeTooOld(Arc<str>),
     /// The room's owner refused or did not respond. Nothing was deleted.
     #[error(transparent)]
     History(#[from] HistoryError),
@@ -60,7 +55,7 @@ impl ClusterRelay {
             local.recovery_service.event_log(),
             room_log_key(namespace, room),
         );
-        let (reached, mut unreachable) = self.prepare_peers().await?;
+        let (reached, mut unreachable) = self.prepare_peers().await;
         let scope = CallScope::new(&local, reached.iter().cloned().collect()).await;
         if !scope.has_quorum(&[]) {
             return Err(DeletionError::NoQuorum);
@@ -124,11 +119,11 @@ impl ClusterRelay {
         }
     }
 
-    /// Checks the live peers' releases, and moves the clock past the versions of all their values.
+    /// Moves the clock past the versions of all values of the live peers.
     /// Returns the peers that responded, and those that did not.
-    async fn prepare_peers(&self) -> Result<(NodeNames, NodeNames), DeletionError> {
+    async fn prepare_peers(&self) -> (NodeNames, NodeNames) {
         let Some(cluster) = self.cluster() else {
-            return Ok(Default::default());
+            return Default::default();
         };
         let (peers, request) = (
             cluster.live_peer_names(),
@@ -140,15 +135,15 @@ impl ClusterRelay {
         let mut reached = NodeNames::new();
         let mut unreachable: NodeNames = outcome.failed_peers.into_iter().map(|it| it.0).collect();
         for (name, response) in outcome.responses {
-            match decode_clock(&self.peers, &name, &response)? {
-                Some(clock_ns) => {
+            match serde_json::from_slice(&response) {
+                Ok(clock_ns) => {
                     self.peers.clock.observe(clock_ns);
                     reached.insert(name)
                 }
-                None => unreachable.insert(name),
+                Err(_) => unreachable.insert(name),
             };
         }
-        Ok((reached, unreachable))
+        (reached, unreachable)
     }
 }
 
@@ -167,28 +162,5 @@ impl HistoryDeletion {
             .delete_values(namespace, room, *value_version, events.expires_ms);
         let log = local.recovery_service.event_log();
         log.apply_deletion(room_log_key(namespace, room), *events);
-    }
-}
-
-/// Decodes a peer's clock. Returns `None` if the response is invalid.
-fn decode_clock(
-    peers: &Peers,
-    peer: &Arc<str>,
-    response: &[u8],
-) -> Result<Option<u64>, DeletionError> {
-    match decode_response(peers, peer, Capability::HistoryDeletion, response) {
-        Err(ResponseError::Unsupported) => Err(DeletionError::NodeTooOld(peer.clone())),
-        clock_ns => Ok(clock_ns.ok()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn peer_that_does_not_know_the_request_is_too_old() {
-        let error = decode_clock(&Peers::default(), &"b".into(), b"").unwrap_err();
-        assert!(matches!(error, DeletionError::NodeTooOld(name) if &*name == "b"));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use tidings_codec::{Decode, Encode};
 
-use super::compat::actions::receive_server_action;
+use super::previous_version;
 use crate::{
     hub::LocalNode,
     linked_servers::{LinkedServers, message::MessageToServer},
@@ -15,11 +15,8 @@ use crate::{
     },
 };
 
-/// Recipient of a message whose body is a socket action for the node itself. No server has this id.
-pub(super) const NODE_RECIPIENT_ID: &str = "\u{1}node";
-
-/// Like `NODE_RECIPIENT_ID`, for a body that lists events which the node must deliver before it
-/// applies the sender's next frame.
+/// Recipient of a message whose body lists events which the node must deliver before it applies the
+/// sender's next frame. No server has this id.
 const DEPENDENCIES_RECIPIENT_ID: &str = "\u{1}dependencies";
 
 /// A message from one linked server to another, or to all others.
@@ -45,8 +42,7 @@ impl InterServerMessage {
     }
 
     /// Encodes the tag, a flag for the body's presence, and a length-prefixed list of sender,
-    /// recipient and body. Absent fields are empty. Earlier releases ignore the sequence number
-    /// at the end.
+    /// recipient and body. Absent fields are empty. The sequence number follows, if there is one.
     fn encode(&self, sequence: Option<SequenceNumber>) -> Bytes {
         let to = self.recipient_id.as_deref().unwrap_or_default();
         let body = self.body.as_deref().unwrap_or_default();
@@ -103,18 +99,13 @@ pub(super) fn send_fence(local: &LocalNode) {
     local.peers.forward_fence(|commits| {
         let mut body = Vec::new();
         frame::append_dependencies(&mut body, commits);
-        encode_node_message(local, DEPENDENCIES_RECIPIENT_ID, body.into())
+        let message = InterServerMessage {
+            sender_id: local.node_name().to_owned(),
+            recipient_id: Some(DEPENDENCIES_RECIPIENT_ID.to_owned()),
+            body: Some(body.into()),
+        };
+        message.encode(None).into()
     });
-}
-
-/// Encodes a message for a node, in a form that every release can skip.
-pub(super) fn encode_node_message(local: &LocalNode, recipient_id: &str, body: Bytes) -> Vec<u8> {
-    let message = InterServerMessage {
-        sender_id: local.node_name().to_owned(),
-        recipient_id: Some(recipient_id.to_owned()),
-        body: Some(body),
-    };
-    message.encode(None).into()
 }
 
 /// Delivers a message that a peer forwarded.
@@ -131,9 +122,8 @@ pub(super) async fn receive_server_message(
             local.hub.expect_commits(local, from, commits).await;
             local.hub.fence_action(from).await;
         }
-        Some(NODE_RECIPIENT_ID) => {
-            let (target, action) = serde_json::from_slice(&body).or(Err(FrameDecodeError))?;
-            receive_server_action(local, target, action).await;
+        Some(previous_version::ACTION_RECIPIENT_ID) => {
+            previous_version::receive_server_action(local, &body).await?;
         }
         _ => message.deliver_locally(&local.linked_servers, sequence),
     }

@@ -1,5 +1,5 @@
 //! Exchanges with each peer what the delivery of emits depends on: the cluster's time, which rooms
-//! are recoverable, what the peer understands, and whether forwarded emits were lost.
+//! are recoverable, and whether forwarded emits were lost.
 
 use std::{
     sync::{Arc, Weak},
@@ -13,12 +13,12 @@ use tidings_common::{backoff::Backoff, clock::now_ms};
 
 use super::{
     ClusterRelay,
-    compat::{CapabilityReport, decode_response},
-    rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
+    previous_version::CapabilityList,
+    rpc::{PeerRequest, request_peer},
 };
 use crate::{
     hub::LocalNode,
-    peers::{capabilities::Capability, clock_offset::ClockOffset, room_classes::RoomPattern},
+    peers::{clock_offset::ClockOffset, room_classes::RoomPattern},
 };
 
 /// Interval between checks for a change to report.
@@ -27,8 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time between two exchanges, which bounds the drift of the clocks.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// First delay after a failed exchange. It doubles up to `EXCHANGE_INTERVAL`, because a peer may
-/// lack `Capability::Summaries`.
+/// First delay after a failed exchange. It doubles up to `EXCHANGE_INTERVAL`.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Time by which a client's absence may exceed the recovery window, which starts only when its loss
@@ -39,15 +38,14 @@ const LOSS_DETECTION_MARGIN: Duration = Duration::from_secs(300);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct NodeSummary {
     clock_ns: u64,
-    /// The sender's Unix time. Absent from 0.2.0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    system_time_ms: Option<u64>,
+    /// The sender's Unix time.
+    system_time_ms: u64,
     recoverable: Option<Vec<RoomPattern>>,
     formerly_recoverable: Vec<(RoomPattern, u64)>,
     /// See `Cluster::forwarding_epoch`.
     forwarding_epoch: Option<(u64, u64)>,
     #[serde(flatten)]
-    capabilities: CapabilityReport,
+    capabilities: CapabilityList,
 }
 
 impl ClusterRelay {
@@ -77,17 +75,9 @@ impl ClusterRelay {
         }
         let request = PeerRequest::ExchangeSummaries(summary.clone());
         let sent_at_ms = now_ms();
-        let response = self
-            .cluster()?
-            .request_peer(peer, encode_json(&request), REQUEST_TIMEOUT)
-            .await
-            .ok()?;
-        let response: NodeSummary =
-            decode_response(&self.peers, peer, Capability::Summaries, &response).ok()?;
-        if let Some(peer_ms) = response.system_time_ms {
-            let offset = ClockOffset::measure(sent_at_ms, peer_ms, now_ms());
-            self.peers.record_clock_offset(peer, offset);
-        }
+        let response: NodeSummary = request_peer(self.cluster()?, peer, &request).await?;
+        let offset = ClockOffset::measure(sent_at_ms, response.system_time_ms, now_ms());
+        self.peers.record_clock_offset(peer, offset);
         apply_summary(&local, peer, response);
         Some((summary, Instant::now()))
     }
@@ -121,15 +111,14 @@ pub(super) fn build_summary(local: &LocalNode, peer: &str) -> NodeSummary {
             .cluster()
             .and_then(|it| it.forwarding_epoch(peer)),
         clock_ns: local.peers.clock.now_ns(),
-        system_time_ms: Some(now_ms()),
-        capabilities: CapabilityReport::own(),
+        system_time_ms: now_ms(),
+        capabilities: CapabilityList::own(),
     }
 }
 
 pub(super) fn apply_summary(local: &LocalNode, peer: &Arc<str>, summary: NodeSummary) {
     let peers = &local.peers;
     peers.clock.observe(summary.clock_ns);
-    summary.capabilities.record(peers, peer);
     peers.update_peer(peer, summary.recoverable, summary.forwarding_epoch);
     let retention = local.recovery_service.recovery_window() + LOSS_DETECTION_MARGIN;
     let oldest_ms = now_ms().saturating_sub(retention.as_millis() as u64);

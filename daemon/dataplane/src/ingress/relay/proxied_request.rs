@@ -10,7 +10,7 @@ use super::rpc::encode_json;
 /// First byte of a request. RPC requests are JSON, which starts with none of these tags.
 const POLL_REQUEST_TAG: u8 = 1;
 const POST_REQUEST_TAG: u8 = 2;
-/// Precedes a stamp, which one of the other tags follows. Needs `Capability::RequestStamps`.
+/// Precedes a stamp, which one of the other tags follows.
 const STAMP_TAG: u8 = 3;
 
 /// First byte of a response.

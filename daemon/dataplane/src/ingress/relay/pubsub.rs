@@ -27,7 +27,7 @@ impl ClusterRelay {
             let Some(cluster) = self.cluster() else {
                 return counts;
             };
-            let mut peers = self.pubsub.subscribed_peers(&channels);
+            let mut peers = self.pubsub.subscribed_peers();
             // Messages wait for these, so their subscribers may still answer.
             peers.extend(cluster.interrupted_peer_names());
             peers.sort();
@@ -58,7 +58,7 @@ impl ClusterRelay {
             let Some(cluster) = self.cluster() else {
                 return names;
             };
-            let peers = self.pubsub.subscribed_peers(&[]);
+            let peers = self.pubsub.subscribed_peers();
             let request = PeerRequest::ListSubscribedNames { kind, pattern };
             let (responses, _) =
                 request_peers::<Vec<Vec<u8>>>(cluster, &peers, &request, QUERY_TIMEOUT).await;

@@ -10,7 +10,6 @@ use serde_json::value::RawValue;
 
 use super::{
     LocalNodeHandle,
-    compat::user_pages::request_user_pages,
     confirmation::find_unreachable_nodes,
     rpc::{
         PeerRequest, REQUEST_TIMEOUT, add_room_counts, request_all_peers, request_peer,
@@ -101,14 +100,14 @@ impl ClusterQueries {
         local: &LocalNode,
         query: &UserPageQuery,
     ) -> ClusterQueryResult<UserPage> {
-        let asked = self.peers.live_peer_names();
-        let (own, (theirs, unresponsive)) = tokio::join!(
+        let request = PeerRequest::ListUsersPage(query.clone());
+        let (own, (theirs, unresponsive_peers)) = tokio::join!(
             local.hub.list_users_page(query),
-            request_user_pages(&self.peers, &asked, query)
+            request_and_confirm(local, &request)
         );
         ClusterQueryResult {
             merged_value: query.merge(theirs.into_iter().chain([own])),
-            unresponsive_peers: find_unreachable_nodes(local, asked, unresponsive).await,
+            unresponsive_peers,
         }
     }
 
@@ -135,7 +134,7 @@ impl ClusterQueries {
     }
 
     /// Asks all peers for the rooms that a user has subscribed to, and at least for the distinct
-    /// `rooms`. A peer of an earlier release counts as unresponsive.
+    /// `rooms`.
     pub async fn match_subscriptions(
         &self,
         user: Arc<str>,

@@ -30,7 +30,6 @@ use super::{
     LocalNodeHandle,
     rpc::{PeerRequest, encode_json, request_all_peers},
 };
-use crate::peers::Peers;
 use crate::rebalance::{Availability, NodeLoad, Outcome};
 use expected_clients::ExpectedClients;
 use mover::ClientMover;
@@ -40,7 +39,6 @@ type AvailabilityCheck = Box<dyn Fn() -> (Availability, Option<usize>) + Send + 
 
 /// A node's part in rebalances, as their coordinator or as a participant.
 pub struct Rebalancer {
-    peers: Arc<Peers>,
     mover: ClientMover,
     expected_clients: ExpectedClients,
     /// Unset while the node starts.
@@ -88,9 +86,8 @@ struct ParticipantState {
 }
 
 impl Rebalancer {
-    pub(super) fn new(peers: Arc<Peers>, local_node: LocalNodeHandle) -> Self {
+    pub(super) fn new(local_node: LocalNodeHandle) -> Self {
         Self {
-            peers,
             mover: ClientMover::new(local_node),
             expected_clients: ExpectedClients::new(),
             availability_check: OnceLock::new(),

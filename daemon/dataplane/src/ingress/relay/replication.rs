@@ -41,9 +41,9 @@ use tokio::{
 };
 
 use super::LocalNodeHandle;
-use crate::peers::{Peers, capabilities::Capability};
+use crate::peers::Peers;
 use message::SyncResponse;
-pub(super) use message::{SyncError, SyncRequest};
+pub(super) use message::{SyncError, SyncRequest, push_records};
 
 /// Time without progress after which a previously synchronized node serves what it has stored.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,13 +78,11 @@ pub struct ReplicationMetrics {
     pub rows_changed_by_pull: u64,
     /// Pushes and pulls that failed.
     pub error_count: u64,
-    /// Live peers of releases that do not replicate.
-    pub legacy_peer_count: usize,
 }
 
 /// The sending side of replication: pushes local changes, and knows which nodes are reachable.
 pub struct Replicator {
-    pub(super) store: Store,
+    store: Store,
     peers: Arc<Peers>,
     /// The live peers and the progress with each, which [`Replica`] keeps up to date.
     members: watch::Sender<ReplicationPeers>,
@@ -130,18 +128,6 @@ impl Replicator {
         }
     }
 
-    /// Whether a live peer runs a release that does not replicate.
-    pub fn has_legacy_peers(&self) -> bool {
-        self.legacy_peer_count() > 0
-    }
-
-    fn legacy_peer_count(&self) -> usize {
-        self.peers
-            .table()
-            .peers_lacking(Capability::Replication)
-            .len()
-    }
-
     /// Whether the store has caught up with the cluster since the start. True without a cluster.
     pub fn is_store_synchronized(&self) -> bool {
         self.peers.cluster().is_none() || self.members.borrow().is_synchronized
@@ -171,7 +157,7 @@ impl Replicator {
     }
 
     /// Waits until a peer that stays has stored all rows of this node. Does not wait if all peers
-    /// are leaving too or do not replicate, nor for vanished peers that have missed nothing.
+    /// are leaving too, nor for vanished peers that have missed nothing.
     /// Returns false if `deadline` came first.
     pub async fn hand_over(self: &Arc<Self>, deadline: tokio::time::Instant) -> bool {
         if self.peers.cluster().is_none() {
@@ -227,7 +213,7 @@ impl Replicator {
                     requests.detach_all();
                     return true;
                 }
-                Ok(_) | Err(SyncError::UnsupportedByPeer) => {}
+                Ok(_) => {}
                 Err(_) => is_done = false,
             }
         }
@@ -238,7 +224,7 @@ impl Replicator {
         self.members.borrow().peer_signals(peer)
     }
 
-    pub(super) fn require_cluster(&self) -> Result<&Cluster, SyncError> {
+    fn require_cluster(&self) -> Result<&Cluster, SyncError> {
         self.peers.cluster().ok_or(SyncError::NodeNotRunning)
     }
 }
@@ -269,7 +255,6 @@ impl Replica {
             rows_changed_by_push: self.rows_changed_by_push.load(Relaxed),
             rows_changed_by_pull: self.rows_changed_by_pull.load(Relaxed),
             error_count: self.replicator.error_count.load(Relaxed),
-            legacy_peer_count: self.replicator.legacy_peer_count(),
         }
     }
 
@@ -378,7 +363,7 @@ impl Replica {
         self.account_observer.as_ref()?.upgrade()
     }
 
-    pub(super) fn store(&self) -> &Store {
+    fn store(&self) -> &Store {
         &self.replicator.store
     }
 }

@@ -68,19 +68,14 @@ impl Replicator {
     }
 }
 
-/// Closes this node's sockets that a revocation covers. Returns the number of those that were in the
-/// `ended` sessions, which belong to one user.
-pub(super) async fn close_sockets(
-    local: &LocalNode,
-    revocation: Revocation,
-    ended: Vec<Session>,
-) -> usize {
+/// Closes this node's sockets that a revocation covers. The `ended` sessions belong to one user.
+async fn close_sockets(local: &LocalNode, revocation: Revocation, ended: Vec<Session>) {
     local.hub.disconnect_revoked_logins(&[revocation]).await;
     let Some(user) = ended.first().map(|session| session.user.clone()) else {
-        return 0;
+        return;
     };
     let ids = ended.into_iter().map(|session| session.id).collect();
-    local.hub.disconnect_sessions(&user, ids).await
+    local.hub.disconnect_sessions(&user, ids).await;
 }
 
 /// Returns what a logout means for clients that are offline, and return with a new login.

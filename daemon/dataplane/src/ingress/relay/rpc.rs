@@ -9,12 +9,10 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 use tidings_cluster::{Cluster, Peer, extension::Priority};
 use tidings_common::tail;
-use tidings_storage::{Revocation, Session};
 
 use super::{
     ClusterRelay,
     actions::PeerAction,
-    compat::actions::respond_to_action,
     latest_values::{
         fetch::find_newer_values,
         handover::adopt_values,
@@ -22,6 +20,7 @@ use super::{
         page::PeerLatestValue,
     },
     node_summary::{NodeSummary, apply_summary, build_summary},
+    previous_version::ActionRequest,
     rebalance::RebalanceRequest,
     replication::SyncRequest,
 };
@@ -30,7 +29,7 @@ use crate::{
     ingress::pubsub::SubscriptionKind,
     peers::{NamespacedRoom, server_directory::ServerList},
     room_index::PresenceChangePage,
-    shard::target::{Recipient, SocketAction, SocketSelector, UserPageQuery},
+    shard::target::{Recipient, SocketSelector, UserPageQuery},
 };
 
 /// Timeout for all requests except transfers and acknowledgement collection.
@@ -66,16 +65,9 @@ pub(super) enum PeerRequest {
     ConfirmAction(PeerAction),
     /// Returns the connections behind each recipient.
     FindAudiences(Arc<[Recipient]>),
-    /// Applies an action to the matching sockets, for a peer that gets no frame with it.
+    /// Applies an action for a peer of the previous version.
     #[serde(rename = "Act")]
-    ApplySocketAction {
-        target: SocketSelector,
-        #[serde(rename = "act")]
-        action: SocketAction,
-        /// Tombstones to store first, for clients that are offline.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        removals: Vec<Revocation>,
-    },
+    ApplySocketAction(ActionRequest),
     /// Returns the session with this id, if it is valid.
     #[serde(rename = "Session")]
     GetSession { id: String },
@@ -84,12 +76,6 @@ pub(super) enum PeerRequest {
     /// A replication request.
     #[serde(rename = "Sync")]
     Replication(SyncRequest),
-    /// A session was created or its expiry changed. Only without `Capability::Replication`.
-    #[serde(rename = "Made")]
-    SessionCreated(Session),
-    /// Sessions were revoked. Only without `Capability::Replication`.
-    #[serde(rename = "Revoked")]
-    SessionsRevoked(Vec<Revocation>),
     /// Returns the latest values of conflated rooms, given as namespace and name.
     #[serde(rename = "Latest")]
     GetLatestValues {
@@ -97,7 +83,7 @@ pub(super) enum PeerRequest {
         /// For each room, the version up to which values are of no use to the requester.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         known_versions: Vec<u64>,
-        /// Whether the requester has `Capability::SharedValues`.
+        /// Always set, and read only by the previous version.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         shares_contents: bool,
     },
@@ -169,7 +155,7 @@ impl ClusterRelay {
                     .respond_to_sync_request(&from.name, request)
                     .await
             }
-            // An empty response would say that this node lacks these capabilities.
+            // The previous version takes an empty response to these for a lack of support.
             (Ok(PeerRequest::ExchangeServerLists(list)), _) => {
                 encode_json(&self.exchange_server_lists(from, list))
             }
@@ -220,12 +206,8 @@ impl ClusterRelay {
             PeerRequest::ListRooms { namespace } => {
                 encode_json(&hub.room_member_counts(&namespace).await)
             }
-            PeerRequest::ApplySocketAction {
-                target,
-                action,
-                removals,
-            } => {
-                let count = respond_to_action(&local, target, action, removals);
+            PeerRequest::ApplySocketAction(request) => {
+                let count = request.apply(&local);
                 count.await.as_ref().map(encode_json).unwrap_or_default()
             }
             PeerRequest::MatchSubscriptions { user, rooms } => {
@@ -241,26 +223,12 @@ impl ClusterRelay {
             PeerRequest::GetTransportOptions { sid } => {
                 encode_json(&local.overridden_transport_options(&sid).await)
             }
-            PeerRequest::SessionCreated(session) => {
-                encode_json(&self.session_lookup.receive_legacy_session(session).await)
-            }
-            PeerRequest::SessionsRevoked(revocations) => {
-                match self
-                    .replica
-                    .apply_legacy_revocations(&local, revocations)
-                    .await
-                {
-                    Some(count) => encode_json(&count),
-                    None => Bytes::new(),
-                }
-            }
             PeerRequest::GetLatestValues {
                 rooms,
                 known_versions,
-                shares_contents,
+                ..
             } => {
-                let (values, bytes) =
-                    find_newer_values(&local, &rooms, known_versions, shares_contents);
+                let (values, bytes) = find_newer_values(&local, &rooms, known_versions);
                 offload_if_large(bytes, move || encode_json(&values))
                     .await
                     .unwrap_or_default()
@@ -320,7 +288,7 @@ impl ClusterRelay {
     }
 }
 
-/// Sends a request to one peer. Returns `None` if it does not respond or does not know the request.
+/// Sends a request to one peer. Returns `None` if it gives no valid response.
 pub(super) async fn request_peer<T: DeserializeOwned>(
     cluster: &Cluster,
     peer: &str,
@@ -436,7 +404,7 @@ mod tests {
         #[test]
         fn decode_memory_is_bounded(
             fields in json_text_strategy(&["target", "act", "rooms", "limit", "namespace", "id", "page", "args", "event", "Push", "records", "Records", "windows"]),
-            kind in "(Sockets|Page|Rooms|Act|Session|Made|Revoked|Latest|ServerEvent|Presence|Sync)"
+            kind in "(Sockets|Page|Rooms|Act|Session|Latest|ServerEvent|Presence|Sync)"
                 .prop_map(|kind| format!("{{\"{kind}\":")),
         ) {
             let request = kind + &fields + "}";
@@ -452,6 +420,7 @@ mod golden {
     use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
+    use crate::shard::target::SocketAction;
 
     #[test]
     fn wire_format_is_unchanged() {

@@ -13,14 +13,12 @@ use tokio::time::{sleep, timeout, timeout_at};
 
 use super::{
     ClusterRelay,
-    compat::{ResponseError, decode_response},
-    rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
+    rpc::{PeerRequest, encode_json, request_peer},
 };
 use crate::{
     hub::LocalNode,
     peers::{
         Peers,
-        capabilities::Capability,
         server_directory::{DirectoryState, ServerList},
     },
 };
@@ -104,25 +102,11 @@ pub(super) async fn run_list_exchange(peers: Arc<Peers>, peer: Peer) {
     loop {
         let list = directory.read().local_list().clone();
         let version = list.version;
-        let request = encode_json(&PeerRequest::ExchangeServerLists(list));
-        let response = async {
-            peers
-                .cluster()?
-                .request_peer(&peer.name, request, REQUEST_TIMEOUT)
-                .await
-                .ok()
-        };
-        let decode =
-            |it: bytes::Bytes| decode_response(&peers, &peer.name, Capability::ServerLists, &it);
-        let list = match response.await.map(decode) {
-            Some(Ok(list)) => list,
-            Some(Err(ResponseError::Unsupported)) => {
-                return directory.update(|it| it.mark_legacy(&peer));
-            }
-            Some(Err(ResponseError::Invalid)) | None => {
-                sleep(RETRY_DELAY).await;
-                continue;
-            }
+        let request = PeerRequest::ExchangeServerLists(list);
+        let response = async { request_peer(peers.cluster()?, &peer.name, &request).await };
+        let Some(list) = response.await else {
+            sleep(RETRY_DELAY).await;
+            continue;
         };
         directory.update(|it| {
             it.apply_peer_list(&peer, list, Instant::now());

@@ -1,8 +1,8 @@
 //! Looks up sessions that were created on another node.
 //!
-//! Sessions are replicated, but one may still be in transit or come from a release that does not
-//! replicate. It is then fetched from peers and stored locally. Concurrent lookups of one session
-//! share a request (singleflight), and misses are cached briefly.
+//! Sessions are replicated, but one may still be in transit. It is then fetched from peers and
+//! stored locally. Concurrent lookups of one session share a request (singleflight), and misses are
+//! cached briefly.
 
 use std::{
     sync::Arc,
@@ -158,7 +158,7 @@ impl SessionLookup {
     }
 
     /// Stores a peer's session, and returns whether the store accepted it.
-    pub(super) async fn store_peer_session(&self, session: Session) -> Result<bool, StoreError> {
+    async fn store_peer_session(&self, session: Session) -> Result<bool, StoreError> {
         let Some(local) = self.local_node.upgrade() else {
             return Ok(false);
         };

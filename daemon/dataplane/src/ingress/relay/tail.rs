@@ -22,10 +22,12 @@ impl ClusterQueries {
         let (mut lines, (theirs, unresponsive)) =
             self.query_cluster(std::future::ready(own), &request).await;
         lines.extend(theirs.into_iter().flatten());
-        lines.extend(unresponsive.iter().map(|node| Line {
-            node: node.to_string(),
-            ..Line::new(Kind::Unreachable)
-                .with_detail("no lines from this node: it is down, runs an older release, or has too many watchers")
+        lines.extend(unresponsive.iter().map(|node| {
+            Line {
+                node: node.to_string(),
+                ..Line::new(Kind::Unreachable)
+                    .with_detail("no lines from this node: it is down, or has too many watchers")
+            }
         }));
         Some(tail::settle(watch, lines))
     }

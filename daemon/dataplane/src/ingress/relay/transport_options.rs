@@ -41,8 +41,7 @@ impl RemoteTransportOptions {
         let (cluster, holder) = (self.peers.cluster()?, self.peers.peer_by_boot_hash(boot)?);
         let request = encode_json(&PeerRequest::GetTransportOptions { sid: sid.into() });
         let response = cluster.request_peer(&holder, request, REQUEST_TIMEOUT);
-        // A peer of an older release sends an empty response.
-        let options = serde_json::from_slice(&response.await.ok()?).unwrap_or(None);
+        let options = serde_json::from_slice(&response.await.ok()?).ok()?;
         let mut cache = self.cache.lock();
         cache.insert(sid.into(), options, sid.len(), Instant::now());
         options

@@ -1,8 +1,7 @@
 //! PURE: wire format of the header that opens a WebSocket tunnel.
 //!
 //! The header is the connection's `sid`, preceded by a tag unless the client is a plain WebSocket.
-//! No tag is valid UTF-8, so a release without tags rejects such a header as an unknown `sid`, and
-//! the tunnel is then opened again as a plain one.
+//! No tag is valid UTF-8, so none can begin a `sid`.
 
 use tidings_protocol::reason::Transport;
 
@@ -91,8 +90,6 @@ mod tests {
             let header = TunnelHeader { sid: &sid, kind };
             let encoded = header.encode();
             prop_assert_eq!(TunnelHeader::decode(&encoded), Some(header));
-            // Earlier releases decode the whole header as UTF-8.
-            prop_assert_eq!(std::str::from_utf8(&encoded).is_ok(), kind == TunnelKind::Plain);
         }
 
         #[test]

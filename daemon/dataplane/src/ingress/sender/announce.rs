@@ -10,7 +10,6 @@ use crate::{
     event::{BROADCAST_ROOM, RoomClass, RoomName},
     handler::BoxFuture,
     hub::LocalNode,
-    peers::capabilities::Capability,
 };
 
 /// Maximum wait for peers to acknowledge the announced rooms.
@@ -37,19 +36,13 @@ pub(super) fn start<'a>(
         is_join,
     } in upcoming
     {
-        let is_namespace_wide = is_join
-            && node
-                .peers
-                .table()
-                .peers_lacking(Capability::ServerLists)
-                .is_empty();
         for room in rooms {
             let class = node.client_handler.room_class(namespace, room);
             if class == RoomClass::Recoverable && RoomName::validate(room).is_ok() {
                 feeds.insert(room_log_key(namespace, room));
             }
             // Emits to live rooms reach every node with sockets in the namespace.
-            let room = if class == RoomClass::Live && is_namespace_wide {
+            let room = if class == RoomClass::Live && is_join {
                 BROADCAST_ROOM
             } else {
                 room

@@ -13,7 +13,7 @@ const MAX_UNASKED_ROOMS: usize = 1_000;
 /// One node's response to a query for some rooms of a user.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SubscriptionMatches {
-    /// Rooms that the user is in on that node, including all queried ones. Up to 0.3, only those.
+    /// Rooms that the user is in on that node, including all queried ones.
     rooms: Vec<Arc<str>>,
     /// Number of the user's other rooms there.
     other_count: u32,
@@ -165,7 +165,6 @@ mod tests {
 
     #[test]
     fn synced_count_stands_in_for_a_silent_peer_except_in_a_recovery() {
-        // As 0.3 responds.
         let responses = r#"[{"rooms":["a"],"other_count":1}]"#;
         let peers = PeerSubscriptions::merge(serde_json::from_str(responses).unwrap(), false);
         let counts = clustered_counts(&["own"]);

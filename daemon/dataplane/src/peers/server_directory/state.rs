@@ -56,8 +56,6 @@ pub struct ServerRoster {
     pub missing: BTreeSet<Arc<str>>,
     /// Whether every node has reported its servers.
     pub is_complete: bool,
-    /// Whether a node of an earlier release is in the cluster, which reports none.
-    pub has_legacy_node: bool,
 }
 
 #[derive(Debug, Default)]
@@ -65,7 +63,6 @@ struct PeerEntry {
     generation: u64,
     /// `None` until the peer has reported.
     list: Option<ServerList>,
-    is_legacy: bool,
     /// Version of this node's list that the peer has.
     confirmed_version: u64,
 }
@@ -176,13 +173,6 @@ impl DirectoryState {
         }
     }
 
-    /// Stops waiting for the list of a peer that lacks `Capability::ServerLists`.
-    pub(crate) fn mark_legacy(&mut self, peer: &Peer) {
-        if let Some(entry) = self.entry_of(peer) {
-            entry.is_legacy = true;
-        }
-    }
-
     /// Returns whether `expire` may have something to do.
     pub(crate) fn has_deadline(&self) -> bool {
         !self.local.has_formed || !self.missing.is_empty()
@@ -204,7 +194,6 @@ impl DirectoryState {
             linked: self.links().flatten().filter_map(id).collect(),
             missing: self.missing.keys().filter_map(id).collect(),
             is_complete: self.local.has_formed && !self.awaits_list(),
-            has_legacy_node: self.peers.values().any(|entry| entry.is_legacy),
         }
     }
 
@@ -244,7 +233,7 @@ impl DirectoryState {
     pub(crate) fn active_peers(&self) -> impl Iterator<Item = (&Arc<str>, u64)> {
         let peers = self.peers.iter();
         peers
-            .filter(|(name, entry)| !entry.is_legacy && !self.is_peer_stopping(name))
+            .filter(|(name, _)| !self.is_peer_stopping(name))
             .map(|(name, entry)| (name, entry.confirmed_version))
     }
 
@@ -270,9 +259,7 @@ impl DirectoryState {
 
     /// Returns whether a peer has yet to report its links.
     pub(crate) fn awaits_list(&self) -> bool {
-        self.peers
-            .values()
-            .any(|it| it.list.is_none() && !it.is_legacy)
+        self.peers.values().any(|it| it.list.is_none())
     }
 
     fn links(&self) -> impl Iterator<Item = &Option<ListedServer>> {

@@ -1,5 +1,6 @@
 //! Appends emits to the logs of their rooms.
 
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -55,24 +56,20 @@ impl EntryDraft {
             [room] => [prefix, id, " ", room].concat(),
             _ => [prefix, id, MULTI_ROOM_ID_SUFFIX].concat(),
         };
-        Self::new(emit, id, &[])
-    }
-
-    pub(crate) fn new(emit: &Emit, id: String, served: &[Arc<str>]) -> Self {
         Self {
             id: id.into(),
-            payload: LoggedEvent::encode_emit(emit, served),
+            payload: LoggedEvent::encode_emit(emit),
         }
     }
 }
 
 impl RecoveryService {
-    /// Appends an emit's entries in call order, and returns one result for each.
+    /// Appends an emit's entry to each of `rooms` in call order, and returns one result for each.
     pub(crate) async fn append_to_room_logs(
         &self,
         namespace: &str,
         rooms: &[Arc<str>],
-        entries: impl Iterator<Item = EntryDraft>,
+        entry: EntryDraft,
         policy: &mut AppendPolicy,
     ) -> Vec<AppendResultReceiver> {
         let count = rooms.len();
@@ -87,7 +84,7 @@ impl RecoveryService {
         };
         let deadline = batch.as_ref().and_then(|it| it.deadline);
         let mut submitted = Vec::with_capacity(count);
-        for (room, EntryDraft { id, payload }) in rooms.iter().zip(entries) {
+        for (room, EntryDraft { id, payload }) in rooms.iter().zip(repeat_n(entry, count)) {
             let key = room::room_log_key(namespace, room);
             let response = match awaits_retries {
                 true => {

@@ -106,8 +106,7 @@ impl Outboxes<'_> {
         if let Some(((mut cursor, progress), record)) = offset.zip(socket.recovery_record()) {
             // The cursor is valid only with a record that has the removal.
             cursor.set_recovery_record_position(record.slot, record.last_write_position);
-            let format = self.data_plane.recovery_service.cursor_format();
-            extra.push_offset(&cursor, progress, format);
+            extra.push_offset(&cursor, progress);
         }
         let (event, policy) = (&emit.encoded_event, drop_policy(&emit.delivery_mode));
         let (frames, is_sse) = (socket.frames_of(event), socket.is_sse);

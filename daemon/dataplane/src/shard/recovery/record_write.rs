@@ -86,7 +86,7 @@ impl RecoveryTracker {
         });
         let draft = draft.and_then(|saved| {
             let listed = recovery.recorded_rooms();
-            let is_compact = listed.len() >= MIN_ROOMS_TO_COMPACT && self.may_compact_records();
+            let is_compact = listed.len() >= MIN_ROOMS_TO_COMPACT;
             recovery.build_record_draft(match is_compact {
                 true => saved.encode_compact(&listed),
                 false => saved.encode(),

@@ -76,7 +76,7 @@ impl SocketTable {
         node: &str,
     ) -> Option<SocketInfo> {
         let (socket, connection) = self.get_with_connection(index, connections)?;
-        let (legacy_transport, is_webtransport) =
+        let (base_transport, is_webtransport) =
             SocketInfo::encode_transport(connection.transport());
         Some(SocketInfo {
             since_ms: opened_at_ms(connection),
@@ -85,7 +85,7 @@ impl SocketTable {
             namespace: socket.namespace_name.clone(),
             user: socket.user.clone(),
             rooms: rooms.non_broadcast_rooms_of(index),
-            legacy_transport,
+            base_transport,
             is_webtransport,
             recovered: socket.is_recovered,
             ip: connection.handshake().ip,

@@ -13,8 +13,8 @@ use crate::shard::{keys::SocketKey, target::NewUserByEndedSession};
 const EXPIRY_CHECK_TIMEOUT_MS: u64 = 5000;
 
 impl ShardState {
-    /// Disconnects a user's sockets in the given sessions, and returns their number.
-    pub(crate) fn disconnect_session_sockets(&mut self, user: &str, sessions: &[String]) -> usize {
+    /// Disconnects a user's sockets in the given sessions.
+    pub(crate) fn disconnect_session_sockets(&mut self, user: &str, sessions: &[String]) {
         let ended: HashSet<_> = sessions
             .iter()
             .flat_map(|session| self.sockets.keys_of_session(session))
@@ -25,7 +25,6 @@ impl ShardState {
         }
         let sessions = sessions.iter().map(|session| (session.clone(), None));
         self.sockets.remember_ended_sessions(sessions);
-        ended.len()
     }
 
     /// Disconnects the sockets of shared sessions that connected before a logout. Later ones stay,

@@ -16,7 +16,6 @@ fn replay_of(count: u64) -> Replay {
             record: Some((0, None)),
             ..ReplayFormat::default()
         },
-        crate::cursor::CursorFormat::Plain,
         None,
     )
 }

@@ -17,10 +17,9 @@ pub const MAX_ID_BYTES: usize = 10 << 10;
 const SCOPE_LEN: usize = 8;
 const END_MARKER: &str = "end";
 
-/// Position after a logout. Older nodes read it as an offset without a `pid`, and start afresh.
+/// Position after a logout.
 const LOGOUT_MARKER: &str = ".logout";
 
-/// Older nodes read this as part of an unknown `pid`, and start afresh.
 const GAINS_SEPARATOR: char = '~';
 
 /// A well-formed id. It has only printable ASCII characters.

@@ -182,8 +182,7 @@ impl Serialize for OutboundMessage<'_> {
                 to, "servers",
                 "linked" => it.linked,
                 "missing" => it.missing,
-                "complete" => it.is_complete,
-                "legacy" => it.has_legacy_node
+                "complete" => it.is_complete
             ),
             MessageToServer::Drain { has_peers } => message!(to, "drain", "peers" => has_peers),
         }

@@ -123,7 +123,6 @@ async fn fetch_values(
         known_versions: rooms.iter().map(version).collect(),
         shares_contents: true,
     };
-    let requested_at_ns = peers.clock.now_ns();
     let names = cluster.live_peer_names();
     let requests = names
         .iter()
@@ -131,7 +130,7 @@ async fn fetch_values(
     let responses: Vec<Option<Vec<PeerLatestValue>>> = join_all(requests).await;
     let is_complete = is_announced && responses.iter().all(Option::is_some);
     for page in responses.into_iter().flatten() {
-        store_page(local, &page, requested_at_ns);
+        store_page(local, &page);
     }
     for (namespace, room) in rooms {
         if let Some(namespace) = local.room_index.namespaces.id_of(namespace) {
@@ -150,12 +149,11 @@ pub(in crate::ingress::relay) fn find_newer_values(
     local: &LocalNode,
     rooms: &[NamespacedRoom],
     known_versions: Vec<u64>,
-    shares_contents: bool,
 ) -> (Vec<PeerLatestValue>, usize) {
     let rooms = rooms
         .iter()
         .zip(known_versions.into_iter().chain(iter::repeat(0)));
-    let mut page = PageEncoder::new(shares_contents);
+    let mut page = PageEncoder::default();
     for (room, known) in rooms {
         for value in find_values(local, room) {
             if value.version > known {

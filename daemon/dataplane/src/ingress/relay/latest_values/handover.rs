@@ -16,7 +16,6 @@ use crate::{
         ClusterRelay,
         rpc::{PeerRequest, request_transfer},
     },
-    peers::capabilities::{Capability, Support},
     room_index::LatestValue,
 };
 
@@ -38,7 +37,7 @@ impl ClusterRelay {
         let mut remaining_count = values.len();
         let hand_over = async {
             while !values.is_empty() && !peers.is_empty() {
-                let page = take_page(&local, &peers, &mut values);
+                let page = take_page(&local, &mut values);
                 remaining_count -= offer_page(cluster, &mut peers, page).await;
             }
         };
@@ -54,14 +53,9 @@ impl ClusterRelay {
     }
 }
 
-/// Takes the last of `values`, in a form that all of `peers` understand.
-fn take_page(
-    local: &LocalNode,
-    peers: &VecDeque<Arc<str>>,
-    values: &mut Vec<LatestValue>,
-) -> Vec<PeerLatestValue> {
-    let support = |peer: &str| local.peers.table().support(peer, Capability::SharedValues);
-    let mut page = PageEncoder::new(peers.iter().all(|it| support(it) == Support::Yes));
+/// Takes the last of `values`.
+fn take_page(local: &LocalNode, values: &mut Vec<LatestValue>) -> Vec<PeerLatestValue> {
+    let mut page = PageEncoder::default();
     while page.values.len() < MAX_ROOMS_PER_REQUEST
         && let Some(value) =
             values.pop_if(|it| page.content_bytes < MAX_PAGE_BYTES || page.has_content_of(it))
@@ -99,7 +93,7 @@ pub(in crate::ingress::relay) fn adopt_values(
     local: &LocalNode,
     values: Vec<PeerLatestValue>,
 ) -> Option<usize> {
-    let rooms = store_page(local, &values, local.peers.clock.now_ns());
+    let rooms = store_page(local, &values);
     for (name, room) in &rooms {
         if let Some(namespace) = local.room_index.namespaces.id_of(name)
             && local.room_index.shards_by_room.shard_mask(namespace, room) != 0

@@ -66,7 +66,6 @@ pub(super) async fn send_invalidations(local: &LocalNode, cluster: &Cluster, cha
             PeerRequest::InvalidateLatestValues,
         )
         .await?;
-        // Sent last, because earlier releases reject this request.
         send_pages(
             cluster,
             &peer,

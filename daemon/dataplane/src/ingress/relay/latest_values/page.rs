@@ -11,17 +11,15 @@ use crate::{
     room_index::{LatestValue, ValueContent},
 };
 
-const NANOS_PER_MILLI: u64 = 1_000_000;
-
 /// Wire format of a room's latest value.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::ingress::relay) struct PeerLatestValue {
     namespace: String,
     room: Arc<str>,
-    /// Time since a node accepted the value. Earlier releases have this instead of a version.
+    /// Unused, but the previous version requires it.
+    #[serde(default)]
     age_ms: u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    version: Option<u64>,
+    version: u64,
     /// Begins with the markers of the event's `EncodingOptions`.
     #[serde(default, rename = "except", skip_serializing_if = "Vec::is_empty")]
     excluded_rooms: Vec<String>,
@@ -35,26 +33,17 @@ pub(in crate::ingress::relay) struct PeerLatestValue {
     content_index: Option<usize>,
 }
 
-/// A page that is being filled.
+/// A page that is being filled. It has each content once.
 #[derive(Default)]
 pub(super) struct PageEncoder {
     pub(super) values: Vec<PeerLatestValue>,
     /// Size of the events and exclusions in `values`.
     pub(super) content_bytes: usize,
-    /// Whether the recipient has `Capability::SharedValues`, and so gets each content once.
-    shares_contents: bool,
     /// The first value of each event, by the event's address, which the reference keeps unique.
     index_by_event: HashMap<usize, (usize, Arc<EncodedEvent>)>,
 }
 
 impl PageEncoder {
-    pub(super) fn new(shares_contents: bool) -> Self {
-        Self {
-            shares_contents,
-            ..Self::default()
-        }
-    }
-
     /// Returns whether `value` would refer to a content that is in the page.
     pub(super) fn has_content_of(&self, value: &LatestValue) -> bool {
         self.index_by_event.contains_key(&event_address(value))
@@ -64,10 +53,7 @@ impl PageEncoder {
     pub(super) fn push(&mut self, local: &LocalNode, value: &LatestValue) -> Option<()> {
         let emit = &value.encoded_emit;
         let namespace = local.room_index.namespaces.name_of(emit.namespace_id)?;
-        let exclusions = match self.shares_contents {
-            true => emit.exclusions.for_last_part(),
-            false => emit.exclusions.clone(),
-        };
+        let exclusions = emit.exclusions.for_last_part();
         let options = markers::encode_options(&EmitOptions {
             encoding: emit.encoded_event.options(),
             ..EmitOptions::default()
@@ -76,8 +62,8 @@ impl PageEncoder {
         let mut encoded = PeerLatestValue {
             namespace: namespace.to_string(),
             room: emit.rooms[0].clone(),
-            age_ms: local.peers.clock.now_ns().saturating_sub(value.version) / NANOS_PER_MILLI,
-            version: Some(value.version),
+            age_ms: 0,
+            version: value.version,
             excluded_rooms: Vec::new(),
             encoded_event: Vec::new(),
             exclusion_count: (emit.exclusions.served().len() < exclusions.served().len())
@@ -90,10 +76,8 @@ impl PageEncoder {
             encoded.excluded_rooms = options.into_iter().chain(rooms).collect();
             self.content_bytes += emit.encoded_event.frame_memory_bytes();
             self.content_bytes += encode_exclusions(&exclusions).map(str::len).sum::<usize>();
-            if self.shares_contents {
-                let first = (self.values.len(), emit.encoded_event.clone());
-                self.index_by_event.insert(address, first);
-            }
+            let first = (self.values.len(), emit.encoded_event.clone());
+            self.index_by_event.insert(address, first);
         }
         self.values.push(encoded);
         Some(())
@@ -101,23 +85,8 @@ impl PageEncoder {
 }
 
 impl PeerLatestValue {
-    /// Returns the version, or else derives one from the age at `requested_at_ns`.
-    fn resolve_version(&self, requested_at_ns: u64) -> u64 {
-        // Round the age up, so that the value cannot displace its successor.
-        let age_ns = self
-            .age_ms
-            .saturating_add(1)
-            .saturating_mul(NANOS_PER_MILLI);
-        self.version
-            .unwrap_or(requested_at_ns.saturating_sub(age_ns))
-    }
-
     /// Returns the event's name and the content, unless the event is corrupt.
-    fn decode_content(
-        &self,
-        local: &LocalNode,
-        version: u64,
-    ) -> Option<(String, Arc<ValueContent>)> {
+    fn decode_content(&self, local: &LocalNode) -> Option<(String, Arc<ValueContent>)> {
         let event = Event::from_bytes(&self.encoded_event.clone().into())?;
         let mut list = markers::ListDecoder::default();
         for name in &self.excluded_rooms {
@@ -125,7 +94,7 @@ impl PeerLatestValue {
         }
         let (exclusions, options) = list.finish();
         let content = local.room_index.latest_values.contents.find_or_create(
-            version,
+            self.version,
             EncodedEvent::new(&self.namespace, &event, EventKind::Plain, options.encoding),
             exclusions,
         );
@@ -133,13 +102,9 @@ impl PeerLatestValue {
     }
 }
 
-/// Stores a page's values if they are newer, counting their age from `requested_at_ns`. Returns the
-/// room of each value that is intact, if that room is conflated here.
-pub(super) fn store_page(
-    local: &LocalNode,
-    page: &[PeerLatestValue],
-    requested_at_ns: u64,
-) -> Vec<NamespacedRoom> {
+/// Stores a page's values if they are newer. Returns the room of each value that is intact, if that
+/// room is conflated here.
+pub(super) fn store_page(local: &LocalNode, page: &[PeerLatestValue]) -> Vec<NamespacedRoom> {
     // One content at a time, because eviction cannot free those that are held here.
     let mut by_content: Vec<_> = page
         .iter()
@@ -150,9 +115,7 @@ pub(super) fn store_page(
     let mut rooms = Vec::new();
     for values in by_content.chunk_by(|a, b| a.0 == b.0) {
         let (_, first) = values[0];
-        let Some((event_name, content)) =
-            first.decode_content(local, first.resolve_version(requested_at_ns))
-        else {
+        let Some((event_name, content)) = first.decode_content(local) else {
             continue;
         };
         let namespace = first.namespace.as_str();
@@ -161,7 +124,7 @@ pub(super) fn store_page(
                 local.client_handler.room_class(namespace, &value.room)
                 && let Some(namespace_id) = local.room_index.namespaces.get_or_create_id(namespace)
             {
-                let version = value.resolve_version(requested_at_ns);
+                let version = value.version;
                 local.peers.clock.observe(version);
                 local.hub.store_peer_value(ConflatedValue {
                     namespace_id,

@@ -9,11 +9,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{ParticipantState, RebalanceRequest, Rebalancer};
 use crate::{
-    ingress::relay::{
-        compat::{ResponseError, decode_response},
-        rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
-    },
-    peers::capabilities::Capability,
+    ingress::relay::rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
     rebalance::{Availability, NodeLoad, Outcome, Planner, STEP_INTERVAL, Step, compute_shares},
 };
 
@@ -105,19 +101,13 @@ impl Coordinator {
         let response = self
             .request(node, RebalanceRequest::GetState, REQUEST_TIMEOUT)
             .await;
-        let decode =
-            |it: Bytes| decode_response(&self.rebalancer.peers, node, Capability::Rebalance, &it);
-        let availability = match response.map(decode) {
-            Some(Ok(state)) => return state,
-            Some(Err(ResponseError::Unsupported)) => Availability::OlderRelease,
-            Some(Err(ResponseError::Invalid)) | None => Availability::Unreachable,
-        };
-        ParticipantState {
-            availability,
+        let state = response.and_then(|it| serde_json::from_slice(&it).ok());
+        state.unwrap_or(ParticipantState {
+            availability: Availability::Unreachable,
             capacity: None,
             coordinates_since_ms: None,
             applications: BTreeMap::new(),
-        }
+        })
     }
 
     async fn close_clients(&self, nodes: &[NodeLoad], counts: Vec<usize>) {

@@ -54,8 +54,6 @@ pub(super) enum PullOutcome {
     PulledFromSyncedPeer,
     /// The peer was still catching up.
     PulledFromUnsyncedPeer,
-    /// The peer's release does not replicate.
-    ReplicationUnsupported,
 }
 
 /// Wakes and stops the task that serves one peer.
@@ -216,7 +214,7 @@ mod tests {
         let mut cold = test_replication_peers(3, &["b", "c"], now);
         cold.record_pull_outcome("b", PullOutcome::PulledFromUnsyncedPeer);
         assert!(!cold.has_caught_up());
-        cold.record_pull_outcome("c", PullOutcome::ReplicationUnsupported);
+        cold.record_pull_outcome("c", PullOutcome::PulledFromUnsyncedPeer);
         assert!(cold.has_caught_up());
     }
 

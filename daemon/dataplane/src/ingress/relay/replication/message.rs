@@ -4,19 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tidings_cluster::{RequestError, extension::Priority, proto::NodeLifecycle};
+use tidings_cluster::{Cluster, RequestError, extension::Priority, proto::NodeLifecycle};
 use tidings_storage::{
     Digest, RecordPage, ReplicatedRecord, ReplicatedTable, ScanRequest, StoreError,
 };
 
 use super::{Replica, Replicator, pull::PullScope};
-use crate::{
-    ingress::relay::{
-        compat::{ResponseError, decode_response},
-        rpc::{PeerRequest, encode_json},
-    },
-    peers::capabilities::Capability,
-};
+use crate::ingress::relay::rpc::{PeerRequest, encode_json, request_peer};
 
 /// Timeout of a request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -95,8 +89,6 @@ pub(in crate::ingress::relay) enum SyncError {
     RequestFailed(#[from] RequestError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("the peer's release does not replicate")]
-    UnsupportedByPeer,
     #[error("the peer's response is not the expected one")]
     UnexpectedResponse,
     #[error("node {0} is alive, but has not acknowledged the forwarded records")]
@@ -137,11 +129,10 @@ impl Replicator {
             Some(priority) => cluster.request_transfer(peer, request, priority).await?,
             None => cluster.request_peer(peer, request, timeout).await?,
         };
-        match decode_response(&self.peers, peer, Capability::Replication, &response) {
+        match serde_json::from_slice(&response) {
             Ok(SyncResponse::Failed(reason)) => Err(SyncError::PeerFailed(reason)),
             Ok(response) => Ok(response),
-            Err(ResponseError::Unsupported) => Err(SyncError::UnsupportedByPeer),
-            Err(ResponseError::Invalid) => Err(SyncError::UnexpectedResponse),
+            Err(_) => Err(SyncError::UnexpectedResponse),
         }
     }
 }
@@ -222,6 +213,20 @@ impl Replica {
             }
         })
     }
+}
+
+/// Pushes records to one peer, which passes them to no other. Returns whether it has stored them.
+pub(in crate::ingress::relay) async fn push_records(
+    cluster: &Cluster,
+    peer: &str,
+    records: Arc<[ReplicatedRecord]>,
+) -> bool {
+    let request = PeerRequest::Replication(SyncRequest::PushRecords {
+        records,
+        forward_except: None,
+    });
+    let response = request_peer(cluster, peer, &request).await;
+    matches!(response, Some(SyncResponse::Done))
 }
 
 #[cfg(test)]

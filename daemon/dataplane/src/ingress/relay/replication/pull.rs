@@ -33,7 +33,7 @@ const BULK_PULL_THRESHOLD_ROWS: u64 = 20_000;
 /// Maximum number of groups whose window digests are requested at the same time.
 const MAX_GROUPS_PER_BATCH: usize = 128;
 
-/// Maximum number of windows in one scan. Peers of all releases ignore further ones.
+/// Maximum number of windows in one scan. Peers ignore further ones.
 const MAX_WINDOWS_PER_SCAN: usize = 1024;
 
 /// Maximum number of pages that are being stored while the next is fetched.
@@ -106,7 +106,6 @@ impl Replica {
             self.on_pull_ended(result.is_ok());
             let progress = match result {
                 Ok(progress) => progress,
-                Err(SyncError::UnsupportedByPeer) => Some(PullOutcome::ReplicationUnsupported),
                 Err(error) => {
                     let delay = backoff.next_delay();
                     // A link may come up a moment after its peer.
@@ -124,11 +123,7 @@ impl Replica {
             (backoff, is_failing) = (RETRY_BACKOFF, false);
             if let Some(progress) = progress {
                 let members = &self.replicator.members;
-                let is_new = members.send_if_modified(|it| it.record_pull_outcome(peer, progress));
-                if is_new && progress == PullOutcome::ReplicationUnsupported {
-                    tracing::warn!(%peer, "the peer's release shares neither users nor keys, and sessions only on request");
-                    signals.peer_missed_changes.notify_one();
-                }
+                members.send_if_modified(|it| it.record_pull_outcome(peer, progress));
             }
             // Both are cancel-safe.
             depth = tokio::select! {

@@ -12,11 +12,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{
-    RETRY_BACKOFF, Replicator,
-    members::PeerTaskSignals,
-    message::{SyncError, SyncRequest},
-};
+use super::{RETRY_BACKOFF, Replicator, members::PeerTaskSignals, message::SyncRequest};
 use crate::{hub::LocalNode, ingress::relay::confirmation::CallScope};
 
 /// Time after which other peers are asked to forward an unacknowledged push.
@@ -146,10 +142,7 @@ impl Replicator {
             records: records.clone(),
             forward_except,
         };
-        let pushed = match self.send_sync_request(peer, request).await {
-            Err(SyncError::UnsupportedByPeer) => self.push_to_legacy_peer(peer, records).await,
-            response => response.map(drop),
-        };
+        let pushed = self.send_sync_request(peer, request).await;
         if let Err(error) = &pushed {
             tracing::debug!(peer, %error, "failed to push shared state");
             self.error_count.fetch_add(1, Relaxed);
@@ -173,24 +166,12 @@ impl Replicator {
     /// Notifies a peer each time it has missed changes, retrying with backoff until it responds.
     /// Never returns.
     pub(super) async fn run_missed_changes_notifier(&self, peer: &str, signals: &PeerTaskSignals) {
-        let mut legacy_since_ms = 0;
         loop {
             signals.peer_missed_changes.notified().await;
             let mut backoff = RETRY_BACKOFF;
-            loop {
-                let notified = match self
-                    .send_sync_request(peer, SyncRequest::NotifyMissedChanges)
-                    .await
-                {
-                    Err(SyncError::UnsupportedByPeer) => {
-                        self.resend_revocations(peer, &mut legacy_since_ms).await
-                    }
-                    response => response.map(drop),
-                };
-                match notified {
-                    Ok(()) => break,
-                    Err(_) => sleep(backoff.next_delay()).await,
-                }
+            let notify = || self.send_sync_request(peer, SyncRequest::NotifyMissedChanges);
+            while notify().await.is_err() {
+                sleep(backoff.next_delay()).await;
             }
         }
     }

@@ -220,7 +220,7 @@ impl Replica {
                 {
                     // No events are due before both nodes see each other.
                     Ok(false) => progress.notify_one(),
-                    Ok(true) | Err(SyncError::UnsupportedByPeer) => return,
+                    Ok(true) => return,
                     Err(error) => {
                         tracing::debug!(peer = %peer.name, %error, "failed to pull removals; retrying")
                     }
