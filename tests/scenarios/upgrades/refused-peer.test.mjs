@@ -41,7 +41,8 @@ for (const dialer of ["old", "new"]) {
     await assertReportsRefusal(node);
     if (dialer === "old") await until("the old node is told", () => OLD_NODES_REPORT.test(old.log), SETTLE_MS);
     assert.equal(await isReady(second), false);
-    assert.deepEqual(await peersOf(old), []);
+    // A node is also listed during an attempt to link, but only gossip brings its version.
+    assert.deepEqual((await peersOf(old)).filter((it) => it.alive || it.version), []);
     for (const { log } of [old, node]) assert.doesNotMatch(log, /a peer is up/);
     assert.equal(node.log.match(/a node is too old/g).length, 1);
     await second.stop();
