@@ -522,7 +522,7 @@ async fn clients_recover_on_another_server() {
 }
 
 #[tokio::test]
-async fn clients_are_proxied_only_to_trusted_tls_node() {
+async fn clients_are_proxied_to_tls_node() {
     let certificate = Certificate::new();
     let node = build_node_with_linked_namespaces();
     let files = [
@@ -534,9 +534,7 @@ async fn clients_are_proxied_only_to_trusted_tls_node() {
         .with_setting("tls.cert", &*files[1])
         .with_setting("tls.key", &*files[2]);
     let node = node.start().await;
-    let [ca_file, chain, key] = &files;
-    let args = [&node.private_url(), ca_file, chain, key];
-    run_script_with_api_key("link/tls.mjs", &args.map(String::as_str)).await;
+    run_script_with_api_key("link/tls.mjs", &[&node.private_url(), &files[0]]).await;
 }
 
 /// Checks that requests to other servers fail while the node is down, and that they work again

@@ -60,10 +60,10 @@ export class LinkAdapter extends Adapter {
     const names = new RoomNames(links);
     const codec = new PacketCodec(nsp);
     this.subscriptions = new Subscriptions(links, nsp.name);
-    const local = new LocalDelivery(nsp, names, codec, this.subscriptions);
+    const local = new LocalDelivery(nsp, names, codec, () => void this.subscriptions.activate());
     this.context = { nsp, links, cluster, names, codec, local };
     const recovery = nsp.server._opts?.connectionStateRecovery;
-    this.recovery = recovery ? new Recovery(nsp.name, cluster, this.subscriptions, codec, recovery.maxDisconnectionDuration) : undefined;
+    this.recovery = recovery ? new Recovery(nsp.name, cluster, codec, recovery.maxDisconnectionDuration) : undefined;
     this.memberships = new Memberships(nsp.name, names, local, this.recovery !== undefined);
     this.broadcaster = new Broadcaster(this.context, this.recovery?.log);
     if (links.isAdapter || recovery) void this.subscriptions.activate();
@@ -73,7 +73,6 @@ export class LinkAdapter extends Adapter {
       if (confirmed) void confirmed.then(() => next());
       else next();
     });
-    cluster.announce(nsp.name);
   }
 
   /** Socket.IO calls this after the namespace's `disconnect` handlers, which may have sent requests. */
@@ -223,8 +222,8 @@ export class LinkAdapter extends Adapter {
   override async restoreSession(pid: string, offset: string): Promise<Session> {
     const { links, cluster } = this.context;
     await this.subscriptions.activate();
-    // Older nodes do not send this server the events of other servers.
-    const isLogComplete = links.hasSubscriptions || cluster.size === 0;
+    // Without a link, this server does not get the events of other servers.
+    const isLogComplete = links.primary !== undefined || cluster.size === 0;
     return (isLogComplete ? await this.recovery?.restore(pid, offset) : null) as Session;
   }
 
@@ -355,11 +354,11 @@ export class LinkAdapter extends Adapter {
     // A single server that cleans up after `close` must not disconnect the clients of its successor.
     const isCleanup = links.isClosed && cluster.isAlone && change.disconnect !== undefined && options.rooms.size === 0;
     if (options.flags?.local || isCleanup) return;
-    if (!links.isQueueing && !links.hasLegacyNode && !cluster.servers.isComplete) {
+    if (!links.isQueueing && !cluster.servers.isComplete) {
       links.reportLoss("the nodes have not all met yet, so a change of sockets may miss other servers");
     }
     if (!links.isQueueing) cluster.servers.onChangeSent();
-    const isAppliedByNodes = (links.hasSubscriptions || !links.primary) && rooms.every((room) => names.isReversible(room));
+    const isAppliedByNodes = rooms.every((room) => names.isReversible(room));
     if (isAppliedByNodes) {
       const { rooms: selected, except } = names.target(options);
       const exempt = this.findExemptSockets(options, change, rooms).map((id) => names.key(id));

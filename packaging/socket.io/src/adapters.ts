@@ -13,30 +13,28 @@ export class Adapters {
     private readonly links: Links,
     requestTimeout?: number,
   ) {
-    const namespaces = (): Iterable<string> => inside(server)._nsps.keys();
     const forEach = (action: (adapter: LinkAdapter) => void): void => {
       for (const { adapter } of inside(server)._nsps.values()) if (adapter instanceof LinkAdapter) action(adapter);
     };
-    // Before the cluster's own listeners, which announce this server and forget the others.
+    // Before the cluster's own listeners, which add this server to the roster and forget the others.
     links.on("subscribe", (link) => forEach(({ subscriptions, memberships }) => subscriptions.resend(link, !memberships.history.isEmpty)));
     links.on("primary", () => forEach((adapter) => adapter.onInterrupted()));
-    links.on("roster", () => forEach((adapter) => adapter.subscriptions.adaptToNodes() && adapter.onInterrupted()));
     links.on("failed", () => links.primary ?? forEach(({ subscriptions }) => subscriptions.confirm()));
     links.on("word", (link, { event, action, reset }) => {
       if (reset) return reset.nsp === null ? forEach((adapter) => adapter.resetClients()) : this.find(reset.nsp)?.resetClients();
       const message = event ?? action;
-      if (!message || (event && this.cluster.servers.rollCall.respond(link, event))) return;
+      if (!message) return;
       const adapter = this.find(message.nsp);
       if (adapter && event) adapter.receive(link, event);
       else if (adapter && action) adapter.applyAction(link, action);
       else if (typeof message.q === "number") link.say({ recipients: { q: message.q, sids: [] } });
     });
-    const handle: ConstructorParameters<typeof Cluster>[2] = (message, respond) => {
+    const handle: ConstructorParameters<typeof Cluster>[1] = (message, respond) => {
       const adapter = this.find(message.nsp);
       adapter?.onMessage(message, respond);
       return adapter !== undefined;
     };
-    this.cluster = new Cluster(links, namespaces, handle, requestTimeout);
+    this.cluster = new Cluster(links, handle, requestTimeout);
   }
 
   create(nsp: Namespace): LinkAdapter {

@@ -7,7 +7,7 @@ import type { Links } from "./links";
 import type { LocalDelivery } from "./local-delivery";
 import type { DataPacket, PacketCodec } from "./packet-codec";
 import type { RecoveryLog } from "./recovery-log";
-import { EVERYWHERE, type RoomNames, SERVER_DELIVERY, type Target, UNCOMPRESSED } from "./room-names";
+import { type RoomNames, SERVER_DELIVERY, type Target, UNCOMPRESSED } from "./room-names";
 import type { Emit, Packet, RoomEvent } from "./words";
 
 /** What the parts of a namespace's adapter share. */
@@ -93,9 +93,7 @@ export class Broadcaster {
   }
 
   private emit({ rooms, except }: Target, p: Packet, volatile: boolean): Emit {
-    const { links, nsp } = this.context;
-    // Older nodes would filter by room, and so miss a member that has just joined.
-    return { nsp: nsp.name, rooms, except: links.hasLegacyNode ? [...except, EVERYWHERE] : except, volatile, p };
+    return { nsp: this.context.nsp.name, rooms, except, volatile, p };
   }
 
   /** Marks a target as busy for the rest of this turn, and returns whether all of its clients were. */

@@ -1,30 +1,15 @@
 import type { IncomingMessage, OutgoingHttpHeaders } from "node:http";
-import { isIP, type Server, type Socket } from "node:net";
-import { checkServerIdentity, type ConnectionOptions, createSecureContext } from "node:tls";
+import type { Server, Socket } from "node:net";
 import { onward, type Peer, plain, type Trusts, trustsOf } from "./forwarding";
 import type { Link } from "./link";
-import { hostOf } from "./link-group";
 import { Multiplexer } from "./multiplexer";
-import type { Options } from "./options";
 import { originHeaders } from "./origin";
 import { search } from "./request";
-import { Stream } from "./stream";
-import { type Channel, UpstreamPool } from "./upstream";
 import type { Hello } from "./words";
-
-/** Opens channels to one node. */
-interface Channels {
-  /** Returns a channel for a request, which may have served others. */
-  acquire(): Channel;
-  /** Returns a new channel. */
-  connect(): Channel;
-  /** Closes each connection once it is idle. */
-  close(): void;
-}
 
 /** How a request goes to a node. */
 export interface Route {
-  channels: Channels;
+  multiplexer: Multiplexer;
   path: string;
   headers: OutgoingHttpHeaders;
   /** Who asks, if that is the client itself and no proxy in front; the address is written as Node does. */
@@ -33,18 +18,15 @@ export interface Route {
 
 /** Carries requests to a node, which is told who asks. */
 export class Carrier {
-  /** The channels of each link, until it goes down. */
-  private readonly channels = new Map<Link, Channels>();
+  /** The stream connection of each link, until it goes down. */
+  private readonly multiplexers = new Map<Link, Multiplexer>();
 
-  /** `ca` are the authorities by which nodes are known; `failed` hears why requests cannot be carried. */
-  constructor(
-    private readonly ca: Options["ca"],
-    private readonly failed: (error: Error) => void,
-  ) {}
+  /** `failed` hears why requests cannot be carried. */
+  constructor(private readonly failed: (error: Error) => void) {}
 
   close(): void {
-    for (const channels of this.channels.values()) channels.close();
-    this.channels.clear();
+    for (const multiplexer of this.multiplexers.values()) multiplexer.close();
+    this.multiplexers.clear();
   }
 
   /**
@@ -60,43 +42,21 @@ export class Carrier {
     // HTTP/1.0 clients may omit it.
     headers.host ??= "localhost";
     return {
-      channels: this.channelsOf(link, node),
+      multiplexer: this.multiplexerOf(link, node),
       // As Engine.IO, which takes all that begins with its path.
       path: node.public.path + search(request.url ?? ""),
-      headers: Object.assign(headers, originHeaders(request, node.protocol)),
+      headers: Object.assign(headers, originHeaders(request)),
       client: isTrusted ? undefined : { address: request.socket.remoteAddress, secure: peer.secure },
     };
   }
 
-  private channelsOf(link: Link, node: Hello): Channels {
-    const known = this.channels.get(link);
+  private multiplexerOf(link: Link, node: Hello): Multiplexer {
+    const known = this.multiplexers.get(link);
     if (known) return known;
-    const channels = node.streams ? this.createStreams(link, node) : this.createPool(link, node);
-    this.channels.set(link, channels);
-    link.once("down", () => this.channels.delete(link) && channels.close());
-    return channels;
-  }
-
-  private createStreams(link: Link, node: Hello): Channels {
     const multiplexer = new Multiplexer((listener) => link.connectStreams(listener), this.failed, node.node);
-    const connect = (): Channel => new Stream(multiplexer);
-    return { acquire: connect, connect, close: () => multiplexer.close() };
-  }
-
-  private createPool(link: Link, node: Hello): Channels {
-    const host = hostOf(link.url);
-    const { port, secure, name } = node.public;
-    return new UpstreamPool({ host: link.address, port, tls: secure ? this.known(name ?? host) : undefined }, this.failed);
-  }
-
-  /** How a node is known: its certificate is for the name that clients use, not for that of its private side. */
-  private known(name: string): ConnectionOptions {
-    return {
-      // Shared, because parsing the certificates costs more than a handshake.
-      secureContext: createSecureContext({ ca: this.ca }),
-      servername: isIP(name) ? "" : name,
-      checkServerIdentity: (_host, certificate) => checkServerIdentity(name, certificate),
-    };
+    this.multiplexers.set(link, multiplexer);
+    link.once("down", () => this.multiplexers.delete(link) && multiplexer.close());
+    return multiplexer;
   }
 }
 

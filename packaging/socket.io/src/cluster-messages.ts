@@ -3,10 +3,8 @@
 import { decode, encode } from "@msgpack/msgpack";
 import { buffer } from "./words";
 
-/** Types below 100 are those of Socket.IO's cluster adapter, on which earlier versions of this package were built. */
+/** Types below 100 are those of Socket.IO's cluster adapter. A server ignores the types that it does not know. */
 export const enum MessageType {
-  InitialHeartbeat = 1,
-  Heartbeat = 2,
   SocketsJoin = 4,
   SocketsLeave = 5,
   DisconnectSockets = 6,
@@ -14,7 +12,6 @@ export const enum MessageType {
   FetchSocketsResponse = 8,
   ServerSideEmit = 9,
   ServerSideEmitResponse = 10,
-  AdapterClose = 13,
   /** The response to any of the following. */
   Response = 100,
   /** Has no effect. Its response shows that earlier messages have been applied. */

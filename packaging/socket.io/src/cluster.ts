@@ -1,13 +1,9 @@
 import { decodeMessage, encodeMessage, type Message, MessageType } from "./cluster-messages";
 import type { Links } from "./links";
 import { ServerSet } from "./server-set";
-import type { ClusterMessage } from "./words";
 
 /** Default time allowed for all servers to respond to a request. */
 const REQUEST_TIMEOUT_MS = 5000;
-
-/** Senders that are not servers. */
-const EMITTERS: ReadonlySet<string> = new Set(["emitter", "redis"]);
 
 const RESPONSE_TYPES: ReadonlyMap<MessageType, MessageType> = new Map([
   [MessageType.FetchSockets, MessageType.FetchSocketsResponse],
@@ -56,17 +52,12 @@ export class Cluster {
   readonly servers: ServerSet;
   private lastRequestId = 0;
 
-  /** `namespaces` lists this server's namespaces. */
   constructor(
     private readonly links: Links,
-    namespaces: () => Iterable<string>,
     private readonly handle: Handler,
     private readonly timeout = REQUEST_TIMEOUT_MS,
   ) {
-    this.servers = new ServerSet(links, {
-      announce: () => [...namespaces()].forEach((nsp) => this.announce(nsp)),
-      onChanged: (found) => this.onServersChanged(found),
-    });
+    this.servers = new ServerSet(links, (found) => this.onServersChanged(found));
     links.on("word", (_link, { relay }) => relay && this.receive(decodeMessage(relay.body)));
   }
 
@@ -90,14 +81,10 @@ export class Cluster {
     return !this.isAlone && (this.links.primary !== undefined || this.links.isStarting);
   }
 
-  /** Tells the other servers of a new namespace. Those of earlier versions keep a list of servers for each. */
-  announce(nsp: string): void {
-    this.links.primary?.say(this.encode(nsp, MessageType.InitialHeartbeat));
-  }
-
   /** Sends a message to one other server, or to all. */
   send(nsp: string, type: MessageType, data?: object, to?: string): void {
-    this.links.send(this.encode(nsp, type, data, to));
+    const application = this.links.application || undefined;
+    this.links.send({ relay: { to: to ?? null, body: encodeMessage({ type, uid: this.links.id, nsp, application, data }) } });
   }
 
   /** Returns the responses of the servers that have the namespace. Rejects with a `RequestTimeout`. */
@@ -124,11 +111,6 @@ export class Cluster {
     await Promise.allSettled([...this.requests.values()].map(({ result }) => result));
   }
 
-  private encode(nsp: string, type: MessageType, data?: object, to?: string): ClusterMessage {
-    const application = this.links.application || undefined;
-    return { relay: { to: to ?? null, body: encodeMessage({ type, uid: this.links.id, nsp, application, data }) } };
-  }
-
   private awaitResponses<Data>(requestId: string, ids: Iterable<string>, options: RequestOptions<Data>, awaitsRoster = false): Promise<Response<Data>[]> {
     const request = { ...options, awaitsRoster, missing: new Set(ids), responses: [], responded: new Set() } as unknown as PendingRequest;
     this.requests.set(requestId, request);
@@ -138,7 +120,6 @@ export class Cluster {
         this.requests.delete(requestId);
         // Without missing servers, it is their list that is incomplete.
         reject(new RequestTimeout(request.responses, Math.max(request.missing.size, 1)));
-        this.servers.recheck(request.missing);
       }, options.timeout || this.timeout);
       // No response can arrive, and the process may be about to exit.
       if (this.links.isClosed) request.timer.unref();
@@ -148,11 +129,8 @@ export class Cluster {
 
   private receive(message: Message): void {
     const { type, uid, nsp, application = "", data } = message;
-    if (application !== this.links.application || type === MessageType.AdapterClose) return;
+    if (application !== this.links.application) return;
     if (type === MessageType.Response || [...RESPONSE_TYPES.values()].includes(type)) return this.collect(message);
-    const isHeartbeat = type === MessageType.InitialHeartbeat || type === MessageType.Heartbeat;
-    if (isHeartbeat || (this.links.hasLegacyNode && !EMITTERS.has(uid))) this.servers.addAnnounced(uid, type === MessageType.Heartbeat);
-    if (type === MessageType.InitialHeartbeat) return this.links.primary?.say(this.encode(nsp, MessageType.Heartbeat, undefined, uid));
     const respond = (response: object): void => {
       if (data?.requestId === undefined) return;
       this.send(nsp, RESPONSE_TYPES.get(type) ?? MessageType.Response, { ...response, requestId: data.requestId }, uid);
@@ -178,7 +156,6 @@ export class Cluster {
   }
 
   private collect({ uid, data }: Message<{ isAbsent?: boolean }>): void {
-    if (this.links.hasLegacyNode) this.servers.addAnnounced(uid, false);
     const request = this.requests.get(data?.requestId ?? "");
     if (!request || data?.requestId === undefined) return;
     request.missing.delete(uid);

@@ -75,8 +75,7 @@ function linkServer(server: Server, urls: string[], options: AdapterOptions): (n
     reported.clear();
     await link.barrier();
     releaseIfAttached();
-    if (link.hasSubscriptions) adapters.find("/")?.emit("linked", link.url);
-    else if (link.node) report(new Error(`the node at ${new URL(link.url).origin} is too old for the adapter; upgrade it`));
+    if (link.node) adapters.find("/")?.emit("linked", link.url);
   });
   const flush = (): void => links.flushBeforeExit();
   addExitHook(flush);

@@ -67,7 +67,7 @@ export class Engine extends EventEmitter {
     this.optionSync = new OptionSync(links);
     this.configure();
     this.judge();
-    this.proxy = new Proxy(this, options.ca);
+    this.proxy = new Proxy(this);
     this.inProcess = new InProcessEngine(this);
     if (hasCustomParser(options)) links.withhold();
     links.on("word", (link, word) => this.heard(link, word));

@@ -4,8 +4,9 @@ import type { Duplex } from "node:stream";
 import { refusalOf } from "./admission";
 import type { Engine } from "./engine";
 import type { ClientRequest } from "./request";
+import { formatHeaders } from "./request-head";
 import { parseHeaders, type ResponseHead } from "./response-parser";
-import { type Channel, formatHeaders, type Receiver, type Sink, type Source } from "./upstream";
+import type { Receiver, Stream } from "./stream";
 
 /** Response headers that describe the connection to the node. The client's connection has its own. */
 const CONNECTION_HEADERS = ["connection", "keep-alive", "transfer-encoding"] as const;
@@ -15,6 +16,18 @@ const OPEN_PACKET_SID = /^0\{.*?"sid":"([^"]+)"/;
 
 /** Maximum time for a WebSocket client to read its last frames and close, as at a node. */
 const CLOSE_TIMEOUT_MS = 15_000;
+
+/** The parts of `Readable` and `Writable` that relaying with backpressure needs. */
+interface Source {
+  pause(): unknown;
+  resume(): unknown;
+}
+
+interface Sink {
+  readonly writableNeedDrain: boolean;
+  write(part: Buffer): boolean;
+  once(event: "drain", listener: () => void): unknown;
+}
 
 /** Identifies the Engine.IO session of a proxied request. */
 export interface SessionKey {
@@ -40,7 +53,7 @@ export abstract class Exchange implements Receiver {
   constructor(
     protected readonly owner: ExchangeOwner,
     protected readonly request: ClientRequest,
-    readonly upstream: Channel,
+    readonly upstream: Stream,
     readonly client: Duplex,
     readonly session: SessionKey,
   ) {}
@@ -99,7 +112,7 @@ export class PollExchange extends Exchange {
   constructor(
     owner: ExchangeOwner,
     request: ClientRequest,
-    upstream: Channel,
+    upstream: Stream,
     session: SessionKey,
     private readonly response: ServerResponse,
   ) {
@@ -113,11 +126,6 @@ export class PollExchange extends Exchange {
     if (isChunked) Object.assign(headers, { "transfer-encoding": "chunked", "content-length": undefined });
     this.response.on("close", () => this.destroy());
     this.isRequestSent = length === 0;
-    if (!this.isRequestSent && upstream.socket.cork) {
-      // A small body has arrived with the head, and leaves with it.
-      upstream.socket.cork();
-      setImmediate(() => upstream.socket.uncork?.());
-    }
     upstream.send(request.method ?? "GET", path, headers, this);
     if (!this.isRequestSent) this.sendBody(length);
   }
@@ -141,9 +149,8 @@ export class PollExchange extends Exchange {
     if (this.isFinished) return;
     if (this.status !== 200) this.readRejection(part, isLast);
     else if (!this.request._query.sid) this.readSid(part);
-    if (!isLast) return this.forward(part, this.upstream.socket, this.response);
-    if (this.isRequestSent) this.upstream.release();
-    else this.upstream.destroy();
+    if (!isLast) return this.forward(part, this.upstream, this.response);
+    this.upstream.destroy();
     this.end(part);
   }
 
@@ -162,14 +169,13 @@ export class PollExchange extends Exchange {
 
   /** Sends a body of `length` bytes, or in chunks if its length is unknown. */
   private sendBody(length: number | undefined): void {
-    const { request } = this;
-    const { socket } = this.upstream;
+    const { request, upstream } = this;
     let remaining = length ?? Infinity;
     const onEnd = (): void => {
       if (this.isFinished) return;
       // A middleware has consumed a part of the body. The node must not wait for it.
-      if (length !== undefined && remaining > 0) return void socket.end();
-      if (length === undefined) socket.write(Buffer.from("0\r\n\r\n"));
+      if (length !== undefined && remaining > 0) return upstream.end();
+      if (length === undefined) upstream.write(Buffer.from("0\r\n\r\n"));
       this.isRequestSent = true;
     };
     if (request.readableEnded) return onEnd();
@@ -178,7 +184,7 @@ export class PollExchange extends Exchange {
       remaining -= part.length;
       if (this.isFinished || part.length === 0) return;
       if (remaining < 0) return this.destroy();
-      this.forward(length === undefined ? toChunk(part) : part, request, socket);
+      this.forward(length === undefined ? toChunk(part) : part, request, upstream);
     });
   }
 
@@ -192,7 +198,7 @@ export class TunnelExchange extends Exchange {
   constructor(
     owner: ExchangeOwner,
     request: ClientRequest,
-    upstream: Channel,
+    upstream: Stream,
     session: SessionKey,
     client: Duplex,
     /** Bytes that the client sent directly after its request. */
@@ -224,17 +230,17 @@ export class TunnelExchange extends Exchange {
     client.cork();
     process.nextTick(() => client.uncork());
     client.write(`${head.text}\r\n${formatHeaders(extraHeaders)}\r\n`, "latin1");
-    if (this.early?.length) upstream.socket.write(this.early);
+    if (this.early?.length) upstream.write(this.early);
     this.early = undefined;
-    client.on("data", (part: Buffer) => this.isFinished || this.forward(part, client, upstream.socket));
-    if (client.readableEnded) upstream.socket.end();
-    else client.on("end", () => upstream.socket.end());
+    client.on("data", (part: Buffer) => this.isFinished || this.forward(part, client, upstream));
+    if (client.readableEnded) upstream.end();
+    else client.on("end", () => upstream.end());
   }
 
   body(part: Buffer, isLast: boolean): void {
     if (this.isFinished) return;
     if (this.status !== 101) this.readRejection(part, isLast);
-    if (part.length > 0) this.forward(part, this.upstream.socket, this.client);
+    if (part.length > 0) this.forward(part, this.upstream, this.client);
     if (isLast) this.aborted();
   }
 

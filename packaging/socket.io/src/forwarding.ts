@@ -24,9 +24,6 @@ const OF_CONNECTION: readonly string[] = [
 /** Headers in which proxies name the client, if a node is not told of one. */
 const USUAL: readonly string[] = ["forwarded", "x-forwarded-for", "x-real-ip"];
 
-/** What a node trusts that does not say it: the documentation has had no other. */
-const EARLIER: readonly string[] = ["127.0.0.1", "::1"];
-
 /** Whoever asks the application: a client, or a proxy in front. */
 export interface Peer {
   /** Its address; none if it came by a socket that is a file, as only this machine can. */
@@ -73,7 +70,7 @@ const trusted = new WeakMap<Hello["public"], Trusts>();
 
 /** The proxies that a node trusts. */
 export function trustsOf(node: Hello["public"]): Trusts {
-  const known = trusted.get(node) ?? trusts(node.trusted_proxies ?? EARLIER);
+  const known = trusted.get(node) ?? trusts(node.trusted_proxies);
   trusted.set(node, known);
   return known;
 }
@@ -90,7 +87,7 @@ export function onward(
 ): IncomingHttpHeaders {
   const { address } = peer;
   const scheme = peer.secure ? "https" : "http";
-  const header = node.client_ip_header ?? "auto";
+  const header = node.client_ip_header;
   const naming = header === "auto" ? USUAL : [header];
   const isBelieved = (name: string): boolean => USUAL.includes(name) || name === "x-forwarded-proto" || name === header;
   const passed: IncomingHttpHeaders = {};

@@ -64,15 +64,9 @@ export class InProcessEngine {
 
   /** Returns whether clients may bypass the nodes, which then cannot check their sessions. Warns once if not. */
   permits(feature: Feature): boolean {
-    // Older nodes do not tell.
-    const strict = [...this.nodes.values()].find(({ authenticates }) => authenticates !== false);
-    if (strict) {
-      const why = strict.authenticates
-        ? `the node requires sessions (auth.mode = "session"), which it cannot check for clients served in this process`
-        : "the node is too old to tell whether it requires sessions; upgrade Tidings";
-      this.warn(feature, why);
-    }
-    return this.isDecided && !strict;
+    const isStrict = [...this.nodes.values()].some(({ authenticates }) => authenticates);
+    if (isStrict) this.warn(feature, `the node requires sessions (auth.mode = "session"), which it cannot check for clients served in this process`);
+    return this.isDecided && !isStrict;
   }
 
   /** Serves a request that has passed the application's checks. */

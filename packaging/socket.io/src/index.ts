@@ -11,7 +11,7 @@
  * | `local-delivery` | the sockets to which this process writes broadcasts |
  * | `subscriptions` | the subscription to a namespace's events |
  * | `cluster`, `cluster-messages` | requests to the application's other servers |
- * | `server-set`, `rejoin`, `roll-call` | which servers there are; after an outage; with older nodes |
+ * | `server-set`, `rejoin` | which servers there are; after an outage |
  * | `room-names`, `packet-codec` | rooms and packets as nodes need them |
  * | `sockets` | a client that comes, or that another server had |
  * | `engine` | what Socket.IO takes for Engine.IO: clients come from the links |
@@ -20,7 +20,7 @@
  * | `admission` | who may come in: the application's middlewares, as Engine.IO asks them |
  * | `proxy` | clients that come to the application's own port |
  * | `exchange` | relays one of their requests or WebSockets |
- * | `upstream`, `response-parser` | the HTTP client for that |
+ * | `stream`, `multiplexer`, `request-head`, `response-parser` | the HTTP client for that |
  * | `drain` | their last events, when the server closes or the process exits |
  * | `in-process` | clients that nodes cannot serve |
  * | `bound-engine` | an Engine.IO server of the application's own |

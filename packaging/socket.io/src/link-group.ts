@@ -119,6 +119,6 @@ export function hasDnsName(url: string): boolean {
   return isIP(hostOf(url)) === 0;
 }
 
-export function hostOf(url: string): string {
+function hostOf(url: string): string {
   return new URL(url).hostname.replace(/^\[|\]$/g, "");
 }

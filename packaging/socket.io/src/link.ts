@@ -9,7 +9,7 @@ import type { TidingsOptions } from "./options";
 import { UnconfirmedChanges } from "./unconfirmed-changes";
 import { BROKEN, type Listener, WebSocket } from "./websocket";
 import { read, write } from "./wire";
-import { type FromNode, type Hello, type Part, PROTOCOL, type Roster, type ToNode } from "./words";
+import { type FromNode, type Hello, isTooOld, type Part, PROTOCOL, type Roster, type ToNode } from "./words";
 import { WriteQueue } from "./write-queue";
 
 /** How long to wait before the first and the latest try to be linked again, in milliseconds. */
@@ -64,14 +64,14 @@ export interface LinkContext {
   ca: TidingsOptions["ca"];
   order?: LinkOrder;
   /** Returns the link that the server already has to a node. */
-  findLinkTo?(node: Hello, instance: string | undefined): Link | undefined;
+  findLinkTo?(instance: string | undefined): Link | undefined;
 }
 
 /** The way to one node, made again whenever it breaks. */
 export class Link extends EventEmitter<Events> {
   /** What the node said of itself, while it is there. */
   node: Hello | undefined;
-  /** Identifies the process at the other end. Nodes of 0.2.0 send none. */
+  /** Identifies the process at the other end. */
   instance: string | undefined;
   /** The latest `servers` of this connection. */
   roster: Roster | undefined;
@@ -129,24 +129,9 @@ export class Link extends EventEmitter<Events> {
     return this.standbyFor !== undefined;
   }
 
-  /** The protocol that is spoken with the node; 0 while it is not there. */
-  get protocol(): number {
-    return Math.min(PROTOCOL, this.node?.protocol ?? 0);
-  }
-
-  /** Whether the node supports subscriptions to rooms. */
-  get hasSubscriptions(): boolean {
-    return this.protocol >= 3;
-  }
-
-  /** Whether the node takes emits with ids, and reports them stored. */
-  get confirmsEmits(): boolean {
-    return this.protocol >= 5;
-  }
-
   /** Whether this server forwards live events to the node's clients itself. */
   get deliversEvents(): boolean {
-    return this.identity.delivers && this.hasSubscriptions;
+    return this.identity.delivers && this.node !== undefined;
   }
 
   /** Where the node is, without what of its address may be a secret. */
@@ -198,7 +183,7 @@ export class Link extends EventEmitter<Events> {
       refused: (response) => void this.refused(socket, key, response),
       failed: (error) => this.fail(socket, this.unreached(error)),
       pinged: () => socket === this.socket && this.heard(),
-      message: (bytes) => socket === this.socket && this.received(bytes),
+      message: (bytes) => socket === this.socket && this.received(socket, bytes),
       closed: (code, reason) => this.lost(socket, code, reason),
     });
     this.socket = socket;
@@ -208,8 +193,6 @@ export class Link extends EventEmitter<Events> {
 
   /** Says something, together with all else of this turn. */
   say(word: ToNode): void {
-    // It was queued before the node was known. Servers then apply the change themselves.
-    if (!this.hasSubscriptions && "action" in word) return;
     const conditions = this.context.order?.track(this, word);
     if (conditions?.length) this.conditions.set(word, Promise.all(conditions));
     this.changes?.track(word);
@@ -228,7 +211,7 @@ export class Link extends EventEmitter<Events> {
 
   /** Resolves once the node has applied everything that was sent before, or the link is lost. */
   sync(): Promise<void> {
-    if (!this.hasSubscriptions) return Promise.resolve(this.flush());
+    if (!this.node) return Promise.resolve(this.flush());
     return new Promise((resolve) => this.afterSync(resolve));
   }
 
@@ -239,7 +222,8 @@ export class Link extends EventEmitter<Events> {
 
   /** Like `sync`, but for all nodes. What they had sent for this link by then has also arrived. */
   barrier(): Promise<void> {
-    return this.protocol < 4 ? this.sync() : new Promise((resolve) => this.requestSynced((q) => ({ barrier: { q } }), resolve));
+    if (!this.node) return Promise.resolve(this.flush());
+    return new Promise((resolve) => this.requestSynced((q) => ({ barrier: { q } }), resolve));
   }
 
   private requestSynced(request: (q: number) => ToNode, callback: () => void): void {
@@ -336,14 +320,15 @@ export class Link extends EventEmitter<Events> {
     if (words.length > 0) this.writes.write(write(words.slice(start)));
   }
 
-  private received(message: Buffer): void {
+  private received(socket: WebSocket, message: Buffer): void {
     // What is still on its way goes to another server.
     if (this.closed) return;
     this.isSilent = false;
     for (const word of read(message)) {
       if (word.hello) {
+        if (isTooOld(word.hello)) return this.refuseOldNode(socket, word.hello);
         this.lastError = undefined;
-        this.standbyFor = this.context.findLinkTo?.(word.hello, this.instance);
+        this.standbyFor = this.context.findLinkTo?.(this.instance);
         if (this.standbyFor) return this.standBy();
         this.greeted(word.hello);
         continue;
@@ -376,6 +361,14 @@ export class Link extends EventEmitter<Events> {
     this.dealt = 0;
   }
 
+  /** Leaves before `ready`, and tries again later, because the node may have been upgraded by then. */
+  private refuseOldNode(socket: WebSocket, { version }: Hello): void {
+    this.fail(socket, new Error(`the node at ${this.place} runs Tidings ${version}, but this package needs 0.4 or later. Upgrade the node`));
+    this.delayRetry();
+    socket.close();
+    this.lost(socket, BROKEN, "");
+  }
+
   /** Leaves before `ready`, so that the node never counts a second link. */
   private standBy(): void {
     clearTimeout(this.silence);
@@ -386,7 +379,7 @@ export class Link extends EventEmitter<Events> {
   }
 
   private greeted(node: Hello): void {
-    const { id, name, nodes, application, survive, judges, delivers, timeout, options } = this.identity;
+    const { id, name, nodes, application, survive, judges, delivers, timeout, options, roster } = this.identity;
     const path = pathOf(nodes, this.identity);
     const waits = this.identity.takes && isEarly(nodes, this.identity, this.destination);
     const takes = this.identity.takes && !waits;
@@ -397,17 +390,14 @@ export class Link extends EventEmitter<Events> {
     this.dealt = 0;
     this.node = node;
     this.roster = undefined;
-    this.changes = this.confirmsEmits && node.recoverable?.length ? new UnconfirmedChanges(this) : undefined;
+    this.changes = node.recoverable.length > 0 ? new UnconfirmedChanges(this) : undefined;
     this.isDraining = this.isPaused = false;
-    const part: Partial<Part> = this.protocol < 2 ? {} : { application, path, survive, takes };
-    if (this.protocol >= 3) Object.assign(part, { delivers, timeout, options });
-    if (this.protocol >= 4) part.roster = this.identity.roster;
-    this.say({ ready: { protocol: this.protocol, id, name, ...part } });
-    if (judges && this.protocol >= 2) this.say({ judge: {} });
+    this.say({ ready: { protocol: PROTOCOL, id, name, application, path, survive, takes, delivers, timeout, options, roster } });
+    if (judges) this.say({ judge: {} });
     this.emit("opening");
     // Requests that waited for the link are forwarded in this turn, and must not overtake the options.
     this.flush();
-    if (waits && this.protocol >= 2) this.takeLater(node);
+    if (waits) this.takeLater(node);
     this.pause = AGAIN.first;
     this.heard();
     this.emit("up", node);

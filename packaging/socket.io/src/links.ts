@@ -12,7 +12,7 @@ import type { TidingsOptions } from "./options";
 import { PrimaryLink } from "./primary-link";
 import { Rejoin } from "./rejoin";
 import { UnconfirmedEmits } from "./unconfirmed-emits";
-import { ADAPTER_PATH, type ClusterMessage, type Emit, type FromNode, type Hello, type Part, type Reach, type Roster, type ToNode } from "./words";
+import { ADAPTER_PATH, type ClusterMessage, type Emit, type FromNode, type Part, type Reach, type Roster, type ToNode } from "./words";
 
 /** Time after a node's graceful stop in which its absence is no error, as long as there is another link. */
 const RESTART_GRACE_MS = 60_000;
@@ -126,7 +126,7 @@ export class Links extends EventEmitter<Events> {
   take(): void {
     if (this.identity.takes || this.isWithheld) return;
     this.identity.takes = true;
-    for (const link of this.linked) if (link.protocol >= 2) link.say({ take: {} });
+    for (const link of this.linked) link.say({ take: {} });
   }
 
   /** Takes no clients from nodes, whatever `take` says before or afterwards. */
@@ -142,7 +142,6 @@ export class Links extends EventEmitter<Events> {
   configure(options: NodeOptions, timeout: number): void {
     Object.assign(this.identity, { options, timeout });
     for (const link of this.linked) {
-      if (link.protocol < 3) continue;
       link.say({ configure: { options } });
       // Ahead of any client that is forwarded in this turn.
       link.flush();
@@ -153,12 +152,12 @@ export class Links extends EventEmitter<Events> {
   judge(): void {
     if (this.identity.judges) return;
     this.identity.judges = true;
-    for (const link of this.linked) if (link.protocol >= 2) link.say({ judge: {} });
+    for (const link of this.linked) link.say({ judge: {} });
   }
 
-  /** What the server belongs to. Nodes of protocol 1 do not tell applications apart. */
+  /** What the server belongs to. */
   get application(): string {
-    return this.protocol === 1 ? "" : this.identity.application;
+    return this.identity.application;
   }
 
   /** Whether this server forwards live events to the clients that nodes hold for it. */
@@ -185,12 +184,6 @@ export class Links extends EventEmitter<Events> {
     return this.unlinkedAt === undefined ? 0 : Math.max(Date.now() - this.unlinkedAt, 1);
   }
 
-  /** Whether a node older than protocol 4 takes part. Servers then subscribe to single rooms, and find each other. */
-  get hasLegacyNode(): boolean {
-    const { primary } = this;
-    return primary !== undefined && (primary.protocol < 4 || primary.roster?.legacy === true);
-  }
-
   /** Whether a message to other servers would be queued. */
   get isQueueing(): boolean {
     return !this.primaryLink.sender || this.rejoin.isHolding;
@@ -199,17 +192,12 @@ export class Links extends EventEmitter<Events> {
   /** The link that both takes the next message and brings rosters, if there is one. */
   get rosterLink(): Link | undefined {
     const { primary } = this;
-    return primary === this.primaryLink.sender && !this.isQueueing && !this.hasLegacyNode ? primary : undefined;
-  }
-
-  /** Whether the primary link's node supports subscriptions to rooms. */
-  get hasSubscriptions(): boolean {
-    return this.primary?.hasSubscriptions ?? false;
+    return primary === this.primaryLink.sender && !this.isQueueing ? primary : undefined;
   }
 
   /** Sends `subscribe` or `unsubscribe`. Without a link, the event `subscribe` makes up for it later. */
   updateSubscription(message: ToNode): void {
-    for (const link of this.primaryLink.subscribedLinks) if (link.hasSubscriptions) link.say(message);
+    for (const link of this.primaryLink.subscribedLinks) link.say(message);
   }
 
   reportLoss(problem: string): void {
@@ -240,11 +228,6 @@ export class Links extends EventEmitter<Events> {
   /** The links to nodes that are there. */
   get linked(): Link[] {
     return this.all.filter((link) => link.node !== undefined);
-  }
-
-  /** What is spoken with the node to which clients are carried. */
-  get protocol(): number {
-    return this.linked[0]?.protocol ?? 0;
   }
 
   /** Sends a message to all nodes, or queues it until there is a link. */
@@ -282,7 +265,7 @@ export class Links extends EventEmitter<Events> {
   }
 
   private linksForCopies(sender: Link, message: ClusterMessage): Link[] {
-    if ("relay" in message || this.isAdapter || ("action" in message && this.hasLegacyNode)) return [];
+    if ("relay" in message || this.isAdapter) return [];
     return this.linked.filter((link) => link !== sender && !link.isDraining);
   }
 
@@ -305,10 +288,8 @@ export class Links extends EventEmitter<Events> {
     return link.on("word", (word) => this.heard(link, word));
   }
 
-  private findLinkTo(hello: Hello, instance: string | undefined): Link | undefined {
-    // Nodes without an instance id differ in their names, or on one machine in their ports.
-    const candidates = this.all.filter((link) => !link.isDraining && link.instance === instance);
-    return candidates.find(({ node }) => node?.node === hello.node && node.public.port === hello.public.port);
+  private findLinkTo(instance: string | undefined): Link | undefined {
+    return this.linked.find((link) => !link.isDraining && link.instance === instance);
   }
 
   private standbysFor(link: Link): Link[] {
@@ -336,10 +317,10 @@ export class Links extends EventEmitter<Events> {
   private onPrimaryChanged(isSeamless: boolean): void {
     this.isStarting = false;
     this.unlinkedAt = this.primary ? undefined : (this.unlinkedAt ?? Date.now());
-    if (this.isClosed || this.hasLegacyNode) this.rejoin.cancel();
+    if (this.isClosed) this.rejoin.cancel();
     else if (this.primary) this.rejoin.onLinked();
     else this.rejoin.onOutage();
-    if (!isSeamless || this.hasLegacyNode) this.emit("primary", this.primary);
+    if (!isSeamless) this.emit("primary", this.primary);
     this.applyRoster();
   }
 
@@ -374,7 +355,7 @@ export class Links extends EventEmitter<Events> {
       for (const { url } of [link, ...standbys]) this.drainTimes.set(url, performance.now());
       for (const standby of standbys) standby.endStandby();
     }
-    if (word.event ?? word.relay ?? word.action ?? word.lost) this.primaryLink.receive(link, word);
+    if (word.event ?? word.relay ?? word.action) this.primaryLink.receive(link, word);
     else if (word.count ?? word.ack) this.ackRequests.receive(word);
     else if (word.stored) this.unconfirmed.onStored(link, word.stored.id, word.stored.error);
     else if (word.drain) this.primaryLink.onDrain(link, word.drain.peers);

@@ -2,7 +2,6 @@ import { Adapter, type BroadcastFlags, type BroadcastOptions, type SocketId } fr
 import type { Namespace, Socket } from "socket.io-stock";
 import type { DataPacket, EncodedPacket, PacketCodec } from "./packet-codec";
 import { RESERVED, type RoomNames, SERVER_DELIVERY, type Target, WHOLE_NAMESPACE } from "./room-names";
-import type { Subscriptions } from "./subscriptions";
 
 /**
  * Who writes broadcasts to a socket.
@@ -36,12 +35,11 @@ export class LocalDelivery {
     private readonly nsp: Namespace,
     private readonly names: RoomNames,
     private readonly codec: PacketCodec,
-    subscriptions: Subscriptions,
+    /** Called when the first socket is added. */
+    private readonly onFirstSocket: () => void,
   ) {
     const encoder = { encode: (packet: PreparedPacket) => packet.encoded ?? codec.encodeForClients(packet) };
     this.index = Object.assign(new Adapter(nsp), { encoder } as object);
-    this.index.on("create-room", (key: string) => key.startsWith(GROUP) || subscriptions.retain(key));
-    this.index.on("delete-room", (key: string) => key.startsWith(GROUP) || subscriptions.release(key));
   }
 
   get isEmpty(): boolean {
@@ -49,6 +47,7 @@ export class LocalDelivery {
   }
 
   join(id: SocketId, keys: string[], delivery: Delivery): void {
+    if (this.isEmpty) this.onFirstSocket();
     const implicit = this.index.sids.has(id) ? [] : [WHOLE_NAMESPACE, ...this.names.implicitKeys, GROUP + delivery];
     void this.index.addAll(id, new Set([...implicit, ...keys]));
   }

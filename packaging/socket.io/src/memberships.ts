@@ -44,7 +44,7 @@ export class Memberships {
   /** Returns whether the socket's node applies the actions of other servers to it. */
   isChangedByNode(id: SocketId): boolean {
     const socket = this.nodeSockets.get(id);
-    return socket?.delivery === "node" && socket.connection.link.hasSubscriptions;
+    return socket?.delivery === "node" && socket.connection.link.node !== undefined;
   }
 
   join(id: SocketId, rooms: Room[]): void {

@@ -132,13 +132,11 @@ export function translateOptions(given: Partial<ServerOptions>): TranslatedOptio
 }
 
 /** Returns a warning for each option that a node changes. A node without `limits` ignores all options. */
-export function describeCappedOptions(options: NodeOptions, limits: OptionLimits | undefined): string[] {
+export function describeCappedOptions(options: NodeOptions, limits: OptionLimits): string[] {
   return ENTRIES.flatMap(([name, { field, describeCap }]) => {
     const value = options[field];
     if (value === undefined) return [];
-    const cap = limits
-      ? describeCap?.(value, limits)
-      : "is not applied by the node, which is too old and uses its own settings; upgrade Tidings";
+    const cap = describeCap?.(value, limits);
     return cap ? [`the option ${name} ${cap}`] : [];
   });
 }

@@ -10,9 +10,6 @@ const FORWARDED_ORIGIN = "tidings-origin";
 /** Header that carries the `OriginCheck` to the node. */
 export const ORIGIN_CHECK = "tidings-origin-check";
 
-/** First link protocol whose nodes read `ORIGIN_CHECK`. Older ones accept every forwarded origin. */
-const ORIGIN_CHECK_PROTOCOL = 3;
-
 /**
  * What the application knows about an origin: it is the application's `own`, it is `listed` by the `cors` option, that
  * option allows `any` origin, or there is no such option and it is `unchecked`.
@@ -55,15 +52,14 @@ export function enforceCors(option: NonNullable<Options["cors"]>): Cors {
   };
 }
 
-/** Returns the headers that replace a request's `Origin` on its way to a node that speaks the link `protocol`. */
-export function originHeaders(request: IncomingMessage, protocol: number): Record<string, string> {
+/** Returns the headers that replace a request's `Origin` on its way to a node. */
+export function originHeaders(request: IncomingMessage): Record<string, string> {
   const { origin } = request.headers;
   if (origin === undefined) return {};
   // The node recognizes some client libraries by such an origin.
   if (browserOrigin(request) === undefined) return { [FORWARDED_ORIGIN]: origin };
   const check = corsResults.get(request) ?? (isOwnPage(request, requestedHosts(request.headers)) ? "own" : "unchecked");
-  if (protocol >= ORIGIN_CHECK_PROTOCOL) return { [FORWARDED_ORIGIN]: origin, [ORIGIN_CHECK]: check };
-  return check === "unchecked" ? { origin } : { [FORWARDED_ORIGIN]: origin };
+  return { [FORWARDED_ORIGIN]: origin, [ORIGIN_CHECK]: check };
 }
 
 /** Returns a request's `Origin`, unless no browser can send it: a WebSocket URL, or an HTTP URL with a path. */

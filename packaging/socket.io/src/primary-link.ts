@@ -87,7 +87,7 @@ export class PrimaryLink {
     if (!hasResponded && this.receiver === receiver && standby.node) this.switchTo(this.successor?.link ?? standby, false);
   }
 
-  /** Passes on an `event`, `action`, `relay` or `lost`, unless another link brings it too. */
+  /** Passes on an `event`, `action` or `relay`, unless another link brings it too. */
   receive(link: Link, message: FromNode): void {
     const seq = (message.event ?? message.relay)?.seq;
     const q = (message.event ?? message.action)?.q;

@@ -14,6 +14,7 @@ import { LinkSelector } from "./link-selector";
 import type { Options } from "./options";
 import { enforceCors } from "./origin";
 import { asked, type ClientRequest } from "./request";
+import { Stream } from "./stream";
 
 /** How long somebody else may take to answer an upgrade that is not ours, as with Engine.IO. */
 const OTHERS = 1000;
@@ -52,11 +53,8 @@ export class Proxy {
   /** For requests that the application passes in itself. */
   private defaultRules: PortRules | undefined;
 
-  constructor(
-    readonly engine: Engine,
-    ca: Options["ca"],
-  ) {
-    this.carrier = new Carrier(ca, (error) => engine.failed(error, "failed to proxy clients to Tidings"));
+  constructor(readonly engine: Engine) {
+    this.carrier = new Carrier((error) => engine.failed(error, "failed to proxy clients to Tidings"));
   }
 
   /** Takes what comes to a server below a path. */
@@ -93,7 +91,7 @@ export class Proxy {
       reject: (refusal) => refuse(response, refusal),
       unavailable: () => response.writeHead(503, { "retry-after": "1", connection: "close" }).end(),
       serveInProcess: () => this.engine.inProcess.handleRequest(request, response),
-      relay: ({ channels }, session) => new PollExchange(this, request, channels.acquire(), session, response),
+      relay: ({ multiplexer }, session) => new PollExchange(this, request, new Stream(multiplexer), session, response),
     };
     const admitted = (refusal?: Refusal): void => {
       if (refusal) outcomes.reject(refusal);
@@ -114,7 +112,7 @@ export class Proxy {
       reject: (refusal) => end(refusedUpgrade(refusal)),
       unavailable: () => end("HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\n\r\n"),
       serveInProcess: () => this.engine.inProcess.handleUpgrade(request, socket, head, headers()),
-      relay: ({ channels }, session) => new TunnelExchange(this, request, channels.connect(), session, socket, head, headers()),
+      relay: ({ multiplexer }, session) => new TunnelExchange(this, request, new Stream(multiplexer), session, socket, head, headers()),
     };
     const admitted = (refusal?: Refusal): void => {
       if (refusal) return outcomes.reject(refusal);
@@ -189,9 +187,8 @@ export class Proxy {
 
   /** Adds the headers by which the node assigns a client to this server, and this server recognises it. */
   private identify(request: ClientRequest, { headers, client }: Route): SessionKey {
-    const { id, application, protocol } = this.engine.links;
+    const { id, application } = this.engine.links;
     const session = { value: request._query.sid ?? "" };
-    if (protocol < 2) return session;
     headers["tidings-server"] = id;
     if (application) headers["tidings-application"] = encodeURIComponent(application);
     if (isHandshake(request)) {

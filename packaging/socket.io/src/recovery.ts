@@ -5,7 +5,6 @@ import { MessageType } from "./cluster-messages";
 import type { PacketCodec } from "./packet-codec";
 import { offsetOf, RecoveryLog } from "./recovery-log";
 import { decodeRoom, encodeRoom } from "./room-names";
-import type { Subscriptions } from "./subscriptions";
 import type { Packet } from "./words";
 
 /** Socket.IO's default for `maxDisconnectionDuration`. */
@@ -21,7 +20,7 @@ export interface SavedSession extends Omit<Session, "missedPackets"> {
 
 interface StoredSession {
   session: SavedSession;
-  /** Keys of the session's rooms, which stay subscribed to until it expires. */
+  /** Keys of the session's rooms. */
   keys: string[];
   expiry: NodeJS.Timeout;
 }
@@ -46,7 +45,6 @@ export class Recovery {
   constructor(
     private readonly nsp: string,
     private readonly cluster: Cluster,
-    private readonly subscriptions: Subscriptions,
     private readonly codec: PacketCodec,
     private readonly windowMs = DEFAULT_WINDOW_MS,
   ) {
@@ -54,7 +52,6 @@ export class Recovery {
   }
 
   persist(session: SavedSession, keys: string[]): void {
-    for (const key of keys) this.subscriptions.retain(key);
     this.forget(session.pid);
     const expiry = setTimeout(() => this.forget(session.pid), Math.min(this.windowMs, MAX_TIMER_MS)).unref();
     this.sessions.set(session.pid, { session, keys, expiry });
@@ -95,26 +92,21 @@ export class Recovery {
     };
   }
 
-  /** Moves a session here. Subscribes to its rooms first, so that each event is in one of the two servers' logs. */
+  /** Moves a session here. Each event is in one of the two servers' logs. */
   private async claim(pid: string, offset: string): Promise<void> {
     const isFinal = ({ keys }: FoundSession): boolean => keys !== undefined;
     const holder = (await this.cluster.request(this.nsp, MessageType.FindSession, { pid }, { isFinal })).find(isFinal);
     if (!holder?.keys) return;
     const { keys, from: to } = holder;
-    for (const key of keys) this.subscriptions.retain(key);
-    const subscribedAt = this.log.position;
-    try {
-      const [claimed] = await this.cluster.request<ClaimedSession>(this.nsp, MessageType.ClaimSession, { pid, offset }, { to });
-      if (!claimed?.session) return;
-      const { session } = claimed;
-      const missed = claimed.missed.map((packet) => this.codec.decode(packet));
-      const known = new Set([offset, ...missed.map(offsetOf)]);
-      const later = this.log.eventsFrom(subscribedAt, session.sid, keys).filter((data) => !known.has(offsetOf(data)));
-      this.log.addImported(session.sid, offset, [...missed, ...later]);
-      this.persist({ ...session, rooms: session.rooms.map(decodeRoom) }, keys);
-    } finally {
-      for (const key of keys) this.subscriptions.release(key);
-    }
+    const claimedAt = this.log.position;
+    const [claimed] = await this.cluster.request<ClaimedSession>(this.nsp, MessageType.ClaimSession, { pid, offset }, { to });
+    if (!claimed?.session) return;
+    const { session } = claimed;
+    const missed = claimed.missed.map((packet) => this.codec.decode(packet));
+    const known = new Set([offset, ...missed.map(offsetOf)]);
+    const later = this.log.eventsFrom(claimedAt, session.sid, keys).filter((data) => !known.has(offsetOf(data)));
+    this.log.addImported(session.sid, offset, [...missed, ...later]);
+    this.persist({ ...session, rooms: session.rooms.map(decodeRoom) }, keys);
   }
 
   forget(pid: string): void {
@@ -122,6 +114,5 @@ export class Recovery {
     if (!stored) return;
     this.sessions.delete(pid);
     clearTimeout(stored.expiry);
-    for (const key of stored.keys) this.subscriptions.release(key);
   }
 }

@@ -28,8 +28,6 @@ export class ResponseParser {
   private partial = EMPTY;
   /** Bytes left in the body or in the current chunk. */
   private remaining = 0;
-  /** Whether the connection can be used for another request after this response. */
-  keepAlive = false;
 
   constructor(
     private readonly method: string,
@@ -89,14 +87,10 @@ export class ResponseParser {
 
   /** Returns the state in which the body starts (RFC 9112, 6.3). */
   private readFraming(status: number, head: string): State {
-    this.keepAlive = head.startsWith("HTTP/1.1") && !/^connection:.*\bclose\b/im.test(head);
     if (this.method === "HEAD" || status === 204 || status === 304) return "done";
     if (/^transfer-encoding:.*\bchunked\b/im.test(head)) return "chunk size";
     const length = /^content-length:[ \t]*(\d{1,15})[ \t]*$/im.exec(head)?.[1];
-    if (length === undefined) {
-      this.keepAlive = false;
-      return "until close";
-    }
+    if (length === undefined) return "until close";
     this.remaining = Number(length);
     return this.remaining === 0 ? "done" : "body";
   }

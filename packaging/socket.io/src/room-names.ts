@@ -28,9 +28,6 @@ export const NODE_EVENTS = `${RESERVED}node-events`;
 /** An exclusion that names no sockets, but asks not to compress the event. */
 export const UNCOMPRESSED = `${RESERVED}emit:uncompressed`;
 
-/** An exclusion that sends an event to every node and server with sockets in its namespace, whatever their rooms. */
-export const EVERYWHERE = `${RESERVED}emit:everywhere`;
-
 /** Maximum length of a room name on a node. */
 const MAX_KEY_BYTES = 1024;
 
@@ -117,11 +114,6 @@ export class RoomNames {
   /** The keys that every socket of the application joins. */
   get implicitKeys(): string[] {
     return this.owner.application === "" ? [] : [this.everybodyKey, NAMED_APPLICATIONS];
-  }
-
-  /** A key without members, to which every server of the application subscribes in the main namespace. */
-  get serversKey(): string {
-    return this.qualify(`${TYPE_MARK}servers`);
   }
 
   target(options: BroadcastOptions): Target {

@@ -1,14 +1,19 @@
 /** One proxied request or WebSocket on the stream connection, with flow control in both directions. */
 import type { OutgoingHttpHeaders } from "node:http";
 import { CREDIT, DATA, END, type Multiplexer, type StreamListener } from "./multiplexer";
-import { ResponseParser } from "./response-parser";
-import { type Channel, formatRequest, type Receiver } from "./upstream";
+import { formatRequest } from "./request-head";
+import { type ResponseListener, ResponseParser } from "./response-parser";
 
 /** The credit with which each direction starts. */
 const WINDOW_BYTES = 256 << 10;
 
+/** Receives the response to one request. The last call is `body` with `isLast`, or `aborted`. */
+export interface Receiver extends ResponseListener {
+  aborted(): void;
+}
+
 /** Has only as much of a socket as an exchange needs, because a `Duplex` is expensive to create. */
-export class Stream implements Channel, StreamListener {
+export class Stream implements StreamListener {
   private readonly id: number;
   private parser: ResponseParser | undefined;
   private receiver: Receiver | undefined;
@@ -28,14 +33,11 @@ export class Stream implements Channel, StreamListener {
     this.id = multiplexer.open(this);
   }
 
-  get socket(): this {
-    return this;
-  }
-
   get writableNeedDrain(): boolean {
     return this.unsent !== undefined;
   }
 
+  /** Sends the head of the request. Its body follows with `write`. */
   send(method: string, path: string, headers: OutgoingHttpHeaders, receiver: Receiver): void {
     this.receiver = receiver;
     this.parser = new ResponseParser(method, receiver);
@@ -71,16 +73,13 @@ export class Stream implements Channel, StreamListener {
     if (held) this.deliver(Buffer.from(held, "latin1"));
   }
 
-  /** A stream serves one request. A reused one could be closed by the node just as the next request is sent. */
-  release(): void {
-    this.destroy();
-  }
-
+  /** Closes the stream without notifying the receiver. A reused one could be closed by the node just as a request is sent. */
   destroy(): void {
     this.parser = this.receiver = this.unsent = this.held = undefined;
     this.multiplexer.closeStream(this.id);
   }
 
+  /** Processes the bytes that have arrived, without the event loop. Returns whether more can follow. */
   readNow(): boolean {
     this.isExiting = true;
     this.resume();

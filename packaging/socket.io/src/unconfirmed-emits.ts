@@ -46,7 +46,7 @@ export class UnconfirmedEmits {
 
   /** Returns the message to send on `link`, which has an id if the node may store it. */
   track(link: Link, message: ClusterMessage): ClusterMessage {
-    if (!("emit" in message) || !link.confirmsEmits) return message;
+    if (!("emit" in message)) return message;
     const { emit } = message;
     if (emit.volatile || !mayBeRecoverable(link.node, emit.nsp, emit.rooms)) return message;
     const id = `${this.serverId}.${(this.lastNumber += 1)}`;
@@ -78,7 +78,7 @@ export class UnconfirmedEmits {
   /** Resends on the link that takes the next emit what other links have not confirmed, so that it keeps its order. */
   resendOn(sender: Link): void {
     const oldest = performance.now() - MAX_RESEND_AGE_MS;
-    for (const [id, entry] of sender.confirmsEmits ? this.entries : []) {
+    for (const [id, entry] of this.entries) {
       if (entry.link === sender || !entry.emit || entry.sentAt < oldest || entry.follows?.isConfirmed === false) continue;
       entry.link = sender;
       sender.say({ emit: { ...entry.emit, id, resent: true } });

@@ -15,29 +15,23 @@ export interface Hello {
   protocol: number;
   node: string;
   version: string;
-  /** Whether the clients of linked namespaces need a session, which only the node can check. Since protocol 3. */
-  authenticates?: boolean;
-  /** The range of options that the node grants. Older nodes take no options. */
-  limits?: OptionLimits;
-  /** Whether the node accepts a stream connection. */
-  streams?: boolean;
-  /** The recoverable rooms. Older nodes do not list them. */
-  recoverable?: [nsp: string, template: string][];
+  /** Whether the clients of linked namespaces need a session, which only the node can check. */
+  authenticates: boolean;
+  /** The range of options that the node grants. */
+  limits: OptionLimits;
+  /** The recoverable rooms. */
+  recoverable: [nsp: string, template: string][];
   public: {
-    port: number;
     path: string;
-    secure: boolean;
-    /** What its certificate is for. Older nodes do not say this, nor what follows. */
-    name?: string | null;
     /** Who may tell it where clients come from, and in which header. */
-    trusted_proxies?: string[];
-    client_ip_header?: string;
+    trusted_proxies: string[];
+    client_ip_header: string;
   };
 }
 
 export interface Opened {
   c: ClientNumber;
-  /** The Engine.IO session id. Since protocol 3. */
+  /** The Engine.IO session id. */
   sid?: string | null;
   url: string | null;
   headers: [string, string][] | null;
@@ -80,7 +74,7 @@ export interface RoomEvent extends Emit {
   seq?: SequenceNumber | null;
 }
 
-/** Identifies an event or a relayed message on every link. The number increases for each origin. Since protocol 4. */
+/** Identifies an event or a relayed message on every link. The number increases for each origin. */
 export type SequenceNumber = [origin: number, number: number];
 
 /** The servers of this application, by their ids. */
@@ -90,8 +84,6 @@ export interface Roster {
   missing: string[];
   /** Whether every node has reported its servers. */
   complete: boolean;
-  /** Whether some nodes are older than protocol 4. */
-  legacy: boolean;
 }
 
 /** What an action does to the sockets that it selects. */
@@ -128,7 +120,6 @@ export interface FromNode {
   count?: { q: number; n: number };
   ack?: { q: number; p: Packet };
   relay?: { from: string; body: Uint8Array; seq?: SequenceNumber | null };
-  lost?: { id: string };
   event?: RoomEvent;
   action?: RoomAction;
   reset?: { nsp: string | null };
@@ -153,7 +144,7 @@ export interface Reach {
   skip: string[];
 }
 
-/** What part a server has among others. Nodes of protocol 1 are not told. */
+/** What part a server has among others. */
 export interface Part {
   /** What it belongs to: servers of one application have the same clients. */
   application: string;
@@ -163,11 +154,11 @@ export interface Part {
   survive: boolean;
   /** Whether it takes clients yet. */
   takes: boolean;
-  /** Whether it forwards live events to its clients itself. Since protocol 3, like the next field. */
+  /** Whether it forwards live events to its clients itself. */
   delivers: boolean;
   /** How long it may be too busy to answer the node, in milliseconds. */
   timeout: number;
-  /** Whether it responds to other servers, and wants `servers` and `drain`. Since protocol 4. */
+  /** Whether it responds to other servers, and wants `servers` and `drain`. */
   roster: boolean;
 }
 
@@ -180,7 +171,7 @@ export type ClusterMessage =
 
 /** What is said to the node. */
 export type ToNode =
-  | { ready: { protocol: number; id: string; name: string; options?: NodeOptions } & Partial<Part> }
+  | { ready: { protocol: number; id: string; name: string; options: NodeOptions } & Part }
   | { configure: { options: NodeOptions } }
   | { take: Record<string, never> }
   | { judge: Record<string, never> }
@@ -203,6 +194,11 @@ export type ToNode =
 
 /** The protocol that is spoken here. */
 export const PROTOCOL = 5;
+
+/** Returns whether a node is older than 0.4, which this package does not support. */
+export function isTooOld({ version }: Hello): boolean {
+  return /^0\.[0-3]\./.test(version);
+}
 
 /** The `path` by which nodes recognize an adapter. No client can request it. */
 export const ADAPTER_PATH = "adapter";

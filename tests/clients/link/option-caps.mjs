@@ -2,7 +2,7 @@
 //   node link/option-caps.mjs PRIVATE_URL PUBLIC_URL
 import assert from "node:assert/strict";
 import { installed } from "./installed.mjs";
-import { listen, requireInstalled, runChecks, startApplication, waitForWarning, WebSocketServer } from "./option-kit.mjs";
+import { runChecks, startApplication, waitForWarning } from "./option-kit.mjs";
 
 const [privateUrl, publicUrl] = process.argv.slice(2);
 const { Server } = await installed();
@@ -39,14 +39,5 @@ await runChecks({
     assert.deepEqual([pingTimeout, response.headers.get("set-cookie")], [20_000, null]);
     await waitForWarning(/pingTimeout has no effect: it must be a number/);
     await waitForWarning(/cookie has no effect: .*name/);
-  },
-
-  async "a node of protocol 2"() {
-    const { http, origin } = await listen();
-    const hello = { protocol: 2, node: "old", version: "0.1.0", public: { port: 1, path: "/socket.io/", secure: false } };
-    const { encode } = requireInstalled("@msgpack/msgpack");
-    new WebSocketServer({ server: http }).on("connection", (link) => link.send(encode([{ hello }])));
-    new Server({ tidings: origin, upgradeTimeout: 1 });
-    await waitForWarning(/upgradeTimeout is not applied by the node, which is too old/);
   },
 });

@@ -39,8 +39,15 @@ const logged = async (...lines) => {
   assert.deepEqual(log.splice(0), lines);
 };
 
-const [node] = await once(nodes, "connection");
+const [oldNode] = await once(nodes, "connection");
 await logged("it answered 503");
+
+// A node that is too old is reported, gets no `ready`, and is tried again.
+oldNode.on("message", () => assert.fail("the package has sent a message to a node of 0.3.0"));
+oldNode.send(encode([{ hello: { protocol: 5, node: "n", version: "0.3.0" } }]));
+const [[node], [error]] = await Promise.all([once(nodes, "connection"), once(io.engine, "link_error"), once(oldNode, "close")]);
+assert.match(error.message, /runs Tidings 0\.3\.0, but this package needs 0\.4 or later\. Upgrade the node$/);
+assert.equal(log.splice(0).length, 1);
 const heard = [];
 node.on("message", (bytes) => heard.push(...decode(bytes)));
 const hears = async (name) => {
@@ -64,8 +71,8 @@ const leaves = (c, reason = "transport close") => [
 ];
 
 // It speaks what it knows, and passes over the rest.
-const place = { port: 1, path: "/socket.io", secure: false, more: 1 };
-say({ hello: { protocol: 7, node: "n", version: "9.0.0", public: place, more: [1] } });
+const place = { port: 1, path: "/socket.io", secure: false, trusted_proxies: [], client_ip_header: "auto", more: 1 };
+say({ hello: { protocol: 7, node: "n", version: "9.0.0", authenticates: false, limits: {}, recoverable: [], public: place, more: [1] } });
 const { id, name, ...ready } = await hears("ready");
 assert.deepEqual(ready, { protocol: 5, roster: true, application: "", path: "/socket.io", survive: false, takes: true, delivers: false, timeout: 45_000, options: {} });
 say({ dance: { c: 1 } }, open(1), connect(1));

@@ -24,13 +24,13 @@ function randomResponse() {
   const body = randomText(oneOf(0, 1, below(300)));
   const chunked = `${split(body).map(toChunk).join("")}0\r\n${oneOf("", "trailer: 1\r\n")}\r\n`;
   const { framing, content, ...expected } = oneOf(
-    { status: 200, framing: `Content-Length: ${body.length}`, content: body, body, keepAlive: true },
-    { status: 400, framing: `content-length: ${body.length}\r\nconnection: close`, content: body, body, keepAlive: false },
-    { status: 200, framing: "transfer-encoding: chunked", content: chunked, body, keepAlive: true },
-    { status: 200, framing: "x-content-length: 1", content: body, body, keepAlive: false },
-    { status: 101, framing: "upgrade: websocket", content: body, body, keepAlive: false },
-    { status: 204, framing: "x-empty: 1", content: "", body: "", keepAlive: true },
-    { status: 200, framing: "content-length: 9", content: "", body: "", keepAlive: true, method: "HEAD" },
+    { status: 200, framing: `Content-Length: ${body.length}`, content: body, body, isDelimited: true },
+    { status: 400, framing: `content-length: ${body.length}\r\nconnection: close`, content: body, body, isDelimited: true },
+    { status: 200, framing: "transfer-encoding: chunked", content: chunked, body, isDelimited: true },
+    { status: 200, framing: "x-content-length: 1", content: body, body, isDelimited: false },
+    { status: 101, framing: "upgrade: websocket", content: body, body, isDelimited: false },
+    { status: 204, framing: "x-empty: 1", content: "", body: "", isDelimited: true },
+    { status: 200, framing: "content-length: 9", content: "", body: "", isDelimited: true, method: "HEAD" },
   );
   const interim = oneOf("", "HTTP/1.1 100 Continue\r\n\r\n");
   const head = `HTTP/1.1 ${expected.status} Reason\r\nSet-Cookie: a=1\r\n${framing}\r\nset-cookie:b=c:2`;
@@ -50,19 +50,19 @@ function parse(text, method = "GET") {
   for (const part of split(text)) result.error ??= parser.push(Buffer.from(part, "latin1"));
   const endsBeforeClose = result.ends;
   const isComplete = parser.finish();
-  return { ...result, endsBeforeClose, isComplete, keepAlive: parser.keepAlive };
+  return { ...result, endsBeforeClose, isComplete };
 }
 
 for (let round = 0; round < 2000; round += 1) {
-  const { text, method, status, body, keepAlive } = randomResponse();
+  const { text, method, status, body, isDelimited } = randomResponse();
   const parsed = parse(text, method);
   assert.deepEqual(
-    [parsed.error, parsed.heads.map((head) => head.status), parsed.body, parsed.ends, parsed.isComplete, parsed.keepAlive],
-    [undefined, [status], body, 1, true, keepAlive],
+    [parsed.error, parsed.heads.map((head) => head.status), parsed.body, parsed.ends, parsed.isComplete],
+    [undefined, [status], body, 1, true],
     JSON.stringify(text),
   );
   assert.deepEqual(parseHeaders(parsed.heads[0])["set-cookie"], ["a=1", "b=c:2"]);
-  if (keepAlive) {
+  if (isDelimited) {
     assert.equal(parsed.endsBeforeClose, 1);
     assert.equal(parse(text.slice(0, below(text.length)), method).isComplete, false, "a truncated response");
     assert.ok(parse(`${text}x`, method).error, "data after the response");
