@@ -27,7 +27,7 @@ from ..servers.tidings import HEADERS, KEY
 HTTP_CONNECTIONS = 360
 READ_BYTES = 1 << 16
 CONTENT_LENGTH = re.compile(rb"content-length: *(\d+)", re.IGNORECASE)
-LINK_PROTOCOL = 4
+LINK_PROTOCOL = 5
 REDIS_LEAVE = 3
 
 

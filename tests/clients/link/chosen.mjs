@@ -1,4 +1,4 @@
-// Servers that speak protocol 2 without the package's help: who gets which client, who is asked before, and what
+// Servers that speak the link protocol without the package's help: who gets which client, who is asked before, and what
 // becomes of clients whose server is gone.
 //   node link/chosen.mjs PRIVATE PUBLIC      the key comes from TIDINGS_API_KEY
 import assert from "node:assert/strict";
@@ -29,7 +29,7 @@ const serve = async (id, fields = {}, verdict) => {
     }
   });
   await once(link, "message");
-  say("ready", { protocol: 2, id, ...fields });
+  say("ready", { protocol: 5, id, ...fields });
   if (verdict) say("judge");
   say("sync", { q: 1 });
   await new Promise((done) => link.on("message", (bytes) => decode(bytes).some(({ synced }) => synced) && done()));

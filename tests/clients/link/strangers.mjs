@@ -25,7 +25,10 @@ const told = (...messages) =>
 
 const ready = (fields) => encode([{ ready: { protocol: 1, id: "stranger", ...fields } }]);
 
-assert.equal(await told(ready({ protocol: 99 })), "1002 protocol 99 is not spoken here, only 1 to 5");
+for (const protocol of [0, 2, 4, 99]) {
+  const advice = "use the @tidings/socket.io of this node's version";
+  assert.equal(await told(ready({ protocol })), `1002 protocol ${protocol} is not spoken here, only 1 and 5; ${advice}`);
+}
 assert.equal(await told(encode([{ done: { n: 1 } }])), "1002 the first word must be ready, with an id");
 assert.equal(await told(ready({ id: "" })), "1002 the first word must be ready, with an id");
 assert.match(await told(ready(), encode([{ dance: {} }])), /^1002 not understood: .*dance/);

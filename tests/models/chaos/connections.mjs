@@ -8,7 +8,7 @@ import WebSocket from "ws";
 import { API_KEY } from "./machine.mjs";
 
 const BATCH_TIMEOUT_MS = 30_000;
-const LINK_PROTOCOL = 4;
+const LINK_PROTOCOL = 5;
 const EVENT_PACKET = 2;
 
 /** Speaks the link protocol itself, because the npm package does not say what a node has read. */

@@ -65,7 +65,7 @@ async fn receive_message(link: &mut RawLink, name: &str) -> Value {
 /// Returns the `ready` of a server whose id and application are its path.
 fn ready_message(path: &str, ping_interval: u64) -> Value {
     let options = json!({ "ping_interval": ping_interval });
-    json!({ "ready": { "protocol": 3, "id": path, "application": path, "path": path, "options": options } })
+    json!({ "ready": { "protocol": 5, "id": path, "application": path, "path": path, "options": options } })
 }
 
 /// Links a server, and waits until the node has registered it.

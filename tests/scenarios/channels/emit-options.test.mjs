@@ -28,7 +28,7 @@ const OPTIONS = {
 const [local, peer] = await startCluster(atExit, 2, CONFIG);
 const link = new WebSocket(`ws://${local.addresses.private}/api/v1/link`, { headers: { authorization: `Bearer ${API_KEY}` } });
 await once(link, "open");
-link.send(msgpack.encode([{ ready: { protocol: 4, id: "emit-options", takes: false } }]));
+link.send(msgpack.encode([{ ready: { protocol: 5, id: "emit-options", takes: false } }]));
 
 /**
  * @param {string} room

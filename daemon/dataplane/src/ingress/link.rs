@@ -71,8 +71,8 @@ use crate::{
 };
 pub use peer_links::wait_for_peer_links;
 pub use streams::StreamConnection;
+use wire::{BASIC_PROTOCOL_VERSION, LinkedServerRequest, PROTOCOL_VERSION, ReadyMessage};
 pub use wire::{HelloMessage, PublicEndpoint};
-use wire::{LinkedServerRequest, PROTOCOL_VERSION, ReadyMessage};
 
 /// Maximum size of one WebSocket message from a server. It may hold several packets of the
 /// largest size that `link.max_payload` allows.
@@ -398,11 +398,14 @@ async fn read_ready_message<S: AsyncRead + AsyncWrite + Unpin>(
         let mut requests = requests.into_iter();
         return match requests.next() {
             Some(LinkedServerRequest::Ready(ready))
-                if !(1..=PROTOCOL_VERSION).contains(&ready.protocol_version) =>
+                if ![BASIC_PROTOCOL_VERSION, PROTOCOL_VERSION]
+                    .contains(&ready.protocol_version) =>
             {
                 let protocol = ready.protocol_version;
-                let detail =
-                    format!("protocol {protocol} is not spoken here, only 1 to {PROTOCOL_VERSION}");
+                let detail = format!(
+                    "protocol {protocol} is not spoken here, only {BASIC_PROTOCOL_VERSION} and \
+                     {PROTOCOL_VERSION}; use the @tidings/socket.io of this node's version"
+                );
                 Err(CloseReason::ProtocolError(detail))
             }
             Some(LinkedServerRequest::Ready(ready))

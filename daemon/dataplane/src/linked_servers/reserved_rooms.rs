@@ -13,18 +13,11 @@ pub(crate) const ALL_ACTIONS_ROOM: &str = "\u{1}\u{1}actions";
 /// rooms, such as those of channels. It omits the emits of the unnamed application's servers.
 pub(crate) const NODE_EVENTS_ROOM: &str = "\u{1}\u{1}node-events";
 
-/// The room in which the servers of protocol 3 find each other.
-const ROLL_CALL_ROOM: &str = "\u{2}servers";
-
 /// Prefix of a room that a JavaScript server named by a number.
 const NUMBER_PREFIX: &str = "\u{2}number:";
 
 pub(crate) fn application_events_room(application: &str) -> String {
     format!("{ALL_EVENTS_ROOM}:{application}")
-}
-
-pub(crate) fn is_roll_call_room(key: &str) -> bool {
-    split_key(key).1 == ROLL_CALL_ROOM
 }
 
 /// Returns the room of the number that `key` spells, if it spells one. Backends name rooms only by

@@ -45,15 +45,14 @@ impl OriginPolicy {
         };
         let is_listed = origin.to_str().is_ok_and(|text| self.is_listed(text));
         match headers.get(ORIGIN_CHECK).map(HeaderValue::as_bytes) {
-            // Older servers report no result, and move only the origins that they allow.
-            None | Some(b"own" | b"listed") => OriginVerdict::Forwarded(OriginAccess::Full),
+            Some(b"own" | b"listed") => OriginVerdict::Forwarded(OriginAccess::Full),
             Some(b"any") if is_listed => OriginVerdict::Forwarded(OriginAccess::Full),
             Some(b"any") => OriginVerdict::Forwarded(OriginAccess::WithoutCookies),
-            Some(_) if is_listed => OriginVerdict::AllowedCrossOrigin(origin.clone()),
-            Some(_) if self.rules.is_empty() && self.leaves_auth_to_linked_servers => {
+            _ if is_listed => OriginVerdict::AllowedCrossOrigin(origin.clone()),
+            _ if self.rules.is_empty() && self.leaves_auth_to_linked_servers => {
                 OriginVerdict::Forwarded(OriginAccess::LinkedNamespacesOnly)
             }
-            Some(_) => OriginVerdict::Rejected,
+            _ => OriginVerdict::Rejected,
         }
     }
 }

@@ -30,7 +30,6 @@ use crate::{
     linked_servers::{
         LinkedServer,
         message::{ClientCommand, ClientNumber, DEFAULT_ACK_TIMEOUT, MessageToServer, Packet},
-        reserved_rooms,
         verdict::ConnectVerdict,
     },
     peers::ROOM_ANNOUNCEMENT_ACK_TIMEOUT,
@@ -159,11 +158,7 @@ impl<H: LinkThread> RequestHandler<H> {
                     unlinked_ms,
                 } => {
                     // Other servers can reach this one only on a link with subscriptions.
-                    if self.linked_server.info.wants_roster
-                        || rooms
-                            .iter()
-                            .any(|room| reserved_rooms::is_roll_call_room(room))
-                    {
+                    if self.linked_server.info.wants_roster {
                         self.directory_entry.list();
                     }
                     match unlinked_ms {

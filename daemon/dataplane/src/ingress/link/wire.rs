@@ -16,8 +16,11 @@ pub(super) use inbound::{
 pub use outbound::{HelloMessage, PublicEndpoint};
 pub(super) use outbound::{encode_batches, encode_hello};
 
-/// The newest supported protocol version. All earlier versions are supported too.
+/// The protocol version that the node announces.
 pub(super) const PROTOCOL_VERSION: u32 = 5;
+
+/// The version that a server may name instead, if it only serves its own clients.
+pub(super) const BASIC_PROTOCOL_VERSION: u32 = 1;
 
 /// The scope of a disconnect: one namespace or the whole connection.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
