@@ -94,13 +94,5 @@ mod test_table;
 // Public paths for programs that embed a node. Modules of this crate import by crate name.
 pub use tidings_common::{cookies, dial, passwords, random, reloadable, tls};
 pub use tidings_config as config;
-pub use tidings_dataplane::{cursor, event, handler, hub, limits, login, recovery, relay, shard};
+pub use tidings_dataplane::{cursor, event, handler, hub, limits, login, recovery, shard};
 pub use tidings_protocol as protocol;
-
-/// The former paths of [`crate::auth`] and [`crate::channels`].
-pub mod app {
-    pub use crate::{
-        auth::{accounts, admins, cookie, keys, logins, mongo_sessions, sessions as auth},
-        channels,
-    };
-}

@@ -21,15 +21,3 @@ pub mod recovery;
 pub mod room_index;
 pub mod shard;
 pub mod transport;
-
-// Former public paths.
-#[doc(hidden)]
-pub use ingress::{link, pubsub, relay};
-#[doc(hidden)]
-pub mod cluster {
-    pub use crate::{ingress::relay as inbound, peers as outbound};
-}
-#[doc(hidden)]
-pub mod linked {
-    pub use crate::{ingress::link, linked_servers as servers};
-}

@@ -22,53 +22,6 @@ const MODULES_BY_CRATE: [(&str, &str); 2] = [
     ),
 ];
 
-/// Former names of crates and top-level modules, which existing configurations may still use.
-const LEGACY_TARGET_ALIASES: [(&str, &str); 8] = [
-    ("tidings_base", "tidings_common"),
-    ("tidings_plane", "tidings_dataplane"),
-    ("backends", "linked_servers"),
-    ("board", "room_index"),
-    ("idle", "accept_limit"),
-    ("notes", "admin_events"),
-    ("recurring", "log_throttle"),
-    ("refusals", "rejection_log"),
-];
-
-/// Former paths of modules that have moved, each before its parent.
-const MOVED_MODULES: &[(&str, &str)] = &[
-    ("tidings::app::auth", "tidings::auth::sessions"),
-    ("tidings::app::channels", "tidings::channels"),
-    ("tidings::app", "tidings::auth"),
-    (
-        "tidings_dataplane::cluster::inbound",
-        "tidings_dataplane::ingress::relay",
-    ),
-    (
-        "tidings_dataplane::cluster::outbound",
-        "tidings_dataplane::peers",
-    ),
-    (
-        "tidings_dataplane::linked::link",
-        "tidings_dataplane::ingress::link",
-    ),
-    (
-        "tidings_dataplane::linked::servers",
-        "tidings_dataplane::linked_servers",
-    ),
-    (
-        "tidings_dataplane::link",
-        "tidings_dataplane::ingress::link",
-    ),
-    (
-        "tidings_dataplane::pubsub",
-        "tidings_dataplane::ingress::pubsub",
-    ),
-    (
-        "tidings_dataplane::relay",
-        "tidings_dataplane::ingress::relay",
-    ),
-];
-
 /// The module of chitchat that warns of each full transfer of a node's state, which is routine after a restart.
 const GOSSIP_STATE_TARGET: &str = "chitchat::state";
 
@@ -81,7 +34,7 @@ pub(super) fn build_log_filter(level: &str) -> Targets {
         let level = level.parse().unwrap_or(LevelFilter::INFO);
         match target.split('[').next() {
             None | Some("") => targets.with_default(level),
-            Some(target) => targets.with_targets(current_targets(target).map(|it| (it, level))),
+            Some(target) => targets.with_target(target, level),
         }
     });
     if level.contains("chitchat") || filter.would_enable(GOSSIP_STATE_TARGET, &Level::DEBUG) {
@@ -91,65 +44,24 @@ pub(super) fn build_log_filter(level: &str) -> Targets {
     }
 }
 
-/// Returns the present paths of everything that `target` named before modules were moved.
-fn current_targets(target: &str) -> impl Iterator<Item = String> {
-    let moved = MOVED_MODULES.iter().find_map(|(former, current)| {
-        let rest = target.strip_prefix(former)?;
-        (rest.is_empty() || rest.starts_with("::")).then(|| format!("{current}{rest}"))
-    });
-    // Targets match by prefix. These are shorter than the modules' paths, so that they yield to them.
-    let split_off = MOVED_MODULES
-        .iter()
-        .filter(move |(former, current)| {
-            former.starts_with(target) && *former != target && !current.starts_with(target)
-        })
-        .map(|(_, current)| current[..current.len() - 1].to_owned());
-    split_off.chain(moved).chain([target.to_owned()])
-}
-
 /// Rewrites the targets in a `log.level` setting to their actual crates.
 fn qualify_log_targets_with_crate(level: &str) -> String {
     let rewritten = level.split(',').map(|directive| {
-        let directive = &resolve_legacy_target_aliases(directive);
         // The cluster's recovery history is a separate crate.
         if let Some(level) = directive.trim().strip_prefix("tidings_cluster=") {
             return format!("{directive},tidings_history={level}");
         }
         let path = directive.trim().strip_prefix("tidings::");
         let module = path.and_then(|path| path.split([':', '=', '[']).next());
-        let owner = MODULES_BY_CRATE.iter().find(|(name, modules)| {
-            let former = MOVED_MODULES
-                .iter()
-                .filter_map(|(path, _)| path.strip_prefix(name)?.split("::").nth(1));
-            modules
-                .split(' ')
-                .chain(former)
-                .any(|it| module == Some(it))
-        });
+        let owner = MODULES_BY_CRATE
+            .iter()
+            .find(|(_, modules)| modules.split(' ').any(|it| module == Some(it)));
         match (owner, path) {
             (Some((name, _)), Some(path)) => format!("{name}::{path}"),
             _ => directive.to_owned(),
         }
     });
     rewritten.collect::<Vec<_>>().join(",")
-}
-
-/// Replaces a former crate or top-level module name in a directive's target.
-fn resolve_legacy_target_aliases(directive: &str) -> String {
-    if !directive.trim().starts_with("tidings") {
-        return directive.to_owned();
-    }
-    let (target, rest) = directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len()));
-    let mut segments: Vec<&str> = target.split("::").collect();
-    for segment in segments.iter_mut().take(2) {
-        if let Some((_, name)) = LEGACY_TARGET_ALIASES
-            .iter()
-            .find(|(alias, _)| *alias == segment.trim())
-        {
-            *segment = name;
-        }
-    }
-    segments.join("::") + rest
 }
 
 #[cfg(test)]
@@ -164,9 +76,7 @@ mod tests {
         for (setting, expected) in parse_test_cases(
             "
             info,tidings::shard=debug => info,tidings_dataplane::shard=debug
-            tidings::relay::rpc => tidings_dataplane::relay::rpc
-            tidings_plane::shard=debug => tidings_dataplane::shard=debug
-            tidings::backends=debug => tidings_dataplane::linked_servers=debug
+            tidings::ingress::relay=debug => tidings_dataplane::ingress::relay=debug
             hyper::idle=off => hyper::idle=off
             tidings::http=trace, tidings=debug => tidings::http=trace, tidings=debug
             warn => warn
@@ -206,36 +116,6 @@ mod tests {
         ] {
             let is_logged = build_log_filter(setting).would_enable(target, &Level::WARN);
             assert_eq!(is_logged, expected, "{setting} {target}");
-        }
-    }
-
-    #[test]
-    fn former_paths_select_moved_modules() {
-        for (former, target) in parse_test_cases(
-            "
-            tidings::app => tidings::auth::jwt
-            tidings::app => tidings::channels::subscribe
-            tidings::app::auth => tidings::auth::sessions
-            tidings::app::channels::stored => tidings::channels::stored
-            tidings::relay::rpc => tidings_dataplane::ingress::relay::rpc
-            tidings::cluster::inbound::rpc => tidings_dataplane::ingress::relay::rpc
-            tidings::cluster => tidings_dataplane::ingress::relay::rpc
-            tidings::cluster => tidings_dataplane::peers::forward
-            tidings_plane::peers => tidings_dataplane::peers::forward
-            tidings::pubsub => tidings_dataplane::ingress::pubsub
-            tidings::backends => tidings_dataplane::linked_servers
-            tidings::linked::servers::queue => tidings_dataplane::linked_servers::queue
-            tidings::linked => tidings_dataplane::ingress::link::wire
-            tidings::link::wire => tidings_dataplane::ingress::link::wire
-            tidings::link => tidings_dataplane::linked_servers
-            ",
-        ) {
-            let filter = build_log_filter(&format!("warn,{former}=debug"));
-            assert!(filter.would_enable(target, &Level::DEBUG), "{former}");
-            assert!(
-                !filter.would_enable("tidings::http", &Level::DEBUG),
-                "{former}"
-            );
         }
     }
 

@@ -28,6 +28,18 @@ fn parse_address(text: &str) -> SocketAddr {
 }
 
 #[test]
+fn removed_log_targets_are_refused() {
+    let errors = |level: &str| config_error_messages("", &[("TIDINGS_LOG", level)]).join("\n");
+    for directive in ["tidings::relay::rpc=debug", "tidings_plane=off"] {
+        let message = errors(&format!("info,{directive}"));
+        let reason = format!("the module in {directive:?} no longer exists");
+        assert!(message.contains(&reason), "{message}");
+    }
+    let current = "tidings::ingress::relay=debug,tidings_cluster=debug,hyper::idle=off";
+    assert_eq!(errors(current), "");
+}
+
+#[test]
 fn empty_config_equals_defaults() {
     assert_eq!(
         load_config("", &[("LANG", "C"), ("PATH", "")]).unwrap(),
