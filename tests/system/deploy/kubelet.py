@@ -16,9 +16,9 @@ from support import ROOT, wait_for
 
 ENTRYPOINT = ["/usr/bin/tidings"]
 POLL_INTERVAL = 0.25
-# The commit of 0.2.0, whose program `tests/run --long` builds. Any other image runs TIDINGS.
-RELEASED_COMMIT = "3fb86e2d"
-RELEASED_IMAGES = {"tidings:0.2.0": ROOT / f".tools/tidings-{RELEASED_COMMIT}"}
+# The commit of 0.4.0, whose program `tests/run --long` builds. Any other image runs TIDINGS.
+RELEASED_COMMIT = "85957f34"
+RELEASED_IMAGES = {"tidings:0.4.0": ROOT / f".tools/tidings-{RELEASED_COMMIT}"}
 
 
 def container_env(container, pod_ip, read_secret):
@@ -194,10 +194,7 @@ class Pod(threading.Thread):
             name = self.api.get("v1", "persistentvolumeclaims", claim["claimName"])["metadata"]["uid"]
         folder = self.kubelet.test.folder / name
         folder.mkdir(exist_ok=True)
-        if "configMap" in volume:
-            for file, text in self.api.get("v1", "configmaps", volume["configMap"]["name"])["data"].items():
-                (folder / file).write_text(text)
-        elif "downwardAPI" in volume:
+        if "downwardAPI" in volume:
             for file, text in downward_files(volume, self.metadata).items():
                 (folder / file).write_text(text)
         else:

@@ -63,8 +63,6 @@ class Chart(unittest.TestCase):
             env = variables(render(release=release))
             self.assertEqual(env["TIDINGS_CLUSTER__LABEL"], label)
             self.assertNotIn("TIDINGS_CLUSTER__NAME", env)
-        for tag, has_label in [("0.2.0", False), ("v0.2", False), ("0.20.0", True), (1234, True)]:
-            self.assertEqual("TIDINGS_CLUSTER__LABEL" in variables(render({"image": {"tag": tag}})), has_label, tag)
 
     def test_pods_can_find_each_other_before_they_are_ready(self):
         objects = render()

@@ -14,10 +14,8 @@ TIDINGS_LISTEN__INSECURE_PRIVATE: "true"
 TIDINGS_DRAIN__DEADLINE: {{ int .Values.drain.deadlineSeconds }}s
 # No dots: musl skips the search domains for a name that has as many dots as `ndots`.
 TIDINGS_CLUSTER__SEEDS: {{ include "tidings.fullname" . }}-headless:7946
-{{- if not (regexMatch `^v?0\.[12]($|[.-])` (toString .Values.image.tag)) }}
-# Unlike a cluster.name, a label can be added to a running cluster. Nodes before 0.3.0 reject the setting.
+# Unlike a cluster.name, a label can be added to a running cluster.
 TIDINGS_CLUSTER__LABEL: {{ .Release.Namespace }}/{{ include "tidings.fullname" . }}
-{{- end }}
 TIDINGS_CLUSTER__SIZE: {{ include "tidings.clusterSize" . | quote }}
 TIDINGS_CLUSTER__ADVERTISE:
   valueFrom: { fieldRef: { fieldPath: status.podIP } }
