@@ -189,7 +189,7 @@ impl Notifier {
                 let id = format!("{}:{}", notice.created_at, notice.id);
                 match self.post_to_user(worker, "notices", Some(&id), &body).await {
                     Ok(()) => break,
-                    // Older gateways lack this route.
+                    // The node has no channel `trades`.
                     Err(GatewayError::ErrorStatus(StatusCode::NOT_FOUND, _)) => break,
                     Err(_) => tokio::time::sleep(MAX_RETRY_BACKOFF).await,
                 }
@@ -204,7 +204,7 @@ impl Notifier {
             if route == "notices"
                 && matches!(reason, GatewayError::ErrorStatus(StatusCode::NOT_FOUND, _))
             {
-                tracing::warn!(account = %worker.account_name, "the node is too old for notice {id}");
+                tracing::warn!(account = %worker.account_name, "the node has no channel trades for notice {id}");
                 break;
             }
             worker

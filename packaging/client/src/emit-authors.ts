@@ -11,7 +11,7 @@ interface SocketInternals {
 /** The login under which emits were made. */
 interface Author {
   hasConnected?: boolean;
-  /** The node's id of the user, or `null` for a guest. Older nodes send neither. */
+  /** The node's id of the user, or `null` for a guest. A linked namespace sends neither. */
   user?: string | null;
   credentials?: Credentials;
   hasRequestedCredentials?: boolean;

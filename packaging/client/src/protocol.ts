@@ -44,7 +44,7 @@ export interface RoomEvent {
   isIncomplete?: boolean;
 }
 
-/** What a CONNECT reply adds for this client. Older nodes and linked namespaces add nothing. */
+/** What a CONNECT reply adds for this client. Linked namespaces add nothing. */
 interface ConnectReply {
   user?: string | null;
   /** Whether `auth:refresh` without a token asks the application again. */

@@ -11,7 +11,7 @@ export class Replay {
   /** Rooms for which the current request has brought events. */
   private readonly answered = new Set<string>();
 
-  /** Takes over the events with offsets. Last values and older nodes' events have none. */
+  /** Takes over the events with offsets. Last values have none. */
   constructor(interrupted?: Replay) {
     this.rooms = new Map([...(interrupted?.rooms ?? [])].filter(([, { events }]) => events[0].offset));
   }

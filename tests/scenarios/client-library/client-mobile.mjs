@@ -135,7 +135,7 @@ check("the events after a gap are downloaded once", async (defer) => {
 
 for (const [id, cause, change] of [
   ["c", "for another user", (page) => (page.user = "other")],
-  ["d", "at an older node", (page) => page.socket.onAnyOutgoing((...args) => delete args[2].received)],
+  ["d", "if the node does not continue it", (page) => page.socket.onAnyOutgoing((...args) => delete args[2].received)],
 ]) {
   check(`a catch-up starts over ${cause}`, async (defer) => {
     await emit(id, 1, 2);

@@ -94,8 +94,7 @@ impl Api {
                 accepts_commands: !api.hook_secrets.is_empty(),
                 handled_ids: handled_ids.clone(),
             });
-            // Errors are ignored: the next report supersedes this one, and older gateways lack the
-            // route.
+            // Errors are ignored: the next report supersedes this one.
             if let Ok(response) = notifier.send_status_report(name, &body).await {
                 let reply = StatusReply::deserialize(response).unwrap_or_default();
                 // The settings may have been reloaded during the request.
