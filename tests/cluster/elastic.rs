@@ -71,7 +71,7 @@ async fn replacing_fifty_nodes_and_scaling_up_loses_no_events() {
     assert!(result["notKept"].as_u64() > Some(0), "{result}");
 }
 
-/// Starts three nodes of the earlier version in `TIDINGS_PREVIOUS`, and puts load on them. Nodes
+/// Starts three nodes of the previous version in `TIDINGS_PREVIOUS`, and puts load on them. Nodes
 /// started afterwards run `TIDINGS_NEXT`, or else the current binary.
 async fn start_previous_version_fleet(capacity: usize) -> ReplicaFleet {
     let previous = std::env::var_os("TIDINGS_PREVIOUS").expect("tests/run --long sets it");
@@ -105,11 +105,8 @@ async fn in_place_version_upgrade_loses_no_events() {
 #[tokio::test]
 #[ignore = "needs the previous version; tests/run --long runs it"]
 async fn version_upgrade_by_replacing_nodes_loses_no_events() {
-    let mut fleet = start_previous_version_fleet(5).await;
-    // Commit d454573 cannot list its sessions, so one node is upgraded in place to preserve them.
-    fleet.replicas[2].node.restart().await;
-    fleet.wait_until_settled().await;
-    for _ in 0..2 {
+    let mut fleet = start_previous_version_fleet(6).await;
+    for _ in 0..3 {
         fleet.add_replicas(1).await;
         fleet.wait_until_replicated().await;
         fleet.terminate_replicas(0..1).await;

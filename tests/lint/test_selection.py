@@ -38,9 +38,9 @@ FILES = {
     "tests/scenarios/sse/heavy.test.mjs": "// needs: alone\n" + SCRIPT,
     "tests/scenarios/sse/slow.test.mjs": "// needs: long\n" + SCRIPT,
     "tests/scenarios/sse/helper.mjs": SCRIPT,
-    "tests/scenarios/upgrades/old.test.mjs": "// needs: long, previous=81672d75\n" + SCRIPT,
+    "tests/scenarios/upgrades/old.test.mjs": "// needs: long, previous=85957f34\n" + SCRIPT,
     "tests/models/chaos/run": '#!/bin/sh\necho "chaos $3 $4" >>"$CALLS"\n',
-    ".tools/tidings-81672d75": "",
+    ".tools/tidings-85957f34": "",
     "bin/cargo": CARGO,
     "target/debug/tidings": "",
     "target/ci/tidings": "",
@@ -127,8 +127,8 @@ class Selection(unittest.TestCase):
 
     def test_new_long_scenario_joins_a_part(self):
         self.assertEqual(self.run_tests("--long", "cluster"), ["scenarios/sse/slow.test.mjs"])
-        calls = self.run_tests("--long", "upgrade-81672d75")
-        self.assertEqual(calls, ["scenarios/upgrades/old.test.mjs tidings-81672d75"])
+        calls = self.run_tests("--long", "upgrade-85957f34")
+        self.assertEqual(calls, ["scenarios/upgrades/old.test.mjs tidings-85957f34"])
 
     def test_part_without_a_test_fails(self):
         self.run_tests("--long", "portfolio", status=1)

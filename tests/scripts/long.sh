@@ -1,14 +1,13 @@
 # The parts that `tests/run --long` adds to the gate. Sourced by tests/run, after gate.sh.
 # shellcheck shell=bash disable=SC2034,SC2154
 
-# An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, ee9443e is an early 0.1,
-# a72c3f7a resends on timers and has no grace period, and 0c7944ec does not list its capabilities. 3fb86e2d is 0.2.0,
-# 81672d75 is 0.3.0, and 85957f34 is 0.4.0.
+# The commit of the previous version, 0.4.0, from which a cluster upgrades node by node.
+previous_release=85957f34
+
 long_parts=(
     builds macos simulated-faults simulated-age simulations unit sled-1 sled-2 node trading cluster reconnects
-    failover churn balancer rebalance upgrade-d454573 upgrade-ee9443e upgrade-a72c3f7a upgrade-0c7944ec upgrade-3fb86e2d
-    upgrade-81672d75 upgrade-85957f34 aged chaos differential differential-redis latency ordering access mobile openapi
-    alerts deploy recipes systemd change-streams mongo-sessions portfolio rails
+    failover churn balancer rebalance "upgrade-$previous_release" old-versions aged chaos differential differential-redis
+    latency ordering access mobile openapi alerts deploy recipes systemd change-streams mongo-sessions portfolio rails
 )
 
 # Tests outside the gate are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -22,10 +21,9 @@ cluster_filters=("${reconnect_filters[@]}" "${failover_filters[@]}" "${churn_fil
 
 # Usage: part_of_scenario FILE. Prints the part that runs a scenario with `needs: long`. A new one needs no entry here.
 part_of_scenario() {
-    local upgrade
-    upgrade=upgrade-$(previous_commit "$1")
     case ${1#tests/scenarios/} in
         upgrades/aged.*) echo aged ;;
+        upgrades/*) if has_need "$1" "previous=$previous_release"; then echo "upgrade-$previous_release"; else echo old-versions; fi ;;
         mongodb/change-streams.*) echo change-streams ;;
         mongodb/*) echo mongo-sessions ;;
         examples/rails.*) echo rails ;;
@@ -33,7 +31,7 @@ part_of_scenario() {
         proxies/*) echo balancer ;;
         rebalance/*) echo rebalance ;;
         trader/*) echo trading ;;
-        *) if contains "$upgrade" "${long_parts[@]}"; then echo "$upgrade"; else echo cluster; fi ;;
+        *) echo cluster ;;
     esac
 }
 
@@ -113,7 +111,7 @@ openapi() { TIDINGS_BINARY=$daemon node tests/system/openapi/main.mjs "$@"; }
 alerts() { TIDINGS_BINARY=$daemon node tests/system/alerts/main.mjs "$@"; }
 
 deploy() {
-    [[ $* == *routine_* ]] || earlier_program 3fb86e2d || return
+    [[ $* == *routine_* ]] || earlier_program "$previous_release" || return
     as_root env TIDINGS="$daemon" TIDINGS_PACKAGES="$target/npm" tests/system/deploy/long "$@"
 }
 

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { io } from "socket.io-client";
-import { AGING_SETTINGS, emitKept, forgetRooms, idInSlot, MAX_CHAIN_EPOCHS } from "../../clients/lib/age.mjs";
+import { AGING_SETTINGS, forgetRooms, MAX_CHAIN_EPOCHS } from "../../clients/lib/age.mjs";
 import { ARCHIVE, ARCHIVE_CHANNELS, ARCHIVE_SLOTS, copyStore, createOldStore, readRoom } from "../../clients/lib/archive.mjs";
 import { check, collect, runChecks, until } from "../../clients/lib/check.mjs";
 import { formCluster, Node } from "../../clients/lib/node.mjs";
@@ -83,40 +83,12 @@ check("a single node serves the events that 0.2.0 had hidden, and copies them to
   await replaceDisks(nodes);
 });
 
-check("a cluster keeps its events in a rolling upgrade", async (defer) => {
-  const nodes = await startOldNodes(defer, 3);
-  for (const node of nodes) {
-    await withNewProgram(node).restart();
-    await waitUntilReplicated(nodes);
-  }
-  await expectArchive(nodes[0], "after the upgrade");
-  await replaceDisks(nodes);
-});
-
 check("a cluster keeps its events if all nodes are upgraded at once", async (defer) => {
   const nodes = await startOldNodes(defer, 3);
   await Promise.all(nodes.map((node) => node.stop()));
   await waitUntilReplicated(await formCluster(nodes.map(withNewProgram)));
   await expectArchive(nodes[0], "after the upgrade");
   await replaceDisks(nodes);
-});
-
-// See "Going back to 0.2" in docs/upgrading.md.
-check("a cluster goes back to 0.2.0 with its new events, and is upgraded again with all", async (defer) => {
-  const nodes = await startOldNodes(defer, 3);
-  const rooms = ARCHIVE_SLOTS.map((slot) => `archive:${idInSlot(slot, "new")}`);
-  const emitted = [];
-  for (const program of [undefined, TIDINGS_PREVIOUS, undefined]) {
-    for (const node of nodes) {
-      await Object.assign(withNewProgram(node), { program }).restart();
-      await waitUntilReplicated(nodes);
-    }
-    const data = emitted.length;
-    await emitKept(nodes[0], rooms.map((room) => ({ room, data })));
-    emitted.push(data);
-    for (const room of rooms) assert.deepEqual(await readRoom(nodes[1], room), emitted, `${room} after rollout ${data}`);
-  }
-  await expectArchive(nodes[0], "after the second upgrade");
 });
 
 await runChecks({ concurrency: 1, deadlineMs: 400_000 });

@@ -1,4 +1,4 @@
-// Numbered events of the backend libraries, through crashes, with nodes of 0.2.0.
-// needs: long, previous=3fb86e2d
+// Numbered events of the backend libraries, through crashes, with nodes of 0.4.0.
+// needs: long, previous=85957f34
 process.env.TIDINGS_BINARY = process.env.TIDINGS_PREVIOUS;
 await import("../backend-libraries/crashes.test.mjs");

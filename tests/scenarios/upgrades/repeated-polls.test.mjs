@@ -1,5 +1,5 @@
-// Polls in a cluster with a node of 0.2.0, which does not detect repeated ones.
-// needs: long, previous=3fb86e2d
+// Polls in a cluster with a node of 0.4.0.
+// needs: long, previous=85957f34
 import assert from "node:assert/strict";
 import { check, runChecks } from "../../clients/lib/check.mjs";
 import { CHAT } from "../../clients/lib/member.mjs";
@@ -9,7 +9,7 @@ import { openRaw } from "../proxies/raw-polling.mjs";
 /** The `n`th value of `t` in the form of engine.io-client 4.0 to 6.5. */
 const stampOf = (n) => `Pk-_3a${n}`;
 
-check("polls pass between this release and 0.2.0", async (defer) => {
+check("polls pass between this release and 0.4.0", async (defer) => {
   const old = Object.assign(new Node(defer, CHAT), { program: process.env.TIDINGS_PREVIOUS });
   const [current] = await formCluster([new Node(defer, CHAT), old]);
   for (const [owner, entry] of [[old, current], [current, old]]) {
@@ -17,7 +17,7 @@ check("polls pass between this release and 0.2.0", async (defer) => {
     for (const [n, node] of [entry, entry, owner, entry, owner].entries()) {
       assert.deepEqual([await client.GET(node, stampOf(n + 1)), await client.POST(node, stampOf(n + 1))], [200, 200]);
     }
-    assert.equal(await client.GET(current, stampOf(5)), owner === current ? 400 : 200);
+    assert.equal(await client.GET(current, stampOf(5)), 400);
   }
 });
 

@@ -1,5 +1,5 @@
-// Versions, retries and removals in a cluster that is upgraded from TIDINGS_PREVIOUS, a build of 0c7944ec.
-// needs: long, previous=0c7944ec
+// Versions, retries and removals in a cluster that is upgraded from TIDINGS_PREVIOUS, a build of 0.4.0.
+// needs: long, previous=85957f34
 import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";
@@ -20,10 +20,12 @@ function startMixedCluster(defer) {
 check("old and new nodes tell each other's versions apart", async (defer) => {
   const [node, old] = await startMixedCluster(defer);
   const versionsAt = async (it) => (await it.run(["cluster", "status"])).stdout.match(/(?<= )\d+\.\d+\.\d+(\+\w+)?(?= )/g).sort();
-  const current = (await node.run(["--version"])).stdout.trim().replace("tidings ", "").replace("\ncommit ", "+");
+  const versionOf = async (it) => (await it.run(["--version"])).stdout.trim().replace("tidings ", "").replace("\ncommit ", "+");
+  const [current, previous] = await Promise.all([node, old].map(versionOf));
+  assert.notEqual(current, previous);
   for (const observer of [node, old]) {
     await until("gossip has all versions", async () => (await versionsAt(observer)).length === 3, SETTLE_MS);
-    assert.deepEqual(await versionsAt(observer), ["0.1.0", "0.1.0", current]);
+    assert.deepEqual(await versionsAt(observer), [previous, previous, current]);
   }
 });
 
@@ -69,7 +71,7 @@ check("removals of any size hold at an old node that was down", async (defer) =>
   await Promise.all(replies).finally(() => redis.disconnect());
   await (await old.start()).waitUntilReady();
   const outcomes = await Promise.all(members.map(async (it) => [await it.connect(), ...(await it.notes())]));
-  assert.deepEqual(outcomes, [[true], [false]]);
+  assert.deepEqual(outcomes, [[true], [true]]);
 });
 
 check("a client in many rooms recovers at old and new nodes, also at one that was down", async (defer) => {
