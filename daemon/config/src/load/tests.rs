@@ -35,7 +35,7 @@ fn removed_log_targets_are_refused() {
         let reason = format!("the module in {directive:?} no longer exists");
         assert!(message.contains(&reason), "{message}");
     }
-    let current = "tidings::ingress::relay=debug,tidings_cluster=debug,hyper::idle=off";
+    let current = "tidings::hub=debug,tidings_cluster=debug,hyper::idle=off";
     assert_eq!(errors(current), "");
 }
 
