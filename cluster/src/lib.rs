@@ -8,6 +8,7 @@
 //! | `gossip` | chitchat transport over the links |
 //! | `membership` | feeds gossip's view to the state machine, and publishes this node's state |
 //! | [`address`] | hosts and ports in the settings; the advertised address |
+//! | [`founding`] | PURE: how a node comes to belong to a cluster |
 //! | `seeds` | discovery, and diagnosis of why a node has not joined |
 //! | `peer_version` | PURE: which versions may be peers |
 //! | [`previous_version`] | what only peers of the previous version need |
@@ -43,6 +44,7 @@ pub mod aligned_timer;
 pub mod compression;
 mod departed;
 pub mod extension;
+pub mod founding;
 mod gossip;
 pub mod hash;
 mod identity;
