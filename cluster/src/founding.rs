@@ -7,7 +7,8 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-/// Identifies a cluster, and with it one history and one set of accounts.
+/// Identifies a cluster, and with it one history and one set of accounts. It is below
+/// [`ClusterId::LIMIT`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterId(pub u32);
 
@@ -143,6 +144,16 @@ pub enum Obstacle {
     OtherFounder(Arc<str>),
 }
 
+impl ClusterId {
+    /// Number of possible ids, which is limited by the encoding of rosters.
+    pub const LIMIT: u32 = 1 << 29;
+
+    /// Derives an id from a random number.
+    pub fn from_random(number: u64) -> Self {
+        Self(number as u32 % Self::LIMIT)
+    }
+}
+
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:08x}", self.0)
@@ -166,7 +177,7 @@ impl StoreSummary {
     /// `unused_id` is random.
     pub fn origin_at_start(self, own_name: &str, unused_id: ClusterId) -> Option<Origin> {
         let found = |has_lost_history| Origin::Founded {
-            id: unused_id,
+            id: ClusterId::from_random(unused_id.0.into()),
             node_name: own_name.to_owned(),
             has_lost_history,
         };
@@ -182,7 +193,10 @@ impl StoreSummary {
                     ..
                 }),
             ) if node_name != own_name => Some(found(has_lost_history)),
-            (StoredRoster::Alone, Some(Origin::Joined(None))) => None,
+            // The other voters of a provisional roster may have been forgotten.
+            (StoredRoster::Alone, Some(Origin::Joined(None))) => {
+                self.has_history.then(|| found(false))
+            }
             (StoredRoster::Alone, Some(origin)) => Some(origin),
             (StoredRoster::Alone, None) => {
                 let is_used = self.has_history || (self.has_accounts && !self.is_restored);

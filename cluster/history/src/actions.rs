@@ -74,7 +74,6 @@ impl Driver {
                     .queue_membership(&membership, write_token);
                 self.on_membership_changed(*membership);
             }
-            Action::ResetNodeIdentity { cause } => self.pending_identity_reset = Some(cause),
             Action::EmitDeduplicated { room, emit_id } => self
                 .event_sender
                 .send_event(HistoryEvent::EmitDeduplicated { room, emit_id }),

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidings_cluster::founding::ClusterId;
 use tokio::sync::oneshot;
 
 use super::input::{AppendResultSender, DriverInput, ResponseSender};
@@ -427,8 +428,17 @@ impl History {
         NodeId(self.shared_state.node_id.load(Relaxed))
     }
 
-    /// Waits until this node counts towards the cluster's quorum (is a voter), or has no prospect
-    /// of doing so soon.
+    /// Makes this node the only voter of a new cluster, as [`StartMode::Founder`](crate::StartMode)
+    /// does at the start. It takes effect before any later call.
+    pub fn found_cluster(&self, id: ClusterId, has_lost_history: bool) {
+        let _ = self.send_to_driver(DriverInput::FoundCluster {
+            id,
+            has_lost_history,
+        });
+    }
+
+    /// Waits until this node has a roster, and counts towards the cluster's quorum (is a voter) or has
+    /// no prospect of doing so soon.
     pub async fn wait_until_voter(&self) {
         let mut joined = self.shared_state.became_voter_tx.subscribe();
         let _ = joined.wait_for(|joined| *joined).await;

@@ -21,6 +21,7 @@ impl Driver {
             is_store_degraded: self.shared_state.is_store_degraded.load(Relaxed),
             has_packet_loss,
             is_handing_over: self.slot_protocol.handover_progress().is_some(),
+            awaits_roster: !self.slot_protocol.has_roster(),
             healthy_voter_count: self.peers.healthy_voter_count(),
             cluster_size: self.cluster_size(),
         };

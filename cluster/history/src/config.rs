@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::slots::{
-    LogLimits, Membership, NodeId, Room, RoomLimitsFn, SlotNo, StoredSlot, slot_of_room,
+    LogLimits, Membership, NodeId, Room, RoomLimitsFn, SlotNo, StartMode, StoredSlot, slot_of_room,
 };
 
 /// Maps a room to its slot.
@@ -40,6 +40,8 @@ pub struct HistoryConfig {
     pub stored_slots: Vec<StoredSlot>,
     /// Stored cluster membership.
     pub membership: Membership,
+    /// How the node gets its roster.
+    pub start: StartMode,
     /// Whether writes may be missing, because the machine lost power, the journal is damaged
     /// or a backup was restored. The caller must remember this across restarts until
     /// [`History::wait_for_startup_flush`](super::History::wait_for_startup_flush) returns.

@@ -26,7 +26,6 @@
 //! | `recover` | recovery of a client |
 //! | `peers` | exchanges gossip with the other nodes, and sends to them |
 //! | `peer_table` | PURE: the live peers, from which the core's view of the cluster is derived |
-//! | `absent_peers` | PURE: the wait for peers that may hold a history that no other node knows of |
 //! | `outbox` | PURE: one batch of messages per peer and turn |
 //! | `links`, `gossip` | encoding for links and for gossip |
 //! | `claims` | PURE: the other nodes' ownership claims |
@@ -43,7 +42,6 @@
 //! - **All queues are bounded.** Requests and messages hold permits for their size, and entries are
 //!   counted until the daemon has delivered them.
 
-mod absent_peers;
 mod actions;
 mod admission;
 mod api;
@@ -87,8 +85,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use tidings_cluster::Cluster;
 use tokio::sync::{mpsc, watch};
 
-pub use crate::slots::HandoverProgress;
 use crate::slots::rows::EpochPromiseTable;
+pub use crate::slots::{HandoverProgress, StartMode};
 use crate::slots::{Position, SlotNo};
 pub use admission::AppendBatch;
 pub use api::{

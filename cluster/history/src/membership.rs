@@ -20,7 +20,7 @@ impl Driver {
             &self.last_stored_membership.voters,
             self.last_stored_membership.roster_id().version,
         );
-        // A provisional roster fills up on every first start, which is not worth logging.
+        // A standalone node adds itself at its first start, which is not worth logging.
         let added = counted
             .difference(&before.voters)
             .filter(|_| version > 0)
@@ -41,7 +41,7 @@ impl Driver {
         let roster = self
             .peers
             .roster_status(&self.last_stored_membership, self.cluster_size());
-        // The core omits withdrawn voters, and a provisional roster omits joining nodes.
+        // The core omits withdrawn voters.
         let running_count = roster.voters.iter().filter(|it| it.is_alive).count() as u64;
         let has_quorum = self.slot_protocol.has_quorum() || running_count >= roster.quorum_size;
         self.shared_state.has_quorum.store(has_quorum, Relaxed);
@@ -59,9 +59,6 @@ impl Driver {
                 "an operator has removed it from the cluster"
             }
             IdentityResetCause::ClonedDisk => "its data directory is a copy of another",
-            IdentityResetCause::JoinedOtherCluster(_) => {
-                "it has joined a cluster that was founded without it"
-            }
         };
         tracing::warn!(
             old_id = format!("{:016x}", old.0),
@@ -69,7 +66,7 @@ impl Driver {
             reason,
             "this node is rejoining the cluster under a new identity"
         );
-        self.slot_protocol.reset_node_identity(new, cause);
+        self.slot_protocol.reset_node_identity(new);
         self.run_actions();
         self.disk_write_queue.persist_new_node_id(new).await;
         self.shared_state.node_id.store(new.0, Relaxed);

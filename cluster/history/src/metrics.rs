@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use parking_lot::{Mutex, MutexGuard};
+use tidings_cluster::founding::Standing;
 
 use crate::UnsettledSlots;
 pub use crate::slots::OwnedSlotStatus;
@@ -32,8 +33,10 @@ pub struct RosterStatus {
     pub cluster_size: u64,
     /// Number of voters that must store an epoch's assignment.
     pub quorum_size: u64,
-    /// The version of the agreed roster; 0 while the roster is provisional.
+    /// The version of the agreed roster; 0 if there is none.
     pub version: u32,
+    /// The standing that the agreed roster gives this node, if there is one.
+    pub standing: Option<Standing>,
 }
 
 /// A node that counts towards a quorum.

@@ -63,8 +63,7 @@ fn is_reorderable(action: &Action) -> bool {
         | Action::InterruptRoomFeed { .. }
         | Action::EpochChanged { .. }
         | Action::SlotOpened { .. }
-        | Action::SlotClosed { .. }
-        | Action::ResetNodeIdentity { .. } => false,
+        | Action::SlotClosed { .. } => false,
         Action::DeliverEntries { .. }
         | Action::CompleteRequest { .. }
         | Action::CompleteRetry { .. }

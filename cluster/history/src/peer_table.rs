@@ -6,7 +6,6 @@ use std::sync::Arc;
 use tidings_cluster::{extension::PeerGossip, proto::NodeLifecycle};
 
 use crate::{
-    absent_peers::{Absence, AbsentPeers},
     claims::{PeerSlotClaims, SlotOwnershipChange},
     gossip::{Availability, NodeGossipState},
     identity::{CloneCheckResult, CloneDetector, NodeBoot},
@@ -30,7 +29,6 @@ pub(crate) struct LivePeer {
 pub(crate) struct PeerTable {
     /// The boot that acts under each id.
     live_peers: BTreeMap<NodeId, LivePeer>,
-    pub(crate) absent_peers: AbsentPeers,
     slot_claims: PeerSlotClaims,
     clone_detector: CloneDetector,
     clone_check: CloneCheckResult,
@@ -104,26 +102,6 @@ impl PeerTable {
         );
     }
 
-    /// Records which of the `known` peers cannot report their logs, for [`Self::apply_gossip`].
-    pub(crate) fn note_absent_peers(
-        &mut self,
-        known: BTreeSet<Arc<str>>,
-        live: &[PeerGossip],
-        peers: &[LivePeer],
-        now_ms: u64,
-    ) {
-        let absence = |name: Arc<str>| {
-            let absence = match peers.iter().find(|it| it.name == name) {
-                Some(peer) if peer.state.availability != Availability::Withdrawn => return None,
-                None if live.iter().any(|it| it.name == name) => Absence::Loading,
-                _ => Absence::Down,
-            };
-            Some((name, absence))
-        };
-        let absent = known.into_iter().filter_map(absence).collect();
-        self.absent_peers.update(&absent, now_ms);
-    }
-
     /// Replaces the live peers with gossip's, and updates the core. Returns the reason why this node
     /// needs a new identity, if it does.
     pub(crate) fn apply_gossip(
@@ -162,7 +140,6 @@ impl PeerTable {
         let is_known = |id: &NodeId| self.live_peers.contains_key(id) || voters.contains(id);
         changes.extend(self.slot_claims.retain_nodes(is_known));
 
-        view.absent_peers_awaited_until_ms = self.absent_peers.awaited_until_ms();
         core.update_cluster_view(view, now);
         apply_changes(core, changes);
         forgotten.iter().for_each(|id| core.forget_node(*id));

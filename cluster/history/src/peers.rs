@@ -10,6 +10,7 @@ use std::sync::Arc;
 use tidings_cluster::{
     Cluster,
     extension::{PeerGossip, Priority},
+    founding::StoredRoster,
     proto::NodeLifecycle,
 };
 use tokio::sync::watch;
@@ -20,12 +21,12 @@ use super::{
     outbox::Outbox,
 };
 use crate::{
-    absent_peers::WaitReport,
     gossip::{Availability, NodeGossipState},
     links::{self, HistoryLinkExtension, InboundHandler, SlotClaimUpdates},
     peer_table::{LivePeer, PeerTable},
     slots::{
         ClockReading, IdentityResetCause, Membership, NodeId, OwnershipClaim, SlotNo, SlotProtocol,
+        StartMode,
     },
 };
 
@@ -55,12 +56,18 @@ pub(super) struct Peers {
 
 impl Peers {
     pub(super) fn new(config: &HistoryConfig, cluster: Option<(Cluster, InboundHandler)>) -> Self {
+        let awaits_roster = config.start == StartMode::Member
+            && config.membership.standing().is_none()
+            && config.membership.stored_roster(config.node_id) == StoredRoster::Alone;
         let local_gossip_state = NodeGossipState {
             id: config.node_id,
             boot_number: config.boot_number,
             previous_boot_number: config.previous_boot_number,
             roster_id: config.membership.roster_id(),
-            availability: Availability::Available,
+            availability: match awaits_roster {
+                true => Availability::Unavailable,
+                false => Availability::Available,
+            },
             forgotten_nodes: config.membership.forgotten_nodes.clone(),
             ..NodeGossipState::default()
         };
@@ -167,6 +174,7 @@ impl Peers {
             cluster_size,
             quorum_size: cluster_size / 2 + 1,
             version: membership.roster_id().version,
+            standing: membership.standing(),
         }
     }
 
@@ -239,27 +247,10 @@ impl Peers {
             .map(|it| it.borrow_and_update().clone())
             .unwrap_or_default();
         let peers: Vec<_> = gossip.iter().filter_map(LivePeer::from_gossip).collect();
-        if let Some((cluster, _)) = &self.cluster {
-            let known = cluster.known_peer_names();
-            self.table
-                .note_absent_peers(known, &gossip, &peers, now.monotonic_ms);
-        }
         let own = &mut self.local_gossip_state;
         let reset_cause = self
             .table
             .apply_gossip(core, own, self.is_local_node_ready, peers, now);
-        let absent = &mut self.table.absent_peers;
-        match absent.observe_wait(core.awaits_log_of_absent_peer(), now.monotonic_ms) {
-            Some(WaitReport::Waiting) => tracing::warn!(
-                peers = absent.names().join(","),
-                "recoverable rooms are waiting for a node that may hold their history"
-            ),
-            Some(WaitReport::GaveUp) => tracing::warn!(
-                peers = absent.names().join(","),
-                "gave up waiting for a node; any history that only it holds may be lost"
-            ),
-            None => {}
-        }
         let outdated = &self.table.clone_check().boots_with_outdated_disk;
         self.has_unpublished_changes |= own.boots_with_outdated_disk != *outdated;
         own.boots_with_outdated_disk.clone_from(outdated);

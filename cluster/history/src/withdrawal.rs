@@ -15,6 +15,7 @@ pub(crate) struct NodeCondition {
     pub(crate) is_store_degraded: bool,
     pub(crate) has_packet_loss: bool,
     pub(crate) is_handing_over: bool,
+    pub(crate) awaits_roster: bool,
     /// Number of other voters that are ready and whose disks work.
     pub(crate) healthy_voter_count: u64,
     pub(crate) cluster_size: u64,
@@ -51,7 +52,7 @@ impl WithdrawalPolicy {
             node.has_packet_loss || (has_bad_disk && node.healthy_voter_count >= required_peers);
         let availability = match node.are_writes_failing || is_withdrawn {
             true => Availability::Withdrawn,
-            false if node.is_handing_over => Availability::Unavailable,
+            false if node.is_handing_over || node.awaits_roster => Availability::Unavailable,
             false => Availability::Available,
         };
         WithdrawalDecision {

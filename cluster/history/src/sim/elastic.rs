@@ -195,65 +195,6 @@ fn is_roster_message(message: &SlotMessage) -> bool {
     )
 }
 
-/// Three new nodes are cut off before they learn the roster, and form a provisional majority.
-#[test]
-fn history_of_isolated_newcomers_yields_to_the_agreed_roster() -> Result<(), String> {
-    let mut world = World::new_cluster(1, 2, 2, EnabledRules::default())?;
-    world.connect_client_and_join_room(1)?;
-    world.emit_with_id(1, "known")?;
-    world.hold_messages(&[3, 4, 5], is_roster_message);
-    (0..3).try_for_each(|_| world.join_new_host())?;
-    world.run_for(1000)?;
-    world.partition(&[3, 4, 5]);
-    world.run_until_slot_owned(3, &[3, 4])?;
-    world.emit_with_id(3, "answered, and lost")?;
-    world.run_for(500)?;
-    world.hold_messages(&[3, 4, 5], |it| {
-        matches!(it, SlotMessage::PaxosPrepare { .. })
-    });
-    world.heal_all_links();
-    world.run_for(3000)?;
-    world.drop_held_messages();
-    world.converge_and_expect_events(&["known"])
-}
-
-/// Three new nodes see the roster's id in gossip, and are cut off before the roster is announced.
-#[test]
-fn isolated_newcomers_found_no_second_cluster() -> Result<(), String> {
-    let mut world = World::new_cluster(1, 2, 2, EnabledRules::default())?;
-    world.emit_with_id(1, "known")?;
-    world.hold_messages(&[3, 4, 5], is_roster_message);
-    (0..3).try_for_each(|_| world.join_new_host())?;
-    world.run_for(1000)?;
-    world.partition(&[3, 4, 5]);
-    world.run_for(500)?;
-    world.drop_held_messages();
-    world.run_for(10_000)?;
-    world.heal_all_links();
-    world.converge_and_expect_events(&["known"])
-}
-
-/// A founder is cut off before it learns that the first roster was agreed, and four newcomers meet
-/// only that founder.
-#[test]
-fn founder_forms_no_quorum_with_newcomers() {
-    assert_fails_only_without_rule(Rule::AcceptedRosterExcludesNewcomers, |seed, rules| {
-        let mut world = World::new_founding_scenario(seed, 3, rules)?;
-        let founder = 2 + seed as usize % 2;
-        world.hold_messages(&[founder], |message| {
-            matches!(message, SlotMessage::RosterAnnouncement { .. })
-        });
-        world.run_until_messages_held(1)?;
-        (0..4).try_for_each(|_| world.join_new_host())?;
-        world.partition(&[founder, 4, 5, 6, 7]);
-        world.run_for(8000)?;
-        world.emit_with_id(1, "agreed")?;
-        world.drop_held_messages();
-        world.heal_all_links();
-        world.converge_and_expect_events(&["agreed"])
-    });
-}
-
 /// A node misses two promotions, and mistakes itself and one other node for a majority.
 #[test]
 fn promises_from_other_roster_do_not_count_toward_quorum() {

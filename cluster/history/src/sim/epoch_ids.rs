@@ -7,7 +7,7 @@ use tidings_test_support::sim::{SimRng, seed_range};
 
 use super::{disk::SimDisk, oracle::Oracle};
 use crate::slots::{
-    Action, ClockReading, ClusterView, EnabledRules, IdentityResetCause, LogWrite, NodeId, SlotNo,
+    Action, ClockReading, ClusterView, EnabledRules, LogWrite, Membership, NodeId, SlotNo,
     SlotProtocol, tests::cluster::test_slot_settings,
 };
 
@@ -44,7 +44,8 @@ impl Machine {
             machine.run(&mut core)?;
             if rng.true_with_percent_chance(10) {
                 machine.id = NodeId(boot);
-                core.reset_node_identity(machine.id, IdentityResetCause::ClonedDisk);
+                core.reset_node_identity(machine.id);
+                core.load_membership(Membership::standalone(machine.id));
                 machine.run(&mut core)?;
             }
             machine.disk.cut_power(&mut rng);
@@ -61,6 +62,7 @@ impl Machine {
         let (settings, rules) = (test_slot_settings(), EnabledRules::default());
         let stored = self.disk.load().expect("no row is damaged");
         let mut core = SlotProtocol::new(self.id, boot, settings, stored, !salvages, seed, rules);
+        core.load_membership(Membership::standalone(self.id));
         if salvages {
             core.salvage_logs(self.now.wall_clock_ms);
         }

@@ -124,7 +124,6 @@ mutation_tests! {
         adopted_log_loses_deleted_events: DeleteFromCopiedLog,
     }
     World::run_deployment => {
-        provisional_events_are_tracked: TrackProvisionalEvents "growth: 11",
         reset_history_is_continued: ContinueResetHistory "power cut: 15",
         overdue_replica_is_given_up: GiveUpOnOverdueReplica "power cut: 15",
         reset_follows_lost_epoch: ResetMustFollowLostEpoch "power cut in a partition: 11",

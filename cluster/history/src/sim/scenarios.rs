@@ -27,32 +27,6 @@ fn is_install_assignment_message(message: &SlotMessage) -> bool {
     matches!(message, SlotMessage::StoreAssignment { .. })
 }
 
-/// Two of three nodes store the slot's assignment, then two more join before a roster is agreed.
-/// Unless the slot is reopened, the three nodes without the assignment form a majority.
-#[test]
-fn slot_is_reopened_when_cluster_grows() {
-    assert_fails_only_without_rule(Rule::ReopenSlotOnRosterGrowth, |seed, rules| {
-        let mut world = World::new_founding_scenario(seed, 3, rules)?;
-        world.hold_messages(&[2], is_install_assignment_message);
-        world.run_until_slot_owned(1, &[1, 3])?;
-        world.drop_held_messages();
-        world.hold_messages(&[1, 2, 3, 4, 5], |it| {
-            matches!(it, SlotMessage::PaxosPrepare { .. })
-        });
-        for _ in 0..2 {
-            world.join_new_host()?;
-            world.run_for(3000)?;
-        }
-        world.emit_with_id(1, "known")?;
-        world.run_for(100)?;
-        world.partition(&[1, 3]);
-        world.run_for(25_000)?;
-        world.drop_held_messages();
-        world.heal_all_links();
-        world.converge_and_expect_events(&["known"])
-    });
-}
-
 /// Three of five nodes store the assignment, but one loses power before its fsync. The three nodes
 /// without the assignment form a majority.
 #[test]
@@ -154,7 +128,7 @@ fn client_that_is_ahead_of_the_feed_gets_no_duplicate() {
 #[test]
 fn node_restart_invalidates_its_epoch_promise() {
     assert_fails_only_without_rule(Rule::RestartInvalidatesPromise, |seed, rules| {
-        let mut world = World::new_founding_scenario(seed, 3, rules)?;
+        let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
         world.capture_messages_for_replay(&[3], |it| {
             matches!(
                 it,

@@ -19,9 +19,6 @@ impl SlotReplica {
         epoch: EpochId,
         context: &mut NodeContext,
     ) {
-        if from != context.node_id && context.is_outside_accepted_first_roster(from) {
-            return;
-        }
         self.raise_max_epoch_counter(epoch);
         // A promise from an earlier boot is used only to reject: this node may have followed that
         // epoch and lost its entries.
@@ -65,11 +62,6 @@ impl SlotReplica {
         } else if !matches!(self.role, ReplicaRole::None) && !own {
             // A late duplicate: this node already has a role in that epoch.
             return;
-        }
-        // A request may be the first sign of a new peer.
-        let is_from_stranger = from != context.node_id && !context.is_in_roster(from);
-        if is_from_stranger || context.live_nodes().len() > 1 {
-            self.mark_provisional_events_unconfirmed(context);
         }
         let log_report = SealedLogReport {
             assignment: self.replica_assignment.clone(),

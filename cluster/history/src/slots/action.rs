@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    Entry, EpochId, IdentityResetCause, LogWrite, Membership, NodeId, Position, PrivateSessionId,
-    RecoveryRecordOwner, ReplicaAssignment, Room, SlotMessage, SlotNo, SlotResponse,
+    Entry, EpochId, LogWrite, Membership, NodeId, Position, PrivateSessionId, RecoveryRecordOwner,
+    ReplicaAssignment, Room, SlotMessage, SlotNo, SlotResponse,
 };
 
 /// Identifies a disk write, so that its completion can be reported to the core.
@@ -42,8 +42,6 @@ pub(crate) enum Action {
         membership: Box<Membership>,
         write_token: Option<WriteToken>,
     },
-    /// Call [`super::Slots::reset_node_identity`] with a new id.
-    ResetNodeIdentity { cause: IdentityResetCause },
     /// For metrics: a gap was appended for an event that was lost with a branch.
     GapMarkerAppended { slot: SlotNo },
     /// For diagnostics: the room already has an event with this id.

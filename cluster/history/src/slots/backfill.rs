@@ -102,16 +102,6 @@ impl SlotReplica {
         self.add_backfill_sources(sources);
     }
 
-    /// Adds sources that this node did not know of when it adopted its log.
-    pub(super) fn backfill_from_new_voters(&mut self, voters: &[NodeId], context: &NodeContext) {
-        let has_adopted_log = !matches!(self.role, ReplicaRole::None)
-            && self.log.epoch_chain.last_epoch() == Some(self.promised_epoch);
-        if has_adopted_log {
-            let peers = voters.iter().filter(|it| **it != context.node_id);
-            self.absent_backfill_sources.extend(peers);
-        }
-    }
-
     /// Returns whether only entries that have yet to arrive can put a position on this branch.
     pub(super) fn needs_backfill_to_verify(&self, position: Position) -> bool {
         self.backfill.is_some() && self.log.epoch_chain.may_have_dropped(position.epoch)

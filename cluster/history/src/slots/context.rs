@@ -24,8 +24,6 @@ pub(crate) struct ClusterView {
     pub boot_number_by_node: BTreeMap<NodeId, u64>,
     /// Roster of each live node, including this one.
     pub roster_by_node: BTreeMap<NodeId, RosterId>,
-    /// If gossip knows of peers beyond `live_nodes`, the time until which they are awaited.
-    pub absent_peers_awaited_until_ms: Option<u64>,
 }
 
 /// The continuation to run when a write is on disk.
@@ -69,6 +67,8 @@ pub(super) struct NodeContext {
     pub(super) overdue_voters: BTreeSet<NodeId>,
     /// The cluster's membership, as this node knows it.
     pub(super) membership: Membership,
+    /// Whether the node runs without a cluster key, and so will meet no other.
+    pub(super) is_standalone: bool,
     pub(super) peer_links: BTreeMap<NodeId, PeerLink>,
     pub(super) outage: Outage,
     pub(super) payload_pool: PayloadPool,
@@ -105,9 +105,10 @@ impl NodeContext {
             pause_grace_left_ms: 0,
             cluster_view: ClusterView::default(),
             preferred_nodes_by_slot: Vec::new(),
-            live_voter_count: 1,
+            live_voter_count: 0,
             overdue_voters: BTreeSet::new(),
             membership: Membership::default(),
+            is_standalone: false,
             peer_links: BTreeMap::new(),
             outage: Outage::default(),
             payload_pool: PayloadPool::default(),
@@ -182,50 +183,22 @@ impl NodeContext {
     /// Whether `ready` has a voter, but too few nodes to change the roster without the other voters, even
     /// once all of them vote.
     pub(super) fn is_minority(&self, ready: &BTreeSet<NodeId>) -> bool {
-        ready.iter().any(|node| self.is_in_roster(*node))
+        ready.iter().any(|node| self.is_voter(*node))
             && ready.len() <= self.membership.voters.union(ready).count() / 2
             && self.enabled_rules.is_enabled(Rule::LeaveMajorityBehind)
-    }
-
-    pub(super) fn is_in_roster(&self, node: NodeId) -> bool {
-        self.membership.voters.contains(&node)
     }
 
     /// Whether a node's promises count, and whether it may hold a replica of a quorum-committed
     /// epoch.
     pub(super) fn is_voter(&self, node: NodeId) -> bool {
-        match self.membership.agreed_roster {
-            Some(_) => self.is_in_roster(node),
-            None => !self.is_outside_accepted_first_roster(node),
-        }
+        self.membership.voters.contains(&node)
     }
 
-    /// Whether this node has accepted a first roster without `node`, and does not know yet if it was
-    /// agreed. Its other voters may already form a quorum of their own (rule *found*).
-    pub(super) fn is_outside_accepted_first_roster(&self, node: NodeId) -> bool {
-        let accepted = self.membership.accepted_proposal.as_ref();
-        self.membership.agreed_roster.is_none()
-            && accepted.is_some_and(|(_, roster)| !roster.voters.contains(&node))
-            && self
-                .enabled_rules
-                .is_enabled(Rule::AcceptedRosterExcludesNewcomers)
-    }
-
-    /// Whether a live node gossips an agreed roster.
-    pub(super) fn any_node_has_agreed_roster(&self) -> bool {
-        let mut rosters = self.cluster_view.roster_by_node.iter();
-        rosters.any(|(node, roster)| {
-            *node != self.node_id && roster.is_agreed() && self.is_node_alive(*node)
-        })
-    }
-
-    /// Whether a peer that may have run standalone is absent, and still awaited (rule *first*).
-    pub(super) fn awaits_absent_peer(&self) -> bool {
-        let until_ms = self.cluster_view.absent_peers_awaited_until_ms;
-        until_ms.is_some_and(|it| self.now.monotonic_ms < it)
-            && self
-                .enabled_rules
-                .is_enabled(Rule::FirstAssignmentAwaitsAllNodes)
+    /// Whether the roster has only grown since its founding, and is still below the configured size.
+    pub(super) fn is_roster_filling(&self) -> bool {
+        let count = self.membership.voters.len() as u64;
+        u64::from(self.membership.roster_id().version) == count
+            && (1..self.settings.cluster_size).contains(&count)
     }
 
     /// Returns the live nodes of this cluster, including this one.
@@ -264,9 +237,11 @@ impl NodeContext {
         });
     }
 
-    /// Sends the agreed roster, if there is one.
+    /// Sends the agreed roster, if there is one. A 0.4 node of another cluster would give up its own.
     pub(super) fn send_roster(&mut self, to: NodeId) {
-        if let Some(roster) = self.membership.agreed_roster.clone() {
+        if let Some(roster) = self.membership.agreed_roster.clone()
+            && !self.is_foreign(to)
+        {
             self.send_message(to, 0, SlotMessage::RosterAnnouncement { roster });
         }
     }
@@ -376,18 +351,18 @@ impl NodeContext {
         splitmix64(&mut self.rng_state)
     }
 
+    /// Returns whether a node gossips the roster of another cluster.
+    fn is_foreign(&self, node: NodeId) -> bool {
+        let roster = self.cluster_view.roster_by_node.get(&node);
+        roster.is_some_and(|it| it.is_from_other_cluster_than(self.membership.roster_id()))
+    }
+
     /// Returns whether a node is alive, not forgotten, and in the same cluster as this one.
     pub(super) fn is_node_alive(&self, node: NodeId) -> bool {
-        let is_foreign =
-            |roster: &RosterId| roster.is_from_other_cluster_than(self.membership.roster_id());
         node == self.node_id
             || (self.cluster_view.live_nodes.contains(&node)
                 && !self.membership.forgotten_nodes.contains(&node)
-                && !self
-                    .cluster_view
-                    .roster_by_node
-                    .get(&node)
-                    .is_some_and(is_foreign))
+                && !self.is_foreign(node))
     }
 
     /// Returns whether this particular boot of a node is alive.
@@ -422,14 +397,18 @@ impl NodeContext {
     }
 
     /// Returns the nodes that may hold slots (rule *voters*): the ready voters, or all ready nodes
-    /// if no voter is ready.
+    /// with the agreed roster if no voter is ready.
     pub(super) fn eligible_slot_holders(&self) -> Vec<NodeId> {
+        let has_roster = |node: NodeId| match node == self.node_id {
+            true => self.membership.has_roster() && !self.has_missed_migration(),
+            false => {
+                let roster = self.cluster_view.roster_by_node.get(&node);
+                self.is_voter(node) || roster.is_some_and(|it| it.is_agreed())
+            }
+        };
         let ready = self.cluster_view.ready_nodes.iter().copied();
-        let mut ready: Vec<NodeId> = ready.filter(|node| self.is_node_alive(*node)).collect();
-        if self.membership.agreed_roster.is_none() && self.any_node_has_agreed_roster() {
-            // This node is about to learn that roster.
-            ready.retain(|node| *node != self.node_id);
-        }
+        let ready = ready.filter(|node| self.is_node_alive(*node) && has_roster(*node));
+        let mut ready: Vec<NodeId> = ready.collect();
         let holds = |node: &NodeId| self.is_voter(*node);
         if ready.iter().any(holds) && self.enabled_rules.is_enabled(Rule::OnlyVotersHoldSlots) {
             ready.retain(holds);

@@ -140,7 +140,7 @@ impl SlotProtocol {
             return;
         }
         handover.last_query_at_ms = Some(now_ms);
-        let ready_voters = ready.iter().filter(|node| context.is_in_roster(**node));
+        let ready_voters = ready.iter().filter(|node| context.is_voter(**node));
         let breaks_quorum = ready_voters.count() as u64 <= context.cluster_size() / 2;
         let requests_roster_removal = !ready.is_empty()
             && (handover.progress.pending_slots.is_empty()
@@ -169,13 +169,10 @@ impl SlotHandover {
     ) -> BTreeSet<NodeId> {
         let stays = |node: &NodeId| *node != context.node_id && !draining.contains_key(node);
         let is_ready = |node: &NodeId| context.cluster_view.ready_nodes.contains(node);
-        // A node that has never been ready knows nothing of the logs under a provisional roster, and
-        // would start new ones once this node is gone.
-        let is_newcomer = |node: &NodeId| {
-            context.membership.agreed_roster.is_none() && !context.is_in_roster(*node)
-        };
+        // The only voter has the only copies, so it also waits for nodes that are still starting.
+        let is_only_voter = context.membership.voters.iter().eq([&context.node_id]);
         let mut successors = context.live_nodes();
-        successors.retain(|node| stays(node) && (is_ready(node) || is_newcomer(node)));
+        successors.retain(|node| stays(node) && (is_ready(node) || is_only_voter));
         self.successor_last_seen_at_ms
             .retain(|node, _| stays(node) && !context.is_node_alive(*node));
         let now_ms = context.now.monotonic_ms;
@@ -197,7 +194,11 @@ impl SlotHandover {
         let unconfirmed_room_count = replicas.iter().map(|it| it.unconfirmed_events.len()).sum();
         // If all nodes are draining, none takes over, and each keeps its history on its own disk.
         let has_successors = !self.successor_last_seen_at_ms.is_empty();
-        let can_reach_quorum = context.has_quorum() && ready.len() > 1;
+        // The first voters of a new cluster stay until they have promoted their successors.
+        let is_about_to_have_quorum = context.is_roster_filling()
+            && context.has_live_majority()
+            && ready.len() as u64 >= context.cluster_size() / 2;
+        let can_reach_quorum = (context.has_quorum() || is_about_to_have_quorum) && ready.len() > 1;
         let pending = replicas.iter().filter(|replica| {
             has_successors && !self.is_slot_handed_over(replica, ready, can_reach_quorum, context)
         });
@@ -270,7 +271,7 @@ impl SlotHandover {
             return false;
         }
         let own = context.membership.roster_id();
-        if !context.is_in_roster(context.node_id) {
+        if !context.is_voter(context.node_id) {
             let knows = |node| {
                 let report = self.held_slots_by_successor.get(node);
                 report.is_some_and(|report| !own.supersedes(report.roster_id))
@@ -284,12 +285,10 @@ impl SlotHandover {
         let size = sizes.fold(context.settings.cluster_size, u64::max);
         // Successors that are not voters yet are about to be promoted.
         let voters = context.membership.voters.union(ready).count() as u64;
-        let can_agree = own.is_agreed() || ready.len() as u64 >= size;
         // The wait is limited, because dead voters can make the removal impossible.
         let takes_majority =
             context.is_minority(ready) && context.now.monotonic_ms < self.forced_leave_at_ms;
-        can_agree
-            && (voters > size || takes_majority)
+        (voters > size || takes_majority)
             && context
                 .enabled_rules
                 .is_enabled(Rule::DrainAwaitsRosterRemoval)

@@ -28,7 +28,15 @@ impl Entry {
 }
 
 impl Membership {
-    /// Returns the membership of nodes 1 to `count` once they have agreed on their first roster.
+    /// Returns the membership of a node that has run without a cluster.
+    pub(crate) fn standalone(id: NodeId) -> Self {
+        Self {
+            voters: [id].into(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the membership of nodes 1 to `count` as the voters of version 1.
     pub(crate) fn founded(count: u64) -> Self {
         let roster = AgreedRoster {
             id: RosterId {

@@ -227,9 +227,9 @@ impl SlotReplica {
         let (since_ms, step_timeout_ms) = (opening.stage_started_at_ms, opening.step_timeout_ms);
         match opening.stage {
             EpochOpenStage::CollectingPromises
-                if base::awaits_log_of_absent_peer(&opening.log_reports_by_node, context) =>
+                if base::awaits_log_of_voters(&opening.log_reports_by_node, context) =>
             {
-                // When the peer arrives, it gets the full time for its promise.
+                // When a voter arrives, it gets the full time for its promise.
                 opening.stage_started_at_ms = context.now.monotonic_ms;
                 self.send_seal_log_requests(context);
             }
@@ -524,18 +524,6 @@ impl EpochOpenAttempt {
     fn replica_set(&self, own: NodeId) -> Vec<NodeId> {
         let follower = self.follower.filter(|_| self.is_follower_ready);
         [own].into_iter().chain(follower).collect()
-    }
-}
-
-impl super::SlotProtocol {
-    /// Returns whether a slot's first log waits for an absent peer (rule *first*).
-    pub(crate) fn awaits_log_of_absent_peer(&self) -> bool {
-        self.replicas.iter().any(|replica| match &replica.role {
-            ReplicaRole::OpeningEpoch(it) if it.stage == EpochOpenStage::CollectingPromises => {
-                base::awaits_log_of_absent_peer(&it.log_reports_by_node, &self.node_context)
-            }
-            _ => false,
-        })
     }
 }
 

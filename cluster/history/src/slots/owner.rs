@@ -37,8 +37,6 @@ pub(super) struct OwnerState {
     /// Whether the epoch was quorum-committed when it opened. The gossiped ownership claim still
     /// says so after the owner has lost its quorum.
     pub(super) was_opened_with_quorum: bool,
-    /// Cluster size at the time of opening, less the voters since removed without agreement.
-    pub(super) cluster_size: u64,
     /// Sequence number up to which the log is committed and readable.
     pub(super) commit_seq: u64,
     /// Sequence number up to which the owner has flushed the log.
@@ -71,7 +69,6 @@ impl OwnerState {
         epoch: EpochId,
         replica_set: Vec<NodeId>,
         quorum_committed: bool,
-        cluster_size: u64,
         end: u64,
         context: &NodeContext,
     ) -> Self {
@@ -80,7 +77,6 @@ impl OwnerState {
             replica_set,
             quorum_committed,
             was_opened_with_quorum: quorum_committed,
-            cluster_size,
             commit_seq: end,
             flushed_seq: end,
             follower_acked_seq: end,

@@ -145,14 +145,13 @@ impl SlotReplica {
             if self.owned_epoch().is_some_and(|own| own < assignment.epoch) {
                 self.give_up_role(context);
             }
-            self.mark_provisional_events_unconfirmed(context);
             self.raise_max_epoch_counter(assignment.epoch);
             self.replica_assignment = Some(assignment);
             context.fsync_slot_promise(self, WriteContinuation::Nothing);
         }
     }
 
-    /// Gives up this node's role and forgets its assignment, which another quorum stored.
+    /// Gives up this node's role and forgets its assignment.
     pub(super) fn drop_assignment(&mut self, context: &mut NodeContext) {
         self.give_up_role(context);
         (self.replica_assignment, self.epoch_promised_this_boot) = (None, None);

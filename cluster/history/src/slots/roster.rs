@@ -1,32 +1,36 @@
 //! The roster: the nodes that count towards a quorum.
 //!
-//! A new cluster counts every node that was ever ready. Such a *provisional* roster is local to each
-//! node. It is replaced by an *agreed* roster as soon as possible, which then changes by one voter
-//! at a time.
+//! A cluster's first roster has only its founder. It then changes by one voter at a time.
 //!
 //! | module | purpose |
 //! |---|---|
+//! | `founding` | gives a node its first roster |
+//! | `migration` | replaces the provisional rosters of earlier releases |
 //! | `policy` | decides which change is due, modelled on Consul's autopilot |
 //! | `agreement` | runs Paxos among the current voters to agree on the next roster |
 //! | `reset` | starts over under a new identity |
 
 mod agreement;
+mod founding;
+mod migration;
 mod policy;
 mod reset;
 
 use std::collections::BTreeSet;
 
+use tidings_cluster::founding::ClusterId;
+
 use super::replica::ReplicaRole;
-use super::{Action, EpochId, NodeId, SlotProtocol};
+use super::{EpochId, NodeId, SlotProtocol};
 pub(super) use agreement::RosterProposer;
-pub(crate) use policy::LAST_REPLICA_GRACE_MS;
+pub use founding::{StartMode, has_history};
 pub(super) use policy::RosterChangePlanner;
 pub(crate) use reset::IdentityResetCause;
 
 /// Interval at which a peer with an outdated roster is sent the current one.
 const ANNOUNCE_INTERVAL_MS: u64 = 500;
 
-/// Identifies an agreed roster. The default value stands for a provisional one.
+/// Identifies an agreed roster. The default value stands for none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct RosterId {
     /// Random number that all versions of one cluster's roster share; below
@@ -37,11 +41,17 @@ pub(crate) struct RosterId {
 }
 
 impl RosterId {
-    /// Number of possible lineages; limited by the encoding of [`QuorumBasis`](super::QuorumBasis).
-    pub(crate) const CLUSTER_ID_LIMIT: u32 = 1 << 29;
+    pub(crate) const CLUSTER_ID_LIMIT: u32 = ClusterId::LIMIT;
 
     pub(crate) fn is_agreed(self) -> bool {
         self.version > 0
+    }
+
+    fn next_version(self) -> Self {
+        Self {
+            version: self.version + 1,
+            ..self
+        }
     }
 
     /// Whether the two rosters belong to clusters that were founded independently.
@@ -59,8 +69,7 @@ impl RosterId {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AgreedRoster {
     pub id: RosterId,
-    /// Creation time of version 1, in Unix milliseconds. When two clusters meet, the older one
-    /// prevails.
+    /// Creation time of version 1, in Unix milliseconds. Only 0.4 reads it.
     pub cluster_created_at_ms: u64,
     /// Nodes that count towards a quorum and hold slots.
     pub voters: BTreeSet<NodeId>,
@@ -95,19 +104,16 @@ impl Membership {
         self.voters.len() > 1 || self.agreed_roster.is_some() || !self.forgotten_nodes.is_empty()
     }
 
+    /// Whether there is a roster, agreed or not. A node without one takes no part in any slot.
+    pub(crate) fn has_roster(&self) -> bool {
+        self.agreed_roster.is_some() || !self.voters.is_empty()
+    }
+
     pub(crate) fn roster_id(&self) -> RosterId {
         self.agreed_roster
             .as_ref()
             .map(|it| it.id)
             .unwrap_or_default()
-    }
-
-    /// Whether this node has accepted or adopted any version of a roster.
-    fn belongs_to_cluster_of(&self, roster: &AgreedRoster) -> bool {
-        let accepted = self.accepted_proposal.iter().map(|(_, it)| it);
-        accepted
-            .chain(&self.agreed_roster)
-            .any(|it| !it.id.is_from_other_cluster_than(roster.id))
     }
 
     /// The voters of a roster that are not forgotten.
@@ -139,12 +145,16 @@ impl SlotProtocol {
         &self.node_context.membership
     }
 
-    /// Whether this node is about to become a voter.
+    pub(crate) fn has_roster(&self) -> bool {
+        self.node_context.membership.has_roster()
+    }
+
+    /// Whether this node has no roster yet, or is about to become a voter.
     pub(crate) fn awaits_promotion_to_voter(&self) -> bool {
         let context = &self.node_context;
         match &context.membership.agreed_roster {
-            Some(_) => !context.is_in_roster(context.node_id) && context.has_live_majority(),
-            None => context.any_node_has_agreed_roster(),
+            Some(_) => !context.is_voter(context.node_id) && context.has_live_majority(),
+            None => !self.has_roster() || context.has_missed_migration(),
         }
     }
 
@@ -156,133 +166,39 @@ impl SlotProtocol {
         if !membership.forgotten_nodes.insert(node) {
             return;
         }
+        membership.voters.remove(&node);
         self.node_context.outage = super::outage::Outage::default();
-        self.remove_voter_locally(node);
-        let membership = &mut self.node_context.membership;
-        if membership.voters.is_empty() {
-            // No voter is left to agree on a successor, so the remaining nodes start over.
-            membership.set_agreed_roster(None);
-        }
         self.node_context.recompute_slot_placement();
         self.node_context.store_membership(None);
     }
 
-    /// Removes a voter without agreement. It may be among the nodes that stored an assignment, so
-    /// the owners must treat its replacement in a provisional roster as growth (rule *failover*).
-    fn remove_voter_locally(&mut self, node: NodeId) {
-        if !self.node_context.membership.voters.remove(&node) {
-            return;
-        }
-        for replica in &mut self.replicas {
-            if let ReplicaRole::Owner(owner_state) = &mut replica.role {
-                owner_state.cluster_size = owner_state.cluster_size.saturating_sub(1);
-            }
-        }
-    }
-
-    /// Adds every ready node to a provisional roster.
-    pub(super) fn add_ready_to_provisional_roster(&mut self) {
-        let context = &mut self.node_context;
-        if context.membership.agreed_roster.is_some() {
-            return;
-        }
-        let ready = context
-            .cluster_view
-            .ready_nodes
-            .difference(&context.membership.forgotten_nodes);
-        let added: Vec<_> = ready
-            .copied()
-            .filter(|node| context.membership.voters.insert(*node))
-            .collect();
-        if !added.is_empty() {
-            for replica in &mut self.replicas {
-                replica.backfill_from_new_voters(&added, context);
-            }
-            context.store_membership(None);
-        }
-    }
-
-    /// Sends the agreed roster to the peers that gossip an older or a foreign one.
+    /// Sends the agreed roster to the peers that gossip an older one, or none.
     pub(super) fn announce_roster(&mut self) {
         let context = &mut self.node_context;
-        let Some(roster) = &context.membership.agreed_roster else {
-            return;
-        };
-        if context.now.monotonic_ms < self.roster_announced_at_ms + ANNOUNCE_INTERVAL_MS {
-            return;
-        }
-        let needs_it =
-            |id: RosterId| roster.id.supersedes(id) || roster.id.is_from_other_cluster_than(id);
+        let (own, now_ms) = (context.membership.roster_id(), context.now.monotonic_ms);
+        self.roster_announced_at_ms
+            .retain(|_, at_ms| now_ms < *at_ms + ANNOUNCE_INTERVAL_MS);
         let peers = context.cluster_view.roster_by_node.iter();
-        let peers = peers.filter(|(node, id)| **node != context.node_id && needs_it(**id));
+        let peers = peers.filter(|(node, id)| **node != context.node_id && own.supersedes(**id));
         let peers: Vec<NodeId> = peers.map(|(node, _)| *node).collect();
         for peer in peers {
-            self.roster_announced_at_ms = context.now.monotonic_ms;
-            context.send_roster(peer);
+            self.roster_announced_at_ms.entry(peer).or_insert_with(|| {
+                context.send_roster(peer);
+                now_ms
+            });
         }
     }
 
-    /// Handles the announcement of an agreed roster.
+    /// Handles the announcement of an agreed roster. That of another cluster is ignored.
     pub(super) fn on_roster_announcement(&mut self, roster: AgreedRoster) {
-        let context = &self.node_context;
-        let (own, voters) = (
-            context.membership.roster_id(),
-            context.membership.voters_excluding_forgotten(&roster),
-        );
-        if voters.is_empty() {
-            return;
-        }
-        if roster.id.is_from_other_cluster_than(own) {
-            if self.must_join_other_cluster(&roster) {
-                self.request_identity_reset(IdentityResetCause::JoinedOtherCluster(roster));
-            }
-        } else if roster.id.supersedes(own) {
-            let has_assignments = self
-                .replicas
-                .iter()
-                .any(|it| it.replica_assignment.is_some());
-            if !own.is_agreed() && !voters.contains(&context.node_id) && has_assignments {
-                // This node's assignments were stored by another quorum, and must not compete with
-                // this cluster's.
-                return self.request_identity_reset(IdentityResetCause::JoinedOtherCluster(roster));
-            }
+        let own = self.node_context.membership.roster_id();
+        if roster.id.supersedes(own) && !self.was_left_out_of(&roster) {
             self.adopt_roster(roster);
         }
     }
 
-    /// Returns whether this node must leave its cluster for one that was founded independently
-    /// (rule *merge*).
-    fn must_join_other_cluster(&self, other: &AgreedRoster) -> bool {
-        let context = &self.node_context;
-        let Some(own) = &context.membership.agreed_roster else {
-            return true;
-        };
-        let has_majority = |roster: &AgreedRoster| {
-            let voters = context.membership.voters_excluding_forgotten(roster);
-            let is_member = |node: &&NodeId| {
-                let id = context.cluster_view.roster_by_node.get(*node);
-                id.is_some_and(|id| id.is_agreed() && !id.is_from_other_cluster_than(roster.id))
-            };
-            voters.iter().filter(is_member).count() > voters.len() / 2
-        };
-        let age =
-            |roster: &AgreedRoster| (roster.cluster_created_at_ms, roster.id.random_cluster_id);
-        has_majority(other) && (!has_majority(own) || age(other) < age(own))
-    }
-
     fn adopt_roster(&mut self, roster: AgreedRoster) {
         let context = &mut self.node_context;
-        if !context.membership.belongs_to_cluster_of(&roster) {
-            // Rule *found*: the founders have read every assignment that concerns their history.
-            let assigned = self
-                .replicas
-                .iter_mut()
-                .filter(|it| it.replica_assignment.is_some());
-            for replica in assigned {
-                replica.mark_provisional_events_unconfirmed(context);
-                replica.drop_assignment(context);
-            }
-        }
         context.membership.set_agreed_roster(Some(roster));
         context.recompute_slot_placement();
         context.store_membership(None);
@@ -296,12 +212,6 @@ impl SlotProtocol {
         }
     }
 
-    fn request_identity_reset(&mut self, cause: IdentityResetCause) {
-        self.node_context
-            .queued_actions
-            .push(Action::ResetNodeIdentity { cause });
-    }
-
     /// Advances the agreement on the next roster, or starts one if a change is due. Returns whether
     /// anything is pending.
     pub(super) fn advance_roster_change(&mut self) -> bool {
@@ -310,19 +220,14 @@ impl SlotProtocol {
         self.node_context.overdue_voters = self
             .roster_change_planner
             .overdue_voters(&self.node_context);
+        self.succeed_forgotten_voters();
         self.announce_roster();
         if self.roster_proposer.is_active() {
             self.advance_roster_proposal();
             return true;
         }
-        if let Some(node) = self
-            .roster_change_planner
-            .prunable_provisional_voter(&self.node_context, &self.replicas)
-        {
-            self.remove_voter_locally(node);
-            self.node_context.store_membership(None);
-        }
-        if self.roster_change_planner.is_change_due(&self.node_context) {
+        let context = &self.node_context;
+        if self.roster_change_planner.is_change_due(context) || context.is_migration_due() {
             // The proposal may have to wait for its backoff.
             self.start_roster_proposal();
             return true;

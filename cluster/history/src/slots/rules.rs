@@ -31,8 +31,6 @@ pub(crate) enum Rule {
     /// An epoch's assignment is installed only if a replica of the previous assignment has promised
     /// the epoch.
     AssignmentNeedsReplicaPromise,
-    /// A slot is reopened when a provisional roster grows.
-    ReopenSlotOnRosterGrowth,
     /// A replica of the previous assignment counts only if its chain has that epoch.
     ReplicaMustHaveAssignedEpoch,
     /// A node stores an assignment only while its promise is for that epoch.
@@ -126,10 +124,8 @@ pub(crate) enum Rule {
     /// An event of an earlier epoch is tracked as unconfirmed once its retry is accepted without a
     /// quorum.
     TrackRetriedEvents,
-    /// Events that were committed under a provisional roster are confirmed after each new epoch.
-    TrackProvisionalEvents,
-    /// A slot's first log and first assignment wait for all nodes that may have run standalone.
-    FirstAssignmentAwaitsAllNodes,
+    /// A slot's first log waits for the promises of a majority of the voters.
+    FirstLogAwaitsMajority,
     /// Only the owner of a quorum-committed epoch confirms events.
     ConfirmEventsOnlyWithQuorum,
     /// A gap disconnects the room's clients.
@@ -150,8 +146,6 @@ pub(crate) enum Rule {
     RosterChangeCopiesAssignments,
     /// Epochs start above the promises that were given under earlier rosters.
     EpochsExceedEarlierPromises,
-    /// A node that has accepted the first roster forms no quorum with nodes outside it.
-    AcceptedRosterExcludesNewcomers,
     /// Only promises that were given under the opener's roster count.
     IgnoreOtherRosterPromises,
     /// A node stores no assignment if its roster has changed since its promise.

@@ -84,6 +84,7 @@ fn start_single_node() -> SlotProtocol {
         42,
         EnabledRules::default(),
     );
+    slots.load_membership(Membership::standalone(id));
     slots.update_cluster_view(ClusterView::with_all_nodes_ready([id]), clock_at(0));
     slots.tick(clock_at(0));
     slots

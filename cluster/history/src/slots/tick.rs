@@ -8,6 +8,8 @@ use super::rules::Rule;
 
 /// Time for which a node must be a slot's preferred owner before it opens the slot.
 const EPOCH_OPEN_DELAY_MS: u64 = 1000;
+/// The same while a new cluster expects more voters, for whom the slot would be opened again.
+const FILLING_OPEN_DELAY_MS: u64 = 2000;
 /// Maximum number of slots that a node reopens at once while they still have an owner. Emits to a
 /// slot wait while it is being opened, and on a node that is short of CPU each additional slot
 /// slows down all the others.
@@ -127,11 +129,7 @@ impl SlotReplica {
             return;
         }
         let since = *self.new_epoch_due_since_ms.get_or_insert(now_ms);
-        let wait_ms = if context.cluster_size() == 1 {
-            0
-        } else {
-            EPOCH_OPEN_DELAY_MS
-        };
+        let wait_ms = self.open_delay_ms(context);
         let may_open = owner.is_none()
             || context.opening_slot_count < self.max_concurrent_epoch_opens(context);
         if may_open
@@ -141,6 +139,24 @@ impl SlotReplica {
         {
             context.opening_slot_count += 1;
             self.start_opening_epoch(context);
+        }
+    }
+
+    /// Returns the time for which this node must be the preferred owner before it opens the slot.
+    fn open_delay_ms(&self, context: &NodeContext) -> u64 {
+        let (voters, view) = (&context.membership.voters, &context.cluster_view);
+        if context.is_roster_filling() {
+            let expects_voters = voters.len() == 1 || !view.live_nodes.is_subset(voters);
+            return match expects_voters {
+                true => FILLING_OPEN_DELAY_MS,
+                false => EPOCH_OPEN_DELAY_MS,
+            };
+        }
+        // If every voter is ready, all agree on who opens a slot for the first time.
+        let is_first_epoch = self.max_epoch_counter == 0 && *voters == view.ready_nodes;
+        match is_first_epoch || context.cluster_size() == 1 {
+            true => 0,
+            false => EPOCH_OPEN_DELAY_MS,
         }
     }
 
@@ -167,15 +183,7 @@ impl SlotReplica {
         };
         let can_reach_quorum =
             context.has_quorum() && (order.len() > 1 || context.cluster_size() == 1);
-        // A quorum of the larger cluster must also store the assignment. A change of an agreed
-        // roster does that itself.
-        let has_grown = context.cluster_size() > owner_state.cluster_size
-            && context.membership.agreed_roster.is_none()
-            && context
-                .enabled_rules
-                .is_enabled(Rule::ReopenSlotOnRosterGrowth);
-        has_grown
-            || owner_state.follower() != order.get(1).copied()
+        owner_state.follower() != order.get(1).copied()
             || (!owner_state.quorum_committed && can_reach_quorum)
     }
 }

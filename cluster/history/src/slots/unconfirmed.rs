@@ -150,20 +150,6 @@ impl SlotReplica {
         context.store_log_writes(self.slot, writes, None);
     }
 
-    /// Tracks the events that were committed under a provisional roster, before another epoch can
-    /// replace them (rule *provisional*). The quorums of two such rosters need not intersect, so
-    /// that epoch may continue an unrelated history.
-    pub(super) fn mark_provisional_events_unconfirmed(&mut self, context: &mut NodeContext) {
-        if context.membership.agreed_roster.is_none()
-            && self.has_assigned_log()
-            && context
-                .enabled_rules
-                .is_enabled(Rule::TrackProvisionalEvents)
-        {
-            self.mark_all_events_unconfirmed(context);
-        }
-    }
-
     /// Responds, without a quorum, to a retried emit whose event an earlier epoch appended (rule
     /// *unconfirmed*). That epoch may have had a quorum and never have committed the event, so the
     /// event is tracked as unconfirmed first.

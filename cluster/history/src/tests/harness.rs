@@ -12,18 +12,24 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tidings_cluster::{BoxFuture, Cluster, ClusterKey, Config, StartError};
+use tidings_cluster::{
+    BoxFuture, Cluster, ClusterKey, Config, StartError,
+    founding::{ClusterId, StoredRoster},
+};
 use tokio::{runtime::Runtime, sync::mpsc};
 
 use super::relay::UdpRelay;
 use crate::{
     AppendReceipt, History, HistoryConfig, HistoryError, HistoryEvent, HistoryStats, HistoryStore,
-    HistoryStoreError, RoomSubscription, default_room_to_slot_fn,
+    HistoryStoreError, RoomSubscription, StartMode, default_room_to_slot_fn,
     slots::{
         Entry, EntryBody, LogLimits, NodeId, RoomLimitsFn, SlotNo,
         rows::{RowChanges, decode_membership, memory::InMemoryRowStore},
     },
 };
+
+const FOUNDER: NodeId = NodeId(1);
+const CLUSTER_ID: ClusterId = ClusterId(1);
 
 /// The contents of a `MemoryStore`.
 #[derive(Debug, Default)]
@@ -305,7 +311,17 @@ impl Host {
         let membership = roster.map_or_else(Default::default, |it| decode_membership(it).unwrap());
         self.id = contents.node_id.unwrap_or(self.id);
         drop(contents);
+        let has_lost_history = false;
+        let start = match (&cluster, membership.stored_roster(self.id)) {
+            (None, _) => StartMode::Standalone { has_lost_history },
+            (Some(_), StoredRoster::Alone) if self.id == FOUNDER => StartMode::Founder {
+                id: CLUSTER_ID,
+                has_lost_history,
+            },
+            _ => StartMode::Member,
+        };
         let config = HistoryConfig {
+            start,
             node_id: self.id,
             boot_number: self.boot_number,
             previous_boot_number: Some(self.boot_number - 1),

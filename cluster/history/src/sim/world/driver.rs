@@ -169,11 +169,6 @@ impl World {
                     },
                 );
             }
-            Action::ResetNodeIdentity { cause } => {
-                if let Some(process) = &mut self.hosts[host].process {
-                    process.pending_identity_reset = Some(cause);
-                }
-            }
             Action::EmitDeduplicated { .. } | Action::CompleteRetry { .. } => {}
             Action::GapMarkerAppended { .. } => self.membership_stats.gaps_appended += 1,
             Action::SlotOpenStarted { slot, epoch } => {

@@ -234,7 +234,7 @@ impl World {
         (it.id, it.previous_boot_number) = (id, None);
         if let Some(process) = &mut it.process {
             process.request_purposes.clear();
-            process.slot_protocol.reset_node_identity(id, cause);
+            process.slot_protocol.reset_node_identity(id);
         }
         self.run_actions(host)?;
         let disk = &mut self.hosts[host].disk;

@@ -132,6 +132,17 @@ impl World {
         let mut slot_protocol =
             SlotProtocol::new(it.id, boot_number, settings, stored, unclean, seed, rules);
         slot_protocol.load_membership(it.disk.membership.clone());
+        slot_protocol.start_as(
+            if host == 0 {
+                crate::StartMode::Founder {
+                    id: tidings_cluster::founding::ClusterId(1),
+                    has_lost_history: false,
+                }
+            } else {
+                crate::StartMode::Member
+            },
+            0,
+        );
         slot_protocol.tick(now);
         if unclean {
             // Discard the logs before anything else, as the driver does.

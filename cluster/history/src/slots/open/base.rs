@@ -1,7 +1,7 @@
 //! Chooses the base log from which an epoch starts, and decides whether the epoch's assignment may
 //! be installed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::super::context::NodeContext;
 use super::super::rules::Rule;
@@ -45,21 +45,10 @@ fn is_removed(node: NodeId, context: &NodeContext) -> bool {
         || context.membership.forgotten_nodes.contains(&node)
 }
 
-/// Returns the nodes that have not promised and may have run standalone. Under a provisional roster,
-/// no other node knows of their assignments.
-fn nodes_with_unknown_history(
-    reports: &LogReportsByNode,
-    context: &NodeContext,
-) -> BTreeSet<NodeId> {
-    if context.membership.agreed_roster.is_some() {
-        return BTreeSet::new();
-    }
-    let mut nodes = context.live_nodes();
-    nodes.extend(&context.membership.voters);
-    let nodes = nodes.into_iter();
-    nodes
-        .filter(|node| !reports.contains_key(node) && !is_removed(*node, context))
-        .collect()
+/// Returns whether a majority of the voters has promised, so that any assignment has been reported.
+fn has_majority_promised(reports: &LogReportsByNode, context: &NodeContext) -> bool {
+    let voters = &context.membership.voters;
+    voters.iter().filter(|it| reports.contains_key(it)).count() > voters.len() / 2
 }
 
 /// Returns whether an assignment's epoch can commit nothing more: one of its replicas has promised
@@ -153,9 +142,8 @@ pub(super) fn choose_base_log(reports: &LogReportsByNode, context: &NodeContext)
         .max()
         .unwrap_or(0);
     let is_reset = latest.is_some() || end_seq > 0;
-    let may_lack_events = is_reset
-        || !nodes_with_unknown_history(reports, context).is_empty()
-        || context.cluster_view.absent_peers_awaited_until_ms.is_some();
+    let may_lack_events =
+        is_reset || (context.is_standalone && !has_majority_promised(reports, context));
     BaseLogChoice::Empty {
         // A log that starts at 0 would prove to readers that no room has had earlier events.
         end_seq: end_seq.max(u64::from(may_lack_events)),
@@ -166,9 +154,14 @@ pub(super) fn choose_base_log(reports: &LogReportsByNode, context: &NodeContext)
     }
 }
 
-/// Returns whether the epoch would start the slot's first log while an absent peer may have one.
-pub(super) fn awaits_log_of_absent_peer(reports: &LogReportsByNode, context: &NodeContext) -> bool {
-    context.awaits_absent_peer()
+/// Returns whether the epoch would start the slot's first log while the voters that have not promised
+/// may have one.
+pub(super) fn awaits_log_of_voters(reports: &LogReportsByNode, context: &NodeContext) -> bool {
+    !context.is_standalone
+        && !has_majority_promised(reports, context)
+        && context
+            .enabled_rules
+            .is_enabled(Rule::FirstLogAwaitsMajority)
         && reports.contains_key(&context.node_id)
         && matches!(
             choose_base_log(reports, context),
@@ -202,11 +195,7 @@ pub(super) fn is_safe_to_store_assignment(
         !reports.contains_key(node) && !is_removed(*node, context) && !is_overdue(node)
     };
     let Some(latest) = latest_assignment(reports) else {
-        let unknown = nodes_with_unknown_history(reports, context);
-        return !(unknown.iter().any(is_awaited) || context.awaits_absent_peer())
-            || !context
-                .enabled_rules
-                .is_enabled(Rule::FirstAssignmentAwaitsAllNodes);
+        return true;
     };
     let strict = context
         .enabled_rules

@@ -98,8 +98,7 @@ impl SlotReplica {
             self.start_open_backoff(context);
         }
         let (epoch, end) = (opening.epoch, opening.base_log_end_seq);
-        let size = cluster_size_for_quorum(&opening.log_reports_by_node, context);
-        let owner_state = OwnerState::new(epoch, replica_set, quorum_committed, size, end, context);
+        let owner_state = OwnerState::new(epoch, replica_set, quorum_committed, end, context);
         self.role = ReplicaRole::Owner(Box::new(owner_state));
     }
 }

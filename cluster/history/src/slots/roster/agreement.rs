@@ -7,8 +7,6 @@
 //! is that the first phase reads each slot's latest assignment from a majority, and the second
 //! writes it to one. Every quorum-committed assignment is thus on a majority of this version or the
 //! previous one.
-//!
-//! The first roster has no predecessor. All live nodes must agree on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +15,7 @@ use super::super::message::RosterPaxosPromise;
 use super::super::resend::ResendTimers;
 use super::super::rules::Rule;
 use super::super::{EpochId, NodeId, ReplicaAssignment, SlotMessage, SlotNo, SlotProtocol};
-use super::{AgreedRoster, RosterId};
+use super::AgreedRoster;
 
 /// Time after which a proposal is abandoned.
 const PROPOSAL_TIMEOUT_MS: u64 = 5000;
@@ -75,7 +73,7 @@ impl SlotProtocol {
         }
         let membership = &context.membership;
         let (acceptors, quorum_size) = if membership.agreed_roster.is_none() {
-            let alive = context.live_nodes();
+            let alive = context.migration_acceptors();
             let needed = alive.len();
             (alive, needed)
         } else if context
@@ -276,9 +274,6 @@ impl SlotProtocol {
             Some((_, roster)) => Some(roster.clone()),
             None => self.build_next_roster(&promises),
         };
-        let planner = &self.roster_change_planner;
-        let proposal =
-            proposal.filter(|it| !planner.would_found_second_cluster(it.id, &self.node_context));
         match (proposal, self.roster_proposer.current_round(ballot)) {
             (Some(proposal), Some(round)) => {
                 round.proposal = Some(proposal);
@@ -299,56 +294,15 @@ impl SlotProtocol {
             .map(|promise| promise.highest_epoch_counter);
         let highest_epoch = epochs.max().unwrap_or(0);
         let Some(current) = &self.node_context.membership.agreed_roster else {
-            return self.build_first_roster(promises, highest_epoch);
+            return self.build_migrated_roster(promises, highest_epoch);
         };
         Some(AgreedRoster {
-            id: RosterId {
-                version: current.id.version + 1,
-                ..current.id
-            },
+            id: current.id.next_version(),
             cluster_created_at_ms: current.cluster_created_at_ms,
             voters: self
                 .roster_change_planner
                 .voters_after_due_change(&self.node_context, &self.replicas)?,
             epoch_counter_floor: current.epoch_counter_floor.max(highest_epoch),
-        })
-    }
-
-    /// Builds the first agreed roster from every node that is in any provisional roster or holds a
-    /// slot (rule *found*).
-    fn build_first_roster(
-        &mut self,
-        promises: &BTreeMap<NodeId, RosterPaxosPromise>,
-        epoch_counter_floor: u64,
-    ) -> Option<AgreedRoster> {
-        // A node that takes no part drops its assignments, which may be a slot's only ones.
-        let mut replicas = self.replicas.iter();
-        if self.node_context.awaits_absent_peer()
-            && replicas.any(|it| it.replica_assignment.is_none())
-        {
-            return None;
-        }
-        let counted = promises.values().flat_map(|promise| &promise.voters);
-        let assignments = self
-            .replicas
-            .iter()
-            .filter_map(|it| it.replica_assignment.as_ref());
-        let holders = assignments.flat_map(|assignment| &assignment.replica_set);
-        let voters: BTreeSet<NodeId> = counted.chain(holders).copied().collect();
-        let voters = &voters - &self.node_context.membership.forgotten_nodes;
-        let present = voters.iter().filter(|node| promises.contains_key(node));
-        if present.count() <= voters.len() / 2 {
-            return None;
-        }
-        Some(AgreedRoster {
-            id: RosterId {
-                random_cluster_id: self.node_context.next_random() as u32
-                    % RosterId::CLUSTER_ID_LIMIT,
-                version: 1,
-            },
-            cluster_created_at_ms: self.node_context.now.wall_clock_ms,
-            voters,
-            epoch_counter_floor,
         })
     }
 
@@ -364,14 +318,9 @@ impl SlotProtocol {
         if !is_next {
             return self.node_context.send_roster(from);
         }
-        let planner = &self.roster_change_planner;
-        if planner.would_found_second_cluster(proposal.id, &self.node_context) {
-            return;
-        }
         if self.try_promise_ballot(from, ballot) {
             self.store_newer_assignments(assignments);
             self.node_context.membership.accepted_proposal = Some((ballot, proposal));
-            self.node_context.recompute_slot_placement();
             self.respond_after_membership_fsync(from, SlotMessage::PaxosAccepted { ballot });
         }
     }

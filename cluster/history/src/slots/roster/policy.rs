@@ -8,17 +8,14 @@ use super::super::NodeId;
 use super::super::context::NodeContext;
 use super::super::replica::SlotReplica;
 use super::super::rules::Rule;
-use super::RosterId;
 
-/// Time for which a node must be ready before it becomes a voter.
+/// Time for which a node must be ready before it becomes a voter, unless a new cluster lacks voters.
 const PROMOTE_TO_VOTER_AFTER_MS: u64 = 1000;
 /// Time for which a voter must be dead before it counts as replaced. Removal is cheap, as the node
 /// is promoted again if it returns, whereas dead voters use up the tolerance for failures.
 const VOTER_REPLACEABLE_AFTER_MS: u64 = 2000;
 /// Time to wait for a dead voter that may hold the last replica of a slot.
-pub(crate) const LAST_REPLICA_GRACE_MS: u64 = 15_000;
-/// Time for which the ready nodes must be the same before the first roster is proposed.
-const FIRST_ROSTER_DELAY_MS: u64 = 2000;
+const LAST_REPLICA_GRACE_MS: u64 = 15_000;
 
 /// State of a roster member that is not alive.
 #[derive(Clone, Copy, Debug)]
@@ -37,37 +34,9 @@ pub(in super::super) struct RosterChangePlanner {
     last_observed_voters: BTreeSet<NodeId>,
     /// Draining nodes that have asked to be removed, each with its boot.
     leaving_nodes: BTreeMap<NodeId, u64>,
-    /// Agreed roster that each peer, alive or not, last gossiped while this node had none.
-    gossiped_rosters: BTreeMap<NodeId, RosterId>,
 }
 
 impl RosterChangePlanner {
-    /// Records which peers have an agreed roster, as they may fall silent before they announce it.
-    pub(in super::super) fn observe_gossiped_rosters(&mut self, context: &NodeContext) {
-        if context.membership.agreed_roster.is_some() {
-            self.gossiped_rosters.clear();
-            return;
-        }
-        self.gossiped_rosters
-            .extend(&context.cluster_view.roster_by_node);
-        self.gossiped_rosters
-            .retain(|node, id| *node != context.node_id && id.is_agreed());
-    }
-
-    /// Whether `proposal` would found a second cluster beside a peer's (rule *found*).
-    pub(super) fn would_found_second_cluster(
-        &self,
-        proposal: RosterId,
-        context: &NodeContext,
-    ) -> bool {
-        let membership = &context.membership;
-        membership.agreed_roster.is_none()
-            && self.gossiped_rosters.iter().any(|(node, id)| {
-                id.is_from_other_cluster_than(proposal)
-                    && !membership.forgotten_nodes.contains(node)
-            })
-    }
-
     pub(super) fn observe_cluster(&mut self, context: &NodeContext) {
         let now_ms = context.now.monotonic_ms;
         let is_ready = |node: &NodeId| {
@@ -114,32 +83,17 @@ impl RosterChangePlanner {
     /// Whether this node should propose a change now. Assignments are not considered yet, as only
     /// the first phase of the agreement brings them up to date.
     pub(super) fn is_change_due(&self, context: &NodeContext) -> bool {
-        if !is_local_node_proposer(context) {
-            return false;
-        }
-        match context.membership.agreed_roster {
-            Some(_) => self.voters_after_due_change(context, &[]).is_some(),
-            None => {
-                let mut since = self.ready_since_ms.values();
-                can_bootstrap_roster(context)
-                    && since.all(|ms| context.now.monotonic_ms >= ms + FIRST_ROSTER_DELAY_MS)
-            }
-        }
+        is_local_node_proposer(context) && self.voters_after_due_change(context, &[]).is_some()
     }
 
     /// Whether a change is likely to become due soon.
     pub(super) fn is_change_imminent(&self, context: &NodeContext) -> bool {
-        let has_candidate = match context.membership.agreed_roster {
-            Some(_) => self.promotion_candidates(context).next().is_some(),
-            None => can_bootstrap_roster(context),
-        };
+        let has_candidate = self.promotion_candidates(context).next().is_some();
         let is_removal_near = (!self.absent_voters.is_empty() || !self.leaving_nodes.is_empty())
             && (can_shrink_roster(context) || self.is_majority_leaving(context));
-        match is_local_node_proposer(context) {
-            true => has_candidate || is_removal_near,
-            // Each node prunes its own provisional roster.
-            false => is_removal_near && context.membership.agreed_roster.is_none(),
-        }
+        context.membership.agreed_roster.is_some()
+            && is_local_node_proposer(context)
+            && (has_candidate || is_removal_near)
     }
 
     /// The voters after the next change, if one is due.
@@ -154,7 +108,8 @@ impl RosterChangePlanner {
             return Some(voters);
         }
         let is_stable = |(_, since_ms): &(NodeId, u64)| {
-            context.now.monotonic_ms >= since_ms + PROMOTE_TO_VOTER_AFTER_MS
+            context.is_roster_filling()
+                || context.now.monotonic_ms >= since_ms + PROMOTE_TO_VOTER_AFTER_MS
         };
         let stable = self.promotion_candidates(context).filter(is_stable);
         let stable = stable.map(|(node, _)| node);
@@ -174,29 +129,6 @@ impl RosterChangePlanner {
         Some(voters)
     }
 
-    /// Returns a replaced node that can be dropped from a provisional roster.
-    pub(super) fn prunable_provisional_voter(
-        &self,
-        context: &NodeContext,
-        replicas: &[SlotReplica],
-    ) -> Option<NodeId> {
-        if context.membership.agreed_roster.is_some()
-            || !context.has_quorum()
-            // A provisional quorum also counts nodes that are still joining, which replace nobody.
-            || !context.has_live_majority()
-            || !can_shrink_roster(context)
-        {
-            return None;
-        }
-        let mut absent = self.absent_voters.iter();
-        let found = absent.find(|(node, absence)| {
-            self.is_dead_voter_replaced(absence, context)
-                && !holds_any_slot(**node, replicas)
-                && !self.gossiped_rosters.contains_key(*node)
-        });
-        found.map(|(node, _)| *node)
-    }
-
     /// Returns the ready nodes that are not voters, each with the time since which it has been
     /// ready.
     fn promotion_candidates<'a>(
@@ -206,7 +138,7 @@ impl RosterChangePlanner {
         let ready = self.ready_since_ms.iter().map(|(node, ms)| (*node, *ms));
         ready.filter(|(node, _)| {
             let roster = context.cluster_view.roster_by_node.get(node);
-            !context.is_in_roster(*node) && roster.is_some_and(|roster| roster.is_agreed())
+            !context.is_voter(*node) && roster.is_some_and(|roster| roster.is_agreed())
         })
     }
 
@@ -219,8 +151,12 @@ impl RosterChangePlanner {
         }
         let dead = self.absent_voters.iter().find(|(node, absence)| {
             let absent_ms = context.now.monotonic_ms - absence.since_ms;
+            // The nodes that a single node has just admitted do not replace it.
+            let is_given_up = absence.has_replacement
+                && absent_ms >= LAST_REPLICA_GRACE_MS
+                && !is_only_replica_of_any_slot(**node, replicas);
             let is_needed = holds_any_slot(**node, replicas)
-                && !(absence.has_replacement && absent_ms >= LAST_REPLICA_GRACE_MS)
+                && !is_given_up
                 && context
                     .enabled_rules
                     .is_enabled(Rule::DelayLastReplicaRemoval);
@@ -234,7 +170,7 @@ impl RosterChangePlanner {
         let remaining = context.membership.voters.len() as u64 - 1;
         let keeps_majority = context.live_voter_count > remaining / 2 + 1;
         let mut leaving = self.leaving_nodes.keys().filter(|_| keeps_majority);
-        let leaving = leaving.find(|node| context.is_in_roster(**node));
+        let leaving = leaving.find(|node| context.is_voter(**node));
         dead.map(|(node, _)| node).or(leaving).copied()
     }
 
@@ -243,7 +179,7 @@ impl RosterChangePlanner {
     fn is_majority_leaving(&self, context: &NodeContext) -> bool {
         self.leaving_nodes
             .keys()
-            .any(|node| context.is_in_roster(*node))
+            .any(|node| context.is_voter(*node))
             && context.is_minority(&self.ready_since_ms.keys().copied().collect())
     }
 
@@ -261,7 +197,7 @@ impl RosterChangePlanner {
     /// Whether a node is dead and the cluster has its configured size without it.
     fn is_dead_voter_replaced(&self, absence: &VoterAbsence, context: &NodeContext) -> bool {
         let ready = self.ready_since_ms.keys();
-        let ready_voters = ready.filter(|node| context.is_in_roster(**node)).count();
+        let ready_voters = ready.filter(|node| context.is_voter(**node)).count();
         context.now.monotonic_ms >= absence.since_ms + VOTER_REPLACEABLE_AFTER_MS
             && ready_voters as u64 >= context.settings.cluster_size
     }
@@ -294,21 +230,15 @@ fn can_shrink_roster(context: &NodeContext) -> bool {
     context.membership.voters.len() as u64 > floor
 }
 
-/// Whether enough nodes are ready for the first roster, and none of them has one.
-fn can_bootstrap_roster(context: &NodeContext) -> bool {
-    let nodes = context.live_nodes();
-    let ready = nodes
-        .iter()
-        .filter(|node| context.cluster_view.ready_nodes.contains(node));
-    ready.count() as u64 >= context.settings.cluster_size
-        && context.membership.voters.len() > 1
-        && !context.any_node_has_agreed_roster()
-}
-
 /// Whether the node is a replica in the latest assignment of any slot.
 fn holds_any_slot<'a>(node: NodeId, replicas: impl IntoIterator<Item = &'a SlotReplica>) -> bool {
     let mut assignments = replicas
         .into_iter()
         .filter_map(|it| it.replica_assignment.as_ref());
     assignments.any(|assignment| assignment.replica_set.contains(&node))
+}
+
+fn is_only_replica_of_any_slot(node: NodeId, replicas: &[SlotReplica]) -> bool {
+    let mut assignments = replicas.iter().flat_map(|it| &it.replica_assignment);
+    assignments.any(|assignment| assignment.replica_set == [node])
 }

@@ -50,6 +50,7 @@ fn new_node_fetches_log_in_chunks() {
     let mut cluster = TestCluster::new(1, &small_chunk_settings());
     let at = NodeId(1);
     fill_log(&mut cluster, at);
+    cluster.node(at).load_membership(Membership::founded(1));
     for id in [NodeId(2), NodeId(3)] {
         let node = SlotProtocol::new(
             id,

@@ -55,9 +55,6 @@ pub(crate) struct TestCluster {
     /// Selects the messages to hold back instead of delivering them.
     pub(crate) should_hold_message: fn(&SlotMessage) -> bool,
     pub(crate) held_messages: Vec<(NodeId, NodeId, SlotNo, SlotMessage)>,
-    /// Part of the view that [`Self::set_ready_nodes`] gives the nodes.
-    pub(crate) absent_peers_awaited_until_ms: Option<u64>,
-    drops_roster_proposals: bool,
     last_request_id: u64,
 }
 
@@ -78,16 +75,8 @@ impl TestCluster {
         cluster
     }
 
-    /// Starts nodes that cannot agree on a first roster, and runs until every slot has an owner.
-    pub(crate) fn provisional(count: u64, settings: &SlotSettings) -> Self {
-        let rules = EnabledRules::default();
-        let mut cluster = Self::start(count, settings, rules, &Membership::default());
-        cluster.drops_roster_proposals = true;
-        cluster.run_for(3000);
-        cluster
-    }
-
-    fn start(
+    /// Starts nodes that have all stored `membership`. A single one is standalone.
+    pub(crate) fn start(
         count: u64,
         settings: &SlotSettings,
         rules: EnabledRules,
@@ -102,8 +91,6 @@ impl TestCluster {
             measures_message_sizes: true,
             should_hold_message: |_| false,
             held_messages: Vec::new(),
-            absent_peers_awaited_until_ms: None,
-            drops_roster_proposals: false,
             last_request_id: 0,
         };
         for id in 1..=count {
@@ -113,6 +100,11 @@ impl TestCluster {
             };
             let mut node = SlotProtocol::new(NodeId(id), 1, settings, Vec::new(), false, id, rules);
             node.load_membership(membership.clone());
+            let has_lost_history = false;
+            match count {
+                1 => node.start_as(StartMode::Standalone { has_lost_history }, 0),
+                _ => node.start_as(StartMode::Member, 0),
+            }
             cluster.nodes.insert(NodeId(id), node);
         }
         cluster.mark_all_nodes_ready();
@@ -130,7 +122,6 @@ impl TestCluster {
         let view = ClusterView {
             ready_nodes: ready.clone(),
             roster_by_node: self.rosters(),
-            absent_peers_awaited_until_ms: self.absent_peers_awaited_until_ms,
             ..ClusterView::with_all_nodes_ready(self.nodes.keys().copied())
         };
         let now = self.now();
@@ -203,10 +194,6 @@ impl TestCluster {
 
     fn run_action(&mut self, id: NodeId, action: Action, now: ClockReading) {
         match action {
-            Action::SendMessage {
-                message: SlotMessage::PaxosPrepare { .. },
-                ..
-            } if self.drops_roster_proposals => {}
             Action::SendMessage { to, slot, message } => {
                 self.message_count += 1;
                 if self.measures_message_sizes {

@@ -1,6 +1,7 @@
 //! Tests of a standalone node that grows into a cluster.
 
 use bytes::Bytes;
+use tidings_cluster::founding::ClusterId;
 
 use super::cluster::{TestCluster, expect_committed_position, test_slot_settings};
 use crate::slots::*;
@@ -25,7 +26,18 @@ fn emit_to_each_slot(cluster: &mut TestCluster, via: NodeId) -> Events {
     })
 }
 
-/// Returns a standalone node with an event in each slot, and new nodes that have no view yet.
+/// Adds a node that has no roster and no view yet, in a cluster of size 3.
+pub(super) fn start_node(cluster: &mut TestCluster, id: NodeId, rules: EnabledRules) {
+    let settings = SlotSettings {
+        slot_count: 8,
+        cluster_size: 3,
+        ..test_slot_settings()
+    };
+    let node = SlotProtocol::new(id, 1, settings, Vec::new(), false, id.0, rules);
+    cluster.nodes.insert(id, node);
+}
+
+/// Lets a standalone node with an event in each slot found a cluster of size 3, and adds new nodes.
 fn add_nodes_to_standalone_node(new_count: u64, rules: EnabledRules) -> (TestCluster, Events) {
     let settings = SlotSettings {
         slot_count: 8,
@@ -33,49 +45,30 @@ fn add_nodes_to_standalone_node(new_count: u64, rules: EnabledRules) -> (TestClu
     };
     let mut cluster = TestCluster::with_rules(1, &settings, rules);
     let events = emit_to_each_slot(&mut cluster, OLD_NODE);
-    for id in 2..2 + new_count {
-        let settings = SlotSettings {
-            cluster_size: 3,
-            ..settings.clone()
-        };
-        let node = SlotProtocol::new(NodeId(id), 1, settings, Vec::new(), false, id, rules);
-        cluster.nodes.insert(NodeId(id), node);
-    }
+    let founder = cluster.node(OLD_NODE);
+    founder.node_context.settings.cluster_size = 3;
+    founder.node_context.is_standalone = false;
+    founder.found_cluster(ClusterId(1), false, 0);
+    (2..2 + new_count).for_each(|id| start_node(&mut cluster, NodeId(id), rules));
     (cluster, events)
 }
 
-/// Adds two nodes to a standalone one, which falls silent before they get its promises.
-fn grow_until_old_node_falls_silent(seems_alive: bool, rules: EnabledRules) -> Growth {
-    let (mut cluster, events) = add_nodes_to_standalone_node(2, rules);
+/// Grows a standalone node, which dies as soon as the new nodes have this version of the roster.
+fn grow_until_old_node_dies(new_count: u64, version: u32, rules: EnabledRules) -> Growth {
+    let (mut cluster, events) = add_nodes_to_standalone_node(new_count, rules);
     cluster.mark_all_nodes_ready();
-    cluster.should_hold_message =
-        |it| matches!(it, SlotMessage::SealLogAck { log_report, .. } if log_report.end_seq > 0);
-    cluster.run_for(1500);
-    let silent = cluster.nodes.remove(&OLD_NODE).unwrap();
-    cluster.should_hold_message = |_| false;
-    if !seems_alive {
-        cluster.mark_all_nodes_ready();
+    while cluster.node(NodeId(2)).membership().roster_id().version < version {
+        cluster.run_for(100);
     }
-    (cluster, silent, events)
-}
-
-/// Returns whether all events of a growing node survive its silence.
-fn history_survives_silence(silence_ms: u64, seems_alive: bool, rules: EnabledRules) -> bool {
-    let (mut cluster, silent, events) = grow_until_old_node_falls_silent(seems_alive, rules);
-    cluster.run_for(silence_ms);
-    history_survives_return((cluster, silent, events))
+    let dead = cluster.nodes.remove(&OLD_NODE).unwrap();
+    cluster.mark_all_nodes_ready();
+    (cluster, dead, events)
 }
 
 fn history_survives_return((mut cluster, old_node, events): Growth) -> bool {
     cluster.nodes.insert(OLD_NODE, old_node);
-    cluster.absent_peers_awaited_until_ms = None;
     cluster.mark_all_nodes_ready();
     cluster.run_for(20_000);
-    // A new identity discards the node's logs.
-    let mut actions = cluster.unhandled_actions.values().flatten();
-    if actions.any(|it| matches!(it, Action::ResetNodeIdentity { .. })) {
-        return false;
-    }
     events.into_iter().all(|(slot, position)| {
         let read = SlotRequest::ReadRoomHistory {
             room: ROOM,
@@ -91,19 +84,17 @@ fn history_survives_return((mut cluster, old_node, events): Growth) -> bool {
     })
 }
 
-/// Two new nodes are a quorum of three, and only the third node's promise tells them of its history.
 #[test]
-fn standalone_history_survives_growth_while_its_node_is_silent() {
-    let mutant = EnabledRules::all_except(Rule::FirstAssignmentAwaitsAllNodes);
-    for (silence_ms, seems_alive) in [(40_000, true), (10_000, false)] {
-        let survives = |rules| history_survives_silence(silence_ms, seems_alive, rules);
-        let outcomes = [survives(EnabledRules::default()), survives(mutant)];
-        assert_eq!(outcomes, [true, false], "seems alive: {seems_alive}");
+fn standalone_history_survives_the_death_of_its_node_at_any_step_of_the_growth() {
+    for (new_count, version) in [(2, 1), (2, 2), (2, 3), (3, 1), (3, 2), (3, 3)] {
+        let mut growth = grow_until_old_node_dies(new_count, version, EnabledRules::default());
+        growth.0.run_for(40_000);
+        assert!(history_survives_return(growth), "{new_count} {version}");
     }
 }
 
 /// Emits to each slot, and returns the room's number of events where the log proves it complete.
-fn count_proven_events(cluster: &mut TestCluster) -> [Option<usize>; 8] {
+pub(super) fn count_proven_events(cluster: &mut TestCluster) -> [Option<usize>; 8] {
     emit_to_each_slot(cluster, NodeId(2)).map(|(slot, position)| {
         let read = SlotRequest::ReadMissedEntries {
             room_start_positions: vec![(ROOM, Position { seq: 0, ..position })],
@@ -119,56 +110,30 @@ fn count_proven_events(cluster: &mut TestCluster) -> [Option<usize>; 8] {
 }
 
 #[test]
-fn new_nodes_prove_no_completeness_without_the_old_nodes_history() {
-    // They still wait for the old node after 8 s, and have given up after 40 s.
-    for silence_ms in [8000, 40_000] {
-        let (mut cluster, ..) = grow_until_old_node_falls_silent(false, EnabledRules::default());
-        cluster.run_for(silence_ms);
-        // The old node has copied the slots that it opened itself.
-        let counts = count_proven_events(&mut cluster);
-        assert!(counts.contains(&None), "{counts:?}");
-        assert!(counts.iter().flatten().all(|it| *it == 2), "{counts:?}");
+fn new_nodes_start_no_log_without_a_majority_of_the_voters() {
+    let mutant = EnabledRules::all_except(Rule::FirstLogAwaitsMajority);
+    for version in [1, 2] {
+        let has_owner = [EnabledRules::default(), mutant].map(|rules| {
+            let (mut cluster, ..) = grow_until_old_node_dies(2, version, rules);
+            cluster.run_for(40_000);
+            SLOTS.iter().any(|it| cluster.slot_owner(*it).is_some())
+        });
+        assert_eq!(has_owner, [false, true], "version {version}");
     }
 }
 
 #[test]
-fn completeness_is_proven_again_once_the_old_node_is_back() {
-    let (mut cluster, silent, _) = grow_until_old_node_falls_silent(false, EnabledRules::default());
-    cluster.run_for(8000);
-    cluster.nodes.insert(OLD_NODE, silent);
+fn completeness_is_proven_only_once_the_old_node_is_back() {
+    let (mut cluster, dead, _) = grow_until_old_node_dies(2, 3, EnabledRules::default());
+    cluster.run_for(40_000);
+    assert_eq!(count_proven_events(&mut cluster), [None; 8]);
+    cluster.nodes.insert(OLD_NODE, dead);
     cluster.mark_all_nodes_ready();
     cluster.run_for(20_000);
-    assert_eq!(count_proven_events(&mut cluster), [Some(2); 8]);
-}
-
-/// Starts new nodes that know of the old one only through gossip, and runs them for `absence_ms`.
-fn grow_while_old_node_is_absent(new_count: u64, absence_ms: u64, rules: EnabledRules) -> Growth {
-    let (mut cluster, events) = add_nodes_to_standalone_node(new_count, rules);
-    let absent = cluster.nodes.remove(&OLD_NODE).unwrap();
-    cluster.absent_peers_awaited_until_ms = Some(cluster.now_ms + LAST_REPLICA_GRACE_MS);
-    cluster.mark_all_nodes_ready();
-    cluster.run_for(absence_ms);
-    (cluster, absent, events)
-}
-
-/// Two new nodes are a quorum, and three can also agree on the first roster.
-#[test]
-fn standalone_history_survives_if_its_node_was_never_seen_ready() {
-    let mutant = EnabledRules::all_except(Rule::FirstAssignmentAwaitsAllNodes);
-    for new_count in [2, 3] {
-        let outcomes = [EnabledRules::default(), mutant].map(|rules| {
-            history_survives_return(grow_while_old_node_is_absent(new_count, 14_000, rules))
-        });
-        assert_eq!(outcomes, [true, false], "{new_count} new nodes");
-    }
-}
-
-#[test]
-fn new_nodes_that_gave_up_on_an_absent_node_serve_without_proving_completeness() {
-    for new_count in [2, 3] {
-        let (mut cluster, ..) =
-            grow_while_old_node_is_absent(new_count, 20_000, EnabledRules::default());
-        assert_eq!(count_proven_events(&mut cluster), [None; 8]);
+    for slot in SLOTS {
+        let owner = cluster.slot_owner(slot).unwrap();
+        let replica = cluster.node(owner).replica_snapshot(slot);
+        assert_eq!(replica.complete_above_seq, 0);
     }
 }
 
@@ -192,7 +157,11 @@ fn growing_node_hands_its_history_to_new_nodes_that_are_still_starting() {
     let (mut cluster, events) = drain_while_new_nodes_start();
     assert_eq!(handover_after(&mut cluster, 12_000), (false, events.len()));
     cluster.set_ready_nodes(&[NodeId(2), NodeId(3)].into());
-    assert_eq!(handover_after(&mut cluster, 10_000), (true, 0));
+    while !handover_after(&mut cluster, 100).0 {}
+    cluster.nodes.remove(&OLD_NODE);
+    cluster.mark_all_nodes_ready();
+    assert!(cluster.node(NodeId(2)).has_quorum());
+    assert_eq!(count_proven_events(&mut cluster), [Some(2); 8]);
 }
 
 #[test]

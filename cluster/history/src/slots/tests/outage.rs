@@ -309,24 +309,6 @@ fn backfill_resumes_from_sources_that_missed_a_failover() {
     assert_backfill_completes_after_outage(start(5, 10_000), reopen_slot, 0);
 }
 
-#[test]
-fn backfill_resumes_from_sources_that_were_unknown_at_the_failover() {
-    let reopen_slot = |cluster: &mut TestCluster| {
-        for node in cluster.nodes.values_mut() {
-            let mut membership = node.membership().clone();
-            membership.voters.retain(|it| it.0 < 4);
-            node.load_membership(membership);
-        }
-        cluster.node(NODE).start_opening_slot(0);
-        cluster.run_for(5000);
-    };
-    let settings = SlotSettings {
-        grace_period_ms: 10_000,
-        ..test_slot_settings()
-    };
-    assert_backfill_completes_after_outage(TestCluster::provisional(5, &settings), reopen_slot, 0);
-}
-
 /// `backfill_count` is the number of backfills that still wait at the end of the outage.
 fn assert_backfill_completes_after_outage(
     mut cluster: TestCluster,
@@ -346,8 +328,6 @@ fn assert_backfill_completes_after_outage(
     assert_eq!(cluster.node(NODE).backfilling_slot_count(), backfill_count);
     cluster.should_hold_message = |it| matches!(it, SlotMessage::BackfillResponse { .. });
     cluster.nodes.append(&mut sources);
-    // Only a node that has been ready enters a provisional roster.
-    cluster.mark_all_nodes_ready();
     cluster.set_ready_nodes(&successors);
     // Readers do not start to wait for a source that only seems alive.
     cluster.run_for(500);

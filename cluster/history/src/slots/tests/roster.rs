@@ -1,122 +1,177 @@
-//! Tests of roster changes.
+//! Tests of a node's first roster, and of the migration from provisional rosters.
+
+use tidings_cluster::founding::{ClusterId, Standing, StoredRoster};
 
 use super::cluster::{TestCluster, test_slot_settings};
+use super::growth::{count_proven_events, start_node};
 use crate::slots::*;
 
-/// Each node prunes its own provisional roster, so it must not be idle while that is pending, even
-/// if another node is the proposer.
-#[test]
-fn every_node_stays_active_until_it_has_pruned_a_replaced_voter() {
-    let mut cluster = TestCluster::provisional(3, &test_slot_settings());
-    let (others, dead) = ([NodeId(2), NodeId(3)], NodeId(4));
-    for id in others {
-        let node = cluster.node(id);
-        let mut membership = node.membership().clone();
-        membership.voters.insert(dead);
-        node.load_membership(membership);
+const ID: ClusterId = ClusterId(7);
+const FIRST: NodeId = NodeId(1);
+const SECOND: NodeId = NodeId(2);
+
+fn settings() -> SlotSettings {
+    SlotSettings {
+        slot_count: 8,
+        cluster_size: 3,
+        ..test_slot_settings()
+    }
+}
+
+fn start_blank_nodes(count: u64) -> TestCluster {
+    let mut cluster = TestCluster::start(0, &settings(), Default::default(), &Default::default());
+    for id in 1..=count {
+        start_node(&mut cluster, NodeId(id), EnabledRules::default());
     }
     cluster.mark_all_nodes_ready();
-    // Node 1 is the proposer. Its pings end the others' idleness until their next tick.
-    cluster.run_for(1000);
-    let now = cluster.now();
-    for id in others {
-        let node = cluster.node(id);
-        node.tick(now);
-        assert!(node.membership().voters.contains(&dead));
-        assert!(!node.is_idle(), "{id:?}");
-    }
-    cluster.run_for(2000);
-    let now = cluster.now();
-    for id in others {
-        let node = cluster.node(id);
-        node.tick(now);
-        assert!(!node.membership().voters.contains(&dead));
-        assert!(node.is_idle(), "{id:?}");
+    cluster
+}
+
+fn opened_epoch_count(cluster: &TestCluster) -> usize {
+    let actions = cluster.unhandled_actions.values().flatten();
+    actions
+        .filter(|it| matches!(it, Action::SlotOpenStarted { .. }))
+        .count()
+}
+
+fn provisional(voters: impl IntoIterator<Item = u64>) -> Membership {
+    Membership {
+        voters: voters.into_iter().map(NodeId).collect(),
+        ..Membership::default()
     }
 }
 
-/// Without the absent voter, the node would be a quorum by itself.
 #[test]
-fn joining_node_does_not_help_to_prune_a_voter() {
-    let mut cluster = TestCluster::new(1, &test_slot_settings());
-    let [own, absent, joining] = [1, 2, 3].map(NodeId);
-    let view = ClusterView {
-        ready_nodes: [own].into(),
-        ..ClusterView::with_all_nodes_ready([own, joining])
-    };
-    let now = cluster.now();
-    let node = cluster.node(own);
-    let mut membership = node.membership().clone();
-    membership.voters.insert(absent);
-    node.load_membership(membership);
-    node.update_cluster_view(view, now);
-    cluster.run_for(5000);
-    assert!(cluster.node(own).membership().voters.contains(&absent));
-}
-
-/// The proposer may never have seen the silent peer, so each acceptor must check for itself.
-#[test]
-fn second_cluster_is_refused_until_the_silent_member_is_forgotten() {
-    let [own, proposer, member] = [1, 2, 3].map(NodeId);
-    let [existing, other] = [7, 8].map(|random_cluster_id| RosterId {
-        random_cluster_id,
-        version: 1,
-    });
-    for (id, is_forgotten, is_accepted) in [
-        (other, false, false),
-        (other, true, true),
-        (existing, false, true),
+fn stored_roster_tells_whether_another_node_may_count_on_it() {
+    let shared = StoredRoster::Shared(ClusterId(1));
+    let mut promoting = Membership::founded(1);
+    let next = Membership::founded(2).agreed_roster.unwrap();
+    promoting.accepted_proposal = Some((EpochId::default(), next));
+    for (membership, own, expected) in [
+        (Membership::default(), FIRST, StoredRoster::Alone),
+        (provisional([1]), FIRST, StoredRoster::Alone),
+        (provisional([1]), SECOND, StoredRoster::Provisional),
+        (provisional([1, 2]), FIRST, StoredRoster::Provisional),
+        (Membership::founded(1), FIRST, StoredRoster::Alone),
+        (Membership::founded(1), SECOND, shared),
+        (Membership::founded(2), FIRST, shared),
+        (promoting, FIRST, shared),
     ] {
-        let mut cluster = TestCluster::provisional(2, &test_slot_settings());
-        let now = cluster.now();
-        let node = cluster.node(own);
-        let view = ClusterView {
-            roster_by_node: [(member, existing)].into(),
-            ..ClusterView::with_all_nodes_ready([own, proposer, member])
-        };
-        node.update_cluster_view(view, now);
-        let view = ClusterView::with_all_nodes_ready([own, proposer]);
-        node.update_cluster_view(view, now);
-        cluster.run_for(5000);
-        let now = cluster.now();
-        let node = cluster.node(own);
-        assert!(node.membership().voters.contains(&member));
-        if is_forgotten {
-            node.forget_node(member);
-        }
-        let accept = SlotMessage::PaxosAccept {
-            ballot: EpochId {
-                counter: 1000,
-                random_tiebreaker: 0,
-            },
-            proposal: AgreedRoster {
-                id,
-                ..AgreedRoster::default()
-            },
-            replica_assignments: Vec::new(),
-        };
-        node.on_message(proposer, 0, accept, now);
-        assert_eq!(node.membership().accepted_proposal.is_some(), is_accepted);
+        assert_eq!(membership.stored_roster(own), expected, "{membership:?}");
     }
 }
 
-/// The forgotten node may have completed the quorum that stored the assignment.
 #[test]
-fn slot_is_reopened_when_a_forgotten_provisional_voter_is_replaced() {
-    let mut cluster = TestCluster::provisional(4, &test_slot_settings());
-    let [owner, forgotten, new] = [1, 4, 5].map(NodeId);
-    let before = cluster.node(owner).replica_snapshot(0);
-    cluster.nodes.remove(&forgotten);
-    for node in cluster.nodes.values_mut() {
-        node.forget_node(forgotten);
+fn nodes_without_a_roster_open_no_slot_and_have_no_quorum() {
+    let mut cluster = start_blank_nodes(3);
+    cluster.run_for(30_000);
+    assert_eq!(opened_epoch_count(&cluster), 0);
+    for node in cluster.nodes.values() {
+        assert!(!node.has_quorum() && node.awaits_promotion_to_voter());
     }
-    let (settings, rules) = (test_slot_settings(), EnabledRules::default());
-    let node = SlotProtocol::new(new, 1, settings, Vec::new(), false, 5, rules);
-    cluster.nodes.insert(new, node);
+}
+
+#[test]
+fn new_cluster_opens_each_slot_once_within_a_second() {
+    let mut cluster = start_blank_nodes(3);
+    cluster.node(FIRST).found_cluster(ID, false, 0);
+    let standing = |is_new| Some(Standing::Member { id: ID, is_new });
+    assert_eq!(cluster.node(FIRST).membership().standing(), standing(true));
+    cluster.run_for(1000);
+    assert!((0..8).all(|slot| cluster.slot_owner(slot).is_some()));
+    cluster.run_for(5000);
+    assert_eq!(opened_epoch_count(&cluster), 8);
+    for node in cluster.nodes.values() {
+        assert_eq!(node.membership().standing(), standing(false));
+    }
+    assert_eq!(count_proven_events(&mut cluster), [Some(1); 8]);
+}
+
+#[test]
+fn lost_history_is_not_proven_complete_even_if_the_founder_dies_early() {
+    let mut cluster = start_blank_nodes(3);
+    cluster.node(FIRST).found_cluster(ID, true, 0);
+    while cluster.node(SECOND).membership().voter_count() < 3 {
+        cluster.run_for(100);
+    }
+    assert_eq!(opened_epoch_count(&cluster), 0);
+    cluster.nodes.remove(&FIRST);
     cluster.mark_all_nodes_ready();
-    cluster.run_for(3000);
-    let after = cluster.node(owner).replica_snapshot(0);
-    assert_eq!(after.replica_set, before.replica_set);
-    let (epoch, quorum_committed, _) = after.owned_epoch.unwrap();
-    assert!(quorum_committed && epoch > before.promised_epoch);
+    cluster.run_for(5000);
+    assert_eq!(count_proven_events(&mut cluster), [None; 8]);
+}
+
+#[test]
+fn unused_standalone_node_drops_its_slots_before_it_joins() {
+    let mut cluster = TestCluster::new(1, &test_slot_settings());
+    let node = cluster.node(FIRST);
+    node.start_as(StartMode::Member, 0);
+    assert_eq!(*node.membership(), Membership::default());
+    for replica in &node.replicas {
+        assert_eq!(replica.replica_assignment, None);
+        assert_eq!(replica.log.epoch_chain, EpochChain::default());
+    }
+}
+
+#[test]
+fn first_ready_node_succeeds_voters_that_are_all_forgotten() {
+    let mut cluster = start_blank_nodes(4);
+    cluster.node(FIRST).found_cluster(ID, false, 0);
+    cluster.set_ready_nodes(&[].into());
+    cluster.run_for(1000);
+    cluster.nodes.remove(&FIRST);
+    for node in cluster.nodes.values_mut() {
+        node.forget_node(FIRST);
+    }
+    cluster.mark_all_nodes_ready();
+    cluster.run_for(10_000);
+    for node in cluster.nodes.values() {
+        let membership = node.membership();
+        assert_eq!(membership.voters, [2, 3, 4].map(NodeId).into());
+        assert_eq!(membership.stored_roster(SECOND), StoredRoster::Shared(ID));
+    }
+    assert_eq!(count_proven_events(&mut cluster), [None; 8]);
+}
+
+#[test]
+fn roster_of_another_cluster_is_neither_announced_nor_adopted() {
+    let mut cluster = start_blank_nodes(2);
+    cluster.node(FIRST).found_cluster(ID, false, 0);
+    cluster.node(SECOND).found_cluster(ClusterId(8), false, 0);
+    cluster.run_for(5000);
+    assert_eq!(cluster.message_count, 0);
+    let (before, now) = (cluster.node(FIRST).membership().clone(), cluster.now());
+    let mut roster = Membership::founded(3).agreed_roster.unwrap();
+    roster.id.version = 9;
+    let node = cluster.node(FIRST);
+    node.on_message(SECOND, 0, SlotMessage::RosterAnnouncement { roster }, now);
+    assert_eq!(*node.membership(), before);
+}
+
+/// A node that runs 0.4 proposes nothing below its configured size, wherever it ranks.
+#[test]
+fn provisional_voters_agree_on_a_roster_below_the_configured_size() {
+    for old_node in [None, Some(FIRST), Some(SECOND)] {
+        let mut cluster = start_blank_nodes(2);
+        for (id, node) in &mut cluster.nodes {
+            node.load_membership(provisional([1, 2]));
+            node.node_context.is_standalone = old_node == Some(*id);
+        }
+        cluster.run_for(3000);
+        let [first, second] = [FIRST, SECOND].map(|id| cluster.node(id).membership().clone());
+        assert_eq!(first.agreed_roster, second.agreed_roster);
+        assert_eq!((first.roster_id().version, first.voter_count()), (1, 2));
+    }
+}
+
+#[test]
+fn provisional_voter_keeps_its_history_if_a_roster_lacks_it() {
+    let mut cluster = TestCluster::new(1, &test_slot_settings());
+    let (now, node) = (cluster.now(), cluster.node(FIRST));
+    node.load_membership(provisional([1, 2]));
+    let mut roster = Membership::founded(3).agreed_roster.unwrap();
+    roster.voters.remove(&FIRST);
+    node.on_message(SECOND, 0, SlotMessage::RosterAnnouncement { roster }, now);
+    assert_eq!(*node.membership(), provisional([1, 2]));
+    assert!(node.replicas.iter().all(|it| it.has_assigned_log()));
 }
