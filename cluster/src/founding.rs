@@ -288,3 +288,6 @@ impl Survey {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;

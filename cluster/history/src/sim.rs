@@ -14,9 +14,10 @@
 //! An oracle independently records what owners wrote, opened and committed. A number at the start
 //! of a failure message is that of an invariant in `docs/recovery.md`.
 //!
-//! Most worlds agree on a roster before their faults begin. Those in `elastic` do so under faults,
+//! Most worlds found their cluster before their faults begin. Those in `elastic` do so under faults,
 //! and change their nodes often. Those in `operator` also begin standalone, have damaged journals,
-//! slow and hung disks and long outages, and must make progress while a minority stays down.
+//! slow and hung disks and long outages, and must make progress while a minority stays down. Some of
+//! them have machines with the data of several clusters.
 //!
 //! Swarm runs draw their fault rates from the seed, `scenarios` are scripted step by step, and
 //! `exhaustive` explores all interleavings of small worlds. `congestion` has ordered links of limited

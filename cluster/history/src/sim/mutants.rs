@@ -61,13 +61,19 @@ fn search_mutant_seeds() {
     assert!(seeds.is_empty(), "no seed fails for {:?}", seeds.keys());
 }
 
+/// Strips the time from the start of an error.
+fn without_time(error: &str) -> &str {
+    let timed = error.strip_prefix("at ").and_then(|it| it.split_once(": "));
+    timed.map_or(error, |(_, rest)| rest)
+}
+
 /// Defines a test for each `name: Rule`. A string after the rule is the expected start of the error.
 macro_rules! mutation_tests {
     ($($run:path => { $($name:ident: $rule:ident $($error:literal)?,)* })*) => {
         const MUTANTS: &[Mutant] = &[$($(
             (stringify!($name), |seed| {
                 let result = $run(seed, EnabledRules::all_except(Rule::$rule));
-                result.is_err_and(|it| it.starts_with(concat!($($error)?)))
+                result.is_err_and(|it| without_time(&it).starts_with(concat!($($error)?)))
             }),
         )*)*];
 
@@ -131,6 +137,17 @@ mutation_tests! {
         truncated_journal_is_discarded: DistrustLogsAfterPowerLoss "truncated journal",
         hung_disk_is_detected: DetectStalledDisk "hung disk: 15",
         draining_nodes_leave_a_majority: LeaveMajorityBehind "replacement: 15",
+    }
+    World::run_machines => {
+        used_store_joins_no_cluster: UsedStoreIsCluster "21",
+        blank_node_does_not_serve: BlankNodeWaits "22",
+        blank_clone_takes_a_new_id: BlankNodeTakesNewId "24",
+        founding_awaits_all_seeds: FoundingAwaitsSeeds "23",
+        founding_awaits_the_cluster_size: FoundingAwaitsSize "23",
+        different_clusters_do_not_link: ClustersStayApart "21",
+        clone_of_a_founder_draws_a_new_id: CloneDrawsNewId "21",
+        restored_history_is_incomplete: RestoreLosesHistory "24",
+        first_log_awaits_a_majority: FirstLogAwaitsMajority "24",
     }
     World::run_aged => {
         unproven_events_are_copied: CopyUnprovenEvents "20",

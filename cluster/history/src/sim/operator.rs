@@ -6,6 +6,15 @@ use super::world::World;
 use crate::slots::EnabledRules;
 
 #[test]
+fn machines_with_any_past_become_one_cluster_in_any_order() {
+    run_seeds_in_parallel(
+        seed_range(100),
+        |seed| World::run_machines(seed, EnabledRules::default()),
+        |_, _| (),
+    );
+}
+
+#[test]
 fn invariants_hold_through_operator_incidents() {
     run_seeds_in_parallel(
         seed_range(60),

@@ -8,9 +8,12 @@ mod deletions;
 mod driver;
 mod elastic;
 mod fault_rates;
+mod founding;
 mod gateway;
 mod gossip;
 mod host;
+mod lineages;
+mod machines;
 mod operations;
 mod operator;
 mod outages;
@@ -26,8 +29,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::client::Client;
 use super::oracle::Oracle;
 use crate::slots::{
-    AgreedRoster, EnabledRules, EpochId, LogLimits, NodeId, Position, Room, RoomLimits,
-    RoomLimitsFn, SlotMessage, SlotNo, SlotSettings, WriteToken,
+    AgreedRoster, EnabledRules, LogLimits, NodeId, Position, Room, RoomLimits, RoomLimitsFn,
+    SlotMessage, SlotNo, SlotSettings, WriteToken,
 };
 pub(super) use fault_rates::FaultRates;
 use host::Host;
@@ -112,6 +115,8 @@ enum Event {
     /// A blocked link is restored.
     HealLink(usize, usize),
     StartHost(usize),
+    /// A process takes a step towards its cluster.
+    FoundingStep(usize, u64, founding::Step),
     /// A client takes its next step.
     ClientStep(usize),
     /// A node notices that a client's connection has broken.
@@ -153,10 +158,9 @@ pub(super) struct World {
     emits_with_unknown_outcome: Vec<host::Emit>,
     /// Emits that were acknowledged, each with its position and whether it was quorum-committed.
     acknowledged_emits: Vec<(host::Emit, Position, bool)>,
-    /// Whether groups of nodes began without knowing of each other.
-    has_unrelated_histories: bool,
-    /// Epochs of such groups. They are held only to the invariants of epochs without a quorum.
-    provisional_epochs: BTreeSet<(SlotNo, EpochId)>,
+    seeds: founding::Seeds,
+    /// The oracle of a world with several clusters. It replaces the checks of rosters and quorums.
+    lineages: Option<Vec<lineages::Lineage>>,
     /// Nodes on the smaller side of the latest random partition.
     minority_nodes: BTreeSet<NodeId>,
     /// Time at which each voter was last considered overdue by any node.
@@ -213,8 +217,8 @@ impl World {
             deletions: deletions::Deletions::default(),
             emits_with_unknown_outcome: Vec::new(),
             acknowledged_emits: Vec::new(),
-            has_unrelated_histories: false,
-            provisional_epochs: BTreeSet::new(),
+            seeds: founding::Seeds::All,
+            lineages: None,
             minority_nodes: BTreeSet::new(),
             overdue_at_ms_by_node: BTreeMap::new(),
             room_joined_at_ms: BTreeMap::new(),
@@ -242,7 +246,7 @@ impl World {
         let is_aged = self.fault_rates.is_aged;
         SlotSettings {
             slot_count: SLOT_COUNT,
-            cluster_size: self.hosts[host].cluster_size as u64,
+            cluster_size: self.hosts[host].configured_size() as u64,
             remove_dead_voter_after_ms: self.fault_rates.remove_dead_voter_after_ms,
             requires_quorum: self.fault_rates.requires_quorum,
             grace_period_ms: self.fault_rates.grace_period_ms,
@@ -251,7 +255,7 @@ impl World {
                 emit_id_ttl_ms: if tight { 3000 } else { EMIT_ID_TTL_MS },
                 max_trim_watermarks: if tight || is_aged { 2 } else { 1000 },
                 // A single node that is short of memory forgets ids early.
-                max_memory_bytes: if tight && self.hosts[host].cluster_size > 1 {
+                max_memory_bytes: if tight && self.hosts[host].configured_size() > 1 {
                     6000
                 } else {
                     u64::MAX
@@ -360,11 +364,11 @@ impl World {
             Event::PollGossip(host, boot) => self.poll_gossip(host, boot),
             Event::ClaimArrives(host, sender, update) => self.receive_claim(host, sender, update),
             Event::MessageArrives {
-                from_and_to_hosts: (_, to),
+                from_and_to_hosts,
                 sender_id_and_boot,
                 slot,
                 message,
-            } => self.receive_message(sender_id_and_boot, to, slot, *message),
+            } => self.receive_message(sender_id_and_boot, from_and_to_hosts, slot, *message),
             Event::FlushCompletes {
                 host_and_boot: (host, boot),
                 up_to_batch_no,
@@ -391,6 +395,7 @@ impl World {
                 Ok(())
             }
             Event::StartHost(host) => self.start_host(host),
+            Event::FoundingStep(host, boot, step) => self.take_founding_step(host, boot, step),
             Event::ClientStep(client) => self.step_client(client),
             Event::DetectDisconnect(host, boot, conn) => self.detect_disconnect(host, boot, conn),
             Event::RandomOperation => self.run_random_operation(),
@@ -406,7 +411,7 @@ impl World {
 
     /// Returns whether messages currently get from one host to another.
     fn is_link_up(&self, from: usize, to: usize) -> bool {
-        !self.blocked_links.contains(&(from, to))
+        !self.blocked_links.contains(&(from, to)) && self.may_link(from, to)
     }
 
     fn is_message_lost(&mut self, from: usize, to: usize) -> bool {

@@ -207,6 +207,15 @@ impl SlotProtocol {
         }
     }
 
+    /// Returns whether the owner proves to a reader that a room has had no events but those it serves.
+    pub(crate) fn proves_room_complete(&self, slot: SlotNo, room: &Room) -> bool {
+        let replica = &self.replicas[usize::from(slot)];
+        let epoch = replica.owned_epoch().unwrap_or_default();
+        let start = [(room.clone(), super::Position { epoch, seq: 0 })];
+        let response = replica.read_missed_entries(&start, &[], None, &self.node_context);
+        matches!(response, super::SlotResponse::Entries { .. })
+    }
+
     pub(crate) fn room_trim_watermark(&self, slot: SlotNo, room: &super::Room) -> u64 {
         let log = &self.replicas[usize::from(slot)].log;
         log.trim_watermarks.get(room)

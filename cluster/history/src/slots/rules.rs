@@ -126,6 +126,30 @@ pub(crate) enum Rule {
     TrackRetriedEvents,
     /// A slot's first log waits for the promises of a majority of the voters.
     FirstLogAwaitsMajority,
+    /// A store that has been used founds a cluster of its own.
+    #[cfg(test)]
+    UsedStoreIsCluster,
+    /// A blank node has no voters, and is not ready.
+    #[cfg(test)]
+    BlankNodeWaits,
+    /// A blank node takes a new node id at each start.
+    #[cfg(test)]
+    BlankNodeTakesNewId,
+    /// Blank nodes found a cluster only if every seed has answered.
+    #[cfg(test)]
+    FoundingAwaitsSeeds,
+    /// Blank nodes found a cluster only if its configured number of nodes is present.
+    #[cfg(test)]
+    FoundingAwaitsSize,
+    /// Members of different clusters do not link.
+    #[cfg(test)]
+    ClustersStayApart,
+    /// The clone of a cluster of one founds another cluster.
+    #[cfg(test)]
+    CloneDrawsNewId,
+    /// A store that comes from a backup counts as having lost its history.
+    #[cfg(test)]
+    RestoreLosesHistory,
     /// Only the owner of a quorum-committed epoch confirms events.
     ConfirmEventsOnlyWithQuorum,
     /// A gap disconnects the room's clients.

@@ -90,17 +90,8 @@ impl World {
                 peek.epoch_chain
             ));
         }
-        // Newcomers that are cut off before they learn the roster start an unrelated history.
-        let first_roster = self.agreed_rosters.get(&1);
-        let is_held_by_newcomers =
-            first_roster.is_some_and(|it| !replica_set.iter().any(|node| it.voters.contains(node)));
-        if (self.has_unrelated_histories || is_held_by_newcomers)
-            && membership.agreed_roster.is_none()
-        {
-            self.provisional_epochs.insert((slot, epoch));
-        }
-        let quorum_committed =
-            quorum_committed && !self.provisional_epochs.contains(&(slot, epoch));
+        self.check_epoch_has_kept_events(host, slot, &peek.epoch_chain, quorum_committed)?;
+        let quorum_committed = quorum_committed && self.lineages.is_none();
         let oracle = &mut self.slot_oracles[usize::from(slot)];
         let (resets, last) = (oracle.history_reset_count, oracle.latest_assignment());
         oracle.record_opened_epoch(epoch, &peek.epoch_chain, quorum_committed)?;

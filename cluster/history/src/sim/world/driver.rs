@@ -8,7 +8,7 @@ use crate::slots::{
 
 impl World {
     /// Returns a random latency for one disk write.
-    fn random_disk_latency_ms(&mut self) -> u64 {
+    pub(super) fn random_disk_latency_ms(&mut self) -> u64 {
         if self
             .rng
             .true_with_percent_chance(self.fault_rates.slow_disk_percent)
@@ -149,8 +149,12 @@ impl World {
                 membership,
                 write_token,
             } => {
-                if let Some(roster) = &membership.agreed_roster {
-                    self.check_roster_change_is_valid(roster)?;
+                let stored_voters = &self.hosts[host].disk.membership.voters;
+                let has_shrunk = !stored_voters.is_subset(&membership.voters);
+                match (&membership.agreed_roster, &self.lineages) {
+                    (Some(roster), None) => self.check_roster_change_is_valid(roster)?,
+                    (Some(_), Some(_)) if has_shrunk => self.record_lost_store(host),
+                    _ => {}
                 }
                 self.next_id += 1;
                 let (up_to_fsync_no, write_token) =
@@ -211,8 +215,7 @@ impl World {
                 quorum_committed,
             } => {
                 self.stats.committed += 1;
-                let quorum_committed =
-                    quorum_committed && !self.provisional_epochs.contains(&(slot, position.epoch));
+                let quorum_committed = quorum_committed && self.lineages.is_none();
                 self.slot_oracles[usize::from(slot)].record_commit(position, quorum_committed)?;
                 if quorum_committed {
                     self.check_no_commit_in_stale_epoch(slot, position)?;
@@ -286,6 +289,9 @@ impl World {
                 ..
             } => {
                 self.stats.emitted += 1;
+                if quorum_committed {
+                    self.record_kept_event(host, &emit, position);
+                }
                 let oracle = &self.slot_oracles[usize::from(emit.slot)];
                 let position = oracle.resolve_old_position(position);
                 self.acknowledged_emits

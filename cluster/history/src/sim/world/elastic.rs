@@ -3,10 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use super::gossip::host_named;
 use super::host::Host;
 use super::{CheckResult, Event, FaultProfile, World};
-use crate::peer_table::LivePeer;
 use crate::slots::{IdentityResetCause, NodeId};
 
 /// Maximum number of hosts at a time.
@@ -33,28 +31,25 @@ impl World {
             return Ok(());
         }
         let is_healthy = self.check_cluster_healthy().is_ok();
-        let is_agreed = !self.agreed_rosters.is_empty();
         let is_running = self.hosts[host].process.is_some();
         let (count, size) = (
             self.hosts_still_in_cluster().count(),
             self.hosts[host].cluster_size,
         );
-        // Growth of a provisional roster is safe only while nothing else happens.
         let may_change = is_healthy
-            || (is_agreed
-                && self.fault_profile != FaultProfile::SingleFault
-                && !self.has_duplicate_node_id());
+            || (self.fault_profile != FaultProfile::SingleFault && !self.has_duplicate_node_id());
         match self.rng.next_below(100) {
             0..30 if may_change && count < MAX_HOSTS => {
-                let several = if is_agreed { self.rng.next_below(3) } else { 0 };
+                let several = self.rng.next_below(3);
                 (0..=several).try_for_each(|_| self.join_new_host())?;
             }
-            30..70 if may_change && is_agreed && count > size.max(2) => self.start_handover(host),
-            70..80 if is_healthy && is_agreed && is_running && count >= 3 => {
+            30..70 if may_change && count > size.max(2) => self.start_handover(host),
+            70..80 if is_healthy && is_running && count >= 3 => {
                 self.destroy_host(host);
                 self.join_new_host()?;
             }
-            80..85 if is_healthy && is_agreed && is_running && count < MAX_HOSTS => {
+            // The clone of a single node is another cluster, which is the subject of `machines`.
+            80..85 if is_healthy && is_running && (2..MAX_HOSTS).contains(&count) => {
                 self.clone_host(host)?;
             }
             85..95 if is_healthy && is_running && count >= 3 => {
@@ -70,10 +65,7 @@ impl World {
         self.membership_stats.joined += 1;
         let host = self.hosts.len();
         self.trace(|| format!("host{host} joins"));
-        self.hosts.push(Host {
-            joined_running_cluster: true,
-            ..Host::new(host, self.hosts[0].cluster_size)
-        });
+        self.hosts.push(Host::new(host, self.hosts[0].cluster_size));
         self.start_host(host)
     }
 
@@ -121,6 +113,7 @@ impl World {
         let has_left = is_done && !is_counted && progress.unconfirmed_room_count == 0;
         let may_go = self.hosts_still_in_cluster().count() > it.cluster_size.max(2);
         let never_returns = it.stays_down_after_handover;
+        let may_go = may_go && self.lineages.is_none();
         self.trace(|| format!("host{host} stops: {progress:?}"));
         self.stop_host(host);
         if never_returns || (has_left && may_go && self.rng.true_with_percent_chance(70)) {
@@ -151,6 +144,7 @@ impl World {
         let mut clone = Host {
             id: it.id,
             disk: it.disk.clone(),
+            metadata: it.metadata.clone(),
             boot_number: it.boot_number,
             had_unclean_shutdown: it.process.is_some(),
             ..Host::new(host, it.cluster_size)
@@ -173,7 +167,10 @@ impl World {
 
     /// Makes all running nodes forget a host's id.
     pub(super) fn forget_host(&mut self, host: usize) -> CheckResult {
-        let id = self.hosts[host].id;
+        self.forget_id(self.hosts[host].id)
+    }
+
+    pub(super) fn forget_id(&mut self, id: NodeId) -> CheckResult {
         self.forgotten_nodes.insert(id);
         for other in 0..self.hosts.len() {
             if let Some(core) = self.slot_protocol_mut(other) {
@@ -184,31 +181,12 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether a host is ready to hold slots. A new host must have met its cluster first.
+    /// Returns whether a host is ready to hold slots.
     pub(super) fn is_host_ready(&self, host: usize) -> bool {
         let it = &self.hosts[host];
-        it.process.is_some()
+        it.process.as_ref().is_some_and(|it| it.joining.is_ready)
             && !it.is_draining
-            && !it.is_waiting_to_meet_cluster
             && !it.is_disk_hung
-    }
-
-    /// Lets a new host become ready once it sees a member of its cluster.
-    pub(super) fn end_wait_for_cluster(&mut self, host: usize, peers: &[LivePeer]) {
-        // Hosts that meet only a newcomer without the roster could found a second cluster. Unrelated
-        // histories are exempt from some invariants, and are the subject of `operator`.
-        // A peer that is not ready enters no provisional roster, which would thus be unrelated too.
-        let knows_roster = self.hosts[host].disk.membership.agreed_roster.is_some();
-        let has_met = peers
-            .iter()
-            .filter(|peer| peer.is_ready() || knows_roster)
-            .map(|peer| &self.hosts[host_named(&peer.name)])
-            .any(|other| {
-                let has_roster =
-                    self.agreed_rosters.is_empty() || other.disk.membership.agreed_roster.is_some();
-                !other.is_waiting_to_meet_cluster && (has_roster || !other.joined_running_cluster)
-            });
-        self.hosts[host].is_waiting_to_meet_cluster &= !has_met;
     }
 
     /// Gives a node a new identity, and stores that before anything else happens.

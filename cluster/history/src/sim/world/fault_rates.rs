@@ -23,6 +23,8 @@ pub(in crate::sim) struct FaultRates {
     pub(super) duplicate_delay_ms: u64,
     /// Chance that a message is delayed.
     pub(super) message_delay_percent: u64,
+    /// Chance that a hello is lost, and that it is late.
+    pub(super) hello_fault_percent: u64,
     /// Chance that a disk write is slow.
     pub(super) slow_disk_percent: u64,
     /// Chance that a process stalls at a tick.
@@ -53,7 +55,7 @@ pub(in crate::sim) struct FaultRates {
     pub(super) partition_percent: u64,
     /// Chance that a step which may change the set of nodes tries to.
     pub(super) membership_change_percent: u64,
-    /// Whether the faults begin before the nodes have agreed on their first roster.
+    /// Whether the faults begin before the nodes have founded their cluster.
     pub(super) disturbs_founding: bool,
     /// Time for which faults are injected.
     pub(super) fault_phase_ms: u64,
@@ -77,6 +79,7 @@ impl Default for FaultRates {
             message_duplication_percents: [15, 10, 2],
             duplicate_delay_ms: 3000,
             message_delay_percent: 2,
+            hello_fault_percent: 5,
             slow_disk_percent: 2,
             process_stall_percent: 1,
             gossip_poll_interval_ms: 500,
@@ -125,6 +128,7 @@ impl FaultRates {
             message_loss_percent: 0,
             message_duplication_percents: [0, 0, 0],
             message_delay_percent: 0,
+            hello_fault_percent: 0,
             slow_disk_percent: 0,
             process_stall_percent: 0,
             gossip_delta_delay_ms: 0,

@@ -85,7 +85,11 @@ impl World {
         let peers: Vec<_> = others
             .filter_map(|other| self.receive_gossip(host, other))
             .collect();
-        self.end_wait_for_cluster(host, &peers);
+        for peer in &peers {
+            self.on_link_used(host_named(&peer.name), host)?;
+        }
+        self.call_blank_seeds(host);
+        self.update_readiness(host)?;
         self.publish_gossip(host);
         let now = self.host_clock(host);
         if let Some(it) = &mut self.hosts[host].process {
@@ -145,6 +149,7 @@ impl World {
         let condition = NodeCondition {
             is_disk_stalled: it.is_disk_hung && core.is_disk_stalled(),
             is_handing_over: process.handover_deadline_ms.is_some(),
+            awaits_roster: !membership.has_roster(),
             healthy_voter_count: process.peer_table.healthy_count(&membership.voters),
             cluster_size: it.cluster_size.max(membership.voters.len()) as u64,
             ..NodeCondition::default()
@@ -166,9 +171,9 @@ impl World {
             forgotten_nodes: membership.forgotten_nodes.clone(),
             ..NodeGossipState::default()
         };
-        let lifecycle = match (it.is_draining, it.is_waiting_to_meet_cluster) {
+        let lifecycle = match (it.is_draining, process.joining.is_ready) {
             (true, _) => NodeLifecycle::Draining,
-            (_, true) => NodeLifecycle::Joining,
+            (_, false) => NodeLifecycle::Joining,
             _ => NodeLifecycle::Ready,
         };
         let gossip = &mut process.gossip;

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::founding::{Joining, Metadata, Step};
 use super::gateway::{RequestPurpose, Socket};
 use super::gossip::{ProcessGossip, host_named};
 use super::{CheckResult, Event, SLOT_COUNT, World};
 use crate::peer_table::PeerTable;
 use crate::sim::disk::SimDisk;
 use crate::slots::{
-    Action, ClockReading, EpochId, IdentityResetCause, NodeId, OwnershipClaim, Room, SlotMessage,
-    SlotNo, SlotProtocol, WriteToken,
+    ClockReading, EpochId, IdentityResetCause, NodeId, OwnershipClaim, Room, Rule, SlotMessage,
+    SlotNo, SlotProtocol, StartMode, WriteToken,
 };
 use crate::withdrawal::WithdrawalPolicy;
 
@@ -29,6 +30,12 @@ pub(super) struct Emit {
 pub(super) struct Host {
     pub(super) id: NodeId,
     pub(super) disk: SimDisk,
+    pub(super) metadata: Metadata,
+    /// For the oracle: whose data the store holds, and when that or the store was last replaced.
+    pub(super) lineage: Option<usize>,
+    pub(super) store_changed_at_ms: u64,
+    /// Whether the host runs without a cluster key.
+    pub(super) is_standalone: bool,
     /// Number of the current or latest boot.
     pub(super) boot_number: u64,
     /// The previous boot that used the same disk.
@@ -47,10 +54,6 @@ pub(super) struct Host {
     pub(super) has_left_permanently: bool,
     /// Whether the host stays away after its handover, however that ends.
     pub(super) stays_down_after_handover: bool,
-    /// Whether the host was added to a running cluster.
-    pub(super) joined_running_cluster: bool,
-    /// Whether the host was added to a running cluster and has not met it yet.
-    pub(super) is_waiting_to_meet_cluster: bool,
 }
 
 pub(super) struct Process {
@@ -75,6 +78,7 @@ pub(super) struct Process {
     pub(super) latest_epochs: Vec<Option<EpochId>>,
     /// The highest promise observed for each slot.
     pub(super) highest_promised_epochs: Vec<EpochId>,
+    pub(super) joining: Joining,
     pub(super) gossip: ProcessGossip,
     pub(super) peer_table: PeerTable,
     pub(super) withdrawal_policy: WithdrawalPolicy,
@@ -102,6 +106,13 @@ impl Host {
             ..Self::default()
         }
     }
+
+    pub(super) fn configured_size(&self) -> usize {
+        match self.is_standalone {
+            true => 1,
+            false => self.cluster_size,
+        }
+    }
 }
 
 impl World {
@@ -118,40 +129,30 @@ impl World {
         let rules = self.enabled_rules;
         // Boot numbers must increase across hosts, because clone detection compares them.
         let latest = self.hosts.iter().map(|it| it.boot_number).max();
+        let stored = self.hosts[host].disk.load();
+        let stored = stored.map_err(|error| error.to_string())?;
+        let mode = self.choose_start_mode(host, &stored);
+        self.trace(|| format!("host{host} starts as {mode:?}"));
+        if matches!(mode, StartMode::Founder { .. }) {
+            self.record_use(host);
+        }
         let it = &mut self.hosts[host];
-        it.is_waiting_to_meet_cluster =
-            it.joined_running_cluster && !it.disk.membership.has_had_peers();
+        let is_blank = it.metadata.origin.is_none() && !it.is_standalone;
         it.previous_boot_number = Some(it.boot_number);
         it.boot_number = latest.unwrap_or(it.boot_number) + 1;
         it.is_draining = false;
-        let (boot_number, stored) = (
-            it.boot_number,
-            it.disk.load().map_err(|error| error.to_string())?,
-        );
+        let boot_number = it.boot_number;
         let unclean = std::mem::take(&mut it.had_unclean_shutdown);
         let mut slot_protocol =
             SlotProtocol::new(it.id, boot_number, settings, stored, unclean, seed, rules);
         slot_protocol.load_membership(it.disk.membership.clone());
-        slot_protocol.start_as(
-            if host == 0 {
-                crate::StartMode::Founder {
-                    id: tidings_cluster::founding::ClusterId(1),
-                    has_lost_history: false,
-                }
-            } else {
-                crate::StartMode::Member
-            },
-            0,
-        );
-        slot_protocol.tick(now);
-        if unclean {
-            // Discard the logs before anything else, as the driver does.
-            for action in slot_protocol.take_actions() {
-                if let Action::StoreLogWrites { slot, writes, .. } = action {
-                    it.disk.queue_batch(slot, writes);
-                }
-            }
-            it.disk.shut_down_cleanly();
+        slot_protocol.start_as(mode, 0);
+        if is_blank && self.lineages.is_some() && rules.is_enabled(Rule::BlankNodeTakesNewId) {
+            // Rule *blank*: clones have the same id. Other worlds name their hosts by id.
+            self.next_id += 1;
+            it.id = NodeId(1000 + self.next_id);
+            slot_protocol.reset_node_identity(it.id);
+            slot_protocol.start_as(mode, 0);
         }
         let slots = 0..SLOT_COUNT as SlotNo;
         let latest_epochs = slots
@@ -176,6 +177,7 @@ impl World {
             has_batched_actions: false,
             latest_epochs,
             highest_promised_epochs: vec![EpochId::default(); SLOT_COUNT.into()],
+            joining: Joining::default(),
             gossip: ProcessGossip::default(),
             peer_table: PeerTable::with_rules(rules),
             withdrawal_policy: WithdrawalPolicy::default(),
@@ -183,6 +185,15 @@ impl World {
             pending_identity_reset: None,
             handover_deadline_ms: None,
         });
+        // The driver handles no input until its first writes are on disk.
+        self.run_actions(host)?;
+        self.hosts[host].disk.shut_down_cleanly();
+        if let Some(core) = self.slot_protocol_mut(host) {
+            core.tick(now);
+        }
+        if is_blank {
+            self.schedule_step(0, host, Step::StartSurvey);
+        }
         self.poll_gossip(host, boot_number)?;
         let after = self.rng.next_below(TICK_INTERVAL_MS);
         self.schedule_event(after, Event::Tick(host, boot_number));
@@ -287,15 +298,16 @@ impl World {
     pub(super) fn receive_message(
         &mut self,
         (from, boot): (NodeId, u64),
-        to: usize,
+        (from_host, to): (usize, usize),
         slot: SlotNo,
         message: SlotMessage,
     ) -> CheckResult {
         let now = self.host_clock(to);
-        if self.accepts_messages_from(to, (from, boot))
-            && let Some(process) = &mut self.hosts[to].process
-        {
-            process.slot_protocol.on_message(from, slot, message, now);
+        if self.accepts_messages_from(to, (from, boot)) && self.may_link(from_host, to) {
+            self.on_link_used(from_host, to)?;
+            if let Some(core) = self.slot_protocol_mut(to) {
+                core.on_message(from, slot, message, now);
+            }
         }
         self.schedule_actions(to)
     }

@@ -1,15 +1,18 @@
-//! Simulates the life of a deployment: it grows from separate nodes, loses power, suffers
+//! Simulates the life of a deployment: it grows from one node or from a provisional roster, loses power, suffers
 //! bad disks and has its nodes replaced. The hosts, the order and the delays are random.
 
 use tidings_test_support::sim::SimRng;
 
-use super::host::Host;
 use super::{CheckResult, Event, FaultProfile, FaultRates, World};
-use crate::slots::EnabledRules;
+use crate::slots::{EnabledRules, Membership};
 
 /// An incident's name, and a function that causes it. A majority is well when the function returns.
 pub(super) type Incident = (&'static str, fn(&mut World) -> CheckResult);
 
+const STARTS: [Incident; 2] = [
+    ("growth", World::grow_from_one_node),
+    ("migration", World::migrate_provisional_roster),
+];
 const INCIDENTS: [Incident; 7] = [
     ("power cut", World::cut_power_everywhere),
     ("power cut in a partition", World::cut_power_in_partition),
@@ -27,7 +30,10 @@ impl World {
     /// Grows a deployment and subjects it to incidents. An error starts with the step that failed.
     pub(in crate::sim) fn run_deployment(seed: u64, rules: EnabledRules) -> CheckResult {
         let mut world = Self::new_deployment(seed, rules);
-        world.run_incident(("growth", Self::grow_from_separate_groups))?;
+        let start = *world.rng.pick(&STARTS);
+        world.run_incident(start)?;
+        world.check_no_committed_event_lost()?;
+        world.fault_profile = FaultProfile::ConcurrentFaults;
         world.run_random_incidents(&INCIDENTS)
     }
 
@@ -78,36 +84,57 @@ impl World {
         hosts
     }
 
-    /// Runs a standalone node or a pair, starts other nodes apart from it, and then connects them.
-    fn grow_from_separate_groups(&mut self) -> CheckResult {
-        self.has_unrelated_histories = true;
-        let size = self.hosts.len();
-        if self.rng.true_with_percent_chance(30) {
-            self.hosts.push(Host::new(size, size));
-        }
-        let hosts = self.shuffled_hosts();
-        let (old, new) =
-            hosts.split_at(1 + self.rng.next_below((hosts.len() - size + 1) as u64) as usize);
-        self.partition(&Vec::from_iter(old.iter().map(|host| host + 1)));
+    /// Uses a standalone node, and restarts it in a cluster with new nodes.
+    fn grow_from_one_node(&mut self) -> CheckResult {
+        let old = self.shuffled_hosts()[0];
+        self.hosts[old].is_standalone = true;
         for _ in 0..=self.rng.next_below(3) {
-            self.restart_with_size(old, if old.len() == 1 { 1 } else { size })?;
-            self.run_for_random_time(5000)?;
+            self.start_host(old)?;
+            self.emit_random_event(old)?;
+            self.run_with_emits(1000)?;
+            self.run_for_random_time(4000)?;
+            self.stop_host(old);
         }
-        let (early, late) = new.split_at(new.len() - self.rng.next_below(3) as usize);
-        self.restart_with_size(early, size)?;
-        self.run_for_random_time(8000)?;
-        self.restart_with_size(old, size)?;
-        self.heal_all_links();
-        self.run_for_random_time(3000)?;
-        self.restart_with_size(late, size)
+        self.hosts[old].is_standalone = false;
+        self.start_all_and_interrupt(old)
     }
 
-    fn restart_with_size(&mut self, hosts: &[usize], size: usize) -> CheckResult {
-        hosts.iter().try_for_each(|host| {
-            self.stop_host(*host);
-            self.hosts[*host].cluster_size = size;
-            self.start_host(*host)
-        })
+    /// Uses a majority of the hosts, and restarts them as 0.4 leaves a cluster below its size.
+    fn migrate_provisional_roster(&mut self) -> CheckResult {
+        let old_count = self.hosts.len() / 2 + 1;
+        self.store_first_roster(old_count);
+        (0..old_count).try_for_each(|host| self.start_host(host))?;
+        self.run_with_emits(5000)?;
+        self.agreed_rosters.clear();
+        for host in 0..old_count {
+            self.stop_host(host);
+            let it = &mut self.hosts[host];
+            it.metadata.origin = None;
+            it.disk.membership = Membership {
+                voters: it.disk.membership.voters.clone(),
+                ..Membership::default()
+            };
+        }
+        let victim = self.rng.next_below(old_count as u64) as usize;
+        self.start_all_and_interrupt(victim)
+    }
+
+    /// Starts the hosts in random order. One is killed or stopped soon after, and returns later.
+    fn start_all_and_interrupt(&mut self, victim: usize) -> CheckResult {
+        for host in self.shuffled_hosts() {
+            let max_delay_ms = *self.rng.pick(&[1, 5000]);
+            self.run_for_random_time(max_delay_ms)?;
+            self.start_host(host)?;
+        }
+        let delay_ms = self.rng.next_below(2500);
+        self.run_for(delay_ms)?;
+        match self.rng.true_with_percent_chance(60) {
+            true => self.kill_node(victim + 1),
+            false => self.drain_node(victim + 1),
+        }
+        let max_absence_ms = *self.rng.pick(&[1, 3000, 30_000]);
+        self.run_for_random_time(max_absence_ms)?;
+        self.start_host(victim)
     }
 
     fn cut_power_of(&mut self, hosts: &[usize]) {

@@ -75,7 +75,7 @@ impl World {
             let process = host.process.as_ref().ok_or("a host is down")?;
             let membership = process.slot_protocol.membership();
             let is_latest = membership.agreed_roster.as_ref() == latest;
-            let is_agreed = latest.is_some_and(|it| it.voters == ids) || ids.len() == 1;
+            let is_agreed = latest.is_some_and(|it| it.voters == ids);
             if membership.voters != ids || !is_latest || !is_agreed || host.is_draining {
                 return Err(format!(
                     "14: {:?} has {membership:?}, but the running nodes are {ids:?}",

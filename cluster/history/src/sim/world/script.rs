@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::host::Emit;
 use super::operations::room_key;
 use super::{CheckResult, Client, Event, FaultProfile, FaultRates, World};
-use crate::slots::{EnabledRules, SlotMessage};
+use crate::slots::{EnabledRules, Membership, SlotMessage};
 use tidings_test_support::sim::SimRng;
 
 /// The slot and the room that scenarios use.
@@ -66,7 +66,8 @@ impl World {
         size: usize,
         rules: EnabledRules,
     ) -> Result<Self, String> {
-        let mut world = Self::new_founding_scenario(seed, size, rules)?;
+        let mut world = Self::new_stopped(seed, size, rules);
+        (0..size).try_for_each(|host| world.start_host(host))?;
         world.run_until_healthy()?;
         for _ in size..hosts {
             world.join_new_host()?;
@@ -75,22 +76,32 @@ impl World {
         Ok(world)
     }
 
-    /// Starts `size` hosts, which have yet to agree on a roster.
-    pub(in crate::sim) fn new_founding_scenario(
-        seed: u64,
-        size: usize,
-        rules: EnabledRules,
-    ) -> Result<Self, String> {
-        Self::new_scenario(seed, size, &Vec::from_iter(1..=size), rules)
-    }
-
-    /// Creates a world of `hosts` hosts and starts those in `started`.
+    /// Creates a world of `hosts` voters without a history, and starts those in `started`.
     pub(in crate::sim) fn new_scenario(
         seed: u64,
         hosts: usize,
         started: &[usize],
         rules: EnabledRules,
     ) -> Result<Self, String> {
+        let mut world = Self::new_stopped(seed, hosts, rules);
+        world.store_first_roster(hosts);
+        for id in started {
+            world.start_host(id - 1)?;
+        }
+        Ok(world)
+    }
+
+    /// Makes the first `count` hosts the voters of version 1.
+    pub(super) fn store_first_roster(&mut self, count: usize) {
+        let membership = Membership::founded(count as u64);
+        for host in &mut self.hosts[..count] {
+            host.disk.membership = membership.clone();
+        }
+        self.agreed_rosters
+            .extend(membership.agreed_roster.map(|it| (1, it)));
+    }
+
+    fn new_stopped(seed: u64, hosts: usize, rules: EnabledRules) -> Self {
         let mut world = Self::new(
             SimRng::new(seed),
             FaultProfile::ConcurrentFaults,
@@ -100,10 +111,7 @@ impl World {
         world.scheduled_events.clear();
         world.clients.clear();
         world.max_message_delay_ms = 2;
-        for id in started {
-            world.start_host(id - 1)?;
-        }
-        Ok(world)
+        world
     }
 
     pub(in crate::sim) fn run_for(&mut self, ms: u64) -> CheckResult {

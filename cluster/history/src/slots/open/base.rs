@@ -142,8 +142,10 @@ pub(super) fn choose_base_log(reports: &LogReportsByNode, context: &NodeContext)
         .max()
         .unwrap_or(0);
     let is_reset = latest.is_some() || end_seq > 0;
-    let may_lack_events =
-        is_reset || (context.is_standalone && !has_majority_promised(reports, context));
+    // A forgotten voter may have been the only one of its majority that knew of an assignment.
+    let may_lack_events = is_reset
+        || !context.membership.forgotten_nodes.is_empty()
+        || (context.is_standalone && !has_majority_promised(reports, context));
     BaseLogChoice::Empty {
         // A log that starts at 0 would prove to readers that no room has had earlier events.
         end_seq: end_seq.max(u64::from(may_lack_events)),

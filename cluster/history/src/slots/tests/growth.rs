@@ -122,6 +122,19 @@ fn new_nodes_start_no_log_without_a_majority_of_the_voters() {
     }
 }
 
+/// The second voter has no assignments yet.
+#[test]
+fn new_nodes_prove_no_completeness_once_the_old_node_is_forgotten() {
+    for version in 1..=3 {
+        let (mut cluster, ..) = grow_until_old_node_dies(2, version, EnabledRules::default());
+        for node in cluster.nodes.values_mut() {
+            node.forget_node(OLD_NODE);
+        }
+        cluster.run_for(10_000);
+        assert_eq!(count_proven_events(&mut cluster), [None; 8], "{version}");
+    }
+}
+
 #[test]
 fn completeness_is_proven_only_once_the_old_node_is_back() {
     let (mut cluster, dead, _) = grow_until_old_node_dies(2, 3, EnabledRules::default());
