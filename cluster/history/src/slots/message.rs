@@ -43,7 +43,7 @@ pub(crate) struct SealedLogReport {
 /// The roster by which a node counts a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QuorumBasis {
-    /// A provisional roster, with the cluster size that the node assumes.
+    /// No roster or a provisional one, with the cluster size that the node assumes.
     Provisional(u64),
     /// An agreed roster.
     Agreed(RosterId),

@@ -6,7 +6,7 @@ use tidings_test_support::sim::SimRng;
 
 use super::founding::Seeds;
 use super::host::Host;
-use super::{CONVERGENCE_TIMEOUT_MS, CheckResult, FaultProfile, FaultRates, World};
+use super::{CONVERGENCE_TIMEOUT_MS, CheckResult, Event, FaultProfile, FaultRates, World};
 use crate::slots::{EnabledRules, NodeId};
 
 /// Pauses between the operator's steps: within a founding, within a failover, and beyond all timeouts.
@@ -25,8 +25,6 @@ impl World {
             world.run_with_backends(max_ms)?;
         }
         world.unite_machines()?;
-        // An owner learns last of a commit.
-        world.run_for(500)?;
         world.check_reads_have_kept_events()
     }
 
@@ -160,6 +158,10 @@ impl World {
         self.trace(|| format!("host{host} is erased"));
         self.stop_host(host);
         self.leave_lineage(host);
+        // The oracle would take these for messages of the machine's next store.
+        self.scheduled_events.retain(|_, event| {
+            !matches!(event, Event::MessageArrives { from_and_to_hosts, .. } if from_and_to_hosts.0 == host)
+        });
         self.next_id += 1;
         let old = &self.hosts[host];
         self.hosts[host] = Host {
@@ -211,10 +213,13 @@ impl World {
     fn unite_machines(&mut self) -> CheckResult {
         self.stop_faults()?;
         let deadline_ms = self.now_ms + CONVERGENCE_TIMEOUT_MS;
+        let mut was_healthy = false;
         while self.now_ms < deadline_ms {
             (0..self.hosts.len()).try_for_each(|host| self.start_with_key(host))?;
             self.run_for(2000)?;
-            if self.is_one_healthy_cluster() {
+            // Emits that have waited for an owner end between the two checks.
+            let is_healthy = self.is_one_healthy_cluster();
+            if std::mem::replace(&mut was_healthy, is_healthy) && is_healthy {
                 return Ok(());
             }
             self.reset_refused_machines();
