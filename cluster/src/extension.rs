@@ -3,12 +3,7 @@
 //! Links carry the extension's frames, and gossip carries its key-value entries. The cluster
 //! interprets neither, except for the data ids that mark a node as permanently removed.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -91,18 +86,6 @@ impl Cluster {
     /// Subscribes to the extension entries of the live peers, ordered by name.
     pub fn watch_peer_gossip(&self) -> watch::Receiver<Arc<Vec<PeerGossip>>> {
         self.core.peer_gossip.subscribe()
-    }
-
-    /// Returns the names of all peers that gossip knows of, including those that this node has never
-    /// seen alive. [`Self::watch_peer_gossip`] also reports a change of these. A peer that is only
-    /// remembered from an earlier run is named by its address.
-    pub fn known_peer_names(&self) -> BTreeSet<Arc<str>> {
-        let mut remembered = self.core.remembered_addresses.borrow().clone();
-        let known = self.core.known_peers.lock();
-        remembered.retain(|address| known.iter().all(|(_, it)| it != address));
-        let addresses = remembered.iter().map(|it| it.to_string().into());
-        let names = known.iter().map(|(name, _)| name.clone());
-        names.chain(addresses).collect()
     }
 
     /// Returns whether this run of a peer has announced its shutdown.

@@ -177,7 +177,7 @@ impl StoreSummary {
     /// `unused_id` is random.
     pub fn origin_at_start(self, own_name: &str, unused_id: ClusterId) -> Option<Origin> {
         let found = |has_lost_history| Origin::Founded {
-            id: ClusterId::from_random(unused_id.0.into()),
+            id: unused_id,
             node_name: own_name.to_owned(),
             has_lost_history,
         };

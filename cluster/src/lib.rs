@@ -9,6 +9,7 @@
 //! | `membership` | feeds gossip's view to the state machine, and publishes this node's state |
 //! | [`address`] | hosts and ports in the settings; the advertised address |
 //! | [`founding`] | PURE: how a node comes to belong to a cluster |
+//! | `contacts` | PURE: the nodes that this one has met without linking to them |
 //! | `seeds` | discovery, and diagnosis of why a node has not joined |
 //! | `peer_version` | PURE: which versions may be peers |
 //! | [`previous_version`] | what only peers of the previous version need |
@@ -42,6 +43,7 @@
 pub mod address;
 pub mod aligned_timer;
 pub mod compression;
+mod contacts;
 mod departed;
 pub mod extension;
 pub mod founding;
@@ -69,6 +71,7 @@ use bytes::Bytes;
 use chitchat::ChitchatHandle;
 use tokio::sync::mpsc;
 
+use founding::{Decision, Standing};
 use gossip::GossipTransport;
 use identity::TlsIdentity;
 pub use key::{ClusterKey, KeyError};
@@ -105,11 +108,12 @@ pub struct Config {
     pub cluster_key: ClusterKey,
     /// Nodes to contact first, as `host` or `host:port`. Names are re-resolved periodically.
     pub seeds: Vec<String>,
-    /// Expected number of nodes. With fewer, seed names are resolved more often.
-    pub expected_node_count: usize,
-    /// Whether the node's stored data shows that it was part of a cluster before. Such a node
-    /// becomes ready even if no seed answers. A new node does so only if its settings allow it to
-    /// found a cluster.
+    /// `cluster.size`, if it is set. With fewer nodes, seed names are resolved more often.
+    pub cluster_size: Option<usize>,
+    /// The cluster that the node's store belongs to.
+    pub standing: Standing,
+    /// Whether the stored roster has had another voter. Such a node becomes ready even if no seed
+    /// answers. Any other waits for [`Cluster::confirm_roster`], and for a peer if it has seeds.
     pub was_cluster_member: bool,
     /// Time for which a room stays announced to peers after its last member left.
     pub empty_room_retention: Duration,
@@ -117,6 +121,13 @@ pub struct Config {
     pub max_peer_queue_bytes: usize,
     /// Time for which forwarded frames are held for a peer that is dead or has no link.
     pub grace_period: Duration,
+}
+
+impl Config {
+    /// Returns the minimum number of nodes.
+    pub fn expected_node_count(&self) -> usize {
+        self.cluster_size.unwrap_or(1)
+    }
 }
 
 /// Error starting the cluster. Nothing is left running.
@@ -291,9 +302,27 @@ impl Cluster {
         &self.core.config.node_name
     }
 
-    /// Waits until this node and its peers know in which rooms each other has members. A new node
-    /// with seeds waits until it has met another node, unless its settings allow it to found a
-    /// cluster.
+    /// Waits until a blank node can join or found a cluster. The caller must store the decision, and
+    /// then call [`Cluster::set_standing`].
+    pub async fn decide_on_cluster(&self) -> Decision {
+        self.core.survey_until_decided().await
+    }
+
+    /// Tells other nodes which cluster this one belongs to, and describes its data for the operator
+    /// of a node that belongs to another.
+    pub fn set_standing(&self, standing: Standing, holdings: &str) {
+        let holdings = holdings.into();
+        self.core.contacts.lock().own = contacts::Introduction { standing, holdings };
+        self.core.cluster_found_notify.notify_one();
+    }
+
+    /// Records that this node has its cluster's roster, without which it does not become ready.
+    pub fn confirm_roster(&self) {
+        self.core
+            .update_state_machine(|node, now| node.confirm_roster(now));
+    }
+
+    /// Waits until this node and its peers know in which rooms each other has members.
     pub async fn wait_until_ready(&self) {
         let mut local_state = self.core.local_gossip_state.subscribe();
         let _ = local_state

@@ -172,7 +172,6 @@ pub(crate) async fn run_gossip_sync(core: Arc<ClusterCore>, gossip: Arc<Chitchat
         let members = members.await;
         if members != last {
             last.clone_from(&members);
-            record_known_peers(&core, &members);
             let random = crate::net::random_u64();
             core.update_state_machine(|node, now| node.on_gossip(members, now, random));
         }
@@ -213,19 +212,6 @@ fn record_versions(core: &ClusterCore, chitchat: &Chitchat) {
     core.gossiped_versions.replace(versions.collect());
 }
 
-/// Updates the known peers, and notifies the extension if they have changed.
-fn record_known_peers(core: &ClusterCore, members: &[GossipMember]) {
-    let others = members
-        .iter()
-        .filter(|it| *it.name != *core.config.node_name);
-    let mut peers: Vec<_> = others.map(|it| (it.name.clone(), it.address)).collect();
-    peers.sort();
-    peers.dedup();
-    if std::mem::replace(&mut *core.known_peers.lock(), peers.clone()) != peers {
-        core.peer_gossip.send_modify(|_| ());
-    }
-}
-
 fn has_announced_shutdown(chitchat: &Chitchat, member: &GossipMember) -> bool {
     let id = ChitchatId::new(&*member.name, member.generation, member.address);
     let state = chitchat.node_state(&id);
@@ -250,7 +236,7 @@ fn record_departures(core: &ClusterCore, chitchat: &Chitchat, members: &[GossipM
         }
     });
     let incarnations: Vec<NodeIncarnation> = incarnations.collect();
-    let (size, now_ms) = (core.config.expected_node_count, core.uptime_ms());
+    let (size, now_ms) = (core.config.expected_node_count(), core.uptime_ms());
     core.departed_nodes().update(&incarnations, size, now_ms);
 }
 

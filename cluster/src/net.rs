@@ -7,6 +7,7 @@
 //! | `hello` | the handshake that identifies both ends of a link |
 //! | `idle` | closes silent links that QUIC would keep |
 //! | `dial` | one connection attempt |
+//! | `survey` | meets nodes that may not link, and finds the cluster of a blank node |
 //! | `probe` | reachability check for diagnostics |
 //! | `gossip` | carries gossip messages to and from chitchat |
 //! | `outbound` | a link to a peer: control frames, forwards, gossip, requests |
@@ -44,6 +45,7 @@ mod probe;
 mod relay;
 mod send_queue;
 mod stream;
+mod survey;
 mod transfer;
 mod tunnel;
 mod udp_socket;
@@ -67,6 +69,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     ApplicationCallbacks, Config,
+    contacts::Contacts,
     departed::DepartedNodes,
     extension::PeerGossip,
     node_state::LocalGossipState,
@@ -141,8 +144,6 @@ pub(crate) struct ClusterCore {
     pub(crate) protocol_extension: watch::Sender<Option<Arc<AttachedExtension>>>,
     /// Extension entries gossiped by the live peers.
     pub(crate) peer_gossip: watch::Sender<Arc<Vec<PeerGossip>>>,
-    /// Names and addresses of all other nodes that gossip knows of, alive or not.
-    pub(crate) known_peers: Mutex<Vec<(Arc<str>, SocketAddr)>>,
     /// Notified when an outbound link is up.
     pub(crate) link_up_tx: watch::Sender<()>,
     /// Notified when a peer is gone.
@@ -154,6 +155,12 @@ pub(crate) struct ClusterCore {
     departed_nodes: Mutex<DepartedNodes>,
     pub(crate) gossiped_versions: GossipedVersions,
     refused_peers: Mutex<RefusedPeers>,
+    /// No other lock may be taken while this one is held.
+    pub(crate) contacts: Mutex<Contacts>,
+    /// Notified when a dialer tells a standing that was not known.
+    survey_notify: Notify,
+    /// Notified when a blank node has got its cluster.
+    pub(crate) cluster_found_notify: Notify,
     /// Totals of the forwarded frames received from each peer since it came up.
     received_stats_by_peer: Mutex<HashMap<Arc<str>, ReceivedFrameStats>>,
 }
@@ -217,6 +224,7 @@ impl ClusterCore {
             // The first node often has no seeds. After a restart, its former peers take their place.
             has_seeds: !config.seeds.is_empty() || config.was_cluster_member,
             may_start_alone: config.was_cluster_member,
+            awaits_roster: !config.was_cluster_member,
         };
         Arc::new(Self {
             state_machine: Mutex::new(Node::new(settings, 0)),
@@ -237,7 +245,6 @@ impl ClusterCore {
             metrics: ClusterMetrics::default(),
             protocol_extension: watch::Sender::new(None),
             peer_gossip: watch::Sender::new(Arc::default()),
-            known_peers: Mutex::default(),
             link_up_tx: watch::Sender::default(),
             peer_lost_notify: Notify::new(),
             cluster_join_problems: watch::Sender::default(),
@@ -245,6 +252,9 @@ impl ClusterCore {
             departed_nodes: Mutex::default(),
             gossiped_versions: GossipedVersions::default(),
             refused_peers: Mutex::default(),
+            contacts: Mutex::new(Contacts::new(config.standing)),
+            survey_notify: Notify::new(),
+            cluster_found_notify: Notify::new(),
             received_stats_by_peer: Mutex::default(),
             config,
             app_callbacks,

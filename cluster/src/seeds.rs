@@ -14,6 +14,8 @@ use crate::{
     Config,
     address::{HostPort, can_reach_address_family, connect_udp_socket, resolve_seed},
     aligned_timer,
+    contacts::CONTACT_TTL_MS,
+    founding::Obstacle,
     net::{ClusterCore, ProbeError, probe_cluster_node},
     proto::{NodeLifecycle, QUORUM_WAIT_MS},
 };
@@ -53,10 +55,8 @@ async fn resolve_seeds_periodically(
     let config = &core.config;
     let mut delay = MIN_LOOKUP_DELAY;
     loop {
-        let lookups = config.seeds.iter();
-        let found = join_all(lookups.map(|seed| resolve_seed(seed, config.listen_address))).await;
-        let addresses: BTreeSet<_> = found.into_iter().flatten().flatten().collect();
-        if may_bootstrap_cluster(config, &addresses) {
+        let (addresses, _) = resolve_seeds(config).await;
+        if is_only_seed(config, &addresses) {
             core.update_state_machine(|node, now| node.allow_starting_alone(now));
         }
         resolved.send_replace(addresses);
@@ -72,8 +72,22 @@ async fn resolve_seeds_periodically(
             }
         }
         let nodes = 1 + core.state_machine().peer_addresses().count();
-        delay = next_lookup_delay(delay, nodes < config.expected_node_count.max(2));
+        delay = next_lookup_delay(delay, nodes < config.expected_node_count().max(2));
     }
+}
+
+/// Returns the addresses of the seeds, and a sentence for each name that does not resolve.
+pub(crate) async fn resolve_seeds(config: &Config) -> (BTreeSet<SocketAddr>, Vec<String>) {
+    let seeds = config.seeds.iter();
+    let lookups = seeds.map(|seed| resolve_seed(seed, config.listen_address));
+    let (mut addresses, mut errors) = (BTreeSet::new(), Vec::new());
+    for (seed, found) in config.seeds.iter().zip(join_all(lookups).await) {
+        match found {
+            Ok(found) => addresses.extend(found),
+            Err(error) => errors.push(format!("the seed name {seed} does not resolve: {error}")),
+        }
+    }
+    (addresses, errors)
 }
 
 fn next_lookup_delay(delay: Duration, is_incomplete: bool) -> Duration {
@@ -88,23 +102,17 @@ fn is_ip_literal(seed: &str) -> bool {
     HostPort::parse_seed(seed).is_some_and(|seed| seed.ip().is_some())
 }
 
-/// Returns whether the settings allow a new node to found a cluster by itself.
+/// Returns whether the seeds lead to no other node, so that a cluster of one need not wait for any.
 ///
-/// A seed name qualifies only in a cluster of size one, as other replicas may not be in DNS yet,
-/// and only if it resolves to no other node.
-fn may_bootstrap_cluster(config: &Config, seeds: &BTreeSet<SocketAddr>) -> bool {
-    let is_own = |address: &SocketAddr| is_own_address(config, *address);
+/// A seed name qualifies only in a cluster of size one, as other replicas may not be in DNS yet.
+fn is_only_seed(config: &Config, seeds: &BTreeSet<SocketAddr>) -> bool {
     let are_literal = config.seeds.iter().all(|seed| is_ip_literal(seed));
-    let is_alone = seeds.iter().all(is_own);
-    let is_sufficient = config.expected_node_count == 1 && seeds.iter().any(is_own);
-    match are_literal {
-        true => is_alone || is_sufficient,
-        false => is_alone && is_sufficient,
-    }
+    seeds.iter().all(|it| is_own_address(config, *it))
+        && (are_literal || (config.expected_node_count() == 1 && !seeds.is_empty()))
 }
 
 /// Returns whether a seed's address leads to this node.
-fn is_own_address(config: &Config, address: SocketAddr) -> bool {
+pub(crate) fn is_own_address(config: &Config, address: SocketAddr) -> bool {
     // The route to a local address has that address as its source.
     let is_local = || {
         let source = connect_udp_socket(address).and_then(|socket| socket.local_addr());
@@ -123,18 +131,20 @@ async fn contact_silent_nodes(
     gossip: &ChitchatHandle,
     mut resolved: watch::Receiver<BTreeSet<SocketAddr>>,
 ) {
+    while !core.contacts.lock().own.standing.has_cluster() {
+        core.cluster_found_notify.notified().await;
+    }
+    // A node that was blank may know of its cluster only because it was dialed.
+    let started_at_ms = core.uptime_ms();
+    let first_contacts = core.contacts.lock().likely_peer_addresses(started_at_ms);
     let mut new_links = core.link_up_tx.subscribe();
     let mut remembered = core.remembered_addresses.subscribe();
     let mut ticks = aligned_timer::aligned_interval(aligned_timer::ALIGNED_TICK_INTERVAL);
     loop {
-        // All are cancel-safe.
-        tokio::select! {
-            _ = ticks.tick() => {}
-            _ = resolved.changed() => {}
-            _ = remembered.changed() => {}
-            _ = new_links.changed() => {}
-        }
         let mut targets = resolved.borrow_and_update().clone();
+        if core.uptime_ms() < started_at_ms + CONTACT_TTL_MS {
+            targets.extend(&first_contacts);
+        }
         targets.extend(remembered.borrow_and_update().iter());
         targets.extend(core.departed_nodes().recently_departed_addresses());
         targets.remove(&core.config.advertised_address);
@@ -153,6 +163,13 @@ async fn contact_silent_nodes(
                 // This fails only once gossip has ended, which `membership` logs.
                 let _ = gossip.gossip(address);
             }
+        }
+        // All are cancel-safe.
+        tokio::select! {
+            _ = ticks.tick() => {}
+            _ = resolved.changed() => {}
+            _ = remembered.changed() => {}
+            _ = new_links.changed() => {}
         }
     }
 }
@@ -191,20 +208,8 @@ async fn diagnose_join_problems(core: &ClusterCore, is_overdue: bool) -> Vec<Str
     }
     let config = &core.config;
     let own = config.advertised_address;
-    let mut problems = Vec::new();
-    let mut addresses = BTreeSet::new();
-    let lookups = config
-        .seeds
-        .iter()
-        .map(|seed| resolve_seed(seed, config.listen_address));
-    for (seed, found) in config.seeds.iter().zip(join_all(lookups).await) {
-        match found {
-            Ok(found) => {
-                addresses.extend(found.into_iter().filter(|it| !is_own_address(config, *it)))
-            }
-            Err(error) => problems.push(format!("the seed name {seed} does not resolve: {error}")),
-        }
-    }
+    let (mut addresses, mut problems) = resolve_seeds(config).await;
+    addresses.retain(|it| !is_own_address(config, *it));
     let (name, label) = (&config.cluster_name, &config.cluster_label);
     let probes = addresses.iter().map(async |address| {
         match can_reach_address_family(config.listen_address, own, *address) {
@@ -223,10 +228,11 @@ async fn diagnose_join_problems(core: &ClusterCore, is_overdue: bool) -> Vec<Str
             Vec::from_iter(node.peer_addresses()),
         )
     });
+    let wait = describe_founding_wait(core, !peers.is_empty());
     for (address, probed) in addresses.iter().zip(results) {
         problems.push(match probed {
             Ok(_) if !is_overdue => return Vec::new(),
-            Ok(_) if awaits_quorum && peers.contains(address) => continue,
+            Ok(_) if wait.is_some() || (awaits_quorum && peers.contains(address)) => continue,
             Ok(_) => format!(
                 "{address} answers, but the nodes are not linked both ways; every node must reach \
                  this one at {own} (cluster.advertise), and no other may have its node.name"
@@ -234,6 +240,10 @@ async fn diagnose_join_problems(core: &ClusterCore, is_overdue: bool) -> Vec<Str
             Err(error) => format!("{address}: {error}; {}", error.troubleshooting_hint()),
         });
     }
+    if problems.is_empty() && wait.is_some() && !is_overdue {
+        return problems;
+    }
+    problems.extend(wait);
     if awaits_quorum && !is_rejected {
         problems.push(format!(
             "waiting up to {} s after the start for a quorum; start the other nodes",
@@ -244,6 +254,30 @@ async fn diagnose_join_problems(core: &ClusterCore, is_overdue: bool) -> Vec<Str
         problems.push("the seeds name only this node so far; waiting for another one".to_owned());
     }
     problems
+}
+
+/// Returns what keeps this node or its contacts from belonging to one cluster, if anything does.
+fn describe_founding_wait(core: &ClusterCore, has_peers: bool) -> Option<String> {
+    let awaits_roster = core.state_machine().awaits_roster();
+    let contacts = core.contacts.lock();
+    let blank_names = contacts.blank_names(core.uptime_ms());
+    match &contacts.obstacle {
+        Some(Obstacle::SilentSeed) => Some(format!(
+            "{}, each with a node.name of its own",
+            Obstacle::SilentSeed
+        )),
+        Some(obstacle) => Some(obstacle.to_string()),
+        None if awaits_roster && has_peers => Some(
+            "waiting for the cluster's roster; start the cluster's founder, and upgrade a node of \
+             version 0.4 that has never reached cluster.size"
+                .to_owned(),
+        ),
+        None if has_peers || blank_names.is_empty() => None,
+        None => Some(format!(
+            "waiting for {} to join, which needs an answer from every seed",
+            blank_names.join(", ")
+        )),
+    }
 }
 
 #[cfg(test)]
@@ -263,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_decide_whether_node_may_bootstrap_cluster() {
+    fn cluster_of_one_waits_unless_it_is_its_only_seed() {
         let (own, other) = ("127.0.0.1:1", "127.0.0.1:2");
         for (expected_node_count, seeds, resolved, expected) in [
             (3, &[own][..], &[own][..], true),
@@ -272,7 +306,7 @@ mod tests {
             (3, &["name"], &[], false),
             (1, &["name"], &[own], true),
             (1, &["name"], &[], false),
-            (1, &[own, other], &[own, other], true),
+            (1, &[own, other], &[own, other], false),
             (1, &["name"], &[own, other], false),
             (1, &[other], &[other], false),
         ] {
@@ -286,7 +320,8 @@ mod tests {
                 advertised_address: own.parse().unwrap(),
                 cluster_key: ClusterKey::parse(&"a".repeat(32)).unwrap(),
                 seeds: seeds.iter().map(|it| (*it).to_owned()).collect(),
-                expected_node_count,
+                cluster_size: Some(expected_node_count),
+                standing: crate::founding::Standing::Undecided,
                 was_cluster_member: false,
                 empty_room_retention: Duration::ZERO,
                 max_peer_queue_bytes: 1,
@@ -294,7 +329,7 @@ mod tests {
             };
             let resolved = resolved.iter().map(|it| it.parse().unwrap()).collect();
             assert_eq!(
-                may_bootstrap_cluster(&config, &resolved),
+                is_only_seed(&config, &resolved),
                 expected,
                 "{expected_node_count} {seeds:?}"
             );

@@ -9,7 +9,11 @@ use std::{
 use chitchat::ChitchatHandle;
 
 use crate::{
-    link_quality::LinkQuality, membership, net::ClusterCore, node_state::SettingsSummary,
+    founding::{ClusterId, Standing},
+    link_quality::LinkQuality,
+    membership,
+    net::ClusterCore,
+    node_state::SettingsSummary,
     proto::NodeLifecycle,
 };
 
@@ -18,6 +22,8 @@ use crate::{
 pub struct Status {
     /// The cluster's name.
     pub cluster_name: String,
+    /// The id of the node's cluster, if it has one and knows it.
+    pub cluster_id: Option<ClusterId>,
     /// Name of the reporting node.
     pub node_name: Arc<str>,
     /// Generation of the node, which increases with each restart.
@@ -36,7 +42,7 @@ pub struct Status {
     pub settings_summary: Option<SettingsSummary>,
     /// The other nodes, ordered by name. Departed nodes are listed only if recent.
     pub peers: Vec<PeerStatus>,
-    /// A sentence for each node that is refused because its version is too old.
+    /// A sentence for each node that is refused: its version is too old, or it is in another cluster.
     pub refusals: Vec<String>,
     /// Traffic counters since startup.
     pub traffic_totals: TrafficTotals,
@@ -195,7 +201,12 @@ pub(crate) async fn collect_status(core: &ClusterCore, gossip: &ChitchatHandle) 
     let mut peers: Vec<PeerStatus> = peers.collect();
     peers.sort_by(|a, b| a.name.cmp(&b.name));
     let own = core.local_gossip_state.borrow().clone();
+    let cluster_id = match core.contacts.lock().own.standing {
+        Standing::Member { id, .. } => Some(id),
+        _ => None,
+    };
     Status {
+        cluster_id,
         cluster_name: core.config.cluster_name.clone(),
         node_name: core.config.node_name.clone(),
         generation: core.config.node_generation,

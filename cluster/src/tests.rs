@@ -14,13 +14,15 @@ async fn start_node(name: &str, key: &str, seeds: Vec<String>) -> Cluster {
         advertised_address: address,
         cluster_key: ClusterKey::from_pem(key).unwrap(),
         seeds,
-        expected_node_count: 3,
+        cluster_size: Some(3),
+        standing: Standing::Unidentified,
         was_cluster_member: false,
         empty_room_retention: Duration::ZERO,
         max_peer_queue_bytes: 1 << 20,
         grace_period: Duration::ZERO,
     };
     let cluster = Cluster::start(config, Arc::new(())).await.unwrap();
+    cluster.confirm_roster();
     cluster.wait_until_ready().await;
     cluster
 }

@@ -10,6 +10,7 @@ mod drain;
 mod history;
 mod listening;
 mod memory;
+mod origin;
 mod rebalance;
 mod settings;
 mod sizing;
@@ -31,7 +32,7 @@ use tidings_storage::{OpenError, OpenReport, Store, StoreConfig, StoreError};
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub(crate) use cluster::list_stored_peers;
+pub(crate) use cluster::{KNOWN_PEERS_KEY, list_stored_peers};
 pub use drain::DrainReport;
 pub(crate) use listening::LISTEN_BACKLOG;
 pub use listening::{ListenAddresses, bind};
@@ -60,7 +61,7 @@ use tidings_dataplane::{
     ingress::relay::{AccountObserver, AdminUiView, ClusterRelay, ClusterServices},
     limits::RateLimiter,
     linked_servers::LinkedServers,
-    recovery::{copies::MultiRoomEmits, service::RecoveryService},
+    recovery::{copies::MultiRoomEmits, service::RecoveryService, store_adapter},
     room_index::RoomIndex,
     shard::{
         context::{DataPlane, NodePhase, NodeStatus},
@@ -211,6 +212,8 @@ pub struct Gateway {
     store: Store,
     /// Whether the store is from an earlier run, whose clients may return.
     is_restart: bool,
+    /// Whether the node belonged to no cluster at its start, although it has a key.
+    was_blank: bool,
     shard_threads: Vec<JoinHandle<()>>,
     tasks: TaskTracker,
     /// Task that delivers committed events of recoverable rooms to the shards. Ends when the
@@ -285,7 +288,7 @@ where
     let (store, report) = open_store_and_log(config).await?;
     let rate_limits = RateLimiter::new(rate_limit_rules(config));
     rate_limits.load_windows(&store, now_ms()).await?;
-    let services = ClusterServices::new(&store, &report, config.cluster.size);
+    let services = ClusterServices::new(&store, &report, config.cluster.min_node_count());
     let channels = Reloadable::new(config.channels.clone());
     let mongo = open_mongo(config)?;
     let mongo_sessions = create_mongo_session_cache(config, mongo.as_ref(), &store);
@@ -304,22 +307,30 @@ where
     let admin_view = admin_view.map(|it| it as Weak<dyn AdminUiView>);
     let relay = ClusterRelay::new(services.clone(), application.account_observer, admin_view);
 
+    store_adapter::shrink_stored_history(&store, memory_budget.limit_bytes()).await?;
+    let has_run_before = cluster::has_run_before(&store).await?;
+    let stored = store_adapter::load_history(&store, &report, has_run_before).await?;
     let generation = cluster::allocate_boot_generation(&store).await?;
+    let cluster_start = origin::ClusterStart::load(config, &store, &stored).await?;
     // Peer requests are served once the node is attached to its handle, further down.
-    let started = cluster::start(config, &store, generation, relay.clone()).await?;
-    let (cluster, peer_tracking) = started.unzip();
-    tidings_dataplane::recovery::store_adapter::shrink_stored_history(
+    let started = cluster::start(
+        config,
         &store,
-        memory_budget.limit_bytes(),
-    )
-    .await?;
+        generation,
+        &stored.cluster_membership,
+        cluster_start.as_ref(),
+        relay.clone(),
+    );
+    let (cluster, peer_tracking) = started.await?.unzip();
+    let history_mode = cluster_start.as_ref().map(|it| it.history_mode());
     let rooms = history::start(
         config,
         channels.clone(),
         &store,
         &report,
+        stored,
         generation,
-        cluster.clone(),
+        cluster.clone().zip(history_mode),
     )
     .await?;
     // A standalone node never sees ids from another boot.
@@ -386,7 +397,7 @@ where
         .await?;
     relay.replicate_unrecorded_changes(&node);
     let server_directory = relay
-        .start_server_directory(store.clone(), config.cluster.size)
+        .start_server_directory(store.clone(), config.cluster.min_node_count())
         .await?;
     let public_state = Arc::new(public_state);
     let serve: ServeStreamFn = Arc::new(move |shard, stream, peer, way| {
@@ -468,9 +479,13 @@ where
         relay.clone().run_deletion_sweeper(),
     ));
     let history_delivery_task = tokio::spawn(feed::dispatch_history_events(local, rooms.event_rx));
-    if let Some((cluster, peer_tracking)) = cluster.zip(peer_tracking) {
+    let was_blank = cluster_start.as_ref().is_some_and(|it| it.is_blank());
+    if let Some(((cluster, peer_tracking), start)) = cluster.zip(peer_tracking).zip(cluster_start) {
         tasks.spawn(run_until_cancelled(shutdown_token.clone(), peer_tracking));
         relay.peers.attach_cluster(cluster.clone());
+        let history = node.recovery_service.event_log().clone();
+        let origin = start.run(cluster.clone(), history, store.clone());
+        tasks.spawn(run_until_cancelled(shutdown_token.clone(), origin));
         rebalance::enable(&node, access_policy.clone());
         if config.cluster.rebalance_on_join {
             let start =
@@ -493,6 +508,7 @@ where
         rate_limits,
         store,
         is_restart: !report.is_newly_created,
+        was_blank,
         shard_threads: threads,
         tasks,
         history_delivery_task,
@@ -565,6 +581,9 @@ impl Gateway {
     pub async fn wait_until_cluster_joined(&self) {
         if let Some(cluster) = self.node.relay.cluster() {
             cluster::wait_until_ready(cluster, self.node.recovery_service.event_log()).await;
+            if self.was_blank {
+                history::wait_for_first_quorum(self.node.recovery_service.event_log()).await;
+            }
             self.node.relay.wait_until_synchronized().await;
             history::wait_until_quorum_member(self.node.recovery_service.event_log()).await;
             link::wait_for_peer_links(&self.node.local_node).await;

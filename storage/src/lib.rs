@@ -76,5 +76,7 @@ pub use embedded::sessions::{EXPIRED_SESSION_RETENTION_MS, Session};
 pub use embedded::users::User;
 pub use error::{OpenError, StoreError};
 pub use inspect::{StoreInspection, inspect_store};
-pub use open::{OpenReport, StoreConfig, sled_memory::preallocate_sled_histograms};
+pub use open::{
+    OpenReport, StoreConfig, quarantine::set_store_aside, sled_memory::preallocate_sled_histograms,
+};
 pub use store::{Health, Store, StoreStats, replication::SYNC_STATE_METADATA_KEY};

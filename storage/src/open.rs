@@ -15,7 +15,7 @@
 
 mod attempt;
 pub(crate) mod lock;
-mod quarantine;
+pub(crate) mod quarantine;
 mod sled_check;
 pub(crate) mod sled_memory;
 mod upgrade;

@@ -27,7 +27,8 @@ pub struct HistoryConfig {
     /// Time after which a dead node is removed from the roster even without a replacement.
     pub remove_dead_node_after: Duration,
     /// Whether to reject emits without a quorum instead of accepting them as not quorum-committed.
-    pub requires_quorum: bool,
+    /// `None` does so from three nodes.
+    pub requires_quorum: Option<bool>,
     /// Time for which silent nodes are awaited before this one continues without a quorum.
     pub grace_period: Duration,
     /// Time for which a disconnected client can recover.

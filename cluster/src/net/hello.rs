@@ -8,6 +8,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{Connection, RecvStream, SendStream};
 use tidings_codec::{Decode, Encode};
 
+use crate::contacts::Introduction;
+use crate::founding::{ClusterId, Standing};
 use crate::previous_version;
 use crate::proto::{Hello, LinkRejection};
 
@@ -36,48 +38,52 @@ pub(super) enum HelloError {
 pub(super) async fn exchange_hellos(
     connection: &Connection,
     own: &Hello,
-) -> Result<Hello, HelloError> {
+    introduction: &Introduction,
+) -> Result<(Hello, Introduction), HelloError> {
     let exchange = async {
         let (mut send, receive) = connection.open_bi().await?;
         let malformed = |_| HelloError::Malformed;
-        send.write_all(&encode_hello(own))
+        send.write_all(&encode_greeting(own, introduction))
             .await
             .map_err(malformed)?;
         send.finish().map_err(|_| HelloError::Malformed)?;
         let mut response = read_hello_bytes(receive).await?;
         match response.try_get_u8().map_err(|_| HelloError::Malformed)? {
-            0 => decode_hello(&mut response).ok_or(HelloError::Malformed),
+            0 => decode_greeting(&mut response).ok_or(HelloError::Malformed),
             code => Err(HelloError::Rejected(
                 decode_rejection(code, &mut response).ok_or(HelloError::Malformed)?,
             )),
         }
     };
     let theirs = with_timeout(exchange).await?;
-    check_certificate_name(connection, &theirs)?;
+    check_certificate_name(connection, &theirs.0)?;
     Ok(theirs)
 }
 
 /// Reads the dialer's hello. Returns it with the stream for the reply.
 pub(super) async fn receive_hello(
     connection: &Connection,
-) -> Result<(Hello, SendStream), HelloError> {
+) -> Result<(Hello, Introduction, SendStream), HelloError> {
     let exchange = async {
         let (send, receive) = connection.accept_bi().await?;
         let mut buf = read_hello_bytes(receive).await?;
-        Ok((decode_hello(&mut buf).ok_or(HelloError::Malformed)?, send))
+        Ok((
+            decode_greeting(&mut buf).ok_or(HelloError::Malformed)?,
+            send,
+        ))
     };
-    let (theirs, send) = with_timeout(exchange).await?;
+    let ((theirs, introduction), send) = with_timeout(exchange).await?;
     check_certificate_name(connection, &theirs)?;
-    Ok((theirs, send))
+    Ok((theirs, introduction, send))
 }
 
 /// Sends the dialer this node's hello or a rejection.
 pub(super) async fn respond_to_hello(
     mut send: SendStream,
-    reply: Result<&Hello, &LinkRejection>,
+    reply: Result<(&Hello, &Introduction), &LinkRejection>,
 ) -> Result<(), HelloError> {
     let buf = match reply {
-        Ok(own) => [&[0], &encode_hello(own)[..]].concat(),
+        Ok((own, introduction)) => [vec![0], encode_greeting(own, introduction)].concat(),
         Err(refused) => encode_rejection(refused),
     };
     let written = async {
@@ -119,6 +125,51 @@ fn check_certificate_name(connection: &Connection, theirs: &Hello) -> Result<(),
         .ok_or_else(|| HelloError::CertificateNameMismatch(theirs.node_name.clone()))
 }
 
+/// Encodes a hello, and the introduction that follows its version.
+fn encode_greeting(hello: &Hello, introduction: &Introduction) -> Vec<u8> {
+    let mut bytes = encode_hello(hello).to_vec();
+    if hello.program_version.is_none() {
+        return bytes;
+    }
+    match introduction.standing {
+        Standing::Undecided => bytes.push(0),
+        Standing::Blank {
+            is_restored,
+            is_seed,
+        } => bytes.extend([1, is_restored.into(), is_seed.into()]),
+        Standing::Member { id, is_new } => {
+            bytes.extend([2, is_new.into()]);
+            bytes.put_u32(id.0);
+        }
+        Standing::Unidentified => bytes.push(3),
+    }
+    bytes.put_length_prefixed::<u16>(introduction.holdings.as_bytes());
+    bytes
+}
+
+/// Decodes a hello with its introduction. Trailing bytes belong to a later version and are ignored.
+fn decode_greeting(buf: &mut Bytes) -> Option<(Hello, Introduction)> {
+    let hello = decode_hello(buf)?;
+    let take_flag = |buf: &mut Bytes| buf.try_get_u8().ok().map(|it| it != 0);
+    let standing = match buf.try_get_u8() {
+        // The previous version sends no introduction.
+        Err(_) => return Some((hello, Introduction::new(Standing::Unidentified))),
+        Ok(0) => Standing::Undecided,
+        Ok(1) => Standing::Blank {
+            is_restored: take_flag(buf)?,
+            is_seed: take_flag(buf)?,
+        },
+        Ok(2) => Standing::Member {
+            is_new: take_flag(buf)?,
+            id: ClusterId(buf.try_get_u32().ok()?),
+        },
+        Ok(3) => Standing::Unidentified,
+        Ok(_) => return None,
+    };
+    let holdings = buf.take_string::<u16>()?.into();
+    Some((hello, Introduction { standing, holdings }))
+}
+
 fn encode_hello(hello: &Hello) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_length_prefixed::<u16>(&hello.cluster_name);
@@ -134,7 +185,7 @@ fn encode_hello(hello: &Hello) -> Bytes {
     bytes.freeze()
 }
 
-/// Decodes a hello. Trailing bytes belong to a later version and are ignored. An old version's hello
+/// Decodes a hello. An old version's hello
 /// ends early, and is still read, so that its sender can be named in the refusal.
 fn decode_hello(buf: &mut Bytes) -> Option<Hello> {
     let take_optional = |buf: &mut Bytes| match buf.has_remaining() {
@@ -228,7 +279,7 @@ mod tests {
             code in any::<u8>(),
         ) {
             assert_memory_bound(4, &bytes, || {
-                decode_hello(&mut Bytes::copy_from_slice(&bytes));
+                decode_greeting(&mut Bytes::copy_from_slice(&bytes));
                 decode_rejection(code % 7, &mut Bytes::copy_from_slice(&bytes));
             });
         }
@@ -265,6 +316,40 @@ mod tests {
         }
         buf = [&buf[..], b"later"].concat().into();
         assert_eq!(decode_hello(&mut buf).unwrap(), hello);
+    }
+
+    #[test]
+    fn introduction_has_a_stable_encoding() {
+        let hello = Hello {
+            program_version: Some("0.5.0".into()),
+            ..crate::proto::fixtures::test_hello("a", 1, 1)
+        };
+        let blank = Standing::Blank {
+            is_restored: false,
+            is_seed: true,
+        };
+        let member = Standing::Member {
+            id: ClusterId(258),
+            is_new: true,
+        };
+        for (standing, expected) in [
+            (Standing::Undecided, &b"\0\0\x01h"[..]),
+            (blank, b"\x01\0\x01\0\x01h"),
+            (member, b"\x02\x01\0\0\x01\x02\0\x01h"),
+            (Standing::Unidentified, b"\x03\0\x01h"),
+        ] {
+            let holdings = "h".into();
+            let introduction = Introduction { standing, holdings };
+            let bytes = encode_greeting(&hello, &introduction);
+            assert_eq!(bytes, [&encode_hello(&hello), expected].concat());
+            let mut later = [&bytes[..], b"later"].concat().into();
+            assert_eq!(
+                decode_greeting(&mut later),
+                Some((hello.clone(), introduction))
+            );
+        }
+        let (_, missing) = decode_greeting(&mut encode_hello(&hello)).unwrap();
+        assert_eq!(missing.standing, Standing::Unidentified);
     }
 
     #[test]

@@ -65,38 +65,49 @@ async fn handle_connection(core: Arc<ClusterCore>, incoming: Incoming) {
         Ok(Err(error)) => return reject(&error.to_string()),
         Err(_) => return reject("the handshake timed out"),
     };
-    let (theirs, send) = match hello::receive_hello(&connection).await {
+    let (theirs, introduction, send) = match hello::receive_hello(&connection).await {
         Ok(hello) => hello,
         Err(error) => return reject(&error.to_string()),
     };
+    let version_check = core.check_version(&theirs);
+    let own = core.local_hello_message();
+    let validation = version_check.and_then(|()| core.state_machine().validate_hello(&theirs));
+    let meeting = validation.map(|()| core.meet_dialer(&theirs, introduction));
+    if let Ok((own_introduction, false)) = &meeting {
+        // The dialer comes to the same conclusion.
+        let _ = hello::respond_to_hello(send, Ok((&own, own_introduction))).await;
+        return connection.close(0_u32.into(), b"apart");
+    }
     let id = core.next_link_id();
     // Register the link before the state machine can emit actions for it.
     core.add_link(id, Link::Inbound(connection.clone()));
-    let version_check = core.check_version(&theirs);
-    if let Err(refused) = version_check.and_then(|()| {
-        core.update_state_machine(|node, now| node.on_inbound_hello(id, theirs.clone(), now))
-    }) {
-        core.remove_link(id);
-        // A probe expects to be rejected.
-        let is_unexpected = refused != crate::proto::LinkRejection::SelfDial
-            && theirs.protocol_version != PROBE_PROTOCOL_VERSION;
-        if is_unexpected {
-            let (name, address) = (&theirs.node_name, theirs.address);
-            // The version check has a log entry of its own, which does not repeat.
-            if version_check.is_ok() {
-                tracing::warn!(%name, %address, why = %refused, "a node was refused");
+    let accepted = meeting.and_then(|(own_introduction, _)| {
+        core.update_state_machine(|node, now| node.on_inbound_hello(id, theirs.clone(), now))?;
+        Ok(own_introduction)
+    });
+    let own_introduction = match accepted {
+        Ok(own_introduction) => own_introduction,
+        Err(refused) => {
+            core.remove_link(id);
+            // A probe expects to be rejected.
+            let is_unexpected = refused != crate::proto::LinkRejection::SelfDial
+                && theirs.protocol_version != PROBE_PROTOCOL_VERSION;
+            if is_unexpected {
+                let (name, address) = (&theirs.node_name, theirs.address);
+                // The version check has a log entry of its own, which does not repeat.
+                if version_check.is_ok() {
+                    tracing::warn!(%name, %address, why = %refused, "a node was refused");
+                }
+                core.metrics.rejected_connections.fetch_add(1, Relaxed);
             }
-            core.metrics.rejected_connections.fetch_add(1, Relaxed);
+            let _ = hello::respond_to_hello(send, Err(&refused)).await;
+            // Dropping would not close it, because its idle timer holds a handle.
+            return connection.close(0_u32.into(), b"");
         }
-        let _ = hello::respond_to_hello(send, Err(&refused)).await;
-        // Dropping would not close it, because its idle timer holds a handle.
-        connection.close(0_u32.into(), b"");
-        return;
-    }
+    };
     core.spawn_version_check(&theirs, &connection);
-    let own = core.local_hello_message();
     let why = tokio::select! {
-        result = hello::respond_to_hello(send, Ok(&own)) => match result {
+        result = hello::respond_to_hello(send, Ok((&own, &own_introduction))) => match result {
             Ok(()) => read_link_until_lost(&core, id, &theirs, &connection).await.to_string(),
             Err(error) => error.to_string(),
         },

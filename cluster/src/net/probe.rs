@@ -14,6 +14,8 @@ use super::{
 use crate::{
     ClusterKey, StartError,
     address::{connect_udp_socket, wildcard_address_for},
+    contacts::Introduction,
+    founding::Standing,
     identity::{CLUSTER_SERVER_NAME, TlsIdentity},
     proto::{Hello, LinkRejection, PROBE_PROTOCOL_VERSION},
 };
@@ -157,7 +159,8 @@ pub async fn probe_cluster_node(
         address: any,
         program_version: None,
     };
-    let response = hello::exchange_hellos(&connection, &own).await;
+    let introduction = Introduction::new(Standing::Undecided);
+    let response = hello::exchange_hellos(&connection, &own, &introduction).await;
     if connection
         .close_reason()
         .is_some_and(|error| is_caused_by_clock_skew(&error))

@@ -71,8 +71,11 @@ impl ClusterCore {
         version.is_some_and(|it| minor_if_too_old(&it).is_none())
     }
 
-    /// Returns a sentence for each node that was refused lately.
+    /// Returns a sentence for each node that was refused lately, for its version or its cluster.
     pub(crate) fn describe_refused_peers(&self) -> Vec<String> {
-        self.refused_peers.lock().describe(self.uptime_ms())
+        let now_ms = self.uptime_ms();
+        let mut sentences = self.refused_peers.lock().describe(now_ms);
+        sentences.extend(self.contacts.lock().describe_conflicts(now_ms));
+        sentences
     }
 }

@@ -207,22 +207,6 @@ impl Dialer {
         })
     }
 
-    /// Returns whether every requested address leads to a linked node or to this one.
-    pub(crate) fn are_all_targets_linked(
-        &self,
-        now_ms: u64,
-        is_linked: impl Fn(&ExpectedNode) -> bool,
-    ) -> bool {
-        let mut requested = self
-            .targets
-            .values()
-            .filter(|it| it.is_recently_requested(now_ms));
-        requested.all(|target| {
-            target.state == DialState::OwnAddress
-                || target.expected_node.as_ref().is_some_and(&is_linked)
-        })
-    }
-
     fn get_or_insert_target(&mut self, address: SocketAddr) -> &mut DialTarget {
         self.targets.entry(address).or_default()
     }

@@ -18,6 +18,7 @@ pub(crate) fn test_settings(name: &str, port: u16, has_seeds: bool) -> NodeSetti
         empty_room_retention_ms: 100,
         has_seeds,
         may_start_alone: true,
+        awaits_roster: false,
     }
 }
 

@@ -53,6 +53,8 @@ pub(crate) struct NodeSettings {
     pub has_seeds: bool,
     /// Whether the node may become ready when no seed responds.
     pub may_start_alone: bool,
+    /// Whether the node does not know yet which nodes are its cluster, and so cannot be ready.
+    pub awaits_roster: bool,
 }
 
 /// An error on an inbound link. The I/O layer must close the link and call

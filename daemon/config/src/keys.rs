@@ -500,19 +500,21 @@ settings! {
         /// or else the local address that routes to the seeds, or else that of a network interface.
         advertise: Option<String> = None, OPTIONAL_HOST_TYPE;
         /// Nodes to contact at startup; the others are discovered through them. A host name may
-        /// resolve to several nodes, and the list may include this node. A new node is not ready
-        /// until it has contacted another one.
+        /// resolve to several nodes, and the list may include this node. A new cluster starts only
+        /// once all of them answer.
         seeds: Vec<String> = Vec::new(), SEED_HOST_LIST_TYPE;
-        /// Minimum number of nodes that you will run. A quorum needs more than half of this number,
-        /// and more than half of the roster. Additional nodes may join and leave at any time.
-        size: usize = 1, POSITIVE_INTEGER_TYPE;
+        /// Minimum number of nodes that you will run. Nodes without data found a cluster only if it
+        /// is set, and that many are present. A quorum needs more than half of this number, and
+        /// more than half of the roster. Additional nodes may join and leave at any time.
+        size: Option<usize> = None, OPTIONAL_COUNT_TYPE;
         /// How long a dead node still counts towards the quorum if it has no replacement or may
         /// hold the only copy of some events. A node is never removed if fewer than cluster.size
         /// would remain.
         remove_after: Duration = Duration::from_secs(5 * 60), POSITIVE_DURATION_TYPE;
         /// Whether emits to recoverable rooms fail with 503 when there is no quorum, instead of
         /// succeeding with `kept: false`. Returning clients then wait up to 45 s for a quorum.
-        require_quorum: bool = false, BOOLEAN_TYPE;
+        /// "auto" is true from three nodes.
+        require_quorum: Option<bool> = None, BOOLEAN_OR_AUTO_TYPE;
         /// How long a node treats the silence of other nodes as a short outage. It keeps their live
         /// events, and without a majority answers emits to recoverable rooms with 503. 0 disables
         /// both.

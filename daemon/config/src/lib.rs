@@ -261,6 +261,11 @@ pub struct EnabledTransports {
 }
 
 impl ClusterSettings {
+    /// Returns `cluster.size`, or 1 if that is not set.
+    pub fn min_node_count(&self) -> usize {
+        self.size.unwrap_or(1)
+    }
+
     /// Returns the host and optional port in `cluster.advertise`, if that is set. An IPv6 address
     /// without brackets may end in the port of `cluster.listen`.
     pub fn advertised_host(&self) -> Option<HostPort> {

@@ -175,6 +175,23 @@ pub(super) const LIMIT_OR_AUTO_TYPE: ValueType<Option<u32>> = ValueType {
     },
 };
 
+pub(super) const OPTIONAL_COUNT_TYPE: ValueType<Option<usize>> = ValueType {
+    category: ValueCategory::Other,
+    allowed_values: "a whole number, 0 for not set",
+    parse_raw: |raw| parse_integer(raw).map(|count| Some(count).filter(|it| *it > 0)),
+    to_toml: |count| integer_to_toml(&count.unwrap_or(0)),
+};
+
+pub(super) const BOOLEAN_OR_AUTO_TYPE: ValueType<Option<bool>> = ValueType {
+    category: ValueCategory::Other,
+    allowed_values: "true, false or \"auto\"",
+    parse_raw: |raw| match raw.as_text() {
+        Some("auto") => Ok(None),
+        _ => (BOOLEAN_TYPE.parse_raw)(raw).map(Some),
+    },
+    to_toml: |value| value.map_or_else(|| Value::String("auto".into()), Value::Boolean),
+};
+
 pub(super) const POSITIVE_INTEGER_TYPE: ValueType<usize> = ValueType {
     category: ValueCategory::Other,
     allowed_values: "a whole number above 0",

@@ -226,6 +226,11 @@ pub(super) enum ClusterCommand {
         #[command(flatten)]
         target: TargetNodeArgs,
     },
+    /// Clear a stopped node that holds another cluster's data, and keep a copy
+    ///
+    /// The node's history, sessions, users and keys move to a new directory beside its store. At its
+    /// next start, the node joins the cluster of its seeds.
+    Reset(TargetNodeArgs),
     /// Even out the clients across the nodes, for example after adding some
     ///
     /// Nodes above their share ask clients to reconnect through the load balancer, until every

@@ -22,7 +22,7 @@ use super::{
     args::{RestoreArgs, SessionRestorePolicy, TargetNodeArgs},
     output::format_key_value_lines,
 };
-use crate::{auth::accounts::format_rfc3339, backup};
+use crate::{auth::accounts::format_rfc3339, backup, gateway};
 
 /// Magic bytes at the start of every backup file.
 const BACKUP_MAGIC: &[u8] = b"tidings-backup ";
@@ -260,7 +260,7 @@ fn restore_into_data_dir(
     prepare_data_dir(dir)?;
     let choice = RestoreOptions {
         include_sessions,
-        metadata_keys_to_skip: &[backup::NODE_ID_KEY],
+        metadata_keys_to_skip: &[backup::NODE_ID_KEY, gateway::KNOWN_PEERS_KEY],
     };
     let restore = |source: &Path| refill(source, &config.node.store_dir(), choice);
     let restored = match is_standard_stream(file) {

@@ -1,4 +1,4 @@
-//! `tidings cluster`: key generation and cluster status.
+//! `tidings cluster`: key generation, cluster status, and changes of membership.
 
 use std::{
     io::{self, Write},
@@ -6,13 +6,19 @@ use std::{
     process::ExitCode,
 };
 
+use serde::Serialize;
 use tidings_cluster::{
     ClusterKey,
     link_quality::{MAX_SUPPORTED_LOSS, MAX_SUPPORTED_ROUND_TRIP},
 };
 use tidings_common::{files, version::join_commit};
 
-use super::{CliError, admin, args::ClusterCommand, output::format_table, print_output, rebalance};
+use super::{
+    CliError, admin,
+    args::{ClusterCommand, TargetNodeArgs},
+    output::format_table,
+    print_output, rebalance,
+};
 use crate::{
     auth::admin_rpc,
     http::bodies::{
@@ -30,6 +36,13 @@ pub(super) enum ClusterKeyError {
     /// Writing the key failed. An existing file is never overwritten.
     #[error("cannot write {}: {error}{}", file.display(), existing_key_file_hint(error))]
     WriteKeyFile { file: PathBuf, error: io::Error },
+}
+
+/// The result of `tidings cluster reset`.
+#[derive(Serialize)]
+struct ResetOutput {
+    /// The former store, unless there was none.
+    copy: Option<PathBuf>,
 }
 
 /// Runs a `tidings cluster` subcommand.
@@ -53,6 +66,7 @@ pub(super) fn run(command: ClusterCommand) -> Result<ExitCode, CliError> {
                 file.display()
             ))
         }
+        ClusterCommand::Reset(target) => reset(&target),
         ClusterCommand::Status(target) => admin::query_node_and_format_response(
             &target,
             "GET",
@@ -76,6 +90,27 @@ pub(super) fn run(command: ClusterCommand) -> Result<ExitCode, CliError> {
         }
     };
     print_output(&output?)
+}
+
+/// Moves a stopped node's store aside, so that the node starts blank.
+fn reset(target: &TargetNodeArgs) -> Result<String, CliError> {
+    let node = admin::TargetNode::resolve(target)?;
+    let settings = &node.settings()?.node;
+    let store = settings.store_dir();
+    let moved = admin::check_data_dir(&settings.data_dir)
+        .and_then(|()| Ok(tidings_storage::set_store_aside(&store)?));
+    let output = ResetOutput {
+        copy: moved.map_err(admin::AdminError::from)?,
+    };
+    Ok(admin::format_output(target, &output, |it| match &it.copy {
+        None => format!("{} does not exist; the node is blank\n", store.display()),
+        Some(copy) => format!(
+            "moved the history, sessions, users and keys to {}\nStart the node, which then joins \
+             the cluster of its seeds. To undo this, move that directory back to {}.\n",
+            copy.display(),
+            store.display()
+        ),
+    }))
 }
 
 fn format_removal(removed: &RemovedMemberBody) -> String {
@@ -173,6 +208,9 @@ fn format_status(response: &ClusterBody) -> String {
         &rows,
     );
     let missing = describe_missing_nodes(response).into_iter();
+    for problem in &response.join_problems {
+        output += &format!("not ready: {problem}\n");
+    }
     let refusals = response.refusals.iter().cloned();
     for warning in missing
         .chain(refusals)

@@ -5,7 +5,7 @@ mod known_peers;
 use std::{sync::Arc, time::Duration};
 
 use known_peers::KnownPeers;
-pub(crate) use known_peers::list_stored_peers;
+pub(crate) use known_peers::{KNOWN_PEERS_KEY, list_stored_peers};
 use tidings_cluster::{
     Cluster, Config as ClusterConfig, address::advertised_address,
     proto::MIN_VOTERS_TO_AWAIT_QUORUM,
@@ -16,13 +16,10 @@ use tidings_common::{
 };
 use tidings_config::Config;
 use tidings_dataplane::ingress::relay::ClusterRelay;
-use tidings_history::{
-    History,
-    slots::{Membership, rows},
-};
+use tidings_history::{History, slots::Membership};
 use tidings_storage::{Store, StoreError};
 
-use super::StartError;
+use super::{StartError, origin::ClusterStart};
 use crate::channels::summary::summarize_channels;
 
 /// Starts to join the cluster. Also returns the task that keeps the peers' addresses stored, which
@@ -31,10 +28,11 @@ pub(super) async fn start(
     config: &Config,
     store: &Store,
     generation: u64,
+    membership: &Membership,
+    start: Option<&ClusterStart>,
     relay: Arc<ClusterRelay>,
 ) -> Result<Option<(Cluster, impl Future<Output = ()> + use<>)>, StartError> {
-    let membership = load_membership(store).await;
-    let Some(settings) = build_cluster_config(config, &membership, generation).await? else {
+    let Some(settings) = build_cluster_config(config, start, generation).await? else {
         return Ok(None);
     };
     let known_peers = KnownPeers::load(store, &settings).await?;
@@ -62,16 +60,16 @@ pub(super) async fn wait_until_ready(cluster: &Cluster, history: &History) {
     }
 }
 
-const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Builds the cluster configuration. Returns `None` for a standalone node.
 async fn build_cluster_config(
     config: &Config,
-    membership: &Membership,
+    start: Option<&ClusterStart>,
     node_generation: u64,
 ) -> Result<Option<ClusterConfig>, StartError> {
     let settings = &config.cluster;
-    let Some(key) = &settings.key else {
+    let Some((key, start)) = settings.key.as_ref().zip(start) else {
         return Ok(None);
     };
     let unusable = |reason| StartError::ApplicationSetup(format!("cluster.key = {key}: {reason}"));
@@ -93,19 +91,13 @@ async fn build_cluster_config(
         advertised_address,
         cluster_key,
         seeds: settings.seeds.clone(),
-        expected_node_count: settings.size,
-        was_cluster_member: membership.has_had_peers(),
+        cluster_size: settings.size,
+        standing: start.standing(),
+        was_cluster_member: start.has_had_peers,
         empty_room_retention: EMPTY_ROOM_GRACE_PERIOD,
         max_peer_queue_bytes: settings.queue,
         grace_period: settings.grace_period,
     }))
-}
-
-/// Returns the stored membership. If it is unreadable, the node starts as a new one.
-async fn load_membership(store: &Store) -> Membership {
-    let stored = store.get_node_roster().await.ok().flatten();
-    let membership = stored.and_then(|bytes| rows::decode_membership(&bytes).ok());
-    membership.unwrap_or_default()
 }
 
 /// Time for which peers keep forwarding a room after its last local member leaves, so that a quick
@@ -118,6 +110,14 @@ const BOOT_GENERATION_STORE_KEY: &str = "generation";
 /// Distance to the last generation if the clock is behind it. The history derives a boot's request
 /// ids from its generation, about a million for each unit, and must not repeat the last boot's.
 const GENERATION_STEP_WITHOUT_CLOCK: u64 = 10_000;
+
+/// Returns whether a node has started with this store, or with the one that it was restored from.
+pub(super) async fn has_run_before(store: &Store) -> Result<bool, StoreError> {
+    Ok(store
+        .get_metadata(BOOT_GENERATION_STORE_KEY)
+        .await?
+        .is_some())
+}
 
 /// Persists and returns a generation number that identifies this start of the node. It is higher
 /// than all earlier ones, even if the clock went backwards.

@@ -54,6 +54,7 @@ impl Gateway {
             rate_limits,
             store,
             is_restart: _,
+            was_blank: _,
             shard_threads,
             tasks,
             history_delivery_task,

@@ -2,19 +2,24 @@
 
 use std::{collections::BTreeMap, os::unix::fs::MetadataExt, sync::Arc, time::Duration};
 
-use tidings_cluster::Cluster;
+use tidings_cluster::{Cluster, founding::Standing};
 use tidings_common::reloadable::Reloadable;
 use tidings_config::{Channel, Config, RetentionLimits};
 use tidings_dataplane::{
     cursor::room,
-    recovery::store_adapter::{HistoryStoreAdapter, StoredHistory, load_history},
+    recovery::store_adapter::{HistoryStoreAdapter, StoredHistory},
 };
 use tidings_history::{
-    History, HistoryConfig, HistoryEvent, default_room_to_slot_fn,
+    History, HistoryConfig, HistoryEvent, StartMode, default_room_to_slot_fn,
     slots::{LogLimits, RoomLimits, RoomLimitsFn},
 };
 use tidings_storage::{OpenReport, Store, StoreError};
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+
+use super::cluster::QUORUM_POLL_INTERVAL;
 
 /// The running history, and its stream of events.
 pub(super) struct RunningHistory {
@@ -29,15 +34,18 @@ pub(super) async fn start(
     channels: Reloadable<BTreeMap<String, Channel>>,
     store: &Store,
     report: &OpenReport,
+    stored: StoredHistory,
     boot_number: u64,
-    cluster: Option<Cluster>,
+    cluster: Option<(Cluster, StartMode)>,
 ) -> Result<RunningHistory, StoreError> {
     let StoredHistory {
         node_id,
         slots,
         cluster_membership,
         had_unclean_shutdown,
-    } = load_history(store, report).await?;
+        has_lost_history,
+    } = stored;
+    let (cluster, start) = cluster.unzip();
     let previous_boot_number = load_number(store, PREVIOUS_BOOT_GENERATION_KEY).await?;
     store_number(store, PREVIOUS_BOOT_GENERATION_KEY, boot_number).await?;
     // A copy of a store that was in use lacks its latest writes, just like a store after a power
@@ -56,7 +64,7 @@ pub(super) async fn start(
         node_id,
         boot_number,
         previous_boot_number,
-        cluster_size: config.cluster.size as u64,
+        cluster_size: config.cluster.min_node_count() as u64,
         remove_dead_node_after: config.cluster.remove_after,
         requires_quorum: config.cluster.require_quorum,
         grace_period: config.cluster.grace_period,
@@ -69,6 +77,7 @@ pub(super) async fn start(
         room_limits: build_room_limits_lookup(config, channels),
         stored_slots: slots,
         membership: cluster_membership,
+        start: start.unwrap_or(StartMode::Standalone { has_lost_history }),
         had_unclean_shutdown,
         may_salvage_logs: cluster.is_none() && !report.was_damaged,
         rng_seed: super::random_u64(),
@@ -103,6 +112,23 @@ pub(super) async fn wait_until_quorum_member(history: &History) {
             "timed out waiting to become a voter; this node serves clients before it counts \
              towards the quorum"
         );
+    }
+}
+
+/// Waits until the nodes that have just founded a cluster have a quorum, which takes a promotion.
+pub(super) async fn wait_for_first_quorum(history: &History) {
+    let is_founding = async || {
+        let standing = history.roster_status().await.standing;
+        matches!(standing, Some(Standing::Member { is_new: true, .. }))
+    };
+    if is_founding().await {
+        let quorum = async {
+            while !history.has_quorum() {
+                sleep(QUORUM_POLL_INTERVAL).await;
+            }
+        };
+        // Health reports a quorum that is still missing then.
+        let _ = timeout(VOTER_PROMOTION_TIMEOUT, quorum).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Saves a copy of a corrupt store before any repair.
+//! Saves a copy of a store: of a corrupt one before any repair, and of one that an operator clears.
 //!
 //! The copy is written as `<store>.keeping` and renamed once it is complete and synced, so an
 //! interrupted copy is never mistaken for a good one. Its name is recorded in the store's `damaged`
@@ -71,8 +71,23 @@ pub(crate) fn save_quarantine_copy(
     finalize_copy(files, &unfinished).map_err(io_error("save a copy of", root))
 }
 
+/// Renames a store that no process has open, so that the next one starts empty. Returns its new path,
+/// or `None` if there is no store. Such a copy is never removed.
+pub fn set_store_aside(path: &Path) -> Result<Option<PathBuf>, OpenError> {
+    if !path.try_exists().map_err(io_error("find", path))? {
+        return Ok(None);
+    }
+    let files = StorePaths::new(path).map_err(io_error("find", path))?;
+    let _lock = super::acquire_store_lock(&files)?;
+    let copy_path = new_copy_path(&files, "reset");
+    fs::rename(path, &copy_path)
+        .and_then(|()| sync_parent_dir(&copy_path))
+        .map_err(io_error("move", path))?;
+    Ok(Some(copy_path))
+}
+
 fn finalize_copy(files: &StorePaths, unfinished: &Path) -> io::Result<PathBuf> {
-    let copy_path = new_quarantine_path(files);
+    let copy_path = new_copy_path(files, "kept");
     fs::rename(unfinished, &copy_path)?;
     sync_parent_dir(&copy_path)?;
     let name = copy_path.file_name().unwrap_or_default().to_string_lossy();
@@ -85,10 +100,10 @@ fn finalize_copy(files: &StorePaths, unfinished: &Path) -> io::Result<PathBuf> {
 
 /// Returns a timestamped path for a copy. A second copy within one second gets a longer name, which
 /// sorts later.
-fn new_quarantine_path(files: &StorePaths) -> PathBuf {
+fn new_copy_path(files: &StorePaths, kind: &str) -> PathBuf {
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let stamp = now.replace(['-', ':'], "");
-    let mut copy_path = files.sibling_with_suffix(&format!(".kept-{stamp}"));
+    let mut copy_path = files.sibling_with_suffix(&format!(".{kind}-{stamp}"));
     while copy_path.exists() {
         copy_path.as_mut_os_string().push("+");
     }

@@ -92,7 +92,7 @@ fn start_node(
 ) -> Node {
     let settings = SlotSettings {
         remove_dead_voter_after_ms: u64::MAX,
-        requires_quorum: false,
+        requires_quorum: Some(false),
         grace_period_ms: 0,
         slot_count: 1,
         cluster_size,

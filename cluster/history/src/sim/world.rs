@@ -248,7 +248,7 @@ impl World {
             slot_count: SLOT_COUNT,
             cluster_size: self.hosts[host].configured_size() as u64,
             remove_dead_voter_after_ms: self.fault_rates.remove_dead_voter_after_ms,
-            requires_quorum: self.fault_rates.requires_quorum,
+            requires_quorum: Some(self.fault_rates.requires_quorum),
             grace_period_ms: self.fault_rates.grace_period_ms,
             recovery_window_ms: RECOVERY_WINDOW_MS,
             log_limits: LogLimits {

@@ -63,10 +63,18 @@ impl NodeContext {
             self.outage.lacks_quorum && (awaits_silent_nodes || self.defers_resets());
     }
 
+    /// Returns whether emits are rejected without a quorum. One node of two never has one.
+    pub(super) fn requires_quorum(&self) -> bool {
+        let has_majority_to_spare = self.cluster_size() >= MIN_VOTERS_TO_AWAIT_QUORUM as u64;
+        self.settings
+            .requires_quorum
+            .unwrap_or(has_majority_to_spare)
+    }
+
     /// Returns whether a slot waits for its replicas instead of starting an empty history, which could
     /// take no emit anyway. This outlasts the quorum's return, because a quorum may lack both replicas.
     pub(super) fn defers_resets(&self) -> bool {
-        self.settings.requires_quorum
+        self.requires_quorum()
             && self.settings.grace_period_ms > 0
             && self.membership.voters.len() >= MIN_VOTERS_TO_AWAIT_QUORUM
             && self.now.monotonic_ms < self.outage.required_quorum_wait_until_ms

@@ -172,7 +172,7 @@ impl SlotReplica {
             SlotRequest::Emit { room, .. }
                 if is_out_of_order
                     || !has_quorum
-                        && (context.settings.requires_quorum
+                        && (context.requires_quorum()
                             || context.is_in_grace_period()
                             || !self.unconfirmed_events.can_track_room(&room)) =>
             {

@@ -99,11 +99,6 @@ impl Membership {
         self.voters.len()
     }
 
-    /// Whether this node has ever been in a cluster with another.
-    pub fn has_had_peers(&self) -> bool {
-        self.voters.len() > 1 || self.agreed_roster.is_some() || !self.forgotten_nodes.is_empty()
-    }
-
     /// Whether there is a roster, agreed or not. A node without one takes no part in any slot.
     pub(crate) fn has_roster(&self) -> bool {
         self.agreed_roster.is_some() || !self.voters.is_empty()

@@ -249,7 +249,8 @@ impl Host {
             advertised_address: self.address(),
             cluster_key: ClusterKey::from_pem(key).unwrap(),
             seeds: seeds.iter().map(SocketAddr::to_string).collect(),
-            expected_node_count: 1,
+            cluster_size: None,
+            standing: tidings_cluster::founding::Standing::Unidentified,
             was_cluster_member: true,
             empty_room_retention: Duration::from_secs(1),
             max_peer_queue_bytes: 1 << 20,
@@ -327,7 +328,7 @@ impl Host {
             previous_boot_number: Some(self.boot_number - 1),
             cluster_size: self.cluster_size,
             remove_dead_node_after: Duration::from_secs(300),
-            requires_quorum: false,
+            requires_quorum: Some(false),
             grace_period: Duration::ZERO,
             recovery_window: Duration::from_secs(60),
             log_limits: LogLimits {

@@ -89,7 +89,7 @@ impl Node {
             && self.counters.is_empty()
     }
 
-    /// Allows this node to found a cluster: it may become ready when no seed responds.
+    /// Lets this node become ready when no seed responds.
     pub(crate) fn allow_starting_alone(&mut self, now_ms: u64) {
         self.settings.may_start_alone = true;
         self.recompute_derived_state(now_ms);

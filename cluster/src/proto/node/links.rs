@@ -231,7 +231,7 @@ impl Node {
     }
 
     /// Checks whether a link with the node that sent `hello` is allowed, in either direction.
-    fn validate_hello(&self, hello: &Hello) -> Result<(), LinkRejection> {
+    pub(crate) fn validate_hello(&self, hello: &Hello) -> Result<(), LinkRejection> {
         let own = &self.settings;
         if !hello.matches_cluster(&own.cluster_name, &own.cluster_label) {
             return Err(LinkRejection::WrongCluster);

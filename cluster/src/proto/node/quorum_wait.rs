@@ -1,4 +1,4 @@
-//! Keeps a restarted member from serving alone while its peers are still starting.
+//! Keeps a node from serving before it has a roster, or alone while its peers are still starting.
 
 use super::Node;
 
@@ -11,6 +11,15 @@ impl Node {
     pub(crate) fn set_awaits_quorum(&mut self, awaits_quorum: bool, now_ms: u64) {
         self.awaits_quorum = awaits_quorum;
         self.recompute_derived_state(now_ms);
+    }
+
+    pub(crate) fn confirm_roster(&mut self, now_ms: u64) {
+        self.settings.awaits_roster = false;
+        self.recompute_derived_state(now_ms);
+    }
+
+    pub(crate) fn awaits_roster(&self) -> bool {
+        self.settings.awaits_roster
     }
 
     /// Records whether one of the current seeds rejects this node's key.

@@ -11,8 +11,6 @@ use crate::proto::members::{MemberEvent, Peer};
 use crate::proto::rules::Rule;
 use crate::proto::{Action, LinkId, LinkRejection, NodeLifecycle};
 
-/// Time for which new nodes that have met only each other wait for the remaining seeds.
-const NEW_CLUSTER_SEED_WAIT_MS: u64 = 8000;
 /// Time for which a joining node waits for nodes that are not yet known to be alive. The failure
 /// detector needs two heartbeats of a node, which can take three gossip rounds.
 const UNCONFIRMED_NODE_WAIT_MS: u64 = 2000;
@@ -208,6 +206,7 @@ impl Node {
             |it: &super::ConfigConflict| matches!(it.rejection, LinkRejection::NameTaken { .. });
         let is_free = self.lifecycle == NodeLifecycle::Joining
             && !self.config_conflicts.iter().any(is_name_conflict)
+            && !self.awaits_roster()
             && !self.is_waiting_for_quorum(now_ms);
         if is_free && self.last_tick_at_ms.is_some() && self.has_joined_cluster(now_ms) {
             self.lifecycle = NodeLifecycle::Ready;
@@ -225,8 +224,7 @@ impl Node {
         }
         if self.outbound_links.iter().any(|it| it.peer_slot.is_some()) {
             return now_ms >= self.last_peer_appeared_at_ms + CLUSTER_JOIN_SETTLE_TIME_MS
-                && !self.is_waiting_for_unconfirmed_node(now_ms)
-                && !self.may_still_find_running_cluster(now_ms);
+                && !self.is_waiting_for_unconfirmed_node(now_ms);
         }
         let is_alone = self.settings.may_start_alone
             && now_ms >= self.may_start_alone_at_ms
@@ -252,23 +250,6 @@ impl Node {
         let mut peers = self.members.peers();
         (is_gossiped || is_linked)
             && peers.any(|(_, peer)| now_ms < peer.joined_at_ms + UNCONFIRMED_NODE_WAIT_MS)
-    }
-
-    /// Returns whether a new node has met only other joining nodes while more seeds may still
-    /// respond.
-    ///
-    /// Replicas that start together find each other before they find the running cluster, and must
-    /// not found a new one without its sessions.
-    fn may_still_find_running_cluster(&self, now_ms: u64) -> bool {
-        let mut peers = self.members.peers();
-        let is_pending = self.outbound_links.iter().any(|it| it.peer_slot.is_none())
-            || !self.dialer.are_all_targets_linked(now_ms, |node| {
-                self.outbound_links.iter().any(|it| it.leads_to(node))
-            });
-        !self.settings.may_start_alone
-            && peers.all(|(_, peer)| peer.lifecycle == NodeLifecycle::Joining)
-            && is_pending
-            && now_ms < self.unpaused_since_ms + NEW_CLUSTER_SEED_WAIT_MS
     }
 
     /// Returns whether this node and a peer know each other's rooms, or the peer need not be waited

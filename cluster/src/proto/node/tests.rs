@@ -409,6 +409,17 @@ fn new_node_without_peers_stays_in_joining_state() {
 }
 
 #[test]
+fn node_without_a_roster_is_not_ready() {
+    let mut settings = test_settings("a", 1, false);
+    settings.awaits_roster = true;
+    let mut node = Node::new(settings, 0);
+    tick_until(&mut node, 1, 600_000);
+    assert_eq!(node.lifecycle(), NodeLifecycle::Joining);
+    node.confirm_roster(600_000);
+    assert_eq!(node.lifecycle(), NodeLifecycle::Ready);
+}
+
+#[test]
 fn restarted_member_waits_for_a_quorum() {
     let start = || {
         let mut node = Node::new(test_settings("a", 1, true), 0);

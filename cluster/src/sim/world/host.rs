@@ -109,6 +109,7 @@ impl SimWorld {
             empty_room_retention_ms: EMPTY_ROOM_RETENTION_MS,
             has_seeds: true,
             may_start_alone: true,
+            awaits_roster: false,
         };
         let own = ((host, it.generation), GossipEntry::new(self.now_ms));
         it.process = Some(Process {

@@ -16,6 +16,10 @@ use tokio::sync::watch;
 
 /// Metadata key of this node's id.
 pub const NODE_ID_KEY: &str = "node_id";
+/// Metadata key of the way in which this node came to its cluster. Empty if there is none.
+pub const ORIGIN_KEY: &str = "cluster_origin";
+/// Metadata key that is present once the store has lost its history and roster.
+const HISTORY_LOST_KEY: &str = "history_lost";
 const MAX_DELETES_PER_CALL: usize = 10_000;
 
 /// The recovery state loaded from the store at startup.
@@ -29,12 +33,19 @@ pub struct StoredHistory {
     pub cluster_membership: Membership,
     /// Whether any rows of the logs may be missing, after a power cut or damage to the store.
     pub had_unclean_shutdown: bool,
+    /// Whether the store has ever lost its history and roster, through a restore or damage.
+    pub has_lost_history: bool,
 }
 
 /// Loads the recovery state. If the id, the promises or the roster are missing, or anything is
 /// unreadable, clears it and starts with a new node id, because a node cannot honour promises that
-/// it has lost.
-pub async fn load_history(store: &Store, report: &OpenReport) -> Result<StoredHistory, StoreError> {
+/// it has lost. `has_run_before` tells a restored store from a new one.
+pub async fn load_history(
+    store: &Store,
+    report: &OpenReport,
+    has_run_before: bool,
+) -> Result<StoredHistory, StoreError> {
+    let has_lost_history = store.get_metadata(HISTORY_LOST_KEY).await?.is_some();
     let had_unclean_shutdown = report.corrupt_copy_path.is_some()
         || !(report.was_closed_cleanly || report.is_same_os_boot);
     let id = store.get_metadata(NODE_ID_KEY).await?;
@@ -53,6 +64,7 @@ pub async fn load_history(store: &Store, report: &OpenReport) -> Result<StoredHi
             cluster_membership: rows::decode_membership(&roster.ok_or("the roster is missing")?)?,
             slots: rows::load_slots(dump.entries, dump.state_rows, Some(&table))?,
             had_unclean_shutdown,
+            has_lost_history,
         })
     };
     match decode() {
@@ -62,6 +74,11 @@ pub async fn load_history(store: &Store, report: &OpenReport) -> Result<StoredHi
             tracing::warn!(%error, "failed to load the history; starting with an empty one and a new node id");
         }
         Err(_) => {}
+    }
+    let has_lost_history = has_lost_history || has_run_before || was_used || report.was_damaged;
+    if has_lost_history {
+        store.put_metadata(HISTORY_LOST_KEY, vec![1]).await?;
+        store.put_metadata(ORIGIN_KEY, Vec::new()).await?;
     }
     if id.is_some() {
         // A crash must not leave the old id with the cleared promises.
@@ -73,6 +90,7 @@ pub async fn load_history(store: &Store, report: &OpenReport) -> Result<StoredHi
         slots: Vec::new(),
         cluster_membership: Membership::default(),
         had_unclean_shutdown: false,
+        has_lost_history,
     })
 }
 
@@ -251,7 +269,7 @@ mod tests {
     /// If `settles`, the node runs long enough to append to its journal and to store its promises.
     async fn run_node(dir: &Path, settles: bool) -> (NodeId, bool, u64) {
         let (store, report) = Store::open(StoreConfig::new(dir)).unwrap();
-        let history = load_history(&store, &report).await.unwrap();
+        let history = load_history(&store, &report, false).await.unwrap();
         if settles {
             let batch = HistoryLogBatch {
                 entries_to_delete: vec![(0, 1)],
@@ -293,7 +311,7 @@ mod tests {
             for _ in 0..3 {
                 let (store, report) = Store::open(StoreConfig::new(dir.path())).unwrap();
                 assert!(
-                    load_history(&store, &report)
+                    load_history(&store, &report, false)
                         .await
                         .unwrap()
                         .had_unclean_shutdown

@@ -30,6 +30,7 @@ use crate::{
 };
 
 const CHECK_LABEL: &str = "cluster";
+const JOIN_ADVICE: &str = "the nodes keep retrying; see docs/trouble.md, A node does not join";
 
 /// Seconds by which a node backdates its cluster certificate; see `identity` in the cluster crate.
 const CERT_BACKDATE_SECS: i64 = 3600;
@@ -126,9 +127,17 @@ async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
         };
         is_skewed.then(|| assess_probe(name, address, &reached, &probed_at))
     });
-    let refusals = status.refusals.iter().map(|refusal| {
-        Finding::problem(CHECK_LABEL, refusal.clone()).with_advice("see docs/upgrading.md")
-    });
+    // A node that has not joined lists them in its health report.
+    let has_joined = status
+        .node
+        .membership
+        .as_ref()
+        .is_some_and(|it| it.state != "joining");
+    let refusals = status
+        .refusals
+        .iter()
+        .filter(|_| has_joined)
+        .map(|refusal| Finding::problem(CHECK_LABEL, refusal.clone()).with_advice(JOIN_ADVICE));
     channels
         .chain(refusals)
         .chain(missing)
@@ -173,7 +182,7 @@ fn now_unix_secs() -> i64 {
 fn assess_health_report(report: &DetailedHealthBody) -> Vec<Finding> {
     let not_joined = report.join_problems.iter().map(|cause| {
         Finding::problem(CHECK_LABEL, format!("the node has not joined: {cause}"))
-            .with_advice("the node keeps retrying and becomes ready once it reaches another node")
+            .with_advice(JOIN_ADVICE)
     });
     let faults = report.reasons.iter().filter_map(|reason| match reason.as_str() {
         // The address is then the cause, and this advice would mislead.

@@ -9,7 +9,8 @@ use tidings_cluster::{Cluster, Config, address::HostPort};
 use tidings_storage::{Store, StoreError};
 use tokio::time::{Instant, timeout};
 
-const STORE_KEY: &str = "known_peers";
+/// Metadata key of the addresses.
+pub(crate) const KNOWN_PEERS_KEY: &str = "known_peers";
 
 /// Maximum number of absent peers, unless `cluster.size` is larger. The longest absent go first.
 const MAX_ABSENT_PEERS: usize = 8;
@@ -54,7 +55,10 @@ impl StoredPeers {
 
 /// Returns the addresses of the peers that a node knew in its last run.
 pub(crate) async fn list_stored_peers(store: &Store) -> Result<Vec<SocketAddr>, StoreError> {
-    let row = store.get_metadata(STORE_KEY).await?.unwrap_or_default();
+    let row = store
+        .get_metadata(KNOWN_PEERS_KEY)
+        .await?
+        .unwrap_or_default();
     let stored = serde_json::from_slice::<StoredPeers>(&row);
     Ok(stored.map(|it| it.peers).unwrap_or_default())
 }
@@ -68,8 +72,11 @@ impl KnownPeers {
             seeds: config.seeds.clone(),
             peers: Vec::new(),
         };
-        let row = store.get_metadata(STORE_KEY).await?.unwrap_or_default();
-        Ok(Self::from_row(&row, current, config.expected_node_count))
+        let row = store
+            .get_metadata(KNOWN_PEERS_KEY)
+            .await?
+            .unwrap_or_default();
+        Ok(Self::from_row(&row, current, config.expected_node_count()))
     }
 
     fn from_row(row: &[u8], current: StoredPeers, cluster_size: usize) -> Self {
@@ -101,7 +108,7 @@ impl KnownPeers {
                     ..self.stored.clone()
                 };
                 let row = serde_json::to_vec(&changed).expect("strings and addresses serialize");
-                match store.put_metadata(STORE_KEY, row).await {
+                match store.put_metadata(KNOWN_PEERS_KEY, row).await {
                     Ok(()) => self.stored = changed,
                     // The store logs its own faults.
                     Err(error) => tracing::debug!(%error, "failed to store the peers' addresses"),

@@ -17,12 +17,17 @@ pub(crate) struct ClusterBody {
     pub(crate) is_clustered: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) id: Option<String>,
     pub(crate) node: OwnNodeBody,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) peers: Option<Vec<PeerBody>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) missing: Option<MissingNodesBody>,
-    /// A sentence for each node whose version is too old.
+    /// What keeps this node from joining.
+    #[serde(rename = "joinProblems", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) join_problems: Vec<String>,
+    /// A sentence for each node whose version is too old, or that is in another cluster.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) refusals: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]

@@ -66,6 +66,12 @@ pub(crate) async fn status_body(node: &Node) -> ClusterBody {
         node: own,
         peers: Some(peers),
         missing: Some(missing),
+        id: status.cluster_id.map(|it| it.to_string()),
+        join_problems: Vec::from_iter(
+            (cluster.cluster_join_problems().iter())
+                .filter(|it| !status.refusals.contains(it))
+                .cloned(),
+        ),
         refusals: status.refusals,
         totals: Some(traffic_totals_body(&status.traffic_totals)),
         proxied: Some(ProxiedTrafficBody {

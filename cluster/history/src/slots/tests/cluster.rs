@@ -11,7 +11,7 @@ pub(crate) fn test_slot_settings() -> SlotSettings {
         slot_count: 2,
         cluster_size: 1,
         remove_dead_voter_after_ms: u64::MAX,
-        requires_quorum: false,
+        requires_quorum: Some(false),
         grace_period_ms: 0,
         recovery_window_ms: 120_000,
         log_limits: LogLimits {

@@ -111,7 +111,7 @@ fn required_quorum_is_awaited_for_45_seconds_or_a_longer_grace_period() {
     ] {
         let settings = SlotSettings {
             grace_period_ms,
-            requires_quorum: true,
+            requires_quorum: None,
             ..test_slot_settings()
         };
         let mut cluster = TestCluster::new(count, &settings);
@@ -133,7 +133,7 @@ fn event_during_the_drain_of_all_nodes_outlasts_its_owner() {
     for (count, requires_quorum) in [(4, true), (3, true), (3, false)] {
         let settings = SlotSettings {
             grace_period_ms: 10_000,
-            requires_quorum,
+            requires_quorum: Some(requires_quorum),
             ..test_slot_settings()
         };
         let mut cluster = TestCluster::new(count, &settings);
