@@ -555,6 +555,7 @@ mod clients {
             let node = node
                 .with_setting("node.name", name)
                 .with_setting("cluster.key", key)
+                .with_setting("cluster.size", 1)
                 .with_setting("cluster.listen", port::free_loopback_address())
                 .with_setting("cluster.seeds", json!(seeds));
             nodes.push(node.start().await);

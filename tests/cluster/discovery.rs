@@ -140,7 +140,7 @@ cases! {
 }
 
 #[tokio::test]
-async fn separate_clusters_merge_once_seed_dns_lists_both() {
+async fn separate_clusters_stay_apart_once_seed_dns_lists_both() {
     let hosts = IsolatedHosts::new(2);
     let addresses = [0, 1].map(|host| hosts.network.namespace_address(host).to_string());
     let mut nodes = Vec::new();
@@ -153,7 +153,10 @@ async fn separate_clusters_merge_once_seed_dns_lists_both() {
     assert!(nodes.iter().all(|node| list_peers(node).is_empty()));
     hosts.network.clear_faults();
     hosts.set_seed_dns_addresses(&addresses);
-    wait_for_full_mesh(&nodes).await;
+    for node in &nodes {
+        wait_for_log(node, "holds another cluster's data").await;
+    }
+    assert!(nodes.iter().all(|node| list_peers(node).is_empty()));
 }
 
 #[tokio::test]

@@ -97,13 +97,15 @@ async fn joining_node_with_hung_storage_fails_liveness_and_exits() {
 }
 
 #[tokio::test]
-async fn a_node_whose_only_seed_is_itself_founds_a_cluster() {
+async fn used_node_whose_only_seed_is_itself_serves_without_a_quorum() {
     let own = port::free_loopback_address();
     let founder = cluster_node_builder("a", &generate_cluster_key())
         .with_setting("cluster.listen", own.as_str())
-        .with_setting("cluster.seeds", json!([own]))
-        .with_setting("cluster.size", 3);
-    wait_for_health(&founder.start().await, &no_quorum_health_body()).await;
+        .with_setting("cluster.seeds", json!([own]));
+    let mut founder = founder.start().await;
+    founder.set_config_value("cluster.size", 3);
+    founder.restart().await;
+    wait_for_health(&founder, &no_quorum_health_body()).await;
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@ async fn start_three_servers(dir: &Path) -> Vec<ConformanceServer> {
         let file = dir.join(format!("node-{n}.toml"));
         let config = format!(
             "[node]\nname = \"node-{n}\"\ndata_dir = {:?}\n[auth]\nmode = \"none\"\n\
-             [cluster]\nkey = {key:?}\nlisten = {address:?}\nseeds = {addresses:?}\n",
+             [cluster]\nkey = {key:?}\nlisten = {address:?}\nsize = {NODE_COUNT}\nseeds = {addresses:?}\n",
             dir.join(format!("data-{n}"))
         );
         std::fs::write(&file, config).expect("failed to write the configuration");

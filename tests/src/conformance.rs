@@ -93,7 +93,7 @@ impl ConformanceServer {
         for name in ["n1", "n2", "n3"] {
             let config = format!(
                 "[node]\nname = {name:?}\ndata_dir = {:?}\n\
-                 [cluster]\nkey = {:?}\nlisten = {:?}\nseeds = {seeds:?}\n",
+                 [cluster]\nkey = {:?}\nlisten = {:?}\nsize = 1\nseeds = {seeds:?}\n",
                 dir.path().join(name),
                 dir.path().join("key"),
                 port::free_loopback_address(),

@@ -128,6 +128,7 @@ export class Node {
       TIDINGS_CLUSTER__LISTEN: this.addresses.cluster ?? ANY_PORT,
       TIDINGS_CLUSTER__SEEDS: seeds.map((seed) => seed.addresses.cluster).join() || undefined,
     });
+    this.env.TIDINGS_CLUSTER__SIZE ??= "1";
   }
 
   /** Starts the node, and waits until it listens. */
@@ -247,19 +248,14 @@ export function startCluster(defer, size, config, options) {
 
 /** Does the work of `startCluster`, for a test that needs the nodes before they start. */
 export async function formCluster(nodes) {
-  const start = (node, index, seeds) => {
-    if (nodes.length > 1) {
-      node.joinCluster(index, seeds);
+  if (nodes.length > 1) {
+    for (const node of nodes) node.addresses.cluster ??= `${newHost()}:${PORTS.cluster}`;
+    for (const [index, node] of nodes.entries()) {
+      node.joinCluster(index, nodes);
       node.env.TIDINGS_CLUSTER__SIZE = String(nodes.length);
     }
-    return node.start();
-  };
-  if (nodes.every((node) => node.addresses.cluster)) {
-    await Promise.all(nodes.map((node, index) => start(node, index, nodes)));
-  } else {
-    // The seed's address is unknown until it listens.
-    for (const [index, node] of nodes.entries()) await start(node, index, index > 0 ? [nodes[0]] : []);
   }
+  await Promise.all(nodes.map((node) => node.start()));
   for (const node of nodes) {
     await node.waitUntilReady();
     await node.waitForPeers(nodes.length - 1);

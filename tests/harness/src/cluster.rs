@@ -112,7 +112,7 @@ impl ClusterBuilder {
         self
     }
 
-    /// Starts the first node, then all others in parallel, and waits until all are in sync.
+    /// Starts all nodes with the first as their seed, and waits until all are in sync.
     pub async fn start(self) -> RunningCluster {
         self.start_on(None).await
     }
@@ -138,16 +138,19 @@ impl ClusterBuilder {
             Some(network) => network.advertised_address(name).to_string(),
             None => node.cluster_address().to_owned(),
         };
-        let mut nodes = self.nodes.into_iter();
-        let (name, node) = nodes.next().expect("a cluster needs at least one node");
-        let first = node.start().await;
-        let seed = address_of(name, &first);
-        let others = nodes.map(|(name, node)| {
-            let node = node.with_setting("cluster.seeds", json!([seed]));
+        let (first_name, first) = self.nodes.first().expect("a cluster needs at least one node");
+        let seed = first
+            .setting("cluster.advertise")
+            .or(first.setting("cluster.listen"));
+        let (first_name, seeds) = (*first_name, json!([seed]));
+        let starts = self.nodes.into_iter().map(|(name, node)| {
+            let node = match name == first_name {
+                true => node,
+                false => node.with_setting("cluster.seeds", seeds.clone()),
+            };
             async move { (name, node.start().await) }
         });
-        let mut all = vec![(name, first)];
-        all.extend(join_all(others).await);
+        let mut all = join_all(starts).await;
         let addresses: Vec<String> = all
             .iter()
             .map(|(name, node)| address_of(name, node))
@@ -443,6 +446,7 @@ pub fn cluster_node_builder(name: &str, key: &str) -> NodeBuilder {
         .with_setting("limits.events_per_minute_per_user", 0)
         .with_setting("limits.subscriptions_per_user", 0)
         .with_setting("cluster.key", key)
+        .with_setting("cluster.size", 1)
         .with_setting("cluster.listen", port::free_loopback_address())
         .toml_tables(NEWS_CHANNEL_CONFIG)
 }

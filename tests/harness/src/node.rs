@@ -95,6 +95,12 @@ impl NodeBuilder {
         self
     }
 
+    /// Returns the value that a key was set to.
+    pub fn setting(&self, key: &str) -> Option<&Value> {
+        let found = self.settings.iter().find(|(name, _)| name == key);
+        found.map(|(_, value)| value)
+    }
+
     /// Appends tables such as `[channels.news]` to the configuration file.
     pub fn toml_tables(mut self, toml: &str) -> NodeBuilder {
         self.toml_tables.push_str(toml);

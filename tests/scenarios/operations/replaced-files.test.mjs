@@ -10,7 +10,7 @@ import { createKey } from "../../clients/lib/tokens.mjs";
 
 const CONFIG = `
   tls = { cert = "tls.pem", key = "tls.key" }
-  cluster = { key = "cluster.key", listen = "127.0.0.1:0" }
+  cluster = { key = "cluster.key", listen = "127.0.0.1:0", size = 1 }
   mongodb.uri = "mongodb://127.0.0.1:1/app?tls=true&tlsCAFile=mongodb-ca.pem&tlsCertificateKeyFile=mongodb.pem"
   hooks = [{ url = "https://127.0.0.1:1/", events = ["say"], secret_file = "hook.secret", ca = "hook-ca.pem" }]
   auth.forward = { url = "https://127.0.0.1:1/", ca = "forward-ca.pem" }

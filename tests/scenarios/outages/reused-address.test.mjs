@@ -63,7 +63,9 @@ check("an outdated seed of a new node, as from a DNS cache", async (defer) => {
   const joining = node.start();
   await assertApart(node, stranger);
   await until("the node names the cause", () => /not ready.*cluster\.label/.test(node.log), REJECTION_TIMEOUT_MS);
-  await Promise.all([joining, peer.start()]);
+  await stranger.stop();
+  former.joinCluster(2, []);
+  await Promise.all([joining, peer.start(), former.start()]);
 });
 
 check("a node without a label joins one that has a label", (defer) =>

@@ -15,10 +15,10 @@ export function startChat(defer, options) {
 }
 
 export async function startNodes(defer, settings, { gracePeriod = "1s", env } = {}) {
-  const config = `cluster = { require_quorum = true, grace_period = "${gracePeriod}" }\n${settings}`;
+  const config = `cluster.grace_period = "${gracePeriod}"\n${settings}`;
   const nodes = await startCluster(defer, 3, config, { hasFixedPorts: true, env });
   for (const node of nodes) {
-    await until("the roster is agreed", async () => (await node.api("GET", "/cluster/slots")).rosterVersion > 0, TIMEOUT_MS, 200);
+    await until("all nodes vote", async () => (await node.api("GET", "/cluster/slots")).counted.length === 3, TIMEOUT_MS, 200);
   }
   return nodes;
 }

@@ -197,6 +197,7 @@ mod tests {
                 cluster_size,
                 quorum_size: cluster_size / 2 + 1,
                 version: 1,
+                standing: None,
             }),
         }
     }
