@@ -117,7 +117,8 @@ impl SlotReplica {
             }
             if owner.is_some_and(|(_, node)| node != context.node_id) {
                 // Another node has opened the slot without this one, so further appends here would
-                // be lost.
+                // be lost. This node may still be the preferred owner, so it must not become idle.
+                self.new_epoch_due_since_ms.get_or_insert(now_ms);
                 return self.give_up_role(context);
             }
             if owner_state.is_follower_late(context) && !context.outage.awaits_quorum {
