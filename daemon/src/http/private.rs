@@ -342,6 +342,7 @@ async fn handle_authorized_request(
         connection.require_open()?;
     }
     let should_close = route.operation.is_cluster_call() && connection.should_close(&api.node);
+    let is_cut_off = route.operation.is_cluster_call() && may_be_cut_off(&api.node);
     let work = async move {
         let target = path_params.first().cloned();
         let result = dispatch_operation(&api, route.operation, path_params, &query, id, body).await;
@@ -360,6 +361,9 @@ async fn handle_authorized_request(
     let mut response = work.await.unwrap_or_else(|_| Err(ApiError::internal()))?;
     if should_close {
         response::close_connection_after(&mut response);
+    }
+    if is_cut_off {
+        response::mark_as_cut_off(&mut response);
     }
     Ok(response)
 }

@@ -25,6 +25,7 @@ use futures_util::FutureExt;
 use hyper::StatusCode;
 use request::{FastPathEmitRequest, MAX_REQUEST_BYTES, ParseResult};
 use tidings_common::clock::now_ms;
+use tidings_dataplane::ingress::relay::may_be_cut_off;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     time::{Instant, sleep, timeout, timeout_at},
@@ -87,9 +88,9 @@ impl EmitHandler for ApiEmitHandler<'_> {
             .map(|id| String::from_utf8_lossy(id).into_owned());
         let response =
             super::dispatch_emit_request(api, emit.operation, &emit.path_params, id, emit.body);
-        Ok(response
-            .await?
-            .close_connection_if(connection.should_close(&api.node)))
+        let mut response = response.await?;
+        response.is_cut_off = may_be_cut_off(&api.node);
+        Ok(response.close_connection_if(connection.should_close(&api.node)))
     }
 
     fn record_response(&self, status: StatusCode) {

@@ -28,6 +28,9 @@ pub(super) static COMMON_HEADERS: [(HeaderName, &str); 2] = [
     (X_CONTENT_TYPE_OPTIONS, "nosniff"),
 ];
 
+/// Marks a successful call at a node that may be cut off, which a live emit's result does not show.
+pub(super) const CUT_OFF_HEADER: &str = "tidings-cut-off";
+
 /// An HTTP response with a buffered or streamed body.
 pub(crate) type Response = hyper::Response<Either<Full<Bytes>, ChannelStreamBody>>;
 
@@ -40,6 +43,8 @@ pub(crate) struct JsonResponse {
     pub(super) body: Bytes,
     /// Whether another node may do better. Behind a load balancer, only a new connection reaches one.
     pub(super) closes_connection: bool,
+    /// Whether the response has [`CUT_OFF_HEADER`].
+    pub(super) is_cut_off: bool,
 }
 
 /// A response body streamed from a channel. Ends when the sender is dropped.
@@ -62,6 +67,7 @@ impl JsonResponse {
             status,
             body: body.into(),
             closes_connection: false,
+            is_cut_off: false,
         }
     }
 
@@ -120,6 +126,9 @@ impl JsonResponse {
         if self.closes_connection {
             close_connection_after(&mut response);
         }
+        if self.is_cut_off {
+            mark_as_cut_off(&mut response);
+        }
         response
     }
 }
@@ -128,6 +137,12 @@ impl JsonResponse {
 pub(super) fn close_connection_after(response: &mut Response) {
     let close = HeaderValue::from_static("close");
     response.headers_mut().insert(CONNECTION, close);
+}
+
+/// Adds [`CUT_OFF_HEADER`].
+pub(super) fn mark_as_cut_off(response: &mut Response) {
+    let value = HeaderValue::from_static("true");
+    response.headers_mut().insert(CUT_OFF_HEADER, value);
 }
 
 /// Returns an NDJSON response whose body is streamed from `lines`.

@@ -28,6 +28,7 @@ impl ResponseEncoder {
         if second != self.cached_date_header.1 {
             self.cached_date_header = (httpdate::fmt_http_date(SystemTime::now()), second);
         }
+        let is_cut_off = outcome.as_ref().is_ok_and(|it| it.is_cut_off);
         let (JsonResponse { status, body, .. }, extra_headers) = match outcome {
             Ok(response) => (response, Vec::new()),
             Err(error) => (error.to_json_response(), error.extra_headers()),
@@ -50,6 +51,9 @@ impl ResponseEncoder {
         }
         for (name, value) in &extra_headers {
             header(name.as_str(), value.as_bytes());
+        }
+        if is_cut_off {
+            header(response::CUT_OFF_HEADER, b"true");
         }
         if is_last {
             header("connection", b"close");
