@@ -8,7 +8,7 @@
  * | `queue` | what waits, in order, and is repeated until the node has it |
  * | `node` | the node's HTTP API |
  * | `address` | where that is |
- * | `settings`, `failover`, `diagnosis` | shared with the entry `api` |
+ * | `settings`, `failover`, `quorum-search`, `diagnosis` | shared with the entry `api` |
  */
 import { randomBytes } from "node:crypto";
 import { EventEmitter } from "node:events";
@@ -73,8 +73,8 @@ export class Emitter extends Target {
   }
 
   /**
-   * Has `listener` hear of each event that was given up (`dropped`), or of what keeps the node from taking any
-   * (`trouble`): once for each new reason. Without one, the process warns.
+   * Has `listener` hear of each event that was given up or not kept (`dropped`), or of what keeps the node from
+   * taking any (`trouble`): once for each new reason. Without one, the process warns.
    */
   on(name: "dropped", listener: (dropped: Dropped) => void): this;
   on(name: "trouble", listener: (error: Error) => void): this;

@@ -13,6 +13,7 @@ const IDLE_TIMEOUT_MS = 1000;
 /** What became of one emit. */
 export interface Result {
   id?: string;
+  kept?: boolean;
   error?: { code: string; message: string };
 }
 
@@ -29,6 +30,8 @@ export interface Answer {
   hint: string;
   /** When to come again, in milliseconds, if it said so. */
   after: number;
+  /** Whether the node lacks a quorum that other nodes may have. */
+  isCutOff: boolean;
 }
 
 /** The HTTP API of a node, over one connection that is kept. */
@@ -47,7 +50,7 @@ export class Node {
   }
 
   /** Sends emits, each as JSON. Fails if there is no answer. */
-  post(emits: string[], connectTimeoutMs: number): Promise<Answer> {
+  post(emits: string[], connectTimeoutMs: number, timeoutMs = ANSWER): Promise<Answer> {
     const body = Buffer.from(`[${emits.join(",")}]`);
     const send = this.url.protocol === "https:" ? httpsRequest : httpRequest;
     const headers = {
@@ -57,7 +60,7 @@ export class Node {
       "tidings-cancel-on-close": "true",
     };
     return new Promise((resolve, reject) => {
-      const options = { agent: this.agent, headers, method: "POST", timeout: ANSWER };
+      const options = { agent: this.agent, headers, method: "POST", timeout: timeoutMs };
       const request = send(this.url, options, (response) => {
         const parts: Buffer[] = [];
         response.on("data", (part: Buffer) => parts.push(part));
@@ -66,7 +69,8 @@ export class Node {
           const after = Number(response.headers["retry-after"] ?? 0) * 1000 || 0;
           const status = response.statusCode ?? 0;
           const body = read(Buffer.concat(parts).toString(), emits.length);
-          resolve({ status, after, ...body, hint: body.results ? "" : this.hint(status, body.message) });
+          const isCutOff = "tidings-cut-off" in response.headers;
+          resolve({ status, after, isCutOff, ...body, hint: body.results ? "" : this.hint(status, body.message) });
         });
       });
       request.on("timeout", () => request.destroy(new Error("the node did not respond")));

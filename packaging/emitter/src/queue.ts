@@ -1,11 +1,13 @@
 import { isConnectError } from "./diagnosis";
 import { Attempts, classifyCode, type Failure, NodeList } from "./failover";
 import type { Answer, Node, Result } from "./node";
+import { PROBE_TIMEOUT_MS, QuorumSearch } from "./quorum-search";
 
 /** Emits in one request, and their bytes; a longer one goes alone. */
 const MOST = { emits: 500, bytes: 256 << 10 };
 
 const EXIT_REASON = "the process exited before a node confirmed the event";
+const NOT_KEPT_REASON = "the node accepted the event without a quorum (kept: false), so it may be lost";
 
 /** The queues that have events. They share one listener for the exit. */
 const busyQueues = new Set<Queue>();
@@ -14,7 +16,7 @@ function abandonBusyQueues(): void {
   for (const queue of [...busyQueues]) queue.abandon();
 }
 
-/** An event that was given up. */
+/** An event that was given up, or that a node has accepted without keeping it. */
 export interface Dropped {
   event: string;
   /** Why. */
@@ -58,6 +60,7 @@ export class Queue {
   private most = MOST.emits;
   private flushes: { upTo: number; done: () => void }[] = [];
   private readonly nodeList: NodeList;
+  private readonly probes: QuorumSearch;
 
   constructor(
     /** The nodes, by address. */
@@ -69,6 +72,7 @@ export class Queue {
     private readonly patience: number,
   ) {
     this.nodeList = new NodeList([...nodes.keys()]);
+    this.probes = new QuorumSearch(this.nodeList.addresses);
   }
 
   push(label: EventLabel, json: string): void {
@@ -138,11 +142,14 @@ export class Queue {
       answer = await (this.nodes.get(address) as Node).post(emits.map(({ json }) => json), timeoutMs);
     } catch (error) {
       this.listener.trouble(address, error as Error);
-      const isTimeout = (error as { code?: string }).code === "ETIMEDOUT";
-      return { kind: isConnectError(error) ? "connection_failed" : "no_response", isTimeout };
+      return { kind: isConnectError(error) ? "connection_failed" : "no_response", isTimeout: isTimeout(error) };
     }
     const { results, status, code, message, hint } = answer;
-    if (results) return this.settle(emits, results, address);
+    if (results) {
+      const failure = this.settle(emits, results, address);
+      if (!failure && answer.isCutOff) await this.leaveCutOffNode(address);
+      return failure;
+    }
     // What is no answer of the node's is from a proxy, or from another server at a wrong address.
     if (status === 413 || (status === 400 && message)) {
       if (emits.length > 1) {
@@ -159,6 +166,21 @@ export class Queue {
     return { kind: classifyCode(code) ?? (status >= 500 ? "no_response" : "unavailable"), retryAfterMs: answer.after };
   }
 
+  /** Selects the first other node that takes emits and is not cut off, if there is one. */
+  private async leaveCutOffNode(cutOff: string): Promise<void> {
+    for (const address of this.probes.planProbes(cutOff)) {
+      try {
+        const { results, isCutOff } = await (this.nodes.get(address) as Node).post([], PROBE_TIMEOUT_MS, PROBE_TIMEOUT_MS);
+        this.probes.record(address, false);
+        if (!results || isCutOff) continue;
+        this.nodeList.current = address;
+        return;
+      } catch (error) {
+        this.probes.record(address, isTimeout(error) || !isConnectError(error));
+      }
+    }
+  }
+
   private settle(emits: Waiting[], results: Result[], address: string): Failure | undefined {
     this.most = Math.min(this.most * 2, MOST.emits);
     const left: Waiting[] = [];
@@ -173,6 +195,8 @@ export class Queue {
         trouble ||= error.message;
       } else if (error) {
         this.drop(emit, error.message);
+      } else if (results[nth]?.kept === false) {
+        this.drop(emit, NOT_KEPT_REASON);
       }
     });
     this.waiting = [...left, ...this.waiting.slice(emits.length)];
@@ -202,4 +226,8 @@ export class Queue {
     this.flushes = this.flushes.filter(({ upTo }) => upTo >= first);
     for (const flush of done) flush.done();
   }
+}
+
+function isTimeout(error: unknown): boolean {
+  return (error as { code?: string }).code === "ETIMEDOUT";
 }

@@ -235,6 +235,33 @@ for (const backend of API_BACKENDS) {
   });
 }
 
+/** Source: `CUT_OFF_HEADER` in daemon/src/http/private/response.rs. cut-off.test.mjs has real nodes. */
+const cutOff = async ({ forward }) => [...(await forward()), { "tidings-cut-off": "true" }];
+
+for (const [sender, create] of senders) {
+  check(`${sender} leaves a cut-off node for the first that is not`, async (defer) => {
+    const used = new Set();
+    const track = (name, fault) => (exchange) => {
+      const isProbe = exchange.body.length === 0;
+      if (!isProbe) used.add(name);
+      return fault(exchange);
+    };
+    const faults = [cutOff, CLOSED_URL, track("cut off", cutOff), track("draining", refuse("draining")), track("healthy", pass)];
+    const [emit, room] = [create((await startAddresses(defer, ...faults)).urls), newRoom()];
+    // On a busy machine, a probe can time out.
+    await until("an emit reaches another node", () => emit(note(room, 1)).then(() => used.size > 0), 60_000);
+    assert.deepEqual([...used], ["healthy"]);
+  });
+
+  check(`${sender} stays at a last survivor, and probes a silent node only once`, async (defer) => {
+    const { urls, counts } = await startAddresses(defer, cutOff, hang, CLOSED_URL);
+    const [emit, room] = [create(urls), newRoom()];
+    for (const data of [1, 2, 3]) await emit(note(room, data));
+    await until("the probe has arrived", () => counts()[1] > 0);
+    assert.deepEqual([counts(), await storedNotes(node, room)], [[3, 1, 0], [1, 2, 3]]);
+  });
+}
+
 const POOL_SIZE = 16;
 const times = (count, call) => Promise.all(Array.from({ length: count }, call));
 

@@ -1,4 +1,5 @@
 import { Attempts, NodeList } from "../failover";
+import { PROBE_TIMEOUT_MS, QuorumSearch } from "../quorum-search";
 import { type NodeOptions, readAddresses, readKey } from "../settings";
 import {
   BatchCall,
@@ -14,7 +15,6 @@ import {
 } from "./calls";
 import { ApiError } from "./error";
 import { Pool } from "./pool";
-import { QuorumSearch } from "./quorum-search";
 import { encodeEmit, encodeJson, encodePath, encodeQuery, type Request } from "./request";
 import { type Outcome, send } from "./transport";
 import type {
@@ -42,6 +42,7 @@ const DEFAULT_TIMEOUT_MS = 20_000;
 const MAX_TIMEOUT_MS = 120_000;
 /** A retry with less time than this would only make the outcome unknown. */
 const MIN_ATTEMPT_MS = 50;
+const PROBE: Request = { method: "POST", path: "/emit/batch", body: "[]", expects: "results" };
 
 export interface ApiOptions extends NodeOptions {
   /** How long a call may take with all its retries, in milliseconds. Defaults to 20,000. */
@@ -54,6 +55,8 @@ type EmitWithoutAck<Events> = (Emit<Events> & { ack?: undefined }) | TradingEmit
 export class Api<Events = AnyEvents> {
   private readonly nodes: NodeList;
   private readonly search: QuorumSearch;
+  /** Separate, because a node that is too slow for a probe may still confirm a call. */
+  private readonly probes: QuorumSearch;
   private readonly pools: ReadonlyMap<string, Pool>;
   private readonly timeoutMs: number;
   /** A function, so that logging the client does not show the key. */
@@ -70,6 +73,7 @@ export class Api<Events = AnyEvents> {
     this.key = () => key;
     this.nodes = new NodeList(readAddresses(options));
     this.search = new QuorumSearch(this.nodes.addresses);
+    this.probes = new QuorumSearch(this.nodes.addresses);
     this.pools = new Map(this.nodes.addresses.map((address) => [address, new Pool(address)]));
     this.timeoutMs = Number(options.timeout ?? DEFAULT_TIMEOUT_MS);
     if (!(this.timeoutMs >= 1 && this.timeoutMs <= MAX_TIMEOUT_MS)) {
@@ -181,7 +185,11 @@ export class Api<Events = AnyEvents> {
         this.nodes.moveFrom(attempts.address);
       }
       const failure = call.record(outcome);
-      if (!failure) return;
+      if (!failure) {
+        const isEmit = call instanceof EmitCall || call instanceof BatchCall;
+        if (isEmit && "body" in outcome && outcome.isCutOff) await this.leaveCutOffNode(attempts.address, deadline);
+        return;
+      }
       const now = performance.now();
       const delayMs = attempts.fail(failure, now);
       const mayRetry = ackTimeoutMs === undefined || failure.kind === "connection_failed";
@@ -197,11 +205,28 @@ export class Api<Events = AnyEvents> {
       const remainingMs = deadline - performance.now();
       if (remainingMs < MIN_ATTEMPT_MS) return;
       const outcome = await this.send(address, call.request, Math.min(remainingMs, timeoutMs));
-      this.search.record(address, outcome);
+      this.search.record(address, isTimeout(outcome));
       call.record(outcome);
       if (call.isIsolated) continue;
       this.nodes.current = address;
       return;
     }
   }
+
+  /** Selects the first other node that takes emits and is not cut off, if there is one. */
+  private async leaveCutOffNode(cutOff: string, deadline: number): Promise<void> {
+    for (const address of this.probes.planProbes(cutOff)) {
+      const remainingMs = deadline - performance.now();
+      if (remainingMs < MIN_ATTEMPT_MS) return;
+      const outcome = await this.send(address, PROBE, Math.min(remainingMs, PROBE_TIMEOUT_MS));
+      this.probes.record(address, isTimeout(outcome));
+      if ("error" in outcome || outcome.isCutOff) continue;
+      this.nodes.current = address;
+      return;
+    }
+  }
+}
+
+function isTimeout(outcome: Outcome): boolean {
+  return "error" in outcome && outcome.failure?.isTimeout === true;
 }

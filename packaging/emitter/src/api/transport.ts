@@ -16,7 +16,7 @@ export interface Failed {
   failure?: Failure;
 }
 
-export type Outcome = { body: Body } | Failed;
+export type Outcome = { body: Body; isCutOff?: boolean } | Failed;
 
 export async function send(pool: Pool, key: string, request: Request, timeoutMs: number): Promise<Outcome> {
   const { address } = pool;
@@ -49,7 +49,7 @@ export async function send(pool: Pool, key: string, request: Request, timeoutMs:
   const { ok, status, headers } = response;
   const body = status === 204 ? {} : parseObject(text);
   if (isClosing(response) && suggestsOtherNode(status, body)) await pool.purge(deadline - performance.now());
-  if (ok && body && (!request.expects || request.expects in body)) return { body };
+  if (ok && body && (!request.expects || request.expects in body)) return { body, isCutOff: headers.has("tidings-cut-off") };
   const nodeError = readNodeError(body, keyHint(status, key));
   const failed = nodeError && nodeError.error.message !== UNKNOWN_ROUTE ? nodeError : describeForeignResponse(address, status);
   failed.error.status = status;

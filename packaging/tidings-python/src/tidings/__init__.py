@@ -12,6 +12,7 @@ module     what it is
 `reports`  reports of dropped events and errors
 `shutdown` the last flush at exit
 `failover` where and when to retry
+`quorum_search` which nodes to try after one that is cut off
 `node`     the node's HTTP API
 `address`  where that is
 `process`  what no two processes share

@@ -43,6 +43,8 @@ class Answer:
     """What may be wrong with the address or the key, if it is that."""
     after: float
     """When to come again, in seconds, if it said so."""
+    is_cut_off: bool
+    """Whether the node lacks a quorum that other nodes may have."""
 
 
 class Node:
@@ -96,7 +98,8 @@ class Node:
         after = response.headers.get("Retry-After", "")
         results, code, message = _read(response.read(), len(emits))
         hint = "" if results is not None else self._hint(response.status, message)
-        return Answer(response.status, results, code, message, hint, float(after) if after.isdigit() else 0.0)
+        is_cut_off = "Tidings-Cut-Off" in response.headers
+        return Answer(response.status, results, code, message, hint, float(after) if after.isdigit() else 0.0, is_cut_off)
 
     def _hint(self, status: int, message: str) -> str:
         is_wrong_address = status == 404 or (status < 500 and not message)

@@ -14,6 +14,7 @@ from itertools import islice
 from .failover import Attempts, Failure, NodeList, classify_code
 from .node import ANSWER, Answer, Node, RequestError
 from .process import is_to_be_copied, is_without_threads
+from .quorum_search import PROBE_TIMEOUT_SECONDS, QuorumSearch
 from .reports import EventLabel, Reporter, log
 from .shutdown import shutdown
 
@@ -31,6 +32,7 @@ LENT = (0.1, 1.0)
 was in vain."""
 
 EXIT_REASON = "the process exited before a node confirmed the event"
+NOT_KEPT_REASON = "the node accepted the event without a quorum (kept: false), so it may be lost"
 
 
 @dataclass(frozen=True)
@@ -53,6 +55,7 @@ class Queue:
         self.reporter = reporter
         self._nodes = nodes
         self._node_list = NodeList(list(nodes))
+        self._probes = QuorumSearch(self._node_list.addresses)
         self._shutdown = shutdown.get()
         self._limit = limit
         self._patience = patience
@@ -221,7 +224,10 @@ class Queue:
         address = attempts.address
         answer = self._nodes[address].post([emit.text for emit in emits], attempts.timeout, timeout)
         if answer.results is not None:
-            return self._settle(emits, answer, address)
+            failure = self._settle(emits, answer, address)
+            if failure is None and answer.is_cut_off:
+                self._leave_cut_off_node(address, min(timeout, PROBE_TIMEOUT_SECONDS))
+            return failure
         # What is no answer of the node's is from a proxy, or from another server at a wrong address.
         if answer.status == 413 or (answer.status == 400 and answer.message):
             if len(emits) > 1:
@@ -236,6 +242,19 @@ class Queue:
         kind = classify_code(answer.code) or ("no_response" if answer.status >= 500 else "unavailable")
         return Failure(kind, retry_after=answer.after)
 
+    def _leave_cut_off_node(self, cut_off: str, timeout: float) -> None:
+        """Selects the first other node that takes emits and is not cut off, if there is one."""
+        for address in self._probes.plan_probes(cut_off):
+            try:
+                answer = self._nodes[address].post([], timeout, timeout)
+            except RequestError as error:
+                self._probes.record(address, error.failure.is_timeout)
+                continue
+            self._probes.record(address, is_silent=False)
+            if answer.results is not None and not answer.is_cut_off:
+                self._node_list.current = address
+                return
+
     def _settle(self, emits: list[_Waiting], answer: Answer, address: str) -> Failure | None:
         self._most = min(self._most * 2, MOST_EMITS)
         left: list[_Waiting] = []
@@ -249,6 +268,8 @@ class Queue:
                 trouble = trouble or error["message"]
             elif error:
                 self._drop(emit, error["message"])
+            elif result.get("kept") is False:
+                self._drop(emit, NOT_KEPT_REASON)
         if left:
             _report(self.reporter.report_trouble, address, trouble)
         else:

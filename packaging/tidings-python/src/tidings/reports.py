@@ -12,7 +12,7 @@ log = logging.getLogger("tidings")
 
 @dataclass(frozen=True)
 class Dropped:
-    """An event that was given up."""
+    """An event that was given up, or that a node has accepted without keeping it."""
 
     event: str
     reason: str

@@ -89,7 +89,7 @@ class AsyncApi(BaseApi["AsyncTransport"]):
 
     async def _run(self, call: Call[Response]) -> Response:
         transport = self._transport.get()
-        retries = Retries(call, self._nodes, self._search, self._timeout)
+        retries = Retries(call, self._nodes, self._search, self._probes, self._timeout)
         while (delay := retries.record(await transport.send(retries.next_attempt()))) is not None:
             await asyncio.sleep(delay)
             if retries.is_expired():

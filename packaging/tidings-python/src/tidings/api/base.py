@@ -12,7 +12,7 @@ from .. import settings
 from ..encoding import Encoder
 from ..failover import NodeList
 from ..process import PerProcess
-from .quorum_search import QuorumSearch
+from ..quorum_search import QuorumSearch
 from .routes import Routes
 
 MAX_TIMEOUT_SECONDS = 120
@@ -50,6 +50,8 @@ class BaseApi(ABC, Generic[TransportType]):
         self._timeout = timeout
         self._nodes = NodeList([str(address) for address in addresses])
         self._search = QuorumSearch(self._nodes.addresses)
+        # Separate, because a node that is too slow for a probe may still confirm a call.
+        self._probes = QuorumSearch(self._nodes.addresses)
         self._routes = Routes(encoder)
         self._transport = PerProcess(lambda: create_transport(api_key, tls))
         # httpx imports more on first use, which must not race with a fork in another thread.

@@ -92,7 +92,7 @@ class Api(BaseApi["Transport"]):
 
     def _run(self, call: Call[Response]) -> Response:
         transport = self._transport.get()
-        retries = Retries(call, self._nodes, self._search, self._timeout)
+        retries = Retries(call, self._nodes, self._search, self._probes, self._timeout)
         while (delay := retries.record(transport.send(retries.next_attempt()))) is not None:
             time.sleep(delay)
             if retries.is_expired():

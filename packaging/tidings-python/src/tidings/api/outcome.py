@@ -44,6 +44,13 @@ class Failed:
 Outcome = Body | Failed
 
 
+@dataclass(frozen=True)
+class CutOff:
+    """A successful response of a node that lacks a quorum that other nodes may have."""
+
+    body: Body
+
+
 def read_response(attempt: Attempt, key: str, status: int, retry_after: str, content: bytes) -> Outcome:
     body = {} if status == 204 else _parse_object(content)
     expects = attempt.request.expects

@@ -7,36 +7,49 @@ from collections.abc import Iterator
 from typing import Generic
 
 from ..failover import Attempts, NodeList
-from .calls import Call, ClusterCall, Response
+from ..quorum_search import PROBE_TIMEOUT_SECONDS, QuorumSearch
+from .calls import BatchCall, Call, ClusterCall, EmitCall, Response
 from .error import ApiError
-from .outcome import Attempt, Failed, Outcome
-from .quorum_search import QuorumSearch
+from .outcome import Attempt, CutOff, Failed, Outcome, Request
 
 MIN_ATTEMPT_SECONDS = 0.05
 """A retry with less time than this would only make the outcome unknown."""
 
+PROBE = Request("POST", "/emit/batch", "[]", expects="results")
+
 
 class Retries(Generic[Response]):
-    def __init__(self, call: Call[Response], nodes: NodeList, search: QuorumSearch, timeout: float) -> None:
+    def __init__(
+        self, call: Call[Response], nodes: NodeList, search: QuorumSearch, probes: QuorumSearch, timeout: float
+    ) -> None:
         self._call = call
         self._nodes = nodes
         self._attempts = Attempts(nodes)
         self._deadline = time.monotonic() + timeout
         self._search = search
+        self._probes = probes
+        # Set once an emit has succeeded at a node that is cut off.
+        self._is_probing = False
         # Once a node has responded that it is isolated: the address that is being tried, and those that remain.
         self._candidate: str | None = None
         self._candidates: Iterator[str] = iter(())
 
     def next_attempt(self) -> Attempt:
         remaining = max(self._deadline - time.monotonic(), MIN_ATTEMPT_SECONDS)
+        if self._candidate and self._is_probing:
+            probe_timeout = min(remaining, PROBE_TIMEOUT_SECONDS)
+            return Attempt(self._candidate, PROBE, probe_timeout, probe_timeout)
         connect_timeout = min(remaining, self._attempts.timeout)
         timeout = connect_timeout if self._call.ack_timeout is None else remaining + self._call.ack_timeout
         address = self._candidate or self._attempts.address
         return Attempt(address, self._call.request, connect_timeout, timeout)
 
-    def record(self, outcome: Outcome) -> float | None:
+    def record(self, response: Outcome | CutOff) -> float | None:
         """Returns the delay before the next attempt, or `None` if the call is over."""
+        if self._candidate and self._is_probing:
+            return self._record_probe(self._candidate, response)
         call = self._call
+        outcome = response.body if isinstance(response, CutOff) else response
         if self._candidate and isinstance(call, ClusterCall):
             return self._record_search(call, self._candidate, outcome)
         # A failover must not leave the client at a wrong address for good.
@@ -47,6 +60,10 @@ class Retries(Generic[Response]):
             self._candidates = self._search.plan(self._attempts.address, call.is_idempotent)
             return self._continue_search()
         if failure is None:
+            if isinstance(response, CutOff) and isinstance(call, (EmitCall, BatchCall)):
+                self._is_probing = True
+                self._candidates = self._probes.plan_probes(self._attempts.address)
+                return self._continue_search()
             return None
         now = time.monotonic()
         delay = self._attempts.fail(failure, now)
@@ -58,9 +75,17 @@ class Retries(Generic[Response]):
 
     def _record_search(self, call: ClusterCall[Response], address: str, outcome: Outcome) -> float | None:
         """Stays with the first address whose node is not isolated."""
-        self._search.record(address, outcome)
+        self._search.record(address, _is_timeout(outcome))
         call.record(outcome)
         if call.is_isolated:
+            return self._continue_search()
+        self._nodes.current = address
+        return None
+
+    def _record_probe(self, address: str, response: Outcome | CutOff) -> float | None:
+        """Stays with the first address whose node takes emits and is not cut off."""
+        self._probes.record(address, _is_timeout(response))
+        if isinstance(response, (Failed, CutOff)):
             return self._continue_search()
         self._nodes.current = address
         return None
@@ -79,3 +104,7 @@ class Retries(Generic[Response]):
         if isinstance(result, ApiError):
             raise result
         return result
+
+
+def _is_timeout(response: Outcome | CutOff) -> bool:
+    return isinstance(response, Failed) and response.failure is not None and response.failure.is_timeout

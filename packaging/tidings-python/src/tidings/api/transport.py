@@ -21,7 +21,7 @@ from ..diagnosis import describe_network_error
 from ..failover import Failure, FailureKind
 from ..sockets import shut_down
 from .error import ApiError
-from .outcome import Attempt, Failed, Outcome, read_response
+from .outcome import Attempt, CutOff, Failed, Outcome, read_response
 
 try:
     import httpx
@@ -98,7 +98,7 @@ class Transport:
         self._tls = tls
         self._idle = [_Pool(tls)]
 
-    def send(self, attempt: Attempt) -> Outcome:
+    def send(self, attempt: Attempt) -> Outcome | CutOff:
         exchange = _Exchange(attempt, self._key)
         idle = self._idle
         try:
@@ -136,7 +136,7 @@ class AsyncTransport:
         self._tls = tls
         self._holders: dict[asyncio.AbstractEventLoop, tuple[_IdlePools, AsyncGenerator[None, None]]] = {}
 
-    async def send(self, attempt: Attempt) -> Outcome:
+    async def send(self, attempt: Attempt) -> Outcome | CutOff:
         exchange = _Exchange(attempt, self._key)
         idle = await self._idle_pools()
         pool = idle.pools.pop() if idle.pools else _AsyncPool(self._tls)
@@ -231,9 +231,10 @@ class _Exchange:
             raise httpx.ReadTimeout("the response is too slow")
         self._chunks.append(chunk)
 
-    def complete(self, response: httpx.Response) -> Outcome:
+    def complete(self, response: httpx.Response) -> Outcome | CutOff:
         retry_after = response.headers.get("Retry-After", "")
-        return read_response(self._attempt, self._key, response.status_code, retry_after, b"".join(self._chunks))
+        outcome = read_response(self._attempt, self._key, response.status_code, retry_after, b"".join(self._chunks))
+        return CutOff(outcome) if isinstance(outcome, dict) and "Tidings-Cut-Off" in response.headers else outcome
 
     def fail(self, error: Exception) -> Failed:
         if isinstance(error, httpx.InvalidURL):

@@ -1,13 +1,18 @@
-/** Decides where a call is repeated after a node has responded that it is isolated. Python has this in `quorum_search.py`. */
-import type { Outcome } from "./transport";
+/** Decides which other nodes to try after one has responded that it is cut off. Python has this in `quorum_search.py`. */
 
 /** Attempts that a call may always make. One address may be a balancer in front of all nodes. */
 const MIN_ATTEMPTS = 4;
 /** Time for which a silent address is skipped. Otherwise every call at a last survivor would wait for its timeout. */
 const SILENCE_TTL_MS = 30_000;
+/** Limits the probes of a client that stays at a last survivor. */
+const MIN_PROBE_INTERVAL_MS = 1000;
+
+/** How long a probe, which is an empty batch, may take. The next emit waits for it. */
+export const PROBE_TIMEOUT_MS = 1000;
 
 export class QuorumSearch {
   private readonly silentAt = new Map<string, number>();
+  private probedAt = -Infinity;
 
   constructor(private readonly addresses: readonly string[]) {}
 
@@ -21,8 +26,16 @@ export class QuorumSearch {
     }
   }
 
-  record(address: string, outcome: Outcome): void {
-    if ("error" in outcome && outcome.failure?.isTimeout) this.silentAt.set(address, performance.now());
+  /** Returns the addresses to probe after an emit has succeeded at `cutOff`. */
+  planProbes(cutOff: string): Iterable<string> {
+    const now = performance.now();
+    if (now - this.probedAt < MIN_PROBE_INTERVAL_MS) return [];
+    this.probedAt = now;
+    return this.plan(cutOff, false);
+  }
+
+  record(address: string, isSilent: boolean): void {
+    if (isSilent) this.silentAt.set(address, performance.now());
     else this.silentAt.delete(address);
   }
 
