@@ -114,6 +114,24 @@ async fn draining_majority_hands_over_all_slots() {
 }
 
 #[tokio::test]
+async fn node_that_stops_with_events_that_were_not_kept_exits_with_1() {
+    let cluster =
+        ClusterBuilder::with_nodes(["a", "b"]).with_config_value("cluster.grace_period", "0s");
+    let mut cluster = start_and_wait_for_roster(cluster).await;
+    cluster["b"].force_kill();
+    eventually("the remaining node owns all slots", async || {
+        cluster["a"].slot_ownership().await["figures"]["underCopiedSlots"] == 256.0
+    })
+    .await;
+    let emit = json!({"room": "trades:0", "event": "e"});
+    assert_eq!(cluster["a"].emit(emit).await["kept"], false);
+    let status = cluster["a"].terminate_and_wait().await;
+    let log = cluster["a"].log_output();
+    assert_eq!(status.code(), Some(1), "{log}");
+    assert!(log.contains("have not reached a majority"), "{log}");
+}
+
+#[tokio::test]
 async fn incomplete_handover_exits_with_1_and_logs_events_at_risk() {
     let mut cluster = start_and_wait_for_roster(
         ClusterBuilder::with_nodes(["a", "b"]).with_config_value("drain.deadline", "3s"),

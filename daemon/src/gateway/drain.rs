@@ -192,11 +192,11 @@ async fn close_history(
     deadline: Instant,
 ) -> bool {
     let history = node.recovery_service.event_log();
-    let is_handed_over = check_history_handover(
-        &history
-            .hand_over_slots(history_handover_timeout(deadline))
-            .await,
-    );
+    let progress = history
+        .hand_over_slots(history_handover_timeout(deadline))
+        .await;
+    let is_only_node = node.relay.cluster().is_none() || history.stats().cluster_size <= 1;
+    let is_handed_over = check_history_handover(&progress, is_only_node);
     tokio::select! {
         () = history.close() => {}
         // With an unresponsive store, closing would retry forever.
@@ -217,7 +217,7 @@ fn history_handover_timeout(deadline: Instant) -> Duration {
 
 /// Logs what the hand-over of history slots has left undone. Returns whether the remaining nodes
 /// have all of this node's recoverable events.
-fn check_history_handover(progress: &HandoverProgress) -> bool {
+fn check_history_handover(progress: &HandoverProgress, is_only_node: bool) -> bool {
     let (slots, rooms) = (&progress.pending_slots, progress.unconfirmed_room_count);
     if progress.pending_event_count > 0 {
         tracing::error!(
@@ -227,18 +227,20 @@ fn check_history_handover(progress: &HandoverProgress) -> bool {
              node starts again with its data; raise drain.deadline or stop fewer nodes at once"
         );
     }
-    if rooms > 0 {
-        tracing::warn!(
+    // No majority can go on without a single node, whose next start confirms its events.
+    let has_unconfirmed_events = rooms > 0 && !(is_only_node && progress.is_finished);
+    if has_unconfirmed_events {
+        tracing::error!(
             rooms,
-            "events that were accepted with `kept: false` in these rooms have not reached a \
-             majority; start this node again with its data, so that clients receive them or learn \
-             of the loss"
+            "hand-over incomplete: events that were accepted with `kept: false` in these rooms have \
+             not reached a majority; start this node again with its data, so that clients receive \
+             them or learn of the loss"
         );
     }
     if progress.awaits_roster_removal {
         tracing::warn!("this node could not be removed from the roster before it stopped");
     }
-    progress.pending_event_count == 0 && (progress.is_finished || rooms == 0)
+    progress.pending_event_count == 0 && !has_unconfirmed_events
 }
 
 async fn drain_clients_from_shards(node: &Node, spread_duration: Duration) {
