@@ -81,6 +81,23 @@ async function main(page) {
   });
   await pictures(page, 'overview');
 
+  await step('missing and refused nodes are shown, and what a node waits for', async () => {
+    const nodes = page.locator('#nodes');
+    await pretend(page, '**/overview', (it) => Object.assign(it.cluster, {
+      missing: { count: 3, expected: 5, members: [{ id: '0a', name: 'east' }, { id: '0b', name: null }] },
+      joinProblems: ['waiting for a seed'],
+      refusals: ['node west holds other data'],
+    }));
+    for (const text of ['The cluster lacks 3 of its 5 nodes.', 'Not ready: waiting for a seed.', 'Refused: node west holds other data.']) {
+      await nodes.getByText(text).waitFor();
+    }
+    for (const name of ['east', '0b']) {
+      await nodes.locator('tbody tr', { has: page.getByText(name, { exact: true }) }).getByText('missing').waitFor();
+    }
+    await page.unroute('**/overview');
+    await nodes.getByText('The cluster lacks').waitFor({ state: 'hidden' });
+  });
+
   await step('a node that is dead, or silent, is not shown as ready', async () => {
     const dead = (cluster) => (cluster.peers[0].alive = false);
     const row = page.locator('#nodes tbody tr').nth(1);

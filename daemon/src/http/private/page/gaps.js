@@ -5,8 +5,16 @@ import { make } from './elements.js';
 import { visible } from './format.js';
 
 // The names of nodes of which nothing is heard. One that was stopped is not missed: it has no clients.
-export function deadOf({ peers = [] }) {
-  return peers.filter((it) => !it.alive && it.state !== 'left').map((it) => it.name);
+// The roster still lists a dead node after `peers` has dropped it.
+export function deadOf({ peers = [], missing }) {
+  const dead = peers.filter((it) => !it.alive && it.state !== 'left').map((it) => it.name);
+  return [...dead, ...unlistedOf({ peers, missing })];
+}
+
+// The names, or else the ids, of the missing members that are not among the peers.
+export function unlistedOf({ peers = [], missing }) {
+  const unlisted = (missing?.members ?? []).filter(({ name }) => !peers.some((it) => it.name === name));
+  return unlisted.map(({ id, name }) => name ?? id);
 }
 
 // Who is missing, and how; empty if nobody is.

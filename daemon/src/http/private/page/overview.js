@@ -5,6 +5,7 @@ import { Sparkline } from './charts.js';
 import { card, facts, make, pill, replace, table } from './elements.js';
 import { ERRORS, histogram, quantile } from './figures.js';
 import { bytes, count, duration, milliseconds, rate, words } from './format.js';
+import { unlistedOf } from './gaps.js';
 
 const SLOTS = 90;
 const LATENCY = 'tidings_emit_write_seconds';
@@ -107,7 +108,8 @@ function nodes({ node, now, cluster }) {
   // What a node said last that is gone does not hold any more.
   const gone = peers.filter((it) => !it.alive)
     .map(({ name, state: last }) => ({ name, isGone: true, state: last === 'left' ? 'left' : 'dead' }));
-  const all = [own, ...peers.filter((it) => it.alive), ...gone];
+  const unlisted = unlistedOf(cluster).map((name) => ({ name, isGone: true, state: 'missing' }));
+  const all = [own, ...peers.filter((it) => it.alive), ...gone, ...unlisted];
   const state = ({ state: told }) => pill(told, told === 'ready');
   const link = (it) => {
     if (it.own) return 'this node';
@@ -126,7 +128,16 @@ function nodes({ node, now, cluster }) {
     { title: 'Version', show: ({ version }) => version },
   ];
   const title = cluster.clustered ? `Nodes of ${cluster.name}` : 'Node';
-  return card(title, table(title, columns, all));
+  const notices = describeProblems(cluster).map((text) => make('p', { className: 'notice' }, text));
+  return card(title, ...notices, table(title, columns, all));
+}
+
+function describeProblems({ missing, joinProblems = [], refusals = [] }) {
+  return [
+    ...(missing?.count ? [`The cluster lacks ${missing.count} of its ${missing.expected} nodes.`] : []),
+    ...joinProblems.map((problem) => `Not ready: ${problem}.`),
+    ...refusals.map((refusal) => `Refused: ${refusal}.`),
+  ];
 }
 
 const known = (value, format) => (value === undefined ? null : format(value));
