@@ -16,10 +16,8 @@ services:
       TIDINGS_API_KEY: ${TIDINGS_API_KEY:?set it in .env to the output of openssl rand -hex 32}
       # The service's name resolves to all of its containers.
       TIDINGS_CLUSTER__SEEDS: tidings:7946
-      # Minimum number of nodes that you will run.
+      # Minimum number of nodes that you will run. The first start needs all of them.
       TIDINGS_CLUSTER__SIZE: ${CLUSTER_SIZE:-3}
-      # Refuses recoverable events that a partition could lose.
-      TIDINGS_CLUSTER__REQUIRE_QUORUM: "true"
       TIDINGS_LISTEN__PRIVATE: 0.0.0.0:8081
       TIDINGS_LISTEN__INSECURE_PRIVATE: "true"
       # Docker's address pools. Nodes publish no port, so outside clients pass through nginx.

@@ -165,7 +165,7 @@ class TidingsPair(Several):
         number = len(self.members)
         folder = self.folder / f"node-{number}"
         folder.mkdir()
-        node.join(folder, self.key, f"node-{number}", seeds, self.more)
+        node.join(folder, self.key, f"node-{number}", seeds, f"size = {self.count}\n{self.more}")
 
     def settle(self) -> None:
         """Waits until all know all."""

@@ -67,7 +67,7 @@ def _run(first: StoredTidings, options: Mapping[str, Any]) -> dict[str, Any]:
         second, new = (
             stack.enter_context(StoredTidings(first.setup, first.supplies)) for _ in range(2)
         )
-        first.config += member_config("first", key, [])
+        first.config += member_config("first", key, []) + "size = 1\n"
         first.fill(sessions)
         # The first start after a restore has more to do than others.
         first.begin()

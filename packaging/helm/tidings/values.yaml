@@ -19,7 +19,7 @@ replicaCount: 3
 
 cluster:
   # Minimum number of nodes that you will run. 0 means 3, or the number of replicas (with autoscaling,
-  # minReplicas) if that is lower. Changing it restarts the pods.
+  # minReplicas) if that is lower. Changing it restarts the pods. The first start needs that many.
   size: 0
 
 # Empty values are generated at installation and kept on upgrades.
@@ -37,7 +37,7 @@ existingSecret: ""
 # Contents of tidings.toml. The variables that the chart sets override it: node.data_dir,
 # listen.public, listen.private, listen.insecure_private, drain.deadline, auth.api_key, and
 # key, label, seeds, size and advertise of [cluster]. Whoever can read the pods can read it, so pass
-# secrets through env. With three or more pods, set require_quorum = true in [cluster].
+# secrets through env.
 config: ""
 # Extra environment variables. Each is a plain value or has a valueFrom:
 #   TIDINGS_HTTP__ORIGINS: https://app.example

@@ -124,7 +124,7 @@ export class Fleet {
       listen = "${clusterAddress}"
       advertise = "${addresses[0]}"
       seeds = ${JSON.stringify(this.machines.flatMap((machine) => machine.addresses))}
-      require_quorum = ${this.requiresQuorum}
+      require_quorum = ${this.requiresQuorum ? '"auto"' : false}
       size = ${MIN_CLUSTER_SIZE}`;
     return `
       node = { name = "${name}", data_dir = "${disk.dataDir}", shards = ${shardCount} }

@@ -45,14 +45,14 @@ export const OPERATIONS = {
 };
 
 /** Takes a standalone node to a cluster of three. */
-async function grow({ fleet, checks, random }) {
+async function grow({ fleet, random }) {
   const [first] = fleet.machines;
-  // Each start raises the node's epochs above those of a new cluster.
+  // Each start raises the node's epochs.
   for (let count = random.integer(0, 2); count > 0; count -= 1) await fleet.restart(first);
   const added = fleet.add(MIN_CLUSTER_SIZE - 1);
   fleet.isClustered = true;
   if (random.chance(0.5)) {
-    log(`  ${first} restarts with [cluster], and then ${added} start, as documented`);
+    log(`  ${first} restarts with [cluster], and then ${added} start`);
     await fleet.drain(first);
     fleet.launch(first);
     await sleep(random.integer(1000, 6000));
@@ -61,14 +61,11 @@ async function grow({ fleet, checks, random }) {
   }
   const delayMs = random.pick([0, 3000, 12_000]);
   log(`  ${added} start, and ${first} restarts with [cluster] ${delayMs} ms later`);
-  // They know no session yet.
-  added.forEach((machine) => (machine.isInBalancer = false));
   fleet.launch(...added);
   await sleep(delayMs);
   await fleet.restart(first);
-  await checks.expectSteady();
-  await checks.waitUntilReplicated();
-  added.forEach((machine) => (machine.isInBalancer = true));
+  await inParallel(added, (machine) => machine.waitUntilReady());
+  return LOSSLESS;
 }
 
 /** Adds nodes to a cluster of the minimum size, and removes nodes from a larger one. */

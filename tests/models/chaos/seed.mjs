@@ -57,10 +57,8 @@ async function setUp() {
   if (oldStore) {
     log(`  ${machines[0]} has an old store`);
     copyStore(oldStore, machines[0].disk.dataDir);
-    // The others could form a new cluster without it.
-    await fleet.start(...machines.slice(0, 2));
   }
-  await fleet.start(...machines.filter((machine) => !machine.boot));
+  await fleet.start(...machines);
   await checks.waitUntilReplicated();
   await oldEvents?.audit({ mayLose: false });
   checks.expectNoViolation();

@@ -8,7 +8,8 @@ import { emitNote } from "../../scenarios/outages/support.mjs";
 import { Recording } from "./recording.mjs";
 import { assertDoctorFinds, CHAT_CONFIG, settle, waitFor } from "./support.mjs";
 
-const CONFIG = `${CHAT_CONFIG}cluster.grace_period = "1s"`;
+// Only a node that goes on without a quorum resets its history, and can lose events.
+const CONFIG = `${CHAT_CONFIG}cluster = { grace_period = "1s", require_quorum = false }`;
 const OPTIONS = { hasFixedPorts: true };
 const ROOMS = Array.from({ length: 32 }, (_, id) => `chat:${id}`);
 

@@ -13,11 +13,16 @@ class ContainerTest(SandboxTest):
     def setUp(self):
         super().setUp()
         self.api_key = secrets.token_hex(32)
-        self.services = compose_services({"CLUSTER_KEY": secrets.token_hex(32), "TIDINGS_API_KEY": self.api_key})
-        self.node = self.services["tidings"]
+        self.variables = {"CLUSTER_KEY": secrets.token_hex(32), "TIDINGS_API_KEY": self.api_key}
+        self.configure({})
         self.containers = []
         self.mounts = {}
         self.balancer = Sandbox(self, "balancer", self.resolve)
+
+    def configure(self, variables):
+        """Reads the Compose file with these variables in `.env`."""
+        self.services = compose_services(self.variables | variables)
+        self.node = self.services["tidings"]
 
     def resolve(self, name):
         """Lists all running containers of the service, healthy or not, as Docker's DNS server does."""
@@ -40,12 +45,12 @@ class ContainerTest(SandboxTest):
         os.chown(folder, 8080, 8080)
         return folder
 
-    def add(self, count):
+    def add(self, count, recreated=()):
         added = [Sandbox(self, secrets.token_hex(6), self.resolve) for _ in range(count)]
         for container in added:
             self.mounts[container] = {it["target"]: it.get("source") or self.volume() for it in self.node["volumes"]}
         self.containers += added
-        self.start(added)
+        self.start([*recreated, *added])
 
     def start(self, containers):
         command = ["/usr/bin/tidings", *self.node["command"]]

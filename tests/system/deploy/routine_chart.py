@@ -7,7 +7,7 @@ from support import wait_for
 
 class Chart(RoutineEvents, ChartTest):
     def deploy(self):
-        self.install({"config": f"cluster.require_quorum = true\n{NAMESPACES}"})
+        self.install({"config": NAMESPACES})
         client_url, api_url, key = self.access()
         application = self.kubelet.create_sandbox("application")
         return client_url, api_url, key, start_application(application, documented_url("kubernetes.md"), key)

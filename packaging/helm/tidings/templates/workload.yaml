@@ -23,7 +23,7 @@ spec:
       {{- include "tidings.selectorLabels" . | nindent 6 }}
   {{- if .Values.persistence.enabled }}
   serviceName: {{ include "tidings.fullname" . }}-headless
-  # A new node is not ready until it has met another, so pods must not wait for each other.
+  # A new cluster is not ready until it has cluster.size nodes, so pods must not wait for each other.
   podManagementPolicy: Parallel
   volumeClaimTemplates:
     - apiVersion: v1
