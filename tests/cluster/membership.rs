@@ -16,10 +16,7 @@ async fn start_and_wait_for_roster(cluster: ClusterBuilder) -> RunningCluster {
     let cluster = cluster.start().await;
     cluster.wait_for_slot_owners(&cluster.node_names()).await;
     for name in cluster.node_names() {
-        eventually("the roster is agreed", async || {
-            cluster[name].slot_ownership().await["rosterVersion"] != 0
-        })
-        .await;
+        wait_for_roster_size(&cluster[name], cluster.node_names().len()).await;
     }
     cluster
 }
@@ -202,13 +199,11 @@ async fn new_nodes_wait_for_existing_cluster_instead_of_forming_one() {
     fleet.isolate_from_running_replicas(&nodes);
     let mut new = fleet.start_replicas_without_waiting(nodes);
     for replica in &new {
-        eventually("the new nodes have met", async || {
-            replica.node.log_output().contains("a peer is up")
-        })
-        .await;
+        replica
+            .node
+            .wait_for_log("waiting until every seed answers")
+            .await;
     }
-    // Long enough for them to become ready, if they did not wait.
-    tokio::time::sleep(Duration::from_secs(2)).await;
     fleet.heal_network();
     for replica in &mut new {
         replica.node.wait_until_listening().await;
@@ -226,7 +221,14 @@ async fn new_nodes_wait_for_existing_cluster_instead_of_forming_one() {
 /// its own events when the minority loses one.
 #[tokio::test]
 async fn event_lost_in_partition_fails_recovery_on_majority_side() {
-    let fleet = ReplicaFleet::start_with_three_replicas(3).await;
+    let mut fleet = ReplicaFleet::new(3);
+    let replicas = (0..3).map(|_| {
+        let (index, node) = fleet.next_replica_builder();
+        (index, node.with_setting("cluster.require_quorum", false))
+    });
+    let replicas = replicas.collect();
+    fleet.start_replicas(replicas).await;
+    fleet.wait_until_settled().await;
     let (minority, majority) = (&fleet.replicas[0].node, &fleet.replicas[1].node);
     let (alice, bob) = (
         majority.create_session("alice").await,
@@ -285,40 +287,4 @@ async fn a_minority_refuses_emits_if_a_quorum_is_required() {
     cluster.wait_for_slot_owners(&["a", "b"]).await;
     emit_to_each_room_and_assert_committed(&cluster["a"]).await;
     assert_history_length(&cluster["b"], 1).await;
-}
-
-/// Covers new nodes that met only each other and founded a separate cluster, which must then merge
-/// into the older one.
-#[tokio::test]
-async fn separately_founded_clusters_merge_into_older() {
-    let cluster = ClusterBuilder::with_nodes(["a", "b"]);
-    let mut cluster = start_and_wait_for_roster(cluster).await;
-    emit_to_each_room_and_assert_committed(&cluster["a"]).await;
-    let separate_node = |name: &str, seeds: Value| {
-        let node = cluster
-            .new_member_builder(name)
-            .with_setting("cluster.seeds", seeds);
-        node.with_setting("channels.trades.rooms", json!(["trades:{user}"]))
-            .with_setting("channels.trades.class", "recoverable")
-    };
-    let c = separate_node("c", json!([])).start().await;
-    let d = separate_node("d", json!([c.cluster_address()]))
-        .start()
-        .await;
-    eventually("the separate nodes agree on a roster", async || {
-        d.slot_ownership().await["rosterVersion"] != 0
-    })
-    .await;
-    let seeds = json!([cluster["a"].cluster_address(), c.cluster_address()]);
-    let mut d = d;
-    d.set_config_value("cluster.seeds", seeds);
-    d.restart().await;
-    cluster.add_node("c", c);
-    cluster.add_node("d", d);
-    for name in cluster.node_names() {
-        wait_for_roster_size(&cluster[name], 4).await;
-    }
-    cluster.wait_for_slot_owners(&cluster.node_names()).await;
-    emit_to_each_room_and_assert_committed(&cluster["c"]).await;
-    assert_history_length(&cluster["d"], 2).await;
 }

@@ -143,6 +143,7 @@ async fn offsets_from_minority_partition_cannot_recover_after_healing() {
     let cluster = start_with_trades_channel(
         ClusterBuilder::with_nodes(["a", "b", "c"])
             .with_config_value("cluster.grace_period", "0s")
+            .with_config_value("cluster.require_quorum", false)
             .in_network_namespaces(&network),
     )
     .await;

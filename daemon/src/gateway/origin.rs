@@ -73,6 +73,8 @@ impl ClusterStart {
 
     pub(super) fn standing(&self) -> Standing {
         match &self.origin {
+            Some(origin) if self.has_had_peers => origin.standing(),
+            // It may meet another cluster at once, and must then know what it holds.
             Some(_) => Standing::Undecided,
             None => Standing::Blank {
                 is_restored: self.is_restored,

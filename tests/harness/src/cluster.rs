@@ -138,7 +138,10 @@ impl ClusterBuilder {
             Some(network) => network.advertised_address(name).to_string(),
             None => node.cluster_address().to_owned(),
         };
-        let (first_name, first) = self.nodes.first().expect("a cluster needs at least one node");
+        let (first_name, first) = self
+            .nodes
+            .first()
+            .expect("a cluster needs at least one node");
         let seed = first
             .setting("cluster.advertise")
             .or(first.setting("cluster.listen"));
