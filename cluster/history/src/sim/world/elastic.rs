@@ -49,7 +49,7 @@ impl World {
                 self.join_new_host()?;
             }
             // The clone of a single node is another cluster, which is the subject of `machines`.
-            80..85 if is_healthy && is_running && (2..MAX_HOSTS).contains(&count) => {
+            80..85 | 95.. if is_healthy && is_running && (2..MAX_HOSTS).contains(&count) => {
                 self.clone_host(host)?;
             }
             85..95 if is_healthy && is_running && count >= 3 => {
