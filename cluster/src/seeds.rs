@@ -268,8 +268,8 @@ fn describe_founding_wait(core: &ClusterCore, has_peers: bool) -> Option<String>
         )),
         Some(obstacle) => Some(obstacle.to_string()),
         None if awaits_roster && has_peers => Some(
-            "waiting for the cluster's roster; start the cluster's founder, and upgrade a node of \
-             version 0.4 that has never reached cluster.size"
+            "waiting for the cluster's roster; start the node that founded it, or run `tidings cluster \
+             reset` here if that node is lost. Nodes of 0.4 below cluster.size must be upgraded first"
                 .to_owned(),
         ),
         None if has_peers || blank_names.is_empty() => None,

@@ -309,9 +309,14 @@ where
 
     store_adapter::shrink_stored_history(&store, memory_budget.limit_bytes()).await?;
     let has_run_before = cluster::has_run_before(&store).await?;
-    let stored = store_adapter::load_history(&store, &report, has_run_before).await?;
+    let mut stored = store_adapter::load_history(&store, &report, has_run_before).await?;
     let generation = cluster::allocate_boot_generation(&store).await?;
     let cluster_start = origin::ClusterStart::load(config, &store, &stored).await?;
+    let was_blank = cluster_start.as_ref().is_some_and(|it| it.is_blank());
+    if was_blank && !report.is_newly_created {
+        // Clones of an unused store have the same node id.
+        stored = store_adapter::start_over(&store, stored.has_lost_history).await?;
+    }
     // Peer requests are served once the node is attached to its handle, further down.
     let started = cluster::start(
         config,
@@ -479,7 +484,6 @@ where
         relay.clone().run_deletion_sweeper(),
     ));
     let history_delivery_task = tokio::spawn(feed::dispatch_history_events(local, rooms.event_rx));
-    let was_blank = cluster_start.as_ref().is_some_and(|it| it.is_blank());
     if let Some(((cluster, peer_tracking), start)) = cluster.zip(peer_tracking).zip(cluster_start) {
         tasks.spawn(run_until_cancelled(shutdown_token.clone(), peer_tracking));
         relay.peers.attach_cluster(cluster.clone());

@@ -132,7 +132,7 @@ async fn start_mute_peer(cluster: &RunningCluster) -> Cluster {
         seeds: vec![cluster["a"].cluster_address().to_owned()],
         cluster_size: None,
         standing: tidings_cluster::founding::Standing::Unidentified,
-        was_cluster_member: false,
+        was_cluster_member: true,
         empty_room_retention: Duration::ZERO,
         max_peer_queue_bytes: 1 << 20,
         grace_period: Duration::ZERO,
@@ -142,16 +142,11 @@ async fn start_mute_peer(cluster: &RunningCluster) -> Cluster {
         .expect("failed to start the peer")
 }
 
-/// The peer claims one slot and never gives it up. It is also the preferred owner of some slots of a
-/// node that dies, and never opens them.
+/// The peer claims one slot and never gives it up. As a voter, it is also the preferred owner of some
+/// slots of a node that crashes and restarts, and never opens them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn slots_with_two_owners_or_none_are_reported() {
     let mut cluster = ClusterBuilder::with_nodes(NODES).start().await;
-    eventually(
-        "the roster is agreed, so that the peer does not enter it",
-        async || cluster["a"].slot_ownership().await["rosterVersion"] != 0,
-    )
-    .await;
     eventually("c owns slots", async || {
         count_slots_of(&cluster["a"], "c").await > 50
     })
@@ -160,7 +155,10 @@ async fn slots_with_two_owners_or_none_are_reported() {
     let view = cluster["a"].slot_ownership().await;
     let slot = (0..256).find(|it| view["slots"][it]["ownerName"] == "a");
     let claim = format!("slot/{:02x}", slot.expect("a owns a slot"));
+    let id = cluster["a"].cluster_status().await["id"].clone();
+    let roster = format!("{}:{}", id.as_str().expect("an id"), view["rosterVersion"]);
     let entries = [
+        ("roster", roster.as_str()),
         ("boot", "1"),
         ("holds", "yes"),
         (&claim, "+0:1"),
@@ -173,7 +171,12 @@ async fn slots_with_two_owners_or_none_are_reported() {
             .into(),
     );
     peer.wait_until_ready().await;
+    eventually("the peer is a voter", async || {
+        cluster["a"].slot_ownership().await["size"] == 4
+    })
+    .await;
     cluster["c"].force_kill();
+    cluster["c"].start_again().await;
 
     expect_report(&cluster["a"], "slots_unsettled", "stay without an owner").await;
     eventually_within(REPORT_TIMEOUT, "both kinds are counted", async || {
@@ -182,5 +185,5 @@ async fn slots_with_two_owners_or_none_are_reported() {
     })
     .await;
     peer.stop().await;
-    wait_until_healthy(&cluster, &["a", "b"]).await;
+    wait_until_healthy(&cluster, &NODES).await;
 }

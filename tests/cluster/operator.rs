@@ -56,10 +56,6 @@ async fn standalone_node_grows_to_three_with_one_restart() {
     .await;
     for node in &mut added {
         node.wait_until_listening().await;
-        eventually("the roster is agreed", async || {
-            node.slot_ownership().await["rosterVersion"] != 0
-        })
-        .await;
     }
     wait_until_events_are_kept(&added[0]).await;
     eventually("the emit is accepted", async || {
@@ -85,10 +81,7 @@ async fn restart_standalone(member: &mut RunningNode) -> RunningNode {
 #[tokio::test]
 async fn last_member_keeps_events_standalone_and_another_names_the_remedy() {
     let mut cluster = ClusterBuilder::with_nodes(["a", "b", "c"]).start().await;
-    eventually("the roster is agreed", async || {
-        cluster["a"].slot_ownership().await["rosterVersion"] != 0
-    })
-    .await;
+    cluster.wait_for_slot_owners(&["a", "b", "c"]).await;
     let first = restart_standalone(&mut cluster["a"]).await;
     assert!(cluster["b"].terminate_and_wait().await.success());
     let last = restart_standalone(&mut cluster["c"]).await;

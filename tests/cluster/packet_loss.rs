@@ -19,10 +19,6 @@ async fn start_cluster() -> (RunningCluster, Arc<EmulatedNetwork>) {
     let builder = ClusterBuilder::with_nodes(NODES).with_toml_tables(ALERTS_CHANNEL_CONFIG);
     let (cluster, network) = builder.start_on_emulated_network().await;
     cluster.wait_for_slot_owners(&NODES).await;
-    eventually("the roster is agreed", async || {
-        cluster["c"].slot_ownership().await["rosterVersion"] != 0
-    })
-    .await;
     (cluster, network)
 }
 

@@ -235,23 +235,20 @@ async fn last_node_serves_known_sessions_and_defers_unknown_ones() {
 }
 
 #[tokio::test]
-async fn state_of_standalone_node_is_merged_into_cluster() {
-    let mut cluster = start_cluster_with_session_auth(["a"]).await;
-    let mut alone = cluster
-        .new_member_builder("b")
-        .with_setting("auth.mode", "session");
-    alone = alone.with_setting("cluster.seeds", json!([]));
-    cluster.add_node("b", alone.start().await);
+async fn accounts_that_were_created_apart_are_merged() {
+    let mut cluster = start_cluster_with_session_auth(["a", "b"]).await;
     let mut cookies = Vec::new();
+    cluster["a"].force_kill();
+    cluster["b"].force_kill();
     for (name, password) in [("a", PASSWORD), ("b", OTHER_PASSWORD)] {
         for user in ["both", name] {
-            set_password_via_cli(&cluster[name], ["user", "add", user], password);
+            set_password_while_stopped(&cluster[name], ["add", user], password);
         }
+        cluster[name].start_again().await;
         cookies.push(cluster[name].log_in(name, password).await.cookie());
+        cluster[name].force_kill();
     }
-    let seed = cluster["a"].cluster_address().to_owned();
-    cluster["b"].set_config_value("cluster.seeds", json!([seed]));
-    cluster["b"].restart().await;
+    cluster.start_again(&["a", "b"]).await;
     for node in [&cluster["a"], &cluster["b"]] {
         eventually("the stores are merged", async || {
             list_via_cli(node, "session", "userId").len() == 2

@@ -52,17 +52,19 @@ check("empty machines found nothing without cluster.size, or below it", async (d
   await assertWaits(few[1], /waiting for node-0 to found/);
 });
 
-check("a node grows, and restarts after the new ones, which have run alone unused", async (defer) => {
+check("a node grows, and restarts after the new ones, which are clones of an unused machine", async (defer) => {
   const { machines, session } = await runAlone(defer);
   const [old, ...added] = machines;
-  await Promise.all(added.map(async (node) => (await node.start()).restart()));
-  await stopAll(added);
+  await (await added[0].start()).restart();
+  await added[0].stop();
+  clone(...added);
   configure(machines);
   await launch(...added);
   await assertWaits(added[0], SILENT_SEED);
   await old.restart();
   await waitForOneCluster(machines);
   await assertHasPast(added[1], session);
+  for (const node of added) assert.doesNotMatch(node.log, /under a new identity/);
 });
 
 check("a node grows, and restarts before the new ones", async (defer) => {

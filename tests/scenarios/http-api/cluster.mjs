@@ -48,14 +48,13 @@ export async function startNodes(defer, { size = 3, gracePeriod = "10m", homeGra
 }
 
 export function waitUntilSettled(nodes) {
-  return waitUntil("the roster is agreed, and every slot has one owner and its copies", () => isSettled(nodes));
+  return waitUntil("every slot has one owner and its copies", () => isSettled(nodes));
 }
 
 async function isSettled(nodes) {
   const views = await Promise.all(nodes.map((node) => node.api("GET", "/cluster/slots")));
-  const hasItsShare = ({ rosterVersion, counted, figures }) =>
-    rosterVersion > 0 && counted.length === nodes.length
-    && figures.ownedSlots > SLOT_COUNT / 5 && figures.underCopiedSlots + figures.openingSlots === 0;
+  const hasItsShare = ({ counted, figures }) =>
+    counted.length === nodes.length && figures.ownedSlots > SLOT_COUNT / 5 && figures.underCopiedSlots + figures.openingSlots === 0;
   return views.every(hasItsShare) && views.reduce((sum, { figures }) => sum + figures.ownedSlots, 0) === SLOT_COUNT;
 }
 

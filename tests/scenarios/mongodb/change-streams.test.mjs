@@ -6,8 +6,9 @@ import { runInNewContext } from "node:vm";
 import { check, runChecks, sleep } from "../../clients/lib/check.mjs";
 import { connectClient } from "../../clients/lib/clients.mjs";
 import { docExample } from "../../clients/lib/manual.mjs";
-import { formCluster, Node, startNode } from "../../clients/lib/node.mjs";
+import { Node, startNode } from "../../clients/lib/node.mjs";
 import { startReplicaSet, waitFor } from "./replica-set.mjs";
+import { formMixedCluster } from "../upgrades/mixed.mjs";
 
 const SEVERAL_EVENTS = docExample("mongodb.md", "mongodb-events");
 const ONE_EVENT = SEVERAL_EVENTS.replace(/events = [^]*/, 'event = "trade:executed"');
@@ -58,7 +59,7 @@ check("a stream takes over the position of 0.4.0, and keeps the order of several
   );
   old.program = process.env.TIDINGS_PREVIOUS;
   assert.ok(old.program);
-  await formCluster([old, next, new Node(defer, settings(uri, ""), { hasFixedPorts: true })]);
+  await formMixedCluster([old, next, new Node(defer, settings(uri, ""), { hasFixedPorts: true })]);
   await next.stop();
   await untilReading(old);
   await trades.insertOne(trade("first"));

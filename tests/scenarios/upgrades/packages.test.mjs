@@ -8,9 +8,10 @@ import { join } from "node:path";
 import { io } from "socket.io-client";
 import { check, collect, once, runChecks, until } from "../../clients/lib/check.mjs";
 import { CHAT } from "../../clients/lib/member.mjs";
-import { API_KEY, createTempDir, formCluster, Node, startNode } from "../../clients/lib/node.mjs";
+import { API_KEY, createTempDir, Node, startNode } from "../../clients/lib/node.mjs";
 import { installed } from "../../clients/link/installed.mjs";
 import { run } from "../backend-libraries/support.mjs";
+import { formMixedCluster } from "./mixed.mjs";
 
 const ROOT = join(import.meta.dirname, "../../..");
 const { TIDINGS_PREVIOUS } = process.env;
@@ -74,7 +75,7 @@ emitter.flush()`;
 });
 
 check("servers of both versions work together at nodes of both versions", async (defer) => {
-  const nodes = await formCluster([undefined, TIDINGS_PREVIOUS].map((program) => Object.assign(new Node(defer, ""), { program })));
+  const nodes = await formMixedCluster([undefined, TIDINGS_PREVIOUS].map((program) => Object.assign(new Node(defer, ""), { program })));
   const packages = [await importPrevious("socket.io/index.mjs"), await installed()];
   const started = [];
   for (const node of nodes) for (const it of packages) started.push(await startServer(defer, it, node));

@@ -5,8 +5,9 @@ import { Emitter } from "@socket.io/redis-emitter";
 import Redis from "ioredis";
 import { startTap } from "../../clients/adapter/support.mjs";
 import { check, runChecks, until } from "../../clients/lib/check.mjs";
-import { formCluster, Node } from "../../clients/lib/node.mjs";
+import { Node } from "../../clients/lib/node.mjs";
 import { CHAT, Member, range } from "../../clients/lib/member.mjs";
+import { formMixedCluster } from "./mixed.mjs";
 
 const SETTLE_MS = 20_000;
 
@@ -14,7 +15,7 @@ const SETTLE_MS = 20_000;
 function startMixedCluster(defer) {
   const nodes = range(3).map(() => new Node(defer, `drain.spread = "100ms"\n${CHAT}`, { hasFixedPorts: true }));
   for (const node of nodes.slice(1)) node.program = process.env.TIDINGS_PREVIOUS;
-  return formCluster(nodes);
+  return formMixedCluster(nodes);
 }
 
 check("old and new nodes tell each other's versions apart", async (defer) => {

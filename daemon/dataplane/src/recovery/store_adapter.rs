@@ -84,6 +84,15 @@ pub async fn load_history(
         // A crash must not leave the old id with the cleared promises.
         store.put_metadata(NODE_ID_KEY, Vec::new()).await?;
     }
+    start_over(store, has_lost_history).await
+}
+
+/// Clears the history and the roster, and takes a new node id. The old id must have promised nothing
+/// to another node, or be deleted already.
+pub async fn start_over(
+    store: &Store,
+    has_lost_history: bool,
+) -> Result<StoredHistory, StoreError> {
     clear_history(store).await?;
     Ok(StoredHistory {
         node_id: create_node_id(store).await?,
