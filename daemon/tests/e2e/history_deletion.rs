@@ -357,7 +357,10 @@ async fn events_stay_gone_after_failovers_and_on_a_node_that_was_down() {
 
 #[tokio::test]
 async fn node_that_is_cut_off_refuses_and_deletes_its_copies_when_it_rejoins() {
-    let (cluster, network) = cluster_builder().start_on_emulated_network().await;
+    let (cluster, network) = cluster_builder()
+        .with_config_value("cluster.require_quorum", false)
+        .start_on_emulated_network()
+        .await;
     fill_rooms(&cluster).await;
     say(&cluster["c"], "price:x", SECRET).await;
     say(&cluster["a"], "feed:x", "kept").await;

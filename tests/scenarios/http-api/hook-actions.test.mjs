@@ -67,7 +67,8 @@ check("cut off", async (defer) => {
 });
 
 check("cut off, and accepting events that it may lose", async (defer) => {
-  const [node] = await startCluster(defer, 3, `cluster.grace_period = "1s"\n${await createConfig(defer)}`, { hasFixedPorts: true });
+  const config = `cluster.grace_period = "1s"\ncluster.require_quorum = false\n${await createConfig(defer)}`;
+  const [node] = await startCluster(defer, 3, config, { hasFixedPorts: true });
   cutOff(node);
   await waitUntil("the node accepts events", async () => (await node.api("POST", "/emit", EMIT.emit).catch(() => ({}))).kept === false);
   const [sender] = await connectUsers(node, "bob");
