@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use crate::{
-    founding::{Contact, Decision, Obstacle, Standing, Survey},
+    founding::{ClusterId, Contact, Decision, Obstacle, Standing, Survey},
     proto::Hello,
 };
 
@@ -16,6 +16,17 @@ pub(crate) struct Introduction {
     pub(crate) standing: Standing,
     /// The node's data in a few words, for an operator who must choose between two clusters.
     pub(crate) holdings: Arc<str>,
+    /// Whether the node has, in this run, founded its cluster with nodes that were restored.
+    pub(crate) has_founded_from_backup: bool,
+}
+
+/// Where the accounts in a blank node's store come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccountSource {
+    /// It has none but those that were created for its future cluster.
+    None,
+    /// A backup or a damaged store, with the cluster that this belonged to, if it is known.
+    Restored(Option<ClusterId>),
 }
 
 /// What follows from an exchange of hellos.
@@ -40,7 +51,7 @@ struct LastMeeting {
 pub(crate) struct Contacts {
     pub(crate) own: Introduction,
     /// Why this node stayed blank after its last survey.
-    pub(crate) obstacle: Option<Obstacle>,
+    pub(crate) obstacle: Option<String>,
     by_name: BTreeMap<Arc<str>, LastMeeting>,
 }
 
@@ -49,6 +60,7 @@ impl Introduction {
         Self {
             standing,
             holdings: Arc::default(),
+            has_founded_from_backup: false,
         }
     }
 }
@@ -93,15 +105,51 @@ impl Contacts {
     }
 
     /// Completes a survey with the contacts. After a decision, this node is no longer blank.
-    pub(crate) fn decide(&mut self, mut survey: Survey, now_ms: u64) -> Result<Decision, Obstacle> {
+    pub(crate) fn decide(
+        &mut self,
+        mut survey: Survey,
+        accounts: AccountSource,
+        now_ms: u64,
+    ) -> Result<Decision, Obstacle> {
         let contacts = self.recent(now_ms).map(|(name, it)| Contact {
             name: name.clone(),
             standing: it.introduction.standing,
         });
         survey.contacts.extend(contacts);
         let decision = survey.decide()?;
+        match decision {
+            Decision::Join(Some(id)) => self.check_source(accounts, id, now_ms)?,
+            Decision::Join(None) => {}
+            Decision::Found { has_lost_history } => {
+                self.own.has_founded_from_backup = has_lost_history
+            }
+        }
         (self.own.standing, self.obstacle) = (Standing::Undecided, None);
         Ok(decision)
+    }
+
+    /// Fails if joining the cluster `id` would bring it the accounts of another.
+    fn check_source(
+        &self,
+        accounts: AccountSource,
+        id: ClusterId,
+        now_ms: u64,
+    ) -> Result<(), Obstacle> {
+        let is_member = |it: &Introduction| matches!(it.standing, Standing::Member { id: other, .. } if other == id);
+        let members = || {
+            self.recent(now_ms)
+                .filter(|(_, it)| is_member(&it.introduction))
+        };
+        match accounts {
+            AccountSource::Restored(source)
+                if source != Some(id)
+                    && !members().any(|(_, it)| it.introduction.has_founded_from_backup) =>
+            {
+                let names: Vec<_> = members().map(|(name, _)| &**name).collect();
+                Err(Obstacle::OtherBackup(names.join(", ")))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the addresses of the contacts that belong to no other cluster.
@@ -136,8 +184,8 @@ impl Contacts {
         (id != own_id).then(|| {
             format!(
                 "node {name} at {} holds another cluster's data, so the two do not link. It is in \
-                 cluster {id} ({}), and this node in cluster {own_id} ({}). Stop the node whose data \
-                 you do not need, run `tidings cluster reset` there, and start it again",
+                 cluster {id} ({}), and this node in cluster {own_id} ({}). Stop every node of the \
+                 cluster that you do not need, run `tidings cluster reset` on each, and then start them",
                 other.address, theirs.holdings, own.holdings
             )
         })
@@ -152,7 +200,7 @@ impl Contacts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{founding::ClusterId, proto::fixtures::test_hello};
+    use crate::proto::fixtures::test_hello;
 
     const BLANK: Standing = Standing::Blank {
         is_restored: false,
@@ -166,6 +214,7 @@ mod tests {
                 is_new: true,
             },
             holdings: format!("data {id}").into(),
+            has_founded_from_backup: false,
         }
     }
 
@@ -205,9 +254,13 @@ mod tests {
             has_silent_seed: false,
         };
         contacts.meet(&test_hello("b", 1, 2), Introduction::new(BLANK), 0);
-        assert!(contacts.decide(survey.clone(), CONTACT_TTL_MS).is_err());
+        assert!(
+            contacts
+                .decide(survey.clone(), AccountSource::None, CONTACT_TTL_MS)
+                .is_err()
+        );
         assert_eq!(contacts.own.standing, BLANK);
-        assert!(contacts.decide(survey, 1).is_ok());
+        assert!(contacts.decide(survey, AccountSource::None, 1).is_ok());
         assert_eq!(contacts.own.standing, Standing::Undecided);
     }
 }

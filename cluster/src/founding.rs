@@ -117,7 +117,8 @@ pub enum Decision {
 pub enum Obstacle {
     /// A node that may hold data has not told its standing.
     #[error(
-        "waiting until every seed answers, because one may hold the cluster's data; start them all"
+        "waiting until every seed answers, because one may hold the cluster's data; start them all, or correct \
+         cluster.seeds"
     )]
     SilentSeed,
     /// This node could join either of several clusters.
@@ -126,6 +127,13 @@ pub enum Obstacle {
          on the others"
     )]
     SeveralClusters(String),
+    /// This node's accounts may be those of another cluster than the one that it could join.
+    #[error(
+        "this node's users and keys come from a backup that is not known to be of the cluster of {0}. To \
+         join that cluster without them, run `tidings cluster reset` here. To go on from the backup, \
+         stop every node of that cluster, and reset each"
+    )]
+    OtherBackup(String),
     /// No node belongs to a cluster, and nothing says how many a new one has.
     #[error("no seed belongs to a cluster; to found one, set cluster.size to its number of nodes")]
     SizeNotSet,

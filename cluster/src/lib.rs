@@ -71,6 +71,7 @@ use bytes::Bytes;
 use chitchat::ChitchatHandle;
 use tokio::sync::mpsc;
 
+pub use contacts::AccountSource;
 use founding::{Decision, Standing};
 use gossip::GossipTransport;
 use identity::TlsIdentity;
@@ -304,15 +305,15 @@ impl Cluster {
 
     /// Waits until a blank node can join or found a cluster. The caller must store the decision, and
     /// then call [`Cluster::set_standing`].
-    pub async fn decide_on_cluster(&self) -> Decision {
-        self.core.survey_until_decided().await
+    pub async fn decide_on_cluster(&self, accounts: AccountSource) -> Decision {
+        self.core.survey_until_decided(accounts).await
     }
 
     /// Tells other nodes which cluster this one belongs to, and describes its data for the operator
     /// of a node that belongs to another.
     pub fn set_standing(&self, standing: Standing, holdings: &str) {
-        let holdings = holdings.into();
-        self.core.contacts.lock().own = contacts::Introduction { standing, holdings };
+        let own = &mut self.core.contacts.lock().own;
+        (own.standing, own.holdings) = (standing, holdings.into());
         self.core.cluster_found_notify.notify_one();
     }
 

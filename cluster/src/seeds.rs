@@ -15,7 +15,6 @@ use crate::{
     address::{HostPort, can_reach_address_family, connect_udp_socket, resolve_seed},
     aligned_timer,
     contacts::CONTACT_TTL_MS,
-    founding::Obstacle,
     net::{ClusterCore, ProbeError, probe_cluster_node},
     proto::{NodeLifecycle, QUORUM_WAIT_MS},
 };
@@ -231,8 +230,9 @@ async fn diagnose_join_problems(core: &ClusterCore, is_overdue: bool) -> Vec<Str
     let wait = describe_founding_wait(core, !peers.is_empty());
     for (address, probed) in addresses.iter().zip(results) {
         problems.push(match probed {
+            Ok(_) if wait.is_some() => continue,
             Ok(_) if !is_overdue => return Vec::new(),
-            Ok(_) if wait.is_some() || (awaits_quorum && peers.contains(address)) => continue,
+            Ok(_) if awaits_quorum && peers.contains(address) => continue,
             Ok(_) => format!(
                 "{address} answers, but the nodes are not linked both ways; every node must reach \
                  this one at {own} (cluster.advertise), and no other may have its node.name"
@@ -262,11 +262,7 @@ fn describe_founding_wait(core: &ClusterCore, has_peers: bool) -> Option<String>
     let contacts = core.contacts.lock();
     let blank_names = contacts.blank_names(core.uptime_ms());
     match &contacts.obstacle {
-        Some(Obstacle::SilentSeed) => Some(format!(
-            "{}, each with a node.name of its own",
-            Obstacle::SilentSeed
-        )),
-        Some(obstacle) => Some(obstacle.to_string()),
+        Some(obstacle) => Some(obstacle.clone()),
         None if awaits_roster && has_peers => Some(
             "waiting for the cluster's roster; start the node that founded it, or run `tidings cluster \
              reset` here if that node is lost. Nodes of 0.4 below cluster.size must be upgraded first"

@@ -5,8 +5,7 @@ use std::{sync::Arc, time::Duration};
 use serde_json::json;
 use tidings_tests::cluster::{ALERTS_CHANNEL_CONFIG, RunningCluster};
 use tidings_tests::{
-    ClusterBuilder, EmulatedNetwork, LinkProfile, RawHttpClient, RunningNode, eventually,
-    eventually_within,
+    ClusterBuilder, EmulatedNetwork, LinkProfile, RawHttpClient, RunningNode, eventually_within,
 };
 
 const NODES: [&str; 3] = ["a", "b", "c"];

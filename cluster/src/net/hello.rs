@@ -144,6 +144,7 @@ fn encode_greeting(hello: &Hello, introduction: &Introduction) -> Vec<u8> {
         Standing::Unidentified => bytes.push(3),
     }
     bytes.put_length_prefixed::<u16>(introduction.holdings.as_bytes());
+    bytes.push(introduction.has_founded_from_backup.into());
     bytes
 }
 
@@ -166,8 +167,12 @@ fn decode_greeting(buf: &mut Bytes) -> Option<(Hello, Introduction)> {
         Ok(3) => Standing::Unidentified,
         Ok(_) => return None,
     };
-    let holdings = buf.take_string::<u16>()?.into();
-    Some((hello, Introduction { standing, holdings }))
+    let introduction = Introduction {
+        standing,
+        holdings: buf.take_string::<u16>()?.into(),
+        has_founded_from_backup: take_flag(buf)?,
+    };
+    Some((hello, introduction))
 }
 
 fn encode_hello(hello: &Hello) -> Bytes {
@@ -338,10 +343,13 @@ mod tests {
             (member, b"\x02\x01\0\0\x01\x02\0\x01h"),
             (Standing::Unidentified, b"\x03\0\x01h"),
         ] {
-            let holdings = "h".into();
-            let introduction = Introduction { standing, holdings };
+            let introduction = Introduction {
+                standing,
+                holdings: "h".into(),
+                has_founded_from_backup: true,
+            };
             let bytes = encode_greeting(&hello, &introduction);
-            assert_eq!(bytes, [&encode_hello(&hello), expected].concat());
+            assert_eq!(bytes, [&encode_hello(&hello), expected, &[1]].concat());
             let mut later = [&bytes[..], b"later"].concat().into();
             assert_eq!(
                 decode_greeting(&mut later),

@@ -12,7 +12,7 @@ use super::{
     hello::HelloError,
 };
 use crate::{
-    contacts::{CONTACT_TTL_MS, Introduction, Meeting},
+    contacts::{AccountSource, CONTACT_TTL_MS, Introduction, Meeting},
     founding::{Contact, Decision, Standing, Survey},
     proto::{Hello, LinkRejection},
     seeds::{is_own_address, resolve_seeds},
@@ -45,10 +45,10 @@ impl ClusterCore {
     }
 
     /// Calls the seeds until this blank node can join or found a cluster.
-    pub(crate) async fn survey_until_decided(&self) -> Decision {
+    pub(crate) async fn survey_until_decided(&self, accounts: AccountSource) -> Decision {
         let mut backoff = SURVEY_BACKOFF;
         loop {
-            if let Some(decision) = self.survey().await {
+            if let Some(decision) = self.survey(accounts).await {
                 return decision;
             }
             let _ = timeout(backoff.next_delay(), self.survey_notify.notified()).await;
@@ -56,7 +56,7 @@ impl ClusterCore {
     }
 
     /// Calls each seed once. Tries to decide after each answer, so that dead seeds delay no join.
-    async fn survey(&self) -> Option<Decision> {
+    async fn survey(&self, accounts: AccountSource) -> Option<Decision> {
         let config = &self.config;
         let (addresses, errors) = resolve_seeds(config).await;
         let (own_addresses, others): (Vec<_>, Vec<_>) = addresses
@@ -72,7 +72,7 @@ impl ClusterCore {
         // The called nodes must still remember this one when it decides.
         let expires_at_ms = self.uptime_ms() + CONTACT_TTL_MS / 2;
         let mut calls: FuturesUnordered<_> = others.iter().map(|it| self.call(*it, &own)).collect();
-        let mut has_silent_seed = !errors.is_empty();
+        let (mut has_silent_seed, mut name_conflict) = (!errors.is_empty(), None);
         loop {
             {
                 let mut contacts = self.contacts.lock();
@@ -88,34 +88,43 @@ impl ClusterCore {
                         || !calls.is_empty()
                         || now_ms >= expires_at_ms,
                 };
-                match contacts.decide(survey, now_ms) {
+                match contacts.decide(survey, accounts, now_ms) {
                     Ok(decision) => return Some(decision),
                     Err(obstacle) if calls.is_empty() => {
-                        contacts.obstacle = Some(obstacle);
+                        contacts.obstacle =
+                            Some(name_conflict.unwrap_or_else(|| obstacle.to_string()));
                         return None;
                     }
                     Err(_) => {}
                 }
             }
-            has_silent_seed |= calls.next().await != Some(true);
+            if let Some(Err(error)) = calls.next().await {
+                has_silent_seed = true;
+                if let DialError::HelloFailed(HelloError::Rejected(
+                    why @ LinkRejection::NameTaken { .. },
+                )) = error
+                {
+                    name_conflict = Some(format!("{why}; give each node its own node.name"));
+                }
+            }
         }
     }
 
-    /// Exchanges hellos with a seed. Returns whether it has told its standing, or is this node.
-    async fn call(&self, address: SocketAddr, own: &Introduction) -> bool {
+    /// Exchanges hellos with a seed. Succeeds if it has told its standing, or is this node.
+    async fn call(&self, address: SocketAddr, own: &Introduction) -> Result<(), DialError> {
         match dial::connect(self, address, own).await {
             Ok((connection, hello, theirs)) => {
                 connection.close(0_u32.into(), b"blank");
                 self.meet_dialed_node(&hello, theirs);
-                true
+                Ok(())
             }
             Err(DialError::HelloFailed(HelloError::Rejected(LinkRejection::SelfDial))) => {
                 self.contacts.lock().mark_as_seed();
-                true
+                Ok(())
             }
             Err(error) => {
                 self.report_dial_error(address, &error);
-                false
+                Err(error)
             }
         }
     }

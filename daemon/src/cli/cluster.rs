@@ -106,7 +106,8 @@ fn reset(target: &TargetNodeArgs) -> Result<String, CliError> {
         None => format!("{} does not exist; the node is blank\n", store.display()),
         Some(copy) => format!(
             "moved the history, sessions, users and keys to {}\nStart the node, which then joins \
-             the cluster of its seeds. To undo this, move that directory back to {}.\n",
+             the cluster of its seeds. To undo this, stop it, reset it again, and rename that \
+             directory to {}.\n",
             copy.display(),
             store.display()
         ),
@@ -271,7 +272,12 @@ pub(super) fn format_percentage(share: f64) -> String {
 
 /// Returns a sentence about the missing nodes, with the ids that `tidings cluster forget` takes.
 pub(super) fn describe_missing_nodes(status: &ClusterBody) -> Option<String> {
-    let missing = status.missing.as_ref().filter(|it| it.count > 0)?;
+    // A node without a cluster links to nobody, and its own count is among its problems.
+    let is_blank = status.id.is_none() && !status.join_problems.is_empty();
+    let missing = status
+        .missing
+        .as_ref()
+        .filter(|it| it.count > 0 && !is_blank)?;
     let mut sentence = format!(
         "the cluster lacks {} of its {} nodes",
         missing.count, missing.expected

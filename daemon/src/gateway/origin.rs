@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tidings_cluster::{
-    Cluster,
+    AccountSource, Cluster,
     founding::{ClusterId, Decision, Origin, Standing, StoreSummary, StoredRoster},
 };
 use tidings_config::Config;
-use tidings_dataplane::recovery::store_adapter::{ORIGIN_KEY, StoredHistory};
+use tidings_dataplane::recovery::store_adapter::{FORMER_ORIGIN_KEY, ORIGIN_KEY, StoredHistory};
 use tidings_history::{History, StartMode, slots};
 use tidings_storage::{ReplicatedTable, Store, StoreError};
 use tokio::time::sleep;
@@ -25,6 +25,7 @@ pub(super) struct ClusterStart {
     origin: Option<Origin>,
     node_name: String,
     is_restored: bool,
+    accounts: AccountSource,
     /// Whether the stored roster has had another voter.
     pub(super) has_had_peers: bool,
 }
@@ -36,8 +37,7 @@ impl ClusterStart {
         store: &Store,
         history: &StoredHistory,
     ) -> Result<Option<Self>, StoreError> {
-        let row = store.get_metadata(ORIGIN_KEY).await?.unwrap_or_default();
-        let stored: Option<Origin> = serde_json::from_slice(&row).ok();
+        let stored = load_origin(store, ORIGIN_KEY).await?;
         if config.cluster.key.is_none() {
             // From here on, its data diverges from that of its former cluster or its clones.
             if stored.is_some() {
@@ -47,22 +47,32 @@ impl ClusterStart {
         }
         let membership = &history.cluster_membership;
         let roster = membership.stored_roster(history.node_id);
-        let is_undecided = roster == StoredRoster::Alone && stored.is_none();
+        let has_accounts = roster == StoredRoster::Alone && has_accounts(store).await?;
         let summary = StoreSummary {
             roster,
             origin: stored.clone(),
             has_history: slots::has_history(membership, &history.slots),
-            has_accounts: is_undecided && has_accounts(store).await?,
+            has_accounts,
             is_restored: history.has_lost_history,
         };
         let origin = summary.origin_at_start(&config.node.name, random_cluster_id());
-        if let Some(origin) = origin.as_ref().filter(|it| Some(*it) != stored.as_ref()) {
-            store_origin(store, origin).await?;
+        // A key that is created at a blank node must not make it a cluster of its own.
+        let to_store = origin.clone().unwrap_or(Origin::Joined(None));
+        if Some(&to_store) != stored.as_ref() {
+            store_origin(store, &to_store).await?;
         }
+        let accounts = match has_accounts && history.has_lost_history {
+            true => AccountSource::Restored(match load_origin(store, FORMER_ORIGIN_KEY).await? {
+                Some(Origin::Founded { id, .. } | Origin::Joined(Some(id))) => Some(id),
+                Some(Origin::Joined(None)) | None => None,
+            }),
+            false => AccountSource::None,
+        };
         Ok(Some(Self {
             origin,
             node_name: config.node.name.clone(),
             is_restored: history.has_lost_history,
+            accounts,
             has_had_peers: roster != StoredRoster::Alone,
         }))
     }
@@ -101,7 +111,10 @@ impl ClusterStart {
     pub(super) async fn run(self, cluster: Cluster, history: History, store: Store) {
         let origin = match self.origin {
             Some(origin) => origin,
-            None => find_cluster(self.node_name, &cluster, &history, &store).await,
+            None => {
+                let decision = cluster.decide_on_cluster(self.accounts).await;
+                apply_decision(decision, self.node_name, &history, &store).await
+            }
         };
         loop {
             let roster = history.roster_status().await;
@@ -124,14 +137,14 @@ impl ClusterStart {
     }
 }
 
-/// Waits until a blank node can join or found a cluster, and stores its origin.
-async fn find_cluster(
+/// Stores the origin of a node that was blank, and then founds its cluster if it is to.
+async fn apply_decision(
+    decision: Decision,
     node_name: String,
-    cluster: &Cluster,
     history: &History,
     store: &Store,
 ) -> Origin {
-    let origin = match cluster.decide_on_cluster().await {
+    let origin = match decision {
         Decision::Join(id) => Origin::Joined(id),
         Decision::Found { has_lost_history } => Origin::Founded {
             id: random_cluster_id(),
@@ -152,6 +165,11 @@ async fn find_cluster(
         history.found_cluster(id, has_lost_history);
     }
     origin
+}
+
+async fn load_origin(store: &Store, key: &str) -> Result<Option<Origin>, StoreError> {
+    let row = store.get_metadata(key).await?.unwrap_or_default();
+    Ok(serde_json::from_slice(&row).ok())
 }
 
 async fn store_origin(store: &Store, origin: &Origin) -> Result<(), StoreError> {

@@ -185,6 +185,39 @@ for (const isClustered of [false, true]) {
   });
 }
 
+check("a backup brings no session into another cluster", async (defer) => {
+  const [{ machines }, { machines: [other, restored], session }] = await Promise.all([foundCluster(defer), runAlone(defer)]);
+  const backup = resolve(other.home, "today.backup");
+  await runOk(other, ["backup", backup]);
+  await runOk(restored, ["restore", backup]);
+  configure([...machines, restored], { seeds: machines });
+  await launch(restored);
+  await assertWaits(restored, /come from a backup.*tidings cluster reset/);
+  assert.equal((await machines[0].request("GET", `/api/v1/sessions/${session.sessionID}`)).status, 404);
+});
+
+check("a key that is created at a waiting node survives its restart, and reaches its cluster", async (defer) => {
+  const { machines } = await foundCluster(defer);
+  const [added, absent] = createMachines(defer, 2);
+  configure([...machines, added], { seeds: [absent] });
+  await launch(added);
+  await assertWaits(added, SILENT_SEED);
+  const [key] = (await added.run(["key", "create", "app", "--scope", "read"])).stdout.match(/tk_\S+/);
+  await added.stop();
+  configure([...machines, added], { seeds: machines });
+  await launch(added);
+  await waitForOneCluster([...machines, added]);
+  const read = () => fetch(`${machines[0].privateUrl}/api/v1/rooms`, { headers: { authorization: `Bearer ${key}` } });
+  await until("the key works", async () => (await read()).ok, TIMEOUT_MS, 500);
+});
+
+check("machines with the same name say so", async (defer) => {
+  const machines = configure(createMachines(defer, 2), { size: 2 });
+  machines[1].env.TIDINGS_NODE__NAME = "node-0";
+  await launch(...machines);
+  await assertWaits(machines[1], /give each node its own node\.name/);
+});
+
 check("by default, the last survivor of three accepts no recoverable event", async (defer) => {
   const machines = configure(createMachines(defer, 3));
   for (const node of machines) node.env.TIDINGS_CLUSTER__GRACE_PERIOD = "0s";

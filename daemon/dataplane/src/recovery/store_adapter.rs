@@ -18,6 +18,8 @@ use tokio::sync::watch;
 pub const NODE_ID_KEY: &str = "node_id";
 /// Metadata key of the way in which this node came to its cluster. Empty if there is none.
 pub const ORIGIN_KEY: &str = "cluster_origin";
+/// Metadata key of the origin that the store had when it lost its history.
+pub const FORMER_ORIGIN_KEY: &str = "former_cluster_origin";
 /// Metadata key that is present once the store has lost its history and roster.
 const HISTORY_LOST_KEY: &str = "history_lost";
 const MAX_DELETES_PER_CALL: usize = 10_000;
@@ -78,7 +80,14 @@ pub async fn load_history(
     let has_lost_history = has_lost_history || has_run_before || was_used || report.was_damaged;
     if has_lost_history {
         store.put_metadata(HISTORY_LOST_KEY, vec![1]).await?;
-        store.put_metadata(ORIGIN_KEY, Vec::new()).await?;
+        if let Some(origin) = store
+            .get_metadata(ORIGIN_KEY)
+            .await?
+            .filter(|it| !it.is_empty())
+        {
+            store.put_metadata(FORMER_ORIGIN_KEY, origin).await?;
+            store.put_metadata(ORIGIN_KEY, Vec::new()).await?;
+        }
     }
     if id.is_some() {
         // A crash must not leave the old id with the cleared promises.
