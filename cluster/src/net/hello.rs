@@ -190,8 +190,8 @@ fn encode_hello(hello: &Hello) -> Bytes {
     bytes.freeze()
 }
 
-/// Decodes a hello. An old version's hello
-/// ends early, and is still read, so that its sender can be named in the refusal.
+/// Decodes a hello. An old version's hello ends early, and is still read, so that its sender can be
+/// named in the refusal.
 fn decode_hello(buf: &mut Bytes) -> Option<Hello> {
     let take_optional = |buf: &mut Bytes| match buf.has_remaining() {
         true => buf.take_string::<u16>().map(Some),

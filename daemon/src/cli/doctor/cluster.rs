@@ -87,9 +87,9 @@ pub(super) async fn check_cluster(context: &CheckContext) -> Vec<Finding> {
 
 /// Checks the running node's links, and compares its peers' channels and clocks with its own.
 async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
-    if context.node_probe.health_report().is_none() {
+    let Some(health) = context.node_probe.health_report() else {
         return Vec::new();
-    }
+    };
     let socket = context.config.node.admin_socket_path();
     let status: ClusterBody = match admin::fetch_report(&socket, CLUSTER_STATUS_PATH).await {
         Ok(status) => status.unwrap_or_default(),
@@ -127,16 +127,10 @@ async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
         };
         is_skewed.then(|| assess_probe(name, address, &reached, &probed_at))
     });
-    // A node that has not joined lists them in its health report.
-    let has_joined = status
-        .node
-        .membership
-        .as_ref()
-        .is_some_and(|it| it.state != "joining");
     let refusals = status
         .refusals
         .iter()
-        .filter(|_| has_joined)
+        .filter(|it| !health.join_problems.contains(it))
         .map(|refusal| Finding::problem(CHECK_LABEL, refusal.clone()).with_advice(JOIN_ADVICE));
     channels
         .chain(refusals)
