@@ -142,8 +142,8 @@ async fn start_mute_peer(cluster: &RunningCluster) -> Cluster {
         .expect("failed to start the peer")
 }
 
-/// The peer claims one slot and never gives it up. As a voter, it is also the preferred owner of some
-/// slots of a node that crashes and restarts, and never opens them.
+/// The peer claims one slot and never gives it up. Then it becomes a voter, and so the preferred owner
+/// of some slots of a node that crashes and restarts, and never opens them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn slots_with_two_owners_or_none_are_reported() {
     let mut cluster = ClusterBuilder::with_nodes(NODES).start().await;
@@ -155,35 +155,40 @@ async fn slots_with_two_owners_or_none_are_reported() {
     let view = cluster["a"].slot_ownership().await;
     let slot = (0..256).find(|it| view["slots"][it]["ownerName"] == "a");
     let claim = format!("slot/{:02x}", slot.expect("a owns a slot"));
+    let peer = start_mute_peer(&cluster).await;
+    let announce = |more: &[(&str, &str)]| {
+        let entries = [("boot", "1"), ("holds", "yes"), ("id", "1")]
+            .iter()
+            .chain(more);
+        peer.set_gossip_entries(
+            entries
+                .map(|&(key, value)| (key.into(), value.into()))
+                .collect(),
+        );
+    };
+    // A node without an agreed roster does not become a voter.
+    announce(&[("roster", "0:0"), (&claim, "+0:1")]);
+    peer.wait_until_ready().await;
+    expect_report(&cluster["a"], "slots_unsettled", "stay without an owner").await;
+    assert_eq!(
+        cluster["a"].slot_ownership().await["figures"]["disputedSlots"],
+        1.0
+    );
+
     let id = cluster["a"].cluster_status().await["id"].clone();
     let roster = format!("{}:{}", id.as_str().expect("an id"), view["rosterVersion"]);
-    let entries = [
-        ("roster", roster.as_str()),
-        ("boot", "1"),
-        ("holds", "yes"),
-        (&claim, "+0:1"),
-        ("id", "1"),
-    ];
-    let peer = start_mute_peer(&cluster).await;
-    peer.set_gossip_entries(
-        entries
-            .map(|(key, value)| (key.into(), value.into()))
-            .into(),
-    );
-    peer.wait_until_ready().await;
+    announce(&[("roster", &roster)]);
     eventually("the peer is a voter", async || {
         cluster["a"].slot_ownership().await["size"] == 4
     })
     .await;
     cluster["c"].force_kill();
     cluster["c"].start_again().await;
-
-    expect_report(&cluster["a"], "slots_unsettled", "stay without an owner").await;
-    eventually_within(REPORT_TIMEOUT, "both kinds are counted", async || {
-        let figures = &cluster["a"].slot_ownership().await["figures"];
-        figures["disputedSlots"] == 1.0 && figures["unownedSlots"].as_f64() > Some(0.0)
+    eventually_within(REPORT_TIMEOUT, "slots have no owner", async || {
+        cluster["a"].slot_ownership().await["figures"]["unownedSlots"].as_f64() > Some(0.0)
     })
     .await;
+    expect_report(&cluster["a"], "slots_unsettled", "stay without an owner").await;
     peer.stop().await;
     wait_until_healthy(&cluster, &NODES).await;
 }

@@ -5,7 +5,7 @@ use std::{ops::Range, sync::Arc};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidings_tests::{
-    ClusterBuilder, DEFAULT_TIMEOUT, EmulatedNetwork, LinkProfile, RunningCluster,
+    ClusterBuilder, DEFAULT_TIMEOUT, EmulatedNetwork, LinkProfile, RunningCluster, eventually,
     node::API_KEY,
     port::free_loopback_address,
     trades::{emit_trade, expect_trades, reconnect_with_recovery_token, subscribe_to_trades},
@@ -100,6 +100,11 @@ async fn clients_learn_of_events_that_a_stopped_node_could_not_store() {
     ann.wait_for_disconnect().await;
     let ann = reconnect_with_recovery_token(&cluster["b"], "ann", &ann.recovery_token()).await;
     assert!(!ann.is_recovered());
+    // Until then, the node would exit with an error.
+    eventually("the node knows that its clients were told", async || {
+        cluster["a"].slot_ownership().await["figures"]["unconfirmedRooms"] == 0.0
+    })
+    .await;
 }
 
 #[tokio::test]

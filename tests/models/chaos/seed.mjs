@@ -28,7 +28,7 @@ const fleet = new Fleet(program, dir, new Random(-seed), new Network(emulator, s
 if (hasLargeMachines(seed)) fleet.useLargeMachines(new Random(seed << 16));
 const backend = new Backend(fleet);
 const publisher = new Publisher(fleet);
-const workers = new Workers(backend.clients);
+const workers = new Workers(backend.clients, fleet);
 const checks = new Checks(fleet, backend, publisher);
 const calls = new Calls(fleet, backend, checks);
 const oldEvents = oldStore && new OldEvents(fleet, checks);

@@ -13,8 +13,9 @@ const STEPS_PER_JOB = 3;
 export class Workers {
   #jobCount = 0;
 
-  constructor(clients) {
+  constructor(clients, fleet) {
     this.clients = clients;
+    this.fleet = fleet;
   }
 
   /** Emits at a node, which must stay up, during `action`. Waits until all events are accepted. */
@@ -24,6 +25,8 @@ export class Workers {
       new Emitter({ url: `http://${machine.address}:8081`, key: API_KEY })
         .on("trouble", () => {})
         .on("dropped", ({ event, reason }) => {
+          // Only a node that needs no quorum may accept an event that it does not keep.
+          if (!this.fleet.requiresQuorum && reason.includes("kept: false")) return;
           throw new Error(`an emitter dropped ${event}: ${reason}`);
         });
     const idle = Array.from({ length: WORKER_COUNT }, createEmitter);
