@@ -76,7 +76,6 @@ def _run(first: StoredTidings, options: Mapping[str, Any]) -> dict[str, Any]:
         start_peak = _peak_bytes(first)
         seeds = [json.loads((first.data / "listening.json").read_text())["cluster"]]
         second.config += member_config("second", key, seeds)
-        second.fill(sessions)
         second.begin()
         new.config += member_config("new", key, seeds)
         with Pace(_emitter(first), EMITS_PER_S) as emits:
