@@ -17,6 +17,7 @@ import { ApiError } from "./error";
 import { Pool } from "./pool";
 import { encodeEmit, encodeJson, encodePath, encodeQuery, type Request } from "./request";
 import { type Outcome, send } from "./transport";
+import { Turns } from "./turns";
 import type {
   Accepted,
   Acknowledged,
@@ -42,6 +43,7 @@ const DEFAULT_TIMEOUT_MS = 20_000;
 const MAX_TIMEOUT_MS = 120_000;
 /** A retry with less time than this would only make the outcome unknown. */
 const MIN_ATTEMPT_MS = 50;
+const UNSENT_MESSAGE = "the call was not sent, because no node has answered the earlier ones";
 const PROBE: Request = { method: "POST", path: "/emit/batch", body: "[]", expects: "results" };
 
 export interface ApiOptions extends NodeOptions {
@@ -58,7 +60,12 @@ export class Api<Events = AnyEvents> {
   /** Separate, because a node that is too slow for a probe may still confirm a call. */
   private readonly probes: QuorumSearch;
   private readonly pools: ReadonlyMap<string, Pool>;
+  private readonly turns = new Turns();
+  /** Separate, because a call that awaits acknowledgements can take a minute. */
+  private readonly turnsWithAck = new Turns();
   private readonly timeoutMs: number;
+  /** When a call last got its final response. */
+  private answeredAt = -Infinity;
   /** A function, so that logging the client does not show the key. */
   private readonly key: () => string;
 
@@ -165,10 +172,19 @@ export class Api<Events = AnyEvents> {
     return send(this.pools.get(address) as Pool, this.key(), request, timeoutMs);
   }
 
-  private async run<Response>(call: Call): Promise<Response> {
+  private run<Response>(call: Call): Promise<Response> {
+    const calledAt = performance.now();
+    const turns = call.ackTimeoutMs === undefined ? this.turns : this.turnsWithAck;
+    return turns.run(this.timeoutMs + (call.ackTimeoutMs ?? 0), () => this.runInTurn<Response>(call, calledAt));
+  }
+
+  private async runInTurn<Response>(call: Call, calledAt: number): Promise<Response> {
+    // The wait for a turn counts only while no call is answered, so that an outage fails all calls in time.
+    const deadline = Math.max(calledAt, this.answeredAt) + this.timeoutMs;
     const attempts = new Attempts(this.nodes);
-    const deadline = performance.now() + this.timeoutMs;
-    await this.sendWithRetries(call, attempts, deadline);
+    const isTooLate = performance.now() > Math.max(calledAt + MIN_ATTEMPT_MS, deadline - MIN_ATTEMPT_MS);
+    if (isTooLate) call.record({ error: new ApiError("connection_failed", UNSENT_MESSAGE) });
+    else await this.sendWithRetries(call, attempts, deadline);
     if (call instanceof ClusterCall && call.isIsolated) await this.searchForQuorum(call, attempts, deadline);
     const result = call.finish();
     if (result instanceof ApiError) throw result;
@@ -177,7 +193,7 @@ export class Api<Events = AnyEvents> {
 
   private async sendWithRetries(call: Call, attempts: Attempts, deadline: number): Promise<void> {
     const { ackTimeoutMs } = call;
-    for (let remainingMs = this.timeoutMs; remainingMs > 0; remainingMs = deadline - performance.now()) {
+    for (let remainingMs = Math.max(deadline - performance.now(), 1); remainingMs > 0; remainingMs = deadline - performance.now()) {
       const timeoutMs = ackTimeoutMs === undefined ? Math.min(remainingMs, attempts.timeoutMs) : remainingMs + ackTimeoutMs;
       const outcome = await this.send(attempts.address, call.request, timeoutMs);
       // A failover must not leave the client at a wrong address for good.
@@ -186,6 +202,7 @@ export class Api<Events = AnyEvents> {
       }
       const failure = call.record(outcome);
       if (!failure) {
+        this.answeredAt = performance.now();
         const isEmit = call instanceof EmitCall || call instanceof BatchCall;
         if (isEmit && "body" in outcome && outcome.isCutOff) await this.leaveCutOffNode(attempts.address, deadline);
         return;

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, overload
 
@@ -88,12 +89,13 @@ class AsyncApi(BaseApi["AsyncTransport"]):
         await self.aclose()
 
     async def _run(self, call: Call[Response]) -> Response:
-        transport = self._transport.get()
-        retries = Retries(call, self._nodes, self._search, self._probes, self._timeout)
-        while (delay := retries.record(await transport.send(retries.next_attempt()))) is not None:
-            await asyncio.sleep(delay)
-            if retries.is_expired():
-                break
+        transport, called_at = self._transport.get(), time.monotonic()
+        async with transport.turns(has_ack=call.ack_timeout is not None):
+            retries = Retries(call, self._shared, self._timeout, called_at)
+            while (delay := retries.record(await transport.send(retries.next_attempt()))) is not None:
+                await asyncio.sleep(delay)
+                if retries.is_expired():
+                    break
         return retries.result()
 
     @staticmethod

@@ -10,9 +10,8 @@ from typing import Generic, TypeVar
 
 from .. import settings
 from ..encoding import Encoder
-from ..failover import NodeList
 from ..process import PerProcess
-from ..quorum_search import QuorumSearch
+from .retries import SharedState
 from .routes import Routes
 
 MAX_TIMEOUT_SECONDS = 120
@@ -48,10 +47,7 @@ class BaseApi(ABC, Generic[TransportType]):
         uses_tls = any(address.is_secure for address in addresses)
         tls = ssl.create_default_context(cafile=ca_file) if uses_tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._timeout = timeout
-        self._nodes = NodeList([str(address) for address in addresses])
-        self._search = QuorumSearch(self._nodes.addresses)
-        # Separate, because a node that is too slow for a probe may still confirm a call.
-        self._probes = QuorumSearch(self._nodes.addresses)
+        self._shared = SharedState([str(address) for address in addresses])
         self._routes = Routes(encoder)
         self._transport = PerProcess(lambda: create_transport(api_key, tls))
         # httpx imports more on first use, which must not race with a fork in another thread.

@@ -91,12 +91,13 @@ class Api(BaseApi["Transport"]):
         self.close()
 
     def _run(self, call: Call[Response]) -> Response:
-        transport = self._transport.get()
-        retries = Retries(call, self._nodes, self._search, self._probes, self._timeout)
-        while (delay := retries.record(transport.send(retries.next_attempt()))) is not None:
-            time.sleep(delay)
-            if retries.is_expired():
-                break
+        transport, called_at = self._transport.get(), time.monotonic()
+        with transport.turns(has_ack=call.ack_timeout is not None):
+            retries = Retries(call, self._shared, self._timeout, called_at)
+            while (delay := retries.record(transport.send(retries.next_attempt()))) is not None:
+                time.sleep(delay)
+                if retries.is_expired():
+                    break
         return retries.result()
 
     @staticmethod

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterator
 from typing import Generic
@@ -17,22 +18,38 @@ MIN_ATTEMPT_SECONDS = 0.05
 
 PROBE = Request("POST", "/emit/batch", "[]", expects="results")
 
+UNSENT_MESSAGE = "the call was not sent, because no node has answered the earlier ones"
+
+
+class SharedState:
+    """What the calls of one client have learned about its nodes."""
+
+    def __init__(self, addresses: list[str]) -> None:
+        self.nodes = NodeList(addresses)
+        self.search = QuorumSearch(self.nodes.addresses)
+        self.probes = QuorumSearch(self.nodes.addresses)
+        """Separate, because a node that is too slow for a probe may still confirm a call."""
+        self.answered_at = -math.inf
+        """When a call last got its final response."""
+
 
 class Retries(Generic[Response]):
-    def __init__(
-        self, call: Call[Response], nodes: NodeList, search: QuorumSearch, probes: QuorumSearch, timeout: float
-    ) -> None:
+    def __init__(self, call: Call[Response], shared: SharedState, timeout: float, called_at: float) -> None:
+        """Begins the call's turn. Raises `ApiError` if it has waited for too long."""
         self._call = call
-        self._nodes = nodes
-        self._attempts = Attempts(nodes)
-        self._deadline = time.monotonic() + timeout
-        self._search = search
-        self._probes = probes
+        self._shared = shared
+        self._nodes, self._search, self._probes = shared.nodes, shared.search, shared.probes
+        self._attempts = Attempts(shared.nodes)
+        # The wait for a turn counts only while no call is answered, so that an outage fails all calls in time.
+        self._deadline = max(called_at, shared.answered_at) + timeout
         # Set once an emit has succeeded at a node that is cut off.
         self._is_probing = False
         # Once a node has responded that it is isolated: the address that is being tried, and those that remain.
         self._candidate: str | None = None
         self._candidates: Iterator[str] = iter(())
+        if time.monotonic() > max(called_at + MIN_ATTEMPT_SECONDS, self._deadline - MIN_ATTEMPT_SECONDS):
+            call.record(Failed(ApiError("connection_failed", UNSENT_MESSAGE)))
+            self.result()
 
     def next_attempt(self) -> Attempt:
         remaining = max(self._deadline - time.monotonic(), MIN_ATTEMPT_SECONDS)
@@ -56,6 +73,8 @@ class Retries(Generic[Response]):
         if isinstance(outcome, Failed) and outcome.error.code in ("invalid_response", "unauthorized"):
             self._nodes.move_from(self._attempts.address)
         failure = call.record(outcome)
+        if failure is None:
+            self._shared.answered_at = time.monotonic()
         if isinstance(call, ClusterCall) and call.is_isolated:
             self._candidates = self._search.plan(self._attempts.address, call.is_idempotent)
             return self._continue_search()

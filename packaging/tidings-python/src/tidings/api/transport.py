@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import threading
 import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, closing, suppress
@@ -28,7 +29,8 @@ try:
 except ImportError as error:
     raise ImportError("Api and AsyncApi need httpx: run `pip install httpx`, or use the extra tidings[api]") from error
 
-MAX_IDLE_POOLS = 20
+MAX_CALLS = 64
+"""Limits the calls in progress, and so the connections. Those with `ack` can take a minute, and count separately."""
 
 SEND_ERRORS = (httpx.HTTPError, httpx.InvalidURL, OSError, UnicodeError)
 
@@ -97,6 +99,10 @@ class Transport:
         self._key = key
         self._tls = tls
         self._idle = [_Pool(tls)]
+        self._turns = [threading.Semaphore(MAX_CALLS) for _ in range(2)]
+
+    def turns(self, *, has_ack: bool) -> threading.Semaphore:
+        return self._turns[has_ack]
 
     def send(self, attempt: Attempt) -> Outcome | CutOff:
         exchange = _Exchange(attempt, self._key)
@@ -114,7 +120,7 @@ class Transport:
         except SEND_ERRORS as error:
             return exchange.fail(error)
         finally:
-            if idle is self._idle and len(idle) < MAX_IDLE_POOLS:
+            if idle is self._idle and len(idle) < MAX_CALLS:
                 idle.append(pool)
             else:
                 pool.close()
@@ -135,6 +141,14 @@ class AsyncTransport:
         self._key = key
         self._tls = tls
         self._holders: dict[asyncio.AbstractEventLoop, tuple[_IdlePools, AsyncGenerator[None, None]]] = {}
+        self._turns: dict[asyncio.AbstractEventLoop, list[asyncio.Semaphore]] = {}
+
+    def turns(self, *, has_ack: bool) -> asyncio.Semaphore:
+        loop = asyncio.get_running_loop()
+        if loop not in self._turns:
+            _forget_closed_loops(self._turns)
+            self._turns[loop] = [asyncio.Semaphore(MAX_CALLS) for _ in range(2)]
+        return self._turns[loop][has_ack]
 
     async def send(self, attempt: Attempt) -> Outcome | CutOff:
         exchange = _Exchange(attempt, self._key)
@@ -153,7 +167,7 @@ class AsyncTransport:
             await pool.aclose()
             raise
         finally:
-            if not idle.is_closed and len(idle.pools) < MAX_IDLE_POOLS:
+            if not idle.is_closed and len(idle.pools) < MAX_CALLS:
                 idle.pools.append(pool)
             else:
                 await pool.aclose()
@@ -169,9 +183,7 @@ class AsyncTransport:
         loop = asyncio.get_running_loop()
         # A loop can run again after `shutdown_asyncgens` has closed its pools.
         if loop not in self._holders or self._holders[loop][0].is_closed:
-            for other in list(self._holders):
-                if other.is_closed():
-                    self._holders.pop(other, None)
+            _forget_closed_loops(self._holders)
             idle = _IdlePools()
             holder = idle.hold()
             self._holders[loop] = idle, holder
@@ -194,6 +206,12 @@ class _IdlePools:
             self.is_closed = True
             while self.pools:
                 await self.pools.pop().aclose()
+
+
+def _forget_closed_loops(by_loop: dict[asyncio.AbstractEventLoop, Any]) -> None:
+    for loop in list(by_loop):
+        if loop.is_closed():
+            by_loop.pop(loop, None)
 
 
 def _is_closing(response: httpx.Response) -> bool:
