@@ -179,6 +179,10 @@ causes! {
     ClientEventRate:
         "dropped client events: the user exceeded the rate limit",
         "limits.client_events_per_minute_per_user";
+    /// A user has read too many earlier events.
+    ReplayRate:
+        "rejected a subscription: the user has read too many earlier events this minute",
+        "limits.events_per_minute_per_user";
 }
 
 /// One log throttle per cause.

@@ -112,6 +112,7 @@ struct LimiterState {
     /// Counts rejected events, to distinguish abuse from a merely busy client.
     rejected_event_windows: SlidingWindowTable<Box<str>>,
     client_event_windows_by_user: SlidingWindowTable<Box<str>>,
+    replay_windows_by_user: SlidingWindowTable<Box<str>>,
     handshake_windows_by_ip: SlidingWindowTable<IpPrefix>,
     connection_windows_by_user: SlidingWindowTable<Box<str>>,
     /// Counts connections beyond a user's limit, to bound how many of them are refunded.
@@ -153,6 +154,7 @@ impl RateLimiter {
             event_windows_by_user: SlidingWindowTable::new(b'e', &sync_needed),
             rejected_event_windows: SlidingWindowTable::new(b'r', &sync_needed),
             client_event_windows_by_user: SlidingWindowTable::new(b'c', &sync_needed),
+            replay_windows_by_user: SlidingWindowTable::new(b'H', &sync_needed),
             handshake_windows_by_ip: SlidingWindowTable::new(b'h', &sync_needed),
             connection_windows_by_user: SlidingWindowTable::new(b'C', &sync_needed),
             rejected_connection_windows: SlidingWindowTable::new(b'R', &sync_needed),
@@ -220,15 +222,48 @@ impl RateLimiter {
         })
     }
 
-    /// Counts one event of `user` to other clients.
+    /// Counts one event of `user` to other clients. Those above the limit are thinned out evenly.
     pub fn try_count_client_event(&self, user: &str, now_ms: u64) -> Result<(), RetryAfter> {
         let limit = self.0.rules.load().client_events_per_user;
-        try_count_request(&self.0.client_event_windows_by_user, user, now_ms, limit).inspect_err(
-            |_| {
-                self.record_rejection(LimitKind::ClientEvents);
-                log_rejection(Cause::ClientEventRate, || user.to_owned());
-            },
-        )
+        if limit == 0 {
+            return Ok(());
+        }
+        let counted = self
+            .0
+            .client_event_windows_by_user
+            .update_window(user, |window, others| {
+                let counted = window.try_record_even_hit(others, now_ms, limit);
+                (counted, counted.is_ok())
+            });
+        counted.map_err(RetryAfter).inspect_err(|_| {
+            self.record_rejection(LimitKind::ClientEvents);
+            log_rejection(Cause::ClientEventRate, || user.to_owned());
+        })
+    }
+
+    /// Fails if `user` may not read earlier events now. That budget is as large as the one for events.
+    pub fn check_replay_budget(&self, user: &str, now_ms: u64) -> Result<(), RetryAfter> {
+        let limit = self.0.rules.load().events_per_user;
+        let decision = self
+            .0
+            .replay_windows_by_user
+            .update_window(user, |window, others| {
+                (window.check(others, now_ms, limit), false)
+            });
+        match decision {
+            RateLimitDecision::Rejected { retry_after } if limit > 0 => {
+                self.record_rejection(LimitKind::Events);
+                log_rejection(Cause::ReplayRate, || user.to_owned());
+                Err(RetryAfter(retry_after))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Counts `units` of earlier events that `user` has read, as far as the budget goes.
+    pub fn count_replay(&self, user: &str, units: usize, now_ms: u64) {
+        let (table, limit) = (&self.0.replay_windows_by_user, self.rules().events_per_user);
+        let _ = (0..units).try_for_each(|_| try_count_request(table, user, now_ms, limit));
     }
 
     /// Counts one Engine.IO handshake from `ip`.
@@ -434,7 +469,7 @@ impl LimiterState {
         of_kind.next().is_some_and(|table| act(table, name))
     }
 
-    fn window_tables(&self) -> [&dyn ErasedWindowTable; 11] {
+    fn window_tables(&self) -> [&dyn ErasedWindowTable; 12] {
         [
             &self.event_windows_by_user,
             &self.rejected_event_windows,
@@ -447,6 +482,7 @@ impl LimiterState {
             &self.unsubscribe_reserve_windows,
             &self.refresh_reserve_windows,
             &self.flood_windows_by_ip,
+            &self.replay_windows_by_user,
         ]
     }
 }

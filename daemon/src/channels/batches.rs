@@ -1,14 +1,7 @@
 //! Counts a socket's numbered requests against the rate limit, by the batch.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use tidings_common::clock::now_ms;
 use tidings_dataplane::{handler::ReplayPermit, limits::RetryAfter};
 use tokio::sync::Semaphore;
 
@@ -24,7 +17,7 @@ const BYTES_PER_VALUE: usize = 128;
 /// Number of requests that may arrive during a pause, such as those that were already under way.
 const MAX_LATE_REQUESTS: u32 = 200;
 
-/// Number of replayed events that count as one event.
+/// Number of replayed events that count as one unit of their budget.
 const REPLAYED_EVENTS_PER_UNIT: usize = 500;
 
 /// Number of replays that a socket reads at once. They are counted only afterwards.
@@ -44,14 +37,7 @@ pub(super) struct Batch {
     late_count: u32,
     /// Replayed events that have not been counted yet.
     replayed_count: usize,
-    replays: Option<Arc<ReplayGate>>,
-}
-
-/// The part of a batch that its waiting replays share.
-struct ReplayGate {
-    permits: Arc<Semaphore>,
-    /// Set when a replay exceeds the limit, to stop those that were admitted with it.
-    paused_until_ms: AtomicU64,
+    replay_permits: Option<Arc<Semaphore>>,
 }
 
 impl Batch {
@@ -94,48 +80,26 @@ impl Batch {
         self.credit_bytes = self.credit_bytes.saturating_sub(count * BYTES_PER_VALUE);
     }
 
-    /// Calls `count` for each event that a replay counts as. With `adds_up`, the rest carries over.
-    pub(super) fn count_replay(
-        &mut self,
-        event_count: usize,
-        adds_up: bool,
-        count: impl Fn() -> Result<(), RetryAfter>,
-    ) {
+    /// Returns the units of the budget that a replay counts as. With `adds_up`, the rest carries over.
+    pub(super) fn count_replay(&mut self, event_count: usize, adds_up: bool) -> usize {
         let total = event_count + self.replayed_count;
         if adds_up {
             self.replayed_count = total % REPLAYED_EVENTS_PER_UNIT;
         }
-        if let Err(wait) = (0..total / REPLAYED_EVENTS_PER_UNIT).try_for_each(|_| count()) {
-            self.credit = 0;
-            self.replay_gate()
-                .paused_until_ms
-                .store(now_ms() + wait.seconds() * 1000, Relaxed);
-        }
+        total / REPLAYED_EVENTS_PER_UNIT
     }
 
-    /// Returns the wait for a request's turn to read earlier events.
-    pub(super) fn replay_permit(&mut self) -> ReplayPermit {
-        let gate = self.replay_gate().clone();
+    /// Returns the wait for a request's turn to read earlier events. `check_budget` runs at that turn.
+    pub(super) fn replay_permit(
+        &mut self,
+        check_budget: impl FnOnce() -> Result<(), RetryAfter> + Send + 'static,
+    ) -> ReplayPermit {
+        let new_permits = || Arc::new(Semaphore::new(MAX_CONCURRENT_REPLAYS));
+        let permits = self.replay_permits.get_or_insert_with(new_permits).clone();
         Box::pin(async move {
-            let permit = gate
-                .permits
-                .clone()
-                .acquire_owned()
-                .await
-                .expect("the semaphore is never closed");
-            match gate.paused_until_ms.load(Relaxed).saturating_sub(now_ms()) {
-                0 => Ok(permit),
-                wait_ms => Err(Duration::from_millis(wait_ms)),
-            }
-        })
-    }
-
-    fn replay_gate(&mut self) -> &Arc<ReplayGate> {
-        self.replays.get_or_insert_with(|| {
-            Arc::new(ReplayGate {
-                permits: Arc::new(Semaphore::new(MAX_CONCURRENT_REPLAYS)),
-                paused_until_ms: AtomicU64::new(0),
-            })
+            let permit = permits.acquire_owned().await;
+            check_budget().map_err(|wait| wait.0)?;
+            Ok(permit.expect("the semaphore is never closed"))
         })
     }
 }

@@ -61,16 +61,14 @@ impl ChannelHandler {
             .map_err(|wait| EventError::rate_limited(wait.seconds()))
     }
 
-    /// Counts a finished replay. The user's next event is the one to be refused.
+    /// Counts a finished replay. The user's next replay is the one to be refused.
     pub(super) fn count_replay(&self, context: &mut SocketContext<'_>, event_count: usize) {
         let socket = context.socket;
-        let count = || {
-            self.limits
-                .try_count_paced_event(socket.limit_key, now_ms())
-        };
-        self.subscriber(context)
+        let units = self
+            .subscriber(context)
             .batch()
-            .count_replay(event_count, socket.sends_requests, count);
+            .count_replay(event_count, socket.sends_requests);
+        self.limits.count_replay(socket.limit_key, units, now_ms());
     }
 
     /// Counts an event against its user's rate limit. Disconnects the socket on sustained abuse.

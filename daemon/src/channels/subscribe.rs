@@ -128,6 +128,13 @@ impl ChannelHandler {
             request.accepted = selection.accepted_subscriptions;
             return self.wait_for_claims(context, params.clone(), request, need);
         }
+        // A numbered request joins first, and is checked at its turn to read.
+        if request.history.is_some() && request.number.is_none() {
+            let checked = self
+                .limits
+                .check_replay_budget(context.socket.limit_key, now_ms());
+            checked.map_err(|wait| EventError::rate_limited(wait.seconds()))?;
+        }
         request.select(selection);
         request.drop_unsubscribed_values();
         if request.is_batched {

@@ -187,7 +187,7 @@ export class Subscription {
     if (!isTemporary && this.need === "resume") return this.restart();
     const isRepeated = isTemporary && this.refusal === error.code;
     this.refusal = error.code;
-    // After `rate_limited`, the whole client pauses instead.
+    // After `rate_limited`, the node names the pause.
     if (error.code !== "rate_limited") this.dueAt = isTemporary ? retryTime(this.failures++) : Infinity;
     if (!isTemporary) this.isUnanswered = false;
     if (!isTemporary && !this.listener.isLive) this.rooms.clear();

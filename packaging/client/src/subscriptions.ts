@@ -193,11 +193,14 @@ export class Subscriptions {
 
   private handleReply({ need, subscriptions, replay, left, hasOldLogin }: Request, reply: Reply): void {
     for (const room of reply.rooms ?? []) this.joined.add(room);
-    if (!reply.ok && reply.error.code === "rate_limited") this.pausedUntil = endOfPause(reply.error);
+    const dueAt = !reply.ok && reply.error.code === "rate_limited" ? endOfPause(reply.error) : undefined;
+    // With `rooms`, only the budget for earlier events is used up, and other requests may go on.
+    if (dueAt && !reply.rooms) this.pausedUntil = dueAt;
     const hasLeft = reply.rooms?.some((room) => left.has(room));
     // A subscription that gets no answer here is sent again.
     for (const subscription of subscriptions.filter((it) => it.need === need)) {
       const wasPolling = subscription.lacksQuota && subscription.dueAt > 0;
+      if (dueAt && reply.rooms) subscription.dueAt = dueAt;
       if (!reply.ok) subscription.handleRefusal(reply.error);
       else if (!reply.states) subscription.handleRefusal(UNSUPPORTED);
       else if (hasLeft) subscription.isJoined = false;

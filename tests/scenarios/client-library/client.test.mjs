@@ -426,6 +426,19 @@ check("tabs pause after rate_limited, stay logged in, and can still leave", asyn
   assert.ok(tabs.every(({ status }) => status === "live"));
 });
 
+check("a tab that has read too many earlier events still subscribes to other rooms", async (defer) => {
+  const limited = await startLimitedNode(defer, 6, 50);
+  await limited.api("POST", "/emit/batch", Array(1000).fill({ room: "chat:long", event: "note" }));
+  for (const _ of [1, 2, 3]) {
+    const { stop } = watch(open(defer, "r", {}, limited), "chat", { id: "long" }, { all: true });
+    await until("the tab has read all", () => stop.status === "live", TIMEOUT_MS);
+  }
+  const tab = open(defer, "r", {}, limited);
+  await watch(tab, "chat", { id: "long" }, { all: true }).next("rate_limited");
+  await watch(tab, "live", { id: "r" }).next("ready");
+  assert.equal(tab.sent.filter((name) => name === "subscribe:chat").length, 1);
+});
+
 check("rooms beyond the limit are joined once another tab has closed", async (defer) => {
   const limited = await startLimitedNode(defer, 100, 3);
   const [first, second] = [0, 1].map(() => open(defer, "u", {}, limited));

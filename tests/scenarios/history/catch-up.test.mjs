@@ -165,11 +165,12 @@ check("an acknowledgement names the rooms that were lost while it was pending", 
   assert.deepEqual((await socket.join("job:a", { all: true })).lost, ["job:a"]);
 });
 
-check("replays count against the rate limit", async (defer) => {
-  const node = await startNode(defer, `limits.events_per_minute_per_user = 3\n${CONFIG}`);
+check("replays have a rate limit of their own", async (defer) => {
+  const node = await startNode(defer, `limits.events_per_minute_per_user = 4\n${CONFIG}`);
   await fill(node, "chat:a", range(0, 1000));
-  assert.deepEqual(await catchUp(node, "chat:a", { all: true }), [range(0, 1000), true]);
+  for (const _ of [1, 2]) assert.deepEqual(await catchUp(node, "chat:a", { all: true }), [range(0, 1000), true]);
   assert.deepEqual(await catchUp(node, "chat:a", { all: true }), [[], "rate_limited"]);
+  assert.equal((await (await connect(node, "ann")).join("chat:b")).ok, true);
 });
 
 check("withRooms names only the socket's own rooms, and recovery: false adds no offset", async (defer) => {

@@ -24,6 +24,9 @@ pub const MAX_TIME_SLICES: usize = (WINDOW_MS / TIME_SLICE_DURATION_MS) as usize
 /// Largest step back of the clock that is not treated as a clock adjustment. Threads read the clock
 /// before taking a lock, so hits may be slightly out of order.
 const BACKWARD_CLOCK_TOLERANCE_MS: u64 = 1_000;
+/// The part of its limit that a thinned stream may send at once, and the least number of such hits.
+const BURST_DIVISOR: u32 = 6;
+const MIN_BURST: u32 = 10;
 /// First byte of a stored window.
 const FORMAT_VERSION: u8 = 1;
 const ENCODED_SLICE_BYTES: usize = 8 + 2 + 4;
@@ -78,18 +81,63 @@ impl SlidingWindow {
         limit: u32,
     ) -> RateLimitDecision {
         let now_ms = self.expire_old_slices(now_ms);
+        let decision = self.check(remote, now_ms, limit);
+        if matches!(decision, RateLimitDecision::Allowed { .. }) {
+            self.record_hit(now_ms);
+        }
+        decision
+    }
+
+    /// Returns what would become of a hit, without counting it.
+    pub fn check(&mut self, remote: &[RemoteHits], now_ms: u64, limit: u32) -> RateLimitDecision {
+        let now_ms = self.expire_old_slices(now_ms);
         let count = self
             .total_hits()
             .saturating_add(sum_remote_hits(remote, now_ms));
-        if count >= limit {
-            return RateLimitDecision::Rejected {
+        match limit.checked_sub(count.saturating_add(1)) {
+            Some(remaining_hits) => RateLimitDecision::Allowed { remaining_hits },
+            None => RateLimitDecision::Rejected {
                 retry_after: self.retry_after(remote, now_ms, limit),
-            };
+            },
+        }
+    }
+
+    /// Counts one hit of a stream that is thinned out, rather than stopped, above `limit`. Returns the
+    /// time until the next hit can pass if this one cannot.
+    ///
+    /// From the start of each slice, a burst may pass at once, and the rest of `limit` evenly.
+    pub fn try_record_even_hit(
+        &mut self,
+        remote: &[RemoteHits],
+        now_ms: u64,
+        limit: u32,
+    ) -> Result<(), Duration> {
+        let now_ms = self.expire_old_slices(now_ms);
+        let burst = u64::from((limit / BURST_DIVISOR).max(limit.min(MIN_BURST)));
+        let own = self.time_slices.iter();
+        let own = own.map(|it| (it.start_ms, it.expires_at_ms(), it.hit_count));
+        // Only the end of a peer's slice is known.
+        let remote = remote.iter().filter(|it| is_unexpired(it, now_ms));
+        let remote = remote.map(|&(expires_at_ms, hits)| {
+            let start_ms = expires_at_ms.saturating_sub(WINDOW_MS + TIME_SLICE_DURATION_MS);
+            (start_ms, expires_at_ms, hits)
+        });
+        let mut slices = Vec::from_iter(own.chain(remote));
+        slices.sort_unstable();
+        let (mut total, mut due_ms) = (1, now_ms);
+        for (start_ms, expires_at_ms, hits) in slices.into_iter().rev() {
+            total += u64::from(hits);
+            if total > burst {
+                let needed_ms = ((total - burst) * WINDOW_MS).checked_div(u64::from(limit) - burst);
+                let earned_at_ms = needed_ms.map_or(u64::MAX, |it| start_ms + it);
+                due_ms = due_ms.max(earned_at_ms.min(expires_at_ms));
+            }
+        }
+        if due_ms > now_ms {
+            return Err(Duration::from_millis(due_ms - now_ms));
         }
         self.record_hit(now_ms);
-        RateLimitDecision::Allowed {
-            remaining_hits: limit - count - 1,
-        }
+        Ok(())
     }
 
     /// Removes the newest hit, which turned out to be exempt.
@@ -463,5 +511,46 @@ mod tests {
         let expected = b"\x01\0\0\0\0\0\0\x01\x02\0\x03\0\0\0\x02";
         assert_eq!(window.to_bytes(), expected);
         assert_eq!(SlidingWindow::from_bytes(expected), Some(window));
+    }
+
+    /// Sends hits to two nodes in turn, or to one, for five minutes. Returns the times of those that pass.
+    fn thin(per_second: u64, limit: u32, node_count: usize) -> Vec<u64> {
+        let mut windows = [SlidingWindow::default(), SlidingWindow::default()];
+        let hits = (0..300 * per_second)
+            .map(|n| (n as usize % node_count, 100_000 + n * 1000 / per_second));
+        let passed = hits.filter(|&(node, at_ms)| {
+            let others = windows[1 - node].ttl_and_hit_count_pairs(at_ms);
+            let others =
+                Vec::from_iter(others.map(|(ttl_ms, hits)| (at_ms + u64::from(ttl_ms), hits)));
+            windows[node]
+                .try_record_even_hit(&others, at_ms, limit)
+                .is_ok()
+        });
+        passed.map(|(_, at_ms)| at_ms).collect()
+    }
+
+    #[test]
+    fn stream_above_its_limit_is_thinned_out_without_a_pause() {
+        for (per_second, node_count) in [(60, 1), (120, 1), (1000, 1), (120, 2)] {
+            let passed = thin(per_second, 3000, node_count);
+            let longest_gap_ms = passed.windows(2).map(|it| it[1] - it[0]).max();
+            assert!(
+                longest_gap_ms < Some(100),
+                "{longest_gap_ms:?} at {per_second}"
+            );
+            assert!(
+                (12_000..15_500).contains(&passed.len()),
+                "{} at {per_second}",
+                passed.len()
+            );
+            assert!(passed.windows(3300).all(|it| it[3299] - it[0] > WINDOW_MS));
+        }
+    }
+
+    #[test]
+    fn stream_within_its_limit_is_not_thinned_out() {
+        for node_count in [1, 2] {
+            assert_eq!(thin(45, 3000, node_count).len(), 45 * 300);
+        }
     }
 }

@@ -180,9 +180,12 @@ impl ChannelHandler {
             .iter()
             .map(|room| (room.clone(), history.map(|it| it.range_in(room, &rooms))))
             .collect();
-        let replay_permit = number
-            .and(history)
-            .map(|_| self.subscriber(context).batch().replay_permit());
+        let replay_permit = number.and(history).map(|_| {
+            let (limits, user) = (self.limits.clone(), context.socket.limit_key.to_owned());
+            let check_budget =
+                move || limits.check_replay_budget(&user, tidings_common::clock::now_ms());
+            self.subscriber(context).batch().replay_permit(check_budget)
+        });
         let (received, log_ends) = (request.received.clone(), request.log_ends.clone());
         let suspended = self.suspend(context, request);
         context.push_effect(Effect::Load(LoadRequest {
