@@ -61,13 +61,13 @@ impl SocketQueries<'_> {
 
     /// Returns the users of the matching sockets, and the sockets of one page of them.
     pub(crate) fn list_users_page(&self, query: &UserPageQuery) -> UserPage {
-        let mut found = self.find_connected_sockets(&query.target);
+        let found = self.find_connected_sockets(&query.target);
         let user_of = |key: &SocketKey| self.sockets[key.index].user.as_ref();
-        let users = found.iter().filter_map(user_of).cloned().collect();
-        let page = query.select(&users);
-        found.retain(|key| user_of(key).is_some_and(|user| page.contains(&**user)));
-        let sockets = self.describe_sockets(found.into_iter());
-        UserPage { users, sockets }
+        let users = || found.iter().filter_map(user_of);
+        let page = query.select(users());
+        let is_on_page = |key: &SocketKey| user_of(key).is_some_and(|user| page.contains(user));
+        let sockets = self.describe_sockets(found.iter().copied().filter(is_on_page));
+        query.build_part(users(), page, sockets)
     }
 
     /// Returns up to `limit` connections for each of `recipients`.

@@ -138,6 +138,7 @@ pub(super) async fn list_room_users(api: &PrivateApi, room: &str, query: &Query)
         after: page.after_cursor.clone(),
         // One extra user shows whether there is another page.
         limit: page.limit + 1,
+        counts_by_hash: true,
     };
     let found = api
         .node
@@ -157,7 +158,7 @@ pub(super) async fn list_room_users(api: &PrivateApi, room: &str, query: &Query)
             });
         }
     }
-    let count = found.merged_value.users.len();
+    let count = found.merged_value.user_hashes.len();
     let users = users
         .into_iter()
         .map(|(user_id, connections)| PresentUserBody {
