@@ -142,6 +142,19 @@ pub enum StartError {
         /// Number of files that are not for clients.
         reserved: u64,
     },
+    /// The limit on the data segment or the address space leaves too little for the budget.
+    #[error(
+        "the memory limit of {} MiB (ulimit -d or -v) is too low: the allocator maps more than it \
+         uses, so a node needs {} MiB; raise it, or limit the memory with MemoryMax= instead",
+        limit_bytes >> 20,
+        min_bytes >> 20
+    )]
+    MappingLimitTooLow {
+        /// The process's limit.
+        limit_bytes: u64,
+        /// The lowest limit that works.
+        min_bytes: u64,
+    },
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     SpawnThread(#[source] io::Error),
@@ -160,7 +173,7 @@ impl StartError {
     /// Returns the process exit code: 64 if the configuration must be fixed, otherwise 1.
     pub fn exit_code(&self) -> u8 {
         match self {
-            StartError::Tls(_) => 64,
+            StartError::Tls(_) | StartError::MappingLimitTooLow { .. } => 64,
             _ => 1,
         }
     }
@@ -280,7 +293,7 @@ pub async fn build_gateway<F>(
 where
     F: AsyncFnOnce(AppDependencies) -> Result<Application, String>,
 {
-    let memory_budget = Arc::new(memory::create_budget(config));
+    let memory_budget = Arc::new(memory::create_budget(config)?);
     let (shards, mailboxes) =
         sizing::create_shard_handles(config.node.shards, memory_budget.limit_bytes())?;
     let (server_cert, acme_client) = load_certificate(config)?;

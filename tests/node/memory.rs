@@ -540,7 +540,8 @@ async fn node_that_is_full_of_clients_still_serves_them() {
 #[tokio::test]
 async fn default_budget_is_a_share_of_the_available_memory_and_caps_the_history() {
     let node = node_builder()
-        .wrapper_command(&["prlimit", "--data=1000000000"])
+        // The first 256 MiB are not available.
+        .wrapper_command(&["prlimit", "--data=1268435456"])
         .with_setting("recovery.memory", "8GiB")
         .start()
         .await;

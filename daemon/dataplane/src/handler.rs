@@ -276,6 +276,15 @@ pub struct Handshake {
     pub headers: Option<Vec<(String, String)>>,
 }
 
+impl Handshake {
+    /// Returns the texts that were kept from the request.
+    pub(crate) fn texts(&self) -> impl Iterator<Item = &String> {
+        let headers = self.headers.iter().flatten().chain(&self.auth_headers);
+        let texts = headers.flat_map(|(name, value)| [name, value]);
+        texts.chain(&self.cookie).chain(&self.url)
+    }
+}
+
 /// A client's request to join a namespace.
 #[derive(Clone, Debug)]
 pub struct ConnectRequest {

@@ -15,7 +15,15 @@ use tidings_dataplane::memory_budget::{MemoryBudget, ShedAction};
 use tidings_protocol::reason::Transport;
 use tidings_util::os;
 
+use super::StartError;
 use crate::node::Node;
+
+/// What a node maps beside its budget. An idle one has about 180 MiB: the threads' stacks, and the
+/// allocator's segments of 32 MiB.
+const MAPPED_OVERHEAD_BYTES: u64 = 256 << 20;
+
+/// Leaves a budget that two shards fit in.
+const MIN_MAPPING_LIMIT_BYTES: u64 = MAPPED_OVERHEAD_BYTES + (128 << 20);
 
 /// Typical memory of the things that a connected client needs.
 const CONNECTION_BYTES: usize = 2500;
@@ -55,8 +63,8 @@ impl FeedEstimator {
 }
 
 /// Creates the node's budget, and warns of settings that do not fit.
-pub(super) fn create_budget(config: &Config) -> MemoryBudget {
-    let available_bytes = usize::try_from(os::available_memory_bytes()).unwrap_or(usize::MAX);
+pub(super) fn create_budget(config: &Config) -> Result<MemoryBudget, StartError> {
+    let available_bytes = usize::try_from(available_bytes()?).unwrap_or(usize::MAX);
     let limit_bytes = config.limits.effective_memory(available_bytes);
     tracing::info!(limit_bytes, available_bytes, "memory budget");
     if limit_bytes >= available_bytes {
@@ -69,7 +77,21 @@ pub(super) fn create_budget(config: &Config) -> MemoryBudget {
             "recovery.memory does not fit in limits.memory; the history gets less"
         );
     }
-    MemoryBudget::new(limit_bytes)
+    Ok(MemoryBudget::new(limit_bytes))
+}
+
+/// Returns the memory that the process can use.
+fn available_bytes() -> Result<u64, StartError> {
+    match os::mapping_limit_bytes() {
+        None => Ok(os::memory_bytes()),
+        Some(limit_bytes) if limit_bytes < MIN_MAPPING_LIMIT_BYTES => {
+            Err(StartError::MappingLimitTooLow {
+                limit_bytes,
+                min_bytes: MIN_MAPPING_LIMIT_BYTES,
+            })
+        }
+        Some(limit_bytes) => Ok(os::memory_bytes().min(limit_bytes - MAPPED_OVERHEAD_BYTES)),
+    }
 }
 
 /// Enforces the budget forever.

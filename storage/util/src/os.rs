@@ -34,10 +34,11 @@ pub struct ProcessUsage {
     pub threads: Option<u64>,
 }
 
-/// Returns the least of the system's memory and this process's resource limits.
-pub fn available_memory_bytes() -> u64 {
+/// Returns the lesser of the limits on the data segment and the address space, if there is one. They
+/// count what is mapped, whether it is used or not.
+pub fn mapping_limit_bytes() -> Option<u64> {
     let limits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
-    limits.into_iter().flatten().fold(memory_bytes(), u64::min)
+    limits.into_iter().flatten().min()
 }
 
 /// Returns the highest soft limit on open files that this process can have.

@@ -47,14 +47,7 @@ pub(super) fn message_bytes(message: &MessageToServer) -> usize {
 }
 
 fn connection_bytes(info: &ConnectionInfo) -> usize {
-    let handshake = &info.handshake;
-    let headers = handshake
-        .headers
-        .iter()
-        .flatten()
-        .chain(&handshake.auth_headers);
-    let texts = headers.flat_map(|(name, value)| [name, value]);
-    size_of::<Handshake>() + list_bytes(texts.chain(&handshake.cookie).chain(&handshake.url))
+    size_of::<Handshake>() + list_bytes(info.handshake.texts())
 }
 
 fn socket_bytes(socket: &LinkedSocketInfo) -> usize {

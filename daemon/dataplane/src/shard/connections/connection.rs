@@ -16,6 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use tidings_common::clock::now_ms;
+use tidings_common::memory::{MemoryCharge, MemoryUse};
 use tidings_protocol::{
     DecodeError, engine,
     reason::{Reason, Transport},
@@ -69,6 +70,8 @@ pub(crate) struct Connection {
     /// Whether the connection is in the shard's list to flush.
     needs_flush: bool,
     handshake: Arc<Handshake>,
+    /// Counts the handshake's cookies and headers, whose size the client chooses.
+    _handshake_charge: MemoryCharge,
     options: Arc<ConnectionOptions>,
     /// Whether the handshake counts against the address's limit.
     handshake_limit_status: HandshakeLimitStatus,
@@ -129,6 +132,8 @@ impl Connection {
             read_pause: None,
             timer_deadline: None,
             needs_flush: false,
+            _handshake_charge: MemoryUse::Connections
+                .charge(handshake.texts().map(String::capacity).sum()),
             handshake,
             options,
             handshake_limit_status,
