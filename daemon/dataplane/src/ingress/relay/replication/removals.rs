@@ -92,6 +92,14 @@ impl MissedRemovals {
         }
     }
 
+    /// Returns whether commands wait, and forgets those before `oldest_ms`. They have expired, so a
+    /// node whose disk has failed for that long could never apply them.
+    fn has_unapplied_since(&self, oldest_ms: u64) -> bool {
+        let mut unapplied = self.unapplied.lock();
+        unapplied.retain(|(_, issued_ms), _| *issued_ms >= oldest_ms);
+        !unapplied.is_empty()
+    }
+
     /// Notes that a pull makes progress, even if another pull has stored the same rows first.
     pub(super) fn on_page_stored(&self) {
         self.page_stored.notify_waiters();
@@ -358,7 +366,8 @@ impl Replica {
                 .lock()
                 .record_pull(now_ms(), recovery.command_retention_ms());
         }
-        if !self.missed_removals.unapplied.lock().is_empty() {
+        let oldest_ms = now_ms().saturating_sub(recovery.command_retention_ms());
+        if self.missed_removals.has_unapplied_since(oldest_ms) {
             let this = self.clone();
             tokio::spawn(async move {
                 if let Err(error) = this.missed_removals.apply(&local).await {
@@ -394,4 +403,19 @@ impl Replica {
 /// A starting node catches up with all shared state before it accepts a client.
 fn may_have_clients(local: &LocalNode) -> bool {
     local.phase() != NodePhase::Starting
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unapplied_commands_expire() {
+        let missed = MissedRemovals::new();
+        let keys = [10, 20].map(|ms| ((Subject::User("ann".into()), ms), Instant::now()));
+        missed.unapplied.lock().extend(keys);
+        assert!(missed.has_unapplied_since(20));
+        assert_eq!(missed.unapplied.lock().len(), 1);
+        assert!(!missed.has_unapplied_since(21));
+    }
 }
