@@ -216,7 +216,15 @@ async fn run_node(
             access_policy: gateway.access_policy().clone(),
             certificate_watcher: Default::default(),
         };
-        gateway.spawn_until_shutdown(reloader.run(hangup, reloads));
+        gateway.spawn_until_shutdown("reloads", reloader.run(hangup, reloads));
+    }
+    let cluster = gateway.node().relay().cluster();
+    listening.cluster = cluster.map(tidings_cluster::Cluster::address);
+    let settings = &config.cluster;
+    if settings.listen.port() == 0 && settings.seeds.is_empty() && settings.min_node_count() > 1 {
+        // The others need this node's port before it can become ready.
+        let written = listening.write_file(&config.node.data_dir);
+        written.map_err(data_dir_error_mapper(&config.node.data_dir))?;
     }
     // Cancel-safe: a node that is shutting down no longer needs to join.
     let joined = tokio::select! {
@@ -246,13 +254,14 @@ async fn run_node(
     spawn_mongo_change_streams(&config, &gateway);
     // Started only now, because the CA validates through the public listener.
     if let Some(acme) = gateway.node().acme_client.clone() {
-        gateway.spawn_until_shutdown(acme.run_renewal_loop(gateway.node().certificate.clone()));
+        gateway.spawn_until_shutdown(
+            "ACME",
+            acme.run_renewal_loop(gateway.node().certificate.clone()),
+        );
     }
-    let cluster = gateway.node().relay().cluster();
-    listening.cluster = cluster.map(tidings_cluster::Cluster::address);
     announce_ready(&config, &listening, demo)?;
     if !watchdog_started {
-        gateway.spawn_until_shutdown(watchdog::run(gateway.node().clone()));
+        gateway.spawn_until_shutdown("watchdog", watchdog::run(gateway.node().clone()));
     }
     let cause = shutdown::wait_for_shutdown(&mut stop, gateway.node()).await;
     Ok(shutdown::drain(gateway, &config, stop, cause).await)
