@@ -69,6 +69,7 @@ use std::{future::Future, io, net::SocketAddr, pin::Pin, sync::Arc, time::Durati
 
 use bytes::Bytes;
 use chitchat::ChitchatHandle;
+use futures_util::FutureExt;
 use tokio::sync::mpsc;
 
 pub use contacts::AccountSource;
@@ -280,14 +281,16 @@ impl Cluster {
         let core = ClusterCore::new(config, application, endpoint, socket, gossip_in);
         let links = GossipTransport::new(core.clone(), incoming);
         let gossip = Arc::new(membership::start_gossip(&core, links).await?);
-        core.tasks.spawn(net::accept_connections(core.clone()));
-        core.tasks.spawn(net::run_link_monitor(core.clone()));
-        core.tasks.spawn(net::drive(core.clone()));
-        core.tasks.spawn(net::run_path_selection_loop(core.clone()));
-        core.tasks
-            .spawn(membership::run_gossip_sync(core.clone(), gossip.clone()));
-        core.tasks
-            .spawn(run_discovery(core.clone(), gossip.clone()));
+        core.spawn_vital("peer listener", net::accept_connections(core.clone()));
+        core.spawn_vital("link monitor", net::run_link_monitor(core.clone()));
+        core.spawn_vital("cluster", net::drive(core.clone()));
+        core.spawn_vital("path selection", net::run_path_selection_loop(core.clone()));
+        core.spawn_vital(
+            "gossip sync",
+            membership::run_gossip_sync(core.clone(), gossip.clone()),
+        );
+        core.spawn_vital("discovery", run_discovery(core.clone(), gossip.clone()));
+        core.spawn_vital("gossip", gossip.termination_watcher().map(drop));
         tracing::info!(cluster = core.config.cluster_name, node = %core.config.node_name,
             listen = %core.config.listen_address, advertise = %core.config.advertised_address, "joining the cluster");
         Ok(Self { core, gossip })
@@ -675,8 +678,8 @@ impl Cluster {
             }
         };
         let _ = tokio::time::timeout_at(flush_deadline, sent).await;
-        let _ = self.gossip.initiate_shutdown();
         self.core.shutdown_token.cancel();
+        let _ = self.gossip.initiate_shutdown();
         self.core.tasks.close();
         self.core.quic_endpoint.close(0_u32.into(), b"leaves");
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, self.core.tasks.wait()).await;

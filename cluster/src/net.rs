@@ -445,6 +445,20 @@ impl ClusterCore {
         self.forward_queues.read().replace(&old, &new);
     }
 
+    /// Spawns a task that must run until the cluster stops.
+    pub(crate) fn spawn_vital(
+        &self,
+        name: &'static str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let stop = self.shutdown_token.clone();
+        self.tasks.spawn(tidings_util::vital::supervise(
+            name,
+            move || stop.is_cancelled(),
+            work,
+        ));
+    }
+
     /// Queues an application frame for forwarding to each peer in `mask`.
     pub(crate) fn forward_frame(
         &self,

@@ -54,12 +54,15 @@ pub async fn start_demo(
             let opened = DemoTrader::start_exchange(plan, private, &names).await;
             let opened =
                 opened.map_err(|error| format!("cannot start the simulated exchange: {error}"))?;
-            gateway.spawn_until_shutdown(DemoTrader::supervise_trader_process(plan.clone()));
+            gateway.spawn_until_shutdown(
+                "demo trader",
+                DemoTrader::supervise_trader_process(plan.clone()),
+            );
             Some(opened)
         }
     };
     let node = gateway.node().clone();
-    gateway.spawn_until_shutdown(async move {
+    gateway.spawn_until_shutdown("demo market", async move {
         let mut router = SimulatedTradeRouter::new(trader).await;
         let mut ticks = tokio::time::interval(TICK_INTERVAL);
         loop {

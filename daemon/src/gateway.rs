@@ -14,6 +14,7 @@ mod origin;
 mod rebalance;
 mod settings;
 mod sizing;
+mod task_group;
 mod tasks;
 
 use std::{
@@ -30,7 +31,7 @@ use sd_notify::NotifyState;
 use tidings_mongo::Mongo;
 use tidings_storage::{OpenError, OpenReport, Store, StoreConfig, StoreError};
 use tokio::{net::TcpListener, sync::mpsc};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use cluster::{KNOWN_PEERS_KEY, list_stored_peers};
 pub use drain::DrainReport;
@@ -45,16 +46,18 @@ use settings::{
 pub(crate) use sizing::{
     client_file_capacity, max_shard_count, raise_open_file_limit, reserved_files,
 };
+use task_group::TaskGroup;
 
 use tidings_common::{
     clock::now_ms,
     reloadable::Reloadable,
     service::notify_systemd,
     tls::{self, CertificateHolder, ServerCert, TlsError},
+    vital,
 };
 use tidings_config::{Channel, Config};
 use tidings_dataplane::{
-    handler::{ApplicationHandler, BoxFuture},
+    handler::ApplicationHandler,
     hub::{Hub, LocalNode, feed},
     ids::IdGenerator,
     ingress::link,
@@ -228,14 +231,12 @@ pub struct Gateway {
     /// Whether the node belonged to no cluster at its start, although it has a key.
     was_blank: bool,
     shard_threads: Vec<JoinHandle<()>>,
-    tasks: TaskTracker,
+    tasks: TaskGroup,
     /// Task that delivers committed events of recoverable rooms to the shards. Ends when the
     /// history is closed.
     history_delivery_task: tokio::task::JoinHandle<()>,
-    shutdown_token: CancellationToken,
     /// Tasks that need only the links to peers, and stop just before those.
-    late_tasks: TaskTracker,
-    late_shutdown_token: CancellationToken,
+    late_tasks: TaskGroup,
     drain: tidings_config::DrainSettings,
     channels: Reloadable<BTreeMap<String, Channel>>,
     access_policy: Reloadable<AccessPolicy>,
@@ -427,100 +428,91 @@ where
         let thread = thread.map_err(StartError::SpawnThread)?;
         threads.push(thread);
     }
-    let tasks = TaskTracker::new();
-    let shutdown_token = CancellationToken::new();
-    tasks.spawn(box_future(tasks::run_shard_jobs(
-        job_queue,
-        node.job_finished.clone(),
-        shutdown_token.clone(),
-    )));
-    tasks.spawn(box_future(tasks::publish_emits_from_handlers(
-        node.clone(),
-        emit_queue,
-        shutdown_token.clone(),
-    )));
-    let housekeeping = (node.clone(), rate_limits.clone(), store.clone());
-    tasks.spawn(box_future(tasks::run_housekeeping(
-        housekeeping.0,
-        housekeeping.1,
-        housekeeping.2,
-        shutdown_token.clone(),
-    )));
-    tasks.spawn(run_until_cancelled(
-        shutdown_token.clone(),
+    let tasks = TaskGroup::new(node.clone());
+    tasks.spawn_graceful("shard jobs", |stop| {
+        tasks::run_shard_jobs(job_queue, node.job_finished.clone(), stop)
+    });
+    tasks.spawn_graceful("handler emits", |stop| {
+        tasks::publish_emits_from_handlers(node.clone(), emit_queue, stop)
+    });
+    tasks.spawn_graceful("housekeeping", |stop| {
+        tasks::run_housekeeping(node.clone(), rate_limits.clone(), store.clone(), stop)
+    });
+    tasks.spawn(
+        "record retries",
         tasks::retry_recovery_record_updates(node.clone()),
-    ));
-    tasks.spawn(run_until_cancelled(
-        shutdown_token.clone(),
+    );
+    tasks.spawn(
+        "memory budget",
         memory::enforce_budget(node.clone(), config.recovery.clone()),
-    ));
-    let monitor = crate::http::health::monitor(node.clone(), cluster.clone());
-    tasks.spawn(run_until_cancelled(shutdown_token.clone(), monitor));
+    );
+    tasks.spawn(
+        "health",
+        crate::http::health::monitor(node.clone(), cluster.clone()),
+    );
     if let Some(mongo) = mongo {
-        tasks.spawn(run_until_cancelled(shutdown_token.clone(), async move {
-            mongo.run_health_pings().await;
-        }));
+        tasks.spawn(
+            "MongoDB pings",
+            async move { mongo.run_health_pings().await },
+        );
     }
-    if let Some(mongo_sessions) = mongo_sessions {
+    if let Some(sessions) = mongo_sessions {
         let hub = local.hub.clone();
-        tasks.spawn(run_until_cancelled(shutdown_token.clone(), async move {
-            mongo_sessions.watch_ended_sessions(hub).await;
-        }));
+        tasks.spawn("MongoDB sessions", async move {
+            sessions.watch_ended_sessions(hub).await
+        });
     }
     services.local_node.attach(&local);
-    tasks.spawn(run_until_cancelled(
-        shutdown_token.clone(),
-        link::run_failover_loop(local.clone()),
-    ));
-    tasks.spawn(run_until_cancelled(
-        shutdown_token.clone(),
-        server_directory,
-    ));
+    tasks.spawn("server failover", link::run_failover_loop(local.clone()));
+    tasks.spawn("server directory", server_directory);
     let presence = (relay.clone(), local.clone());
-    tasks.spawn(run_until_cancelled(shutdown_token.clone(), async move {
-        presence.0.run_presence_sync(presence.1).await;
-    }));
-    let hooks = (application.webhooks, store.clone());
-    let parts = (local.clone(), relay.clone());
-    tasks.spawn(run_until_cancelled(shutdown_token.clone(), async move {
-        hooks.0.run_workers(hooks.1, parts).await;
-    }));
+    tasks.spawn("presence", async move {
+        presence.0.run_presence_sync(presence.1).await
+    });
+    if !config.hooks.is_empty() {
+        let (hooks, store, parts) = (
+            application.webhooks,
+            store.clone(),
+            (local.clone(), relay.clone()),
+        );
+        tasks.spawn(
+            "hooks",
+            async move { hooks.run_workers(store, parts).await },
+        );
+    }
     if let Some(watch) = application.admin_ui {
-        tasks.spawn(run_until_cancelled(
-            shutdown_token.clone(),
-            admin_ui::run_monitor(local.clone(), watch),
-        ));
+        tasks.spawn("Admin UI", admin_ui::run_monitor(local.clone(), watch));
     }
     relay.load_history_deletions(&local).await?;
-    tasks.spawn(run_until_cancelled(
-        shutdown_token.clone(),
-        relay.clone().run_deletion_sweeper(),
+    tasks.spawn("deletion sweeps", relay.clone().run_deletion_sweeper());
+    let delivery = feed::dispatch_history_events(local.clone(), rooms.event_rx);
+    let history_delivery_task = tokio::spawn(vital::supervise(
+        "history delivery",
+        move || local.is_draining(),
+        delivery,
     ));
-    let history_delivery_task = tokio::spawn(feed::dispatch_history_events(local, rooms.event_rx));
     if let Some(((cluster, peer_tracking), start)) = cluster.zip(peer_tracking).zip(cluster_start) {
-        tasks.spawn(run_until_cancelled(shutdown_token.clone(), peer_tracking));
+        tasks.spawn("known peers", peer_tracking);
         relay.peers.attach_cluster(cluster.clone());
         let history = node.recovery_service.event_log().clone();
-        let origin = start.run(cluster.clone(), history, store.clone());
-        tasks.spawn(run_until_cancelled(shutdown_token.clone(), origin));
+        tasks.spawn("origin", start.run(cluster.clone(), history, store.clone()));
         rebalance::enable(&node, access_policy.clone());
         if config.cluster.rebalance_on_join {
             let start =
                 rebalance::start_after_join(node.clone(), cluster.clone(), config.cluster.clone());
-            tasks.spawn(run_until_cancelled(shutdown_token.clone(), start));
+            // The node can do without it, and it ends by itself.
+            tasks
+                .tracker
+                .spawn(tasks.stop.clone().run_until_cancelled_owned(start));
         }
-        tasks.spawn(run_until_cancelled(
-            shutdown_token.clone(),
-            relay.clone().run_latest_value_fetcher(),
-        ));
-        tasks.spawn(box_future(tasks::sync_rate_limit_counters(
-            rate_limits.clone(),
-            cluster,
-            shutdown_token.clone(),
-        )));
+        tasks.spawn("last values", relay.clone().run_latest_value_fetcher());
+        tasks.spawn_graceful("rate limit sync", |stop| {
+            tasks::sync_rate_limit_counters(rate_limits.clone(), cluster, stop)
+        });
     }
     let drain = config.drain.clone();
     Ok(Gateway {
+        late_tasks: TaskGroup::new(node.clone()),
         node,
         rate_limits,
         store,
@@ -529,9 +521,6 @@ where
         shard_threads: threads,
         tasks,
         history_delivery_task,
-        shutdown_token,
-        late_tasks: TaskTracker::new(),
-        late_shutdown_token: CancellationToken::new(),
         drain,
         channels,
         access_policy,
@@ -559,38 +548,38 @@ impl Gateway {
         &self.access_policy
     }
 
-    /// Spawns an application task that is cancelled when the node stops.
-    pub fn spawn_until_shutdown(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.tasks
-            .spawn(run_until_cancelled(self.shutdown_token.clone(), work));
+    /// Spawns a task that is cancelled when the node stops. If it ends earlier, the process exits.
+    pub fn spawn_until_shutdown(
+        &self,
+        name: &'static str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.tasks.spawn(name, work);
     }
 
-    /// Spawns a server task that the drain waits for. The task must finish its in-flight work and
-    /// return once [`Gateway::shutdown_token`] is cancelled.
-    pub fn spawn_graceful_shutdown_task(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(box_future(work));
+    /// Spawns a server task that the drain waits for. Its token is cancelled once clients have been
+    /// moved away and emits are no longer accepted. It must then finish its work, and return.
+    pub fn spawn_graceful_shutdown_task<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        name: &'static str,
+        serve: impl FnOnce(CancellationToken) -> F,
+    ) {
+        self.tasks.spawn_graceful(name, serve);
     }
 
     /// Spawns a server task whose token is cancelled only when the node has handed over its data.
     pub(crate) fn spawn_late_shutdown_task<F: Future<Output = ()> + Send + 'static>(
         &self,
+        name: &'static str,
         serve: impl FnOnce(CancellationToken) -> F,
     ) {
-        let work = serve(self.late_shutdown_token.clone());
-        self.late_tasks.spawn(box_future(work));
-    }
-
-    /// Returns a token that is cancelled once clients have been moved away and emits are no longer
-    /// accepted.
-    pub fn shutdown_token(&self) -> CancellationToken {
-        self.shutdown_token.clone()
+        self.late_tasks.spawn_graceful(name, serve);
     }
 
     /// Starts accepting clients from `listener`. While the node drains, they are told to retry
     /// later.
     pub fn start_accepting(&self, listener: TcpListener) -> io::Result<()> {
-        let (node, stop) = (self.node.clone(), self.shutdown_token.clone());
-        acceptor::spawn_acceptor_thread(node, listener.into_std()?, &self.tasks, stop)
+        acceptor::spawn_acceptor_thread(self.node.clone(), listener.into_std()?, &self.tasks)
     }
 
     /// Waits until the node has joined its cluster, if any, and has copied the cluster's sessions,
@@ -617,27 +606,6 @@ impl Gateway {
         }
         self.node.advance_phase(NodePhase::Ready);
     }
-}
-
-/// Runs `work` until `stop` is cancelled, so that it cannot outlive the node. The future is boxed
-/// so that tokio's spawn code is instantiated only once.
-fn run_until_cancelled(
-    stop: CancellationToken,
-    work: impl Future<Output = ()> + Send + 'static,
-) -> BoxFuture<()> {
-    let work: BoxFuture<()> = Box::pin(work);
-    Box::pin(async move {
-        tokio::select! {
-            () = work => {}
-            () = stop.cancelled() => {}
-        }
-    })
-}
-
-/// Boxes a task that ends by itself, giving it the same type as the tasks from
-/// `run_until_cancelled`.
-fn box_future(work: impl Future<Output = ()> + Send + 'static) -> BoxFuture<()> {
-    Box::pin(work)
 }
 
 fn random_u64() -> u64 {

@@ -70,7 +70,6 @@ use crate::{
         client_files::ClientBundleFiles, login::LoginRoutes, private::PrivateApi,
         site::BuiltinPublicRoutes, webtransport::WebTransportListener,
     },
-    node::Node,
     streams,
 };
 
@@ -169,11 +168,7 @@ async fn run_node(
     })
     .await?;
     let (accounts, logins, mut bound) = parts.expect("a built gateway has opened its accounts");
-    gateway.spawn_until_shutdown(logins.clone().refresh_key_sets());
-    gateway.spawn_until_shutdown(recheck_removed_users(
-        logins.clone(),
-        gateway.node().clone(),
-    ));
+    spawn_login_tasks(&gateway, &logins);
     let _ = gateway.node().public_addr.set(bound.addresses.public);
     let quic = match bound.quic_socket.take().zip(config.listen.quic) {
         Some((socket, address)) => {
@@ -242,7 +237,7 @@ async fn run_node(
             .map_err(StartError::SpawnThread)?;
     }
     if let Some(quic) = quic {
-        gateway.spawn_graceful_shutdown_task(quic.serve(gateway.shutdown_token()));
+        gateway.spawn_graceful_shutdown_task("WebTransport", |stop| quic.serve(stop));
     }
     redis.start(
         &gateway,
@@ -267,9 +262,16 @@ async fn run_node(
     Ok(shutdown::drain(gateway, &config, stop, cause).await)
 }
 
-async fn recheck_removed_users(logins: Logins, node: Arc<Node>) {
-    if let Some(removed) = logins.removed_users() {
-        removed.run(node.hub(), &node.relay().queries).await;
+/// Starts the tasks that the configured ways to log in need.
+fn spawn_login_tasks(gateway: &Gateway, logins: &Logins) {
+    gateway.spawn_until_shutdown("key sets", logins.clone().refresh_key_sets());
+    if logins.removed_users().is_some() {
+        let (logins, node) = (logins.clone(), gateway.node().clone());
+        gateway.spawn_until_shutdown("removed users", async move {
+            if let Some(removed) = logins.removed_users() {
+                removed.run(node.hub(), &node.relay().queries).await;
+            }
+        });
     }
 }
 
@@ -293,7 +295,8 @@ fn spawn_mongo_change_streams(config: &Config, gateway: &Gateway) {
     {
         let (local, mongo) = (node.local_node.clone(), mongo.clone());
         let context = streams::StreamContext::new(local, mongo, stream.clone(), metrics.clone());
-        gateway.spawn_graceful_shutdown_task(streams::run_change_stream(context));
+        gateway
+            .spawn_graceful_shutdown_task("change stream", |_| streams::run_change_stream(context));
     }
 }
 
@@ -529,12 +532,13 @@ impl BoundListeners {
         let tls = tls.filter(|_| config.private_listener_uses_tls());
         for private in self.private_listeners {
             let (api, tls) = (api.clone(), tls.clone());
-            gateway.spawn_graceful_shutdown_task(api.serve(private, tls, gateway.shutdown_token()));
+            gateway.spawn_graceful_shutdown_task("private listener", |stop| {
+                api.serve(private, tls, stop)
+            });
         }
-        gateway.spawn_graceful_shutdown_task(
-            api.clone()
-                .serve_admin_socket(self.admin_socket, gateway.shutdown_token()),
-        );
+        gateway.spawn_graceful_shutdown_task("admin socket", |stop| {
+            api.clone().serve_admin_socket(self.admin_socket, stop)
+        });
         (self.public_listeners, self.redis_listeners)
     }
 }

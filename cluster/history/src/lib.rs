@@ -244,7 +244,12 @@ impl History {
         let cluster = cluster.map(|cluster| (cluster, history.peer_message_handler()));
         let peers = Peers::new(&config, cluster);
         let driver = Driver::new(config, shared, peers, disk, notifier, rooms, input_rx);
-        tokio::spawn(driver.run());
+        // It returns only once it is closed, or has no handle left.
+        tokio::spawn(tidings_util::vital::supervise(
+            "history",
+            || true,
+            driver.run(),
+        ));
         (history, events)
     }
     /// Returns a callback that forwards peer messages to the driver without keeping it alive.

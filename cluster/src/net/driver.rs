@@ -64,8 +64,10 @@ fn execute_action(core: &Arc<ClusterCore>, action: Action) {
     let application = &core.app_callbacks;
     match action {
         Action::Dial { address } => {
+            // The state machine would wait for the end of this dial forever.
+            let dial = dial::dial_and_run_link(core.clone(), address);
             core.tasks
-                .spawn(dial::dial_and_run_link(core.clone(), address));
+                .spawn(tidings_util::vital::supervise("link", || true, dial));
         }
         Action::CloseLink(id) => {
             if let Some(link) = core.link_by_id(id) {

@@ -33,7 +33,7 @@ pub mod tls;
 pub mod utf8;
 pub mod version;
 
-pub use tidings_util::{backoff, files, singleflight, tls_error};
+pub use tidings_util::{backoff, files, singleflight, tls_error, vital};
 
 /// Declares an enum with a string name for each variant, an `ALL` constant, and a method that
 /// returns the name.

@@ -15,7 +15,7 @@ const QUEUE_CAPACITY: usize = 1024;
 /// Starts a task that runs until the returned sender is dropped.
 pub(super) fn spawn(node: LocalNodeHandle) -> mpsc::Sender<AdminCommand> {
     let (command_tx, mut command_rx) = mpsc::channel(QUEUE_CAPACITY);
-    tokio::spawn(async move {
+    let work = async move {
         // The node owns the channel, so the task must not hold the node while it is idle.
         while let Some(first) = command_rx.recv().await
             && let Some(node) = node.upgrade()
@@ -33,7 +33,12 @@ pub(super) fn spawn(node: LocalNodeHandle) -> mpsc::Sender<AdminCommand> {
                 }
             }
         }
-    });
+    };
+    tokio::spawn(tidings_common::vital::supervise(
+        "Admin UI commands",
+        || true,
+        work,
+    ));
     command_tx
 }
 

@@ -19,10 +19,10 @@ use rustix::{
 };
 use tidings_common::open_files::{FileUse, open_file_limit};
 use tidings_dataplane::shard::command::{Command, ListenerKind};
-use tidings_util::os;
+use tidings_util::{os, vital};
 use tokio::sync::mpsc::error::TrySendError;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use super::task_group::TaskGroup;
 use crate::node::Node;
 
 /// Unsent bytes above which the kernel takes no more for a client. It would otherwise copy up to
@@ -53,12 +53,11 @@ struct Acceptor {
     undispatched_streams: VecDeque<(TcpStream, SocketAddr, ListenerKind)>,
 }
 
-/// Starts the acceptor thread, and adds a task to `tasks` that stops it when `stop` is cancelled.
+/// Starts the acceptor thread, and adds a task to `tasks` that stops it.
 pub(super) fn spawn_acceptor_thread(
     node: Arc<Node>,
     listener: TcpListener,
-    tasks: &TaskTracker,
-    stop: CancellationToken,
+    tasks: &TaskGroup,
 ) -> io::Result<()> {
     os::configure_listener(&listener, MAX_UNSENT_KERNEL_BYTES)?;
     preallocate_fd_table(&listener);
@@ -71,8 +70,8 @@ pub(super) fn spawn_acceptor_thread(
     };
     std::thread::Builder::new()
         .name("acceptor".to_owned())
-        .spawn(move || acceptor.run())?;
-    tasks.spawn(async move {
+        .spawn(move || vital::supervise_thread("acceptor", || acceptor.run()))?;
+    tasks.spawn_graceful("acceptor stop", |stop| async move {
         stop.cancelled().await;
         // This fails only if the thread has already ended.
         let _ = shutdown_writer.write(&[0]);

@@ -58,9 +58,7 @@ impl Gateway {
             shard_threads,
             tasks,
             history_delivery_task,
-            shutdown_token,
             late_tasks,
-            late_shutdown_token,
             drain,
             channels: _,
             access_policy: _,
@@ -97,8 +95,8 @@ impl Gateway {
             .await;
         // New emits are rejected from here on. Accepted ones are still committed and delivered.
         node.advance_phase(NodePhase::Closed);
-        shutdown_token.cancel();
-        let all_tasks_finished = finish_accepted_work(&node, &tasks, deadline).await;
+        tasks.stop.cancel();
+        let all_tasks_finished = finish_accepted_work(&node, &tasks.tracker, deadline).await;
         let relay = node.relay.clone();
         let state = tokio::spawn(async move {
             let values = relay.hand_over_latest_values(handover_deadline(deadline));
@@ -114,9 +112,9 @@ impl Gateway {
         .await;
         // Peers have had until now to pull any state that they lack.
         let is_state_replicated = state.await.unwrap_or(false);
-        late_shutdown_token.cancel();
-        late_tasks.close();
-        let _ = timeout_at(deadline, late_tasks.wait()).await;
+        late_tasks.stop.cancel();
+        late_tasks.tracker.close();
+        let _ = timeout_at(deadline, late_tasks.tracker.wait()).await;
         if let Some(cluster) = &cluster {
             cluster.stop().await;
         }
@@ -202,7 +200,6 @@ async fn close_history(
         // With an unresponsive store, closing would retry forever.
         () = store.wait_until_unavailable() => return false,
     }
-    // The feed has ended normally, or its panic has already been logged.
     let _ = feed.await;
     is_handed_over
 }

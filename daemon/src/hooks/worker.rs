@@ -72,9 +72,6 @@ impl Drop for CloseQueuesOnDrop<'_> {
 
 /// Restores the persisted connections, then runs the tasks of all hooks.
 pub(super) async fn run(hooks: &[Arc<Hook>], store: &Store, (local, relay): WorkerDeps) {
-    if hooks.is_empty() {
-        return;
-    }
     let _close_guard = CloseQueuesOnDrop(hooks);
     let rows = match store.list_connection_records().await {
         Ok(rows) => rows,

@@ -47,7 +47,7 @@ pub(super) async fn wait_for_cluster_join(
         let status = format!("waiting for the cluster: {cause}");
         notify_systemd(&[NotifyState::Ready, NotifyState::Status(&status)]);
         if reported.replace(cause).is_none() {
-            gateway.spawn_until_shutdown(watchdog::run(gateway.node().clone()));
+            gateway.spawn_until_shutdown("watchdog", watchdog::run(gateway.node().clone()));
         }
     }
     if reported.is_some() {

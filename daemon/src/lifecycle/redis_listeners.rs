@@ -44,9 +44,9 @@ impl RedisListeners {
                 config.limits.api_body,
                 refused_commands.clone(),
             );
-            gateway.spawn_graceful_shutdown_task(
-                Arc::new(server).serve(listener, gateway.shutdown_token()),
-            );
+            gateway.spawn_graceful_shutdown_task("Redis listener", |stop| {
+                Arc::new(server).serve(listener, stop)
+            });
         }
         if let Some(listener) = self.pubsub {
             let server = PubSubServer {
@@ -57,7 +57,9 @@ impl RedisListeners {
                 max_backlog_bytes: config.link.queue,
             };
             // Redis clients cannot move to another node, so their outage must be short.
-            gateway.spawn_late_shutdown_task(|token| Arc::new(server).serve(listener, token));
+            gateway.spawn_late_shutdown_task("pub/sub listener", |stop| {
+                Arc::new(server).serve(listener, stop)
+            });
         }
     }
 }

@@ -23,3 +23,4 @@ mod sessions;
 mod sse;
 mod stop_signals;
 mod trading;
+mod vital_tasks;

@@ -435,10 +435,17 @@ impl Store {
         let handles =
             self.call_storage_thread(effect, |ctx| Ok((ctx.paths.clone(), ctx.lock.clone())));
         let (files, lock) = handles.await?;
-        let written = tokio::task::spawn_blocking(move || {
-            let _guard = lock.lock_cluster_state_files();
-            write(&files)
-        });
+        let (written_tx, written) = tokio::sync::oneshot::channel();
+        // If this fails, so does `written`.
+        let _ = self.shared.state_write_sender.send(Box::new(move || {
+            let result = crate::error::catch_panic(|| {
+                let _guard = lock.lock_cluster_state_files();
+                write(&files)
+            });
+            // The caller may close the store and open it again at once.
+            drop(lock);
+            let _ = written_tx.send(result);
+        }));
         let written = tokio::select! {
             biased;
             written = written => written,

@@ -73,6 +73,7 @@ use tidings_cluster::{
     ApplicationCallbacks, BoxFuture, ClientTunnel, Cluster, ClusterEvent, Peer, proto::LostTopics,
 };
 use tidings_common::clock::now_ms;
+use tokio_util::sync::CancellationToken;
 
 use crate::{ingress::pubsub::PubSub, peers::Peers};
 pub use acks::PendingClusterAcks;
@@ -206,10 +207,10 @@ impl ApplicationCallbacks for ClusterRelay {
                 let name = peer.name.clone();
                 let down = self.peers.on_peer_up(peer.clone());
                 let lists = server_directory::run_list_exchange(self.peers.clone(), peer);
-                tokio::spawn(down.clone().run_until_cancelled_owned(lists));
+                spawn_for_peer("server lists", down.clone(), lists);
                 let exchange =
                     node_summary::run_summary_exchange(self.weak_self.clone(), name.clone());
-                tokio::spawn(down.run_until_cancelled_owned(exchange));
+                spawn_for_peer("summaries", down, exchange);
                 self.replica.start_replicating_with(name);
             }
             ClusterEvent::PeerDown(name) => {
@@ -243,4 +244,14 @@ impl ApplicationCallbacks for ClusterRelay {
             }
         }
     }
+}
+
+/// Runs a task until its peer is down, or the node is gone.
+fn spawn_for_peer(
+    name: &'static str,
+    down: CancellationToken,
+    work: impl Future<Output = ()> + Send + 'static,
+) {
+    let work = tidings_common::vital::supervise(name, || true, work);
+    tokio::spawn(down.run_until_cancelled_owned(work));
 }

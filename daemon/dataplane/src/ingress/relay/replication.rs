@@ -340,11 +340,11 @@ impl Replica {
             members.on_peer_up(peer.clone(), signals.clone(), Instant::now())
         };
         self.replicator.members.send_modify(up);
-        tokio::spawn(async move {
+        let down = signals.cancelled_when_down.clone();
+        super::spawn_for_peer("replication", down, async move {
             tokio::select! {
                 () = this.run_pull_loop(&peer, &signals) => {}
                 () = this.replicator.run_missed_changes_notifier(&peer, &signals) => {}
-                () = signals.cancelled_when_down.cancelled() => {}
             }
         });
     }
