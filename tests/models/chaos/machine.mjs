@@ -47,7 +47,8 @@ export class Machine {
     /** The addresses at which peers reach the node. It advertises the first. */
     this.addresses = Array.from({ length: addressCount }, () => this.newAddress());
     this.program = program;
-    this.logFile = fs.openSync(`${logDir}/${this.name}.log`, "a");
+    this.logPath = `${logDir}/${this.name}.log`;
+    this.logFile = fs.openSync(this.logPath, "a");
     // A short path, because the data directory holds a Unix socket.
     this.dir = `/run/${this.name}`;
     fs.mkdirSync(this.dir);

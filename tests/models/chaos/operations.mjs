@@ -5,6 +5,7 @@ import * as faults from "./faults.mjs";
 import { MAX_CLUSTER_SIZE, MIN_CLUSTER_SIZE } from "./fleet.mjs";
 import * as outages from "./outages.mjs";
 import { LOSSLESS } from "./outcomes.mjs";
+import { overload } from "./overload.mjs";
 import { inParallel, log, sample, sleep } from "./support.mjs";
 
 /** Long enough for the check of health to judge a fault. */
@@ -37,6 +38,7 @@ export const OPERATIONS = {
   overlap: { standalone: 0, clustered: 3, run: twoFaults },
   burst: { standalone: 0, clustered: 4, run: burst },
   outage: { standalone: 0, clustered: 4, run: shortOutage },
+  overload: { standalone: 0, clustered: 3, isLong: true, run: overload },
   slow: { standalone: 0, clustered: 4, isLong: true, run: outages.slowFailover },
   removal: { standalone: 0, clustered: 3, isLong: true, run: outages.removeDuringOutage },
   quorum: { standalone: 0, clustered: 3, isLong: true, run: outages.loseQuorum },
