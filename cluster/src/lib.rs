@@ -439,10 +439,14 @@ impl Cluster {
         self.core.forward_frame(&queues, peers, &frame, Some(topic));
     }
 
-    /// Returns whether each linked peer's queue is empty, or at most half full with `bytes` more.
-    pub fn has_forward_capacity(&self, bytes: usize) -> bool {
-        let limit = self.core.config.max_peer_queue_bytes / 2;
-        self.core.forward_queues.read().longest_backlog_bytes() <= limit.saturating_sub(bytes)
+    /// Returns the size of a peer's queue.
+    pub fn max_forward_queue_bytes(&self) -> usize {
+        self.core.config.max_peer_queue_bytes
+    }
+
+    /// Returns the most bytes that wait for any of `peers`, or `None` if none of them is reachable.
+    pub fn forward_backlog_bytes(&self, peers: u64) -> Option<usize> {
+        self.core.forward_queues.read().longest_backlog_bytes(peers)
     }
 
     /// Returns a value that changes whenever frames forwarded to `peer` may have been lost: the id of

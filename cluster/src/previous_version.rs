@@ -81,6 +81,14 @@ impl GossipedVersions {
     }
 }
 
+impl crate::Cluster {
+    /// Returns whether a peer runs 0.4, and so knows none of the later kinds of frames.
+    pub fn runs_previous_version(&self, peer: &str) -> bool {
+        let link = self.core.link_to_peer(peer);
+        link.is_some_and(|it| it.peer_hello.program_version.is_none())
+    }
+}
+
 /// Returns the version of a node whose hello lacks flags. Such a node cannot keep a link with this
 /// one for long enough to gossip.
 pub(crate) fn version_implied_by_flags(flags: Option<u8>) -> Option<&'static str> {

@@ -277,14 +277,12 @@ impl ForwardQueues {
         held.map(|it| it.address).collect()
     }
 
-    /// Returns the largest number of bytes that wait for one link. Held frames do not count, because
+    /// Returns the most bytes that wait for a link to one of `peers`. Held frames do not count, because
     /// slowing their senders down would not drain them.
-    pub(crate) fn longest_backlog_bytes(&self) -> usize {
-        let linked = self.queues.iter().filter(|it| it.link().is_some());
-        linked
-            .map(|it| it.log.lock().unsent_bytes())
-            .max()
-            .unwrap_or(0)
+    pub(crate) fn longest_backlog_bytes(&self, peers: u64) -> Option<usize> {
+        let selected = self.queues.iter().filter(|it| it.peer_bit & peers != 0);
+        let linked = selected.filter(|it| it.is_peer_alive && it.link().is_some());
+        linked.map(|it| it.log.lock().unsent_bytes()).max()
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -314,6 +312,9 @@ impl PeerQueue {
     fn push(&self, frame: &Bytes, topic: Option<RoomKey>) -> u64 {
         let mut log = self.log.lock();
         let was_drained = log.unsent_bytes() == 0;
+        if self.link().is_some() {
+            log.make_room_for(frame.len());
+        }
         let dropped_count = log.push(frame.clone(), topic);
         drop(log);
         if was_drained {

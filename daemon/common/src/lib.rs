@@ -15,6 +15,7 @@ pub mod log_line;
 pub mod log_throttle;
 pub mod memory;
 pub mod open_files;
+pub mod pacing;
 pub mod passwords;
 pub mod pem;
 pub mod prometheus;

@@ -36,6 +36,7 @@ use tidings_common::histogram::Histogram;
 use crate::{
     cursor::slot::{LogOffset, SlotNo},
     event::{ClientAck, DeliveryMode, Emit, EncodedEmit, InvalidRoomName, NamespaceId, RoomName},
+    peers::QueueFull,
     room_index::{RoomIndex, UNKNOWN_NAMESPACE_ID},
     shard::{command::ShardHandle, context::DataPlane},
 };
@@ -80,12 +81,21 @@ pub enum EmitError {
     /// The commit to the log failed. Other rooms of the same emit may have received the event.
     #[error("failed to commit the event to the history: {0}")]
     CommitFailed(String),
+    /// The queue to a reachable peer had no room in time.
+    #[error("the cluster is overloaded: another node does not keep up with these events")]
+    PeerQueueFull,
     /// The node is shutting down.
     #[error("this node is shutting down")]
     NodeDraining,
     /// The node has not yet learned its peers' interest in rooms.
     #[error("this node is joining its cluster")]
     NodeJoiningCluster,
+}
+
+impl From<QueueFull> for EmitError {
+    fn from(QueueFull: QueueFull) -> Self {
+        Self::PeerQueueFull
+    }
 }
 
 /// Maximum length of an event name.

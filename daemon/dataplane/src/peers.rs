@@ -9,6 +9,8 @@
 //! | `commits` | PURE: recoverable events that peers must deliver before the next command |
 //! | `flush` | waits until peers have applied what was forwarded |
 //! | `forward` | forwards emits to interested peers |
+//! | `forward_gate` | makes senders wait for room in the peers' queues |
+//! | `lagging_rooms` | the rooms whose members on a peer do not keep up |
 //! | `first_members` | conflated rooms whose latest value must be fetched from peers |
 //! | `changed_values` | conflated rooms whose older values peers must drop |
 //! | `room_classes` | PURE: which rooms are recoverable on peers |
@@ -24,7 +26,9 @@ mod commits;
 mod first_members;
 mod flush;
 mod forward;
+mod forward_gate;
 pub(crate) mod frame;
+mod lagging_rooms;
 pub(crate) mod room_classes;
 pub mod sequence;
 pub mod server_directory;
@@ -33,7 +37,7 @@ mod table;
 use std::{
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -58,6 +62,7 @@ use commits::UnsentCommits;
 use first_members::LatestValueFetchQueue;
 pub(crate) use first_members::NamespacedRoom;
 pub(crate) use forward::ForwardOptions;
+pub(crate) use forward_gate::{Patience, QueueFull, Reservation};
 use room_classes::RoomPattern;
 use sequence::Sequencer;
 use server_directory::ServerDirectory;
@@ -80,8 +85,8 @@ pub struct Peers {
     pub(crate) sequencer: Sequencer,
     pub(crate) changed_values: ChangedValues,
     pub(crate) latest_value_fetch_queue: LatestValueFetchQueue,
-    /// Whether `wait_for_forward_capacity` has timed out, and there has been no capacity since.
-    is_forwarding_congested: AtomicBool,
+    forward_gate: forward_gate::ForwardGate,
+    lagging_rooms: lagging_rooms::ReportedRooms,
     unsent_commits: Mutex<UnsentCommits>,
     flushes: watch::Sender<flush::Flushes>,
     /// Notified when peers acknowledge more interest announcements.

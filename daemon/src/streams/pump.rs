@@ -249,6 +249,7 @@ impl StreamContext {
                     }
                     Err(
                         EmitError::CommitFailed(_)
+                        | EmitError::PeerQueueFull
                         | EmitError::NodeDraining
                         | EmitError::NodeJoiningCluster,
                     ) => {}

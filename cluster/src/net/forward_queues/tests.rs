@@ -32,7 +32,7 @@ fn held_frames_use_memory_but_cause_no_backpressure() {
     let mut queues = with_dead_peer(1000);
     assert_eq!(queues.tick(999, |_| false), 0);
     assert!(queues.memory_bytes() > 0);
-    assert_eq!(queues.longest_backlog_bytes(), 0);
+    assert_eq!(queues.longest_backlog_bytes(u64::MAX), None);
     link_peer(&mut queues, "b", 1, 2);
     assert_eq!(take_chunk(&queues, 1), None);
     assert_eq!(take_chunk(&queues, 2).unwrap(), "sent,held");
@@ -58,7 +58,7 @@ fn replaced_frames_keep_their_places() {
     link_peer(&mut queues, "b", 1, 2);
     assert_eq!(take_chunk(&queues, 2).unwrap(), "-,held");
     queues.replace(&"held".into(), &"replaced".into());
-    assert_eq!(queues.longest_backlog_bytes(), 0);
+    assert_eq!(queues.longest_backlog_bytes(u64::MAX), None);
     queues.on_peer_unlinked(0, 0);
     link_peer(&mut queues, "b", 1, 3);
     assert_eq!(take_chunk(&queues, 3).unwrap(), "-,replaced");

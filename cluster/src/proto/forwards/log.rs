@@ -19,6 +19,8 @@ const MAX_IDLE_CAPACITY: usize = 4096;
 pub(crate) struct ForwardLog {
     id: u64,
     max_bytes: usize,
+    /// Room beyond `max_bytes` for large frames, until the log is next empty.
+    extra_bytes: usize,
     frames: VecDeque<(Bytes, Option<RoomKey>)>,
     /// Number of the first of `frames`.
     first_seq: u64,
@@ -42,13 +44,21 @@ impl ForwardLog {
         }
     }
 
+    /// Keeps a frame that is large for this log from displacing others. Senders that have waited for
+    /// room add at most two such frames: an event for clients, and its copy for linked servers.
+    pub(crate) fn make_room_for(&mut self, frame_bytes: usize) {
+        if frame_bytes > self.max_bytes / 8 {
+            self.extra_bytes = self.extra_bytes.max(2 * frame_bytes);
+        }
+    }
+
     /// Appends a frame. Returns the number of unsent frames dropped for it.
     pub(crate) fn push(&mut self, frame: Bytes, topic: Option<RoomKey>) -> u64 {
         self.total_bytes += frame.len();
         self.unsent_bytes += frame.len();
         self.frames.push_back((frame, topic));
         let mut dropped_count = 0;
-        while self.total_bytes > self.max_bytes && self.frames.len() > 1 {
+        while self.total_bytes > self.max_bytes + self.extra_bytes && self.frames.len() > 1 {
             match self.sent_count {
                 0 => dropped_count += 1,
                 _ => self.evicted_in_flight_count += 1,
@@ -168,6 +178,9 @@ impl ForwardLog {
         let (frame, topic) = self.frames.pop_front()?;
         self.first_seq += 1;
         self.total_bytes -= frame.len();
+        if self.frames.is_empty() {
+            self.extra_bytes = 0;
+        }
         match self.sent_count {
             0 => self.unsent_bytes -= frame.len(),
             _ => self.sent_count -= 1,

@@ -1,6 +1,6 @@
 //! Delays emitters while their clients or the node's memory do not keep up.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
@@ -18,20 +18,38 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 #[derive(Default)]
 pub(super) struct EmitDelay {
     started_at: Option<Instant>,
+    /// Present if the emit's sender is on another node. Collects the rooms for which it must wait there.
+    deferred_rooms: Option<Vec<Arc<str>>>,
 }
 
 impl EmitDelay {
+    /// Creates the delay of a forwarded emit, which must not hold up those of other rooms.
+    pub(super) fn deferred() -> Self {
+        Self {
+            started_at: None,
+            deferred_rooms: Some(Vec::new()),
+        }
+    }
+
+    pub(super) fn deferred_rooms(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.deferred_rooms.iter().flatten()
+    }
+
     /// Delays an emitter that outpaces most of a shard's clients, rather than have them closed.
     pub(super) async fn wait_for_lagging_rooms(
         &mut self,
         metrics: &ShardMetrics,
         emit: &EncodedEmit,
     ) {
-        self.wait_while(|| metrics.lagging_rooms.contains_room_of(emit))
-            .await;
+        let is_lagging = || metrics.lagging_rooms.contains_room_of(emit);
+        match &mut self.deferred_rooms {
+            Some(rooms) if is_lagging() => rooms.extend(emit.rooms.iter().cloned()),
+            Some(_) => {}
+            None => self.wait_while(is_lagging).await,
+        }
     }
 
-    async fn wait_while(&mut self, is_overloaded: impl Fn() -> bool) {
+    pub(super) async fn wait_while(&mut self, is_overloaded: impl Fn() -> bool) {
         while is_overloaded()
             && self.started_at.get_or_insert_with(Instant::now).elapsed() < MAX_WAIT
         {

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use tidings_cluster::proto::LostTopics;
 use tidings_common::memory::MemoryUse;
 
-use crate::peers::{Peers, frame::FrameDecodeError, room_hash};
+use crate::peers::{Patience, Peers, frame::FrameDecodeError, room_hash};
 pub use message::Message;
 use message::{ANY_CHANNEL_ROOM, INTEREST_NAMESPACE, channel_topic};
 pub use subscriptions::{SubscribeError, Subscriptions};
@@ -102,12 +102,14 @@ impl PubSub {
     /// Publishes a message on all nodes, and returns the number of its deliveries on this one.
     pub async fn publish(&self, message: Message) -> usize {
         self.published_count.fetch_add(1, Relaxed);
-        self.peers
-            .wait_for_forward_capacity(message.payload.len())
-            .await;
         if let Some(cluster) = self.peers.cluster() {
             let [room, topic] = [ANY_CHANNEL_ROOM, &*channel_topic(&message.channel)]
                 .map(|name| room_hash(INTEREST_NAMESPACE, name));
+            let (bytes, peers) = (message.payload.len(), || cluster.recipient_mask(&[room]));
+            let _room = self
+                .peers
+                .reserve_forwarding(bytes, peers, Patience::Unlimited)
+                .await;
             cluster.forward_with_topic(&[room], topic, || message.encode());
         }
         self.deliver(message.clone())

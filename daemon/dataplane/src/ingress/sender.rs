@@ -24,7 +24,11 @@ mod lag;
 mod queue;
 mod schedule;
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures_util::FutureExt;
 use tidings_history::AppendBatch;
@@ -132,7 +136,7 @@ impl OrderedSender {
         let mut batch = AppendBatch::default();
         batch.deadline = Some(Instant::now() + BATCH_ADMISSION_TIMEOUT);
         Self {
-            append_policy: AppendPolicy::SenderRetriesBatch(batch),
+            append_policy: AppendPolicy::SenderRetriesBatch(batch, Arc::default()),
             batch_availability: availability::check(&node),
             ..Self::new(node)
         }
@@ -140,7 +144,8 @@ impl OrderedSender {
 
     /// Returns whether an overloaded cluster has refused the batch's first emit.
     pub fn is_batch_refused(&self) -> bool {
-        matches!(&self.append_policy, AppendPolicy::SenderRetriesBatch(batch) if batch.is_refused())
+        matches!(&self.append_policy, AppendPolicy::SenderRetriesBatch(batch, is_queue_full)
+            if batch.is_refused() || is_queue_full.load(Ordering::Relaxed))
     }
 
     /// Submits an emit.
@@ -169,7 +174,7 @@ impl OrderedSender {
             .node
             .hub
             .execute_emit(&self.node, &mut planned, &mut self.append_policy)
-            .await;
+            .await?;
         if let Some(commit) = pending.commit.clone() {
             self.appends.push(Append {
                 kind,
@@ -191,7 +196,7 @@ impl OrderedSender {
         let mut emit = emit.into();
         add_numeric_aliases_to_emit(&self.node, &mut emit);
         if self.can_start_now(true) {
-            return emit_with_ack(&self.node, emit, timeout)
+            return emit_with_ack(&self.node, emit, timeout, self.append_policy.patience())
                 .await
                 .map(Submitted::Started);
         }
@@ -269,7 +274,7 @@ impl OrderedSender {
     /// Submits a message for linked servers.
     pub async fn send_to_servers(&mut self, message: InterServerMessage) {
         match self.can_start_now(false) {
-            true => message.send(&self.node),
+            true => message.send_in_turn(&self.node).await,
             false => {
                 self.enqueue(Footprint::of_message(), Command::Message(message))
                     .await

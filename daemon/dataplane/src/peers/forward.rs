@@ -1,14 +1,9 @@
 //! Forwards emits to the peers that have members in their rooms.
 
-use std::{
-    sync::atomic::Ordering::Relaxed,
-    time::{Duration, Instant},
-};
-
 use tidings_cluster::Cluster;
 
 use super::{
-    Peers,
+    Patience, Peers, QueueFull, Reservation,
     frame::{self, EmitDependency, RemoteAckRequest, tag},
     room_hash,
 };
@@ -126,28 +121,41 @@ impl Peers {
         peers
     }
 
-    /// Waits until `bytes` can be forwarded without dropping earlier frames, which slows a burst
-    /// down. A peer that stays behind delays the senders only once.
-    pub(crate) async fn wait_for_forward_capacity(&self, bytes: usize) {
-        const POLL_INTERVAL: Duration = Duration::from_millis(2);
-        const TIMEOUT: Duration = Duration::from_secs(3);
-        let Some(cluster) = self.cluster() else {
-            return;
-        };
-        let started_at = Instant::now();
-        while !cluster.has_forward_capacity(bytes) {
-            if self.is_forwarding_congested.load(Relaxed) {
-                return;
+    /// Waits for room in the queues to `peers`, which is computed only under load. Whoever forwards
+    /// a payload calls this first.
+    pub(crate) async fn reserve_forwarding(
+        &self,
+        bytes: usize,
+        peers: impl FnOnce() -> u64,
+        patience: Patience<'_>,
+    ) -> Result<Reservation<'_>, QueueFull> {
+        match self.cluster() {
+            Some(cluster) => {
+                self.forward_gate
+                    .reserve(cluster, bytes, peers, patience)
+                    .await
             }
-            if started_at.elapsed() >= TIMEOUT {
-                self.is_forwarding_congested.store(true, Relaxed);
-                return tracing::warn!(
-                    "a node does not keep up; messages for it that exceed cluster.queue are dropped"
-                );
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            None => Ok(Reservation::default()),
         }
-        self.is_forwarding_congested.store(false, Relaxed);
+    }
+
+    /// Like `reserve_forwarding`, for an emit. `is_forwarded` tells whether peers get it for their
+    /// clients.
+    pub(crate) async fn reserve_for_emit(
+        &self,
+        emit: &Emit,
+        is_forwarded: bool,
+        patience: Patience<'_>,
+    ) -> Result<Reservation<'_>, QueueFull> {
+        let peers = || match self.cluster() {
+            _ if self.server_directory.may_have_servers() => u64::MAX,
+            Some(cluster) if is_forwarded => self.interested_peer_mask(cluster, emit, false),
+            _ => 0,
+        };
+        let request = &emit.request;
+        let names = request.rooms.iter().chain(&request.excluded_rooms);
+        let bytes = request.event.serialized_len() + names.map(String::len).sum::<usize>();
+        self.reserve_forwarding(bytes, peers, patience).await
     }
 
     /// Returns the bitmask of peers that may have members in `room`, which must not be a socket id.

@@ -18,6 +18,7 @@ pub(crate) mod tag {
     pub(crate) const PUBSUB_MESSAGE: u8 = 6;
     pub(crate) const COMMITS: u8 = 7;
     pub(crate) const ACTION: u8 = 8;
+    pub(crate) const LAGGING_ROOMS: u8 = 9;
 }
 
 const FLAG_VOLATILE: u8 = 1;

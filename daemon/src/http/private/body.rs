@@ -10,6 +10,7 @@ use hyper::{
     body::{Body, Incoming},
     header::{CONTENT_ENCODING, EXPECT},
 };
+use tidings_common::pacing::pace;
 
 use super::error::ApiError;
 use crate::http::body_budget::{BodyMemoryBudget, BodyMemoryPermit};
@@ -45,7 +46,11 @@ pub(super) async fn read(
     };
     let read = tokio::time::timeout(BODY_READ_TIMEOUT, permit.read_body(&mut body, limit)).await;
     match read {
-        Ok(Ok(body)) => Ok((body, permit)),
+        Ok(Ok(body)) => {
+            // Large bodies that arrive together are parsed one at a time.
+            pace(0, body.len()).await;
+            Ok((body, permit))
+        }
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
             drain_unwanted_body(headers, &mut body).await;
             Err(too_large())

@@ -10,6 +10,7 @@ use futures_util::{
 use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::value::RawValue;
+use tidings_common::pacing::pace;
 use tidings_dataplane::{
     event::inline_attachments,
     handler::BoxFuture,
@@ -192,6 +193,8 @@ async fn parse_and_start_emit(
     key: Option<String>,
     body: &[u8],
 ) -> EmitStage {
+    // An emit that is invalid or repeated costs only this.
+    pace(1, body.len()).await;
     let by_path =
         |path: &str, body: &[u8]| trading_routes::parse_emit_for_route_path(api, path, body);
     match EmitCommand::parse(body, by_path).inspect_err(ApiError::report_malformed_emit) {

@@ -127,7 +127,7 @@ impl<H: LinkThread> RequestHandler<H> {
                         .push((client, ClientCommand::SetSocketData(nsp, data)));
                 }
                 LinkedServerRequest::Emit(emit) => {
-                    self.prepare_emit(&emit).await;
+                    self.flush_client_commands().await;
                     self.emit(emit).await;
                 }
                 LinkedServerRequest::EmitWithAck {
@@ -135,7 +135,7 @@ impl<H: LinkThread> RequestHandler<H> {
                     timeout_ms,
                     emit,
                 } => {
-                    self.prepare_emit(&emit).await;
+                    self.flush_client_commands().await;
                     let ack_timeout = timeout_ms.map_or(DEFAULT_ACK_TIMEOUT, Duration::from_millis);
                     self.emit_with_ack(request_id, emit, ack_timeout).await;
                 }
@@ -144,7 +144,6 @@ impl<H: LinkThread> RequestHandler<H> {
                     body,
                 } => {
                     self.flush_client_commands().await;
-                    self.relay.peers.wait_for_forward_capacity(body.len()).await;
                     let message = InterServerMessage {
                         sender_id: self.linked_server.info.id.to_string(),
                         recipient_id,
@@ -320,13 +319,6 @@ impl<H: LinkThread> RequestHandler<H> {
                 .apply_client_commands(self.linked_server.local_id, commands, &self.link_thread)
                 .await;
         }
-    }
-
-    /// Submits the requests before an emit, and waits for capacity.
-    async fn prepare_emit(&mut self, emit: &EmitMessage) {
-        self.flush_client_commands().await;
-        let bytes = emit.packet.byte_len();
-        self.relay.peers.wait_for_forward_capacity(bytes).await;
     }
 
     /// Applies an action on all nodes, in order with the server's emits.

@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use tidings_common::pacing::pace;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 use super::{
@@ -47,6 +48,7 @@ pub(crate) async fn emit_with_ack(
     local: &LocalNode,
     mut emit: Emit,
     timeout: Duration,
+    patience: crate::peers::Patience<'_>,
 ) -> Result<PendingClusterAcks, EmitError> {
     if tidings_common::tail::is_watched() {
         // The id links the reports of all nodes.
@@ -55,6 +57,11 @@ pub(crate) async fn emit_with_ack(
             .get_or_insert_with(crate::ids::new_emit_id);
     }
     let (hub, request) = (&local.hub, &emit.request);
+    pace(request.rooms.len(), request.event.serialized_len()).await;
+    let _room = local
+        .peers
+        .reserve_for_emit(&emit, !request.local_only, patience)
+        .await?;
     let mut local_acks = vec![hub.publish_with_ack(local, &emit, timeout).await?];
     let (live_peers, mut unlinked_peers) = (local.peers.live_peer_names(), Vec::new());
     let (peer_acks_tx, peer_acks) = mpsc::unbounded_channel();

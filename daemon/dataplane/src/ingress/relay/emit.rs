@@ -1,7 +1,9 @@
 //! Applies the frames that peers forwarded.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
-use tidings_cluster::Peer;
+use tidings_cluster::{Peer, proto::RoomKey};
 
 use super::{ClusterRelay, linked_servers::receive_server_message};
 use crate::{
@@ -15,13 +17,21 @@ impl ClusterRelay {
         let Some(local) = self.local_node.upgrade() else {
             return;
         };
+        let mut lagging_rooms = HashSet::new();
         for bytes in frames {
-            if let Err(error) = self.apply_frame(&local, from, bytes).await {
+            if let Err(error) = self
+                .apply_frame(&local, from, bytes, &mut lagging_rooms)
+                .await
+            {
                 tidings_common::warn_throttled!(
                     error = format_args!("{}: {error}", from.name),
                     "failed to decode a frame forwarded by a peer"
                 );
             }
+        }
+        if !lagging_rooms.is_empty() {
+            self.peers
+                .report_lagging_rooms(&from.name, lagging_rooms.into_iter());
         }
     }
 
@@ -30,6 +40,7 @@ impl ClusterRelay {
         local: &LocalNode,
         from: &Peer,
         bytes: Bytes,
+        lagging_rooms: &mut HashSet<RoomKey>,
     ) -> Result<(), FrameDecodeError> {
         match bytes.first().copied().unwrap_or_default() {
             tag::SERVER_MESSAGE => receive_server_message(local, &from.name, &bytes).await?,
@@ -52,12 +63,22 @@ impl ClusterRelay {
                 self.peers.receive_flush_frame(from, bytes)?
             }
             tag::PUBSUB_MESSAGE => self.pubsub.receive(bytes)?,
-            _ => self.apply_emit(local, from, frame::decode(bytes)?).await,
+            tag::LAGGING_ROOMS => self.peers.receive_lagging_rooms(&bytes[1..]),
+            _ => {
+                self.apply_emit(local, from, frame::decode(bytes)?, lagging_rooms)
+                    .await
+            }
         }
         Ok(())
     }
 
-    async fn apply_emit(&self, local: &LocalNode, from: &Peer, forwarded: ForwardedEmit) {
+    async fn apply_emit(
+        &self,
+        local: &LocalNode,
+        from: &Peer,
+        forwarded: ForwardedEmit,
+        lagging_rooms: &mut HashSet<RoomKey>,
+    ) {
         let ForwardedEmit {
             emit,
             ack_request,
@@ -74,7 +95,10 @@ impl ClusterRelay {
             let acks = hub.publish_with_ack(local, &emit, call.timeout).await;
             let key = (from.name.clone(), call.ack_collection_id);
             self.ack_collector.start(local, key, acks.ok());
-        } else if let Err(error) = hub.publish_forwarded(local, emit, value_version).await {
+        } else if let Err(error) = hub
+            .publish_forwarded(local, emit, value_version, lagging_rooms)
+            .await
+        {
             // Only log it: the peer has already responded to the emitter.
             tracing::debug!(peer = %from.name, %error, "rejected an emit forwarded by a peer");
         }

@@ -10,6 +10,7 @@ use crate::{
     hub::LocalNode,
     linked_servers::{LinkedServers, message::MessageToServer},
     peers::{
+        Patience,
         frame::{self, FrameDecodeError, tag},
         sequence::SequenceNumber,
     },
@@ -31,6 +32,16 @@ pub struct InterServerMessage {
 }
 
 impl InterServerMessage {
+    /// Sends the message once the peers' queues have room for it.
+    pub(crate) async fn send_in_turn(&self, local: &LocalNode) {
+        let bytes = self.body.as_ref().map_or(0, Bytes::len);
+        let _room = local
+            .peers
+            .reserve_forwarding(bytes, || u64::MAX, Patience::Unlimited)
+            .await;
+        self.send(local);
+    }
+
     /// Sends the message to its recipients on this node and on peers. Never blocks.
     pub(crate) fn send(&self, local: &LocalNode) {
         local.peers.sequencer.send(|sequence| {

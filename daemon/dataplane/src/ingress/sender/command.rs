@@ -71,8 +71,8 @@ impl Command {
             Self::Emit(mut planned, reply) => {
                 node.hub.refresh_namespace_id(node, &mut planned);
                 let pending = node.hub.execute_emit(node, &mut planned, policy).await;
-                let commit = pending.commit.clone();
-                let _ = reply.send(Ok(pending));
+                let commit = pending.as_ref().ok().and_then(|it| it.commit.clone());
+                let _ = reply.send(pending);
                 return commit.map(|it| it.map(drop).boxed());
             }
             Self::Action(command, scope, reply) => {
@@ -85,7 +85,7 @@ impl Command {
             }
             Self::Announcement(announced) => return Some(announced),
             Self::EmitWithAck(emit, timeout, reply) => {
-                drop(reply.send(emit_with_ack(node, *emit, timeout).await))
+                drop(reply.send(emit_with_ack(node, *emit, timeout, policy.patience()).await))
             }
             Self::Client {
                 server,
@@ -96,7 +96,7 @@ impl Command {
                     .apply_client_commands(server, vec![(client, command)], &NonShardThread)
                     .await;
             }
-            Self::Message(message) => message.send(node),
+            Self::Message(message) => message.send_in_turn(node).await,
             Self::Marker(reply) => drop(reply.send(())),
         }
         None

@@ -1,5 +1,8 @@
 //! Appends emits to the logs of their rooms.
 
+use std::sync::atomic::AtomicBool;
+
+use crate::peers::Patience;
 use std::iter::repeat_n;
 use std::sync::Arc;
 
@@ -19,8 +22,8 @@ pub(crate) enum AppendPolicy {
     /// It fails, and the sender retries.
     #[default]
     SenderRetries,
-    /// The same, for the emits of one request.
-    SenderRetriesBatch(AppendBatch),
+    /// The same, for the emits of one request. The flag is set once a peer's queue has refused one.
+    SenderRetriesBatch(AppendBatch, Arc<AtomicBool>),
     /// The node retries it, because the sender never learns the outcome.
     NodeRetries,
     /// The node retries it, and the result is that of the last attempt.
@@ -28,6 +31,18 @@ pub(crate) enum AppendPolicy {
 }
 
 impl AppendPolicy {
+    /// Returns how long the sender waits for room in a peer's queue.
+    pub(crate) fn patience(&self) -> Patience<'_> {
+        match self {
+            Self::SenderRetries => Patience::Limited,
+            Self::SenderRetriesBatch(batch, is_refused) => Patience::Batch {
+                deadline: batch.deadline,
+                is_refused,
+            },
+            Self::NodeRetries | Self::NodeRetriesAndReports => Patience::Unlimited,
+        }
+    }
+
     pub(crate) fn is_retried_by_node(&self) -> bool {
         matches!(self, Self::NodeRetries | Self::NodeRetriesAndReports)
     }
@@ -79,7 +94,7 @@ impl RecoveryService {
             AppendPolicy::SenderRetries => {
                 (count > 1).then(|| own_batch.insert(AppendBatch::default()))
             }
-            AppendPolicy::SenderRetriesBatch(batch) => Some(batch),
+            AppendPolicy::SenderRetriesBatch(batch, _) => Some(batch),
             AppendPolicy::NodeRetries | AppendPolicy::NodeRetriesAndReports => None,
         };
         let deadline = batch.as_ref().and_then(|it| it.deadline);
