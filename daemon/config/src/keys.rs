@@ -369,7 +369,8 @@ settings! {
         /// dropped.
         events_per_second_per_socket: u32 = 0, LIMIT_OR_UNLIMITED_TYPE;
         /// Maximum events per minute that a user sends to other clients (a channel's
-        /// client_events). They do not count towards events_per_minute_per_user.
+        /// client_events). Those beyond this rate are thinned out evenly. They do not count towards
+        /// events_per_minute_per_user.
         client_events_per_minute_per_user: u32 = 3_000, LIMIT_OR_UNLIMITED_TYPE, reloadable;
         /// Maximum size of the data of such an event.
         client_event_payload: usize = 10_000, BYTE_SIZE_TYPE, reloadable;
