@@ -10,6 +10,7 @@ mod dedup;
 mod delivery_watermark;
 pub(crate) mod disputed_rooms;
 pub mod feed;
+mod latest_leaves;
 pub mod linked_servers;
 mod local_node;
 pub(crate) mod missed_actions;
@@ -128,6 +129,7 @@ pub struct Hub {
     pub accepted_emit_count: AtomicU64,
     /// The time of the newest removal that this node has learned of without forwarding it.
     pub(crate) newest_foreign_removal_ms: AtomicU64,
+    pub(crate) latest_leaves: parking_lot::Mutex<latest_leaves::LatestLeaves>,
     conflation_key_hasher: RandomState,
 }
 
@@ -139,6 +141,7 @@ impl Hub {
             room_index,
             emit_deduplicator: dedup::EmitDeduplicator::default(),
             newest_foreign_removal_ms: AtomicU64::new(0),
+            latest_leaves: parking_lot::Mutex::default(),
             order_timeouts: order::OrderTimeouts::default(),
             sender_queues: sender_queues::SenderQueues::default(),
             delivery_watermarks: delivery_watermark::DeliveryWatermarks::default(),

@@ -5,7 +5,7 @@
 
 mod inbox;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::{OptionFuture, join_all};
 use serde::{Deserialize, Serialize};
@@ -88,10 +88,20 @@ pub(crate) async fn start_action(
     scope: NodeScope,
 ) -> impl Future<Output = ClusterQueryResult<usize>> {
     let is_stored = !scope.local_only && must_be_stored(&local, &command);
+    let mut issued_ms = now_ms();
+    let must_wait = local
+        .hub
+        .latest_leaves
+        .lock()
+        .record(&command.action, issued_ms);
+    if must_wait {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        issued_ms = now_ms();
+    }
     let action = PeerAction {
         id: u64::from_ne_bytes(tidings_common::random::bytes()),
-        period: is_stored.then(|| local.recovery_service.command_period(now_ms())),
-        issued_ms: (!is_stored).then(now_ms),
+        period: is_stored.then(|| local.recovery_service.command_period(issued_ms)),
+        issued_ms: (!is_stored).then_some(issued_ms),
         command,
         dead_voters: Vec::new(),
         is_unconfirmed: false,
