@@ -123,8 +123,8 @@ pub enum Obstacle {
     SilentSeed,
     /// This node could join either of several clusters.
     #[error(
-        "the nodes {0} hold the data of different clusters; keep one, and run `tidings cluster reset` \
-         on the others"
+        "the nodes {0} hold the data of different clusters; keep one, stop the others, and run \
+         `tidings cluster reset` on those"
     )]
     SeveralClusters(String),
     /// This node's accounts may be those of another cluster than the one that it could join.

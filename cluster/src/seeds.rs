@@ -177,9 +177,9 @@ async fn contact_silent_nodes(
 async fn report_join_problems(core: &ClusterCore) {
     let diagnose_repeatedly = async {
         sleep(FIRST_JOIN_DIAGNOSIS_DELAY).await;
+        let mut last_wait_ms = 0;
         loop {
-            let is_overdue = core.uptime_ms() >= JOIN_GRACE_PERIOD_MS;
-            let problems = diagnose_join_problems(core, is_overdue).await;
+            let problems = diagnose_join_problems(core, &mut last_wait_ms).await;
             let before = core
                 .cluster_join_problems
                 .send_replace(Arc::new(problems.clone()));
@@ -200,7 +200,10 @@ async fn report_join_problems(core: &ClusterCore) {
 
 /// Returns one sentence for each seed or address on why it has not become a peer. Returns none if
 /// a seed answers and the join is not overdue yet. Also records whether a seed rejects the key.
-async fn diagnose_join_problems(core: &ClusterCore, is_overdue: bool) -> Vec<String> {
+/// `last_wait_ms` is the last time at which the rules for founding kept the node from linking.
+async fn diagnose_join_problems(core: &ClusterCore, last_wait_ms: &mut u64) -> Vec<String> {
+    let now_ms = core.uptime_ms();
+    let is_overdue = now_ms >= JOIN_GRACE_PERIOD_MS;
     let refusals = core.describe_refused_peers();
     if !refusals.is_empty() {
         return refusals;
@@ -228,10 +231,13 @@ async fn diagnose_join_problems(core: &ClusterCore, is_overdue: bool) -> Vec<Str
         )
     });
     let wait = describe_founding_wait(core, !peers.is_empty());
+    if wait.is_some() {
+        *last_wait_ms = now_ms;
+    }
     for (address, probed) in addresses.iter().zip(results) {
         problems.push(match probed {
             Ok(_) if wait.is_some() => continue,
-            Ok(_) if !is_overdue => return Vec::new(),
+            Ok(_) if now_ms < *last_wait_ms + JOIN_GRACE_PERIOD_MS => return Vec::new(),
             Ok(_) if awaits_quorum && peers.contains(address) => continue,
             Ok(_) => format!(
                 "{address} answers, but the nodes are not linked both ways; every node must reach \
@@ -270,7 +276,8 @@ fn describe_founding_wait(core: &ClusterCore, has_peers: bool) -> Option<String>
         ),
         None if has_peers || blank_names.is_empty() => None,
         None => Some(format!(
-            "waiting for {} to join, which needs an answer from every seed",
+            "waiting for {} to join, which needs an answer from every seed; start them all, or \
+             correct cluster.seeds",
             blank_names.join(", ")
         )),
     }

@@ -198,7 +198,7 @@ async fn describe_holdings(voter_count: usize, history: &History, store: &Store)
     let digests = store.table_digests().await.unwrap_or_default();
     let count = |table: ReplicatedTable| digests[table as usize].row_count;
     format!(
-        "nodes: {voter_count}, history: {} bytes, sessions: {}, users, keys and secrets: {}",
+        "nodes: {voter_count}; history: {} bytes; sessions: {}; users, keys and secrets: {}",
         history.stats().history_bytes,
         count(ReplicatedTable::Sessions),
         count(ReplicatedTable::Accounts)

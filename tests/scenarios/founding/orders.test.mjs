@@ -94,6 +94,7 @@ for (const hasKey of [false, true]) {
     await launch(...clones);
     await launch(old);
     for (const node of machines) await assertWaits(node, OTHER_CLUSTER);
+    for (const node of machines) assert.doesNotMatch(node.log, /history: 0 bytes/);
     await Promise.all(clones.map(resetAndStart));
     await waitForOneCluster(machines);
     await assertHasPast(clones[0], session, ["before", "later"]);
