@@ -82,9 +82,9 @@ pub enum EmitError {
     /// The commit to the log failed. Other rooms of the same emit may have received the event.
     #[error("failed to commit the event to the history: {0}")]
     CommitFailed(String),
-    /// The queue to a reachable peer had no room in time.
-    #[error("the cluster is overloaded: another node does not keep up with these events")]
-    PeerQueueFull,
+    /// The queue to a reachable peer, or that of large actions, had no room in time.
+    #[error("the cluster is overloaded")]
+    Overloaded,
     /// The node is shutting down.
     #[error("this node is shutting down")]
     NodeDraining,
@@ -95,7 +95,7 @@ pub enum EmitError {
 
 impl From<QueueFull> for EmitError {
     fn from(QueueFull: QueueFull) -> Self {
-        Self::PeerQueueFull
+        Self::Overloaded
     }
 }
 

@@ -1,6 +1,6 @@
 //! Executes the commands of this node's Admin UIs, in order.
 
-use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures_util::{FutureExt, StreamExt, future::OptionFuture, stream::FuturesUnordered};
 use tidings_dataplane::{
     handler::BoxFuture,
     ingress::{relay::LocalNodeHandle, sender::OrderedSender},
@@ -47,7 +47,8 @@ async fn submit(sender: &mut OrderedSender, command: AdminCommand) -> BoxFuture<
     let emit = match command {
         AdminCommand::Emit(request) => sender.emit(request).await,
         AdminCommand::SocketAction(target, action) => {
-            return sender.apply_action(target, action).await.map(drop).boxed();
+            let confirmed = sender.apply_action(target, action).await.ok();
+            return OptionFuture::from(confirmed).map(drop).boxed();
         }
     };
     Box::pin(async {

@@ -451,7 +451,10 @@ impl ClientConnection {
                 if let Some(application) = application {
                     target.restrict(&mut act, application);
                 }
-                let confirmed = self.sender.apply_action(target, act).await;
+                let confirmed = match self.sender.apply_action(target, act).await {
+                    Ok(confirmed) => confirmed,
+                    Err(error) => return report_failure(&error.to_string()),
+                };
                 CommandOutcome::Pending(Box::pin(async {
                     Reply::Integer(confirmed.await.merged_value.try_into().unwrap_or(i64::MAX))
                 }))

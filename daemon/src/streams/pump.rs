@@ -249,7 +249,7 @@ impl StreamContext {
                     }
                     Err(
                         EmitError::CommitFailed(_)
-                        | EmitError::PeerQueueFull
+                        | EmitError::Overloaded
                         | EmitError::NodeDraining
                         | EmitError::NodeJoiningCluster,
                     ) => {}

@@ -39,13 +39,17 @@ for (const backend of API_BACKENDS.filter(({ name }) => name !== "Python")) {
     assert.ok(unsent.length > 500 && proxy.bodies.length <= errors.length - unsent.length, `${unsent.length} unsent, ${proxy.bodies.length} sent`);
   });
 
-  check(`${backend.name}: calls that await acknowledgements delay no others`, async (defer) => {
-    const proxy = await startProxy(defer, node, (exchange) => (exchange.body.ack ? hang() : exchange.forward()));
+  check(`${backend.name}: emits that hang delay no other kind of call`, async (defer) => {
+    const proxy = await startProxy(defer, node, (exchange) => (exchange.body?.data === 1 ? hang() : exchange.forward()));
     const api = backend.api(proxy.url);
     times(100, () => api.emit(note("a", 1, { ack: { timeoutMs: 60_000 } }))).catch(() => {});
     await until("they take all their turns", () => proxy.bodies.length === 64);
     await api.emit(note("a", 2));
     assert.equal(proxy.bodies.length, 65);
+    let failureCount = 0;
+    times(100, () => api.emit(note("a", 1)).catch(() => failureCount++));
+    await until("those without `ack` take all theirs", () => proxy.bodies.length >= 129);
+    assert.deepEqual([(await api.presence("a")).count, failureCount], [0, 0]);
   });
 }
 

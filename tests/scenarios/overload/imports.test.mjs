@@ -12,7 +12,7 @@ import { connectMember, startNodes, TIMEOUT_MS, waitForDeadPeers } from "../outa
 const HOLD_THREAD = fileURLToPath(new URL("../../clients/hold_thread.py", import.meta.url));
 const CONFIG = `cluster.queue = "256KiB"
 auth.mode = "session"
-channels.team = { rooms = ["team:{id}"], open = true }
+channels.team = { rooms = ["team:{id}"], open = true, client_events = ["cursor"] }
 channels.chat = { rooms = ["chat:{id}"], open = true, class = "recoverable" }`;
 
 const row = (number, bytes, room = "team:a") => ({ room, event: "note", data: [number, "x".repeat(bytes)] });
@@ -70,6 +70,11 @@ check("a peer that takes nothing causes 503 only for its rooms, and a dead one n
   while ((response = await node.request("POST", "/api/v1/emit", row(accepted.length, 100_000))).ok) accepted.push(await response.json());
   assert.deepEqual([response.status, (await response.json()).error.code, response.headers.has("retry-after")], [503, "unavailable", true]);
   assert.deepEqual(await sendBatch(node, [row(0, 0, "team:b"), row(-1, 0), row(1, 0, "team:b")]), [true, false, false]);
+  const [sender, neighbour] = [await connectMember(node, "eve", "team:a", "team:c"), await connectMember(node, "joe", "team:c")];
+  const cursor = once(neighbour, "cursor");
+  for (const room of ["team:a", "team:c"]) sender.emit("cursor", { room });
+  await cursor;
+  assert.doesNotMatch(node.log, /a node takes no events/, "a client's event has waited for the peer");
   holder.kill("SIGKILL");
   await until("the accepted events arrive", () => stalled.notes.length >= accepted.length && bystander.notes.length > 0, TIMEOUT_MS);
   assert.deepEqual([numbersOf(stalled), numbersOf(bystander)], [range(accepted.length), [0]]);
@@ -77,6 +82,18 @@ check("a peer that takes nothing causes 503 only for its rooms, and a dead one n
   peer.child.kill("SIGSTOP");
   await waitForDeadPeers(node, 1);
   assert.ok((await sendBatch(node, range(50).map((number) => row(number, 100_000)))).every(Boolean));
+});
+
+check("a flood of large joins displaces no event", async (defer) => {
+  const [node, peer] = await startNodes(defer, CONFIG.replace("256KiB", "1MiB"));
+  const socket = await connectMember(peer, "ann", "team:a");
+  const users = range(1000).map((number) => `${"u".repeat(100)}${number}`);
+  const join = async (number) => (await node.request("POST", `/api/v1/rooms/group${number}/join`, { users })).status;
+  const joins = Promise.all(range(100).map(join));
+  for (const number of range(10)) await node.emit("team:a", [number]);
+  assert.deepEqual(new Set([...await joins, 503]), new Set([202, 503]));
+  await until("the events arrive", () => socket.notes.length === 10, TIMEOUT_MS);
+  assert.equal(await node.metric("cluster_dropped_total"), 0);
 });
 
 check("slow readers on a peer slow down their own room's sender, and hold up no other room", async (defer) => {

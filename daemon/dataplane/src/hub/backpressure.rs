@@ -1,13 +1,15 @@
-//! Delays emitters while their clients or the node's memory do not keep up.
+//! Delays emitters while their clients, the peers or the node's memory do not keep up.
 
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
+use super::{linked_servers::is_namespace_wide, namespace_events};
 use crate::{
-    event::EncodedEmit,
+    event::{Emit, EncodedEmit},
     memory_budget::{MemoryBudget, ShedAction},
-    shard::metrics::ShardMetrics,
+    peers::{Patience, QueueFull, Reservation},
+    shard::{context::DataPlane, metrics::ShardMetrics},
 };
 
 /// Maximum delay of one emit, since the condition may never end.
@@ -56,6 +58,35 @@ impl EmitDelay {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Waits for room in the queues to the peers that get an emit. `is_forwarded` tells whether they get it
+/// for their clients, and not only for linked servers.
+pub(crate) async fn reserve_for_emit<'a>(
+    plane: &'a DataPlane,
+    emit: &Emit,
+    is_forwarded: bool,
+    patience: Patience<'_>,
+) -> Result<Reservation<'a>, QueueFull> {
+    let (peers, request) = (&plane.peers, &emit.request);
+    let has_servers = peers.server_directory.may_have_servers();
+    let mask = || {
+        let mut mask = 0;
+        if let Some(cluster) = peers.cluster().filter(|_| is_forwarded) {
+            mask |= peers.interested_peer_mask(cluster, emit, is_namespace_wide(plane, emit));
+        }
+        if has_servers {
+            let rooms = namespace_events::subscribed_rooms(emit);
+            let masks = rooms
+                .iter()
+                .map(|it| peers.recipient_mask_for_room(&request.namespace, it));
+            mask = masks.fold(mask, |all, it| all | it);
+        }
+        mask
+    };
+    let names = request.rooms.iter().chain(&request.excluded_rooms);
+    let bytes = request.event.serialized_len() + names.map(String::len).sum::<usize>();
+    peers.reserve_forwarding(bytes, mask, patience).await
 }
 
 /// Delays the next emit of a stream while memory is full. Rejecting it would break the order.

@@ -32,18 +32,18 @@ pub(super) struct NamespaceEvent<'a> {
     pub(super) needs_dedup: bool,
 }
 
-impl NamespaceEvent<'_> {
-    /// Returns the reserved rooms whose subscribers get the event.
-    fn subscribed_rooms(self) -> Vec<String> {
-        let request = &self.emit.request;
-        let mut rooms = subscriber_rooms(&request.rooms, self.emit.application_scope);
-        let has_node_room = request.rooms.iter().any(|key| split_key(key).0.is_empty());
-        if has_node_room && self.emit.options.server_id.is_none() {
-            rooms.push(NODE_EVENTS_ROOM.to_owned());
-        }
-        rooms
+/// Returns the reserved rooms whose subscribers get an emit.
+pub(super) fn subscribed_rooms(emit: &Emit) -> Vec<String> {
+    let request = &emit.request;
+    let mut rooms = subscriber_rooms(&request.rooms, emit.application_scope);
+    let has_node_room = request.rooms.iter().any(|key| split_key(key).0.is_empty());
+    if has_node_room && emit.options.server_id.is_none() {
+        rooms.push(NODE_EVENTS_ROOM.to_owned());
     }
+    rooms
+}
 
+impl NamespaceEvent<'_> {
     /// Returns the bitmask of the peers that get the event.
     fn forward(
         self,
@@ -52,7 +52,7 @@ impl NamespaceEvent<'_> {
         call: Option<RemoteAckRequest>,
     ) -> u64 {
         let request = &self.emit.request;
-        let rooms = self.subscribed_rooms();
+        let rooms = subscribed_rooms(self.emit);
         plane
             .peers
             .forward_to_rooms(&request.namespace, &rooms, || {
@@ -180,7 +180,7 @@ impl Hub {
         report_tx: Option<&UnboundedSender<AckReport>>,
     ) -> usize {
         let (request, linked) = (&event.emit.request, &plane.linked_servers);
-        let subscribed = event.subscribed_rooms();
+        let subscribed = subscribed_rooms(event.emit);
         let mut servers = linked
             .subscriptions
             .subscribers(&request.namespace, &subscribed);

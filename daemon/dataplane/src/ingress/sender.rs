@@ -32,7 +32,10 @@ use std::{
 
 use futures_util::FutureExt;
 use tidings_history::AppendBatch;
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 
 use super::relay::{
     ClusterQueryResult, PendingClusterAcks, acks::emit_with_ack, actions::NodeScope,
@@ -52,7 +55,10 @@ use crate::{
 };
 pub(super) use announce::UpcomingRooms;
 use appends::{Append, Appends};
-use command::{Command, describe_action, describe_client_command, describe_emit, describe_emit_to};
+use command::{
+    Command, action_bytes, describe_action, describe_client_command, describe_emit,
+    describe_emit_to,
+};
 use footprint::{Footprint, Kind};
 use queue::Queue;
 
@@ -62,8 +68,8 @@ pub(super) const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// Number of leaves of a linked server's clients that are remembered.
 const MAX_RECENT_LEAVERS: usize = 1024;
 
-/// Time after which the rest of a batch no longer waits for an overloaded cluster.
-const BATCH_ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time after which an action, or the rest of a batch, no longer waits for an overloaded cluster.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs the commands of one request, connection or hook response in order.
 ///
@@ -134,7 +140,7 @@ impl OrderedSender {
     /// Creates the sender of a request whose emits share one wait for an overloaded cluster.
     pub fn for_batch(node: Arc<LocalNode>) -> Self {
         let mut batch = AppendBatch::default();
-        batch.deadline = Some(Instant::now() + BATCH_ADMISSION_TIMEOUT);
+        batch.deadline = Some(Instant::now() + ADMISSION_TIMEOUT);
         Self {
             append_policy: AppendPolicy::SenderRetriesBatch(batch, Arc::default()),
             batch_availability: availability::check(&node),
@@ -216,12 +222,12 @@ impl OrderedSender {
     }
 
     /// Submits a join, leave or disconnect for the sockets of all nodes. The returned future yields
-    /// their number, and the nodes that did not confirm.
+    /// their number, and the nodes that did not confirm. After an error, nothing has changed.
     pub async fn apply_action(
         &mut self,
         target: SocketSelector,
         action: SocketAction,
-    ) -> impl Future<Output = ClusterQueryResult<usize>> + use<> {
+    ) -> Result<impl Future<Output = ClusterQueryResult<usize>> + use<>, EmitError> {
         let command = ActionCommand {
             target,
             action,
@@ -231,13 +237,13 @@ impl OrderedSender {
             is_retried_by_caller: matches!(self.append_policy, AppendPolicy::SenderRetries),
             ..NodeScope::default()
         };
-        let (result, node) = (self.submit_action(command, scope).await, self.node.clone());
-        result.map(move |result| {
+        let (result, node) = (self.submit_action(command, scope).await?, self.node.clone());
+        Ok(result.map(move |result| {
             result.unwrap_or_else(|_| ClusterQueryResult {
                 merged_value: 0,
                 unresponsive_peers: vec![node.node_name().into()],
             })
-        })
+        }))
     }
 
     /// Submits a hook's action for the client that has caused the request. `socket` selects that
@@ -286,12 +292,23 @@ impl OrderedSender {
         &mut self,
         command: ActionCommand,
         scope: NodeScope,
-    ) -> oneshot::Receiver<ClusterQueryResult<usize>> {
+    ) -> Result<oneshot::Receiver<ClusterQueryResult<usize>>, EmitError> {
+        let large_actions = &self.node.hub.sender_queues.large_actions;
+        let admission = large_actions.admit(action_bytes(&command));
+        let permit = match self.append_policy.is_retried_by_node() {
+            true => admission.await,
+            false => timeout(ADMISSION_TIMEOUT, admission)
+                .await
+                .or(Err(EmitError::Overloaded))?,
+        };
         let (footprint, (reply, result)) =
             (describe_action(&self.node, &command), oneshot::channel());
-        self.enqueue(footprint, Command::Action(Box::new(command), scope, reply))
-            .await;
-        result
+        self.enqueue(
+            footprint,
+            Command::Action(Box::new(command), scope, permit, reply),
+        )
+        .await;
+        Ok(result)
     }
 
     /// Submits a linked server's commands for its own clients.

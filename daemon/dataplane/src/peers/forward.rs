@@ -3,7 +3,7 @@
 use tidings_cluster::Cluster;
 
 use super::{
-    Patience, Peers, QueueFull, Reservation,
+    Patience, Peers, QueueFull, Reservation, forward_gate,
     frame::{self, EmitDependency, RemoteAckRequest, tag},
     room_hash,
 };
@@ -33,8 +33,11 @@ impl Peers {
         let Some(cluster) = self.cluster() else {
             return 0;
         };
-        let peers = self.interested_peer_mask(cluster, emit, options.is_namespace_wide)
+        let mut peers = self.interested_peer_mask(cluster, emit, options.is_namespace_wide)
             & !peer_mask_from_names(cluster, &emit.skip_nodes);
+        if emit.request.volatile {
+            peers = forward_gate::without_full_queues(cluster, peers);
+        }
         let encode = |commits: &[EmitDependency]| {
             let mut bytes = frame::encode(emit, options.id, options.ack_request, commits);
             if let Some(version) = options.value_version {
@@ -139,25 +142,6 @@ impl Peers {
         }
     }
 
-    /// Like `reserve_forwarding`, for an emit. `is_forwarded` tells whether peers get it for their
-    /// clients.
-    pub(crate) async fn reserve_for_emit(
-        &self,
-        emit: &Emit,
-        is_forwarded: bool,
-        patience: Patience<'_>,
-    ) -> Result<Reservation<'_>, QueueFull> {
-        let peers = || match self.cluster() {
-            _ if self.server_directory.may_have_servers() => u64::MAX,
-            Some(cluster) if is_forwarded => self.interested_peer_mask(cluster, emit, false),
-            _ => 0,
-        };
-        let request = &emit.request;
-        let names = request.rooms.iter().chain(&request.excluded_rooms);
-        let bytes = request.event.serialized_len() + names.map(String::len).sum::<usize>();
-        self.reserve_forwarding(bytes, peers, patience).await
-    }
-
     /// Returns the bitmask of peers that may have members in `room`, which must not be a socket id.
     pub(crate) fn peer_mask_for_room(&self, namespace: &str, room: &str) -> u64 {
         let cluster = self.cluster();
@@ -173,7 +157,12 @@ impl Peers {
     }
 
     /// Returns the bitmask of peers that announced any of the rooms or that a socket id points to.
-    fn interested_peer_mask(&self, cluster: &Cluster, emit: &Emit, is_namespace_wide: bool) -> u64 {
+    pub(crate) fn interested_peer_mask(
+        &self,
+        cluster: &Cluster,
+        emit: &Emit,
+        is_namespace_wide: bool,
+    ) -> u64 {
         let (request, is_everywhere) = (
             &emit.request,
             is_namespace_wide || emit.options.is_everywhere,

@@ -20,6 +20,9 @@ const MAX_WAIT: Duration = Duration::from_secs(3);
 /// Time after which a peer that takes nothing from its queue is no longer waited for.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Size up to which a frame takes room without a check that it goes to any peer.
+const MAX_SMALL_FRAME_BYTES: usize = 64 << 10;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How long a sender waits.
@@ -47,13 +50,13 @@ pub(super) trait Queues {
     fn backlog_bytes(&self, peers: u64) -> Option<usize>;
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ForwardGate {
     /// Size of the frames whose senders have passed, and have not queued them yet.
     reserved_bytes: AtomicUsize,
-    /// Held by the first in line, so that a small sender is not starved by large ones.
-    turn: Mutex<()>,
-    /// The peers of the sender that found a queue stalled, until one of them has room again.
+    /// Each peer's line, which keeps a small sender from being starved by large ones.
+    lines: [Mutex<()>; u64::BITS as usize],
+    /// The peers whose queues have not moved for `STALL_TIMEOUT`, until they have room again.
     stalled_peers: AtomicU64,
 }
 
@@ -61,8 +64,19 @@ pub(super) struct ForwardGate {
 #[derive(Debug, Default)]
 pub(crate) struct Reservation<'a>(Option<(&'a AtomicUsize, usize)>);
 
+impl Default for ForwardGate {
+    fn default() -> Self {
+        Self {
+            reserved_bytes: AtomicUsize::new(0),
+            lines: std::array::from_fn(|_| Mutex::new(())),
+            stalled_peers: AtomicU64::new(0),
+        }
+    }
+}
+
 impl ForwardGate {
-    /// Waits until `bytes` can be forwarded to `peers`, which is computed only under load.
+    /// Waits until `bytes` can be forwarded to `peers`, which is computed only under load, or
+    /// for a large frame.
     pub(super) async fn reserve(
         &self,
         queues: &impl Queues,
@@ -74,7 +88,7 @@ impl ForwardGate {
             return Err(QueueFull);
         }
         let is_free = |peers| self.is_within(queues, peers, queues.capacity_bytes() / 4);
-        if is_free(u64::MAX) {
+        if bytes <= MAX_SMALL_FRAME_BYTES && is_free(u64::MAX) {
             self.mark_as_moving(u64::MAX);
             return Ok(self.take(bytes));
         }
@@ -105,10 +119,15 @@ impl ForwardGate {
         bytes: usize,
         peers: u64,
     ) -> Result<Reservation<'_>, QueueFull> {
-        let _turn = self.turn.lock().await;
+        let fullest = || {
+            each_peer(peers)
+                .max_by_key(|it| queues.backlog_bytes(*it))
+                .unwrap_or(1)
+        };
+        let _turn = self.lines[fullest().trailing_zeros() as usize].lock().await;
         let (mut last_backlog, mut moved_at) = (queues.backlog_bytes(peers), Instant::now());
         while !self.is_within(queues, peers, queues.capacity_bytes() / 2) {
-            if self.stalled_peers.load(Relaxed) & peers != 0 {
+            if self.stalled_peers.load(Relaxed) & fullest() != 0 {
                 return Err(QueueFull);
             }
             sleep(POLL_INTERVAL).await;
@@ -116,7 +135,7 @@ impl ForwardGate {
             if backlog < std::mem::replace(&mut last_backlog, backlog) {
                 moved_at = Instant::now();
             } else if moved_at.elapsed() >= STALL_TIMEOUT {
-                self.stalled_peers.fetch_or(peers, Relaxed);
+                self.stalled_peers.fetch_or(fullest(), Relaxed);
                 tracing::warn!(
                     "a node takes no events; those that cannot be refused may exceed cluster.queue"
                 );
@@ -141,6 +160,21 @@ impl ForwardGate {
         self.reserved_bytes.fetch_add(bytes, Relaxed);
         Reservation(Some((&self.reserved_bytes, bytes)))
     }
+}
+
+/// Removes from `peers` those whose queue has no room for a frame that may be dropped.
+pub(super) fn without_full_queues(queues: &impl Queues, peers: u64) -> u64 {
+    let has_room = |peers| queues.backlog_bytes(peers) <= Some(queues.capacity_bytes() / 4 * 3);
+    match has_room(peers) {
+        true => peers,
+        false => each_peer(peers).filter(|it| has_room(*it)).sum(),
+    }
+}
+
+fn each_peer(peers: u64) -> impl Iterator<Item = u64> {
+    (0..u64::BITS)
+        .map(|bit| 1 << bit)
+        .filter(move |it| peers & it != 0)
 }
 
 impl Drop for Reservation<'_> {
@@ -195,6 +229,12 @@ mod tests {
         assert!(passes(1).is_none() && passes(3).is_none());
         queues.0.set(None);
         assert!(passes(1).is_some());
+    }
+
+    #[test]
+    fn droppable_frame_skips_only_full_queues() {
+        assert_eq!(without_full_queues(&with_backlog(75).1, 3), 3);
+        assert_eq!(without_full_queues(&with_backlog(76).1, 3), 2);
     }
 
     #[tokio::test(start_paused = true)]

@@ -17,6 +17,9 @@ use crate::auth::accounts::is_valid_user_id;
 /// Maximum number of rooms, users or exclusions in one emit.
 pub(super) const MAX_TARGETS_PER_EMIT: usize = 1000;
 
+/// Maximum number of arguments of an event.
+const MAX_ARGS: usize = 10_000;
+
 /// Maximum time to wait for acknowledgements.
 const MAX_ACK_TIMEOUT_MS: u64 = 60_000;
 
@@ -213,9 +216,19 @@ fn parse_args(fields: &JsonBodyFields<'_>) -> Result<Vec<Box<RawValue>>, ApiErro
             "`data` (one argument) and `args` (a list) are mutually exclusive",
         )),
         (Some(data), false) => Ok(vec![data.to_owned()]),
-        (_, _) => Ok(fields
-            .deserialize_field("args", "a list, each item one argument")?
-            .unwrap_or_default()),
+        (_, _) => {
+            let args: Option<Vec<&RawValue>> =
+                fields.deserialize_field("args", "a list, each item one argument")?;
+            match args.unwrap_or_default() {
+                args if args.len() <= MAX_ARGS => {
+                    Ok(args.into_iter().map(RawValue::to_owned).collect())
+                }
+                args => Err(ApiError::invalid_params(format!(
+                    "`args` has {} items; at most {MAX_ARGS} are allowed; send a long list as `data`",
+                    args.len()
+                ))),
+            }
+        }
     }
 }
 
@@ -437,6 +450,15 @@ mod tests {
         #[test]
         fn never_panics(body: Vec<u8>) {
             let _ = EmitCommand::parse(&body, |_, _| Err(ApiError::internal()));
+        }
+    }
+
+    #[test]
+    fn number_of_arguments_is_limited() {
+        for (count, is_valid) in [(MAX_ARGS, true), (MAX_ARGS + 1, false)] {
+            let body = serde_json::json!({"room": "a", "event": "note", "args": vec![0; count]});
+            let parsed = EmitCommand::parse(body.to_string().as_bytes(), |_, _| unreachable!());
+            assert_eq!(parsed.is_ok(), is_valid);
         }
     }
 }

@@ -226,7 +226,7 @@ impl From<EmitError> for ApiError {
             EmitError::CommitFailed(_) | EmitError::NodeJoiningCluster => {
                 Self::unavailable(error.to_string())
             }
-            EmitError::PeerQueueFull => Self::cluster_overloaded(),
+            EmitError::Overloaded => Self::cluster_overloaded(),
             EmitError::NodeDraining => Self::node_draining(),
         }
     }

@@ -41,7 +41,7 @@ pub(super) async fn disconnect_socket(api: &PrivateApi, id: &str, body: &[u8]) -
         .node
         .new_sender()
         .apply_action(target, action)
-        .await
+        .await?
         .await;
     match result.merged_value == 0 && result.unresponsive_peers.is_empty() {
         true => Err(no_such_socket()),
@@ -80,7 +80,7 @@ async fn apply_socket_action(
     if let Some(namespace) = &target.namespace {
         api.node.require_namespace(namespace)?;
     }
-    let confirmed = api.node.new_sender().apply_action(target, action).await;
+    let confirmed = api.node.new_sender().apply_action(target, action).await?;
     Ok(affected_response(&confirmed.await))
 }
 

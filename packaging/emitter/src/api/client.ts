@@ -43,7 +43,7 @@ const DEFAULT_TIMEOUT_MS = 20_000;
 const MAX_TIMEOUT_MS = 120_000;
 /** A retry with less time than this would only make the outcome unknown. */
 const MIN_ATTEMPT_MS = 50;
-const UNSENT_MESSAGE = "the call was not sent, because no node has answered the earlier ones";
+const UNSENT_MESSAGE = "the call was not sent, because the earlier ones have not succeeded in time";
 const PROBE: Request = { method: "POST", path: "/emit/batch", body: "[]", expects: "results" };
 
 export interface ApiOptions extends NodeOptions {
@@ -60,12 +60,9 @@ export class Api<Events = AnyEvents> {
   /** Separate, because a node that is too slow for a probe may still confirm a call. */
   private readonly probes: QuorumSearch;
   private readonly pools: ReadonlyMap<string, Pool>;
-  private readonly turns = new Turns();
-  /** Separate, because a call that awaits acknowledgements can take a minute. */
-  private readonly turnsWithAck = new Turns();
+  /** Separate, so that neither an import nor a wait for acknowledgements delays a logout. */
+  private readonly turns = { emits: new Turns(), acks: new Turns(), others: new Turns() };
   private readonly timeoutMs: number;
-  /** When a call last got its final response. */
-  private answeredAt = -Infinity;
   /** A function, so that logging the client does not show the key. */
   private readonly key: () => string;
 
@@ -174,13 +171,17 @@ export class Api<Events = AnyEvents> {
 
   private run<Response>(call: Call): Promise<Response> {
     const calledAt = performance.now();
-    const turns = call.ackTimeoutMs === undefined ? this.turns : this.turnsWithAck;
-    return turns.run(this.timeoutMs + (call.ackTimeoutMs ?? 0), () => this.runInTurn<Response>(call, calledAt));
+    return this.turnsOf(call).run(this.timeoutMs + (call.ackTimeoutMs ?? 0), () => this.runInTurn<Response>(call, calledAt));
+  }
+
+  private turnsOf(call: Call): Turns {
+    if (call.ackTimeoutMs !== undefined) return this.turns.acks;
+    return isEmit(call) ? this.turns.emits : this.turns.others;
   }
 
   private async runInTurn<Response>(call: Call, calledAt: number): Promise<Response> {
     // The wait for a turn counts only while no call is answered, so that an outage fails all calls in time.
-    const deadline = Math.max(calledAt, this.answeredAt) + this.timeoutMs;
+    const deadline = Math.max(calledAt, this.turnsOf(call).answeredAt) + this.timeoutMs;
     const attempts = new Attempts(this.nodes);
     const isTooLate = performance.now() > Math.max(calledAt + MIN_ATTEMPT_MS, deadline - MIN_ATTEMPT_MS);
     if (isTooLate) call.record({ error: new ApiError("connection_failed", UNSENT_MESSAGE) });
@@ -202,9 +203,8 @@ export class Api<Events = AnyEvents> {
       }
       const failure = call.record(outcome);
       if (!failure) {
-        this.answeredAt = performance.now();
-        const isEmit = call instanceof EmitCall || call instanceof BatchCall;
-        if (isEmit && "body" in outcome && outcome.isCutOff) await this.leaveCutOffNode(attempts.address, deadline);
+        this.turnsOf(call).answeredAt = performance.now();
+        if (isEmit(call) && "body" in outcome && outcome.isCutOff) await this.leaveCutOffNode(attempts.address, deadline);
         return;
       }
       const now = performance.now();
@@ -242,6 +242,10 @@ export class Api<Events = AnyEvents> {
       return;
     }
   }
+}
+
+function isEmit(call: Call): boolean {
+  return call instanceof EmitCall || call instanceof BatchCall;
 }
 
 function isTimeout(outcome: Outcome): boolean {

@@ -3,6 +3,8 @@
 const MAX_CALLS = 64;
 
 export class Turns {
+  /** When one of these calls last got its final response. */
+  answeredAt = -Infinity;
   /** When each call in progress ends at the latest. Cloudflare Workers abandon the calls of a cancelled request. */
   private readonly running = new Set<{ endsAt: number }>();
   private readonly waiting: (() => void)[] = [];

@@ -212,6 +212,7 @@ async fn run_control_operation(
         node.new_sender()
             .apply_action(target.clone(), act)
             .await
+            .map_err(|error| error.to_string())?
             .await;
         Ok(json!({ "ok": true }))
     };

@@ -58,10 +58,9 @@ pub(crate) async fn emit_with_ack(
     }
     let (hub, request) = (&local.hub, &emit.request);
     pace(request.rooms.len(), request.event.serialized_len()).await;
-    let _room = local
-        .peers
-        .reserve_for_emit(&emit, !request.local_only, patience)
-        .await?;
+    let _room =
+        crate::hub::backpressure::reserve_for_emit(local, &emit, !request.local_only, patience)
+            .await?;
     let mut local_acks = vec![hub.publish_with_ack(local, &emit, timeout).await?];
     let (live_peers, mut unlinked_peers) = (local.peers.live_peer_names(), Vec::new());
     let (peer_acks_tx, peer_acks) = mpsc::unbounded_channel();

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
+use tidings_common::pacing::pace;
 use tokio::sync::oneshot::Sender;
 
 use super::{
@@ -10,6 +11,7 @@ use super::{
     footprint::{Confirmation, Footprint, KeySet, Kind},
 };
 use crate::{
+    byte_permits::BytePermit,
     event::{Emit, RoomClass},
     handler::{BoxFuture, EffectSender},
     hub::{
@@ -45,6 +47,7 @@ pub(super) enum Command {
     Action(
         Box<ActionCommand>,
         NodeScope,
+        Option<BytePermit>,
         Sender<ClusterQueryResult<usize>>,
     ),
     /// A hook's action for one client.
@@ -75,9 +78,10 @@ impl Command {
                 let _ = reply.send(pending);
                 return commit.map(|it| it.map(drop).boxed());
             }
-            Self::Action(command, scope, reply) => {
+            Self::Action(command, scope, permit, reply) => {
+                pace(command.target.rooms.len() + command.target.users.len(), 0).await;
                 let confirmed = start_action(node.clone(), *command, scope).await;
-                return Some(spawn_and_reply(confirmed, reply));
+                return Some(spawn_and_reply(confirmed.inspect(|_| drop(permit)), reply));
             }
             Self::ClientAction(command, connection, reply) => {
                 let confirmed = client_action::start(node.clone(), connection, *command).await;
@@ -104,36 +108,19 @@ impl Command {
 
     /// Returns the size of the command's payload and names.
     pub(super) fn content_bytes(&self) -> usize {
-        let of_names = |names: &[String]| {
-            names
-                .iter()
-                .map(|it| size_of::<String>() + it.len())
-                .sum::<usize>()
-        };
         let of_emit = |Emit { request, .. }: &Emit| {
             request.event.serialized_len()
-                + of_names(&request.rooms)
-                + of_names(&request.excluded_rooms)
+                + name_bytes(&request.rooms)
+                + name_bytes(&request.excluded_rooms)
         };
         match self {
             Self::Emit(planned, _) => of_emit(&planned.emit),
             Self::EmitWithAck(emit, ..) => of_emit(emit),
-            Self::Action(command, ..) | Self::ClientAction(command, ..) => {
-                let target = &command.target;
-                [
-                    command.action.rooms(),
-                    &target.rooms,
-                    &target.users,
-                    &target.except,
-                ]
-                .map(of_names)
-                .iter()
-                .sum()
-            }
+            Self::Action(command, ..) | Self::ClientAction(command, ..) => action_bytes(command),
             Self::Client { command, .. } => match command {
                 ClientCommand::SendPacket { packet, .. } => packet.byte_len(),
                 ClientCommand::JoinRooms(_, rooms) | ClientCommand::LeaveRooms(_, rooms) => {
-                    of_names(rooms)
+                    name_bytes(rooms)
                 }
                 ClientCommand::SetSocketData(_, data) => data.len(),
                 ClientCommand::CloseConnection => 0,
@@ -142,6 +129,16 @@ impl Command {
             Self::Announcement(_) | Self::Marker(_) => 0,
         }
     }
+}
+
+/// Returns the size of an action's names.
+pub(super) fn action_bytes(ActionCommand { target, action, .. }: &ActionCommand) -> usize {
+    let lists = [action.rooms(), &target.rooms, &target.users, &target.except];
+    lists.map(name_bytes).iter().sum()
+}
+
+fn name_bytes(names: &[String]) -> usize {
+    names.iter().map(|it| size_of::<String>() + it.len()).sum()
 }
 
 /// Runs `work` in a task, where backpressure on the sender's other commands does not delay it.

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, overload
 from . import types
 from .base import BaseApi
 from .calls import Call, Response
-from .retries import Retries
+from .retries import Retries, queue_of
 
 if TYPE_CHECKING:
     from .transport import AsyncTransport
@@ -90,7 +90,7 @@ class AsyncApi(BaseApi["AsyncTransport"]):
 
     async def _run(self, call: Call[Response]) -> Response:
         transport, called_at = self._transport.get(), time.monotonic()
-        async with transport.turns(has_ack=call.ack_timeout is not None):
+        async with transport.turns(queue_of(call)):
             retries = Retries(call, self._shared, self._timeout, called_at)
             while (delay := retries.record(await transport.send(retries.next_attempt()))) is not None:
                 await asyncio.sleep(delay)

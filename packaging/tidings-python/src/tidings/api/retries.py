@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Iterator
 from typing import Generic
@@ -18,7 +17,7 @@ MIN_ATTEMPT_SECONDS = 0.05
 
 PROBE = Request("POST", "/emit/batch", "[]", expects="results")
 
-UNSENT_MESSAGE = "the call was not sent, because no node has answered the earlier ones"
+UNSENT_MESSAGE = "the call was not sent, because the earlier ones have not succeeded in time"
 
 
 class SharedState:
@@ -29,8 +28,15 @@ class SharedState:
         self.search = QuorumSearch(self.nodes.addresses)
         self.probes = QuorumSearch(self.nodes.addresses)
         """Separate, because a node that is too slow for a probe may still confirm a call."""
-        self.answered_at = -math.inf
-        """When a call last got its final response."""
+        self.answered_at: dict[str, float] = {}
+        """When a call of each queue last got its final response."""
+
+
+def queue_of(call: Call[Response]) -> str:
+    """Names the queue of a call. Neither an import nor a wait for acknowledgements may delay a logout."""
+    if call.ack_timeout is not None:
+        return "acks"
+    return "emits" if isinstance(call, (EmitCall, BatchCall)) else "others"
 
 
 class Retries(Generic[Response]):
@@ -41,7 +47,7 @@ class Retries(Generic[Response]):
         self._nodes, self._search, self._probes = shared.nodes, shared.search, shared.probes
         self._attempts = Attempts(shared.nodes)
         # The wait for a turn counts only while no call is answered, so that an outage fails all calls in time.
-        self._deadline = max(called_at, shared.answered_at) + timeout
+        self._deadline = max(called_at, shared.answered_at.get(queue_of(call), called_at)) + timeout
         # Set once an emit has succeeded at a node that is cut off.
         self._is_probing = False
         # Once a node has responded that it is isolated: the address that is being tried, and those that remain.
@@ -74,7 +80,7 @@ class Retries(Generic[Response]):
             self._nodes.move_from(self._attempts.address)
         failure = call.record(outcome)
         if failure is None:
-            self._shared.answered_at = time.monotonic()
+            self._shared.answered_at[queue_of(call)] = time.monotonic()
         if isinstance(call, ClusterCall) and call.is_isolated:
             self._candidates = self._search.plan(self._attempts.address, call.is_idempotent)
             return self._continue_search()

@@ -12,6 +12,7 @@ import asyncio
 import ssl
 import threading
 import time
+from collections import defaultdict
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, closing, suppress
 from functools import lru_cache
@@ -30,7 +31,7 @@ except ImportError as error:
     raise ImportError("Api and AsyncApi need httpx: run `pip install httpx`, or use the extra tidings[api]") from error
 
 MAX_CALLS = 64
-"""Limits the calls in progress, and so the connections. Those with `ack` can take a minute, and count separately."""
+"""Limits the calls of each queue that are in progress, and so the connections."""
 
 SEND_ERRORS = (httpx.HTTPError, httpx.InvalidURL, OSError, UnicodeError)
 
@@ -99,10 +100,10 @@ class Transport:
         self._key = key
         self._tls = tls
         self._idle = [_Pool(tls)]
-        self._turns = [threading.Semaphore(MAX_CALLS) for _ in range(2)]
+        self._turns: dict[str, threading.Semaphore] = {}
 
-    def turns(self, *, has_ack: bool) -> threading.Semaphore:
-        return self._turns[has_ack]
+    def turns(self, queue: str) -> threading.Semaphore:
+        return self._turns.get(queue) or self._turns.setdefault(queue, threading.Semaphore(MAX_CALLS))
 
     def send(self, attempt: Attempt) -> Outcome | CutOff:
         exchange = _Exchange(attempt, self._key)
@@ -141,14 +142,14 @@ class AsyncTransport:
         self._key = key
         self._tls = tls
         self._holders: dict[asyncio.AbstractEventLoop, tuple[_IdlePools, AsyncGenerator[None, None]]] = {}
-        self._turns: dict[asyncio.AbstractEventLoop, list[asyncio.Semaphore]] = {}
+        self._turns: dict[asyncio.AbstractEventLoop, dict[str, asyncio.Semaphore]] = {}
 
-    def turns(self, *, has_ack: bool) -> asyncio.Semaphore:
+    def turns(self, queue: str) -> asyncio.Semaphore:
         loop = asyncio.get_running_loop()
         if loop not in self._turns:
             _forget_closed_loops(self._turns)
-            self._turns[loop] = [asyncio.Semaphore(MAX_CALLS) for _ in range(2)]
-        return self._turns[loop][has_ack]
+            self._turns[loop] = defaultdict(lambda: asyncio.Semaphore(MAX_CALLS))
+        return self._turns[loop][queue]
 
     async def send(self, attempt: Attempt) -> Outcome | CutOff:
         exchange = _Exchange(attempt, self._key)
