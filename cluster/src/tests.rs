@@ -28,13 +28,14 @@ async fn start_node(name: &str, key: &str, seeds: Vec<String>) -> Cluster {
 }
 
 #[tokio::test]
-async fn stopped_gossip_is_reported_at_both_ends_of_its_links() {
+async fn stuck_gossip_is_reported_at_both_ends_of_its_links() {
     let scenario = async {
         let key = ClusterKey::generate().unwrap();
         let a = start_node("a", &key, Vec::new()).await;
         let b = start_node("b", &key, vec![a.address().to_string()]).await;
         let c = start_node("c", &key, vec![a.address().to_string()]).await;
-        c.gossip.abort();
+        let gossip = c.gossip.chitchat();
+        let _held = gossip.lock().await;
         while [&a, &b, &c].iter().any(|it| it.gossip_faults().is_empty()) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

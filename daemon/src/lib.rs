@@ -20,6 +20,8 @@
 //! | `open_files` | common | keeps the last file descriptors for what matters most |
 //! | `dial` | common | outgoing connections (Happy Eyeballs) |
 //! | `memory` | common | counters of the memory in use, by purpose |
+//! | `vital` | util | ends the process when a task that it needs has failed |
+//! | `pacing` | common | splits heavy requests into short slices |
 //! | `backoff` | util | delays and queues for services that are overloaded |
 //! | `small_map` | common | an ordered map without spare capacity, for per-client tables |
 //! | `expiring_map` | common | a map with a TTL and a limit in bytes, for caches |

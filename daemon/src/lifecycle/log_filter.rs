@@ -11,7 +11,7 @@ const MODULES_BY_CRATE: [(&str, &str); 2] = [
     (
         "tidings_common",
         "bearer claims clock cookies dial expiring_map histogram http_client id json_object locks \
-         log_line log_throttle memory open_files passwords pem prometheus random rejection_log \
+         log_line log_throttle memory open_files pacing passwords pem prometheus random rejection_log \
          reloadable secret service shell_syntax small_map stderr stop_signals tail text_file tls utf8 version",
     ),
     (

@@ -429,7 +429,7 @@ check("tabs pause after rate_limited, stay logged in, and can still leave", asyn
 check("a tab that has read too many earlier events still subscribes to other rooms", async (defer) => {
   const limited = await startLimitedNode(defer, 6, 50);
   await limited.api("POST", "/emit/batch", Array(1000).fill({ room: "chat:long", event: "note" }));
-  for (const _ of [1, 2, 3]) {
+  for (let load = 0; load < 3; load++) {
     const { stop } = watch(open(defer, "r", {}, limited), "chat", { id: "long" }, { all: true });
     await until("the tab has read all", () => stop.status === "live", TIMEOUT_MS);
   }

@@ -168,7 +168,7 @@ check("an acknowledgement names the rooms that were lost while it was pending", 
 check("replays have a rate limit of their own", async (defer) => {
   const node = await startNode(defer, `limits.events_per_minute_per_user = 4\n${CONFIG}`);
   await fill(node, "chat:a", range(0, 1000));
-  for (const _ of [1, 2]) assert.deepEqual(await catchUp(node, "chat:a", { all: true }), [range(0, 1000), true]);
+  for (let read = 0; read < 2; read++) assert.deepEqual(await catchUp(node, "chat:a", { all: true }), [range(0, 1000), true]);
   assert.deepEqual(await catchUp(node, "chat:a", { all: true }), [[], "rate_limited"]);
   assert.equal((await (await connect(node, "ann")).join("chat:b")).ok, true);
 });

@@ -42,14 +42,14 @@ check("a node with the lowest limit on its data takes more events than fit", asy
   assert.match(stderr, /memory limit of 383 MiB \(ulimit -d or -v\) is too low.* needs 384 MiB/);
   const node = await (await createLimitedNode(defer, 384).start()).waitUntilReady();
   const batch = range(250).map((id) => ({ room: `chat:${id}`, event: "note", data: "x".repeat(20_000) }));
-  for (const _ of range(40)) await (await node.request("POST", "/api/v1/emit/batch", batch)).text();
+  for (let sent = 0; sent < 40; sent++) await (await node.request("POST", "/api/v1/emit/batch", batch)).text();
   await emitNote(node, "chat:a", 1);
 });
 
 check("the cookies of clients that have not logged in count towards the budget", async (defer) => {
   const node = await startNode(defer, 'auth.mode = "session"');
   const headers = { cookie: `tidings.sid=${"x".repeat(7000)}` };
-  for (const _ of range(100)) await fetch(`${node.url}/socket.io/?EIO=4&transport=polling`, { headers }).then((response) => response.text());
+  for (let opened = 0; opened < 100; opened++) await fetch(`${node.url}/socket.io/?EIO=4&transport=polling`, { headers }).then((response) => response.text());
   await until("they count", async () => (await node.metric('memory_bytes{use="connections"}')) > 100 * 7000);
 });
 

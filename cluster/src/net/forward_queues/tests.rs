@@ -58,7 +58,7 @@ fn replaced_frames_keep_their_places() {
     link_peer(&mut queues, "b", 1, 2);
     assert_eq!(take_chunk(&queues, 2).unwrap(), "-,held");
     queues.replace(&"held".into(), &"replaced".into());
-    assert_eq!(queues.longest_backlog_bytes(u64::MAX), None);
+    assert_eq!(queues.longest_backlog_bytes(u64::MAX), Some(0));
     queues.on_peer_unlinked(0, 0);
     link_peer(&mut queues, "b", 1, 3);
     assert_eq!(take_chunk(&queues, 3).unwrap(), "-,replaced");
