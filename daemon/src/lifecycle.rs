@@ -213,14 +213,6 @@ async fn run_node(
         };
         gateway.spawn_until_shutdown("reloads", reloader.run(hangup, reloads));
     }
-    let cluster = gateway.node().relay().cluster();
-    listening.cluster = cluster.map(tidings_cluster::Cluster::address);
-    let settings = &config.cluster;
-    if settings.listen.port() == 0 && settings.seeds.is_empty() && settings.min_node_count() > 1 {
-        // The others need this node's port before it can become ready.
-        let written = listening.write_file(&config.node.data_dir);
-        written.map_err(data_dir_error_mapper(&config.node.data_dir))?;
-    }
     // Cancel-safe: a node that is shutting down no longer needs to join.
     let joined = tokio::select! {
         joined = joining::wait_for_cluster_join(&gateway, &mut public) => Ok(joined.map_err(StartError::SpawnThread)?),
@@ -254,6 +246,8 @@ async fn run_node(
             acme.run_renewal_loop(gateway.node().certificate.clone()),
         );
     }
+    let cluster = gateway.node().relay().cluster();
+    listening.cluster = cluster.map(tidings_cluster::Cluster::address);
     announce_ready(&config, &listening, demo)?;
     if !watchdog_started {
         gateway.spawn_until_shutdown("watchdog", watchdog::run(gateway.node().clone()));

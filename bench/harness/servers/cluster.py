@@ -165,7 +165,9 @@ class TidingsPair(Several):
         number = len(self.members)
         folder = self.folder / f"node-{number}"
         folder.mkdir()
-        node.join(folder, self.key, f"node-{number}", seeds, f"size = {self.count}\n{self.more}")
+        # The first founds the cluster alone, because the others need its address.
+        size = self.count if seeds else 1
+        node.join(folder, self.key, f"node-{number}", seeds, f"size = {size}\n{self.more}")
 
     def settle(self) -> None:
         """Waits until all know all."""

@@ -103,7 +103,9 @@ class Deployment(Several):
             config = self.channels
             if self.is_cluster:
                 seeds = [] if self.starts_together else [node.cluster for node in self.members]
-                config += member_config(f"node-{number}", key, seeds) + f"size = {self.count}\n"
+                # The first founds the cluster alone if the others need its address.
+                size = self.count if seeds or self.starts_together else 1
+                config += member_config(f"node-{number}", key, seeds) + f"size = {size}\n"
             environment = self._prepare_node(f"node-{number}")
             launcher = self._create_launcher()
             node = self.begin(MemoryNode, config=config, environment=environment, launcher=launcher)

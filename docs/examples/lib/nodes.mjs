@@ -1,6 +1,7 @@
 // Runs nodes on free loopback ports. The nodes and their data last as long as this process.
 import { spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
+import { createSocket } from "node:dgram";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -28,22 +29,30 @@ export const isRunning = ({ child }) => child.exitCode === null && child.signalC
  * @returns {Promise<Node[]>}
  */
 export async function startNodes(count, settings) {
-  const nodes = [];
-  const clusterKey = randomBytes(32).toString("hex");
-  for (let number = 1; number <= count; number++) {
+  const [clusterKey, seed] = [randomBytes(32).toString("hex"), await findFreeUdpAddress()];
+  // The nodes start together, because they found their cluster only once all are present.
+  const starts = Array.from({ length: count }, (_, index) => {
     const cluster = count > 1 && {
-      TIDINGS_NODE__NAME: `node-${number}`,
+      TIDINGS_NODE__NAME: `node-${index + 1}`,
       TIDINGS_CLUSTER__KEY: clusterKey,
-      TIDINGS_CLUSTER__LISTEN: FREE_PORT,
+      TIDINGS_CLUSTER__LISTEN: index === 0 ? seed : FREE_PORT,
       TIDINGS_CLUSTER__SIZE: String(count),
-      TIDINGS_CLUSTER__SEEDS: nodes[0]?.addresses.cluster,
+      TIDINGS_CLUSTER__SEEDS: seed,
     };
-    nodes.push(await startNode({ ...settings, ...cluster }));
-  }
+    return startNode({ ...settings, ...cluster });
+  });
+  const nodes = await Promise.all(starts);
   for (const { child, addresses } of nodes) {
     await waitFor(child, async () => (await fetch(`http://${addresses.public}/health/ready`)).ok);
   }
   return nodes;
+}
+
+/** @returns {Promise<string>} */
+async function findFreeUdpAddress() {
+  await using socket = createSocket("udp4").bind(0, "127.0.0.1");
+  await once(socket, "listening");
+  return `127.0.0.1:${socket.address().port}`;
 }
 
 /** @param {NodeJS.ProcessEnv} settings @returns {Promise<Node>} */
