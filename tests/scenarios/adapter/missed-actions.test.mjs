@@ -1,5 +1,5 @@
 // A server that holds clients catches up on the backends' actions when it links again.
-// needs: namespaces
+// needs: namespaces alone
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { rmSync } from "node:fs";
@@ -78,7 +78,8 @@ for (const [outage, interrupt] of Object.entries({
 check("a removal by user reaches the members of that user's room", async (defer) => {
   const { node, members, cut, relink } = await start(defer, ["user:ann", "user:bob", "user:eve"]);
   const remove = (user) => node.api("POST", "/rooms/plan/leave", { users: [user] });
-  assert.equal((await remove("bob")).sockets, 1);
+  const { sockets, unreachable } = await remove("bob");
+  assert.deepEqual({ sockets, unreachable }, { sockets: 1, unreachable: undefined });
   await cut();
   await remove("eve");
   await relink();
