@@ -10,7 +10,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from . import install, machine, report
-from .paths import RESULTS
+from .chat.workload import MIN_ROOMS_PER_USER
+from .paths import PREVIOUS, RESULTS
 from .servers import FAMILIES, SERVERS
 from .session import Session, say
 from .suites import SUITES, memory
@@ -56,7 +57,7 @@ def _measure(options: argparse.Namespace) -> int:
             options.quick,
             rows=tuple(options.row or ()),
             node_counts=(options.nodes,) if options.nodes else (),
-            users=options.users,
+            chat_shape=_read_chat_shape(options),
             count_syscalls=options.syscalls,
             profile=options.profile,
             out=options.out,
@@ -106,6 +107,8 @@ def _arguments() -> argparse.Namespace:
         "--nodes", type=int, choices=memory.NODE_COUNTS, help="`memory` on this many nodes only"
     )
     parser.add_argument("--users", type=int, help="size of `chat` (default 3000); emits scale too")
+    parser.add_argument("--rooms-per-user", type=int, metavar="N", help="in `chat` (default 50)")
+    parser.add_argument("--load", type=float, help="factor for the emits and reconnects of `chat`")
     parser.add_argument("--no-build", action="store_true", help="use what was built before")
     parser.add_argument("--out", type=Path, default=RESULTS, help="folder for the report")
     options = parser.parse_args()
@@ -113,8 +116,14 @@ def _arguments() -> argparse.Namespace:
         parser.error("--nodes applies only to the memory suite")
     if options.profile and options.suite != "chat":
         parser.error("--profile applies only to the chat suite")
-    if options.users is not None and (options.suite != "chat" or options.users < 1):
-        parser.error("--users must be positive, and applies only to the chat suite")
+    if (shape := _read_chat_shape(options)) and options.suite != "chat":
+        parser.error("--users, --rooms-per-user and --load apply only to the chat suite")
+    if min(shape.values(), default=1) <= 0:
+        parser.error("--users, --rooms-per-user and --load must be positive")
+    if shape.get("rooms_per_user", MIN_ROOMS_PER_USER) < MIN_ROOMS_PER_USER:
+        parser.error(f"--rooms-per-user must be at least {MIN_ROOMS_PER_USER}")
+    if "pair" in (options.row or ()) and not PREVIOUS:
+        parser.error("--row pair needs the other build in PREVIOUS_PROGRAM")
     if not set(options.row or ()) <= set(SUITES[options.suite].rows):
         parser.error(f"--row must name a part of the suite ({rows})")
     if options.rounds is None:
@@ -124,6 +133,11 @@ def _arguments() -> argparse.Namespace:
     if options.rounds < 1 or options.seconds <= 0:
         parser.error("--rounds and --seconds must be positive")
     return options
+
+
+def _read_chat_shape(options: argparse.Namespace) -> dict[str, float]:
+    values = {name: getattr(options, name) for name in ("users", "rooms_per_user", "load")}
+    return {name: value for name, value in values.items() if value is not None}
 
 
 def _finish(session: Session, options: argparse.Namespace, load: float) -> int:

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from subprocess import TimeoutExpired
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from .figures import MEMORY
 from .load import Invalid
@@ -33,8 +33,8 @@ class Session:
     # The parts of the suite to run; all if empty.
     rows: tuple[str, ...] = ()
     node_counts: tuple[int, ...] = ()
-    # The size of the chat, if it is not the default.
-    users: int | None = None
+    # The fields of the chat's `Shape` that differ from their defaults.
+    chat_shape: Mapping[str, Any] = field(default_factory=dict)
     count_syscalls: bool = False
     # The file for a recording of the nodes by perf.
     profile: Path | None = None

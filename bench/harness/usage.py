@@ -38,6 +38,9 @@ class Usage:
             {name: used - times * other.counts[name] for name, used in self.counts.items()},
         )
 
+    def cores(self, pids: Sequence[int]) -> float:
+        return sum(self.cpu_seconds_by_pid[pid] for pid in pids) / self.seconds
+
     def counts_per(self, operations: int) -> dict[str, float]:
         return {name: count / operations for name, count in self.counts.items()}
 

@@ -8,6 +8,7 @@ from ..memory.net import CONNECTION_ERRORS, fetch
 from ..network.crash import kill_and_wait
 from ..servers.memory import Deployment, MemoryNode
 from .traffic import Traffic
+from .workload import Shape
 
 WARM_UP_S = 5
 PROBE_INTERVAL_S = 0.5
@@ -15,9 +16,9 @@ PROBE_INTERVAL_S = 0.5
 PROBE_TIMEOUT_S = 5
 
 
-async def measure(cluster: Deployment, users: int) -> dict[str, Any]:
+async def measure(cluster: Deployment, shape: Shape) -> dict[str, Any]:
     *survivors, victim = cluster.members
-    traffic = Traffic(users, cluster.members, survivors)
+    traffic = Traffic(shape, cluster.members, survivors)
     is_done = asyncio.Event()
     async with traffic.running():
         probes = [asyncio.create_task(_count_failed_probes(it, is_done)) for it in survivors]

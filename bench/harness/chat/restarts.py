@@ -13,6 +13,7 @@ from ..servers.memory import Deployment, MemoryNode
 from ..session import say
 from .monitor import Monitor
 from .traffic import Sample, Traffic
+from .workload import Shape
 
 RESTART_INTERVAL_S = 180
 # A node returns before, around and after the failover.
@@ -21,11 +22,11 @@ STOP_TIMEOUT_S = 120
 SAMPLE_INTERVAL_S = 10
 
 
-async def measure(cluster: Deployment, users: int, seconds: float, out: Path) -> dict[str, Any]:
+async def measure(cluster: Deployment, shape: Shape, seconds: float, out: Path) -> dict[str, Any]:
     folder = out / f"restarts-{datetime.now(UTC):%Y%m%dT%H%M%SZ}"
     say(f"writing samples and logs to {folder}")
     monitor = Monitor(cluster.members, folder)
-    traffic = Traffic(users, cluster.members, cluster.members[:1])
+    traffic = Traffic(shape, cluster.members, cluster.members[:1])
     sampling = asyncio.create_task(_sample_forever(traffic, monitor))
     try:
         async with traffic.running():

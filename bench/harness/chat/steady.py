@@ -1,9 +1,8 @@
 """Measures the chat on a healthy cluster."""
 
-import asyncio
 import os
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
@@ -13,17 +12,18 @@ from ..load import Invalid
 from ..servers.cluster import Several
 from ..servers.memory import Deployment
 from ..usage import measure_usage
-from .traffic import Sample, Traffic
+from .traffic import Traffic, quantiles_us
 from .warm_up import wait_until_steady
+from .workload import Shape
 
 # About 1 % of the recipients are offline on purpose.
 MIN_TYPING_SHARE = 0.9
 
 
 async def measure(
-    cluster: Several, users: int, seconds: float, warms_up: bool, profile: Path | None = None
+    cluster: Several, shape: Shape, seconds: float, warms_up: bool, profile: Path | None = None
 ) -> dict[str, Any]:
-    traffic = Traffic(users, cluster.members, cluster.members)
+    traffic = Traffic(shape, cluster.members, cluster.members)
     async with traffic.running():
         warm_up_s = await wait_until_steady(traffic, cluster.pids) if warms_up else 0
         earlier_recoveries = [len(it.recovery_seconds) for it in traffic.users]
@@ -31,15 +31,12 @@ async def measure(
             perf.record(cluster.pids, profile) if profile else nullcontext(),
             measure_usage([os.getpid(), *cluster.pids], count_syscalls=False) as usage,
         ):
-            sample = traffic.sample = Sample()
-            await asyncio.sleep(seconds)
-            traffic.sample = Sample()
+            sample = await traffic.observe(seconds)
         memory = _read_memory(cluster)
     audit = await traffic.audit()
     # The other runs are training and smoke tests, whose figures are not compared.
     if warms_up:
         check_kept_up(audit)
-    cpu = usage.cpu_seconds_by_pid
     recoveries_s = [
         duration
         for user, count in zip(traffic.users, earlier_recoveries, strict=True)
@@ -47,11 +44,11 @@ async def measure(
     ]
     return {
         "warm_up_s": warm_up_s,
-        "server_cores": sum(cpu[pid] for pid in cluster.pids) / usage.seconds,
-        "load_cores": cpu[os.getpid()] / usage.seconds,
-        "latency_us": _quantiles_us(sample.latencies_s),
-        "lag_us": _quantiles_us(sample.lags_s),
-        "recovery_us": _quantiles_us(recoveries_s),
+        "server_cores": usage.cores(cluster.pids),
+        "load_cores": usage.cores([os.getpid()]),
+        "latency_us": quantiles_us(sample.latencies_s),
+        "lag_us": quantiles_us(sample.lags_s),
+        "recovery_us": quantiles_us(recoveries_s),
         "message_bytes": sample.message_bytes / sample.messages if sample.messages else None,
         "emits": len(sample.lags_s),
         "seconds": usage.seconds,
@@ -79,8 +76,3 @@ def _read_memory(cluster: Several) -> dict[str, Any]:
         name: sum(machine.memory_kib(pid, field) for pid in cluster.pids)
         for name, field in fields.items()
     }
-
-
-def _quantiles_us(seconds: Sequence[float]) -> dict[str, float]:
-    ordered, shares = sorted(seconds), {"p50": 0.5, "p99": 0.99}
-    return {name: ordered[int(it * len(ordered))] * 1e6 for name, it in shares.items() if ordered}

@@ -4,14 +4,14 @@ import json
 import unittest
 from collections import Counter
 
-from .workload import Workload
+from .workload import Shape, Workload
 
 USERS = 400
 
 
 class WorkloadTest(unittest.TestCase):
     def setUp(self):
-        self.workload = Workload(USERS)
+        self.workload = Workload(Shape(USERS))
         self.rooms = [{f"chat:{it}" for it in self.workload.room_ids(n)} for n in range(USERS)]
 
     def test_each_user_has_fifty_rooms(self):

@@ -7,10 +7,10 @@ import random
 import re
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from itertools import chain, count
+from itertools import chain
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -23,10 +23,9 @@ from ..servers.base import Server
 from ..servers.tidings import HEADERS
 from .audit import FAULTS, count_faults, count_reconnect_repeats
 from .user import User
-from .workload import SEED, Emit, Workload
+from .workload import SEED, USERS, Emit, Shape, Workload
 
-USERS = 3000
-# For that many users. Half are messages, and half are typing events.
+# For `USERS` users. Half are messages, and half are typing events.
 EMITS_PER_S = 400
 RECONNECT_SHARE_PER_S = 0.01
 CONNECT_TIMEOUT_S = 120
@@ -50,9 +49,12 @@ class Sample:
 class Traffic:
     """Clients on all `nodes`, and a backend that sends one request per emit to `api_nodes`."""
 
-    def __init__(self, users: int, nodes: Sequence[Server], api_nodes: Sequence[Server]):
-        self._workload = Workload(users)
-        self.users = [User(it, self._workload.room_ids(it), self._record) for it in range(users)]
+    def __init__(self, shape: Shape, nodes: Sequence[Server], api_nodes: Sequence[Server]):
+        self._workload = Workload(shape)
+        numbers = range(shape.users)
+        self.users = [User(it, self._workload.room_ids(it), self._record) for it in numbers]
+        # The caller may change it while the chat runs.
+        self.load = shape.load
         # The nodes to which a load balancer would send new connections.
         self.addresses = [node.target for node in nodes]
         self.emits: list[Emit] = []
@@ -61,13 +63,14 @@ class Traffic:
         self._packets: list[bytes] = []
         self._pools = [Pool(urlsplit(node.emit_url).netloc) for node in api_nodes]
         self._path = urlsplit(api_nodes[0].emit_url).path
-        self._in_flight = 0
+        self._in_flight = self._rejected = 0
         self._tasks: set[asyncio.Task[None]] = set()
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Connects all users, and then emits and drops connections until the block ends."""
-        await self._connect()
+        """Connects all users if need be, and emits and drops connections until the block ends."""
+        if self.count_offline():
+            await self.connect()
         emitting = self._spawn(self._emit_forever())
         self._dropping = self._spawn(self._drop_forever())
         # A collection would pause all clients, and so set the p99.
@@ -78,6 +81,16 @@ class Traffic:
             gc.enable()
             emitting.cancel()
             self.stop_dropping()
+
+    async def observe(self, seconds: float) -> Sample:
+        sample = self.sample = Sample()
+        await asyncio.sleep(seconds)
+        self.sample = Sample()
+        return sample
+
+    def count_failures(self) -> int:
+        """Counts the rejected emits and the failed recoveries so far."""
+        return self._rejected + sum(it.failed_recoveries for it in self.users)
 
     def stop_dropping(self) -> None:
         self._dropping.cancel()
@@ -117,14 +130,14 @@ class Traffic:
             "reconnect_repeats": reconnect_repeats,
             "typing_share": self._typing_share(addressed),
             "offset_length": self.mean_offset_length(),
-            "rejected": sum(not it.is_accepted for it in self.emits),
+            "rejected": self._rejected,
             "recoveries": sum(len(it.recovery_seconds) for it in self.users),
             "failed_recoveries": sum(it.failed_recoveries for it in self.users),
             "offline": self.count_offline(),
             "connect_errors": self._common_errors(),
         }
 
-    async def _connect(self) -> None:
+    async def connect(self) -> None:
         async def start(user: User) -> None:
             self._spawn(user.run(self.addresses))
             await user.ready.wait()
@@ -137,7 +150,7 @@ class Traffic:
             raise Invalid(f"{offline} clients failed to subscribe: {errors}") from error
 
     async def _emit_forever(self) -> None:
-        async for due_at in _schedule(EMITS_PER_S * len(self.users) / USERS):
+        async for due_at in _schedule(lambda: self.load * EMITS_PER_S * len(self.users) / USERS):
             emit = self._workload.draw_emit(len(self.emits))
             emit.due_at = due_at
             body, packet = emit.encode()
@@ -162,10 +175,11 @@ class Traffic:
                     raise Invalid(f"failed to emit: {response.status} {response.body.decode()}")
         finally:
             self._in_flight -= 1
+            self._rejected += not emit.is_accepted
 
     async def _drop_forever(self) -> None:
         choices = random.Random(SEED)
-        async for _ in _schedule(RECONNECT_SHARE_PER_S * len(self.users)):
+        async for _ in _schedule(lambda: self.load * RECONNECT_SHARE_PER_S * len(self.users)):
             first = choices.randrange(len(self.users))
             for user in (self.users[first - it] for it in range(len(self.users))):
                 # Socket.IO cannot recover a client that has not had a message yet.
@@ -223,9 +237,16 @@ class Traffic:
             self._tasks.remove(task)
 
 
-async def _schedule(per_s: float) -> AsyncIterator[float]:
+def quantiles_us(seconds: Sequence[float]) -> dict[str, float]:
+    ordered, shares = sorted(seconds), {"p50": 0.5, "p99": 0.99}
+    return {name: ordered[int(it * len(ordered))] * 1e6 for name, it in shares.items() if ordered}
+
+
+async def _schedule(per_s: Callable[[], float]) -> AsyncIterator[float]:
     """Yields evenly spaced times as they come due, and skips none."""
-    for due_at in count(time.monotonic(), 1 / per_s):
+    due_at = time.monotonic()
+    while True:
         if (delay := due_at - time.monotonic()) > 0:
             await asyncio.sleep(delay)
         yield due_at
+        due_at += 1 / per_s()

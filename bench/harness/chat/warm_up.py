@@ -35,8 +35,7 @@ async def wait_until_steady(traffic: Traffic, pids: Sequence[int]) -> float:
             raise Invalid(f"the chat did not reach a steady state: {intervals[-3:]}")
         with measure_usage(pids, count_syscalls=False) as usage:
             await asyncio.sleep(INTERVAL_S)
-        cores = sum(usage.cpu_seconds_by_pid.values()) / usage.seconds
-        intervals.append(Interval(cores, traffic.mean_offset_length()))
+        intervals.append(Interval(usage.cores(pids), traffic.mean_offset_length()))
     return time.monotonic() - started_at
 
 

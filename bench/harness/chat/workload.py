@@ -8,11 +8,28 @@ from dataclasses import dataclass
 from ..memory.backend import random_text
 
 SEED = 1
-# With the inbox, a user has 50 rooms: the default of `limits.subscriptions_per_user`.
-SMALL_ROOMS_PER_USER, SMALL_ROOM_MEMBERS = 47, 10
+SMALL_ROOM_MEMBERS = 10
 LARGE_ROOMS_PER_USER, LARGE_ROOM_MEMBERS = 2, 200
 MENTION_SHARE = 0.1
 TEXT_BYTES = 100
+USERS = 3000
+# The large rooms and the inbox.
+MIN_ROOMS_PER_USER = LARGE_ROOMS_PER_USER + 1
+
+
+@dataclass(frozen=True)
+class Shape:
+    """The size of a chat."""
+
+    users: int = USERS
+    # The default of `limits.subscriptions_per_user`.
+    rooms_per_user: int = 50
+    # A factor for the rates of emits and reconnects.
+    load: float = 1
+
+    def __str__(self) -> str:
+        load = "" if self.load == 1 else f", at {self.load:g} times the load"
+        return f"{self.users:,} users in {self.rooms_per_user} rooms each{load}"
 
 
 @dataclass(slots=True)
@@ -51,11 +68,11 @@ class Emit:
 class Workload:
     """Assigns users to random rooms, and draws their emits."""
 
-    def __init__(self, users: int):
+    def __init__(self, shape: Shape):
         self._random = random.Random(SEED)
         self._members: list[list[int]] = []
-        self._rooms: list[list[int]] = [[] for _ in range(users)]
-        for _ in range(SMALL_ROOMS_PER_USER):
+        self._rooms: list[list[int]] = [[] for _ in range(shape.users)]
+        for _ in range(shape.rooms_per_user - MIN_ROOMS_PER_USER):
             self._split_into_rooms(SMALL_ROOM_MEMBERS)
         for _ in range(LARGE_ROOMS_PER_USER):
             self._split_into_rooms(LARGE_ROOM_MEMBERS)

@@ -4,9 +4,10 @@ import subprocess
 from pathlib import Path
 
 from ..paths import PREVIOUS
-from .cluster import SocketIoStreams
+from .cluster import Several, SocketIoStreams
 from .defaults import ThreeNodes
 from .emulated import EmulatedCluster, inherited_settings
+from .peers import SocketIo
 from .tokens import SECRET
 
 CHANNELS = '[channels.chat]\nrooms = ["chat:{id}"]\nopen = true\nclass = "recoverable"\n'
@@ -23,6 +24,16 @@ class ChatCluster(ThreeNodes):
 
     def _prepare_node(self, name: str) -> dict[str, str]:
         return inherited_settings() | super()._prepare_node(name)
+
+
+class ChatNode(ChatCluster):
+    """One node with default limits."""
+
+    name = "tidings, 1 node"
+    count = 1
+
+    def _is_settled(self) -> bool:
+        return self.members[0].is_healthy()
 
 
 class RestartedChatCluster(ChatCluster):
@@ -45,6 +56,18 @@ class PreviousChatCluster(RestartedChatCluster):
     def start(self, folder: Path) -> None:
         super().start(folder)
         self.version = subprocess.check_output([self.program, "--version"], text=True).strip()
+
+
+class PairedChatClusters(Several):
+    """A cluster of this build and one of the previous build."""
+
+    name = "tidings, × previous"
+    family = "tidings"
+
+    def gather(self) -> None:
+        servers = (RestartedChatCluster, PreviousChatCluster)
+        self.clusters = [self._stack.enter_context(it(self.setup, self.supplies)) for it in servers]
+        self.members = [node for it in self.clusters for node in it.members]
 
 
 class TrainingChatCluster(ChatCluster):
@@ -71,3 +94,18 @@ class SocketIoChat(SocketIoStreams):
     """Three servers with the Redis Streams adapter and connection state recovery."""
 
     how = SocketIoStreams.how | {"JWT_SECRET": SECRET}
+
+
+class SocketIoChatProcess(Several):
+    """One server with connection state recovery in its memory."""
+
+    name = "socket.io, 1 process"
+    family = "socket.io"
+
+    def gather(self) -> None:
+        self.begin(_SocketIoWithTokens)
+
+
+class _SocketIoWithTokens(SocketIo):
+    def _environment(self) -> dict[str, str]:
+        return {"JWT_SECRET": SECRET}

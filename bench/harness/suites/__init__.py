@@ -57,7 +57,7 @@ SUITES = {
     "bars": Suite("every promise of one node; exit code 1 if one is missed", bars.suite),
     "readme": Suite("the README's comparisons and picture", readme.suite, rows=readme.ROWS),
     "chat": Suite(
-        "3,000 users in 50 rooms each, beside Socket.IO with Redis streams; a crash",
+        "3,000 users in 50 rooms each, beside Socket.IO: capacity, cost and a crash",
         chat.suite,
         default_rounds=1,
         default_seconds=60,

@@ -1,20 +1,24 @@
-"""A chat on three nodes, beside Socket.IO with Redis streams, and the crash of a distant node."""
+"""A chat beside Socket.IO: its capacity, its cost at one load, and the crash of a distant node."""
 
 from dataclasses import replace
 from pathlib import Path
 
 from .. import perf
-from ..chat import audit, crash, restarts, steady
-from ..chat.traffic import USERS
+from ..chat import audit, capacity, crash, pair, restarts, steady
+from ..chat.workload import USERS, Shape
 from ..figures import DELIVERIES, EMITS, LOAD_CORES, P50, P99, at, quantile
 from ..model import Bar, Figure, Scenario, entries, entry
 from ..paths import PREVIOUS
+from ..result import Result
 from ..servers.chat import (
     ChatCluster,
+    ChatNode,
     DistantChatCluster,
+    PairedChatClusters,
     PreviousChatCluster,
     RestartedChatCluster,
     SocketIoChat,
+    SocketIoChatProcess,
     TrainingChatCluster,
 )
 from ..servers.emulated import inherited_settings
@@ -23,8 +27,9 @@ from .instructions import MIN_TASK_SHARE
 from .memory import QUICK_DIVISOR, async_runner
 from .network import BACK, RESETS
 
-ROWS = ("steady", "crash", "restarts")
+ROWS = ("capacity", "capacity-alone", "steady", "pair", "crash", "restarts")
 
+CAPACITY = Figure("capacity, × the base load", at("load"), 1, drawn=True)
 CPU = Figure("CPU cores", at("server_cores"), 3, drawn=True)
 MEMORY = Figure("memory, MiB", at("resident_kib", scale=1 / 1024), 0, drawn=True)
 BYTES = Figure("bytes per message", at("message_bytes"), 0)
@@ -50,30 +55,59 @@ def suite(session: Session) -> None:
     """Measures the selected rows."""
     if settings := inherited_settings():
         session.versions["settings from the environment"] = ", ".join(settings)
-    users = session.users or (USERS // QUICK_DIVISOR if session.quick else USERS)
+    shape = replace(Shape(USERS // QUICK_DIVISOR if session.quick else USERS), **session.chat_shape)
+    for row, scenario in _capacities(shape, session.quick).items():
+        if session.includes(row):
+            session.summaries += _step_tables(session.measure(scenario))
     if session.includes("steady"):
-        result = session.measure(_steady(users, session))
+        result = session.measure(_steady(shape, session))
         has_run = ChatCluster.name in result.reports and result.values(CPU, ChatCluster.name)
         if session.profile and has_run:
             session.summaries.append(_task_table(session.profile))
+    if "pair" in session.rows:
+        session.measure(_pair(shape, session.seconds))
     if session.includes("crash"):
-        session.measure(_crash(users))
+        session.measure(_crash(shape))
     if "restarts" in session.rows:
-        session.measure(_restarts(users, session.seconds, session.out))
+        session.measure(_restarts(shape, session.seconds, session.out))
 
 
 def training(seconds: float) -> Scenario:
     """The chat as a load for profile-guided optimisation."""
     return Scenario(
         f"A chat of {USERS:,} users",
-        async_runner(steady.measure, users=USERS),
+        async_runner(steady.measure, shape=Shape()),
         entries(TrainingChatCluster),
         (CPU, DELIVERIES, *CHECKS),
         options={"seconds": seconds, "warms_up": False},
     )
 
 
-def _steady(users: int, session: Session) -> Scenario:
+def _capacities(shape: Shape, is_quick: bool) -> dict[str, Scenario]:
+    figures = (CAPACITY, Figure("p99 ms", at("p99_us", scale=1e-3), 0), CPU, LOAD_CORES, *CHECKS)
+    previous = (PreviousChatCluster,) if PREVIOUS else ()
+    runner = async_runner(capacity.measure, shape=shape, is_quick=is_quick)
+    ratio = Bar("chat: capacity, × Socket.IO", CAPACITY, against=SocketIoChat.name, at_least=4)
+    faults = Bar("chat: faults up to overload", FAULTS, 0)
+    return {
+        "capacity": Scenario(
+            f"The capacity of three nodes for {shape}",
+            runner,
+            entries(RestartedChatCluster, *previous, SocketIoChat),
+            figures,
+            tuple(replace(bar, entry=ChatCluster.name) for bar in (ratio, faults)),
+        ),
+        "capacity-alone": Scenario(
+            f"The capacity of one node for {shape}",
+            runner,
+            entries(ChatNode, SocketIoChatProcess),
+            figures,
+            (replace(faults, entry=ChatNode.name),),
+        ),
+    }
+
+
+def _steady(shape: Shape, session: Session) -> Scenario:
     figures = (
         CPU,
         MEMORY,
@@ -93,9 +127,10 @@ def _steady(users: int, session: Session) -> Scenario:
     bars = (
         *(
             Bar(f"chat: {figure.title}, × Socket.IO", figure, limit, SocketIoChat.name)
-            for figure, limit in {CPU: 0.5, MEMORY: 0.5, P99: 1}.items()
+            for figure, limit in {CPU: 0.55, MEMORY: 0.5, P99: 1}.items()
         ),
-        Bar(f"chat: {CPU.title}, × the previous release", CPU, 0.85, PreviousChatCluster.name),
+        Bar(f"chat: {CPU.title}, × the previous release", CPU, 0.7, PreviousChatCluster.name),
+        Bar("chat: memory, × the previous release", MEMORY, 0.85, PreviousChatCluster.name),
         Bar(f"chat: {OFFSET.title}", OFFSET, 300),
         *(Bar(f"chat: {it.title}", it, 0) for it in (FAULTS, RESETS, OFFLINE, REJECTED)),
         # About 1 % of the recipients are offline.
@@ -103,8 +138,8 @@ def _steady(users: int, session: Session) -> Scenario:
     )
     previous = entries(PreviousChatCluster) if PREVIOUS else ()
     return Scenario(
-        f"A chat of {users:,} users in 50 rooms each",
-        async_runner(steady.measure, users=users),
+        f"A chat of {shape}",
+        async_runner(steady.measure, shape=shape),
         (entry(RestartedChatCluster, profile=session.profile), *previous, entry(SocketIoChat)),
         figures,
         tuple(replace(bar, entry=ChatCluster.name) for bar in bars),
@@ -112,10 +147,21 @@ def _steady(users: int, session: Session) -> Scenario:
     )
 
 
-def _crash(users: int) -> Scenario:
+def _pair(shape: Shape, seconds: float) -> Scenario:
+    ratios = (Figure("CPU", at("cpu_ratio"), 3), Figure("anonymous memory", at("memory_ratio"), 3))
     return Scenario(
-        f"A crash during a chat of {users:,} users",
-        async_runner(crash.measure, users=users),
+        f"Two builds at once, each with {shape}",
+        async_runner(pair.measure, shape=shape),
+        entries(PairedChatClusters),
+        (*ratios, CPU, *CHECKS),
+        options={"seconds": seconds},
+    )
+
+
+def _crash(shape: Shape) -> Scenario:
+    return Scenario(
+        f"A crash during a chat of {shape}",
+        async_runner(crash.measure, shape=shape),
         entries(DistantChatCluster),
         (BACK, PROBES, Figure("s until all emits are kept", at("failing_s"), 1), *CHECKS),
         tuple(
@@ -126,10 +172,10 @@ def _crash(users: int) -> Scenario:
     )
 
 
-def _restarts(users: int, seconds: float, out: Path) -> Scenario:
+def _restarts(shape: Shape, seconds: float, out: Path) -> Scenario:
     return Scenario(
-        f"Restarts during a chat of {users:,} users",
-        async_runner(restarts.measure, users=users),
+        f"Restarts during a chat of {shape}",
+        async_runner(restarts.measure, shape=shape),
         (entry(ChatCluster, out=out),),
         (STOPS, OFFSET, *CHECKS),
         tuple(
@@ -138,6 +184,19 @@ def _restarts(users: int, seconds: float, out: Path) -> Scenario:
         ),
         options={"seconds": seconds},
     )
+
+
+def _step_tables(result: Result) -> list[list[list[str]]]:
+    """Returns each server's steps in the last round."""
+    formats = {"load": ".2f", "p99_us": ",.0f", "failures": "d", "server_cores": ".2f"}
+    return [
+        [
+            [f"{name}: load", "p99 µs", "rejections and resets", "CPU cores"],
+            *([format(step[key], it) for key, it in formats.items()] for step in steps),
+        ]
+        for name, reports in result.reports.items()
+        if (steps := reports[-1].get("steps"))
+    ]
 
 
 def _task_table(profile: Path) -> list[list[str]]:

@@ -123,7 +123,7 @@ def _overload(counts: Sequence[int], quick: bool) -> Scenario:
 ROWS = {"broadcast": _broadcast, "history": _history, "churn": _churn, "overload": _overload}
 
 
-def async_runner(measure: Callable[..., Awaitable[dict[str, Any]]], **sizes: int) -> Runner:
+def async_runner(measure: Callable[..., Awaitable[dict[str, Any]]], **sizes: object) -> Runner:
     """Returns a runner for a load on asyncio. A connection error invalidates the run."""
 
     def run(server: Deployment, options: Mapping[str, Any]) -> dict[str, Any]:

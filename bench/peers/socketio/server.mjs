@@ -31,6 +31,8 @@ const linked = TIDINGS_ADAPTER && once(io.of("/").adapter, "linked");
 if (SESSIONS_FILE) io.use(authenticate(readSessions(SESSIONS_FILE)));
 if (MONGODB_URL) io.use(await authenticateByStore(MONGODB_URL));
 if (JWT_SECRET) io.use(authenticateByToken(JWT_SECRET));
+// Socket.IO's guide to memory usage advises discarding the first request.
+if (JWT_SECRET) io.engine.on("connection", (connection) => (connection.request = null));
 io.on("connection", JWT_SECRET ? serveChat : serveChannels);
 
 server.listen({ port: 0, host: "127.0.0.1", backlog: BACKLOG }, async () => {
@@ -60,10 +62,10 @@ function serveChannels(socket) {
 // How this server is one of several, if it is.
 async function together() {
   if (TIDINGS_ADAPTER) return { adapter: (await import(TIDINGS_ADAPTER)).createAdapter() };
-  if (!REDIS_URL) return {};
-  if (!REDIS_STREAMS) return { adapter: await redisAdapter(REDIS_URL) };
   // Tidings also checks the token of a client that recovers.
   const connectionStateRecovery = { skipMiddlewares: !JWT_SECRET };
+  if (!REDIS_URL) return JWT_SECRET ? { connectionStateRecovery } : {};
+  if (!REDIS_STREAMS) return { adapter: await redisAdapter(REDIS_URL) };
   return { adapter: await streamsAdapter(REDIS_URL), connectionStateRecovery };
 }
 

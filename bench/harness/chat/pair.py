@@ -1,0 +1,34 @@
+"""Runs the same chat on two clusters at once, so that the machine's noise reaches both."""
+
+import asyncio
+from typing import Any
+
+from .. import machine
+from ..servers.chat import PairedChatClusters
+from ..usage import measure_usage
+from .steady import check_kept_up
+from .traffic import Traffic
+from .workload import Shape
+
+WARM_UP_S = 10
+
+
+async def measure(pair: PairedChatClusters, shape: Shape, seconds: float) -> dict[str, Any]:
+    ours, previous = (Traffic(shape, it.members, it.members) for it in pair.clusters)
+    await asyncio.gather(ours.connect(), previous.connect())
+    async with ours.running(), previous.running():
+        await asyncio.sleep(WARM_UP_S)
+        with measure_usage(pair.pids, count_syscalls=False) as usage:
+            await asyncio.sleep(seconds)
+        cores = [usage.cores(it.pids) for it in pair.clusters]
+        # Unlike PSS, this does not depend on whether the two share a program.
+        memory = [sum(machine.memory_kib(p, "RssAnon") for p in it.pids) for it in pair.clusters]
+    audits = await asyncio.gather(ours.audit(), previous.audit())
+    for audit in audits:
+        check_kept_up(audit)
+    return {
+        "cpu_ratio": cores[0] / cores[1],
+        "memory_ratio": memory[0] / memory[1],
+        "server_cores": cores[0],
+        **audits[0],
+    }
