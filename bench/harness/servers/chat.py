@@ -65,8 +65,10 @@ class PairedChatClusters(Several):
     family = "tidings"
 
     def gather(self) -> None:
-        servers = (RestartedChatCluster, PreviousChatCluster)
-        self.clusters = [self._stack.enter_context(it(self.setup, self.supplies)) for it in servers]
+        self.clusters = [ChatCluster(self.setup, self.supplies) for _ in range(2)]
+        self.clusters[1].program = PreviousChatCluster.program
+        for cluster in self.clusters:
+            self._stack.enter_context(cluster)
         self.members = [node for it in self.clusters for node in it.members]
 
 
