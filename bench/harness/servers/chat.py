@@ -22,6 +22,15 @@ class ChatCluster(ThreeNodes):
     channels = CHANNELS
     settings = DEFAULT_LIMITS
 
+    def gather(self) -> None:
+        if self._read_version().startswith("tidings 0.4."):
+            # Its channels are open without that setting.
+            self.channels = self.channels.replace("open = true\n", "")
+        super().gather()
+
+    def _read_version(self) -> str:
+        return subprocess.check_output([self.program, "--version"], text=True).strip()
+
     def _prepare_node(self, name: str) -> dict[str, str]:
         return inherited_settings() | super()._prepare_node(name)
 
@@ -55,7 +64,7 @@ class PreviousChatCluster(RestartedChatCluster):
 
     def start(self, folder: Path) -> None:
         super().start(folder)
-        self.version = subprocess.check_output([self.program, "--version"], text=True).strip()
+        self.version = self._read_version()
 
 
 class PairedChatClusters(Several):
