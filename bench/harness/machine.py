@@ -83,3 +83,9 @@ def disk_bytes(folder: Path) -> int:
             # It was there a moment ago.
             pass
     return found
+
+
+def stolen_seconds() -> float:
+    """Returns the CPU time that the host of this virtual machine has withheld so far."""
+    ticks = Path("/proc/stat").read_text().split()[8]
+    return int(ticks) / os.sysconf("SC_CLK_TCK")

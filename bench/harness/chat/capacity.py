@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
+from .. import machine
 from ..load import Invalid
 from ..servers.cluster import Several
 from ..usage import measure_usage
@@ -20,6 +21,9 @@ STEP_FACTOR = 1.15
 MAX_P99_US = 100_000
 # A single step can fail through one pause of the machine.
 FAILED_STEPS_AT_END = 2
+# A failed step is repeated if the host of a virtual machine withheld more than this.
+MAX_STOLEN_CORES = 0.04
+MAX_ATTEMPTS = 4
 
 
 @dataclass(frozen=True)
@@ -32,10 +36,15 @@ class Step:
     failures: int
     server_cores: float
     load_cores: float
+    stolen_cores: float
 
     @property
     def has_passed(self) -> bool:
         return self.p99_us <= MAX_P99_US and not self.failures
+
+    @property
+    def is_conclusive(self) -> bool:
+        return self.has_passed or bool(self.failures) or self.stolen_cores <= MAX_STOLEN_CORES
 
 
 async def measure(cluster: Several, shape: Shape, is_quick: bool) -> dict[str, Any]:
@@ -44,7 +53,11 @@ async def measure(cluster: Several, shape: Shape, is_quick: bool) -> dict[str, A
     async with traffic.running():
         await asyncio.sleep(0 if is_quick else WARM_UP_S)
         while not is_finished(steps):
-            steps.append(await _run_step(traffic, cluster.pids, 1 if is_quick else STEP_S))
+            for _ in range(MAX_ATTEMPTS):
+                step = await _run_step(traffic, cluster.pids, 1 if is_quick else STEP_S)
+                if step.is_conclusive:
+                    break
+            steps.append(step)
             traffic.load *= STEP_FACTOR
     return {
         "steps": [asdict(it) for it in steps],
@@ -65,7 +78,7 @@ def find_highest(steps: Sequence[Step]) -> Step:
 
 
 async def _run_step(traffic: Traffic, pids: Sequence[int], seconds: float) -> Step:
-    earlier_failures = traffic.count_failures()
+    earlier_failures, stolen_s = traffic.count_failures(), machine.stolen_seconds()
     with measure_usage([os.getpid(), *pids], count_syscalls=False) as usage:
         sample = await traffic.observe(seconds)
     return Step(
@@ -74,4 +87,5 @@ async def _run_step(traffic: Traffic, pids: Sequence[int], seconds: float) -> St
         failures=traffic.count_failures() - earlier_failures,
         server_cores=usage.cores(pids),
         load_cores=usage.cores([os.getpid()]),
+        stolen_cores=(machine.stolen_seconds() - stolen_s) / usage.seconds,
     )

@@ -148,7 +148,8 @@ def _steady(shape: Shape, session: Session) -> Scenario:
 
 
 def _pair(shape: Shape, seconds: float) -> Scenario:
-    ratios = (Figure("CPU", at("cpu_ratio"), 3), Figure("anonymous memory", at("memory_ratio"), 3))
+    titles = {"cpu_ratio": "CPU", "memory_ratio": "anonymous memory", "p99_ratio": "p99"}
+    ratios = [Figure(title, at(key), 3) for key, title in titles.items()]
     return Scenario(
         f"Two builds at once, each with {shape}",
         async_runner(pair.measure, shape=shape),
@@ -188,10 +189,11 @@ def _restarts(shape: Shape, seconds: float, out: Path) -> Scenario:
 
 def _step_tables(result: Result) -> list[list[list[str]]]:
     """Returns each server's steps in the last round."""
-    formats = {"load": ".2f", "p99_us": ",.0f", "failures": "d", "server_cores": ".2f"}
+    formats = {"load": ".2f", "p99_us": ",.0f", "failures": "d"}
+    formats |= dict.fromkeys(("server_cores", "load_cores", "stolen_cores"), ".2f")
     return [
         [
-            [f"{name}: load", "p99 µs", "rejections and resets", "CPU cores"],
+            [f"{name}: load", "p99 µs", "failures", "CPU cores", "load cores", "stolen cores"],
             *([format(step[key], it) for key, it in formats.items()] for step in steps),
         ]
         for name, reports in result.reports.items()
