@@ -232,4 +232,21 @@ check("by default, the last survivor of three accepts no recoverable event", asy
   assert.equal((await survivor.request("POST", "/api/v1/emit", { room: ROOMS[0], event: "note" })).status, 503);
 });
 
+check("a node that joined late serves all rooms alone, and displaces no history", async (defer) => {
+  const { machines, session } = await runAlone(defer);
+  const [first, second, late] = configure(machines, { seeds: machines.slice(0, 2) });
+  await first.stop();
+  for (const node of machines) node.env.TIDINGS_CLUSTER__GRACE_PERIOD = "0s";
+  await launch(first, second);
+  await waitForOneCluster([first, second]);
+  await launch(late);
+  await waitForOneCluster(machines);
+  await stopAll([first, second], "SIGKILL");
+  const ownsAllSlots = async () => (await late.api("GET", "/cluster/slots")).figures.ownedSlots === 256;
+  await until("the late node owns all slots", ownsAllSlots, TIMEOUT_MS, 100);
+  await launch(first, second);
+  await waitForOneCluster(machines);
+  await assertHasPast(late, session);
+});
+
 await runChecks({ concurrency: 4, deadlineMs: 120_000 });

@@ -15,7 +15,7 @@ use base::BaseLogChoice;
 use tidings_util::backoff::Backoff;
 
 use super::{
-    Action, EpochId, NodeId, SealedLogReport, SlotMessage, SlotNo,
+    Action, EpochId, NodeId, OwnershipClaim, SealedLogReport, SlotMessage, SlotNo,
     context::{NodeContext, WriteContinuation},
     fetch::{FetchProgress, FetchedChunk, LogFetch},
     log::{LogWrite, SnapshotCursor},
@@ -77,6 +77,10 @@ pub(super) struct EpochOpenAttempt {
     follower_fetch_cursor: Option<Option<SnapshotCursor>>,
     is_follower_ready: bool,
     nodes_that_stored_assignment: BTreeSet<NodeId>,
+}
+
+fn has_quorum_committed_claim(claims: &BTreeMap<NodeId, OwnershipClaim>) -> bool {
+    claims.values().any(|it| it.quorum_committed)
 }
 
 impl SlotReplica {
@@ -220,6 +224,7 @@ impl SlotReplica {
         let ReplicaRole::OpeningEpoch(opening) = &mut self.role else {
             return;
         };
+        let had_owner = has_quorum_committed_claim(&self.peer_ownership_claims);
         if context.was_paused_since(opening.started_at_ms) || context.outage.awaits_quorum {
             // Meanwhile, other nodes have opened the slot without this one, or are about to.
             return self.abort_open_attempt(context);
@@ -227,7 +232,7 @@ impl SlotReplica {
         let (since_ms, step_timeout_ms) = (opening.stage_started_at_ms, opening.step_timeout_ms);
         match opening.stage {
             EpochOpenStage::CollectingPromises
-                if base::awaits_log_of_voters(&opening.log_reports_by_node, context) =>
+                if base::awaits_log_of_voters(&opening.log_reports_by_node, had_owner, context) =>
             {
                 // When a voter arrives, it gets the full time for its promise.
                 opening.stage_started_at_ms = context.now.monotonic_ms;
@@ -325,7 +330,8 @@ impl SlotReplica {
         };
         opening.may_store_assignment =
             base::is_safe_to_store_assignment(&opening.log_reports_by_node, context);
-        let choice = base::choose_base_log(&opening.log_reports_by_node, context);
+        let had_owner = has_quorum_committed_claim(&self.peer_ownership_claims);
+        let choice = base::choose_base_log(&opening.log_reports_by_node, had_owner, context);
         opening.is_base_log_stale = matches!(choice, BaseLogChoice::StaleLogOfNode(..));
         match choice {
             BaseLogChoice::Empty { is_reset: true, .. } | BaseLogChoice::StaleLogOfNode(..)

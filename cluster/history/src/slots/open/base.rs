@@ -107,7 +107,14 @@ fn lineage(
 
 /// Chooses the log from which a new epoch starts (rules *base*, *continue* and *stale*). Of the logs
 /// with the best lineage, the one with the latest epoch wins, then the longest.
-pub(super) fn choose_base_log(reports: &LogReportsByNode, context: &NodeContext) -> BaseLogChoice {
+///
+/// `had_owner` says that the opener has seen a quorum-committed epoch of the slot. A node that joined
+/// after that epoch began does not have its assignment.
+pub(super) fn choose_base_log(
+    reports: &LogReportsByNode,
+    had_owner: bool,
+    context: &NodeContext,
+) -> BaseLogChoice {
     let candidates = reports.iter().filter_map(|(node, report)| {
         Some((
             lineage(&report.epoch_chain, reports, context)?,
@@ -141,7 +148,9 @@ pub(super) fn choose_base_log(reports: &LogReportsByNode, context: &NodeContext)
         .map(|report| report.end_seq)
         .max()
         .unwrap_or(0);
-    let is_reset = latest.is_some() || end_seq > 0;
+    let misses_assignment =
+        had_owner && !has_majority_promised(reports, context) && !context.is_roster_filling();
+    let is_reset = latest.is_some() || end_seq > 0 || misses_assignment;
     // A forgotten voter may have been the only one of its majority that knew of an assignment.
     let may_lack_events = is_reset
         || !context.membership.forgotten_nodes.is_empty()
@@ -158,7 +167,11 @@ pub(super) fn choose_base_log(reports: &LogReportsByNode, context: &NodeContext)
 
 /// Returns whether the epoch would start the slot's first log while the voters that have not promised
 /// may have one.
-pub(super) fn awaits_log_of_voters(reports: &LogReportsByNode, context: &NodeContext) -> bool {
+pub(super) fn awaits_log_of_voters(
+    reports: &LogReportsByNode,
+    had_owner: bool,
+    context: &NodeContext,
+) -> bool {
     !context.is_standalone
         && !has_majority_promised(reports, context)
         && context
@@ -166,7 +179,7 @@ pub(super) fn awaits_log_of_voters(reports: &LogReportsByNode, context: &NodeCon
             .is_enabled(Rule::FirstLogAwaitsMajority)
         && reports.contains_key(&context.node_id)
         && matches!(
-            choose_base_log(reports, context),
+            choose_base_log(reports, had_owner, context),
             BaseLogChoice::Empty {
                 is_reset: false,
                 ..

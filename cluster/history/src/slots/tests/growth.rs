@@ -122,6 +122,45 @@ fn new_nodes_start_no_log_without_a_majority_of_the_voters() {
     }
 }
 
+#[test]
+fn node_that_joined_late_serves_all_slots_alone_and_displaces_no_history() {
+    let (mut cluster, _) = add_nodes_to_standalone_node(1, EnabledRules::default());
+    cluster.mark_all_nodes_ready();
+    cluster.run_for(20_000);
+    start_node(&mut cluster, NodeId(3), EnabledRules::default());
+    for slot in SLOTS {
+        let owner = cluster.slot_owner(slot).unwrap();
+        let replica = cluster.node(owner).replica_snapshot(slot);
+        let claim = replica
+            .owned_epoch
+            .map(|(epoch, quorum_committed, _)| OwnershipClaim {
+                quorum_committed,
+                epoch,
+            });
+        cluster
+            .node(NodeId(3))
+            .on_ownership_claim(owner, slot, claim);
+    }
+    cluster.mark_all_nodes_ready();
+    cluster.run_for(20_000);
+    let lacks_assignment = |it: &replica::SlotReplica| it.replica_assignment.is_none();
+    assert!(
+        cluster
+            .node(NodeId(3))
+            .replicas
+            .iter()
+            .any(lacks_assignment)
+    );
+    let others = [OLD_NODE, NodeId(2)].map(|id| (id, cluster.nodes.remove(&id).unwrap()));
+    cluster.mark_all_nodes_ready();
+    cluster.run_for(60_000);
+    assert_eq!(SLOTS.map(|it| cluster.slot_owner(it)), [Some(NodeId(3)); 8]);
+    cluster.nodes.extend(others);
+    cluster.mark_all_nodes_ready();
+    cluster.run_for(20_000);
+    assert_eq!(count_proven_events(&mut cluster), [Some(2); 8]);
+}
+
 /// The second voter has no assignments yet.
 #[test]
 fn new_nodes_prove_no_completeness_once_the_old_node_is_forgotten() {
