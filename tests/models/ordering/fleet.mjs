@@ -4,6 +4,7 @@ import { io } from "socket.io-client";
 import { once } from "../../clients/lib/check.mjs";
 import { buildCoresLibrary } from "../../clients/lib/cores.mjs";
 import { Node } from "../../clients/lib/node.mjs";
+import { waitUntilReplicated } from "../../clients/lib/replication.mjs";
 import { Hooks } from "./hooks.mjs";
 import { startEvenNetwork, startUnevenNetwork } from "../../clients/lib/delayed-network.mjs";
 import { BACKEND_NODE, CRASHING_NODE, CROWDS, OLDER_NODE } from "./program.mjs";
@@ -44,14 +45,17 @@ export class Fleet {
     this.hooks = await new Hooks().start(defer);
     this.refusingHook = await new RefusingHook().start(defer);
     const LD_PRELOAD = setup.cores && buildCoresLibrary(setup.cores);
+    // `Node` gives this program only settings that the previous release knows.
+    if (options.older) process.env.TIDINGS_PREVIOUS = options.older;
     for (let index = 0; index < setup.nodeCount; index++) {
       const env = { TIDINGS_NODE__NAME: `node-${index}`, TIDINGS_NODE__SHARDS: String(setup.shards[index]), LD_PRELOAD };
       nodes.push(new Node(defer, formatConfig(setup, this.hooks.url, this.refusingHook.url), { env, hasFixedPorts: true }));
-      nodes[index].program = this.isOlder(index) ? options.older : options.program;
+      nodes[index].program = options.older ?? options.program;
     }
     if (setup.admin) await this.#enableAdminUi();
     if (nodes.length > 1) await this.#configureCluster();
     await Promise.all(nodes.map((node) => node.start()));
+    if (options.older) await this.#upgradeAllButOne();
     for (const node of nodes) await (await node.waitUntilReady()).waitForPeers(nodes.length - 1);
     if (!setup.tail) return;
     const tail = this.backendNode.spawn(["tail", "--payloads"], { stdio: "ignore" });
@@ -65,6 +69,17 @@ export class Fleet {
       env.TIDINGS_ADMIN_UI__USERNAME = ADMIN_LOGIN.username;
       env.TIDINGS_ADMIN_UI__PASSWORD_HASH = stdout.trim();
       env.TIDINGS_ADMIN_UI__MODE = this.setup.admin;
+    }
+  }
+
+  /** Only an upgrade gives a mixed cluster, because nodes of different versions found none together. */
+  async #upgradeAllButOne() {
+    for (const [index, node] of this.nodes.entries()) {
+      if (this.isOlder(index)) continue;
+      await waitUntilReplicated(this.nodes);
+      await node.stop();
+      node.program = this.options.program;
+      await node.start();
     }
   }
 
