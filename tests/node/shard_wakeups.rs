@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tidings_tests::{IncomingMessage, NodeBuilder, RunningNode, SioClient, eventually};
+use tidings_tests::{IncomingMessage, NodeBuilder, RunningNode, SioClient};
 
 const EVENT_COUNT: u64 = 100;
 
@@ -133,20 +133,5 @@ async fn slow_reader_gets_events_in_order_until_disconnected() {
             }
             IncomingMessage::Binary(bytes) => panic!("unexpected binary message: {bytes:?}"),
         }
-    }
-}
-
-#[tokio::test]
-async fn few_clients_share_a_shard_unless_the_number_of_shards_is_set() {
-    for (shards, expected) in [(0, 4), (4, 1)] {
-        let node = NodeBuilder::new().with_setting("node.shards", shards);
-        let node = node.start().await;
-        let mut clients = Vec::new();
-        for user in ["ann", "bob", "cem", "dan"] {
-            clients.push(node.connect_with_new_session(user).await);
-        }
-        let line = format!("tidings_connections{{shard=\"0\"}} {expected}\n");
-        let is_reported = || async { node.fetch_metrics_page().await.contains(&line) };
-        eventually(&line, is_reported).await;
     }
 }

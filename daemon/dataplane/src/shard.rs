@@ -24,7 +24,6 @@
 //! | `admin` | `AdminReporter` | reports to the Admin UI |
 //! | `jobs` | `JobBacklog` | jobs that wait for the control plane |
 //! | `command` | `Command` | the mailbox's commands, and the handle to a shard |
-//! | `placement` | `Placement` | which shard gets a new client |
 //! | `context` | `DataPlane` | state shared by all shards of a node |
 //! | `recovery` | `RecoveryTracker` | cursors, copied emits, and the owners, writes and releases of records |
 //! | `membership` | `Memberships` | joins and leaves, and checks of one socket's rooms |
@@ -52,7 +51,6 @@ pub mod metrics;
 pub(crate) mod moving;
 mod outboxes;
 mod overtaking_commands;
-pub mod placement;
 pub mod polling;
 mod queries;
 mod recipients;

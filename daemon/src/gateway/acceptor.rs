@@ -151,7 +151,8 @@ impl Acceptor {
 
     fn dispatch_to_shards(&mut self) {
         while let Some((stream, peer, kind)) = self.undispatched_streams.pop_front() {
-            let Some(shard) = self.node.choose_shard() else {
+            let shards = &self.node.shards;
+            let Some(shard) = shards.iter().min_by_key(|shard| shard.load_score()) else {
                 return;
             };
             // Count the stream here, because a whole burst is dispatched before the shard sees any

@@ -9,7 +9,7 @@ use tidings_dataplane::{
     },
     limits::LimitRules,
     linked_servers::{self, options::OptionCaps},
-    shard::{context::ShardSettings, placement::Placement},
+    shard::context::ShardSettings,
 };
 use tidings_mongo::{
     Mongo, MongoConfig, MongoSessions,
@@ -37,10 +37,6 @@ pub(super) fn shard_settings(config: &Config) -> ShardSettings {
         max_payload_bytes: config.limits.payload,
         max_outbox_bytes: config.limits.outbox,
         max_backlog_bytes: config.limits.effective_backlog(),
-        placement: match config.node.shards {
-            0 => Placement::Packed,
-            _ => Placement::Even,
-        },
     }
 }
 

@@ -84,8 +84,6 @@ impl NodeBuilder {
             .with_setting("listen.public", port::free_loopback_address())
             .with_setting("listen.private", port::free_loopback_address())
             .with_setting("limits.connections_per_minute_per_ip", 0)
-            // By default, the few clients of a test would all share one shard.
-            .with_setting("node.shards", 2)
             .with_setting("drain.spread", "50ms")
             // On a busy machine a drain occasionally took more than 5 s.
             .with_setting("drain.deadline", "15s")

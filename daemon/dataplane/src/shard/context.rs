@@ -29,7 +29,6 @@ use crate::{
     shard::{
         command::ShardHandle,
         jobs::{Job, JobLimits},
-        placement::Placement,
     },
 };
 
@@ -45,8 +44,6 @@ pub struct ShardSettings {
     pub max_outbox_bytes: usize,
     /// Hard limit on the bytes queued for one client.
     pub max_backlog_bytes: usize,
-    /// How new clients are distributed over the shards.
-    pub placement: Placement,
 }
 
 /// The lifecycle phase of a node.
@@ -133,11 +130,6 @@ impl Default for NodeStatus {
 }
 
 impl DataPlane {
-    /// Returns the shard for a new client.
-    pub fn choose_shard(&self) -> Option<&ShardHandle> {
-        self.settings.placement.choose(&self.shards)
-    }
-
     /// Returns whether a peer went down so recently that either node may still miss stored commands.
     pub(crate) fn has_recently_lost_peer(&self) -> bool {
         let lost_at_ms = self.peers.last_peer_down_at_ms.load(Ordering::Relaxed);

@@ -201,7 +201,7 @@ async fn connect_to_shard(
     node: &LocalNode,
     peer: SocketAddr,
 ) -> Option<(UnixStream, OpenStreamGuard)> {
-    let shard = node.choose_shard()?;
+    let shard = node.shards.iter().min_by_key(|shard| shard.load_score())?;
     let mailbox_permit = shard.mailbox.reserve().await.ok()?;
     let (socket, stream) = create_socket_pair().ok()?;
     // The shard decrements this for its own end of the pair.
