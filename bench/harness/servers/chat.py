@@ -24,7 +24,7 @@ class ChatCluster(ThreeNodes):
 
     def gather(self) -> None:
         if self._read_version().startswith("tidings 0.4."):
-            # Its channels are open without that setting.
+            # Version 0.4 rejects `open`, and needs no such setting.
             self.channels = self.channels.replace("open = true\n", "")
         super().gather()
 

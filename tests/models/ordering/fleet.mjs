@@ -72,7 +72,7 @@ export class Fleet {
     }
   }
 
-  /** Only an upgrade gives a mixed cluster, because nodes of different versions found none together. */
+  /** Creates the mixed cluster by an upgrade, because different versions cannot start a new cluster together. */
   async #upgradeAllButOne() {
     for (const [index, node] of this.nodes.entries()) {
       if (this.isOlder(index)) continue;

@@ -232,7 +232,7 @@ check("by default, the last survivor of three accepts no recoverable event", asy
   assert.equal((await survivor.request("POST", "/api/v1/emit", { room: ROOMS[0], event: "note" })).status, 503);
 });
 
-check("a node that joined late serves all rooms alone, and displaces no history", async (defer) => {
+check("a node that joined late opens all slots alone, and displaces no history", async (defer) => {
   const { machines, session } = await runAlone(defer);
   const [first, second, late] = configure(machines, { seeds: machines.slice(0, 2) });
   await first.stop();
