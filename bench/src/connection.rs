@@ -11,7 +11,7 @@ use mio::{Interest, Registry, Token, net::TcpStream};
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, Stream,
     client::Resumption,
-    crypto::ring,
+    crypto::aws_lc_rs,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
 use socket2::{Domain, Protocol, Socket, Type};
@@ -167,8 +167,7 @@ pub(crate) fn load_tls_config(path: &std::path::Path) -> Result<Arc<ClientConfig
         roots.add(certificate?)?;
     }
     ensure!(!roots.is_empty(), "{} holds no certificate", path.display());
-    #[expect(deprecated, reason = "see rustls in the workspace's Cargo.toml")]
-    let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();

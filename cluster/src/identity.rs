@@ -51,8 +51,7 @@ pub(crate) struct TlsIdentity {
 impl TlsIdentity {
     /// Creates the identity of `node`, and issues its first certificate.
     pub(crate) fn new(cluster_key: ClusterKey, node: &str) -> Result<Arc<Self>, KeyError> {
-        #[expect(deprecated, reason = "see rustls in the workspace's Cargo.toml")]
-        let crypto_provider = Arc::new(rustls::crypto::ring::default_provider());
+        let crypto_provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let now = SystemTime::now();
         let issued = issue_certificate(&cluster_key, node, &crypto_provider, now)?;
         Ok(Arc::new(Self {

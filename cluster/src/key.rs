@@ -5,12 +5,12 @@
 use std::fmt;
 use std::sync::Arc;
 
+use aws_lc_rs::hkdf;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyPair, KeyUsagePurpose,
     SerialNumber,
 };
-use ring::hkdf;
 use rustls::RootCertStore;
 
 const PEM_BEGIN: &str = "-----BEGIN PRIVATE KEY-----";

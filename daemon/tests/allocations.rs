@@ -10,9 +10,9 @@ use std::{
     process::ExitCode, thread,
 };
 
+use aws_lc_rs::hmac;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures_util::future::join_all;
-use ring::hmac;
 use serde_json::json;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tidings_harness::{NodeBuilder, RawHttpClient, RunningNode, SioClient, node::API_KEY};

@@ -105,7 +105,7 @@ impl HttpClient {
             connect_timeout,
             proxy,
         ));
-        Self(client.expect("ring supports the default TLS versions"))
+        Self(client.expect("aws-lc supports the default TLS versions"))
     }
 
     /// Sends a request and reads the whole response.

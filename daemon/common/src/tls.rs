@@ -14,7 +14,7 @@ use std::{
 
 use rustls::{
     ClientConfig, ConfigBuilder, RootCertStore, ServerConfig,
-    crypto::{CryptoProvider, ring},
+    crypto::{CryptoProvider, aws_lc_rs},
     server::{ResolvesServerCert, WantsServerCert},
 };
 use tokio_rustls::TlsAcceptor;
@@ -329,7 +329,6 @@ fn explain_unreadable_key(leaf: &X509Certificate<'_>) -> TlsError {
 }
 
 /// Returns the cryptography for TLS.
-#[expect(deprecated, reason = "see rustls in the workspace's Cargo.toml")]
 pub fn crypto_provider() -> CryptoProvider {
-    ring::default_provider()
+    aws_lc_rs::default_provider()
 }

@@ -92,6 +92,7 @@ pub use streams::{ChangeStreamSettings, StreamEvent};
 pub use summary::summarize_config;
 pub use tidings_common::secret::Secret;
 pub use url::RedactedUrl;
+pub use value_type::units::parse_duration;
 
 pub use tidings_common::tls::TlsPaths;
 use tidings_common::{passwords, tls};

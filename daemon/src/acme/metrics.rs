@@ -3,9 +3,9 @@
 use std::fmt;
 
 use parking_lot::Mutex;
+use tidings_util::timestamp::format_rfc3339;
 
 use super::{schedule::RetryState, store::StoredOrder};
-use crate::auth::accounts::format_rfc3339;
 
 /// Progress of a pending order. `Display` describes the step that the CA has yet to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -34,14 +34,13 @@ pub use changes::RevokedSessions;
 use serde::{Deserialize, Serialize};
 pub use sessions::SessionView;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 use tidings_config::ParamRule;
 use tidings_mongo::MongoSessions;
 use tidings_storage::{AccountTable, SYNC_STATE_METADATA_KEY, Session, Store, StoreError, User};
+use tidings_util::timestamp::format_rfc3339;
 use tokio::sync::Mutex;
 
-/// End of the year 9999, the latest time that RFC 3339 can represent.
-pub(crate) const MAX_TIMESTAMP_MS: u64 = 253_402_300_799_999;
 const MAX_NAME_CHARS: usize = 128;
 const MAX_SESSION_ID_LEN: usize = 256;
 
@@ -417,12 +416,6 @@ pub fn is_valid_user_id(user: &str) -> bool {
 pub fn is_valid_session_id(id: &str) -> bool {
     let printable = |b: u8| b == b' ' || b.is_ascii_graphic();
     (1..=MAX_SESSION_ID_LEN).contains(&id.len()) && id.bytes().all(printable)
-}
-
-/// Formats Unix milliseconds as RFC 3339 in UTC.
-pub fn format_rfc3339(ms: u64) -> String {
-    let time = UNIX_EPOCH + Duration::from_millis(ms.min(MAX_TIMESTAMP_MS));
-    humantime::format_rfc3339_millis(time).to_string()
 }
 
 pub(in crate::auth) fn validate_user_id(user: &str) -> Result<(), AccountError> {

@@ -2,7 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `crypto` | signature checks with `ring` |
+//! | `crypto` | signature checks with aws-lc |
 //! | `key` | keys, and the algorithms that each allows |
 //! | `key_set` | fetches and caches an issuer's keys |
 //! | `token` | PURE: the parts of a token |

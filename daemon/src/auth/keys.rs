@@ -18,9 +18,7 @@ use tidings_dataplane::{
     },
 };
 
-use super::accounts::{
-    AccountError, format_rfc3339, invalid_argument_error, replicate_account, validate_name,
-};
+use super::accounts::{AccountError, invalid_argument_error, replicate_account, validate_name};
 pub use scopes::{Scope, Scopes};
 use std::{
     collections::HashMap,
@@ -32,6 +30,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 use tidings_storage::{AccountTable, ApiKey, Store};
+use tidings_util::timestamp::format_rfc3339;
 
 const KEY_PREFIX: &str = "tk_";
 /// Length of a key id in base62 characters: 59 random bits, enough to rule out collisions.

@@ -6,6 +6,7 @@ use tidings_dataplane::{
     handler::{ClientEvent, Effect, SocketContext},
     login::{ExternalLogin, Login, REFRESH_EVENT_NAME},
 };
+use tidings_util::timestamp::format_rfc3339;
 
 use super::{
     ChannelHandler,
@@ -14,7 +15,7 @@ use super::{
     params::EventError,
     reply::{EventOutcome, to_raw_json},
 };
-use crate::auth::{accounts::format_rfc3339, logins::RecheckOutcome, sessions::AuthError};
+use crate::auth::{logins::RecheckOutcome, sessions::AuthError};
 
 /// The argument of that event: the same object as `auth`, or the token alone.
 #[derive(Deserialize)]

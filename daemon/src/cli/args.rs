@@ -357,7 +357,7 @@ pub(super) enum SessionCommand {
         /// User id
         user: String,
         /// Session lifetime, such as 30m or 8h; defaults to auth.session_ttl
-        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
         ttl: Option<Duration>,
         #[command(flatten)]
         target: TargetNodeArgs,
@@ -407,6 +407,11 @@ pub(super) enum ApiKeyCommand {
         #[command(flatten)]
         target: TargetNodeArgs,
     },
+}
+
+fn parse_duration_arg(text: &str) -> Result<Duration, &'static str> {
+    tidings_config::parse_duration(text)
+        .ok_or("expected a duration of at most ten years, such as 90s, 30m or 8h")
 }
 
 #[cfg(test)]

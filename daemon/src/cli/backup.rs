@@ -15,6 +15,7 @@ use tidings_storage::{
     BackupError, BackupInfo, BackupSummary, RestoreError, RestoreOptions, RestoreReport,
     restore as refill, verify_backup, verify_backup_stream,
 };
+use tidings_util::timestamp::format_rfc3339;
 
 use super::{
     CliError,
@@ -22,7 +23,7 @@ use super::{
     args::{RestoreArgs, SessionRestorePolicy, TargetNodeArgs},
     output::format_key_value_lines,
 };
-use crate::{auth::accounts::format_rfc3339, backup, gateway};
+use crate::{backup, gateway};
 
 /// Magic bytes at the start of every backup file.
 const BACKUP_MAGIC: &[u8] = b"tidings-backup ";

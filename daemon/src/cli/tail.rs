@@ -3,7 +3,6 @@
 use std::{
     io::{self, Write},
     process::ExitCode,
-    time::{Duration, UNIX_EPOCH},
 };
 
 use serde_json::Value;
@@ -11,6 +10,7 @@ use tidings_common::{
     log_line::escape,
     tail::{Kind, Line},
 };
+use tidings_util::timestamp::format_rfc3339;
 
 use super::{CliError, admin, args::TailArgs};
 use crate::{
@@ -52,7 +52,7 @@ pub(super) fn run(args: &TailArgs) -> Result<ExitCode, CliError> {
 }
 
 fn format_line(line: &Line) -> String {
-    let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(line.at_ms));
+    let at = format_rfc3339(line.at_ms);
     let kind = to_json(line.kind);
     let kind = kind.as_str().unwrap_or_default();
     let mut parts = vec![format!("{at} {} {kind:10}", line.node)];

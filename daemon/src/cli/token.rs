@@ -9,6 +9,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
 use tidings_common::clock::now_ms;
 use tidings_config::{Config, JwtSettings};
+use tidings_util::timestamp::format_rfc3339;
 
 use super::{
     CliError, UNAVAILABLE_EXIT_CODE,
@@ -17,7 +18,6 @@ use super::{
     output::format_key_value_lines,
 };
 use crate::auth::{
-    accounts::format_rfc3339,
     admin_rpc::{AdminCall, response::LastLogout},
     jwt::{JwtVerifier, TokenError, strip_bearer_scheme, unverified_claims},
 };

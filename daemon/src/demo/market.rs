@@ -8,11 +8,11 @@ mod account;
 mod price;
 
 use serde_json::{Value, json};
+use tidings_util::timestamp::format_rfc3339;
 
 use self::account::{Account, Trade, TradeOutcome};
 pub(super) use self::price::is_stock;
 use self::price::{INSTRUMENTS, Instrument, PriceSource};
-use crate::auth::accounts::format_rfc3339;
 
 /// Interval at which a portfolio is revalued when there are no trades.
 const PORTFOLIO_UPDATE_INTERVAL_MS: u64 = 1_500;

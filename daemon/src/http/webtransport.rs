@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use aws_lc_rs::hmac;
 use frames::{InboundTranscoder, MalformedPacket, OpenPacket, OutboundTranscoder};
 use hyper::{
     Uri,
@@ -26,7 +27,6 @@ use hyper::{
     },
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use ring::hmac;
 use session::Session;
 use tidings_common::{memory::MemoryUse, random, tls::ServerCert};
 use tidings_dataplane::{

@@ -11,8 +11,8 @@ use serde::{
     de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor},
 };
 use serde_json::{json, value::RawValue};
+use tidings_util::timestamp::{MAX_TIMESTAMP_MS, format_rfc3339};
 
-use crate::auth::accounts::{MAX_TIMESTAMP_MS, format_rfc3339};
 pub(super) use scalars::{FromMapFields, MapOrDefault, RoomNames, Scalar};
 
 /// Maximum nesting depth of a message.

@@ -18,6 +18,7 @@ use std::{
 };
 
 use tidings_util::files::{create_private_dir, remove_dir_if_exists, sync_parent_dir};
+use tidings_util::timestamp::format_rfc3339;
 
 use crate::{
     error::OpenError,
@@ -101,8 +102,9 @@ fn finalize_copy(files: &StorePaths, unfinished: &Path) -> io::Result<PathBuf> {
 /// Returns a timestamped path for a copy. A second copy within one second gets a longer name, which
 /// sorts later.
 fn new_copy_path(files: &StorePaths, kind: &str) -> PathBuf {
-    let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-    let stamp = now.replace(['-', ':'], "");
+    let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let now = format_rfc3339(since_epoch.as_secs().saturating_mul(1000));
+    let stamp = now.replace(".000", "").replace(['-', ':'], "");
     let mut copy_path = files.sibling_with_suffix(&format!(".{kind}-{stamp}"));
     while copy_path.exists() {
         copy_path.as_mut_os_string().push("+");

@@ -92,8 +92,7 @@ impl Certificate {
             .collect::<Result<Vec<_>, _>>()
             .expect("invalid certificate PEM");
         let key = PrivateKeyDer::from_pem_slice(self.key_pem.as_bytes()).expect("invalid key PEM");
-        #[expect(deprecated, reason = "see rustls in the workspace's Cargo.toml")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let server = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("the provider supports the default TLS versions")
@@ -124,8 +123,7 @@ impl TlsClient {
         let ca = CertificateDer::from_pem_slice(ca.as_bytes()).expect("invalid CA PEM");
         let mut roots = RootCertStore::empty();
         roots.add(ca).expect("invalid CA certificate");
-        #[expect(deprecated, reason = "see rustls in the workspace's Cargo.toml")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("the provider supports the default TLS versions")

@@ -18,11 +18,54 @@ const SIZE_UNITS: [(&str, usize); 7] = [
 ];
 
 /// Parses a duration such as `25s`, `250ms` or `1h 30m`.
-pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    let value = humantime::parse_duration(text).ok()?;
+pub fn parse_duration(text: &str) -> Option<Duration> {
+    if text == "0" {
+        return Some(Duration::ZERO);
+    }
+    let (mut nanos, mut rest) = parse_duration_term(text)?;
+    while !rest.is_empty() {
+        let (term_nanos, after_term) = parse_duration_term(rest)?;
+        (nanos, rest) = (nanos.checked_add(term_nanos)?, after_term);
+    }
+    let value = Duration::from_nanos(nanos.try_into().ok()?);
     // Timers have millisecond resolution, so a finer part would be dropped silently.
-    let is_whole_millis = value.subsec_nanos().is_multiple_of(1_000_000);
-    (is_whole_millis && value <= MAX_DURATION).then_some(value)
+    (nanos.is_multiple_of(1_000_000) && value <= MAX_DURATION).then_some(value)
+}
+
+/// Parses a number with its unit, such as `1.5 h`. Returns the nanoseconds and the remaining text.
+fn parse_duration_term(text: &str) -> Option<(u128, &str)> {
+    let (number, rest) = text.split_at(text.find(char::is_alphabetic)?);
+    let unit_len = rest.find(|c: char| !c.is_alphabetic());
+    let (unit, rest) = rest.split_at(unit_len.unwrap_or(rest.len()));
+    let unit_nanos = duration_unit(unit)?.as_nanos();
+
+    let number = String::from_iter(number.split_whitespace());
+    let (whole, fraction) = number.split_once('.').unwrap_or((&number, "0"));
+    let is_digits = |it: &str| !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_digits(whole) || !is_digits(fraction) {
+        return None;
+    }
+    let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    let digits: u128 = [whole, fraction].concat().parse().ok()?;
+    let scaled_nanos = digits.checked_mul(unit_nanos)?;
+    (scaled_nanos.is_multiple_of(scale)).then(|| (scaled_nanos / scale, rest.trim_start()))
+}
+
+fn duration_unit(name: &str) -> Option<Duration> {
+    Some(match name {
+        "ns" | "nsec" | "nanos" => Duration::from_nanos(1),
+        "us" | "µs" | "usec" => Duration::from_micros(1),
+        "ms" | "msec" | "millis" => Duration::from_millis(1),
+        "s" | "sec" | "secs" | "second" | "seconds" => Duration::from_secs(1),
+        "m" | "min" | "mins" | "minute" | "minutes" => Duration::from_mins(1),
+        "h" | "hr" | "hrs" | "hour" | "hours" => Duration::from_hours(1),
+        "d" | "day" | "days" => Duration::from_hours(24),
+        "w" | "wk" | "wks" | "week" | "weeks" => Duration::from_hours(7 * 24),
+        // 30.44 and 365.25 days.
+        "M" | "month" | "months" => Duration::from_secs(2_630_016),
+        "y" | "yr" | "yrs" | "year" | "years" => Duration::from_secs(31_557_600),
+        _ => return None,
+    })
 }
 
 /// Parses a size such as `1MB` (1,000,000) or `1MiB` (1,048,576). A bare number means bytes.
@@ -65,6 +108,8 @@ pub(crate) fn format_size(bytes: usize) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     #[test]
@@ -104,6 +149,43 @@ mod tests {
         assert_eq!(parse_duration("2m"), parse_duration("120s"));
         for text in ["", "25", "s", "-1s", "1us", "100years", "1s garbage"] {
             assert_eq!(parse_duration(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn durations_combine_units_and_fractions() {
+        for (text, millis) in [
+            ("0", 0),
+            ("1h30m", 5_400_000),
+            (" 1 hour\t30 mins ", 5_400_000),
+            ("1.5h", 5_400_000),
+            ("0.25s", 250),
+            ("1 500ms", 1_500),
+            ("500us 500µs", 1),
+            ("2weeks 1d", 1_296_000_000),
+            ("1M", 2_630_016_000),
+            ("1y", 31_557_600_000),
+        ] {
+            let expected = Duration::from_millis(millis);
+            assert_eq!(parse_duration(text), Some(expected), "{text}");
+        }
+        for text in [
+            "1.s", ".5s", "1..5s", "+1s", "1,5s", "1H", "1h 30", "1e3s", "1h, 2m",
+        ] {
+            assert_eq!(parse_duration(text), None, "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_duration_round_trips(millis in 0..=MAX_DURATION.as_millis() as u64) {
+            let value = Duration::from_millis(millis);
+            prop_assert_eq!(parse_duration(&format_duration(value)), Some(value));
+        }
+
+        #[test]
+        fn any_text_is_rejected_or_in_range(text in "([0-9. ]{0,45}[a-zµé]{0,2}){0,3}") {
+            prop_assert!(parse_duration(&text).is_none_or(|value| value <= MAX_DURATION));
         }
     }
 }

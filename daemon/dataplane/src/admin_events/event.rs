@@ -8,8 +8,9 @@ use tidings_protocol::{
     reason::{Reason, Transport},
     socket,
 };
+use tidings_util::timestamp::format_rfc3339;
 
-use super::view::{AdminSocketView, format_iso_time};
+use super::view::AdminSocketView;
 use crate::{
     event::{EncodedEmit, Event},
     login::REFRESH_EVENT_NAME,
@@ -57,7 +58,7 @@ pub(crate) enum AdminEventKind {
 impl AdminEvent {
     /// Converts to the Socket.IO events that the Admin UI expects, in order.
     pub fn into_socket_io_events(self) -> Vec<Event> {
-        let at = format_iso_time(self.timestamp_ms);
+        let at = format_rfc3339(self.timestamp_ms);
         match self.kind {
             AdminEventKind::SocketConnected(socket) => vec![
                 // The reference server joins a socket to its own room before it reports the

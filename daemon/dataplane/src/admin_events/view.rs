@@ -1,14 +1,12 @@
 //! PURE: a socket as the Admin UI displays it.
 
-use std::{
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::sync::Arc;
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tidings_protocol::reason::Transport;
+use tidings_util::timestamp::format_rfc3339;
 
 use super::redact;
 use crate::handler::Handshake;
@@ -54,7 +52,7 @@ impl AdminSocketView {
                 "query": query,
                 "issued": self.opened_at_ms,
                 "secure": handshake.secure,
-                "time": format_iso_time(self.opened_at_ms),
+                "time": format_rfc3339(self.opened_at_ms),
                 "url": url,
                 "xdomain": has_origin,
             },
@@ -68,11 +66,6 @@ fn hashed_client_id(connection: &str) -> String {
     let mut text = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(connection));
     text.truncate(HASHED_CLIENT_ID_LEN);
     text
-}
-
-/// Formats a time like JavaScript's `toISOString`.
-pub(super) fn format_iso_time(ms: u64) -> String {
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }
 
 #[cfg(test)]

@@ -7,10 +7,11 @@ use serde_json::value::RawValue;
 use tidings_common::{claims::ClaimSet, random};
 use tidings_dataplane::ingress::relay::{EndedSessions, SessionLookupError};
 use tidings_storage::{Revocation, Session, StoreError};
+use tidings_util::timestamp::format_rfc3339;
 
 use super::{
-    AccountError, Accounts, RevokedSessions, format_rfc3339, invalid_argument_error,
-    is_valid_session_id, shared_sessions::SharedLogout, validate_user_id,
+    AccountError, Accounts, RevokedSessions, invalid_argument_error, is_valid_session_id,
+    shared_sessions::SharedLogout, validate_user_id,
 };
 
 const MIN_SESSION_TTL: Duration = Duration::from_secs(1);

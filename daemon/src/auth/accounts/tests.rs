@@ -1,6 +1,5 @@
 use super::{
-    AccountError, AccountOptions, Accounts, SessionView, format_rfc3339, is_valid_session_id,
-    is_valid_user_id,
+    AccountError, AccountOptions, Accounts, SessionView, is_valid_session_id, is_valid_user_id,
 };
 use std::time::Duration;
 use tempfile::TempDir;
@@ -328,12 +327,6 @@ fn validates_user_and_session_ids() {
     for id in ["", "a\x7f", "a\n", "é", &"x".repeat(257)] {
         assert!(!is_valid_session_id(id), "{id:?}");
     }
-}
-
-#[test]
-fn timestamps_are_clamped_to_rfc_3339_range() {
-    assert_eq!(format_rfc3339(0), "1970-01-01T00:00:00.000Z");
-    assert_eq!(format_rfc3339(u64::MAX), "9999-12-31T23:59:59.999Z");
 }
 
 #[tokio::test]

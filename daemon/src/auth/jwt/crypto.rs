@@ -1,11 +1,11 @@
-//! Checks signatures with `ring`, which the daemon already uses for TLS. The backends of
-//! `jsonwebtoken` would add a C library or a second implementation of every algorithm.
+//! Checks signatures with aws-lc, which the daemon already uses for TLS. The backends of
+//! `jsonwebtoken` would prepare a secret again for each token.
 
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
-use ring::{
+use aws_lc_rs::{
     hmac,
     signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey},
 };
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
 
 const HMAC_ALGORITHMS: [(Algorithm, &hmac::Algorithm); 3] = [
     (Algorithm::HS256, &hmac::HMAC_SHA256),
@@ -66,12 +66,12 @@ fn verify_public(key: &DecodingKey, algorithm: Algorithm, message: &[u8], tag: &
         Algorithm::ES256 => public(&signature::ECDSA_P256_SHA256_FIXED),
         Algorithm::ES384 => public(&signature::ECDSA_P384_SHA384_FIXED),
         Algorithm::EdDSA => public(&signature::ED25519),
-        _ => Err(ring::error::Unspecified),
+        _ => Err(aws_lc_rs::error::Unspecified),
     };
     verified.is_ok()
 }
 
-/// Some issuers publish a modulus with a sign byte (RFC 7518, 6.3.1.1), which `ring` rejects.
+/// Some issuers publish a modulus with a sign byte (RFC 7518, 6.3.1.1), which aws-lc rejects.
 pub(super) fn strip_leading_zeros(number: &[u8]) -> &[u8] {
     &number[number.iter().take_while(|byte| **byte == 0).count()..]
 }

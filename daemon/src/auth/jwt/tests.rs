@@ -1,8 +1,8 @@
 //! Tests of the verifier alone. `tests/scenarios/auth` has tokens from other libraries.
 
+use aws_lc_rs::hmac;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use proptest::prelude::*;
-use ring::hmac;
 use tidings_config::Secret;
 
 use super::*;

@@ -4,12 +4,10 @@ use std::{os::unix::fs::MetadataExt, path::Path};
 
 use tidings_common::tls::{self, CertificateNames, TlsError, ValidityPeriod};
 use tidings_config::TlsPaths;
+use tidings_util::timestamp::format_rfc3339;
 
 use super::{CheckContext, Finding};
-use crate::{
-    acme::{StoredAcmeStatus, read_stored_status},
-    auth::accounts::format_rfc3339,
-};
+use crate::acme::{StoredAcmeStatus, read_stored_status};
 
 const CHECK_LABEL: &str = "certificate";
 

@@ -5,12 +5,10 @@ use std::{path::Path, time::UNIX_EPOCH};
 use tidings_cluster::SOCKET_BUFFER_BYTES;
 use tidings_common::open_files::FileUse;
 use tidings_util::os;
+use tidings_util::timestamp::format_rfc3339;
 
 use super::{CheckContext, Finding};
-use crate::{
-    auth::accounts::format_rfc3339,
-    gateway::{LISTEN_BACKLOG, max_shard_count, reserved_files},
-};
+use crate::gateway::{LISTEN_BACKLOG, max_shard_count, reserved_files};
 
 /// Minimum number of clients that the open file limit should allow.
 const MIN_CLIENT_CAPACITY: u64 = 1000;

@@ -1,10 +1,10 @@
 //! Status and Prometheus metrics of the TLS certificate.
 
 use tidings_common::{prometheus::MetricsPage, tls::ValidityPeriod};
+use tidings_util::timestamp::format_rfc3339;
 
 use crate::{
     acme::AcmeManager,
-    auth::accounts::format_rfc3339,
     http::bodies::health::{AcmeBody, CertificateBody},
     node::Node,
 };

@@ -9,6 +9,7 @@ use tidings_dataplane::{
     shard::target::{SocketInfo, SocketSelector, UserPageQuery},
 };
 use tidings_protocol::reason::Transport;
+use tidings_util::timestamp::format_rfc3339;
 
 use super::{
     PrivateApi,
@@ -17,7 +18,6 @@ use super::{
     query::{Pagination, Query},
     response::JsonResponse,
 };
-use crate::auth::accounts::format_rfc3339;
 
 #[derive(Serialize)]
 struct RoomsPage {

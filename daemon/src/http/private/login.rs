@@ -11,6 +11,7 @@ use tidings_common::{
     clock::now_ms,
     cookies::{SameSite, SetCookie},
 };
+use tidings_util::timestamp::format_rfc3339;
 
 use super::{
     ApiError, PrivateApi,
@@ -21,7 +22,7 @@ use super::{
 };
 use crate::{
     auth::{
-        accounts::{AccountError, format_rfc3339},
+        accounts::AccountError,
         admins::{AdminSession, LoginError, MAX_SESSION_LIFETIME_MS},
     },
     http::login::has_json_content_type,

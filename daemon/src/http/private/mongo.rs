@@ -4,13 +4,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tidings_common::prometheus::MetricsPage;
 use tidings_mongo::MongoHealth;
+use tidings_util::timestamp::format_rfc3339;
 
 use super::metrics::{self, MetricDef, metric_defs};
 use crate::{
-    auth::{
-        accounts::format_rfc3339,
-        mongo_sessions::{self, LogoutDetectionMode},
-    },
+    auth::mongo_sessions::{self, LogoutDetectionMode},
     http::bodies::health::{ChangeStreamBody, LogoutDetectionBody, MongoBody},
     node::Node,
     streams::StreamMetrics,

@@ -1,7 +1,7 @@
 //! The ways in which a stream logs in, and where its credentials do not go.
 
+use aws_lc_rs::hmac;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use ring::hmac;
 use serde_json::json;
 use tidings_harness::NodeBuilder;
 

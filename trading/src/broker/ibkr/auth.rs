@@ -5,12 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use hyper::{Method, StatusCode};
-use ring::{
+use aws_lc_rs::{
     rand::SystemRandom,
     signature::{RSA_PKCS1_SHA256, RsaKeyPair},
 };
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use hyper::{Method, StatusCode};
 use rustls_pki_types::PrivateKeyDer;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -57,7 +57,7 @@ enum KeyError {
     #[error("secret: {0}")]
     InvalidPem(String),
     #[error("secret is not an RSA key of 2048 to 4096 bits ({0})")]
-    Unsupported(ring::error::KeyRejected),
+    Unsupported(aws_lc_rs::error::KeyRejected),
     #[error("failed to sign the token request")]
     Signing,
 }
@@ -224,7 +224,7 @@ fn sign_jwt(key: &RsaKeyPair, key_id: &str, claims: &Value) -> Result<String, Ke
     let head = json!({"alg": "RS256", "typ": "JWT", "kid": key_id});
     let parts = [&head, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
     let text = parts.join(".");
-    let mut signature = vec![0; key.public().modulus_len()];
+    let mut signature = vec![0; key.public_modulus_len()];
     let random = SystemRandom::new();
     key.sign(&RSA_PKCS1_SHA256, &random, text.as_bytes(), &mut signature)
         .map_err(|_| KeyError::Signing)?;

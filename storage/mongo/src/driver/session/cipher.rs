@@ -19,9 +19,9 @@ use aes_gcm::aead::array::ArraySize;
 use aes_gcm::aead::consts::{U12, U16};
 use aes_gcm::aead::{Aead, KeyInit, Payload};
 use aes_gcm::aes::Aes256;
+use aws_lc_rs::{hmac, pbkdf2};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use ring::{hmac, pbkdf2};
 
 /// connect-mongo's default salt for the Web Crypto format.
 const WEB_CRYPTO_SALT: &[u8] = b"connect-mongo:webcrypto-default-salt";
