@@ -55,7 +55,7 @@ class Suite:
 
 SUITES = {
     "bars": Suite("every promise of one node; exit code 1 if one is missed", bars.suite),
-    "readme": Suite("the README's comparisons and picture", readme.suite, rows=readme.ROWS),
+    "readme": Suite("the main comparisons with other servers", readme.suite, rows=readme.ROWS),
     "chat": Suite(
         "3,000 users in 50 rooms each, beside Socket.IO: capacity, cost and a crash",
         chat.suite,

@@ -1,7 +1,4 @@
-"""The comparisons in the README: scenarios of other suites, with only the servers that it names.
-
-The report's picture is `docs/figures/bars.svg`.
-"""
+"""The main comparisons with other servers: scenarios of other suites, without the baselines."""
 
 from collections.abc import Callable
 from dataclasses import replace
