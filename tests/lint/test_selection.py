@@ -84,6 +84,17 @@ class Selection(unittest.TestCase):
         expected += ["rust sse::soak", "scenarios/sse/slow.test.mjs"]
         self.assertCountEqual(self.run_tests("--long", "sse"), expected)
 
+    def test_singular_and_plural_select_the_same_tests(self):
+        plurals = {"removal": "removals", "retry": "retries", "cookie": "cookies", "class": "classes", "id": "ids"}
+        plurals |= {"cache": "caches", "batch": "batches", "outbox": "outboxes", "room-key": "rooms_keys"}
+        for forms in plurals.items():
+            with self.subTest(forms):
+                files = [f"scenarios/words/{form}.test.mjs" for form in forms]
+                for file in files:
+                    self.write(f"tests/{file}", SCRIPT)
+                for form in forms:
+                    self.assertCountEqual(self.run_tests(form), files)
+
     def test_path_runs_one_file_from_any_directory(self):
         self.assertEqual(self.run_tests("tests/node/addresses.rs"), ["rust addresses::works"])
         calls = self.run_tests("sse/slow.test.mjs", "--only", "a b", cwd="tests/scenarios")

@@ -95,10 +95,27 @@ list_test_files() {
     } | sed 's|^\./||' | LC_ALL=C sort
 }
 
-# Usage: files_of_feature NAME. Prints the test files whose paths have NAME as a whole word.
+# Usage: files_of_feature NAME. Prints the test files whose paths have NAME as whole words, each singular or plural.
 files_of_feature() {
     [[ $1 =~ ^[a-z0-9_-]+$ ]] || return 0
-    list_test_files . | grep -E "(^|[/_-])${1//[-_]/[-_]}[/_.-]" || true
+    list_test_files . | awk -v name="$1" '
+        # Gives both forms of a word the same stem, also for retries, cookies, caches and classes.
+        function stems(text,    words, count, i, word, result) {
+            count = split(text, words, "[/_.-]")
+            for (i = 1; i <= count; i++) {
+                word = words[i]
+                if (word != "https") {
+                    if (length(word) > 2) sub(/s$/, "", word)
+                    sub(/ie$/, "y", word)
+                    if (length(word) > 3 && word ~ /(s|x|ch|sh)e$/) sub(/e$/, "", word)
+                    if (length(word) > 3) sub(/s+$/, "", word)
+                }
+                result = result " " word
+            }
+            return result " "
+        }
+        { path = $0; sub(/\.[a-z]+$/, "", path) }
+        index(stems(path), stems(name))'
 }
 
 # Usage: files_of_path PATH
