@@ -36,6 +36,7 @@ const METRICS_PAGE_HEADER: &str = "\
 <!-- Generated. To update: UPDATE_GOLDEN=1 cargo test -p tidings-tests --test node metrics_match -->
 
 A node serves these metrics at `/metrics` on its private listener, and the trader on its own port.
+Names that end in `_total` are counters. The others are gauges, unless they are marked as histograms.
 Most metrics of an unused feature are absent. [Operations](operations.md#metrics) covers alerts.
 Other pages explain the reasons for [bad health](operations.md#health-reasons) and
 [failed recoveries](trouble.md#a-client-does-not-recover), and the labels of [memory](memory.md).
@@ -60,7 +61,7 @@ const METRICS_PAGE_SECTIONS: [(&str, &[&str]); 10] = [
 ];
 
 /// Labels whose values depend on the installation, so that the page does not list them.
-const OPEN_LABELS: [&str; 6] = ["issuer", "le", "peer", "shard", "stream", "url"];
+const OPEN_LABELS: [&str; 5] = ["issuer", "peer", "shard", "stream", "url"];
 
 /// One metric of a Prometheus page.
 struct MetricFamily<'a> {
@@ -110,16 +111,24 @@ impl<'a> MetricFamily<'a> {
     }
 
     fn table_row(&self) -> String {
-        let labels = self.labels.iter().map(|(label, values)| {
+        let Self {
+            name, kind, help, ..
+        } = *self;
+        assert_eq!(name.ends_with("_total"), kind == "counter", "{name}");
+        let mark = match kind {
+            "histogram" => " (histogram)",
+            _ => "",
+        };
+        let labels = self.labels.iter().filter(|(label, _)| **label != "le");
+        let labels = labels.map(|(label, values)| {
             let values: Vec<&str> = values.iter().copied().collect();
             match OPEN_LABELS.contains(label) {
-                true => format!("`{label}`"),
-                false => format!("`{label}`: {}", values.join(", ")),
+                true => format!("<br>By `{label}`."),
+                false => format!("<br>By `{label}`: {}.", values.join(", ")),
             }
         });
-        let labels = labels.collect::<Vec<_>>().join("<br>");
-        let (name, kind, help) = (self.name, self.kind, self.help);
-        format!("| `{name}` | {kind} | {labels} | {help} |\n")
+        let labels: String = labels.collect();
+        format!("| `{name}`{mark} | {help}{labels} |\n")
     }
 }
 
@@ -135,7 +144,7 @@ fn render_metrics_reference(families: &[MetricFamily<'_>]) -> String {
     let mut page = METRICS_PAGE_HEADER.to_owned();
     for (index, (heading, _)) in METRICS_PAGE_SECTIONS.iter().enumerate() {
         page += &format!("\n## {heading}\n\n");
-        page += "| metric | type | labels | meaning |\n|---|---|---|---|\n";
+        page += "| metric | meaning |\n|---|---|\n";
         let members = families.iter().filter(|it| it.section_index() == index);
         page.extend(members.map(MetricFamily::table_row));
     }

@@ -9,23 +9,35 @@ const PAGE_HEADER: &str = "\
 
 <!-- Generated. To update: UPDATE_GOLDEN=1 cargo test -p tidings-config settings_page -->
 
-These are all settings of a node. [Configuration](configuration.md) explains how to set them.
+[Configuration](configuration.md) explains how to set these, and `tidings config` prints each one's format.
 A change needs a restart, unless the setting [reloads](configuration.md#reloading).
 Numbers, durations and sizes must be above zero, unless their row says otherwise.
 The trader has [its own settings](trading.md).
 ";
 
-const CHANNELS_INTRO: &str = "What clients can subscribe to. Defining any channel replaces the \
-     built-in ones, which `tidings config` prints.";
+const CHANNELS_INTRO: &str = "What clients can subscribe to.";
 
 const PARAMS_INTRO: &str = "Rules for the value that a client supplies for {VARIABLE}.";
 
-/// Beginnings of the descriptions of allowed values that the page's header makes redundant.
-const PLAIN_FORMATS: [&str; 4] = [
-    "true or false",
-    "a whole number above 0",
-    "a duration above 0",
-    "a size above 0",
+/// Endings of the descriptions of allowed values whose range includes zero.
+const ZERO_ENDINGS: [&str; 4] = [
+    "0 for no limit",
+    "0 for not set",
+    "0 or more",
+    "\"0s\" for none",
+];
+
+/// Beginnings of the other descriptions that name a range or a choice, and not only a format.
+const RANGE_OR_CHOICE_BEGINNINGS: [&str; 9] = [
+    "\"",
+    "1 to ",
+    "a list of HS256",
+    "a list of secrets",
+    "a non-empty list",
+    "a secret of",
+    "a size from",
+    "off, ",
+    "true, ",
 ];
 
 /// Keys whose declared default is only a placeholder, by table.
@@ -126,15 +138,17 @@ fn default_conflation_interval() -> std::time::Duration {
 fn render_table<T>(table: &str, help: &str, keys: &[ConfigKey<T>], defaults: &T) -> String {
     // `ReloadPlan` replaces these tables as a whole, so their keys have no `reload` function.
     let reloads_whole = table == "[tls]" || table.starts_with("[channels.NAME.");
-    let mut text = format!("\n## `{table}`\n\n{}\n\n", help.replace(". ", ".\n"));
-    text += "| setting | default | reloads | meaning |\n|---|---|---|---|\n";
+    // The other sentences help in a settings file, and the guides have them too.
+    let summary = help.split_inclusive(". ").next().unwrap_or(help).trim_end();
+    let mut text = format!("\n## `{table}`\n\n{summary}\n\n");
+    text += "| setting | default | meaning |\n|---|---|---|\n";
     for key in keys {
         let reloads = reloads_whole || key.reload.is_some();
         text += &format!(
-            "| `{}` | {} | {} | {} |\n",
+            "| `{}`{} | {} | {} |\n",
             key.name,
+            if reloads { " (reloads)" } else { "" },
             render_default(table, key, defaults),
-            if reloads { "yes" } else { "no" },
             render_meaning(key),
         );
     }
@@ -162,7 +176,12 @@ fn render_meaning<T>(key: &ConfigKey<T>) -> String {
         _ => key.help.to_owned(),
     };
     let allowed = key.allowed_values.trim_end_matches(", or \"\" for none");
-    if !PLAIN_FORMATS.iter().any(|plain| allowed.starts_with(plain)) {
+    let is_range_or_choice = RANGE_OR_CHOICE_BEGINNINGS
+        .iter()
+        .any(|it| allowed.starts_with(it));
+    if let Some(zero) = ZERO_ENDINGS.iter().find(|it| allowed.ends_with(**it)) {
+        text += &format!("<br>May be {zero}.");
+    } else if is_range_or_choice && !allowed.contains("above 0") {
         text += &format!("<br>Allowed: {allowed}.");
     }
     text.replace('|', "\\|").replace('*', "\\*")
