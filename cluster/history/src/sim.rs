@@ -12,7 +12,7 @@
 //! README lists what the simulations replace with stand-ins.
 //!
 //! An oracle independently records what owners wrote, opened and committed. A number at the start
-//! of a failure message is that of an invariant in `docs/recovery.md`.
+//! of a failure message is that of an invariant in that README.
 //!
 //! Most worlds found their cluster before their faults begin. Those in `elastic` do so under faults,
 //! and change their nodes often. Those in `operator` also begin standalone, have damaged journals,

@@ -1,5 +1,8 @@
 //! PURE: matches the trades in a symbol with the positions that the broker has listed, to tell how
 //! many shares are certainly gone.
+//!
+//! That takes at least five seconds, and 30 s after a purchase. A sale after which the position
+//! still covered its exits is no evidence later, as in a split.
 
 use std::collections::HashMap;
 

@@ -1,5 +1,10 @@
 //! PURE: keeps the legs of brackets and pairs in step, and finds orphaned exits that have no
 //! position left to close.
+//!
+//! A bracket's shares are inferred from its orders' quantities. A split makes that too few if the
+//! broker had reduced the exits to the entry's fills unseen, if the entry was enlarged and then
+//! ended partly filled, if an exit was partly filled before the split, or if both were before the
+//! trader saw it.
 
 use rust_decimal::Decimal;
 

@@ -1,5 +1,10 @@
 //! PURE: recognizes forward splits in the lists of positions, and finds the stops that the broker
 //! has not adjusted. The result affects only warnings, and is not journaled.
+//!
+//! A split shows as a position that grows by at least a tenth while its total cost stays the same.
+//! It multiplies the shares that a stop should protect, also if the broker has canceled the stop in
+//! the four days before. Only the stop's old quantity counts after a restart during the split, if
+//! the broker adjusts the average price separately, or if the stop was enlarged in those four days.
 
 use std::collections::HashMap;
 

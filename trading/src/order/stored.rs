@@ -2,6 +2,8 @@
 //!
 //! The journal may come from a backup, and the order may have been sent since. It is therefore looked
 //! up at the broker before it is sent or refused.
+//!
+//! If the lookup still fails 70 s after the start, an order whose `validFor` has passed is refused.
 
 use super::{MAX_REQUEST_IN_FLIGHT_MS, Order, OrderAction, OrderState, schedule::backoff_ms};
 

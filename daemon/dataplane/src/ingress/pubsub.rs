@@ -6,6 +6,9 @@
 //! | `glob` | PURE: pattern matching |
 //! | `message` | PURE: a message, its format between nodes, and its topic |
 //! | `subscriptions` | the subscriptions of one connection |
+//!
+//! To find the subscribers that lost messages, a node records each channel's name up to its first
+//! `#`. Beyond 1,024 names or ten minutes, the peer disconnects all its subscribers.
 
 mod glob;
 mod message;

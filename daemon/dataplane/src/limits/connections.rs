@@ -3,6 +3,8 @@
 //! A handshake precedes its credentials. If token logins are limited per user, it first counts
 //! against its address's flood limit. A token or forward login then moves it to the user's limit,
 //! and a guest or session to the address's ordinary limit. A failed login stays where it is.
+//!
+//! The flood limit also counts a connection's further CONNECTs until one succeeds.
 
 use std::net::IpAddr;
 

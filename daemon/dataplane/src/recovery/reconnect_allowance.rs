@@ -1,4 +1,8 @@
 //! Lets clients that are likely to be returning reconnect beyond their address's handshake limit.
+//!
+//! A handshake precedes its login. An address at its limit therefore gets one more attempt for each
+//! recoverable connection that it has lost after 3 s or more. It gets `MAX_RECONNECTS_PER_ADDRESS`
+//! during the recovery window after a restart or a node's loss.
 
 use std::{
     collections::{HashMap, VecDeque},

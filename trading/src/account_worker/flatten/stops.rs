@@ -1,4 +1,7 @@
 //! Saves the stops that a flatten job cancels, and restores them for positions that stay open.
+//!
+//! The warning for a canceled external stop is neither stored nor posted to Discord. After a
+//! restart, it is sent only if the flatten is still waiting.
 
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};

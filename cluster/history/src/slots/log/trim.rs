@@ -3,6 +3,9 @@
 //! Trimming raises the watermark of each affected room instead of the slot's `complete_above_seq`,
 //! so a client in a quiet room keeps a valid position however busy the slot's other rooms are. A
 //! trimmed entry stays as a stub until its id expires from the idempotency cache.
+//!
+//! Trimming stores only a watermark. An event's row stays on disk with its id, and is rewritten
+//! without its data if it is deleted, or if the store has too much such data.
 
 use super::super::Room;
 use super::super::rows::EntryRow;

@@ -1,6 +1,9 @@
 //! Migration from the *provisional* rosters of releases up to 0.4, which agreed on a roster only once
 //! `cluster.size` nodes were ready. Such a roster is local to each node, and no longer changes. Its
 //! voters agree on version 1 as soon as a majority of them is alive.
+//!
+//! Until then, a blank node gets no roster from them. A provisional voter with assignments never
+//! adopts a roster that lacks it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
