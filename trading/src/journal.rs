@@ -18,7 +18,6 @@ use std::{
     thread,
 };
 
-use rustix::fs::{FlockOperation, flock};
 use tidings_common::files::{create_dir_durably, sync_dir};
 use tokio::sync::{oneshot, watch};
 
@@ -106,7 +105,7 @@ impl Journal {
         let failed = JournalOpenError::io_error_mapper(&path);
         create_dir_durably(dir).map_err(failed)?;
         let mut file = open_or_create_file(&path).map_err(failed)?;
-        if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
+        if file.try_lock().is_err() {
             return Err(JournalOpenError::LockedByAnotherProcess(path));
         }
         let (records, valid_len) = read_records(&path, &file)?;
@@ -336,7 +335,7 @@ fn move_orders_to_archive(
     let mut new = open_or_create_file(&path)?;
     new.set_len(0)?;
     append_records(&mut new, &retained)?;
-    flock(&new, FlockOperation::NonBlockingLockExclusive)?;
+    new.try_lock()?;
     fs::rename(path, dir.join(JOURNAL_FILE))?;
     Ok(new)
 }

@@ -2,17 +2,13 @@
 //! error cannot be told apart from others.
 
 use std::{
-    fs::{File, OpenOptions},
+    fs::{File, OpenOptions, TryLockError},
     io::{self, Read, Seek, Write},
     path::Path,
     time::{Duration, Instant},
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use rustix::{
-    fs::{FlockOperation, flock},
-    io::Errno,
-};
 
 /// Time for which sled's background threads may keep its log locked after the last handle is
 /// dropped.
@@ -87,13 +83,13 @@ pub(crate) fn wait_for_sled_unlock(log: &Path) -> io::Result<()> {
 fn try_lock_with_timeout(file: &File, timeout: Duration) -> io::Result<bool> {
     let started = Instant::now();
     loop {
-        match flock(file, FlockOperation::NonBlockingLockExclusive) {
+        match file.try_lock() {
             Ok(()) => return Ok(true),
-            Err(Errno::WOULDBLOCK) if started.elapsed() < timeout => {
+            Err(TryLockError::WouldBlock) if started.elapsed() < timeout => {
                 std::thread::sleep(LOCK_RETRY_DELAY)
             }
-            Err(Errno::WOULDBLOCK) => return Ok(false),
-            Err(error) => return Err(error.into()),
+            Err(TryLockError::WouldBlock) => return Ok(false),
+            Err(TryLockError::Error(error)) => return Err(error),
         }
     }
 }
