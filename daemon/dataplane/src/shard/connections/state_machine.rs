@@ -116,6 +116,8 @@ pub(crate) struct ConnectionStateMachine {
     probed_transport: Transport,
     upgrade_probe_state: UpgradeProbeState,
     heartbeat: HeartbeatState,
+    /// Whether no packet has followed the last ping.
+    is_silent_since_ping: bool,
     connect_deadline: Option<Instant>,
     /// Whether `connect_deadline` holds until a CONNECT has been accepted.
     connect_deadline_includes_approval: bool,
@@ -146,6 +148,7 @@ impl ConnectionStateMachine {
             probed_transport: Transport::WebSocket,
             upgrade_probe_state: UpgradeProbeState::None,
             heartbeat: HeartbeatState::NextPingAt(now + timing.ping_interval),
+            is_silent_since_ping: false,
             connect_deadline: (!is_raw_engine_io).then(|| now + timing.connect_timeout),
             connect_deadline_includes_approval: timing.connect_timeout_includes_approval,
             delayed_close_reason: None,
@@ -344,6 +347,7 @@ impl ConnectionStateMachine {
             HeartbeatState::NextPingAt(at) if at <= now => {
                 // Count from the scheduled time, so that a late timer does not extend the timeout.
                 self.heartbeat = HeartbeatState::AwaitingPongUntil(at + timing.ping_timeout);
+                self.is_silent_since_ping = true;
                 out.push(Action::SendPing);
             }
             HeartbeatState::AwaitingPongUntil(at) if at <= now && self.is_reading_paused => {
@@ -376,6 +380,12 @@ impl ConnectionStateMachine {
         }
         if via == PacketSource::UpgradeProbe {
             return self.on_upgrade_probe_packet(&packet, out);
+        }
+        // The pong may be queued behind an upload. Like Engine.IO, wait for it anew, but only once.
+        if std::mem::take(&mut self.is_silent_since_ping)
+            && let HeartbeatState::AwaitingPongUntil(at) = &mut self.heartbeat
+        {
+            *at = now + timing.ping_timeout;
         }
         match packet {
             Packet::Message(_) | Packet::Binary(_) if self.is_close_delayed() => {}
@@ -565,6 +575,30 @@ mod tests {
         assert_eq!(due - start, Duration::from_secs(100));
         let is_over = matches!(actions[..], [Action::Close(Reason::PingTimeout)]);
         assert!(is_over, "{actions:?}");
+    }
+
+    #[test]
+    fn first_packet_after_each_ping_restarts_the_wait_for_the_pong() {
+        let start = Instant::now();
+        let mut machine =
+            ConnectionStateMachine::new(Transport::WebSocket, true, &TEST_TIMEOUTS, start);
+        let receive = |machine: &mut ConnectionStateMachine, packet, seconds| {
+            let (via, now) = (
+                PacketSource::CurrentTransport,
+                start + Duration::from_secs(seconds),
+            );
+            machine.on_engine_packet(packet, via, &TEST_TIMEOUTS, now, &mut Vec::new());
+            (machine.next_deadline().unwrap() - start).as_secs()
+        };
+        assert_eq!(receive(&mut machine, Packet::Message("a"), 10), 25);
+        advance_to_next_deadline(&mut machine);
+        assert_eq!(receive(&mut machine, Packet::Message("a"), 40), 60);
+        assert_eq!(receive(&mut machine, Packet::Message("a"), 50), 60);
+        assert_eq!(receive(&mut machine, Packet::Pong(""), 55), 80);
+        advance_to_next_deadline(&mut machine);
+        assert_eq!(receive(&mut machine, Packet::Message("a"), 90), 110);
+        let (_, actions) = advance_to_next_deadline(&mut machine);
+        assert!(matches!(actions[..], [Action::Close(Reason::PingTimeout)]));
     }
 
     #[test]
