@@ -439,7 +439,7 @@ async fn bind_listeners(
         Some(address) => {
             let socket = activated
                 .quic_socket
-                .map_or_else(|| UdpSocket::bind(address), Ok);
+                .map_or_else(|| tidings_util::sockets::bind_udp(address), Ok);
             Some(socket.map_err(quic_error_mapper(address))?)
         }
         None if activated.quic_socket.is_some() => {

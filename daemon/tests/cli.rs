@@ -154,7 +154,7 @@ fn check_command_prints_summary_without_secrets() {
     let text = stdout_text(&output);
     for part in [
         "node         n1,",
-        "http://0.0.0.0:8080/socket.io/",
+        "http://[::]:8080/socket.io/",
         "subscribe:news {topic}",
         "joins news:{topic}: live",
         "WARNING      http.origins",

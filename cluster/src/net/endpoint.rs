@@ -2,12 +2,7 @@
 //!
 //! One socket both listens and dials, so peers see a node at the address that it listens on.
 
-use std::{
-    io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use quinn::{
     AckFrequencyConfig, ClientConfig, Endpoint, EndpointConfig, IdleTimeout, ServerConfig,
@@ -15,7 +10,7 @@ use quinn::{
     congestion::CubicConfig,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
 };
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::Socket;
 
 use super::udp_socket::QuicSocket;
 use crate::{StartError, identity::TlsIdentity, key::KeyError};
@@ -71,24 +66,11 @@ fn ack_frequency_config() -> AckFrequencyConfig {
     config
 }
 
-/// Binds the socket. `[::]` serves both families, or IPv4 alone where the kernel has no IPv6.
 fn bind_udp_socket(address: SocketAddr) -> io::Result<Socket> {
-    let is_dual_stack = address.ip() == Ipv6Addr::UNSPECIFIED;
-    let domain = Domain::for_address(address);
-    let socket = match Socket::new(domain, Type::DGRAM, Some(Protocol::UDP)) {
-        Err(_) if is_dual_stack => {
-            return bind_udp_socket((Ipv4Addr::UNSPECIFIED, address.port()).into());
-        }
-        socket => socket?,
-    };
-    if is_dual_stack {
-        socket.set_only_v6(false)?;
-    }
+    let socket = Socket::from(tidings_util::sockets::bind_udp(address)?);
     // Smaller buffers only reduce throughput.
     let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
     let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
     Ok(socket)
 }
 

@@ -250,7 +250,7 @@ settings! {
     listen: ListenSettings {
         /// Address for clients: Socket.IO, login and health checks. The environment variable PORT
         /// overrides only the port.
-        public: SocketAddr = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 8080)), SOCKET_ADDRESS_TYPE;
+        public: SocketAddr = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 8080)), SOCKET_ADDRESS_TYPE;
         /// Address for backends and operators: HTTP API and metrics. A non-loopback address
         /// requires [tls], [acme] or insecure_private.
         private: SocketAddr = SocketAddr::from((Ipv4Addr::LOCALHOST, 8081)), SOCKET_ADDRESS_TYPE;

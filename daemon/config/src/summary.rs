@@ -549,7 +549,7 @@ mod tests {
         assert_summary_contains(
             &Config::default(),
             &[
-                "public       http://0.0.0.0:8080/socket.io/ for Socket.IO clients\n",
+                "public       http://[::]:8080/socket.io/ for Socket.IO clients\n",
                 "accepts keys created with `tidings key`\n",
                 "signed with a generated secret); sessions last 24h\n",
                 "same-host pages may connect; forwarding headers are ignored\n",
@@ -634,7 +634,7 @@ mod tests {
         assert_summary_contains(
             &config,
             &[
-                "https://0.0.0.0:8080/socket.io/",
+                "https://[::]:8080/socket.io/",
                 "certificate /etc/tidings/cert.pem, key key.pem",
                 "https://10.0.0.1:8081 for the HTTP API",
                 "and the configured key (***)",

@@ -4,7 +4,8 @@ use std::{fs, io, net::SocketAddr, path::Path};
 
 use serde::{Deserialize, Serialize};
 use tidings_common::files::ignore_not_found;
-use tokio::net::{TcpListener, TcpSocket};
+use tidings_util::sockets::listen_tcp;
+use tokio::net::TcpListener;
 
 use super::StartError;
 
@@ -21,14 +22,8 @@ pub async fn bind(
         address,
         source,
     };
-    let socket = match address {
-        SocketAddr::V4(_) => TcpSocket::new_v4(),
-        SocketAddr::V6(_) => TcpSocket::new_v6(),
-    };
-    let socket = socket.map_err(error)?;
-    socket.set_reuseaddr(true).map_err(error)?;
-    socket.bind(address).map_err(error)?;
-    socket.listen(LISTEN_BACKLOG).map_err(error)
+    let listener = listen_tcp(address, LISTEN_BACKLOG);
+    listener.and_then(TcpListener::from_std).map_err(error)
 }
 
 /// File in the data directory that lists the bound addresses, which matters when a port is

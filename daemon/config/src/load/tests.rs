@@ -175,7 +175,7 @@ fn hosting_env_vars_are_applied_and_kubernetes_vars_ignored() {
     )
     .unwrap();
     assert_eq!(config.load_warnings, [""; 0]);
-    assert_eq!(config.listen.public, parse_address("0.0.0.0:5000"));
+    assert_eq!(config.listen.public, parse_address("[::]:5000"));
     let secrets: Vec<_> = config.auth.secrets.iter().map(Secret::expose).collect();
     assert_eq!(secrets, ["0123456789abcdef", "fedcba9876543210"]);
     assert_eq!(
@@ -343,7 +343,7 @@ fn reports_invalid_values() {
          as \"info,tidings::shard=debug\"",
         "listen.private = \"0.0.0.0:8081\": API keys would be sent unencrypted; a non-loopback \
          address requires [tls], [acme] or listen.insecure_private = true",
-        "listen.private = \"127.0.0.1:8080\": conflicts with listen.public = \"0.0.0.0:8080\"",
+        "listen.private = \"127.0.0.1:8080\": conflicts with listen.public = \"[::]:8080\"",
         "listen.quic = \"0.0.0.0:443\": WebTransport is always encrypted and requires [tls] or \
          [acme]",
         "listen.client_dir = \"/nowhere\": no such directory; set it to the dist directory of an \
@@ -936,7 +936,7 @@ fn env_vars_override_mongodb_settings_of_default_channels() {
 fn public_listen_env_var_takes_precedence_over_port_env_var() {
     let public = |env: &[(&str, &str)]| load_config("", env).unwrap().listen.public;
     let ours = ("TIDINGS_LISTEN__PUBLIC", "127.0.0.1:9000");
-    assert_eq!(public(&[("PORT", "3000")]), parse_address("0.0.0.0:3000"));
+    assert_eq!(public(&[("PORT", "3000")]), parse_address("[::]:3000"));
     assert_eq!(
         public(&[("PORT", "3000"), ours]),
         parse_address("127.0.0.1:9000")

@@ -2,9 +2,11 @@
 
 use std::{
     io,
-    net::{SocketAddr, TcpListener, UdpSocket},
+    net::{Ipv6Addr, SocketAddr},
     process::Command,
 };
+
+use tidings_util::sockets::{bind_udp, listen_tcp};
 
 use super::{CheckContext, Finding, NodeProbeResult, skipped_check_finding};
 use crate::gateway::ListenAddresses;
@@ -70,15 +72,8 @@ pub(super) fn check_ports(context: &CheckContext) -> Vec<Finding> {
     let free = |(key, name, address): (&'static str, &str, SocketAddr)| {
         // Bind as the node does: TCP succeeds even while connections of an earlier run linger.
         let bound = match name {
-            // The node falls back to IPv4 where the kernel has no IPv6.
-            "cluster" if address.ip().is_unspecified() => match UdpSocket::bind(address) {
-                Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
-                    UdpSocket::bind((std::net::Ipv4Addr::UNSPECIFIED, address.port())).map(drop)
-                }
-                bound => bound.map(drop),
-            },
-            "cluster" | "quic" => UdpSocket::bind(address).map(drop),
-            _ => TcpListener::bind(address).map(drop),
+            "cluster" | "quic" => bind_udp(address).map(drop),
+            _ => listen_tcp(address, 1).map(drop),
         };
         assess_bind_result(key, address, bound)
     };
@@ -131,10 +126,7 @@ fn assess_listener(key: &str, configured: SocketAddr, used: Option<(SocketAddr, 
             CHECK_LABEL,
             format!("{key}: systemd listens on {at} for the node"),
         ),
-        // Port 0 matches any port.
-        Some((at, _))
-            if at == configured || (configured.port() == 0 && at.ip() == configured.ip()) =>
-        {
+        Some((at, _)) if is_bound_as_configured(at, configured) => {
             Finding::ok(CHECK_LABEL, format!("{key}: the node {verb} {at}"))
         }
         Some((at, _)) => {
@@ -144,6 +136,12 @@ fn assess_listener(key: &str, configured: SocketAddr, used: Option<(SocketAddr, 
         None => Finding::warning(CHECK_LABEL, format!("{key} = {configured} is not in use"))
             .with_advice(ADDRESS_MISMATCH_ADVICE),
     }
+}
+
+/// Port 0 matches any port, and `[::]` becomes `0.0.0.0` where the kernel has no IPv6.
+fn is_bound_as_configured(bound: SocketAddr, configured: SocketAddr) -> bool {
+    let is_fallback = configured.ip() == Ipv6Addr::UNSPECIFIED && bound.ip().is_unspecified();
+    (bound.ip() == configured.ip() || is_fallback) && [0, bound.port()].contains(&configured.port())
 }
 
 fn assess_bind_result(key: &str, address: SocketAddr, bound: io::Result<()>) -> Finding {
@@ -162,7 +160,7 @@ fn assess_bind_result(key: &str, address: SocketAddr, bound: io::Result<()>) -> 
                 .to_owned()
         }
         io::ErrorKind::AddrNotAvailable => {
-            "this machine has no such address; check ip address, or use 0.0.0.0".to_owned()
+            "this machine has no such address; check ip address, or use [::]".to_owned()
         }
         _ => format!("choose another {key}"),
     };

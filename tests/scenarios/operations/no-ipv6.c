@@ -1,0 +1,13 @@
+// Makes a program see a kernel without IPv6, through LD_PRELOAD.
+#include <errno.h>
+#include <sys/socket.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+int socket(int domain, int type, int protocol) {
+    if (domain == AF_INET6) {
+        errno = EAFNOSUPPORT;
+        return -1;
+    }
+    return syscall(SYS_socket, domain, type, protocol);
+}
