@@ -10,6 +10,7 @@
 //! | `public_body`, `write_timeout` | its responses; the timeout for writing them |
 //! | `serve` | serves one TCP connection until it closes or becomes a WebSocket |
 //! | `proxy_protocol` | the PROXY protocol header |
+//! | `connection_errors` | logs why a connection failed before its first request |
 //! | `first_request` | fast path for WebSocket handshakes, bypassing hyper |
 //! | `public`, `engine` | routing on the public listener; the Engine.IO endpoint |
 //! | `sse` | the endpoint for Server-Sent Events |
@@ -30,6 +31,7 @@ pub(crate) mod body_budget;
 pub mod client_files;
 pub mod client_ip;
 mod client_options;
+mod connection_errors;
 pub(crate) mod engine;
 mod first_request;
 pub mod health;

@@ -72,6 +72,8 @@ causes! {
     Path:
         "rejected a client: it requested Socket.IO at the wrong path",
         "listen.path";
+    /// A client requested an event stream at the wrong path.
+    StreamPath: "rejected a client: it requested an event stream at the wrong path", "listen.sse_path";
     /// A client connected to the private listener.
     ClientAtPrivatePort:
         "rejected a client: it connected to the port of the HTTP API, not to the public one",
@@ -86,8 +88,52 @@ causes! {
         "none: upgrade the client";
     /// The requested transport is disabled.
     Transport:
-        "rejected a client: the requested transport is disabled",
+        "rejected a client: the requested transport is disabled or unknown",
         "engine.transports";
+    /// A request for a WebSocket lacks the headers of an upgrade.
+    MissingUpgrade:
+        "rejected a WebSocket request without its upgrade headers; a proxy must use HTTP/1.1, and \
+         pass Upgrade, Connection and Sec-WebSocket-* on",
+        "none: see docs/proxies.md";
+    /// A request to the Socket.IO endpoint names no transport.
+    MissingQuery:
+        "rejected a request for Socket.IO without its query; a proxy must pass the query on, and \
+         a plain WebSocket client cannot connect",
+        "none: see docs/proxies.md";
+    /// A request's `sid` belongs to no running node of this cluster.
+    UnknownSession:
+        "rejected a request for a session that no running node has; that is normal after a node \
+         has stopped, and otherwise the nodes behind one address are not one cluster",
+        "cluster.seeds";
+    /// A request's `sid` belongs to a connection that has closed.
+    EndedSession: "rejected a request for a session that has ended", "none: the client reconnects";
+    /// A request breaks the rules of Engine.IO, or of an event stream.
+    InvalidRequest: "rejected a request that its protocol does not allow", "none: check the client";
+    /// A request's head is too large.
+    HeaderTooLarge:
+        "rejected a request: its headers or its URL are too large, as with many cookies",
+        "limits.header";
+    /// A connection has sent something other than HTTP/1.
+    MalformedHttp: "rejected a connection that does not speak HTTP/1.1", "none: check the proxy";
+    /// A TLS handshake has arrived at a port without TLS.
+    UnexpectedTls:
+        "rejected a TLS connection at a port without TLS; use http:// or ws://, or set a certificate",
+        "[tls], [acme]";
+    /// A TLS handshake has failed.
+    TlsHandshake:
+        "a TLS handshake failed; the client must use https:// or wss://, and trust the certificate",
+        "[tls], [acme]";
+    /// The node is not ready yet, or is draining.
+    NotServing: "told a client to retry: this node is starting or stopping", "none: the client retries";
+    /// The node lacks the memory for another client.
+    Memory: "told a client to retry: this node is short of memory", "limits.memory";
+    /// Something that a request needs has not responded in time.
+    Unavailable:
+        "told a client to retry: this node is overloaded, or the peer or linked server that must \
+         answer does not",
+        "none: see tidings cluster status";
+    /// A linked server has refused a handshake.
+    RejectedByLinkedServer: "a linked server has rejected a handshake", "none: see its allowRequest";
     /// The requested namespace does not exist.
     Namespace:
         "rejected a client: unknown namespace; add it to the configuration, with linked = true if \
@@ -193,7 +239,7 @@ static COUNTERS_BY_CAUSE: [RejectionCounter; CAUSES.len()] =
     [const { RejectionCounter::new() }; CAUSES.len()];
 
 /// The causes that turn a client away before it can log in, each with its metric label.
-pub const HANDSHAKE_CAUSES: [(Cause, &str); 10] = [
+pub const HANDSHAKE_CAUSES: [(Cause, &str); 15] = [
     (Cause::ConnectionLimit, "connection_limit"),
     (Cause::ConnectionRate, "address_rate"),
     (Cause::SharedAddressRate, "private_address_rate"),
@@ -202,8 +248,13 @@ pub const HANDSHAKE_CAUSES: [(Cause, &str); 10] = [
     (Cause::MissingProxyHeader, "missing_proxy_header"),
     (Cause::UnexpectedProxyHeader, "unexpected_proxy_header"),
     (Cause::Path, "path"),
+    (Cause::StreamPath, "stream_path"),
     (Cause::Transport, "transport"),
     (Cause::Version, "version"),
+    (Cause::MissingUpgrade, "missing_upgrade"),
+    (Cause::MissingQuery, "missing_query"),
+    (Cause::HeaderTooLarge, "header_size"),
+    (Cause::UnexpectedTls, "unexpected_tls"),
 ];
 
 /// Counts the logins that have succeeded, to tell logged-out visitors from a broken setup.
@@ -270,7 +321,13 @@ impl Cause {
     fn log_summary(self, line: &LogSummary) {
         let (message, setting) = self.words();
         let (times, example) = (line.occurrence_count, line.example_message.as_str());
-        tracing::warn!(times, example, setting, "{message}");
+        match self {
+            // A correct setup has these too.
+            Self::EndedSession | Self::NotServing | Self::RejectedByLinkedServer => {
+                tracing::info!(times, example, setting, "{message}");
+            }
+            _ => tracing::warn!(times, example, setting, "{message}"),
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use hyper::{
     HeaderMap, Response, StatusCode,
     header::{CONNECTION, CONTENT_LENGTH, HeaderName, HeaderValue, TRANSFER_ENCODING},
 };
+use tidings_common::rejection_log::{Cause, log_rejection};
 use tidings_dataplane::linked_servers::{message::ConnectionInfo, verdict::ConnectVerdict};
 use tidings_protocol::poll_response::Rejection;
 
@@ -41,7 +42,10 @@ pub(super) async fn request_linked_server_approval(
 ) -> Result<AdmissionHeaders, AdmissionError> {
     let servers = &ctx.listener_state.node.local_node.linked_servers;
     let response = servers.request_connect_verdict(client).await;
-    let response = response.map_err(|_| AdmissionError::RejectedByNode(Rejection::Unavailable))?;
+    let response = response.map_err(|_| {
+        log_rejection(Cause::Unavailable, || client.handshake.ip.to_string());
+        AdmissionError::RejectedByNode(Rejection::Unavailable)
+    })?;
     let Some((server, verdict)) = response else {
         return Ok(AdmissionHeaders::default());
     };
@@ -57,6 +61,9 @@ pub(super) async fn request_linked_server_approval(
             extra_response_headers,
         });
     };
+    log_rejection(Cause::RejectedByLinkedServer, || {
+        format!("status {status} for {}", client.handshake.ip)
+    });
     let mut response = Response::new(Full::new(body));
     *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::FORBIDDEN);
     append_headers(response.headers_mut(), &extra_response_headers);

@@ -1,16 +1,18 @@
 //! The Engine.IO HTTP endpoint: handshakes, polls, posts and upgrades. Response bodies and the
 //! order of checks match Engine.IO 4; see `docs/WEBSOCKET_API.md`.
 
+mod rejections;
+
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{Full, LengthLimitError};
 use hyper::{
-    HeaderMap, Method, Request, Response, StatusCode,
+    HeaderMap, Method, Request, Response,
     body::{Body as _, Incoming},
     header::{
-        ACCEPT, ACCEPT_LANGUAGE, CACHE_CONTROL, CONNECTION, CONTENT_ENCODING, CONTENT_TYPE,
-        HeaderValue, RETRY_AFTER, SEC_WEBSOCKET_EXTENSIONS, SET_COOKIE, USER_AGENT,
+        ACCEPT, ACCEPT_LANGUAGE, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue,
+        SEC_WEBSOCKET_EXTENSIONS, SET_COOKIE, USER_AGENT,
     },
 };
 use tidings_common::{
@@ -35,73 +37,20 @@ use tidings_protocol::{
 };
 use tokio::sync::oneshot;
 
+use self::rejections::{RejectableRequest, rejection_response};
 use super::{
     admission::{self, AdmissionError, AdmissionHeaders},
     body_budget::{BodyMemoryPermit, BudgetExhausted},
     client_options,
     negotiation::{self, DeflateOffer},
     origin::{self, OriginAccess},
-    public::{ClientInfo, json_response},
+    public::ClientInfo,
     public_body::PublicBody,
     public_state::PublicConnectionContext,
     upgrade::{self, UpgradeTarget},
 };
 
-/// `Retry-After` for clients of a node that is full or draining.
-const UNAVAILABLE_RETRY_AFTER: Duration = Duration::from_secs(5);
-
 const POLL_CONTENT_TYPE: &str = "text/plain; charset=UTF-8";
-
-/// Builds the HTTP response for a rejection. `upgrade` is set if the request was for a WebSocket.
-fn rejection_response(rejection: Rejection, upgrade: bool) -> Response<Full<Bytes>> {
-    let (code, message) = match rejection {
-        Rejection::UnknownTransport => (0, "Transport unknown"),
-        Rejection::UnknownSid => (1, "Session ID unknown"),
-        Rejection::BadMethod => (2, "Bad handshake method"),
-        Rejection::BadRequest => (3, "Bad request"),
-        Rejection::ForbiddenOrigin => (4, "Forbidden"),
-        Rejection::UnsupportedVersion => (5, "Unsupported protocol version"),
-        Rejection::OverlappingPoll | Rejection::MalformedPackets => {
-            return empty_response(StatusCode::BAD_REQUEST);
-        }
-        Rejection::PayloadTooLarge => return empty_response(StatusCode::PAYLOAD_TOO_LARGE),
-        Rejection::RateLimited(wait) => {
-            let message = "too many connections from this address";
-            return retry_later_response(
-                StatusCode::TOO_MANY_REQUESTS,
-                "rate_limited",
-                message,
-                wait,
-            );
-        }
-        Rejection::Unavailable => {
-            let message = "this node takes no more connections";
-            let status = StatusCode::SERVICE_UNAVAILABLE;
-            return retry_later_response(status, "unavailable", message, UNAVAILABLE_RETRY_AFTER);
-        }
-        Rejection::ShuttingDown => {
-            let message = "this node is shutting down";
-            let status = StatusCode::SERVICE_UNAVAILABLE;
-            return retry_later_response(status, "shutting_down", message, UNAVAILABLE_RETRY_AFTER);
-        }
-    };
-    let status = match rejection {
-        Rejection::ForbiddenOrigin => StatusCode::FORBIDDEN,
-        _ => StatusCode::BAD_REQUEST,
-    };
-    if !upgrade {
-        return json_response(
-            status,
-            format!("{{\"code\":{code},\"message\":\"{message}\"}}"),
-        );
-    }
-    let mut response = Response::new(Full::from(message));
-    *response.status_mut() = status;
-    let headers = response.headers_mut();
-    headers.insert(CONNECTION, HeaderValue::from_static("close"));
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/html"));
-    response
-}
 
 /// Engine.IO parameters from the query string.
 #[derive(Debug, Default)]
@@ -160,13 +109,19 @@ pub(crate) async fn handle_request(
     request: Request<Incoming>,
 ) -> Response<PublicBody> {
     let upgrade = upgrade::is_websocket_upgrade(request.headers());
+    let rejectable = RejectableRequest {
+        node: &ctx.listener_state.node,
+        client,
+        uri: &request.uri().clone(),
+        is_upgrade: upgrade,
+    };
     let query = match parse_query_and_check_admission(ctx, client, &request).await {
         Ok(query) => query,
-        Err(error) => return error.into_response(upgrade).map(PublicBody::Full),
+        Err(error) => return error.into_response(&rejectable).map(PublicBody::Full),
     };
     match dispatch_request(ctx, client, raw, upgrade, query, request).await {
         Ok(reply) => reply,
-        Err(rejection) => rejection_response(rejection, upgrade).map(PublicBody::Full),
+        Err(rejection) => rejectable.reject(rejection).map(PublicBody::Full),
     }
 }
 
@@ -200,9 +155,9 @@ async fn parse_query_and_check_admission<B>(
 }
 
 impl AdmissionError {
-    fn into_response(self, upgrade: bool) -> Response<Full<Bytes>> {
+    fn into_response(self, request: &RejectableRequest<'_>) -> Response<Full<Bytes>> {
         match self {
-            Self::RejectedByNode(rejection) => rejection_response(rejection, upgrade),
+            Self::RejectedByNode(rejection) => request.reject(rejection),
             Self::RejectedByLinkedServer(response) => response,
         }
     }
@@ -216,9 +171,15 @@ pub(crate) async fn handle_websocket_request<B>(
     raw: bool,
     request: &Request<B>,
 ) -> (Response<Full<Bytes>>, Option<UpgradeTarget>) {
+    let rejectable = RejectableRequest {
+        node: &ctx.listener_state.node,
+        client,
+        uri: request.uri(),
+        is_upgrade: true,
+    };
     let query = match parse_query_and_check_admission(ctx, client, request).await {
         Ok(query) => query,
-        Err(error) => return (error.into_response(true), None),
+        Err(error) => return (error.into_response(&rejectable), None),
     };
     let result = async {
         let transport = parse_enabled_transport(ctx, client, &query)?;
@@ -226,7 +187,7 @@ pub(crate) async fn handle_websocket_request<B>(
     };
     match result.await {
         Ok((response, purpose)) => (response, Some(purpose)),
-        Err(rejection) => (rejection_response(rejection, true), None),
+        Err(rejection) => (rejectable.reject(rejection), None),
     }
 }
 
@@ -254,9 +215,9 @@ async fn dispatch_request(
         return Ok(response.map(PublicBody::Full));
     }
     if let Some(sid) = query.sid {
-        return serve_existing_connection(ctx, client, transport, sid, query.stamp, request).await;
+        return serve_existing_connection(ctx, transport, sid, query.stamp, request).await;
     }
-    validate_handshake(client, &query, transport, Transport::Polling, &request)?;
+    validate_handshake(&query, transport, Transport::Polling, &request)?;
     let handshake = Arc::new(build_handshake(ctx, client, &query, &request));
     let options = client_options::for_handshake(ctx, &handshake);
     check_transport_allowed(&options.transport, transport)?;
@@ -306,10 +267,6 @@ fn parse_enabled_transport(
         Some("webtransport") if offered_transport.websocket && client.is_quic => {
             Ok(Transport::WebTransport)
         }
-        Some(known @ ("polling" | "websocket")) => {
-            log_rejection(Cause::Transport, || format!("{known} from {}", client.ip));
-            Err(Rejection::UnknownTransport)
-        }
         _ => Err(Rejection::UnknownTransport),
     }
 }
@@ -317,7 +274,6 @@ fn parse_enabled_transport(
 /// Validates the method, transport and protocol version of a handshake. `actual_transport` is the
 /// one that the request arrived on.
 fn validate_handshake<B>(
-    client: &ClientInfo,
     query: &EngineIoQuery,
     transport: Transport,
     actual_transport: Transport,
@@ -330,7 +286,6 @@ fn validate_handshake<B>(
         return Err(Rejection::BadRequest);
     }
     if query.protocol_version.as_deref() != Some("4") {
-        log_rejection(Cause::Version, || client.ip.to_string());
         return Err(Rejection::UnsupportedVersion);
     }
     Ok(())
@@ -402,7 +357,7 @@ async fn accept_websocket<B>(
         };
         return Ok(confirm_extension(response, purpose));
     }
-    validate_handshake(client, &query, transport, actual_transport, request)?;
+    validate_handshake(&query, transport, actual_transport, request)?;
     let handshake = Arc::new(build_handshake(ctx, client, &query, request));
     let options = client_options::for_handshake(ctx, &handshake);
     check_transport_allowed(&options.transport, transport)?;
@@ -447,7 +402,6 @@ async fn open_tunnel_to_owner_node(
 /// another node.
 async fn serve_existing_connection(
     ctx: &PublicConnectionContext,
-    client: &ClientInfo,
     transport: Transport,
     sid: String,
     stamp: Option<RequestStamp>,
@@ -493,11 +447,7 @@ async fn serve_existing_connection(
                 options.body_timeout,
             )
             .await;
-            let (body, _permit) = body.inspect_err(|rejection| {
-                if *rejection == Rejection::PayloadTooLarge {
-                    log_rejection(Cause::PayloadTooLarge, || client.ip.to_string());
-                }
-            })?;
+            let (body, _permit) = body?;
             post_response_to_http(match location {
                 ConnectionLocation::Local(owner) if owner == ctx.shard.index => {
                     let (reply_tx, response) = oneshot::channel();
@@ -529,6 +479,7 @@ fn check_node_capacity(
 ) -> Result<(), Rejection> {
     let node = &ctx.listener_state.node;
     if node.is_draining() {
+        log_rejection(Cause::NotServing, || client.ip.to_string());
         return Err(Rejection::ShuttingDown);
     }
     let access = ctx.listener_state.access_policy.load();
@@ -538,6 +489,7 @@ fn check_node_capacity(
         return Err(Rejection::Unavailable);
     }
     if !node.memory_budget.try_admit_client() {
+        log_rejection(Cause::Memory, || client.ip.to_string());
         return Err(Rejection::Unavailable);
     }
     Ok(())
@@ -730,34 +682,5 @@ fn uncacheable_response(content_type: &'static str, body: PublicBody) -> Respons
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    response
-}
-
-fn empty_response(status: StatusCode) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::default());
-    *response.status_mut() = status;
-    response
-}
-
-/// Builds the response for a temporary rejection, with a `Retry-After` header.
-fn retry_later_response(
-    status: StatusCode,
-    code: &str,
-    message: &str,
-    wait: Duration,
-) -> Response<Full<Bytes>> {
-    let mut response = json_response(
-        status,
-        format!("{{\"code\":\"{code}\",\"message\":\"{message}\"}}"),
-    );
-    let seconds = wait.as_secs_f64().ceil().max(1.0) as u64;
-    response
-        .headers_mut()
-        .insert(RETRY_AFTER, HeaderValue::from(seconds));
-    if status == StatusCode::SERVICE_UNAVAILABLE {
-        // An idle HTTP connection takes more memory than an admitted client.
-        let close = HeaderValue::from_static("close");
-        response.headers_mut().insert(CONNECTION, close);
-    }
     response
 }

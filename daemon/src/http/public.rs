@@ -7,7 +7,7 @@ use http_body_util::Full;
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
     body::Incoming,
-    header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
+    header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
 };
 use tidings_common::rejection_log::{self, Cause};
 use tidings_dataplane::{handler::BoxFuture, linked_servers::SERVER_ID_HEADER};
@@ -22,7 +22,7 @@ use super::{
     public_state::{PublicConnectionContext, PublicListenerState},
     serve::RemoteEndpoint,
     sse::{self, AcceptedStream},
-    upgrade::UpgradeTarget,
+    upgrade::{UpgradeTarget, is_websocket_upgrade},
 };
 use crate::{
     json::to_json_text,
@@ -89,12 +89,15 @@ pub(crate) async fn handle_request(
             return super::health::respond_to_probe(&state.node, probe).map(PublicBody::Full);
         }
         Route::NodeStarting => {
+            rejection_log::log_rejection(Cause::NotServing, || {
+                resolve_client_info(state, peer, headers).ip.to_string()
+            });
             let message = "this node has not joined its cluster yet";
             return error_response(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message)
                 .map(PublicBody::Full);
         }
         Route::NotFound => {
-            log_wrong_socket_io_path(state, peer, &request);
+            log_wrong_path(state, peer, &request);
             if request.uri().path().starts_with("/api/v1/") {
                 return wrong_port_response(headers).map(PublicBody::Full);
             }
@@ -301,23 +304,20 @@ fn resolve_client_info(
     }
 }
 
-/// Logs a Socket.IO client that requested the wrong path.
-fn log_wrong_socket_io_path<B>(
-    state: &PublicListenerState,
-    peer: RemoteEndpoint,
-    request: &Request<B>,
-) {
+/// Logs a client that requested the wrong path.
+fn log_wrong_path<B>(state: &PublicListenerState, peer: RemoteEndpoint, request: &Request<B>) {
     let uri = request.uri();
-    if uri.query().is_some_and(|query| query.contains("EIO=")) {
-        rejection_log::log_rejection(Cause::Path, || {
-            let client = resolve_client_info(state, peer, request.headers());
-            format!(
-                "{} from {}",
-                rejection_log::redact_path(uri.path()),
-                client.ip
-            )
-        });
-    }
+    let headers = request.headers();
+    let is_engine_io = uri.query().is_some_and(|query| query.contains("EIO="));
+    let cause = match headers.get(ACCEPT) {
+        _ if is_engine_io || is_websocket_upgrade(headers) => Cause::Path,
+        Some(accepted) if accepted == "text/event-stream" => Cause::StreamPath,
+        _ => return,
+    };
+    rejection_log::log_rejection(cause, || {
+        let ip = resolve_client_info(state, peer, headers).ip;
+        format!("{} from {ip}", rejection_log::redact_path(uri.path()))
+    });
 }
 
 /// Logs a rejected origin, since the browser gives the page no details.
@@ -342,6 +342,7 @@ async fn serve_app_route(
     let Ok((body, _permit)) =
         engine::read_body(ctx, request, MAX_BODY_BYTES, BODY_READ_TIMEOUT).await
     else {
+        rejection_log::log_rejection(Cause::PayloadTooLarge, || client.ip.to_string());
         return error_response(
             StatusCode::PAYLOAD_TOO_LARGE,
             "too_large",
@@ -363,8 +364,10 @@ async fn serve_app_route(
             let _ = reply_tx.send(routes.handle_request(node, request).await);
         }
     };
-    let overloaded =
-        || error_response(StatusCode::SERVICE_UNAVAILABLE, "unavailable", "overloaded");
+    let overloaded = || {
+        rejection_log::log_rejection(Cause::Unavailable, || client.ip.to_string());
+        error_response(StatusCode::SERVICE_UNAVAILABLE, "unavailable", "overloaded")
+    };
     if node.control_plane_job_tx.try_send(Box::pin(work)).is_err() {
         return overloaded();
     }

@@ -38,6 +38,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    connection_errors::{detect_wrong_protocol, log_http_error, log_tls_error},
     first_request::{self, InitialConnectionData, PrefixedStream},
     proxy_protocol::{self, ProxyReadError},
     public,
@@ -165,7 +166,7 @@ pub(crate) async fn serve_connection(
             Ok(client) => client,
             Err(ProxyReadError::NoData) => return,
             Err(error) => {
-                let example = || format!("{}: {error}", address.ip());
+                let example = || format!("{}: {error}", address.ip().to_canonical());
                 return log_rejection(Cause::MissingProxyHeader, example);
             }
         };
@@ -174,15 +175,6 @@ pub(crate) async fn serve_connection(
     match &ctx.listener_state.node.certificate.server_cert {
         None => serve_plaintext(&ctx, stream, peer).await,
         Some(tls) => Box::pin(serve_tls(&ctx, &tls.load_full().tls_acceptor, stream, peer)).await,
-    }
-}
-
-/// Logs a peer that sends a PROXY protocol header when none is expected.
-fn warn_on_unexpected_proxy_header(first: &[u8], peer: RemoteEndpoint) {
-    if proxy_protocol::starts_with_proxy_header(first) {
-        log_rejection(Cause::UnexpectedProxyHeader, || {
-            peer.address.ip().to_string()
-        });
     }
 }
 
@@ -203,7 +195,7 @@ async fn serve_plaintext(
     else {
         return;
     };
-    warn_on_unexpected_proxy_header(&prefix, peer);
+    let wrong_protocol = detect_wrong_protocol(&prefix, false);
     let mut rejection = None;
     if let Some((request, length)) = websocket_request
         && !ctx.serves_only_health
@@ -243,7 +235,10 @@ async fn serve_plaintext(
     }
     let budget = ctx.shard.data_plane.memory_budget.clone();
     let io = TokioIo::new(WriteTimeout::new(PrefixedStream { prefix, stream }, budget));
-    Box::pin(serve_with_hyper(ctx, io, peer, header_deadline, rejection)).await;
+    let served = Box::pin(serve_with_hyper(ctx, io, peer, header_deadline, rejection)).await;
+    if let Err(error) = served {
+        log_http_error(&error, wrong_protocol, peer.address.ip());
+    }
 }
 
 async fn serve_tls(
@@ -252,28 +247,35 @@ async fn serve_tls(
     stream: TcpStream,
     peer: RemoteEndpoint,
 ) {
+    let mut wrong_protocol = None;
     let handshake = async {
         let mut first = [0; 16];
         let len = stream.peek(&mut first).await?;
-        warn_on_unexpected_proxy_header(&first[..len], peer);
+        wrong_protocol = detect_wrong_protocol(&first[..len], true);
         let budget = ctx.shard.data_plane.memory_budget.clone();
         acceptor.accept(WriteTimeout::new(stream, budget)).await
     };
-    if let Ok(Ok(mut stream)) = timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await {
-        // An ACME TLS-ALPN challenge is complete after the handshake.
-        if stream.get_ref().1.alpn_protocol() == Some(acme::ACME_TLS_ALPN) {
-            return;
-        }
-        stream
-            .get_mut()
-            .1
-            .set_buffer_limit(Some(TLS_SEND_BUFFER_BYTES));
-        let peer = RemoteEndpoint {
-            is_tls: true,
-            ..peer
-        };
-        let header_deadline = Instant::now() + FIRST_HEADER_READ_TIMEOUT;
-        serve_with_hyper(ctx, TokioIo::new(stream), peer, header_deadline, None).await;
+    let mut stream = match timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return log_tls_error(&error, wrong_protocol, peer.address.ip()),
+        Err(_) => return,
+    };
+    // An ACME TLS-ALPN challenge is complete after the handshake.
+    if stream.get_ref().1.alpn_protocol() == Some(acme::ACME_TLS_ALPN) {
+        return;
+    }
+    stream
+        .get_mut()
+        .1
+        .set_buffer_limit(Some(TLS_SEND_BUFFER_BYTES));
+    let peer = RemoteEndpoint {
+        is_tls: true,
+        ..peer
+    };
+    let header_deadline = Instant::now() + FIRST_HEADER_READ_TIMEOUT;
+    let io = TokioIo::new(stream);
+    if let Err(error) = serve_with_hyper(ctx, io, peer, header_deadline, None).await {
+        log_http_error(&error, None, peer.address.ip());
     }
 }
 
@@ -287,7 +289,8 @@ async fn serve_with_hyper<I>(
     peer: RemoteEndpoint,
     header_deadline: Instant,
     first_response: Option<Response<Full<Bytes>>>,
-) where
+) -> hyper::Result<()>
+where
     I: Detach + Read + Write + Unpin + Send + 'static,
 {
     let _charge = MemoryUse::Connections.charge(HTTP_CONNECTION_BYTES);
@@ -326,16 +329,15 @@ async fn serve_with_hyper<I>(
         .serve_connection(io, service)
         .with_upgrades();
     let mut serving = pin!(poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
-        Poll::Ready(_) => Poll::Ready(None),
+        Poll::Ready(ended) => Poll::Ready(ended.map(|()| None)),
         Poll::Pending => accepted_stream
             .take()
-            .map_or(Poll::Pending, |it| Poll::Ready(Some(it))),
+            .map_or(Poll::Pending, |it| Poll::Ready(Ok(Some(it)))),
     }));
     // hyper's own timeout only starts after the first read, so enforce the original deadline here.
-    // Connection errors are ignored, since they affect only the client, which sees them itself.
     let accepted = match timeout_at(header_deadline, &mut serving).await {
-        Ok(accepted) => accepted,
-        Err(_) if got_request.get() => serving.await,
+        Ok(accepted) => accepted?,
+        Err(_) if got_request.get() => serving.await?,
         Err(_) => None,
     };
     if let Some((head, stream)) = accepted
@@ -343,4 +345,5 @@ async fn serve_with_hyper<I>(
     {
         stream.start(head, parts.io.detach(&[]));
     }
+    Ok(())
 }

@@ -20,6 +20,7 @@ use hyper::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json, value::RawValue};
 use tidings_common::clock::now_ms;
+use tidings_common::rejection_log::{Cause, log_rejection};
 use tidings_dataplane::{
     shard::{connections::HandshakeLimitStatus, sse::SseClient},
     transport::{
@@ -93,13 +94,23 @@ pub(super) async fn handle_request(
     client: &ClientInfo,
     mut request: Request<Incoming>,
 ) -> (Response<Full<Bytes>>, Option<Box<AcceptedStream>>) {
+    // The response says more, but may quote the request.
+    let log_invalid = |what: &str| {
+        log_rejection(Cause::InvalidRequest, || {
+            format!("{what} from {}", client.ip)
+        });
+    };
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        log_invalid("an event stream without GET");
         let message = "an event stream is read-only";
         return (method_not_allowed_response("GET, HEAD", message), None);
     }
     let wanted = match StreamRequest::parse(ctx, &request) {
         Ok(wanted) => wanted,
-        Err(message) => return (permanent_error_response("bad_request", &message), None),
+        Err(message) => {
+            log_invalid("an event stream with an invalid query or id");
+            return (permanent_error_response("bad_request", &message), None);
+        }
     };
     let mut head = event_stream_response(Vec::new());
     if wanted.id.is_final() {

@@ -28,6 +28,7 @@ use hyper::{
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use session::Session;
+use tidings_common::rejection_log::{Cause, log_rejection};
 use tidings_common::{memory::MemoryUse, random, tls::ServerCert};
 use tidings_dataplane::{
     memory_budget::{MemoryBudget, ShedAction},
@@ -177,6 +178,8 @@ impl WebTransportListener {
             let Some(permit) = permit.ok().filter(|_| {
                 unestablished < MAX_PENDING_HANDSHAKES && open_files + 2 < self.fd_limit
             }) else {
+                let ip = incoming.remote_address().ip().to_canonical();
+                log_rejection(Cause::Unavailable, || format!("webtransport from {ip}"));
                 incoming.refuse();
                 continue;
             };

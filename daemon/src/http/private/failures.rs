@@ -19,7 +19,14 @@ const LOSS_REPORT_WINDOW: Duration = Duration::from_secs(60 * 60);
 const MAX_STREAM_LAG_SECS: u64 = 60;
 
 /// Causes besides those of handshakes that point to a mistake or an outage.
-const SETUP_CAUSES: [Cause; 9] = [
+const SETUP_CAUSES: [Cause; 16] = [
+    Cause::UnknownSession,
+    Cause::InvalidRequest,
+    Cause::MalformedHttp,
+    Cause::TlsHandshake,
+    Cause::PayloadTooLarge,
+    Cause::Memory,
+    Cause::Unavailable,
     Cause::ClientAtPrivatePort,
     Cause::BackendAtPublicPort,
     Cause::ApplicationUnavailable,

@@ -27,7 +27,12 @@ use super::{
 use crate::{
     accept_limit::{ConnectionPermit, accept_loop},
     auth::admin_rpc::BACKUP_PATH,
-    http::{admin, first_request::PrefixedStream, serve::IDLE_TIMEOUT},
+    http::{
+        admin,
+        connection_errors::{detect_wrong_protocol, log_http_error, log_tls_error},
+        first_request::PrefixedStream,
+        serve::IDLE_TIMEOUT,
+    },
 };
 
 /// Time allowed for the TLS handshake.
@@ -85,6 +90,7 @@ impl PrivateApi {
                         );
                         match stop.run_until_cancelled(handshake).await {
                             Some(Ok(Ok(stream))) => Box::new(stream),
+                            Some(Ok(Err(error))) => return log_tls_error(&error, None, ip),
                             _ => return,
                         }
                     }
@@ -97,14 +103,10 @@ impl PrivateApi {
                 let (prefix, header_limit) = (Bytes::new(), api.max_header_bytes);
                 let handler = refuse_upgrades(api.request_handler(peer, state, stop));
                 let io = PrefixedStream { prefix, stream };
-                Box::pin(serve_with_hyper(
-                    io,
-                    header_limit,
-                    false,
-                    handler,
-                    &shutdown,
-                ))
-                .await;
+                let serving = serve_with_hyper(io, header_limit, false, handler, &shutdown);
+                if let Err(error) = Box::pin(serving).await {
+                    log_http_error(&error, None, ip);
+                }
             }
         };
         accept_loop("private", accept, serve, &shutdown).await;
@@ -134,8 +136,11 @@ impl PrivateApi {
             return;
         };
         let header_limit = self.max_header_bytes;
+        let (ip, wrong_protocol) = (peer.ip, detect_wrong_protocol(&io.prefix, false));
         let handler = self.request_handler(peer, state, shutdown.clone());
-        serve_with_hyper(io, header_limit, true, handler, shutdown).await;
+        if let Err(error) = serve_with_hyper(io, header_limit, true, handler, shutdown).await {
+            log_http_error(&error, wrong_protocol, ip);
+        }
     }
 
     fn request_handler(
@@ -173,7 +178,8 @@ impl PrivateApi {
                     Box::pin(async move { handle_admin_request(&api, request).await })
                 });
                 let (prefix, stream) = (Bytes::new(), Box::new(stream) as Box<dyn Stream>);
-                serve_with_hyper(
+                // Only our own commands connect here, and they report errors themselves.
+                let _ = serve_with_hyper(
                     PrefixedStream { prefix, stream },
                     READ_BUFFER_BYTES,
                     true,
@@ -245,7 +251,7 @@ async fn serve_with_hyper(
     keep_alive: bool,
     handler: RequestHandler,
     shutdown: &CancellationToken,
-) {
+) -> hyper::Result<()> {
     let service = service_fn(|request| {
         let response = handler(request);
         async { Ok::<_, Infallible>(response.await) }
@@ -263,15 +269,15 @@ async fn serve_with_hyper(
             .serve_connection(TokioIo::new(io), service)
             .with_upgrades()
     );
-    // Connection errors are ignored, since they affect only the caller, which sees them itself.
     tokio::select! {
         // Poll the connection first, so that a request that has already arrived counts as in
         // flight.
         biased;
-        _ = hyper_connection.as_mut() => return,
+        ended = hyper_connection.as_mut() => return ended,
         () = shutdown.cancelled() => hyper_connection.as_mut().graceful_shutdown(),
     }
-    let _ = tokio::time::timeout(SHUTDOWN_GRACE_PERIOD, hyper_connection).await;
+    let ended = tokio::time::timeout(SHUTDOWN_GRACE_PERIOD, hyper_connection).await;
+    ended.unwrap_or(Ok(()))
 }
 
 async fn handle_admin_request(api: &PrivateApi, request: Request<Incoming>) -> Response {

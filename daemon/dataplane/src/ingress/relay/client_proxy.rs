@@ -248,10 +248,15 @@ impl ClientProxy {
     /// Returns the rejection for a client whose connection is on an unreachable node: transient if
     /// that node is still a live peer, otherwise permanent.
     fn rejection_for_unreachable_peer(&self, boot: NodeBootHash) -> Rejection {
-        match self.peers.peer_by_boot_hash(boot) {
-            Some(_) => Rejection::Unavailable,
-            None => Rejection::UnknownSid,
+        match self.is_live_peer(boot) {
+            true => Rejection::Unavailable,
+            false => Rejection::UnknownSid,
         }
+    }
+
+    /// Returns whether `boot` identifies the current run of a live peer.
+    pub fn is_live_peer(&self, boot: NodeBootHash) -> bool {
+        self.peers.peer_by_boot_hash(boot).is_some()
     }
 
     /// Serves a poll or POST that a peer proxied. The future is dropped if the client disconnects.
