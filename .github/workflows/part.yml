@@ -36,7 +36,7 @@ jobs:
       - uses: actions/setup-node@v7
         with:
           node-version: 26
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
@@ -46,7 +46,7 @@ jobs:
         with:
           key: ${{ inputs.part }}
       - if: ${{ !inputs.long && !inputs.release }}
-        uses: actions/cache@v5
+        uses: actions/cache@v6
         with:
           path: |
             .tools

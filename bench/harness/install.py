@@ -77,7 +77,7 @@ def mongod() -> Path:
     """The MongoDB server of the tests, by the same pin; or the one that MONGOD_BIN names."""
     if named := os.environ.get("MONGOD_BIN"):
         return Path(named)
-    install = [str(ROOT / "tests" / "install-mongod")]
+    install = [str(ROOT / "tests" / "scripts" / "install-mongod")]
     subprocess.run(install, check=True, stdout=subprocess.DEVNULL)
     return ROOT / ".tools" / "mongod" / "bin" / "mongod"
 

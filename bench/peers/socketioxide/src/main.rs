@@ -20,7 +20,7 @@ use tokio::net::TcpSocket;
 const ROOM: &str = "bench";
 const BACKLOG: u32 = 4096;
 /// Socketioxide version pinned in `Cargo.lock`.
-const VERSION: &str = "0.18.9";
+const VERSION: &str = "0.19.2";
 
 /// Body of an emit request, in the same format as for the other servers.
 #[derive(Deserialize)]
